@@ -14,7 +14,7 @@ use crate::files::OperationFiles;
 use crate::mix::{Mix, Operation};
 use crate::progress::Progress;
 use crate::report::{Failure, Report, Sample};
-use crate::summary::{Figures, Latencies, OperationFigures};
+use crate::summary::{Latencies, OperationResults, Results};
 
 const SECOND: u64 = 1_000_000_000;
 /// Maximum number of distinct error kinds. Further kinds are counted as `other`.
@@ -142,14 +142,14 @@ impl Ledger {
     }
 
     /// Closes the files and returns the results.
-    pub(crate) fn close(self) -> io::Result<Figures> {
+    pub(crate) fn close(self) -> io::Result<Results> {
         let seconds = self.nanos as f64 / SECOND as f64;
         let mut operations = BTreeMap::new();
         let mut succeeded = 0;
         for entry in self.entries {
             let n = entry.total.len();
             succeeded += n;
-            let figures = OperationFigures {
+            let figures = OperationResults {
                 n,
                 errors: entry.errors,
                 throughput_per_s: per_s(n, self.nanos),
@@ -158,7 +158,7 @@ impl Ledger {
             operations.insert(entry.operation.name(), figures);
             entry.files.close(&entry.total)?;
         }
-        Ok(Figures {
+        Ok(Results {
             seconds: (seconds * 1000.0).round() / 1000.0,
             operations,
             throughput_per_s: per_s(succeeded, self.nanos),
@@ -312,7 +312,7 @@ mod tests {
         }
     }
 
-    fn windows(reports: Vec<Report>, nanos: Option<u64>) -> (Vec<String>, Figures) {
+    fn windows(reports: Vec<Report>, nanos: Option<u64>) -> (Vec<String>, Results) {
         let dir = tempfile::tempdir().unwrap();
         let mut ledger = Ledger::open(dir.path(), &"put,get".parse().unwrap()).unwrap();
         let (sender, receiver) = channel(reports.len());

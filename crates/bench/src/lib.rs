@@ -23,6 +23,7 @@
 //! - [`mod@run`]: executes a run from start to finish.
 
 mod alarm;
+mod compat;
 mod driver;
 mod events;
 mod files;
@@ -44,6 +45,8 @@ pub mod summary;
 pub mod values;
 mod worker;
 
-pub use plan::{BenchError, Driver, Extent, Mode, Plan, Quorum};
+#[doc(hidden)]
+pub use compat::*;
+pub use plan::{BenchError, Driver, Mode, Plan, Quorum, RunLength};
 pub use run::{Finished, run};
 pub use summary::Summary;

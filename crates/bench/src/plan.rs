@@ -10,14 +10,17 @@ use crate::mix::{Mix, Operation};
 use crate::seed::Seed;
 use crate::values::Values;
 
+#[doc(hidden)]
+pub use crate::compat::plan_names::*;
+
 /// Maximum number of workers.
-pub const WORKERS_MOST: usize = 10_000;
+pub const MAX_WORKERS: usize = 10_000;
 /// Maximum number of in-flight commands per worker.
-pub const PIPELINE_MOST: usize = 10_000;
+pub const MAX_PIPELINE: usize = 10_000;
 /// Maximum offered rate, in operations per second.
-pub const RATE_MOST: u64 = 100_000_000;
+pub const MAX_RATE: u64 = 100_000_000;
 /// Maximum number of rounds in a comparison.
-pub const ROUNDS_MOST: u32 = 1000;
+pub const MAX_ROUNDS: u32 = 1000;
 /// Maximum for every duration setting: one year, which cannot overflow in nanoseconds.
 const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -114,9 +117,9 @@ impl FromStr for Mode {
         let rate = text
             .strip_prefix("rate:")
             .and_then(|rate| rate.parse().ok());
-        let rate = rate.filter(|rate| (1..=RATE_MOST).contains(rate));
+        let rate = rate.filter(|rate| (1..=MAX_RATE).contains(rate));
         rate.map(Mode::Rate).ok_or_else(|| {
-            format!("the mode must be max, or rate:N with N operations per second from 1 to {RATE_MOST}, not {text:?}")
+            format!("the mode must be max, or rate:N with N operations per second from 1 to {MAX_RATE}, not {text:?}")
         })
     }
 }
@@ -132,7 +135,7 @@ impl fmt::Display for Mode {
 
 /// The length of the recorded part of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Extent {
+pub enum RunLength {
     /// A fixed duration.
     Duration(Duration),
     /// A fixed number of operations.
@@ -169,7 +172,7 @@ pub struct Plan {
     /// Number of threads that run the workers.
     pub threads: usize,
     /// How much to record per target, summed over all rounds.
-    pub extent: Extent,
+    pub extent: RunLength,
     /// The unrecorded period at the start of each round.
     pub warmup: Duration,
     /// The operation types and their weights.
@@ -211,7 +214,7 @@ impl Default for Plan {
             mode: Mode::Max,
             workers: 2,
             threads: 1,
-            extent: Extent::Duration(Duration::from_secs(1)),
+            extent: RunLength::Duration(Duration::from_secs(1)),
             warmup: Duration::ZERO,
             mix: "get-own-puts:3,put:10,get:2"
                 .parse()
@@ -246,10 +249,10 @@ impl Plan {
         };
         // Rounds alternate between two targets, so a single target has only one.
         let rounds = match self.against {
-            Some(_) => ROUNDS_MOST,
+            Some(_) => MAX_ROUNDS,
             None => 1,
         };
-        number("workers", self.workers as u64, WORKERS_MOST as u64)
+        number("workers", self.workers as u64, MAX_WORKERS as u64)
             .or_else(|| {
                 number(
                     "threads",
@@ -257,7 +260,7 @@ impl Plan {
                     self.workers.max(1024) as u64,
                 )
             })
-            .or_else(|| number("pipeline", self.pipeline as u64, PIPELINE_MOST as u64))
+            .or_else(|| number("pipeline", self.pipeline as u64, MAX_PIPELINE as u64))
             .or_else(|| number("rounds", u64::from(self.rounds), u64::from(rounds)))
             .or_else(|| self.times_error())
             .or_else(|| self.driver_error())
@@ -266,11 +269,11 @@ impl Plan {
 
     fn times_error(&self) -> Option<String> {
         let (is_enough, what) = match self.extent {
-            Extent::Duration(duration) => (
+            RunLength::Duration(duration) => (
                 duration / self.rounds >= Duration::from_millis(1),
                 "--duration must be at least 1ms per round",
             ),
-            Extent::Count(count) => (
+            RunLength::Count(count) => (
                 count >= u64::from(self.rounds),
                 "--count must be at least one operation per round",
             ),
@@ -279,8 +282,8 @@ impl Plan {
             return Some(what.to_owned());
         }
         let duration = match self.extent {
-            Extent::Duration(duration) => duration,
-            Extent::Count(_) => Duration::ZERO,
+            RunLength::Duration(duration) => duration,
+            RunLength::Count(_) => Duration::ZERO,
         };
         if duration.max(self.warmup).max(self.timeout) > MAX_DURATION {
             return Some("--duration, --warmup and --timeout must be at most 365 days".to_owned());
@@ -334,12 +337,12 @@ impl Plan {
     }
 
     /// Returns the share of the extent for `round`, counted from 0.
-    pub(crate) fn extent_of(&self, round: u32) -> Extent {
+    pub(crate) fn extent_of(&self, round: u32) -> RunLength {
         match self.extent {
-            Extent::Duration(duration) => Extent::Duration(duration / self.rounds),
-            Extent::Count(count) => {
+            RunLength::Duration(duration) => RunLength::Duration(duration / self.rounds),
+            RunLength::Count(count) => {
                 let (rounds, round) = (u64::from(self.rounds), u64::from(round));
-                Extent::Count(count / rounds + u64::from(round < count % rounds))
+                RunLength::Count(count / rounds + u64::from(round < count % rounds))
             }
         }
     }
@@ -364,10 +367,10 @@ mod tests {
             (|plan| plan.pipeline = 2, "--driver redis"),
             (|plan| plan.rounds = 0, "--rounds must be from 1"),
             (
-                |plan| plan.extent = Extent::Duration(Duration::ZERO),
+                |plan| plan.extent = RunLength::Duration(Duration::ZERO),
                 "--duration",
             ),
-            (|plan| plan.extent = Extent::Count(0), "--count"),
+            (|plan| plan.extent = RunLength::Count(0), "--count"),
             (|plan| plan.warmup = MAX_DURATION * 2, "365 days"),
             (|plan| plan.timeout = Duration::ZERO, "--timeout"),
             (|plan| plan.targets = vec!["localhost".into()], "host:port"),
@@ -405,10 +408,10 @@ mod tests {
         let plan = Plan {
             against: Some("127.0.0.1:1".to_owned()),
             rounds: 3,
-            extent: Extent::Count(11),
+            extent: RunLength::Count(11),
             ..Plan::default()
         };
-        let shares: Vec<Extent> = (0..3).map(|round| plan.extent_of(round)).collect();
-        assert_eq!(shares, [4, 4, 3].map(Extent::Count));
+        let shares: Vec<RunLength> = (0..3).map(|round| plan.extent_of(round)).collect();
+        assert_eq!(shares, [4, 4, 3].map(RunLength::Count));
     }
 }

@@ -18,13 +18,13 @@ use crate::ledger::{Ledger, RoundFigures, RoundStart};
 use crate::load::load;
 use crate::machine::Machine;
 use crate::mix::Operation;
-use crate::plan::{BenchError, Driver, Extent, Mode, Plan, Quorum};
+use crate::plan::{BenchError, Driver, Mode, Plan, Quorum, RunLength};
 use crate::progress::Progress;
 use crate::ratio::Ratio;
 use crate::report::{MAX_QUEUED_REPORTS, Reporter};
 use crate::schedule::Schedule;
 use crate::script::Script;
-use crate::summary::{Against, Figures, Summary, Versions};
+use crate::summary::{Against, Results, Summary, Versions};
 use crate::values::Pool;
 use crate::worker::Worker;
 
@@ -59,7 +59,7 @@ pub fn run(plan: &Plan) -> Result<Finished, BenchError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(plan.threads)
         .thread_name("bench")
-        .on_thread_park(rkv_client::let_others_go)
+        .on_thread_park(rkv_client::yield_before_park)
         .enable_all()
         .build()?;
     let mut bench = Bench::open(plan, &runtime)?;
@@ -105,7 +105,7 @@ impl Side {
         })
     }
 
-    fn close(self) -> Result<Figures, BenchError> {
+    fn close(self) -> Result<Results, BenchError> {
         let mut figures = self.ledger.close()?;
         figures.not_begun = self.not_begun;
         Ok(figures)
@@ -249,8 +249,8 @@ impl<'a> Bench<'a> {
             unix_micros: micros(begin_unix + plan.warmup),
             after: record_from.duration_since(first).as_nanos() as u64,
             nanos: match extent {
-                Extent::Duration(duration) => Some(duration.as_nanos() as u64),
-                Extent::Count(_) => None,
+                RunLength::Duration(duration) => Some(duration.as_nanos() as u64),
+                RunLength::Count(_) => None,
             },
         };
         let figures = side.ledger.round(start, receiver, &mut self.progress);
@@ -332,8 +332,8 @@ fn ratios(plan: &Plan, side: &Side, other: &Side) -> BTreeMap<&'static str, Rati
 /// Returns the effective settings, including defaults.
 fn settings(plan: &Plan) -> BTreeMap<&'static str, String> {
     let extent = match plan.extent {
-        Extent::Duration(duration) => ("duration", format!("{duration:?}")),
-        Extent::Count(count) => ("count", count.to_string()),
+        RunLength::Duration(duration) => ("duration", format!("{duration:?}")),
+        RunLength::Count(count) => ("count", count.to_string()),
     };
     let Quorum { n, r, w } = plan.quorum;
     let quorum = format!("n={n} r={r} w={w}");

@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::plan::{Extent, Mode};
+use crate::plan::{Mode, RunLength};
 
 const NANOS: u128 = 1_000_000_000;
 
@@ -40,11 +40,11 @@ pub(crate) struct Turn {
 }
 
 impl Schedule {
-    pub(crate) fn new(begin: Instant, warmup: Duration, extent: Extent, mode: Mode) -> Schedule {
+    pub(crate) fn new(begin: Instant, warmup: Duration, extent: RunLength, mode: Mode) -> Schedule {
         let record_from = begin + warmup;
         let (end, count) = match extent {
-            Extent::Duration(duration) => (Some(record_from + duration), None),
-            Extent::Count(count) => (None, Some(count)),
+            RunLength::Duration(duration) => (Some(record_from + duration), None),
+            RunLength::Count(count) => (None, Some(count)),
         };
         let rate = match mode {
             Mode::Max => None,
@@ -176,7 +176,7 @@ mod tests {
 
     const MILLI: Duration = Duration::from_millis(1);
 
-    fn open(warmup: Duration, extent: Extent, rate: u64) -> (Schedule, Instant) {
+    fn open(warmup: Duration, extent: RunLength, rate: u64) -> (Schedule, Instant) {
         let begin = Instant::now();
         (
             Schedule::new(begin, warmup, extent, Mode::Rate(rate)),
@@ -197,7 +197,7 @@ mod tests {
     /// Verifies that a stall is not recorded as a single slow operation (coordinated omission).
     #[test]
     fn latency_counts_from_due_time() {
-        let second = Extent::Duration(MILLI * 1000);
+        let second = RunLength::Duration(MILLI * 1000);
         let (schedule, begin) = open(Duration::ZERO, second, 1000);
         let first = schedule.next(begin).unwrap();
         schedule.begin(1);
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn unstarted_operations_are_counted() {
-        let (schedule, begin) = open(MILLI * 100, Extent::Duration(MILLI * 1000), 1000);
+        let (schedule, begin) = open(MILLI * 100, RunLength::Duration(MILLI * 1000), 1000);
         let warm = serve(&schedule, begin + MILLI * 300);
         assert_eq!(warm.iter().filter(|turn| turn.is_recorded).count(), 201);
         assert_eq!(warm.len(), 301);
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn operations_due_after_stop_are_not_counted() {
-        let (schedule, begin) = open(Duration::ZERO, Extent::Count(1000), 1000);
+        let (schedule, begin) = open(Duration::ZERO, RunLength::Count(1000), 1000);
         serve(&schedule, begin + MILLI * 9);
         schedule.stop(begin + MILLI * 20);
         assert_eq!(schedule.next(begin + MILLI * 20), None);
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn open_loop_completes_count_however_late() {
-        let (schedule, begin) = open(MILLI * 10, Extent::Count(30), 1000);
+        let (schedule, begin) = open(MILLI * 10, RunLength::Count(30), 1000);
         let turns = serve(&schedule, begin + MILLI * 5000);
         assert_eq!(turns.iter().filter(|turn| turn.is_recorded).count(), 30);
         assert_eq!(turns.len(), 40);
@@ -248,7 +248,7 @@ mod tests {
     #[test]
     fn closed_loop_records_count_after_warmup() {
         let begin = Instant::now();
-        let schedule = Schedule::new(begin, MILLI * 10, Extent::Count(2), Mode::Max);
+        let schedule = Schedule::new(begin, MILLI * 10, RunLength::Count(2), Mode::Max);
         let at = |now| schedule.next(now).map(|turn| (turn.from, turn.is_recorded));
         let (warm, recorded) = (begin + MILLI, begin + MILLI * 10);
         assert_eq!(at(warm), Some((warm, false)));

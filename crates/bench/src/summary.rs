@@ -8,6 +8,9 @@ use serde::Serialize;
 use crate::machine::Machine;
 use crate::ratio::Ratio;
 
+#[doc(hidden)]
+pub use crate::compat::summary_names::*;
+
 /// The results of a run. More fields may be added.
 #[derive(Debug, Clone, Serialize)]
 pub struct Summary {
@@ -27,7 +30,7 @@ pub struct Summary {
     pub settings: BTreeMap<&'static str, String>,
     /// The target's results.
     #[serde(flatten)]
-    pub figures: Figures,
+    pub figures: Results,
     /// The second target's results.
     pub against: Option<Against>,
     /// The comparison of the two targets, by operation type.
@@ -55,16 +58,16 @@ pub struct Against {
     pub version: Option<String>,
     /// Its results.
     #[serde(flatten)]
-    pub figures: Figures,
+    pub figures: Results,
 }
 
 /// The results of one target.
 #[derive(Debug, Clone, Default, Serialize)]
-pub struct Figures {
+pub struct Results {
     /// The recorded time in seconds, summed over all rounds.
     pub seconds: f64,
     /// The results by operation type.
-    pub operations: BTreeMap<&'static str, OperationFigures>,
+    pub operations: BTreeMap<&'static str, OperationResults>,
     /// Successful operations per second.
     pub throughput_per_s: f64,
     /// Number of errors, by kind.
@@ -75,7 +78,7 @@ pub struct Figures {
     pub not_begun: u64,
 }
 
-impl Figures {
+impl Results {
     /// Returns the number of failed operations.
     pub fn failed(&self) -> u64 {
         self.errors.values().sum()
@@ -84,7 +87,7 @@ impl Figures {
 
 /// The results of one operation type.
 #[derive(Debug, Clone, Serialize)]
-pub struct OperationFigures {
+pub struct OperationResults {
     /// Number of successful operations.
     pub n: u64,
     /// Number of failed operations.

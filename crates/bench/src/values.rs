@@ -10,9 +10,12 @@ use std::str::FromStr;
 use bytes::Bytes;
 use rand::{Rng, RngExt};
 
+#[doc(hidden)]
+pub use crate::compat::values_names::*;
+
 /// Maximum value size in bytes: the limit of the wire protocol. A node with a lower
 /// `limits.value_bytes` rejects larger values with an error.
-pub const VALUE_MOST: u32 = 64 << 20;
+pub const MAX_VALUE_BYTES: u32 = 64 << 20;
 /// Number of offsets in the pool at which a value may start.
 const OFFSETS: u32 = 1 << 20;
 
@@ -33,10 +36,10 @@ impl FromStr for Values {
         let length = |text: &str| {
             let length: Option<u32> = text.parse().ok();
             length
-                .filter(|length| *length <= VALUE_MOST)
+                .filter(|length| *length <= MAX_VALUE_BYTES)
                 .ok_or_else(|| {
                     format!(
-                        "a length must be a whole number of bytes up to {VALUE_MOST}, not {text:?}"
+                        "a length must be a whole number of bytes up to {MAX_VALUE_BYTES}, not {text:?}"
                     )
                 })
         };

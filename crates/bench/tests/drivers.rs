@@ -9,7 +9,7 @@ use std::time::Duration;
 use redis::{Behaviour, RedisServer};
 use rkv_bench::keys::Keys;
 use rkv_bench::mix::Workload;
-use rkv_bench::{BenchError, Driver, Extent, Finished, Mode, Plan};
+use rkv_bench::{BenchError, Driver, Finished, Mode, Plan, RunLength};
 use rkv_client::TestCluster;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -21,7 +21,7 @@ fn plan(driver: Driver, targets: Vec<String>, dir: &TempDir) -> Plan {
     Plan {
         driver,
         targets,
-        extent: Extent::Count(COUNT),
+        extent: RunLength::Count(COUNT),
         keys: Keys::Uniform(50),
         test_dir: dir.path().join("results"),
         command: vec!["rkv".to_owned(), "bench".to_owned()],
@@ -201,7 +201,7 @@ async fn shutdown_on_error_stops_run_and_writes_files() {
     let dir = temporary();
     let plan = Plan {
         shutdown_on_error: true,
-        extent: Extent::Duration(Duration::from_secs(600)),
+        extent: RunLength::Duration(Duration::from_secs(600)),
         ..plan(Driver::Redis, vec![server.address()], &dir)
     };
     let finished = run(&plan).await.unwrap();
@@ -219,7 +219,7 @@ async fn open_loop_accounts_for_all_offered_operations() {
     let dir = temporary();
     let plan = Plan {
         mode: Mode::Rate(RATE),
-        extent: Extent::Duration(Duration::from_millis(500)),
+        extent: RunLength::Duration(Duration::from_millis(500)),
         warmup: Duration::from_millis(50),
         ..plan(Driver::Redis, vec![server.address()], &dir)
     };
@@ -299,7 +299,7 @@ async fn lost_connection_is_counted_as_error() {
     let server = RedisServer::start(Behaviour::Disconnects).await;
     let dir = temporary();
     let plan = Plan {
-        extent: Extent::Count(3000),
+        extent: RunLength::Count(3000),
         shutdown_on_error: true,
         ..plan(Driver::Redis, vec![server.address()], &dir)
     };

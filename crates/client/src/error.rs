@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rkv_messages::request::{Refused, Remedy};
+use rkv_messages::request::{Remedy, RequestError};
 use rkv_quorum::outcome::ReplicaResult;
 
 /// The result of a client operation.
@@ -126,8 +126,8 @@ impl Error {
     }
 }
 
-impl From<Refused> for Error {
-    fn from(refused: Refused) -> Error {
+impl From<RequestError> for Error {
+    fn from(refused: RequestError) -> Error {
         let (reason, message) = (refused.reason, refused.text);
         let is_quorum = matches!(
             refused.kind.as_str(),
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     fn classify(remedy: Remedy, kind: &str) -> (bool, bool) {
-        let error = Error::from(Refused {
+        let error = Error::from(RequestError {
             remedy,
             kind: kind.to_owned(),
             reason: "why".to_owned(),

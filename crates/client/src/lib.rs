@@ -20,6 +20,7 @@
 pub mod builder;
 mod calls;
 pub mod client;
+mod compat;
 pub mod error;
 pub mod keyspaces;
 mod leaders;
@@ -42,6 +43,8 @@ pub use builder::Builder;
 pub use bytes::Bytes;
 #[doc(inline)]
 pub use client::Client;
+#[doc(hidden)]
+pub use compat::*;
 #[doc(inline)]
 pub use error::{Error, QuorumNotMet, Result};
 #[doc(inline)]
@@ -53,13 +56,13 @@ pub use outcome::{Outcome, ReadOptions, Reason, WriteOptions};
 #[doc(inline)]
 pub use retry::{Backoff, Never, RetryPolicy};
 #[doc(inline)]
-pub use rkv_quorum::outcome::{ReplicaResult as Replica, ResultWord};
+pub use rkv_quorum::outcome::{ReplicaResult as Replica, ReplicaStatus};
 #[doc(inline)]
 pub use rkv_quorum::tally::Role;
 #[doc(inline)]
 pub use rkv_ring::{NodeName, Partition};
 #[doc(inline)]
-pub use rkv_yielding::let_others_go;
+pub use rkv_yielding::yield_before_park;
 #[doc(inline)]
 pub use service::{Located, Service};
 #[doc(inline)]

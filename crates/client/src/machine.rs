@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rkv_messages::MAX_BODY;
 #[doc(hidden)]
-pub use rkv_messages::machine::Ask;
+pub use rkv_messages::machine::MachineRequest;
 use rkv_ring::NodeName;
 use tokio::time::{Instant, sleep};
 
@@ -21,6 +21,9 @@ use crate::error::{Error, Result};
 use crate::keyspaces::Shard;
 use crate::strong::Data;
 use crate::typed::{decode, encode};
+
+#[doc(hidden)]
+pub use crate::compat::machine_names::*;
 
 /// Interval between checks whether a leadership transfer has completed.
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -286,15 +289,16 @@ pub struct Replicated<M> {
 impl<M: Machine> Replicated<M> {
     /// Applies a command and returns its reply.
     pub async fn write(&self, command: M::Command) -> Result<M::Reply> {
-        self.ask(Ask::Write(command), self.all.timeout).await
+        self.ask(MachineRequest::Write(command), self.all.timeout)
+            .await
     }
 
     /// Evaluates a query. With Raft, the result reflects every command that was acknowledged before
     /// the call.
     pub async fn read(&self, query: M::Query) -> Result<M::Answer> {
         let ask = match self.is_stale {
-            true => Ask::Stale(query),
-            false => Ask::Read(query),
+            true => MachineRequest::Stale(query),
+            false => MachineRequest::Read(query),
         };
         self.ask(ask, self.all.timeout).await
     }
@@ -318,7 +322,7 @@ impl<M: Machine> Replicated<M> {
 
     /// Returns the leader's node, waiting for an election if necessary.
     pub async fn leader(&self) -> Result<NodeName> {
-        self.ask(Ask::Leader(()), self.all.timeout).await
+        self.ask(MachineRequest::Leader(()), self.all.timeout).await
     }
 
     /// Transfers leadership to the replica on node `to`, for example before maintenance. `None`
@@ -334,14 +338,24 @@ impl<M: Machine> Replicated<M> {
             left => Ok(Some(left.max(Duration::from_millis(1)))),
         };
         loop {
-            let new_leader: NodeName = self.ask(Ask::HandOver(to.cloned()), left()?).await?;
+            let new_leader: NodeName = self
+                .ask(MachineRequest::HandOver(to.cloned()), left()?)
+                .await?;
             for _ in 0..MAX_TRANSFER_POLLS {
-                if self.ask::<NodeName>(Ask::Leader(()), left()?).await? == new_leader {
+                if self
+                    .ask::<NodeName>(MachineRequest::Leader(()), left()?)
+                    .await?
+                    == new_leader
+                {
                     // The same request to the new leader pins leadership there, unless the
                     // balancer has moved it in between.
-                    let pin = Ask::HandOver(Some(new_leader.clone()));
+                    let pin = MachineRequest::HandOver(Some(new_leader.clone()));
                     self.ask::<NodeName>(pin, left()?).await?;
-                    if self.ask::<NodeName>(Ask::Leader(()), left()?).await? == new_leader {
+                    if self
+                        .ask::<NodeName>(MachineRequest::Leader(()), left()?)
+                        .await?
+                        == new_leader
+                    {
                         return Ok(new_leader);
                     }
                 }
@@ -352,10 +366,10 @@ impl<M: Machine> Replicated<M> {
 
     async fn ask<T: Data>(
         &self,
-        ask: Ask<M::Command, M::Query>,
+        ask: MachineRequest<M::Command, M::Query>,
         timeout: Option<Duration>,
     ) -> Result<T> {
-        let is_repeatable = !matches!(ask, Ask::Write(_));
+        let is_repeatable = !matches!(ask, MachineRequest::Write(_));
         let (service, command) = (self.all.name.to_string(), encode(&ask)?);
         if command.len() > MAX_BODY / 2 {
             let message = format!("the command is too large: {} bytes", command.len());

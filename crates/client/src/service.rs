@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rkv_messages::machine::BODY_FROM;
+use rkv_messages::machine::MAX_HEADER_COMMAND_BYTES;
 use rkv_messages::request::{Reply, Request};
-use rkv_quorum::outcome::{ReplicaResult, ResultWord};
+use rkv_quorum::outcome::{ReplicaResult, ReplicaStatus};
 use rkv_ring::{NodeName, Partition};
 
 use crate::client::{Client, unexpected_reply};
@@ -89,7 +89,7 @@ impl Client {
             true => Bytes::copy_from_slice(service.as_bytes()),
             false => key.clone(),
         };
-        let is_long = name == "machine" && command.len() > BODY_FROM;
+        let is_long = name == "machine" && command.len() > MAX_HEADER_COMMAND_BYTES;
         let (command, value) = match is_long {
             true => (Bytes::new(), command),
             false => (command, Bytes::new()),
@@ -127,8 +127,9 @@ impl Client {
 
 fn located<V>(outcome: Outcome<V>) -> Result<Located<V>, Error> {
     let Outcome { value, result, .. } = outcome;
-    let has_answered =
-        |replica: &&ReplicaResult| matches!(replica.result, ResultWord::Ok | ResultWord::NotFound);
+    let has_answered = |replica: &&ReplicaResult| {
+        matches!(replica.result, ReplicaStatus::Ok | ReplicaStatus::NotFound)
+    };
     let first = result.iter().find(has_answered).or(result.first());
     let first = first.ok_or_else(|| Error::Protocol("the reply lists no replicas".to_owned()))?;
     Ok((value, first.node.clone(), first.partition))

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rkv_messages::request::{Reply, Request};
-use rkv_messages::siblings::{Asked, Deed, SIBLINGS_SERVICE, Told};
+use rkv_messages::siblings::{SIBLINGS_SERVICE, SiblingsOp, SiblingsReply, SiblingsRequest};
 
 use crate::client::{Client, unexpected_reply};
 use crate::error::{Error, Result};
@@ -58,11 +58,11 @@ impl Client {
         key: impl AsRef<[u8]>,
         options: &ReadOptions,
     ) -> Result<Outcome<Siblings>> {
-        let siblings_request = Asked {
+        let siblings_request = SiblingsRequest {
             n: options.n,
             answers: options.r,
             owners: options.pr,
-            ..self.siblings_request(Deed::Get, &Context::default())
+            ..self.siblings_request(SiblingsOp::Get, &Context::default())
         };
         let reply = self.run_siblings(
             key.as_ref(),
@@ -100,7 +100,7 @@ impl Client {
         context: &Context,
         options: &WriteOptions,
     ) -> Result<Outcome<Context>> {
-        let siblings_request = self.write_request(Deed::Put, context, options);
+        let siblings_request = self.write_request(SiblingsOp::Put, context, options);
         let reply = self.run_siblings(
             key.as_ref(),
             siblings_request,
@@ -114,13 +114,13 @@ impl Client {
     /// Deletes only the values that `context` covers.
     pub async fn delete_siblings(&self, key: impl AsRef<[u8]>, context: &Context) -> Result<()> {
         let options = WriteOptions::default();
-        let siblings_request = self.write_request(Deed::Delete, context, &options);
+        let siblings_request = self.write_request(SiblingsOp::Delete, context, &options);
         let reply = self.run_siblings(key.as_ref(), siblings_request, Bytes::new(), None);
         reply.await.map(drop)
     }
 
-    fn siblings_request(&self, deed: Deed, context: &Context) -> Asked {
-        Asked {
+    fn siblings_request(&self, deed: SiblingsOp, context: &Context) -> SiblingsRequest {
+        SiblingsRequest {
             deed,
             keyspace: self.space(),
             context: context.0.clone(),
@@ -131,8 +131,13 @@ impl Client {
         }
     }
 
-    fn write_request(&self, deed: Deed, context: &Context, options: &WriteOptions) -> Asked {
-        Asked {
+    fn write_request(
+        &self,
+        deed: SiblingsOp,
+        context: &Context,
+        options: &WriteOptions,
+    ) -> SiblingsRequest {
+        SiblingsRequest {
             ttl_ms: options.ttl.map(|ttl| ttl.as_millis() as u64),
             n: options.n,
             answers: options.w,
@@ -144,18 +149,18 @@ impl Client {
     async fn run_siblings(
         &self,
         key: &[u8],
-        siblings_request: Asked,
+        siblings_request: SiblingsRequest,
         value: Bytes,
         timeout: Option<Duration>,
-    ) -> Result<Told> {
+    ) -> Result<SiblingsReply> {
         let key = Bytes::copy_from_slice(key);
         let command = rmp_serde::to_vec_named(&siblings_request);
         let command = command.map_err(|error| Error::Value(error.to_string()))?;
         let operation = Operation {
             name: match siblings_request.deed {
-                Deed::Get => "get_siblings",
-                Deed::Put => "put_sibling",
-                Deed::Delete => "delete_siblings",
+                SiblingsOp::Get => "get_siblings",
+                SiblingsOp::Put => "put_sibling",
+                SiblingsOp::Delete => "delete_siblings",
             },
             key: key.clone(),
             request: Request::Custom {
@@ -165,7 +170,7 @@ impl Client {
             },
             value,
             leader_scope: None,
-            is_repeatable: siblings_request.deed == Deed::Get,
+            is_repeatable: siblings_request.deed == SiblingsOp::Get,
             timeout: self.within(timeout)?,
         };
         match self.run(&operation).await? {

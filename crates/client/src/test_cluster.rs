@@ -9,10 +9,10 @@ use std::net::UdpSocket;
 use std::ops::Range;
 use std::time::Duration;
 
-use rkv_messages::message::CopyState;
+use rkv_messages::message::ReplicaState;
 use rkv_ring::cluster::{AdminReply, AdminRequest};
-use rkv_ring::{KeyspaceChange, NodeName, Refusal, Status, keyspace};
-use rkv_server::{Node, Services, Settings, Switches, seen_by_groups};
+use rkv_ring::{AdminError, KeyspaceChange, NodeName, Status, keyspace};
+use rkv_server::{FaultSwitches, Node, Services, Settings, seen_by_groups};
 use rkv_storage::BackendKind;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -22,6 +22,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
 use crate::error::Error;
+
+#[doc(hidden)]
+pub use crate::compat::test_cluster_names::*;
 
 /// Timeout for convergence, admin requests and graceful stops.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,25 +51,25 @@ fn error(error: impl std::fmt::Display) -> TestClusterError {
 }
 
 /// Selects a node of a [`TestCluster`], by zero-based index or by name.
-pub trait Which {
+pub trait NodeSelector {
     /// Returns the node's index in `names`.
     #[doc(hidden)]
     fn place(&self, names: &[&str]) -> Option<usize>;
 }
 
-impl Which for usize {
+impl NodeSelector for usize {
     fn place(&self, names: &[&str]) -> Option<usize> {
         (*self < names.len()).then_some(*self)
     }
 }
 
-impl Which for &str {
+impl NodeSelector for &str {
     fn place(&self, names: &[&str]) -> Option<usize> {
         names.iter().position(|name| name == self)
     }
 }
 
-impl Which for &NodeName {
+impl NodeSelector for &NodeName {
     fn place(&self, names: &[&str]) -> Option<usize> {
         self.as_str().place(names)
     }
@@ -143,7 +146,7 @@ impl TestCluster {
     }
 
     /// Returns the alarms of a running node, as `rkv status` words them.
-    pub fn alarms(&self, node: impl Which) -> Result<Vec<String>> {
+    pub fn alarms(&self, node: impl NodeSelector) -> Result<Vec<String>> {
         let entry = &self.nodes[self.number(node)?];
         let Some(running) = &entry.running else {
             return Err(error(format!("{} is not running", entry.name)));
@@ -221,7 +224,7 @@ impl TestCluster {
 
     /// Kills a node as `kill -9` would: `kill(0)`, `kill("node1")`. Waits up to 5 s for the other
     /// nodes to detect the failure. Does nothing if the node is not running.
-    pub async fn kill(&mut self, node: impl Which) -> Result<()> {
+    pub async fn kill(&mut self, node: impl NodeSelector) -> Result<()> {
         let i = self.number(node)?;
         let Some(running) = self.member_mut(i)?.running.take() else {
             return Ok(());
@@ -243,7 +246,7 @@ impl TestCluster {
     }
 
     /// Stops a node as SIGTERM would: it redirects its clients and completes in-flight requests.
-    pub async fn stop(&mut self, node: impl Which) -> Result<()> {
+    pub async fn stop(&mut self, node: impl NodeSelector) -> Result<()> {
         let i = self.number(node)?;
         let Some(running) = self.member_mut(i)?.running.take() else {
             return Ok(());
@@ -258,7 +261,7 @@ impl TestCluster {
 
     /// Restarts a node with the same name and address, killing it first if it is running. Call
     /// [`settled`](TestCluster::settled) to wait until it has caught up.
-    pub async fn restart(&mut self, node: impl Which) -> Result<()> {
+    pub async fn restart(&mut self, node: impl NodeSelector) -> Result<()> {
         let i = self.number(node)?;
         self.kill(i).await?;
         self.run(i).await
@@ -279,7 +282,7 @@ impl TestCluster {
         }
     }
 
-    fn number(&self, node: impl Which) -> Result<usize> {
+    fn number(&self, node: impl NodeSelector) -> Result<usize> {
         let names: Vec<&str> = self.nodes.iter().map(|entry| entry.name.as_str()).collect();
         let found = node.place(&names);
         found.ok_or_else(|| TestClusterError(format!("there is no such node among {names:?}")))
@@ -326,7 +329,7 @@ impl TestCluster {
             }
             let report = engine.host().report();
             let is_catching_up =
-                |state| matches!(state, CopyState::CatchingUp | CopyState::Receiving);
+                |state| matches!(state, ReplicaState::CatchingUp | ReplicaState::Receiving);
             if report.copies.iter().any(|copy| is_catching_up(copy.state)) {
                 return Some(format!("replicas on {name} are catching up"));
             }
@@ -382,7 +385,7 @@ impl TestCluster {
         let address = entry.address.clone();
         let started = runtime.spawn(async move {
             let listener = TcpListener::bind(address).await.map_err(error)?;
-            let started = Node::start(&settings, listener, Switches::default());
+            let started = Node::start(&settings, listener, FaultSwitches::default());
             started.await.map_err(error)
         });
         let node = started.await.map_err(error)?;
@@ -401,7 +404,7 @@ impl TestCluster {
         let Some(running) = &self.nodes[i].running else {
             return Err(TestClusterError(format!("node {i} is not running")));
         };
-        let (sender, receiver) = oneshot::channel::<std::result::Result<AdminReply, Refusal>>();
+        let (sender, receiver) = oneshot::channel::<std::result::Result<AdminReply, AdminError>>();
         let done = Box::new(move |result| drop(sender.send(result)));
         running.node.engine().admin(request, done);
         match tokio::time::timeout(TIMEOUT, receiver).await {

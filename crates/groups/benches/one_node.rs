@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use rkv_groups::{AskId, Effect, Event, Groups, Identity, Request, View};
+use rkv_groups::{Effect, Event, Groups, Identity, Request, RequestId, View};
 use rkv_raft::Options;
 use rkv_resp::Protocol;
 use rkv_ring::keyspace::{Keyspace, KeyspaceChange, STRONG_NAME};
@@ -123,7 +123,7 @@ impl SingleNode {
         };
         self.asked += 1;
         let ask = Event::Ask {
-            ask: AskId(self.asked),
+            ask: RequestId(self.asked),
             keyspace: STRONG_NAME.to_owned(),
             request: request.into(),
             until_ms: u64::MAX,

@@ -10,16 +10,16 @@ mod outage;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use rkv_messages::groups::{Elsewhere, GroupAnswer, GroupMessage};
-use rkv_raft::{CommandId, Fault, GroupId, Site};
+use rkv_messages::groups::{GroupMessage, GroupReply, SlotOwner};
+use rkv_raft::{CommandId, Fault, GroupId, StoreAddress};
 use rkv_ring::NodeName;
 use rkv_ring::slot::SLOTS;
 
 use crate::cross_shard;
-use crate::event::{AskId, Effect, Failure, View};
+use crate::event::{Effect, Failure, RequestId, View};
 use crate::groups::Identity;
 use crate::outbox::Outbox;
-use crate::request::{Parcel, Request};
+use crate::request::{EncodedRequest, Request};
 use crate::request_batch::{PendingRequest, RequestBatch, take_replies};
 use crate::request_slots::{CROSSES_SLOTS, SlotSpan};
 use crate::routes::Routes;
@@ -65,7 +65,7 @@ pub(crate) struct Coordinator {
 }
 
 struct OpenRequest {
-    ask: AskId,
+    ask: RequestId,
     keyspace: String,
     body: Bytes,
     is_write: bool,
@@ -221,7 +221,7 @@ impl Coordinator {
     }
 
     /// Starts a single or batched request.
-    fn begin(&mut self, now: u64, request: Parcel, mut batch: Vec<PendingRequest>) {
+    fn begin(&mut self, now: u64, request: EncodedRequest, mut batch: Vec<PendingRequest>) {
         let until_ms = batch.iter().map(|it| it.until_ms).min();
         let Some((first, until_ms)) = batch.first().cloned().zip(until_ms) else {
             return;
@@ -368,7 +368,7 @@ impl Coordinator {
         now: u64,
         from: &NodeName,
         ((boot, number), attempt): ((u64, u64), u64),
-        answer: GroupAnswer,
+        answer: GroupReply,
         body: Bytes,
     ) {
         let open = self.open.get_mut(&number).filter(|_| boot == self.boot);
@@ -377,36 +377,36 @@ impl Coordinator {
         };
         let is_latest = open.tries as u64 == attempt;
         let (group, turn_ms) = (open.group.filter(|_| !open.is_stale), open.turn_ms());
-        let has_no_leader = matches!(answer, GroupAnswer::NotLeader { .. } | GroupAnswer::Unsure);
+        let has_no_leader = matches!(answer, GroupReply::NotLeader { .. } | GroupReply::Unsure);
         match answer {
             // A leader of an older version does not record that a blocked request timed out, so a
             // later attempt could still take an element.
-            GroupAnswer::Done if open.waits.is_some() && !is_latest => {}
-            GroupAnswer::Done => self.end(number, Ok(body)),
+            GroupReply::Done if open.waits.is_some() && !is_latest => {}
+            GroupReply::Done => self.end(number, Ok(body)),
             // The failure of an earlier attempt says nothing about the latest one.
             _ if !is_latest || open.at.is_none() => {}
             // A rejection is not logged, so it says nothing about an attempt at another node.
-            GroupAnswer::Refused { .. } if open.is_write && open.has_moved => {
+            GroupReply::Refused { .. } if open.is_write && open.has_moved => {
                 self.end(number, Err(Failure::Unknown));
             }
-            GroupAnswer::Refused { text } => self.end(number, Err(Failure::Refused(text))),
-            GroupAnswer::Waits => {
+            GroupReply::Refused { text } => self.end(number, Err(Failure::Refused(text))),
+            GroupReply::Waits => {
                 open.silence = Silence::Expected;
                 if open.waits.is_some() && !body.is_empty() {
                     open.body = body;
                 }
                 self.wake(number, now + POLL_INTERVAL_MS);
             }
-            GroupAnswer::Unsure => {
+            GroupReply::Unsure => {
                 open.give_up();
                 self.wake(number, now + turn_ms);
             }
-            GroupAnswer::WrongShard { slots, others } => {
+            GroupReply::WrongShard { slots, others } => {
                 open.at = None;
                 let (part_of, is_looping) = (open.part_of, open.tries % 4 == 0);
                 if let Some(group) = open.group {
                     let nodes = vec![from.clone()];
-                    let of = Elsewhere {
+                    let of = SlotOwner {
                         slots,
                         group,
                         nodes,
@@ -419,11 +419,11 @@ impl Coordinator {
                     None => self.wake(number, now),
                 }
             }
-            GroupAnswer::Busy => {
+            GroupReply::Busy => {
                 open.at = None;
                 self.wake(number, now + RETRY_MS);
             }
-            GroupAnswer::NotLeader { leader } => {
+            GroupReply::NotLeader { leader } => {
                 open.at = None;
                 // Pause periodically in case two nodes redirect to each other.
                 let is_news = leader.as_ref().is_some_and(|leader| leader != from);
@@ -455,7 +455,7 @@ impl Coordinator {
     }
 
     /// Cancels a blocked request whose client has disconnected.
-    pub(crate) fn forget(&mut self, ask: AskId, out: &mut Outbox) {
+    pub(crate) fn forget(&mut self, ask: RequestId, out: &mut Outbox) {
         let mut blocked = self.open.iter().filter(|(_, open)| open.waits.is_some());
         let Some((&number, _)) = blocked.find(|(_, open)| open.ask == ask) else {
             return;
@@ -523,7 +523,7 @@ impl Coordinator {
         &mut self,
         now: u64,
         view: Option<&View>,
-        me: &Site,
+        me: &StoreAddress,
         out: &mut Outbox,
         effects: &mut Vec<Effect>,
     ) {
@@ -685,7 +685,7 @@ impl Coordinator {
         number: u64,
         (group, part): (GroupId, Option<(u16, u16)>),
         view: &View,
-        me: &Site,
+        me: &StoreAddress,
         out: &mut Outbox,
     ) {
         let id = self.id(number, self.open[&number].waits);
@@ -750,7 +750,7 @@ impl Coordinator {
     }
 
     /// Asks the ring to list the keyspace's group. Nothing can be sent until it does.
-    fn request_listing(&mut self, now: u64, number: u64, me: &Site) {
+    fn request_listing(&mut self, now: u64, number: u64, me: &StoreAddress) {
         let keyspace = self.open[&number].keyspace.clone();
         let begun_at = self.begun_at.get(&keyspace);
         if begun_at.is_none_or(|at| now >= at + BEGIN_MS) {
@@ -778,7 +778,7 @@ fn held(keyspace: &str) -> String {
 fn in_turn(
     (group, row): (GroupId, &[NodeName]),
     view: &View,
-    me: &Site,
+    me: &StoreAddress,
     tries: usize,
     silent: Option<&NodeName>,
 ) -> NodeName {
@@ -840,7 +840,7 @@ mod tests {
 
     fn ask(coordinator: &mut Coordinator, number: u64, request: Request, until_ms: u64) {
         coordinator.ask(PendingRequest {
-            ask: AskId(number),
+            ask: RequestId(number),
             keyspace: "strong".to_owned(),
             request: request.into(),
             until_ms,
@@ -866,7 +866,7 @@ mod tests {
         );
         let from = "b".into();
         let text = "ERR too much".to_owned();
-        let refused = GroupAnswer::Refused { text };
+        let refused = GroupReply::Refused { text };
         coordinator.answered(2, &from, ((1, 2), 1), refused, Bytes::new());
         assert_eq!(
             settle(&mut coordinator, 2).len(),
@@ -875,19 +875,19 @@ mod tests {
         );
         for number in [3, 4] {
             let asked = ((1, number), 1);
-            coordinator.answered(3, &from, asked, GroupAnswer::Done, Bytes::new());
+            coordinator.answered(3, &from, asked, GroupReply::Done, Bytes::new());
         }
         let answered = settle(&mut coordinator, 3).into_iter();
         let answered = answered.filter_map(|effect| match effect {
             Effect::Answer { ask, result } => Some((ask, result)),
             _ => None,
         });
-        let expected = [2, 3].map(|number| (AskId(number), Ok(Bytes::new())));
+        let expected = [2, 3].map(|number| (RequestId(number), Ok(Bytes::new())));
         assert!(answered.eq(expected));
     }
 
     fn settle(coordinator: &mut Coordinator, now: u64) -> Vec<Effect> {
-        let me = Site {
+        let me = StoreAddress {
             node: "a".into(),
             store: StoreId(1),
         };
@@ -951,7 +951,7 @@ mod tests {
             Effect::Answer { ask, result } => Some((ask, result)),
             _ => None,
         });
-        assert!(results.eq([(AskId(2), Err(Failure::Unknown))]));
+        assert!(results.eq([(RequestId(2), Err(Failure::Unknown))]));
     }
 
     #[test]
@@ -960,7 +960,7 @@ mod tests {
         settle(&mut coordinator, 0);
         settle(&mut coordinator, ATTEMPT_TIMEOUT_MS);
         for _ in 0..2 {
-            let answer = GroupAnswer::NotLeader { leader: None };
+            let answer = GroupReply::NotLeader { leader: None };
             let first = ((1, 1), 1);
             coordinator.answered(ATTEMPT_TIMEOUT_MS, &"b".into(), first, answer, Bytes::new());
         }
@@ -983,7 +983,7 @@ mod tests {
         settle(&mut coordinator, 0);
         settle(&mut coordinator, ATTEMPT_TIMEOUT_MS);
         let text = "OOM".to_owned();
-        let (refused, second) = (GroupAnswer::Refused { text }, ((1, 1), 2));
+        let (refused, second) = (GroupReply::Refused { text }, ((1, 1), 2));
         coordinator.answered(
             ATTEMPT_TIMEOUT_MS,
             &"c".into(),
@@ -1016,11 +1016,19 @@ mod tests {
                 ATTEMPT_TIMEOUT_MS,
                 &from,
                 asked,
-                GroupAnswer::Done,
+                GroupReply::Done,
                 Bytes::new(),
             );
             let effects = settle(&mut coordinator, ATTEMPT_TIMEOUT_MS);
-            let is_over = |effect: &Effect| matches!(effect, Effect::Answer { ask: AskId(2), .. });
+            let is_over = |effect: &Effect| {
+                matches!(
+                    effect,
+                    Effect::Answer {
+                        ask: RequestId(2),
+                        ..
+                    }
+                )
+            };
             effects.iter().any(is_over)
         };
         assert!(!hears(1));

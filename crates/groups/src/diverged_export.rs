@@ -13,8 +13,8 @@ use bytes::{Bytes, BytesMut};
 use rkv_raft::GroupId;
 use rkv_resp::{Protocol, Reply, ReplyLimits, ReplyParser};
 use rkv_storage::Store;
-use rkv_types::place::key_of;
-use rkv_types::{Place, Table as _};
+use rkv_types::key_layout::key_of;
+use rkv_types::{KeyPrefix, Table as _};
 
 use crate::evaluate::{EvalContext, evaluate};
 use crate::overlay::StoredTable;
@@ -26,11 +26,11 @@ const PAGE_BYTES: usize = 1 << 20;
 /// Maximum number of elements in such a page.
 const MAX_PAGE_ELEMENTS: usize = 256;
 
-/// A callback that stores an [`Aside`] where operators can find it.
-pub type Keep = Arc<dyn Fn(Aside) + Send + Sync>;
+/// A callback that stores a [`DivergedExport`] where operators can find it.
+pub type ExportSink = Arc<dyn Fn(DivergedExport) + Send + Sync>;
 
 /// The data of a stale replica, ready for export. The replica is kept until the export completes.
-pub struct Aside {
+pub struct DivergedExport {
     /// The keyspace.
     pub keyspace: String,
     /// The group of the stale replica.
@@ -73,7 +73,7 @@ fn texts(reply: Reply) -> Vec<Bytes> {
     }
 }
 
-impl Aside {
+impl DivergedExport {
     /// Returns whether the data is state machine state, which Redis clients cannot write.
     pub fn is_machine(&self) -> bool {
         self.held.is_machine || self.held.one.is_some()
@@ -98,7 +98,7 @@ impl ReplicaData {
             put(out, &["SET".into(), name.clone(), state.clone()])?;
             return Ok(1);
         }
-        let (place, mut slot, mut keys) = (Place::default(), 0, 0);
+        let (place, mut slot, mut keys) = (KeyPrefix::default(), 0, 0);
         let stored = self.stored();
         while let Some(next) = stored.next_slot(place, slot).map_err(unreadable)? {
             let (from, to) = place.heads(next, 0);

@@ -6,11 +6,11 @@ use rkv_resp::command::by_text;
 use rkv_resp::{CommandError, Reply, integer};
 use rkv_ring::Slot;
 use rkv_ring::slot::SLOTS;
-use rkv_scripts::{Ended, Script, Scripts};
+use rkv_scripts::{Aborted, Script, Scripts};
 use rkv_types::command::Keys;
 use rkv_types::{
-    Context, Evaluation, EventClasses, KeyEvent, KnownBlocks, Limits, Nothing, Place, Spec, Table,
-    Unreadable,
+    BlockCache, Context, EmptyTable, Evaluation, EventClasses, KeyEvent, KeyPrefix, Limits,
+    ReadError, Spec, Table,
 };
 
 use crate::keyspace_commands::KeyspaceCommand;
@@ -79,7 +79,7 @@ pub(crate) struct Evaluated {
     /// See [`rkv_types::Outcome::next_args`].
     pub(crate) next_args: Option<Vec<Bytes>>,
     /// Cached sorted set blocks, excluding those that the request wrote.
-    pub(crate) blocks: KnownBlocks,
+    pub(crate) blocks: BlockCache,
 }
 
 /// Lower bound of the size limit for one log entry, in bytes.
@@ -147,10 +147,10 @@ fn places(request: &Request, stored: &StoredTable<'_>) -> Vec<Option<Bytes>> {
         key.filter(|_| std::mem::replace(&mut last, key) != key)
     });
     let keys = Vec::from_iter(keys);
-    let bytes = |key: &&Bytes| Place::head_bytes(key);
+    let bytes = |key: &&Bytes| KeyPrefix::head_bytes(key);
     let mut buffer = Vec::with_capacity(keys.iter().flatten().map(bytes).sum());
     for key in keys.iter().flatten() {
-        Place::default().put_head(&mut buffer, key);
+        KeyPrefix::default().put_head(&mut buffer, key);
     }
     let mut buffer = Bytes::from(buffer);
     let place = |key: &Option<&Bytes>| Some(buffer.split_to(bytes(key.as_ref()?)));
@@ -168,7 +168,7 @@ pub(crate) fn evaluate(
     setting: EvalContext,
     scripts: Option<&mut Scripts>,
 ) -> Result<Evaluated, String> {
-    let blocks = KnownBlocks::default();
+    let blocks = BlockCache::default();
     evaluate_knowing(request, layers, stored, setting, scripts, blocks)
 }
 
@@ -179,7 +179,7 @@ pub(crate) fn evaluate_knowing(
     stored: &StoredTable<'_>,
     setting: EvalContext,
     mut scripts: Option<&mut Scripts>,
-    blocks: KnownBlocks,
+    blocks: BlockCache,
 ) -> Result<Evaluated, String> {
     let below = Layered {
         layers,
@@ -267,7 +267,7 @@ impl<'a> Run<'a> {
         &mut self,
         args: &[Bytes],
         scripts: Option<&mut Scripts>,
-    ) -> Result<Reply, Unreadable> {
+    ) -> Result<Reply, ReadError> {
         let Some(own) = KeyspaceCommand::find(args) else {
             return self.evaluate(args);
         };
@@ -345,7 +345,7 @@ impl<'a> Run<'a> {
     }
 
     /// Evaluates a command on specific keys.
-    fn evaluate(&mut self, args: &[Bytes]) -> Result<Reply, Unreadable> {
+    fn evaluate(&mut self, args: &[Bytes]) -> Result<Reply, ReadError> {
         let spec = match rkv_types::command::find(args) {
             Ok(spec) => spec,
             Err(error) => return Ok(error.into()),
@@ -406,7 +406,7 @@ impl<'a> Run<'a> {
         only_reads: bool,
         rules: Option<Rules>,
         scripts: &mut Scripts,
-    ) -> Result<Reply, Unreadable> {
+    ) -> Result<Reply, ReadError> {
         let Some(count) = integer::parse(&args[2]) else {
             return Ok(CommandError::NotInteger.into());
         };
@@ -471,11 +471,11 @@ impl<'a> Run<'a> {
                 self.setting.seed = setting.seed;
                 reply
             }
-            Err(Ended(text)) => Reply::error(text),
+            Err(Aborted(text)) => Reply::error(text),
         })
     }
 
-    fn command_of_script(&mut self, args: &[Bytes], only_reads: bool) -> Result<Reply, Unreadable> {
+    fn command_of_script(&mut self, args: &[Bytes], only_reads: bool) -> Result<Reply, ReadError> {
         let own = KeyspaceCommand::find(args);
         let found = match own {
             Some(own) => own.check(args).map(|()| own.writes()),
@@ -543,7 +543,7 @@ impl<'a> Run<'a> {
     }
 
     /// Evaluates WATCH and returns its token.
-    fn watch(&mut self, keys: &[Bytes]) -> Result<Reply, Unreadable> {
+    fn watch(&mut self, keys: &[Bytes]) -> Result<Reply, ReadError> {
         let mut ends_ms = Vec::with_capacity(keys.len());
         for key in keys {
             let end = self.evaluate(&[Bytes::from_static(b"pexpiretime"), key.clone()])?;
@@ -574,7 +574,10 @@ impl<'a> Run<'a> {
             last_id: self.on.last_id(),
             ..self.setting
         };
-        let before = std::mem::replace(&mut self.on, Evaluation::new(&Nothing, setting.context()));
+        let before = std::mem::replace(
+            &mut self.on,
+            Evaluation::new(&EmptyTable, setting.context()),
+        );
         self.done.bytes += before.bytes();
         self.done.ended_ms = self.done.ended_ms.max(before.finish().ended_ms);
         self.done.empties = true;

@@ -11,17 +11,20 @@ use rkv_ring::{ClusterId, Epoch, NodeName};
 use rkv_storage::{Batch, Error, Scan};
 use rkv_types::{EventClasses, KeyEvent};
 
-use crate::job::{Job, Worked};
-use crate::machine::Later;
-use crate::request::Parcel;
+use crate::job::{Job, JobResult};
+use crate::machine::SideEffect;
+use crate::request::EncodedRequest;
+
+#[doc(hidden)]
+pub use crate::compat::event_names::*;
 
 /// The caller's ID for a request, which is returned with the reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct AskId(pub u64);
+pub struct RequestId(pub u64);
 
 /// One group that the ring lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedGroup {
     /// The keyspace that it serves.
     pub keyspace: String,
     /// Its id.
@@ -33,7 +36,7 @@ pub struct Listed {
     /// Its preference list, without duplicates.
     pub row: Vec<NodeName>,
     /// The split or merge that the ring requests, with the number of that request.
-    pub wish: Option<(u32, Wished)>,
+    pub wish: Option<(u32, ShardPlan)>,
     /// Whether it is the result of a pending split and may not exist yet.
     pub is_expected: bool,
     /// The keyspace's policy for splits and merges.
@@ -44,7 +47,7 @@ pub struct Listed {
 
 /// A split or merge that the ring requests of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wished {
+pub enum ShardPlan {
     /// Move the slots from `at` onwards to a new group.
     Split {
         /// The first slot of the new group.
@@ -76,7 +79,7 @@ pub struct View {
     /// Recently force-removed nodes, which may still be running.
     pub removed: BTreeSet<NodeName>,
     /// The groups that the ring lists.
-    pub groups: Vec<Listed>,
+    pub groups: Vec<ListedGroup>,
     /// A group up to this number whose keyspace is not in `keyspaces` has been dropped.
     pub highest: u64,
     /// The current or future group numbers of the strong keyspaces.
@@ -122,22 +125,22 @@ pub enum Event {
     /// A client request to a keyspace. Completes with [`Effect::Answer`].
     Ask {
         /// The request's ID.
-        ask: AskId,
+        ask: RequestId,
         /// The keyspace's name.
         keyspace: String,
         /// The encoded request.
-        request: Parcel,
+        request: EncodedRequest,
         /// Its deadline.
         until_ms: u64,
     },
     /// The client of a blocked request has disconnected, so the request must not take an element.
-    Forget(AskId),
+    Forget(RequestId),
     /// An [`Effect::Evaluate`] has completed.
     Worked {
         /// The issuer of the job.
         by: Writer,
         /// The result of [`Job::run`].
-        worked: Box<Worked>,
+        worked: Box<JobResult>,
     },
     /// Starts or stops rejecting client writes. They are rejected while this node is joining
     /// another cluster, where its keys would be lost.
@@ -206,7 +209,7 @@ pub enum Effect {
         job: Box<Job>,
     },
     /// Run a side effect of a state machine command, on the leader that accepted the command.
-    Run(Later),
+    Run(SideEffect),
     /// Publish the keyspace events of a committed entry.
     Notify {
         /// The keyspace's name.
@@ -228,7 +231,7 @@ pub enum Effect {
     /// Complete a request.
     Answer {
         /// The request's ID.
-        ask: AskId,
+        ask: RequestId,
         /// The encoded [`crate::Replies`], or the reason for the failure.
         result: Result<Bytes, Failure>,
     },
@@ -261,7 +264,7 @@ pub(crate) mod tests {
 
     /// Returns the view of node a, with peers b and c and these shards of the keyspace `strong`.
     pub(crate) fn view_of(shards: &[(u16, u16, GroupId)]) -> View {
-        let listed = |(first, end, group): &(u16, u16, GroupId)| Listed {
+        let listed = |(first, end, group): &(u16, u16, GroupId)| ListedGroup {
             keyspace: "strong".to_owned(),
             group: *group,
             slots: (*first, *end),

@@ -1,17 +1,17 @@
 //! Lists a node's groups from the ring's table of keyspaces.
 
 use rkv_raft::{GroupId, StoreId};
-use rkv_ring::keyspace::{Keyspace, ListedShard, Wish, group_number};
+use rkv_ring::keyspace::{Keyspace, ListedShard, ShardRequest, group_number};
 use rkv_ring::{ClusterId, Keyspaces, NodeName, Slot};
 
-use crate::event::{Listed, Wished};
+use crate::event::{ListedGroup, ShardPlan};
 
 /// Returns all groups of the keyspace table. `row` returns the preference list for a slot.
 pub fn listed(
     keyspaces: &Keyspaces,
     cluster: ClusterId,
     row: impl Fn(&Keyspace, Slot) -> Vec<NodeName>,
-) -> Vec<Listed> {
+) -> Vec<ListedGroup> {
     let all = keyspaces.all().flat_map(|(number, keyspace)| {
         let shards = keyspace.shards(number);
         let group = |of: u32| {
@@ -26,20 +26,20 @@ pub fn listed(
         let wished = |shard: &ListedShard<'_>| {
             let (id, wish) = shard.wish.filter(|_| !shard.is_expected)?;
             let wished = match wish {
-                Wish::Split { at, .. } => Wished::Split {
+                ShardRequest::Split { at, .. } => ShardPlan::Split {
                     at: *at,
                     into: group(id),
                 },
-                Wish::Merge { left, right } if group(*left).number == shard.number => {
-                    Wished::Absorb {
+                ShardRequest::Merge { left, right } if group(*left).number == shard.number => {
+                    ShardPlan::Absorb {
                         right: group(*right),
                     }
                 }
-                Wish::Merge { left, .. } => Wished::Yield { left: group(*left) },
+                ShardRequest::Merge { left, .. } => ShardPlan::Yield { left: group(*left) },
             };
             Some((id, wished))
         };
-        let listed = shards.iter().map(|shard| Listed {
+        let listed = shards.iter().map(|shard| ListedGroup {
             keyspace: keyspace.name.clone(),
             group: GroupId {
                 cluster,
@@ -56,7 +56,7 @@ pub fn listed(
             policy: keyspace.policy,
             shards: keyspace.shard_count(),
         });
-        listed.collect::<Vec<Listed>>()
+        listed.collect::<Vec<ListedGroup>>()
     });
     all.collect()
 }

@@ -30,26 +30,27 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::groups::{GroupAnswer, GroupMessage, Hello, Letter};
+use rkv_messages::groups::{GroupMessage, GroupReply, Hello, RaftEnvelope};
 use rkv_raft::{
-    Delivery, Event as Happens, GroupId, Message, Options, ReplicaId, Saved, Site, Stone, StoreId,
+    Delivery, Event as Happens, GroupId, Message, Options, PersistentState, ReplicaId,
+    ReplicaTombstone, StoreAddress, StoreId,
 };
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Scan, Store};
 use rkv_types::{EventClasses, Limits};
 
-pub use policy::MERGE_BYTES;
+pub use policy::MAX_MERGE_BYTES;
 pub use status::{Leaderless, Leaders};
 
 use crate::coordinator::Coordinator;
-use crate::diverged_export::Keep;
+use crate::diverged_export::ExportSink;
 use crate::event::{Effect, Event, View, Writer};
 use crate::layout;
 use crate::machine::Machines;
 use crate::opening;
 use crate::outbox::Outbox;
 use crate::prefixes::Prefixes;
-use crate::replica::{Glance, Opening, Replica, ReplicaContext, ReplicaRecord};
+use crate::replica::{Opening, Replica, ReplicaContext, ReplicaRecord, ReplicaStatus};
 use crate::request_batch::PendingRequest;
 use crate::state::places;
 use balance::Balance;
@@ -58,6 +59,9 @@ use relay::Relays;
 use removed_nodes::RemovedNodes;
 use shards::Shards;
 use stale_generation::ExportState;
+
+#[doc(hidden)]
+pub use crate::compat::groups_names::*;
 
 /// Interval of periodic maintenance, which handles lost messages and unsynced state.
 const MAINTENANCE_MS: u64 = 1_000;
@@ -83,7 +87,7 @@ pub struct Identity {
 
 /// Counts of a node's replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Figures {
+pub struct ReplicaCounts {
     /// All replicas.
     pub replicas: usize,
     /// Voters in groups that are not in a joint configuration.
@@ -94,10 +98,10 @@ pub struct Figures {
 
 /// The groups of one node.
 pub struct Groups {
-    me: Site,
+    me: StoreAddress,
     store: Arc<dyn Store>,
     replicas: BTreeMap<GroupId, Replica>,
-    tombstones: BTreeMap<GroupId, Stone>,
+    tombstones: BTreeMap<GroupId, ReplicaTombstone>,
     prefixes: Prefixes,
     coordinator: Coordinator,
     view: Option<Arc<View>>,
@@ -123,7 +127,7 @@ pub struct Groups {
     /// See [`Event::AcceptLoss`].
     accepted: BTreeSet<GroupId>,
     /// See [`Groups::keeps_asides`].
-    keep: Option<Keep>,
+    keep: Option<ExportSink>,
     /// Exports in progress.
     asides: BTreeMap<GroupId, ExportState>,
     /// Maps a replica's group to the next generation, which inherits its data.
@@ -182,7 +186,7 @@ impl Groups {
         }
         let prefixes = Prefixes::open(store.clone(), used.into_iter())?;
         let mut groups = Groups {
-            me: Site {
+            me: StoreAddress {
                 node: identity.node.clone(),
                 store: id,
             },
@@ -246,7 +250,7 @@ impl Groups {
         Ok(())
     }
 
-    fn opening(&mut self, of: GroupId, which: ReplicaRecord, saved: Saved) -> Opening {
+    fn opening(&mut self, of: GroupId, which: ReplicaRecord, saved: PersistentState) -> Opening {
         self.lives += 1;
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005) + 1;
         Opening {
@@ -286,7 +290,7 @@ impl Groups {
         let site = self.me.clone();
         let id = ReplicaId { site, number };
         let prefix = self.prefixes.allocate();
-        let opening = self.opening(of, ReplicaRecord { id, prefix }, Saved::default());
+        let opening = self.opening(of, ReplicaRecord { id, prefix }, PersistentState::default());
         match Replica::create(self.store.clone(), opening, now) {
             Ok(replica) => self.add(replica, now),
             Err(error) => {
@@ -344,7 +348,7 @@ impl Groups {
     }
 
     /// Returns the status of each running local replica.
-    pub fn glances(&self) -> impl Iterator<Item = Glance> {
+    pub fn glances(&self) -> impl Iterator<Item = ReplicaStatus> {
         self.replicas.values().filter_map(Replica::glance)
     }
 
@@ -362,12 +366,12 @@ impl Groups {
     }
 
     /// Returns the replica counts.
-    pub fn figures(&self) -> Figures {
+    pub fn figures(&self) -> ReplicaCounts {
         let count = |is: fn(&Replica) -> bool| {
             let found = self.replicas.values().filter(|replica| is(replica));
             found.count()
         };
-        Figures {
+        ReplicaCounts {
             replicas: count(Replica::holds),
             voters: count(Replica::votes),
             leaders: count(Replica::leads),
@@ -550,11 +554,11 @@ impl Groups {
                 });
                 if taken.is_none() {
                     let answer = match self.shards.heir(group) {
-                        Some(heir) => GroupAnswer::WrongShard {
+                        Some(heir) => GroupReply::WrongShard {
                             slots: (0, 0),
                             others: vec![heir.clone()],
                         },
-                        None => GroupAnswer::NotLeader { leader: None },
+                        None => GroupReply::NotLeader { leader: None },
                     };
                     let message = GroupMessage::Answer {
                         asked,
@@ -611,7 +615,7 @@ impl Groups {
 
     /// Delivers a Raft message to its replica. Returns `false` if `body` lacks its entries, and
     /// therefore those of all later messages.
-    fn read(&mut self, now: u64, mut letter: Letter, body: &mut Bytes) -> bool {
+    fn read(&mut self, now: u64, mut letter: RaftEnvelope, body: &mut Bytes) -> bool {
         let is_whole = letter.message.put_bodies(body);
         if is_whole && self.shards.is_founded(letter.group) {
             self.shards.keep(letter);
@@ -621,8 +625,8 @@ impl Groups {
         is_whole
     }
 
-    fn read_whole(&mut self, now: u64, letter: Letter) {
-        let Letter {
+    fn read_whole(&mut self, now: u64, letter: RaftEnvelope) {
+        let RaftEnvelope {
             group,
             from,
             to,
@@ -664,7 +668,7 @@ impl Groups {
             // A wiped store has a new identity and knows nothing of its predecessor's votes.
             return false;
         }
-        match Stone::receive(self.tombstones.get(&of), here, to.number) {
+        match ReplicaTombstone::receive(self.tombstones.get(&of), here, to.number) {
             Delivery::Deliver => true,
             Delivery::Drop => false,
             // This node would exit before the group could remove the new replica again.

@@ -12,6 +12,9 @@ use crate::overlay::{Layer, StoredTable};
 use crate::prefix_map::PrefixMap;
 use crate::request::Request;
 
+#[doc(hidden)]
+pub use crate::compat::job_names::*;
+
 /// A leader's appended but unapplied writes, with the resulting key count and last ID.
 #[derive(Clone)]
 pub(crate) struct Unapplied {
@@ -47,14 +50,14 @@ pub struct Job {
 }
 
 /// The result of a [`Job`].
-pub struct Worked {
+pub struct JobResult {
     pub(crate) number: u64,
     pub(crate) results: Vec<Result<Evaluated, String>>,
 }
 
 impl Job {
     /// Evaluates the requests in order. Each sees the writes of the earlier ones.
-    pub fn run(self, scripts: &mut Scripts) -> Worked {
+    pub fn run(self, scripts: &mut Scripts) -> JobResult {
         let Job {
             number,
             requests,
@@ -77,14 +80,14 @@ impl Job {
             Ok(evaluated)
         };
         let results = requests.iter().map(evaluate_one).collect();
-        Worked { number, results }
+        JobResult { number, results }
     }
 
     /// Returns the result for a job whose thread has failed.
-    pub(crate) fn failed(number: u64, requests: usize) -> Worked {
+    pub(crate) fn failed(number: u64, requests: usize) -> JobResult {
         let text = "ERR the script could not be run; none of its writes were applied";
         let results = (0..requests).map(|_| Err(text.to_owned())).collect();
-        Worked { number, results }
+        JobResult { number, results }
     }
 
     /// Returns the job's number and its number of requests.

@@ -41,7 +41,7 @@ pub(crate) enum KeyspaceCommand {
     Ping,
     /// ECHO
     Echo,
-    /// A request to a custom state machine; see [`crate::machine::Ask`].
+    /// A request to a custom state machine; see [`crate::machine::MachineCall`].
     Machine(MachineOp),
 }
 

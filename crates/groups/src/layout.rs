@@ -10,7 +10,7 @@ use rkv_raft::GroupId;
 use rkv_ring::ClusterId;
 use rkv_ring::slot::SLOTS;
 use rkv_storage::{Space, StoreKey};
-use rkv_types::Place;
+use rkv_types::KeyPrefix;
 
 /// Length of the space tag and group ID at the start of a store key.
 const GROUP_BYTES: usize = 1 + 16 + 8 + 4;
@@ -104,7 +104,7 @@ pub(crate) fn read(key: &[u8]) -> Option<(GroupId, Row, u64)> {
 
 /// Returns the key of a metadata record under a prefix.
 pub(crate) fn note(prefix: u32, note: Note, rest: &[u8]) -> Bytes {
-    let place = Place::default();
+    let place = KeyPrefix::default();
     let mut key = BytesMut::with_capacity(9 + rest.len());
     key.put_u8(place.space);
     key.put_u8(place.service);
@@ -133,7 +133,7 @@ pub(crate) const METADATA_KEY_BYTES: usize = 9;
 
 /// Returns the key range of all states on this node.
 pub(crate) fn states() -> (Bytes, Bytes) {
-    StoreKey::range(Space::Data, Place::default().service, 0..=u16::MAX)
+    StoreKey::range(Space::Data, KeyPrefix::default().service, 0..=u16::MAX)
 }
 
 /// Returns the slots in `first..=last` that can hold entries, including the metadata slot.
@@ -144,7 +144,7 @@ pub(crate) fn slots(first: u16, last: u16) -> impl Iterator<Item = u16> {
 
 /// Returns the two key ranges of a slot under a prefix: keys' metadata records, and elements.
 pub(crate) fn slot_ranges(slot: u16, prefix: u32) -> [(Bytes, Bytes); 2] {
-    let place = Place::default();
+    let place = KeyPrefix::default();
     [prefix, prefix | PARTS].map(|prefix| {
         let [high, low] = slot.to_be_bytes();
         let [a, b, c, d] = prefix.to_be_bytes();
@@ -161,7 +161,7 @@ pub(crate) fn prefix_of(key: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(number) & !PARTS)
 }
 
-/// Set in the prefix of every entry that is not a key's metadata record; see [`Place`].
+/// Set in the prefix of every entry that is not a key's metadata record; see [`KeyPrefix`].
 const PARTS: u32 = 1 << 31;
 
 #[cfg(test)]
@@ -189,9 +189,9 @@ mod tests {
     fn metadata_sorts_after_all_keys_of_its_prefix() {
         let (from, to) = states();
         let applied = note(5, Note::Applied, &[]);
-        let head = Place {
+        let head = KeyPrefix {
             plot: 5,
-            ..Place::default()
+            ..KeyPrefix::default()
         }
         .head(b"key");
         assert!(from <= head && head < applied && applied < to);

@@ -4,7 +4,7 @@
 //! effect once, at a single point between its request and its reply.
 //!
 //! [`Groups`] is a state machine that consumes [`Event`]s and produces [`Effect`]s. It reads the
-//! node's store and leaves the writes to its driver, [`Carrier`], which runs it on a thread.
+//! node's store and leaves the writes to its driver, [`Driver`], which runs it on a thread.
 //!
 //! Modules in reading order:
 //!
@@ -24,12 +24,13 @@
 //! - `outbox`: collects effects and batches messages.
 //! - `layout`, `opening`, `prefixes` and `prefix_map`: the layout in the store.
 //! - `diverged_export`: exports the data of a stale generation.
-//! - [`carrier`]: the driver.
+//! - [`driver`]: the driver.
 
-pub mod carrier;
+mod compat;
 mod coordinator;
 mod cross_shard;
 mod diverged_export;
+pub mod driver;
 mod evaluate;
 pub mod event;
 mod from_ring;
@@ -58,14 +59,16 @@ mod view;
 mod watches;
 mod write_queue;
 
-pub use carrier::{Carrier, Hand, Surroundings, Told};
-pub use diverged_export::{Aside, Keep};
-pub use event::{AskId, Effect, Event, Failure, Listed, View, Wished, Writer};
+#[doc(hidden)]
+pub use compat::*;
+pub use diverged_export::{DivergedExport, ExportSink};
+pub use driver::{Driver, Environment, GroupsStatus, InlineGuard};
+pub use event::{Effect, Event, Failure, ListedGroup, RequestId, ShardPlan, View, Writer};
 pub use from_ring::listed;
-pub use groups::{Figures, Groups, Identity, Leaderless, Leaders, MERGE_BYTES};
-pub use job::{Job, Worked};
+pub use groups::{Groups, Identity, Leaderless, Leaders, MAX_MERGE_BYTES, ReplicaCounts};
+pub use job::{Job, JobResult};
 pub use keyspace_commands::limited;
 pub use machine::{Machine, Machines};
-pub use replica::{Glance, Stop};
-pub use request::{Bundle, Parcel, Published, Replies, Request, serves};
+pub use replica::{ReplicaStatus, Stop};
+pub use request::{EncodedPipeline, EncodedRequest, Published, Replies, Request, serves};
 pub use request_slots::{CROSSES_SLOTS, crosses_slots, is_about_all, keys_of, slot_of};

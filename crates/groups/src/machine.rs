@@ -22,10 +22,13 @@ use bytes::Bytes;
 use rkv_ring::NodeName;
 use rkv_ring::keyspace::Settings;
 
-pub use ask::{Ask, answered};
+pub use ask::{MachineCall, answered};
+
+#[doc(hidden)]
+pub use crate::compat::machine_names::*;
 
 /// A side effect to run outside the state machine.
-pub type Later = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub type SideEffect = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The context of a command, which is identical on every replica.
 #[derive(Debug, Clone, Copy)]
@@ -48,7 +51,7 @@ pub struct Applied {
     /// The reply to the caller.
     pub reply: Bytes,
     /// Side effects, which run only on the leader that accepted the command.
-    pub later: Vec<Later>,
+    pub later: Vec<SideEffect>,
 }
 
 /// A replica's role in its group.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_raft::{GroupId, Saved, Stone, StoreId};
+use rkv_raft::{GroupId, PersistentState, ReplicaTombstone, StoreId};
 use rkv_storage::{Batch, Error, Store, StoreKey};
 use serde::de::DeserializeOwned;
 
@@ -15,9 +15,9 @@ use crate::state::corrupt;
 /// The stored records of one group.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
-    pub(crate) tombstone: Option<Stone>,
+    pub(crate) tombstone: Option<ReplicaTombstone>,
     pub(crate) which: Option<ReplicaRecord>,
-    pub(crate) saved: Saved,
+    pub(crate) saved: PersistentState,
     /// Whether entries were found.
     pub(crate) has_log: bool,
 }

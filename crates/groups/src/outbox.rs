@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use rkv_messages::groups::{GroupMessage, Letter};
+use rkv_messages::groups::{GroupMessage, RaftEnvelope};
 use rkv_raft::{GroupId, Message, ReplicaId, TrafficClass};
 use rkv_ring::NodeName;
 use rkv_storage::Batch;
@@ -13,7 +13,7 @@ use rkv_types::KeyEvent;
 use crate::event::{Effect, View, Writer};
 use crate::job::Job;
 use crate::layout;
-use crate::machine::Later;
+use crate::machine::SideEffect;
 use crate::routes::same_keyspace;
 
 /// Maximum size of the entries that share a message. None is acknowledged before all have arrived.
@@ -22,13 +22,13 @@ const BODY_BYTES: usize = 1 << 20;
 /// The collected effects of the replicas.
 #[derive(Default)]
 pub(crate) struct Outbox {
-    letters: BTreeMap<NodeName, Vec<Letter>>,
-    inquiries: Vec<Letter>,
+    letters: BTreeMap<NodeName, Vec<RaftEnvelope>>,
+    inquiries: Vec<RaftEnvelope>,
     messages: Vec<(NodeName, GroupMessage, Bytes)>,
     snapshots: Vec<(Writer, ReplicaId)>,
     writes: Vec<(Writer, Arc<Batch>, bool)>,
     jobs: Vec<(Writer, Job)>,
-    later: Vec<Later>,
+    later: Vec<SideEffect>,
     events: Vec<(GroupId, Vec<KeyEvent>)>,
 }
 
@@ -41,7 +41,7 @@ impl Outbox {
         message: Message,
     ) {
         let letters = self.letters.entry(to.site.node.clone()).or_default();
-        letters.push(Letter {
+        letters.push(RaftEnvelope {
             group,
             from: from.clone(),
             to: Some(to),
@@ -50,7 +50,7 @@ impl Outbox {
     }
 
     pub(crate) fn inquire(&mut self, group: GroupId, from: &ReplicaId) {
-        self.inquiries.push(Letter {
+        self.inquiries.push(RaftEnvelope {
             group,
             from: from.clone(),
             to: None,
@@ -77,7 +77,7 @@ impl Outbox {
     }
 
     /// Queues the side effects of a state machine command.
-    pub(crate) fn run(&mut self, later: Vec<Later>) {
+    pub(crate) fn run(&mut self, later: Vec<SideEffect>) {
         self.later.extend(later);
     }
 
@@ -137,7 +137,7 @@ impl Outbox {
 }
 
 /// Packs the Raft messages for one node into few batches, each of a single traffic class.
-fn bundle(mut letters: Vec<Letter>) -> Vec<(GroupMessage, Bytes)> {
+fn bundle(mut letters: Vec<RaftEnvelope>) -> Vec<(GroupMessage, Bytes)> {
     letters.sort_by_key(|letter| letter.message.class());
     let mut messages = Vec::new();
     let (mut together, mut body) = (Vec::new(), BytesMut::new());
@@ -161,18 +161,18 @@ fn bundle(mut letters: Vec<Letter>) -> Vec<(GroupMessage, Bytes)> {
 #[cfg(test)]
 mod tests {
     use rkv_messages::Lane;
-    use rkv_raft::{Append, Site, StoreId};
+    use rkv_raft::{Append, StoreAddress, StoreId};
 
     use super::*;
 
-    fn append(bytes: u32, is_bulk: bool) -> Letter {
+    fn append(bytes: u32, is_bulk: bool) -> RaftEnvelope {
         let lengths: Vec<u32> = (bytes > 0).then_some(bytes).into_iter().collect();
         let entry = |length: &u32| Bytes::from(vec![0; *length as usize]);
-        let site = Site {
+        let site = StoreAddress {
             node: "a".into(),
             store: StoreId(1),
         };
-        Letter {
+        RaftEnvelope {
             group: GroupId {
                 cluster: rkv_ring::ClusterId(1),
                 number: 1,

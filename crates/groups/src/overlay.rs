@@ -8,9 +8,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use rkv_storage::Store;
-use rkv_types::place::{put_replotted, replot, replotted, slot_of};
+use rkv_types::key_layout::{put_replotted, replot, replotted, slot_of};
 use rkv_types::{
-    Entry, Nothing, Place, Table, Unreadable, Write, WriteIndex, range_back_over, range_over,
+    EmptyTable, Entry, KeyPrefix, ReadError, Table, Write, WriteIndex, range_back_over, range_over,
 };
 
 use crate::prefix_map::PrefixMap;
@@ -179,8 +179,8 @@ pub(crate) struct StoredTable<'a> {
     pub(crate) prefix_map: &'a PrefixMap,
 }
 
-fn unreadable(error: impl std::fmt::Display) -> Unreadable {
-    Unreadable(error.to_string())
+fn unreadable(error: impl std::fmt::Display) -> ReadError {
+    ReadError(error.to_string())
 }
 
 fn plain((key, value): Entry) -> Entry {
@@ -211,10 +211,10 @@ impl StoredTable<'_> {
     /// Returns the first of `slots` that has keys under a prefix. Other prefixes are interleaved.
     fn first_used(
         &self,
-        place: Place,
+        place: KeyPrefix,
         slots: Range<u16>,
         prefix: u32,
-    ) -> Result<Option<u16>, Unreadable> {
+    ) -> Result<Option<u16>, ReadError> {
         let (_, end) = place.heads(slots.end - 1, 0);
         let end = replot(&end, prefix);
         let mut slot = slots.start;
@@ -238,14 +238,14 @@ impl StoredTable<'_> {
 }
 
 impl Table for StoredTable<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         match self.prefix_map.prefix_at(slot_of(key).0) {
             Some(prefix) => replotted(key, prefix, |key| self.store.get(key)).map_err(unreadable),
             None => Ok(None),
         }
     }
 
-    fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Unreadable> {
+    fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), ReadError> {
         match self.prefix_map.prefix_at(slot_of(key).0) {
             Some(prefix) => {
                 let seen = replotted(key, prefix, |key| self.store.look(key, see));
@@ -256,7 +256,7 @@ impl Table for StoredTable<'_> {
         Ok(())
     }
 
-    fn range(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, ReadError> {
         let Some((from, to)) = self.between(from, to) else {
             return Ok(Vec::new());
         };
@@ -265,7 +265,7 @@ impl Table for StoredTable<'_> {
     }
 
     /// Storage engines only scan forwards, so this reads the whole range, which is short.
-    fn range_back(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range_back(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, ReadError> {
         let Some((from, to)) = self.between(from, to) else {
             return Ok(Vec::new());
         };
@@ -274,7 +274,7 @@ impl Table for StoredTable<'_> {
         Ok(last.map(plain).collect())
     }
 
-    fn next_slot(&self, place: Place, slot: u16) -> Result<Option<u16>, Unreadable> {
+    fn next_slot(&self, place: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
         for (slots, prefix) in self.prefix_map.parts() {
             let slots = slot.max(slots.start)..slots.end;
             if !slots.is_empty()
@@ -303,21 +303,21 @@ impl Layered<'_> {
             stored: self.stored,
         };
         Some(match layer.empties() {
-            true => read(layer, &Nothing),
+            true => read(layer, &EmptyTable),
             false => read(layer, &below),
         })
     }
 }
 
 impl Table for Layered<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         match self.layers.iter().find_map(|layer| layer.get(key)) {
             Some(written) => Ok(written.clone()),
             None => self.stored.get(key),
         }
     }
 
-    fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Unreadable> {
+    fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), ReadError> {
         match self.layers.iter().find_map(|layer| layer.get(key)) {
             Some(written) => see(written.as_deref()),
             None => return self.stored.see(key, see),
@@ -325,21 +325,21 @@ impl Table for Layered<'_> {
         Ok(())
     }
 
-    fn range(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, ReadError> {
         let found = self.over_others(|layer, below| {
             range_over(below, |from, to| layer.range(from, to), (from, to), max)
         });
         found.unwrap_or_else(|| self.stored.range(from, to, max))
     }
 
-    fn range_back(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range_back(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, ReadError> {
         let found = self.over_others(|layer, below| {
             range_back_over(below, |from, to| layer.range(from, to), (from, to), max)
         });
         found.unwrap_or_else(|| self.stored.range_back(from, to, max))
     }
 
-    fn next_slot(&self, place: Place, slot: u16) -> Result<Option<u16>, Unreadable> {
+    fn next_slot(&self, place: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
         let (from, _) = place.heads(slot, 0);
         let mut min = None;
         for layer in self.layers {
@@ -367,7 +367,7 @@ mod tests {
     #[test]
     fn upper_layers_hide_lower_ones() {
         let store = Direct::new(std::sync::Arc::new(Memory::new()), Faults::default());
-        let key = |name: &str| Place::default().head(name.as_bytes());
+        let key = |name: &str| KeyPrefix::default().head(name.as_bytes());
         let value = |text: &'static str| Some(Bytes::from_static(text.as_bytes()));
         let mut batch = rkv_storage::Batch::default();
         batch.put(replot(&key("a"), 4), Bytes::from_static(b"store"));

@@ -165,7 +165,7 @@ mod tests {
     use rkv_storage::Faults;
     use rkv_storage::direct::Direct;
     use rkv_storage::memory::Memory;
-    use rkv_types::Place;
+    use rkv_types::KeyPrefix;
 
     use super::*;
 
@@ -180,9 +180,9 @@ mod tests {
         batch.ops.push(Prefixes::unused(PrefixRange::whole(mine)));
         for number in 0..2_000_u32 {
             let prefix = [3, mine, other][number as usize % 3];
-            let key = Place {
+            let key = KeyPrefix {
                 plot: prefix,
-                ..Place::default()
+                ..KeyPrefix::default()
             }
             .head(&number.to_be_bytes());
             batch.put(key, Bytes::new());

@@ -46,8 +46,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use rkv_raft::{
-    Effect, Event, Fault, Group, GroupId, Members, Message, Options, Position, Record, ReplicaId,
-    RequestId, Role, Saved, Site, Stone,
+    Effect, Event, Fault, Group, GroupId, Members, Message, Options, PersistentState, Position,
+    Record, ReplicaId, ReplicaTombstone, RequestId, Role, StoreAddress,
 };
 use rkv_ring::NodeName;
 use rkv_storage::{Batch, Error, Op, Store};
@@ -70,7 +70,7 @@ use leader::{LeaderRequest, LeaderState};
 pub(crate) use merge::Content as SealedState;
 use snapshot::{Incoming, Outgoing};
 pub(crate) use split::SplitChild;
-pub use status::Glance;
+pub use status::ReplicaStatus;
 use stop::Progress;
 pub use stop::Stop;
 
@@ -78,14 +78,14 @@ pub use stop::Stop;
 pub(crate) struct ReplicaContext<'a> {
     pub(crate) now: u64,
     pub(crate) prefixes: &'a mut Prefixes,
-    pub(crate) tombstones: &'a mut BTreeMap<GroupId, Stone>,
+    pub(crate) tombstones: &'a mut BTreeMap<GroupId, ReplicaTombstone>,
     pub(crate) out: &'a mut Outbox,
     /// Groups created by splits that are ready to be opened.
     pub(crate) ready_children: &'a mut Vec<GroupId>,
     pub(crate) limits: Limits,
     pub(crate) classes: EventClasses,
     /// The groups that the ring lists.
-    pub(crate) listed: &'a [crate::event::Listed],
+    pub(crate) listed: &'a [crate::event::ListedGroup],
     pub(crate) fault: Fault,
 }
 
@@ -160,7 +160,7 @@ const SECOND_VOTER_TIMEOUT_MS: u64 = 3_000;
 pub(crate) struct Opening {
     pub(crate) of: GroupId,
     pub(crate) which: ReplicaRecord,
-    pub(crate) saved: Saved,
+    pub(crate) saved: PersistentState,
     pub(crate) life: u64,
     pub(crate) seed: u64,
     pub(crate) options: Options,
@@ -360,9 +360,9 @@ impl Replica {
     /// Replaces the previous generation's records with this replica's initial ones, in one batch.
     pub(crate) fn takes_over(
         &mut self,
-        saved: &Saved,
+        saved: &PersistentState,
         old: GroupId,
-        tombstone: &Stone,
+        tombstone: &ReplicaTombstone,
         old_entries: Range<u64>,
     ) {
         let first = saved.base.at.index + 1;
@@ -415,7 +415,7 @@ impl Replica {
     }
 
     /// Returns the store address of the member on `node`, in the latest configuration.
-    pub(crate) fn site_of(&self, node: &NodeName) -> Option<Site> {
+    pub(crate) fn site_of(&self, node: &NodeName) -> Option<StoreAddress> {
         let members = self.group.status().members;
         let found = members.all().find(|id| id.site.node == *node);
         found.map(|id| id.site.clone())

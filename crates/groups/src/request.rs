@@ -8,6 +8,9 @@ use rkv_types::Spec;
 
 use crate::keyspace_commands::{KeyspaceCommand, MachineOp};
 
+#[doc(hidden)]
+pub use crate::compat::request_names::*;
+
 /// Initial capacity, enough for a pipeline of a few short commands.
 const FIRST_BYTES: usize = 512;
 
@@ -59,7 +62,7 @@ impl RequestTraits {
 
 /// An encoded request, with the properties that its coordinator needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Parcel {
+pub struct EncodedRequest {
     /// See [`Request::encode`].
     pub(crate) body: Bytes,
     /// The number of commands.
@@ -75,13 +78,13 @@ pub struct Parcel {
     pub(crate) is_stale: bool,
 }
 
-impl Parcel {
+impl EncodedRequest {
     /// Encodes one client's commands. The arguments correspond to the fields of [`Request`].
     pub fn of<'a>(
         protocol: Protocol,
         waits_ms: Option<u64>,
         commands: impl Iterator<Item = &'a Vec<Bytes>> + Clone,
-    ) -> Parcel {
+    ) -> EncodedRequest {
         let arg = |arg: &Bytes| arg.len() + 4;
         let bytes = |args: &Vec<Bytes>| 4 + args.iter().map(arg).sum::<usize>();
         let bytes: usize = commands.clone().map(bytes).sum();
@@ -97,7 +100,7 @@ impl Parcel {
             let own = traits.add(args);
             is_alone |= own.is_some_and(KeyspaceCommand::stands_alone);
         }
-        Parcel {
+        EncodedRequest {
             body: body.into(),
             commands: count,
             is_alone,
@@ -111,19 +114,19 @@ impl Parcel {
 
 /// A pipeline batch: one client's plain commands and scripts, encoded as they arrive.
 #[derive(Debug)]
-pub struct Bundle {
+pub struct EncodedPipeline {
     body: Vec<u8>,
     commands: usize,
     is_write: bool,
     has_scripts: bool,
 }
 
-impl Bundle {
+impl EncodedPipeline {
     /// Returns an empty batch whose replies use `protocol`.
-    pub fn new(protocol: Protocol) -> Bundle {
+    pub fn new(protocol: Protocol) -> EncodedPipeline {
         let mut body = Vec::with_capacity(FIRST_BYTES);
         body.put_u8(u8::from(protocol == Protocol::Resp3));
-        Bundle {
+        EncodedPipeline {
             body,
             commands: 0,
             is_write: false,
@@ -152,8 +155,8 @@ impl Bundle {
     }
 
     /// Takes the commands as one request. No command may be added afterwards.
-    pub fn finish(&mut self) -> Parcel {
-        Parcel {
+    pub fn finish(&mut self) -> EncodedRequest {
+        EncodedRequest {
             body: std::mem::take(&mut self.body).into(),
             commands: self.commands,
             is_alone: false,
@@ -177,7 +180,7 @@ fn put_command(body: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
     args.iter().for_each(|arg| put(body, arg.as_ref()));
 }
 
-impl Parcel {
+impl EncodedRequest {
     /// Decodes the commands.
     pub fn to_commands(&self) -> Vec<Vec<Bytes>> {
         let request = Request::decode(self.body.clone());
@@ -190,7 +193,7 @@ impl Parcel {
     }
 
     /// Returns whether both requests can be batched.
-    pub(crate) fn can_batch_with(&self, other: &Parcel) -> bool {
+    pub(crate) fn can_batch_with(&self, other: &EncodedRequest) -> bool {
         !self.is_alone
             && !other.is_alone
             && (self.is_write, self.is_long) == (other.is_write, other.is_long)
@@ -204,9 +207,9 @@ impl Parcel {
     }
 }
 
-impl From<Request> for Parcel {
-    fn from(request: Request) -> Parcel {
-        Parcel::of(request.protocol, request.waits_ms, request.commands.iter())
+impl From<Request> for EncodedRequest {
+    fn from(request: Request) -> EncodedRequest {
+        EncodedRequest::of(request.protocol, request.waits_ms, request.commands.iter())
     }
 }
 
@@ -389,7 +392,7 @@ impl Request {
 
     /// Encodes the request for the network.
     pub fn encode(&self) -> Bytes {
-        Parcel::of(self.protocol, self.waits_ms, self.commands.iter()).body
+        EncodedRequest::of(self.protocol, self.waits_ms, self.commands.iter()).body
     }
 
     /// Returns a copy of an encoded blocking request with the remaining timeout.

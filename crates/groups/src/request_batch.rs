@@ -6,8 +6,8 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::event::AskId;
-use crate::request::Parcel;
+use crate::event::RequestId;
+use crate::request::EncodedRequest;
 
 /// Maximum number of commands in a batch. A single request may be larger.
 const MAX_COMMANDS: usize = 512;
@@ -19,9 +19,9 @@ const MAX_DEADLINE_SPREAD_MS: u64 = 20;
 /// A client's request.
 #[derive(Debug, Clone)]
 pub(crate) struct PendingRequest {
-    pub(crate) ask: AskId,
+    pub(crate) ask: RequestId,
     pub(crate) keyspace: String,
-    pub(crate) request: Parcel,
+    pub(crate) request: EncodedRequest,
     pub(crate) until_ms: u64,
 }
 
@@ -74,7 +74,7 @@ impl RequestBatch {
     }
 
     /// Returns the batch as a single request.
-    pub(crate) fn request(&self) -> Parcel {
+    pub(crate) fn request(&self) -> EncodedRequest {
         let first = &self.all[0].request;
         if self.all.len() == 1 {
             return first.clone();
@@ -83,7 +83,7 @@ impl RequestBatch {
         body.extend_from_slice(&first.body);
         let others = self.all[1..].iter();
         others.for_each(|other| body.extend_from_slice(other.request.commands()));
-        Parcel {
+        EncodedRequest {
             body: body.freeze(),
             commands: self.commands,
             ..first.clone()
@@ -122,7 +122,7 @@ mod tests {
             waits_ms: None,
         };
         PendingRequest {
-            ask: AskId(ask),
+            ask: RequestId(ask),
             keyspace: "strong".to_owned(),
             request: request.into(),
             until_ms: 1_000 + ask,

@@ -3,17 +3,17 @@
 //! Groups know of a split or merge before the ring does. A group redirects a misrouted request to
 //! the new owner of the slots, and that route is kept until the ring changes.
 
-use rkv_messages::groups::Elsewhere;
+use rkv_messages::groups::SlotOwner;
 use rkv_raft::GroupId;
 use rkv_ring::NodeName;
 
-use crate::event::{Listed, View};
+use crate::event::{ListedGroup, View};
 
 /// The slots that groups have reported for themselves and for other groups.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
-    own: Vec<Elsewhere>,
-    others: Vec<Elsewhere>,
+    own: Vec<SlotOwner>,
+    others: Vec<SlotOwner>,
 }
 
 /// Returns whether both groups belong to the same keyspace.
@@ -33,7 +33,7 @@ impl Routes {
     }
 
     /// Records a redirect: the group's own slots, and the owners of its former slots.
-    pub(crate) fn learn(&mut self, of: Elsewhere, others: Vec<Elsewhere>) {
+    pub(crate) fn learn(&mut self, of: SlotOwner, others: Vec<SlotOwner>) {
         self.own.retain(|known| known.group != of.group);
         if of.slots.0 < of.slots.1 {
             self.own.push(of);
@@ -45,7 +45,7 @@ impl Routes {
     }
 
     /// The listed shards of a keyspace.
-    fn listed<'a>(view: &'a View, keyspace: &'a str) -> impl Iterator<Item = &'a Listed> {
+    fn listed<'a>(view: &'a View, keyspace: &'a str) -> impl Iterator<Item = &'a ListedGroup> {
         let listed = view.groups.iter();
         listed.filter(move |it| it.keyspace == keyspace && !it.is_expected)
     }
@@ -72,7 +72,7 @@ impl Routes {
         slot: u16,
     ) -> Option<(GroupId, (u16, u16))> {
         let kin = Routes::listed(view, keyspace).next()?.group;
-        let is_it = |it: &&Elsewhere| same_keyspace(it.group, kin) && has(it.slots, slot);
+        let is_it = |it: &&SlotOwner| same_keyspace(it.group, kin) && has(it.slots, slot);
         let told = self.own.iter().rev().find(is_it);
         let told = told.or_else(|| self.others.iter().rev().find(is_it));
         let told = told.map(|it| (it.group, it.slots));
@@ -110,7 +110,7 @@ mod tests {
             number: (1_u64 << 32) + number,
             generation: 1,
         };
-        let elsewhere = |first, end, number| Elsewhere {
+        let elsewhere = |first, end, number| SlotOwner {
             slots: (first, end),
             group: group(number),
             nodes: vec!["c".into()],

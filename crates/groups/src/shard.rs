@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use rkv_messages::groups::Elsewhere;
+use rkv_messages::groups::SlotOwner;
 use rkv_raft::GroupId;
 use rkv_ring::NodeName;
 use rkv_ring::slot::SLOTS;
@@ -29,7 +29,7 @@ pub(crate) struct Shard {
     pub(crate) changed_ms: u64,
     /// The owners of its former slots.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) gone: Vec<Elsewhere>,
+    pub(crate) gone: Vec<SlotOwner>,
     /// Set while it waits for its left neighbour to absorb it or decline, and serves nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sealed: Option<Seal>,
@@ -109,7 +109,7 @@ impl Shard {
             changed_ms: time_ms,
             ..Shard::of(at..self.end)
         };
-        self.gone.push(Elsewhere {
+        self.gone.push(SlotOwner {
             slots: (at, self.end),
             group,
             nodes,
@@ -126,7 +126,7 @@ impl Shard {
     /// Absorbs the right neighbour, including its merge decisions.
     pub(crate) fn absorb(&mut self, wish: u32, time_ms: u64, right: u64, shard: &Shard) {
         (self.end, self.changed_ms) = (shard.end, time_ms);
-        let is_behind = |gone: &&Elsewhere| gone.slots.0 >= shard.end;
+        let is_behind = |gone: &&SlotOwner| gone.slots.0 >= shard.end;
         self.gone.retain(|gone| is_behind(&gone));
         self.gone
             .extend(shard.gone.iter().filter(is_behind).cloned());

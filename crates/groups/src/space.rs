@@ -1,7 +1,7 @@
 //! Which commands a group accepts when its stores are full.
 
 use bytes::Bytes;
-use rkv_messages::groups::GroupAnswer;
+use rkv_messages::groups::GroupReply;
 use rkv_ring::NodeName;
 
 /// The free space of a group, as one replica knows it.
@@ -20,17 +20,17 @@ impl Space {
     }
 
     /// Returns the leader's reply to a request that adds data; `None` if it is accepted.
-    pub(crate) fn rejection(&self) -> Option<GroupAnswer> {
+    pub(crate) fn rejection(&self) -> Option<GroupReply> {
         if !self.is_exhausted() {
             // Leadership is about to move to a node that has space.
-            return self.is_local_full.then_some(GroupAnswer::Busy);
+            return self.is_local_full.then_some(GroupReply::Busy);
         }
         let nodes = Vec::from_iter(self.exhausted_on.iter().map(NodeName::as_str)).join(", ");
         let text = format!(
             "OOM command not allowed because the store is full on {nodes}; nothing was applied. \
              Delete keys, free disk space or raise limits.memory_bytes"
         );
-        Some(GroupAnswer::Refused { text })
+        Some(GroupReply::Refused { text })
     }
 }
 

@@ -88,7 +88,7 @@ impl State {
             let Some((last, _)) = page.last() else {
                 break;
             };
-            from = rkv_storage::order::after(last);
+            from = rkv_storage::key_encoding::after(last);
             for (key, value) in page {
                 if !sessions.load(&key[METADATA_KEY_BYTES..], value) {
                     return Err(corrupt("invalid session record"));

@@ -5,7 +5,7 @@
 //! each. A false positive only makes the client retry.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use rkv_types::place;
+use rkv_types::key_layout;
 
 const CELLS: usize = 4_096;
 
@@ -50,7 +50,7 @@ impl Changed {
 }
 
 fn cell(key: &[u8]) -> usize {
-    let [a, b, ..] = place::hash(key);
+    let [a, b, ..] = key_layout::hash(key);
     usize::from(u16::from_be_bytes([a, b])) % CELLS
 }
 

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use criterion::{Criterion, criterion_group, criterion_main};
-use rkv_kv::{Bounds, Engine, Keyspace, KvService, Surroundings, Write};
+use rkv_kv::{Environment, Keyspace, KvService, NodeCore, NodeLimits, Write};
 use rkv_messages::message::Message;
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_quorum::policy::{Defaults, GetOptions, PutOptions};
-use rkv_ring::cluster::{ClusterMessage, Event, Facts, Target};
+use rkv_ring::cluster::{ClusterMessage, Event, GossipState, Target};
 use rkv_ring::{Addresses, ClusterId, Incarnation, Member, NodeName, PartitionCount, Ring, Status};
 use rkv_storage::{BackendKind, Durability, Faults};
-use rkv_vnode::{Beginning, Fault, Host, Service, Settings, World};
+use rkv_vnode::{BootKind, Fault, Host, Service, Settings, World};
 
 /// The allocator that the `rkv` binary uses.
 #[global_allocator]
@@ -40,16 +40,16 @@ impl World for NullWorld {
     fn send(&self, _: &NodeName, _: Message) {}
 }
 
-impl Surroundings for NullWorld {
+impl Environment for NullWorld {
     fn tell_keeper(&self, _: Event) {}
     fn send_cluster(&self, _: Target, _: ClusterMessage) {}
-    fn publish(&self, _: Facts) {}
+    fn publish(&self, _: GossipState) {}
     fn adopted(&self, _: &Arc<Ring>) {}
     fn left(&self) {}
     fn warn(&self, _: String) {}
 }
 
-fn engine(dir: &std::path::Path) -> Arc<Engine> {
+fn engine(dir: &std::path::Path) -> Arc<NodeCore> {
     let world = Arc::new(NullWorld {
         started: Instant::now(),
     });
@@ -85,15 +85,15 @@ fn engine(dir: &std::path::Path) -> Arc<Engine> {
         store.expect("failed to start the store"),
         world.clone(),
         settings,
-        Beginning::Founded,
+        BootKind::Founded,
     );
-    Engine::start(
+    NodeCore::start(
         host.unwrap_or_else(|error| panic!("failed to open the vnode host: {error}")),
         world,
         Arc::new(Clock::new(257, 500)),
         Drift::new(500),
         Keyspace::default_with(Defaults::default()),
-        Bounds::default(),
+        NodeLimits::default(),
         257,
     )
 }

@@ -9,18 +9,18 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use bytes::{Bytes, BytesMut};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use parking_lot::Mutex;
-use rkv_kv::{Bounds, Engine, Heard, Keyspace, KvService, Surroundings, Write};
+use rkv_kv::{Environment, Keyspace, KvService, NodeCore, NodeLimits, SenderStatus, Write};
 use rkv_messages::codec::{Batch, Decoder, Limits};
 use rkv_messages::message::{Envelope, Message};
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_quorum::policy::{Defaults, GetOptions, PutOptions};
-use rkv_ring::cluster::{ClusterMessage, Event, Facts, Target};
+use rkv_ring::cluster::{ClusterMessage, Event, GossipState, Target};
 use rkv_ring::plan::{commit, stage_join};
 use rkv_ring::{
     Addresses, ClusterId, Incarnation, Member, NodeName, PartitionCount, Ring, Status, moves,
 };
 use rkv_storage::{BackendKind, Durability, Faults};
-use rkv_vnode::{Beginning, Fault, Host, Service, Settings, World};
+use rkv_vnode::{BootKind, Fault, Host, Service, Settings, World};
 
 /// The allocator that the `rkv` binary uses.
 #[global_allocator]
@@ -67,10 +67,10 @@ impl World for NodeWorld {
     }
 }
 
-impl Surroundings for NodeWorld {
+impl Environment for NodeWorld {
     fn tell_keeper(&self, _: Event) {}
     fn send_cluster(&self, _: Target, _: ClusterMessage) {}
-    fn publish(&self, _: Facts) {}
+    fn publish(&self, _: GossipState) {}
     fn adopted(&self, _: &Arc<Ring>) {}
     fn left(&self) {}
     fn warn(&self, text: String) {
@@ -118,7 +118,7 @@ fn ring() -> Ring {
 /// Three nodes and the messages in transit between them.
 struct Cluster {
     worlds: Vec<Arc<NodeWorld>>,
-    engines: Vec<Arc<Engine>>,
+    engines: Vec<Arc<NodeCore>>,
     buffer: BytesMut,
     decoder: Decoder,
 }
@@ -167,15 +167,15 @@ impl Cluster {
                 store.expect("failed to start the store"),
                 world.clone(),
                 settings,
-                Beginning::Founded,
+                BootKind::Founded,
             );
-            let engine = Engine::start(
+            let engine = NodeCore::start(
                 host.unwrap_or_else(|error| panic!("failed to open the vnode host: {error}")),
                 world.clone(),
                 clock,
                 Drift::new(500),
                 Keyspace::default_with(Defaults::default()),
-                Bounds::default(),
+                NodeLimits::default(),
                 boot(number),
             );
             for other in (0..NODES).filter(|other| *other != number) {
@@ -215,7 +215,7 @@ impl Cluster {
         while let Some(frame) = self.decoder.next(&mut self.buffer).expect("frames") {
             let envelope: Envelope = frame.into_message().expect("a message");
             let heard = engine.hears(&name, (incarnation(from), boot(from)), &envelope.message);
-            assert_eq!(heard, Heard::Itself);
+            assert_eq!(heard, SenderStatus::Itself);
             engine.message(&name, envelope);
         }
         true

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use rkv_ring::cluster::AdminReply;
-use rkv_ring::plan::Refusal;
+use rkv_ring::plan::AdminError;
 
-use crate::engine::Done;
+use crate::node_core::Done;
 
 /// Longer than any timeout of the ring state machine.
 const TIMEOUT_MS: u64 = 8_000;
 
-type Answer = Done<Result<AdminReply, Refusal>>;
+type Answer = Done<Result<AdminReply, AdminError>>;
 
 /// The deadline and callback of each pending request, by request ID.
 #[derive(Default)]
@@ -28,7 +28,7 @@ impl AdminRequests {
     }
 
     /// Completes a request, unless it has completed already.
-    pub(crate) fn answer(&self, id: u64, result: Result<AdminReply, Refusal>) {
+    pub(crate) fn answer(&self, id: u64, result: Result<AdminReply, AdminError>) {
         let pending = self.0.lock().remove(&id);
         if let Some((_, done)) = pending {
             done(result);
@@ -45,7 +45,7 @@ impl AdminRequests {
             late.map(|(id, _)| *id).collect()
         };
         for id in late {
-            self.answer(id, Err(Refusal::NoMajority));
+            self.answer(id, Err(AdminError::NoMajority));
         }
     }
 }
@@ -71,11 +71,11 @@ mod tests {
         };
         pending.add(1, 0, done());
         pending.add(2, 5_000, done());
-        pending.answer(1, Err(Refusal::NoMajority));
+        pending.answer(1, Err(AdminError::NoMajority));
         pending.fail_overdue(TIMEOUT_MS);
         assert_eq!(answers.load(Ordering::Relaxed), 1);
         pending.fail_overdue(5_000 + TIMEOUT_MS);
-        pending.answer(2, Err(Refusal::NoMajority));
+        pending.answer(2, Err(AdminError::NoMajority));
         assert_eq!(answers.load(Ordering::Relaxed), 2);
     }
 }

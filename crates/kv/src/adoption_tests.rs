@@ -6,9 +6,9 @@ use std::sync::mpsc::{self, TryRecvError};
 use rkv_quorum::Get;
 use rkv_quorum::policy::{GetOptions, GetPolicy};
 use rkv_ring::Epoch;
-use rkv_ring::keeper::Outward as _;
+use rkv_ring::driver::RingIo as _;
 
-use crate::coordinate::{Place, Times};
+use crate::coordinate::{KeyLocation, RequestTiming};
 use crate::test_node::{engine, ring};
 
 #[test]
@@ -25,7 +25,7 @@ fn request_started_with_stale_ring_is_rerouted_on_tick() {
     let preflist = before.preflist(before.ring().partition_of(slot));
     let defaults = &engine.default_keyspace().defaults;
     let policy = GetPolicy::new(&GetOptions::default(), defaults, 3).unwrap();
-    let times = Times {
+    let times = RequestTiming {
         now: engine.now(),
         until_ms: engine.now_ms() + 60_000,
     };
@@ -34,7 +34,7 @@ fn request_started_with_stale_ring_is_rerouted_on_tick() {
         tx.send(got.is_ok()).expect("receiver dropped");
     });
     let get = Get::new(policy, preflist);
-    let place = Place { slot, key };
+    let place = KeyLocation { slot, key };
     engine.coordinator().get(get, policy.r, place, times, done);
     assert_eq!(
         rx.try_recv(),

@@ -29,35 +29,41 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_messages::message::{Answer, Command, RequestId, Role};
-use rkv_quorum::{Ask, Clock, Draft, Get, GetOutcome, Object, Put, PutOutcome, PutPolicy, Stamp};
+use rkv_quorum::{
+    Clock, Get, GetOutcome, Object, Put, PutOutcome, PutPolicy, ReplicaRequestId, Timestamp,
+    WriteOp,
+};
 use rkv_ring::{NodeName, Preflist};
 use rkv_vnode::Router;
 use rkv_vnode::router::Route;
 use smallvec::SmallVec;
 
-use crate::engine::Done;
 use crate::error::KvError;
-use crate::figures::{Counters, End, Op, SAMPLE_INTERVAL};
+use crate::metrics::{Counters, Op, RequestResult, SAMPLE_INTERVAL};
+use crate::node_core::Done;
 use crate::replica::KV;
 
 use in_flight::{Event, InFlight, Machine, ONLY_ASK, Output, Table};
 use translate::{number_and_ask, wire_id, wire_role, within};
 
-pub use request::{Now, Place, Question, Reply, Times};
+pub use request::{KeyLocation, Now, Reply, RequestTiming, VnodeCommand};
+
+#[doc(hidden)]
+pub use crate::compat::coordinate_names::*;
 
 /// Number of independently locked request tables.
 const SHARDS: usize = 16;
 /// Maximum number of in-flight requests. Further requests fail immediately with BUSY.
-pub const MOST_REQUESTS: usize = 32_768;
+pub const MAX_REQUESTS: usize = 32_768;
 /// Maximum total size of the keys and values of in-flight requests. An empty table accepts a
 /// request of any size.
-pub const MOST_REQUEST_BYTES: usize = 512 << 20;
+pub const MAX_REQUEST_BYTES: usize = 512 << 20;
 /// How long gets avoid relying on an owner after it was slow enough to trigger a hedge.
 const SLOW_MS: u64 = 1_000;
-/// Number of low bits of a request ID that identify the sub-request ([`Ask`]).
+/// Number of low bits of a request ID that identify the sub-request ([`ReplicaRequestId`]).
 const ASK_BITS: u32 = 12;
 /// The sub-request number of fire-and-forget commands: hints and read repairs.
-const FIRE_AND_FORGET: Ask = Ask((1 << ASK_BITS) - 1);
+const FIRE_AND_FORGET: ReplicaRequestId = ReplicaRequestId((1 << ASK_BITS) - 1);
 /// Timeout that replicas apply to fire-and-forget commands.
 const FIRE_AND_FORGET_TIMEOUT_MS: u32 = 5_000;
 
@@ -123,15 +129,15 @@ impl Coordinator {
     /// Starts a put.
     pub fn put(
         &self,
-        (draft, stamp): (Draft, Stamp),
+        (draft, stamp): (WriteOp, Timestamp),
         policy: PutPolicy,
         preflist: &Arc<Preflist>,
-        place: Place,
-        times: Times,
+        place: KeyLocation,
+        times: RequestTiming,
         done: Done<Result<PutOutcome, KvError>>,
     ) {
         let op = match draft {
-            Draft::Tombstone | Draft::Part { body: None, .. } => Op::Delete,
+            WriteOp::Tombstone | WriteOp::Part { body: None, .. } => Op::Delete,
             _ => Op::Put,
         };
         let bytes = place.key.len() + draft.bytes();
@@ -152,8 +158,8 @@ impl Coordinator {
         &self,
         get: Get,
         r: u8,
-        place: Place,
-        times: Times,
+        place: KeyLocation,
+        times: RequestTiming,
         done: Done<Result<GetOutcome, KvError>>,
     ) {
         let request = InFlight {
@@ -169,14 +175,14 @@ impl Coordinator {
 
     /// Sends one command to a vnode on `to`. Calls `done` with the reply, or with `None` if the
     /// request times out, `to` becomes unreachable or the request table is full.
-    pub fn ask(&self, to: &NodeName, question: Question, now: Now, done: Done<Option<Reply>>) {
+    pub fn ask(&self, to: &NodeName, question: VnodeCommand, now: Now, done: Done<Option<Reply>>) {
         let (slot, key) = (question.slot, Bytes::new());
         let until_ms = now.ms() + question.timeout_ms;
         let request = InFlight {
             machine: Machine::Ask(to.clone(), Some(done)),
             op: Op::Other,
-            place: Place { slot, key },
-            times: Times { now, until_ms },
+            place: KeyLocation { slot, key },
+            times: RequestTiming { now, until_ms },
             bytes: 0,
             first_asks: 0,
         };
@@ -193,7 +199,7 @@ impl Coordinator {
             role: Role::Owner,
             within_ms: within(until_ms, now.ms()),
         };
-        let Question { command, body, .. } = question;
+        let VnodeCommand { command, body, .. } = question;
         if let Some((answer, body)) = self.router.deliver(&self.me, to, route, command, body) {
             self.answered(id, to, answer, body, now);
         }
@@ -214,7 +220,9 @@ impl Coordinator {
     pub fn node_lost(&self, node: &NodeName, undelivered: &[RequestId], now_ms: u64) {
         let lost = self.select(|request| {
             let of_node = request.awaited().into_iter().filter(|(to, _)| *to == node);
-            of_node.map(|(_, ask)| ask).collect::<SmallVec<[Ask; 2]>>()
+            of_node
+                .map(|(_, ask)| ask)
+                .collect::<SmallVec<[ReplicaRequestId; 2]>>()
         });
         for (number, ask) in lost {
             let sent = !undelivered.contains(&wire_id(number, ask));
@@ -268,7 +276,7 @@ impl Coordinator {
             return true;
         }
         drop(table);
-        self.counters.ended(request.op, End::Busy);
+        self.counters.ended(request.op, RequestResult::Busy);
         if let Some(completion) = request.busy(quorum) {
             completion.call_back();
         }
@@ -300,7 +308,7 @@ impl Coordinator {
         self.execute(number, op, times, &mut output, now);
     }
 
-    fn execute(&self, number: u64, op: Op, times: Times, output: &mut Output, now: Now) {
+    fn execute(&self, number: u64, op: Op, times: RequestTiming, output: &mut Output, now: Now) {
         if let Some(slow) = &output.hedged {
             self.hedged(slow, now.ms());
         }
@@ -316,7 +324,7 @@ impl Coordinator {
 
     /// Sends a step's commands. Inline replies from the local replica are handled after all
     /// commands have been sent.
-    fn send(&self, number: u64, times: Times, output: &mut Output, now: Now) {
+    fn send(&self, number: u64, times: RequestTiming, output: &mut Output, now: Now) {
         let encoded = output.objects.iter().map(Object::encode).map(Bytes::from);
         let bodies: SmallVec<[Bytes; 1]> = encoded.collect();
         let mut at_once: SmallVec<[Event<'_>; 1]> = SmallVec::new();
@@ -364,8 +372,8 @@ impl Coordinator {
     }
 
     /// Records a completed request. Requests that complete inline are timed by sampling; see
-    /// [`crate::figures`].
-    fn count(&self, number: u64, op: Op, began: Now, end: End, now: Now) {
+    /// [`crate::metrics`].
+    fn count(&self, number: u64, op: Op, began: Now, end: RequestResult, now: Now) {
         self.counters.ended(op, end);
         if now > began {
             self.counters.took(op, end, now.us() - began.us(), 1);

@@ -1,10 +1,10 @@
 //! The errors of a request, grouped by what the caller can do.
 
-use rkv_messages::trouble::apart;
+use rkv_messages::alarm::apart;
 use rkv_quorum::outcome::{ErrorKind, QuorumError, Replicas};
 use rkv_quorum::policy::PolicyError;
 
-use crate::parts::MOST_SIBLINGS;
+use crate::collections::MAX_SIBLINGS;
 
 /// The reason why a request failed. Each variant belongs to one of three classes:
 ///
@@ -61,7 +61,7 @@ pub enum KvError {
     NotCounted(String),
     /// Usage: the key has too many siblings.
     #[error(
-        "this key has reached the limit of {MOST_SIBLINGS} siblings; read them, then write one \
+        "this key has reached the limit of {MAX_SIBLINGS} siblings; read them, then write one \
          value with the returned context"
     )]
     Siblings,

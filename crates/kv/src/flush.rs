@@ -16,17 +16,17 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use rkv_messages::alarm::AlarmKind;
 use rkv_messages::message::Report;
-use rkv_messages::trouble::Cause;
 use rkv_quorum::policy::{PutOptions, PutPolicy, majority};
 use rkv_ring::cluster::{AdminReply, AdminRequest};
-use rkv_ring::plan::Refusal;
+use rkv_ring::plan::AdminError;
 use rkv_ring::{NodeName, RingId};
 use rkv_vnode::Fault;
 
-use crate::engine::{Done, Engine};
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
+use crate::node_core::{Done, NodeCore};
 use crate::replica::KV;
 use crate::store::check_exists;
 
@@ -55,7 +55,7 @@ enum FlushState {
     AwaitingAdoption { ring: RingId, floor: u64 },
 }
 
-impl Engine {
+impl NodeCore {
     /// Deletes everything in `keyspace` that was acknowledged before this call. Calls `done` with
     /// the new watermark.
     pub fn flush(self: &Arc<Self>, keyspace: &Keyspace, done: Done<Result<u64, KvError>>) {
@@ -176,7 +176,7 @@ impl Engine {
             floor,
         };
         let engine = Arc::downgrade(self);
-        let chosen = move |result: Result<AdminReply, Refusal>| {
+        let chosen = move |result: Result<AdminReply, AdminError>| {
             let Some(engine) = Weak::upgrade(&engine) else {
                 return;
             };
@@ -185,8 +185,8 @@ impl Engine {
                     let state = FlushState::AwaitingAdoption { ring, floor };
                     engine.flush_later(Flush { state, ..flush });
                 }
-                Ok(AdminReply::Plan(_)) | Err(Refusal::NoMajority) => {
-                    let why = Refusal::NoMajority.message();
+                Ok(AdminReply::Plan(_)) | Err(AdminError::NoMajority) => {
+                    let why = AdminError::NoMajority.message();
                     engine.give_up(flush, why, |why| KvError::MaybeFlushed { why });
                 }
                 Err(refusal) => {
@@ -230,7 +230,8 @@ impl Engine {
         let on_reports = move |reports: BTreeMap<NodeName, Report>| {
             let unable = reports.iter().filter_map(|(node, report)| {
                 let mut troubles = report.troubles.iter();
-                let not_saved = troubles.find(|trouble| trouble.cause == Cause::RingNotSaved)?;
+                let not_saved =
+                    troubles.find(|trouble| trouble.cause == AlarmKind::RingNotSaved)?;
                 Some(format!("{node}: {}", not_saved.what))
             });
             let why: Vec<String> = std::iter::once(why).chain(unable).collect();

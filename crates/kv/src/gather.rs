@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use rkv_messages::message::RequestId;
 use rkv_ring::NodeName;
 
-use crate::engine::Done;
+use crate::node_core::Done;
 
 /// The in-flight queries of one type.
 pub(crate) struct Gatherer<T>(Mutex<BTreeMap<RequestId, Query<T>>>);

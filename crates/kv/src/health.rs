@@ -8,12 +8,12 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use rkv_messages::message::{Message, RequestId, Vitals};
-use rkv_messages::trouble::{Cause, apart};
+use rkv_messages::alarm::{AlarmKind, apart};
+use rkv_messages::message::{Message, NodeHealth, RequestId};
 use rkv_ring::{NodeName, Status};
 use rkv_vnode::View;
 
-use crate::engine::Engine;
+use crate::node_core::NodeCore;
 
 /// Interval between health checks.
 const CHECK_INTERVAL_MS: u64 = 250;
@@ -37,7 +37,7 @@ pub(crate) struct HealthMonitor {
     failing: BTreeMap<NodeName, Failing>,
     /// The time at which the majority was lost.
     alone_since_ms: Option<u64>,
-    logged: BTreeMap<Cause, Logged>,
+    logged: BTreeMap<AlarmKind, Logged>,
 }
 
 /// The first and last of a series of consecutive connection failures.
@@ -61,7 +61,7 @@ struct Clocks {
 }
 
 /// A cause with its description and remedy, or `None` if the condition is absent.
-type Finding = (Cause, Option<(String, &'static str)>);
+type Finding = (AlarmKind, Option<(String, &'static str)>);
 
 impl HealthMonitor {
     /// Records that a connection to `node` was lost or could not be established.
@@ -103,7 +103,7 @@ impl HealthMonitor {
     }
 
     /// Checks the peers in `view`. Returns the node health and one finding per cause.
-    fn check(&mut self, view: &View, clocks: Clocks, now_ms: u64) -> (Vitals, Vec<Finding>) {
+    fn check(&mut self, view: &View, clocks: Clocks, now_ms: u64) -> (NodeHealth, Vec<Finding>) {
         self.gone
             .retain(|node, _| !view.is_up(node) && view.ring().members.contains_key(node));
         for node in view.peers().filter(|node| !view.is_up(node)) {
@@ -113,12 +113,12 @@ impl HealthMonitor {
         self.failing.retain(|node, _| view.is_up(node));
         let cut = self.cut(now_ms);
         let findings = vec![
-            (Cause::NoMajority, self.no_majority(view, &cut, now_ms)),
-            (Cause::CutLinks, cut_links(&cut)),
-            (Cause::ClockOff, clock_off(clocks)),
+            (AlarmKind::NoMajority, self.no_majority(view, &cut, now_ms)),
+            (AlarmKind::CutLinks, cut_links(&cut)),
+            (AlarmKind::ClockOff, clock_off(clocks)),
         ];
         let missing = self.gone.iter().chain(&cut);
-        let vitals = Vitals {
+        let vitals = NodeHealth {
             wall_ms: 0,
             up_ms: now_ms.saturating_sub(self.began_ms.unwrap_or(now_ms)),
             disk: None,
@@ -157,7 +157,7 @@ impl HealthMonitor {
     }
 
     /// Returns whether to log that an alarm was raised or cleared, and records the line if so.
-    fn should_log(&mut self, cause: Cause, is_raised: bool, now_ms: u64) -> bool {
+    fn should_log(&mut self, cause: AlarmKind, is_raised: bool, now_ms: u64) -> bool {
         let should_log = match self.logged.get(&cause) {
             None => is_raised,
             Some(last) => {
@@ -194,15 +194,15 @@ fn clock_off(clocks: Clocks) -> Option<(String, &'static str)> {
 }
 
 /// Returns the log line for a cleared alarm.
-fn cleared_message(cause: Cause) -> &'static str {
+fn cleared_message(cause: AlarmKind) -> &'static str {
     match cause {
-        Cause::NoMajority => "a majority of the members is reachable again",
-        Cause::CutLinks => "all live members are connected again",
+        AlarmKind::NoMajority => "a majority of the members is reachable again",
+        AlarmKind::CutLinks => "all live members are connected again",
         _ => "this node's clock agrees with its peers' again",
     }
 }
 
-impl Engine {
+impl NodeCore {
     /// Runs the health check if it is due, and raises, clears and logs alarms.
     pub(crate) fn check_health(&self, now_ms: u64) {
         let mut watch = self.watch().lock();

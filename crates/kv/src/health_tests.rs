@@ -18,7 +18,7 @@ const RIGHT: Clocks = Clocks {
     fits: true,
 };
 
-fn found(findings: Vec<Finding>) -> Vec<(Cause, String)> {
+fn found(findings: Vec<Finding>) -> Vec<(AlarmKind, String)> {
     let found = findings.into_iter();
     found
         .filter_map(|(cause, found)| Some((cause, found?.0)))
@@ -38,7 +38,7 @@ fn no_majority_alarm_is_raised_only_when_it_persists() {
     let (missing, alarms) = check(&[], 7_000);
     assert_eq!(missing, [("b".into(), 2_000), ("c".into(), 6_000)].into());
     let what = "no majority: 1 of 3 members reachable, including itself";
-    assert_eq!(alarms, [(Cause::NoMajority, what.to_owned())]);
+    assert_eq!(alarms, [(AlarmKind::NoMajority, what.to_owned())]);
     assert_eq!(check(&["b"], 8_000).1, vec![]);
 }
 
@@ -56,7 +56,7 @@ fn link_is_cut_only_when_connections_keep_failing() {
         watch.failed(&node, now_ms);
     }
     let what = "no connection to c, although gossip reports it up";
-    let cut = [(Cause::CutLinks, what.to_owned())];
+    let cut = [(AlarmKind::CutLinks, what.to_owned())];
     assert_eq!(alarms(&mut watch, &all, 13_000), cut);
     // With the link to b cut as well, there is no majority although all members are up.
     for now_ms in (13_000..16_000).step_by(500) {
@@ -67,7 +67,7 @@ fn link_is_cut_only_when_connections_keep_failing() {
     let both = alarms(&mut watch, &all, 18_500);
     assert_eq!(
         both.first().map(|(cause, _)| *cause),
-        Some(Cause::NoMajority)
+        Some(AlarmKind::NoMajority)
     );
     watch.connected(&node);
     watch.connected(&"b".into());
@@ -88,17 +88,17 @@ fn clock_alarm_states_offset_from_the_nodes_perspective() {
     let (vitals, findings) = HealthMonitor::default().check(&seeing(&["b", "c"]), off, 0);
     assert_eq!(vitals.clock_ahead_ms, 3_599_500);
     let what = "its clock is 3600 s ahead of its peers'";
-    assert_eq!(found(findings), [(Cause::ClockOff, what.to_owned())]);
+    assert_eq!(found(findings), [(AlarmKind::ClockOff, what.to_owned())]);
 }
 
 #[test]
 fn flapping_alarm_is_logged_once_a_minute() {
     let mut watch = HealthMonitor::default();
     assert!(
-        !watch.should_log(Cause::ClockOff, false, 0),
+        !watch.should_log(AlarmKind::ClockOff, false, 0),
         "the alarm was never raised"
     );
     let lines = (1..=180)
-        .filter(|second| watch.should_log(Cause::ClockOff, second % 2 == 1, second * 1_000));
+        .filter(|second| watch.should_log(AlarmKind::ClockOff, second % 2 == 1, second * 1_000));
     assert!((2..=4).contains(&lines.count()));
 }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rkv_messages::message::{Answer, Command, CopyState};
+use rkv_messages::message::{Answer, Command, ReplicaState};
 use rkv_quorum::object::Version;
 use rkv_ring::{NodeName, Partition};
 
-use crate::coordinate::{Place, Question, Reply};
-use crate::engine::{Done, Engine};
+use crate::coordinate::{KeyLocation, Reply, VnodeCommand};
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
+use crate::node_core::{Done, NodeCore};
 use crate::replica::KV;
 
 /// The current contents of one replica of a key.
@@ -33,7 +33,7 @@ pub struct ReplicaView {
 
 /// An inspection in progress.
 struct Inspection {
-    place: Place,
+    place: KeyLocation,
     until_ms: u64,
     done: Done<Result<Vec<ReplicaView>, KvError>>,
 }
@@ -46,7 +46,7 @@ struct Round {
     is_outdated: bool,
 }
 
-impl Engine {
+impl NodeCore {
     /// Calls `done` with the contents of each replica of `key`. If the ring changes in the
     /// meantime, queries the new owners.
     pub fn replicas(
@@ -61,7 +61,7 @@ impl Engine {
         }
         let (slot, key) = keyspace.locate(key);
         self.inspect(Inspection {
-            place: Place { slot, key },
+            place: KeyLocation { slot, key },
             until_ms: self.now_ms().saturating_add(timeout_ms),
             done,
         });
@@ -69,7 +69,7 @@ impl Engine {
 
     fn inspect(&self, inspection: Inspection) {
         let (view, wall_ms) = (self.view(), self.wall_ms());
-        let Place { slot, key } = inspection.place.clone();
+        let KeyLocation { slot, key } = inspection.place.clone();
         let timeout_ms = inspection.until_ms.saturating_sub(self.now_ms());
         let preflist = view.preflist(view.ring().partition_of(slot));
         let round = Arc::new(Mutex::new(Some(Round {
@@ -94,7 +94,7 @@ impl Engine {
                 on_reply(None);
                 continue;
             }
-            let question = Question {
+            let question = VnodeCommand {
                 service: KV,
                 slot,
                 ring: preflist.ring,
@@ -117,7 +117,7 @@ impl Round {
     }
 
     /// Replies to the caller, or defers an outdated round to the next tick.
-    fn end(self, engine: Option<&Engine>) {
+    fn end(self, engine: Option<&NodeCore>) {
         match engine {
             Some(engine) if self.is_outdated => engine.later(Box::new(|it| self.repeat(it))),
             _ => self.answer(),
@@ -125,7 +125,7 @@ impl Round {
     }
 
     /// Starts another round if there is time left. Otherwise replies with the results of this one.
-    fn repeat(self, engine: &Engine) {
+    fn repeat(self, engine: &NodeCore) {
         match engine.now_ms() < self.inspection.until_ms {
             true => engine.inspect(self.inspection),
             false => self.answer(),
@@ -165,7 +165,7 @@ fn replica_view(
         Some(version) if version.is_live(wall_ms) => "value",
         Some(version) if version.collection_at(wall_ms).is_some() => "value",
         Some(version) if version.kind().is_some() => "tombstone",
-        _ if matches!(state, CopyState::CatchingUp | CopyState::Receiving) => "filling",
+        _ if matches!(state, ReplicaState::CatchingUp | ReplicaState::Receiving) => "filling",
         _ => "missing",
     };
     if let Some(version) = version {

@@ -11,12 +11,12 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use rkv_messages::message::CopyId;
+use rkv_messages::message::VnodeId;
 use rkv_ring::cluster::{AdminReply, AdminRequest};
-use rkv_ring::plan::Refusal;
+use rkv_ring::plan::AdminError;
 
-use crate::engine::{Done, Engine};
 use crate::error::KvError;
+use crate::node_core::{Done, NodeCore};
 use crate::replica::KV;
 
 /// The progress of a join, with lock-free copies of the results that every request reads.
@@ -51,13 +51,13 @@ impl JoinState {
     }
 }
 
-impl Engine {
+impl NodeCore {
     /// Returns whether this node holds no data and waits to become a member of another cluster.
     pub fn awaits_join(&self) -> bool {
         self.joining().rejects_requests.load(Ordering::Acquire) && self.is_only_member()
     }
 
-    /// Fails while this node [awaits its join](Engine::awaits_join).
+    /// Fails while this node [awaits its join](NodeCore::awaits_join).
     pub fn check_joined(&self) -> Result<(), KvError> {
         match self.awaits_join() {
             true => Err(KvError::AwaitsJoin),
@@ -111,7 +111,7 @@ impl Engine {
     }
 
     /// Requests to join another cluster, unless that would lose keys or mix them with others.
-    pub(crate) fn join(&self, request: AdminRequest, done: Done<Result<AdminReply, Refusal>>) {
+    pub(crate) fn join(&self, request: AdminRequest, done: Done<Result<AdminReply, AdminError>>) {
         // Stop the writes first, so that the check below cannot miss one.
         self.update_join(|state| state.in_flight += 1);
         let engine = self.myself().clone();
@@ -128,10 +128,10 @@ impl Engine {
         &self,
         request: AdminRequest,
         strong: Vec<String>,
-        done: Done<Result<AdminReply, Refusal>>,
+        done: Done<Result<AdminReply, AdminError>>,
     ) {
         let engine = self.myself().clone();
-        let done = move |result: Result<AdminReply, Refusal>| {
+        let done = move |result: Result<AdminReply, AdminError>| {
             if let Some(engine) = engine.upgrade() {
                 engine.update_join(|state| {
                     state.in_flight -= 1;
@@ -143,11 +143,11 @@ impl Engine {
         let keyspaces = self.keyspaces_with_keys();
         if !strong.is_empty() {
             let keyspaces = strong;
-            return done(Err(Refusal::HasStrongData { keyspaces }));
+            return done(Err(AdminError::HasStrongData { keyspaces }));
         } else if self.has_collections() {
-            return done(Err(Refusal::HasCollections));
+            return done(Err(AdminError::HasCollections));
         } else if !keyspaces.is_empty() {
-            return done(Err(Refusal::HasKeyspaceData { keyspaces }));
+            return done(Err(AdminError::HasKeyspaceData { keyspaces }));
         }
         let is_empty = !self.has_entries();
         self.update_join(|state| state.is_empty = is_empty);
@@ -197,7 +197,7 @@ impl Engine {
         let view = self.view();
         let mut partitions = view.ring().partitions.partitions();
         partitions.any(|partition| {
-            let copy = CopyId {
+            let copy = VnodeId {
                 service: KV,
                 partition,
             };

@@ -10,18 +10,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::items::read_items;
-use rkv_messages::message::{Answer, Command, CopyReport, CopyState, KeyCount, Report};
+use rkv_messages::message::{Answer, Command, KeyCount, ReplicaReport, ReplicaState, Report};
 use rkv_ring::keyspace::group_number;
 use rkv_ring::{DEFAULT_KEYSPACE, NodeName, Partition, Slot};
-use rkv_storage::order::after;
+use rkv_storage::key_encoding::after;
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::View;
 
-use crate::coordinate::{Question, Reply};
-use crate::engine::{Done, Engine};
+use crate::coordinate::{Reply, VnodeCommand};
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
+use crate::node_core::{Done, NodeCore};
 use crate::replica::KV;
+
+#[doc(hidden)]
+pub use crate::compat::key_count_names::*;
 
 /// Age at which a cached count is refreshed in the background.
 const MAX_AGE_MS: u64 = 200;
@@ -32,7 +35,7 @@ pub(crate) const PAGE_TIMEOUT_MS: u64 = 2_000;
 /// Maximum number of pages per command, which bounds its cost.
 const MAX_PAGES: u32 = 4_096;
 /// Maximum number of keys that one command returns.
-pub const MOST_KEYS: u32 = 100_000;
+pub const MAX_KEYS: u32 = 100_000;
 
 /// The live key counts of each partition, taken from its first live replica.
 #[derive(Debug, Clone, Default)]
@@ -56,8 +59,8 @@ impl KeyCounts {
         let of_copy = |node: &NodeName, partition: Partition| {
             let mut copies = reports.get(node)?.copies.iter();
             let copy = copies.find(|c| (c.copy.service, c.copy.partition) == (KV, partition))?;
-            let counts = !matches!(copy.state, CopyState::Receiving | CopyState::Draining);
-            counts.then_some((copy.state == CopyState::CatchingUp, copy))
+            let counts = !matches!(copy.state, ReplicaState::Receiving | ReplicaState::Draining);
+            counts.then_some((copy.state == ReplicaState::CatchingUp, copy))
         };
         let live = |partition| {
             let row = view.ring().row(partition).iter();
@@ -103,7 +106,7 @@ impl KeyCounts {
 
 /// Returns a replica's key counts by keyspace. The count of `default` is the total minus all
 /// others.
-fn by_keyspace(copy: &CopyReport) -> Vec<KeyCount> {
+fn by_keyspace(copy: &ReplicaReport) -> Vec<KeyCount> {
     let elsewhere = copy.elsewhere.iter();
     let (live, ending) = elsewhere.fold((0, 0), |(live, ending), keys| {
         (live + keys.live, ending + keys.ending)
@@ -136,7 +139,7 @@ struct Search {
     done: Done<Result<(u64, Vec<Bytes>), KvError>>,
 }
 
-impl Engine {
+impl NodeCore {
     /// Calls `done` with the number of live keys in `keyspace`.
     pub fn size(self: &Arc<Self>, keyspace: &Keyspace, done: Done<u64>) {
         let keyspace = keyspace.id;
@@ -157,7 +160,7 @@ impl Engine {
         key_counts.total(keyspace.id)
     }
 
-    /// Like [`Engine::size_known`], for the strong keyspace `name`.
+    /// Like [`NodeCore::size_known`], for the strong keyspace `name`.
     pub fn strong_size_known(self: &Arc<Self>, name: &str) -> (u64, u64) {
         // Called only to refresh a stale count.
         self.size_known(self.default_keyspace());
@@ -249,8 +252,10 @@ impl Engine {
         // Start at a random hash within the slot, before all keys with that hash.
         let mut middle = StoreKey::entry(Space::Data, KV.0, slot, keyspace, b"").to_vec();
         let hash = self.draw().to_be_bytes();
-        middle.truncate(rkv_storage::order::HEADER_BYTES - rkv_storage::order::HASH_BYTES);
-        middle.extend_from_slice(&hash[..rkv_storage::order::HASH_BYTES]);
+        middle.truncate(
+            rkv_storage::key_encoding::HEADER_BYTES - rkv_storage::key_encoding::HASH_BYTES,
+        );
+        middle.extend_from_slice(&hash[..rkv_storage::key_encoding::HASH_BYTES]);
         let middle = Bytes::from(middle);
         let engine = self.clone();
         let found = move |found: Result<(u64, Vec<Bytes>), KvError>| match found {
@@ -284,7 +289,7 @@ impl Engine {
         if let Err(error) = self.check_joined() {
             return done(Err(error));
         }
-        let named = most.min(MOST_KEYS);
+        let named = most.min(MAX_KEYS);
         let key_range = slot_range(slot, keyspace.id);
         self.search(Search {
             slot,
@@ -320,7 +325,7 @@ impl Engine {
         };
         search.asked.push(place.node.clone());
         let left = search.named.saturating_sub(search.keys.len() as u32);
-        let question = Question {
+        let question = VnodeCommand {
             service: KV,
             slot: search.slot,
             ring: preflist.ring,

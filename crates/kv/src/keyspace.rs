@@ -14,12 +14,15 @@ use rkv_storage::{Space, StoreKey};
 use crate::error::KvError;
 use crate::replica::KV;
 
+#[doc(hidden)]
+pub use crate::compat::keyspace_names::*;
+
 /// The ID of a keyspace that does not exist.
 pub(crate) const MISSING_ID: u32 = u32::MAX;
 
 /// How a keyspace stores strings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Strings {
+pub enum StringMode {
     /// As a single value; the last write wins.
     #[default]
     Whole,
@@ -41,7 +44,7 @@ pub struct Keyspace {
     /// The TTL of values that are written without an expiry time.
     pub ttl_ms: Option<u64>,
     /// How strings are stored.
-    pub strings: Strings,
+    pub strings: StringMode,
 }
 
 impl Keyspace {
@@ -52,7 +55,7 @@ impl Keyspace {
             name: DEFAULT_NAME.to_owned(),
             defaults,
             ttl_ms: None,
-            strings: Strings::Whole,
+            strings: StringMode::Whole,
         }
     }
 
@@ -63,7 +66,7 @@ impl Keyspace {
             name: name.to_owned(),
             defaults: Defaults::default(),
             ttl_ms: None,
-            strings: Strings::Whole,
+            strings: StringMode::Whole,
         }
     }
 
@@ -103,9 +106,9 @@ impl KeyspaceTable {
                 defaults: with(&listed.properties, defaults),
                 ttl_ms: listed.properties.ttl_ms,
                 strings: match (listed.rule, listed.properties.counters) {
-                    (Rule::Siblings, _) => Strings::Siblings,
-                    (_, true) => Strings::Counted,
-                    (_, false) => Strings::Whole,
+                    (Rule::Siblings, _) => StringMode::Siblings,
+                    (_, true) => StringMode::Counted,
+                    (_, false) => StringMode::Whole,
                 },
             })
         });

@@ -10,29 +10,29 @@
 //! - `service_call`: routes a command of any service to an owner of its key.
 //! - `inspect`: reports the contents of each replica of a key.
 //! - [`keyspace`]: keyspace settings and the mapping of keys to store keys.
-//! - [`parts`]: hashes, sets, sorted sets, counters and siblings.
+//! - [`collections`]: hashes, sets, sorted sets, counters and siblings.
 //! - [`coordinate`]: drives the state machines of in-flight requests.
-//! - [`deadline`]: EXPIRE and PERSIST.
+//! - [`expire`]: EXPIRE and PERSIST.
 //! - [`replica`]: the key-value vnode.
 //! - [`flush`]: the FLUSHALL command.
 //! - [`key_count`] and [`scan`]: count and iterate over the keys of the cluster.
 //! - [`repair`]: starts anti-entropy and reports its status.
 //! - `gather`: collects the replies of several members to one query.
-//! - [`engine`]: the node core, which connects a node's state machines.
+//! - [`node_core`]: the node core, which connects a node's state machines.
 //! - `admin_requests`: pending operator requests.
 //! - `joining`: restricts requests while the node joins a cluster.
 //! - `newcomers`: recently admitted members.
 //! - `untried`: members whose liveness is still unknown.
 //! - `health`: alarms for clock drift, broken links and loss of majority.
-//! - [`figures`] and [`per_thread`]: counters for metrics.
+//! - [`metrics`] and [`per_thread`]: counters for metrics.
 //! - [`error`]: request errors.
 
 mod admin_requests;
+pub mod collections;
+mod compat;
 pub mod coordinate;
-pub mod deadline;
-pub mod engine;
 pub mod error;
-pub mod figures;
+pub mod expire;
 pub mod flush;
 mod gather;
 mod health;
@@ -41,8 +41,9 @@ mod joining;
 pub mod key_count;
 pub mod keyspace;
 mod local_fast_path;
+pub mod metrics;
 mod newcomers;
-pub mod parts;
+pub mod node_core;
 pub mod per_thread;
 pub mod repair;
 pub mod replica;
@@ -53,12 +54,14 @@ pub mod store;
 mod test_node;
 mod untried;
 
-pub use deadline::{Ended, Ending, When};
-pub use engine::{Bounds, Done, Engine, Heard, Surroundings};
+#[doc(hidden)]
+pub use compat::*;
 pub use error::KvError;
+pub use expire::{ExpiryChange, ExpiryCondition, ExpiryOutcome};
 pub use inspect::ReplicaView;
-pub use keyspace::{Keyspace, KeyspaceTable, Strings};
-pub use local_fast_path::{Landing, Located};
+pub use keyspace::{Keyspace, KeyspaceTable, StringMode};
+pub use local_fast_path::{Located, PendingFlush};
+pub use node_core::{Done, Environment, NodeCore, NodeLimits, SenderStatus};
 pub use per_thread::PerThread;
 pub use replica::KvService;
 pub use store::Write;

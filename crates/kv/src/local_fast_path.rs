@@ -3,9 +3,9 @@
 //! The fast path applies to a single node, or to n = 1 with this node first in the preference list,
 //! provided that the vnode is idle. The vnode runs the same step under the same lock as usual; only
 //! the quorum state machine is skipped. The caller must persist inline writes with
-//! [`Engine::land_at_once`] before it acknowledges them.
+//! [`NodeCore::land_at_once`] before it acknowledges them.
 //!
-//! All other requests go through [`Engine::get`] and [`Engine::put`].
+//! All other requests go through [`NodeCore::get`] and [`NodeCore::put`].
 
 use std::sync::Arc;
 
@@ -19,9 +19,9 @@ use rkv_vnode::View;
 use rkv_vnode::router::Route;
 use smallvec::SmallVec;
 
-use crate::engine::Engine;
-use crate::figures::{End, Op, SAMPLE_INTERVAL, is_sampled};
-use crate::keyspace::{Keyspace, Strings};
+use crate::keyspace::{Keyspace, StringMode};
+use crate::metrics::{Op, RequestResult, SAMPLE_INTERVAL, is_sampled};
+use crate::node_core::NodeCore;
 use crate::replica::KV;
 
 /// Log filters refer to this target, so it does not follow the module name.
@@ -35,7 +35,7 @@ const MAX_INLINE_VALUE_BYTES: usize = 64 << 10;
 
 /// Identifies inline writes that still have to be persisted, by the generation of their store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Landing(u64);
+pub struct PendingFlush(u64);
 
 /// The precomputed slot and store key of a key.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub struct Located {
     entry: Bytes,
 }
 
-impl Engine {
+impl NodeCore {
     /// Computes the slot and store key of `key`.
     pub fn locate(&self, keyspace: &Keyspace, key: &[u8]) -> Located {
         let (slot, entry) = keyspace.locate(key);
@@ -56,7 +56,7 @@ impl Engine {
         self.expect_keys(located.map(|located| &located.entry));
     }
 
-    /// Like [`Engine::expect`], but takes store keys.
+    /// Like [`NodeCore::expect`], but takes store keys.
     pub fn expect_keys<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
         let keys: SmallVec<[&[u8]; 32]> = keys.map(|key| &key[..]).collect();
         if keys.len() > 1 {
@@ -64,26 +64,26 @@ impl Engine {
         }
     }
 
-    /// Returns the token to pass to [`Engine::land_at_once`] for inline writes made from now on.
+    /// Returns the token to pass to [`NodeCore::land_at_once`] for inline writes made from now on.
     /// `None` if the store is volatile, so that nothing needs to be persisted.
-    pub fn landing(&self) -> Option<Landing> {
+    pub fn landing(&self) -> Option<PendingFlush> {
         let store = self.host().store();
-        (!store.is_volatile()).then(|| Landing(store.life()))
+        (!store.is_volatile()).then(|| PendingFlush(store.life()))
     }
 
     /// Makes earlier inline writes as durable as regular writes before it returns.
     ///
-    /// `None` if that cannot be done without a long wait; call [`Engine::land`] instead.
-    pub fn land_at_once(&self, landing: Landing) -> Option<Result<(), Error>> {
+    /// `None` if that cannot be done without a long wait; call [`NodeCore::land`] instead.
+    pub fn land_at_once(&self, landing: PendingFlush) -> Option<Result<(), Error>> {
         let result = self.host().store().land_at_once(landing.0)?;
         self.handle_persist_result(&result);
         Some(result)
     }
 
-    /// Like [`Engine::land_at_once`], but asynchronous: calls `done` with the result.
+    /// Like [`NodeCore::land_at_once`], but asynchronous: calls `done` with the result.
     pub fn land(
         self: &Arc<Self>,
-        landing: Landing,
+        landing: PendingFlush,
         done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
         let engine = Arc::downgrade(self);
@@ -104,7 +104,7 @@ impl Engine {
     }
 
     /// Reads `key` inline, with the keyspace's default n and r. `located` may supply the result of
-    /// [`Engine::locate`].
+    /// [`NodeCore::locate`].
     ///
     /// Returns `Some(None)` if the key is absent, and `None` if the fast path does not apply.
     pub fn get_at_once(
@@ -140,14 +140,14 @@ impl Engine {
             (Answer::NotFound, _) => None,
             _ => return None,
         };
-        let end = End::of_object(object.as_ref(), || self.wall_ms());
+        let end = RequestResult::of_object(object.as_ref(), || self.wall_ms());
         self.record_inline(Op::Get, end, began_us);
         Some(object)
     }
 
     /// Writes a value inline, with the keyspace's default n and w.
     ///
-    /// Returns `false` if nothing was written; the caller should then use [`Engine::put`].
+    /// Returns `false` if nothing was written; the caller should then use [`NodeCore::put`].
     pub fn put_at_once(
         &self,
         keyspace: &Keyspace,
@@ -158,7 +158,7 @@ impl Engine {
     ) -> bool {
         let store = self.host().store();
         let is_small = store.is_volatile() || body.len() <= MAX_INLINE_VALUE_BYTES;
-        if !store.takes_at_once() || !is_small || keyspace.strings == Strings::Siblings {
+        if !store.takes_at_once() || !is_small || keyspace.strings == StringMode::Siblings {
             return false;
         }
         let view = self.host().view_now();
@@ -191,7 +191,7 @@ impl Engine {
         let answered = host.ask_at_once(preflist.partition, route, command, encoded);
         let is_stored = matches!(answered, Some((Answer::Stored, _)));
         if is_stored {
-            self.record_inline(Op::Put, End::Ok, began_us);
+            self.record_inline(Op::Put, RequestResult::Ok, began_us);
         }
         is_stored
     }
@@ -207,7 +207,7 @@ impl Engine {
         }
     }
 
-    fn record_inline(&self, op: Op, end: End, began_us: Option<u64>) {
+    fn record_inline(&self, op: Op, end: RequestResult, began_us: Option<u64>) {
         let counters = self.coordinator().counters();
         counters.ended(op, end);
         if let Some(began_us) = began_us {

@@ -10,9 +10,9 @@ use rkv_ring::{Addresses, Incarnation, Member, Ring, Status};
 use rkv_storage::{BackendKind, Durability, Faults};
 
 use crate::test_node::{engine, engine_with_store, ring};
-use crate::{Engine, Write};
+use crate::{NodeCore, Write};
 
-fn get(engine: &Arc<Engine>, key: &[u8]) -> Option<Bytes> {
+fn get(engine: &Arc<NodeCore>, key: &[u8]) -> Option<Bytes> {
     let (tx, rx) = mpsc::channel();
     let done = Box::new(move |got: Result<_, _>| tx.send(got).expect("receiver dropped"));
     let keyspace = engine.default_keyspace();
@@ -21,13 +21,13 @@ fn get(engine: &Arc<Engine>, key: &[u8]) -> Option<Bytes> {
     got.object.and_then(|o| o.read(engine.wall_ms()).cloned())
 }
 
-fn get_at_once(engine: &Arc<Engine>, key: &[u8]) -> Option<Option<Bytes>> {
+fn get_at_once(engine: &Arc<NodeCore>, key: &[u8]) -> Option<Option<Bytes>> {
     let space = engine.default_keyspace();
     let object = engine.get_at_once(space, key, None)?;
     Some(object.and_then(|o| o.read(engine.wall_ms()).cloned()))
 }
 
-fn put_at_once(engine: &Arc<Engine>, key: &[u8], value: &'static str) -> bool {
+fn put_at_once(engine: &Arc<NodeCore>, key: &[u8], value: &'static str) -> bool {
     let body = Bytes::from_static(value.as_bytes());
     let space = engine.default_keyspace();
     engine.put_at_once(space, key, None, &body, None)

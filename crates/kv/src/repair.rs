@@ -8,14 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use rkv_messages::message::{Message, RepairReport};
 use rkv_ring::{NodeName, Partition};
 
-use crate::engine::{Done, Engine};
+use crate::node_core::{Done, NodeCore};
+
+#[doc(hidden)]
+pub use crate::compat::repair_names::*;
 
 /// Timeout for the members' replies.
 const REPLY_TIMEOUT_MS: u64 = 2_000;
 
 /// An anti-entropy request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ask {
+pub struct RepairRequest {
     /// Restricts the request to this partition.
     pub partition: Option<Partition>,
     /// Restricts the request to this member.
@@ -26,7 +29,7 @@ pub struct Ask {
 
 /// One member's reply.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Told {
+pub struct RepairStatus {
     /// Number of replicas that have started an exchange with each live peer.
     pub begun: u32,
     /// The status of the member's selected replicas.
@@ -34,12 +37,12 @@ pub struct Told {
 }
 
 /// The replies, by member.
-pub type ByNode = BTreeMap<NodeName, Told>;
+pub type ByNode = BTreeMap<NodeName, RepairStatus>;
 
-impl Engine {
+impl NodeCore {
     /// Sends the request to all reachable members, and calls `done` with the replies that arrive in
     /// time.
-    pub fn mend(&self, ask: &Ask, done: Done<ByNode>) {
+    pub fn mend(&self, ask: &RepairRequest, done: Done<ByNode>) {
         let view = self.view();
         let wanted = |node: &&NodeName| ask.node.as_ref().is_none_or(|wanted| wanted == *node);
         let mut replies = ByNode::new();
@@ -50,7 +53,7 @@ impl Engine {
                 false => 0,
             };
             let copies = host.repair_reports(ask.partition);
-            replies.insert(self.me().clone(), Told { begun, copies });
+            replies.insert(self.me().clone(), RepairStatus { begun, copies });
         }
         let others: BTreeSet<NodeName> = view.peers_up().filter(wanted).cloned().collect();
         let id = self.coordinator().fresh_id();

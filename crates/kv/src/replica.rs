@@ -11,12 +11,15 @@
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, ServiceId};
-use rkv_quorum::clock::Stamp;
-use rkv_quorum::object::{Birth, Kind, Object, Version};
+use rkv_quorum::clock::Timestamp;
+use rkv_quorum::object::{CollectionVersion, Kind, Object, Version};
 use rkv_ring::Partition;
 use rkv_ring::keyspace::DROPPED;
 use rkv_storage::StoreKey;
-use rkv_vnode::{Context, Cut, Decision, Fate, Known, Merged, Nature, Service, Vnode, Weighed};
+use rkv_vnode::{
+    Context, Decision, ElementAction, EntryMeta, FlushFilter, Merged, Service, SizedMeta, Vnode,
+    WriteMeta,
+};
 
 /// The service ID of the key-value store.
 pub const KV: ServiceId = ServiceId(1);
@@ -63,12 +66,12 @@ impl KvVnode {
         if let Err(error) = looked {
             return failed(error.to_string());
         }
-        let reaped = (cx.reaped > 0 && held.is_none()).then(|| Stamp::last_of(cx.reaped));
+        let reaped = (cx.reaped > 0 && held.is_none()).then(|| Timestamp::last_of(cx.reaped));
         let flushed = StoreKey::keyspace_of(&key).map_or(0, |keyspace| cx.floors.of(keyspace));
         if flushed == DROPPED {
             return failed("the keyspace was dropped".to_owned());
         }
-        let dead = (flushed > 0).then(|| Stamp::last_of(flushed));
+        let dead = (flushed > 0).then(|| Timestamp::last_of(flushed));
         let floor = cx.floor.max(dead).max(reaped);
         let floor = floor.filter(|floor| incoming.written() <= Some(*floor));
         let held_version = held.and_then(|held| held.version);
@@ -160,15 +163,15 @@ impl Vnode for KvVnode {
         merge(held, incoming)
     }
 
-    fn nature(&self, entry: &[u8]) -> Nature {
+    fn nature(&self, entry: &[u8]) -> EntryMeta {
         nature(Version::peek(entry).ok().as_ref())
     }
 
-    fn cut(&self) -> Cut {
+    fn cut(&self) -> FlushFilter {
         Object::cut
     }
 
-    fn lifted(&self, entry: &Bytes, floor: u64, stamp: Stamp) -> Option<Bytes> {
+    fn lifted(&self, entry: &Bytes, floor: u64, stamp: Timestamp) -> Option<Bytes> {
         Object::lifted(entry, floor, stamp)
     }
 
@@ -190,21 +193,21 @@ impl Vnode for KvVnode {
         whole.is_ok_and(|whole| part.is_ok_and(|part| whole.holds(&part, wall_ms)))
     }
 
-    fn fate(&self, whole: &[u8], part: &Bytes, wall_ms: u64) -> Fate {
+    fn fate(&self, whole: &[u8], part: &Bytes, wall_ms: u64) -> ElementAction {
         let (Ok(whole), Ok(mut object)) = (Version::peek(whole), Object::decode(part.clone()))
         else {
-            return Fate::Stays;
+            return ElementAction::Stays;
         };
         let version = *object.version();
         let Some(birth) = version.birth().filter(|_| version.is_part()) else {
-            return Fate::Stays;
+            return ElementAction::Stays;
         };
         match (whole.buried_ms(birth, wall_ms), version.kind()) {
             (Some(at_ms), Some(Kind::Value)) if object.bury(at_ms) => {
-                Fate::Becomes(Bytes::from(object.encode()))
+                ElementAction::Becomes(Bytes::from(object.encode()))
             }
-            (None, Some(Kind::Stub { .. })) => Fate::Goes,
-            _ => Fate::Stays,
+            (None, Some(Kind::Stub { .. })) => ElementAction::Goes,
+            _ => ElementAction::Stays,
         }
     }
 
@@ -222,8 +225,8 @@ impl Vnode for KvVnode {
 
 /// Returns the entry metadata that the vnode framework needs. `version` is `None` for an entry that
 /// does not decode.
-fn nature(version: Option<&Version>) -> Nature {
-    Nature {
+fn nature(version: Option<&Version>) -> EntryMeta {
+    EntryMeta {
         digest: version.map_or(0, Version::digest),
         newest: version.map_or(0, Version::newest),
         is_value: version.is_some_and(is_value),
@@ -332,7 +335,11 @@ fn merge_held(
 
 /// Returns whether this replica knows that the collection version `birth` is deleted: from the
 /// key's metadata record, from a flush, or because it has reaped everything up to that time.
-fn is_gone(cx: &Context<'_>, key: &Bytes, birth: Birth) -> Result<bool, rkv_storage::Error> {
+fn is_gone(
+    cx: &Context<'_>,
+    key: &Bytes,
+    birth: CollectionVersion,
+) -> Result<bool, rkv_storage::Error> {
     let flushed = StoreKey::keyspace_of(key).map_or(0, |keyspace| cx.floors.of(keyspace));
     let Some((whole, ..)) = StoreKey::split_part(key) else {
         return Ok(true);
@@ -353,7 +360,7 @@ fn is_gone(cx: &Context<'_>, key: &Bytes, birth: Birth) -> Result<bool, rkv_stor
 /// Merges the reap watermark into the metadata of a new collection, so that older elements that
 /// arrive late count as deleted.
 fn above_reaped(object: Bytes, reaped: u64) -> (Bytes, Version) {
-    let mut head = Object::tombstone(Stamp::last_of(reaped));
+    let mut head = Object::tombstone(Timestamp::last_of(reaped));
     if let Ok(born) = Object::decode(object) {
         head.merge(&born);
     }
@@ -383,8 +390,8 @@ impl StoredEntry {
         }
     }
 
-    fn weighed(self) -> Weighed {
-        Weighed {
+    fn weighed(self) -> SizedMeta {
+        SizedMeta {
             bytes: self.bytes,
             nature: nature(self.version.as_ref()),
         }
@@ -407,7 +414,7 @@ fn stored(
         key,
         value: merged.unwrap_or(object),
         answer: Answer::Stored,
-        known: Some(Known {
+        known: Some(WriteMeta {
             held: here.map(StoredEntry::weighed),
             nature: nature(Some(&version)),
         }),
@@ -424,13 +431,13 @@ fn failed(text: String) -> Decision {
 
 #[cfg(test)]
 mod tests {
-    use rkv_quorum::object::Deadline;
-    use rkv_ring::{Floors, NodeName};
+    use rkv_quorum::object::Expiry;
+    use rkv_ring::{FlushWatermarks, NodeName};
 
     use super::*;
 
-    fn stamp(time: u64) -> Stamp {
-        Stamp {
+    fn stamp(time: u64) -> Timestamp {
+        Timestamp {
             time,
             boot: 1,
             seq: 0,
@@ -442,7 +449,7 @@ mod tests {
     }
 
     fn deadline(of: u64, time: u64, at_ms: Option<u64>) -> Object {
-        Object::deadline(Deadline {
+        Object::deadline(Expiry {
             at_ms,
             stamp: stamp(time),
             of: stamp(of),
@@ -459,7 +466,7 @@ mod tests {
     /// afterwards.
     fn put(
         held: Option<&Object>,
-        floor: Option<Stamp>,
+        floor: Option<Timestamp>,
         incoming: &Object,
     ) -> (Answer, Option<Object>) {
         let held = held.map(|held| Bytes::from(held.encode()));
@@ -469,7 +476,7 @@ mod tests {
             partition: Partition(0),
             wall_ms: 0,
             floor,
-            floors: &Floors::default(),
+            floors: &FlushWatermarks::default(),
             reaped: 0,
             held: &|_| Ok(held.clone()),
             look: &|_, see| {

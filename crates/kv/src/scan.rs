@@ -17,15 +17,15 @@ use rkv_messages::message::{Answer, Command};
 use rkv_quorum::policy::majority;
 use rkv_ring::slot::SLOTS;
 use rkv_ring::{NodeName, Slot};
-use rkv_storage::order::{HASH_BYTES, HEADER_BYTES, after};
+use rkv_storage::key_encoding::{HASH_BYTES, HEADER_BYTES, after};
 use rkv_storage::{Space, StoreKey};
 
-use crate::coordinate::{Question, Reply};
-use crate::engine::{Done, Engine};
+use crate::collections::{ElementSelection, KeyRead, KeyType};
+use crate::coordinate::{Reply, VnodeCommand};
 use crate::error::KvError;
-use crate::key_count::{MOST_KEYS, PAGE_TIMEOUT_MS, next_in_keyspace};
+use crate::key_count::{MAX_KEYS, PAGE_TIMEOUT_MS, next_in_keyspace};
 use crate::keyspace::Keyspace;
-use crate::parts::{Held, Wanted, What};
+use crate::node_core::{Done, NodeCore};
 use crate::replica::KV;
 
 /// Number of key hash bits in a cursor.
@@ -97,7 +97,7 @@ fn position_of(key: &[u8]) -> u64 {
     slot << HASH_BITS | hash.map_or(0, number) >> REST_BITS
 }
 
-impl Engine {
+impl NodeCore {
     /// Calls `done` with up to about `most` keys, starting at the cursor `position`. A page never
     /// spans partitions.
     pub fn scan(
@@ -129,7 +129,7 @@ impl Engine {
             position,
             last: *slots.end(),
             // The extra key shows where the next page starts.
-            most: most.clamp(1, MOST_KEYS) + 1,
+            most: most.clamp(1, MAX_KEYS) + 1,
             n,
             wanted,
             missing: wanted,
@@ -155,7 +155,7 @@ impl Engine {
         walk.asked.push(place.node.clone());
         let held = preflist.places.iter().take(walk.n);
         let held = held.filter(|it| it.node == place.node).count();
-        let question = Question {
+        let question = VnodeCommand {
             service: KV,
             slot,
             ring: preflist.ring,
@@ -186,7 +186,7 @@ impl Engine {
             Some(reached) => position_of(reached),
             None => u64::from(walk.last + 1) << HASH_BITS,
         };
-        if next <= walk.position && walk.most <= MOST_KEYS {
+        if next <= walk.position && walk.most <= MAX_KEYS {
             // More keys share this cursor than were requested. Retry with a larger page.
             (walk.most, walk.missing) = (walk.most.saturating_mul(8), walk.wanted);
             walk.lists.clear();
@@ -226,13 +226,13 @@ impl Engine {
         };
         let engine = self.clone();
         let (of, name) = (keyspace.clone(), key.clone());
-        let looked = Box::new(move |held: Result<Held, KvError>| {
-            if !held.is_ok_and(|held| held.what == What::Nothing) {
+        let looked = Box::new(move |held: Result<KeyRead, KvError>| {
+            if !held.is_ok_and(|held| held.what == KeyType::Nothing) {
                 page.keys.push(name);
             }
             engine.confirm_keys(of, page, unconfirmed, done);
         });
-        self.parts(&keyspace, &key, Wanted::Any, looked);
+        self.parts(&keyspace, &key, ElementSelection::Any, looked);
     }
 }
 
@@ -282,11 +282,11 @@ mod tests {
     use rkv_quorum::object::Collection;
 
     use super::*;
-    use crate::parts::Change;
+    use crate::collections::Change;
     use crate::test_node::{engine, ring};
     use crate::{Keyspace, Write};
 
-    fn walk(engine: &Arc<Engine>, keyspace: &Keyspace, most: u32) -> (BTreeSet<Bytes>, usize) {
+    fn walk(engine: &Arc<NodeCore>, keyspace: &Keyspace, most: u32) -> (BTreeSet<Bytes>, usize) {
         let (mut all, mut pages, mut position) = (BTreeSet::new(), 0, 0);
         loop {
             let (tx, rx) = mpsc::channel();
@@ -304,7 +304,7 @@ mod tests {
         }
     }
 
-    fn write(engine: &Arc<Engine>, keyspace: &Keyspace, name: &str, write: Write) {
+    fn write(engine: &Arc<NodeCore>, keyspace: &Keyspace, name: &str, write: Write) {
         let (tx, rx) = mpsc::channel();
         let done = Box::new(move |put: Result<_, KvError>| tx.send(put.map(drop)).unwrap());
         engine.put(keyspace, name.as_bytes(), write, &Default::default(), done);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     /// Returns a node with `default` and a second keyspace that has collections enabled.
-    fn two_keyspaces() -> (Arc<Engine>, [Keyspace; 2]) {
+    fn two_keyspaces() -> (Arc<NodeCore>, [Keyspace; 2]) {
         let mut ring = ring();
         let mut other = rkv_ring::keyspace::Keyspace {
             name: "other".to_owned(),
@@ -358,7 +358,7 @@ mod tests {
         engine.change_parts(
             &keyspace,
             b"hash",
-            (change, Held::default()),
+            (change, KeyRead::default()),
             &options,
             done,
         );

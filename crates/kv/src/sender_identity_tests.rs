@@ -1,10 +1,10 @@
 //! Tests which messages are accepted, depending on the sender's identity.
 
 use bytes::Bytes;
-use rkv_messages::message::{Command, CopyId, Message, RequestId, Role, ServiceId};
+use rkv_messages::message::{Command, Message, RequestId, Role, ServiceId, VnodeId};
 use rkv_ring::{Epoch, Incarnation, NodeName, Partition, RingId, Slot, boot};
 
-use super::Heard;
+use super::SenderStatus;
 use crate::test_node::{engine, ring};
 
 fn command(ring: RingId) -> Message {
@@ -24,7 +24,7 @@ fn command(ring: RingId) -> Message {
 fn fill(ring: RingId) -> Message {
     Message::Fill {
         id: RequestId(1),
-        copy: CopyId {
+        copy: VnodeId {
             service: ServiceId(1),
             partition: Partition(0),
         },
@@ -52,25 +52,31 @@ fn only_latest_boot_of_listed_incarnation_is_accepted_as_member() {
     let (latest, put_back) = (boot::next(saved, 2), boot::next(saved, 3));
 
     let hears = |start, message: &Message| engine.hears(me, start, message);
-    assert_eq!(hears((life, latest), &command(present)), Heard::Itself);
-    assert_eq!(hears((life, latest), &fill(present)), Heard::Itself);
+    assert_eq!(
+        hears((life, latest), &command(present)),
+        SenderStatus::Itself
+    );
+    assert_eq!(hears((life, latest), &fill(present)), SenderStatus::Itself);
     for ring in [present, later] {
-        assert_eq!(hears((life, put_back), &command(ring)), Heard::Not);
-        assert_eq!(hears((life, put_back), &fill(ring)), Heard::Not);
+        assert_eq!(hears((life, put_back), &command(ring)), SenderStatus::Not);
+        assert_eq!(hears((life, put_back), &fill(ring)), SenderStatus::Not);
     }
     assert_eq!(
         hears((other_incarnation, saved), &command(present)),
-        Heard::Not
+        SenderStatus::Not
     );
     assert_eq!(
         hears((other_incarnation, saved), &command(later)),
-        Heard::Stranger
+        SenderStatus::Stranger
     );
-    assert_eq!(hears((other_incarnation, saved), &fill(later)), Heard::Not);
+    assert_eq!(
+        hears((other_incarnation, saved), &fill(later)),
+        SenderStatus::Not
+    );
 
     let nobody = NodeName::from("nobody");
     assert_eq!(
         engine.hears(&nobody, (other_incarnation, saved), &fill(present)),
-        Heard::Not
+        SenderStatus::Not
     );
 }

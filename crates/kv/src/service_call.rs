@@ -6,8 +6,8 @@ use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_ring::{NodeName, Partition};
 
-use crate::coordinate::{Question, Reply};
-use crate::engine::{Done, Engine};
+use crate::coordinate::{Reply, VnodeCommand};
+use crate::node_core::{Done, NodeCore};
 
 /// A command that is being routed to an owner of its key.
 struct ServiceCall {
@@ -24,7 +24,7 @@ struct ServiceCall {
     done: Done<Option<(Partition, Reply)>>,
 }
 
-impl Engine {
+impl NodeCore {
     /// Sends a command, with `key` as its body, to the service's vnode on the first live owner.
     /// Calls `done` with the reply, or with `None` if there is none.
     ///
@@ -41,7 +41,7 @@ impl Engine {
         self.ask_named((service, None), key, command, timeout_ms, done);
     }
 
-    /// Like [`ask`](Engine::ask), but with a name it skips owners that run another service under
+    /// Like [`ask`](NodeCore::ask), but with a name it skips owners that run another service under
     /// the same number.
     pub fn ask_named(
         self: &Arc<Self>,
@@ -86,7 +86,7 @@ impl Engine {
             call.refused_by.clear();
             return self.run_call_later(call);
         };
-        let question = Question {
+        let question = VnodeCommand {
             service: call.service,
             slot,
             ring: preflist.ring,

@@ -6,18 +6,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_quorum::Get;
-use rkv_quorum::clock::Stamp;
+use rkv_quorum::clock::Timestamp;
 use rkv_quorum::outcome::{GetOutcome, PutOutcome};
 use rkv_quorum::policy::{GetOptions, GetPolicy, PutOptions, PutPolicy};
-use rkv_quorum::put::Draft;
+use rkv_quorum::put::WriteOp;
 use rkv_ring::{DEFAULT_KEYSPACE, Preflist, Slot};
 use rkv_vnode::{Fault, View};
 
-use crate::coordinate::{Now, Place, Times};
-use crate::engine::{Done, Engine};
+use crate::coordinate::{KeyLocation, Now, RequestTiming};
 use crate::error::KvError;
-use crate::figures::{End, Op};
-use crate::keyspace::{Keyspace, MISSING_ID, Strings};
+use crate::keyspace::{Keyspace, MISSING_ID, StringMode};
+use crate::metrics::{Op, RequestResult};
+use crate::node_core::{Done, NodeCore};
 
 /// A write to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Write {
     }
 }
 
-impl Engine {
+impl NodeCore {
     /// Writes or deletes `key` with a quorum.
     pub fn put(
         self: &Arc<Self>,
@@ -57,7 +57,7 @@ impl Engine {
         options: &PutOptions,
         done: Done<Result<PutOutcome, KvError>>,
     ) {
-        if keyspace.strings == Strings::Siblings {
+        if keyspace.strings == StringMode::Siblings {
             return self.put_over_all(keyspace, key, write, options, done);
         }
         let length = match &write {
@@ -76,9 +76,9 @@ impl Engine {
         let draft = match write {
             Write::Value { body, at_ms } => {
                 let at_ms = at_ms.or_else(|| keyspace.ends_ms(self.wall_ms()));
-                Draft::Value { body, at_ms }
+                WriteOp::Value { body, at_ms }
             }
-            Write::Delete => Draft::Tombstone,
+            Write::Delete => WriteOp::Tombstone,
             Write::ValueKeepingDeadline { body } => {
                 return self.put_keeping_deadline(keyspace, key, body, policy, done);
             }
@@ -92,19 +92,19 @@ impl Engine {
         &self,
         keyspace: &Keyspace,
         key: &[u8],
-        (draft, stamp): (Draft, Stamp),
+        (draft, stamp): (WriteOp, Timestamp),
         policy: PutPolicy,
         done: Done<Result<PutOutcome, KvError>>,
     ) {
         let (slot, key) = keyspace.locate(key);
-        self.start_put_at(Place { slot, key }, (draft, stamp), policy, done);
+        self.start_put_at(KeyLocation { slot, key }, (draft, stamp), policy, done);
     }
 
     /// Starts a put of the record at `place`.
     pub(crate) fn start_put_at(
         &self,
-        place: Place,
-        (draft, stamp): (Draft, Stamp),
+        place: KeyLocation,
+        (draft, stamp): (WriteOp, Timestamp),
         policy: PutPolicy,
         done: Done<Result<PutOutcome, KvError>>,
     ) {
@@ -142,7 +142,7 @@ impl Engine {
                     Some(version) => version.ends_ms(),
                     None => space.ends_ms(wall_ms),
                 };
-                let draft = Draft::Value { body, at_ms };
+                let draft = WriteOp::Value { body, at_ms };
                 let stamp = engine.stamp(&engine.host().view_now());
                 engine.start_put(&space, &name, (draft, stamp), policy, done);
             }
@@ -160,7 +160,7 @@ impl Engine {
         done: Done<Result<GetOutcome, KvError>>,
     ) {
         match keyspace.strings {
-            Strings::Whole => self.get_record(keyspace, key, options, done),
+            StringMode::Whole => self.get_record(keyspace, key, options, done),
             _ => self.get_text(keyspace, key, options, done),
         }
     }
@@ -174,7 +174,13 @@ impl Engine {
         done: Done<Result<GetOutcome, KvError>>,
     ) {
         let (slot, entry) = keyspace.locate(key);
-        self.get_at(keyspace, key, Place { slot, key: entry }, options, done);
+        self.get_at(
+            keyspace,
+            key,
+            KeyLocation { slot, key: entry },
+            options,
+            done,
+        );
     }
 
     /// Reads the record at `place`, which is `key` itself or one of its elements.
@@ -182,7 +188,7 @@ impl Engine {
         &self,
         keyspace: &Keyspace,
         key: &[u8],
-        place: Place,
+        place: KeyLocation,
         options: &GetOptions,
         done: Done<Result<GetOutcome, KvError>>,
     ) {
@@ -213,7 +219,7 @@ impl Engine {
     fn start_get(
         &self,
         preflist: &Arc<Preflist>,
-        place: Place,
+        place: KeyLocation,
         policy: GetPolicy,
         done: Done<Result<GetOutcome, KvError>>,
     ) {
@@ -287,9 +293,9 @@ impl Engine {
         }
     }
 
-    fn times(&self, timeout_ms: u64) -> Times {
+    fn times(&self, timeout_ms: u64) -> RequestTiming {
         let now = self.now();
-        Times {
+        RequestTiming {
             now,
             until_ms: now.ms().saturating_add(timeout_ms),
         }
@@ -302,19 +308,19 @@ impl Engine {
     /// Counts and fails a request that was not started.
     pub(crate) fn reject<T>(&self, op: Op, error: KvError, done: Done<Result<T, KvError>>) {
         let counters = self.coordinator().counters();
-        counters.ended(op, End::of_error(&error));
+        counters.ended(op, RequestResult::of_error(&error));
         done(Err(error));
     }
 
     /// Returns a timestamp for a new write. It is above every flush watermark in `view`, even one
     /// that is ahead of this node's clock.
-    pub(crate) fn stamp(&self, view: &View) -> Stamp {
+    pub(crate) fn stamp(&self, view: &View) -> Timestamp {
         let stamp = self.next_stamp();
         let floor = view.floors().highest();
         if stamp.time > floor {
             stamp
         } else {
-            self.clock().after(&Stamp::last_of(floor))
+            self.clock().after(&Timestamp::last_of(floor))
         }
     }
 }

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use rkv_messages::message::Message;
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_quorum::policy::Defaults;
-use rkv_ring::cluster::{ClusterMessage, Event, Facts, Target};
+use rkv_ring::cluster::{ClusterMessage, Event, GossipState, Target};
 use rkv_ring::{Addresses, ClusterId, Incarnation, Member, NodeName, PartitionCount, Ring, Status};
 use rkv_storage::{BackendKind, Durability, Store};
-use rkv_vnode::{Beginning, Fault, Host, Settings, World};
+use rkv_vnode::{BootKind, Fault, Host, Settings, World};
 
-use crate::{Bounds, Engine, Keyspace, KvService, Surroundings};
+use crate::{Environment, Keyspace, KvService, NodeCore, NodeLimits};
 
 /// An environment that discards all outgoing messages.
 struct NullWorld(Instant);
@@ -28,10 +28,10 @@ impl World for NullWorld {
     fn send(&self, _: &NodeName, _: Message) {}
 }
 
-impl Surroundings for NullWorld {
+impl Environment for NullWorld {
     fn tell_keeper(&self, _: Event) {}
     fn send_cluster(&self, _: Target, _: ClusterMessage) {}
-    fn publish(&self, _: Facts) {}
+    fn publish(&self, _: GossipState) {}
     fn adopted(&self, _: &Arc<Ring>) {}
     fn left(&self) {}
     fn warn(&self, _: String) {}
@@ -68,7 +68,7 @@ pub(crate) fn ring_of_three() -> Ring {
 }
 
 /// Starts node `a` with an in-memory store.
-pub(crate) fn engine(ring: &Ring) -> Arc<Engine> {
+pub(crate) fn engine(ring: &Ring) -> Arc<NodeCore> {
     let dir = tempfile::tempdir().unwrap();
     let opened = rkv_storage::open(BackendKind::Memory, dir.path()).unwrap();
     let faults = rkv_storage::Faults::default();
@@ -78,7 +78,7 @@ pub(crate) fn engine(ring: &Ring) -> Arc<Engine> {
 }
 
 /// Starts node `a` on `store`.
-pub(crate) fn engine_with_store(ring: &Ring, store: Arc<dyn Store>) -> Arc<Engine> {
+pub(crate) fn engine_with_store(ring: &Ring, store: Arc<dyn Store>) -> Arc<NodeCore> {
     let world = Arc::new(NullWorld(Instant::now()));
     let settings = Settings {
         boot: 1,
@@ -98,16 +98,16 @@ pub(crate) fn engine_with_store(ring: &Ring, store: Arc<dyn Store>) -> Arc<Engin
         store,
         world.clone(),
         settings,
-        Beginning::Founded,
+        BootKind::Founded,
     )
     .unwrap();
-    Engine::start(
+    NodeCore::start(
         host,
         world,
         Arc::new(Clock::new(1, 500)),
         Drift::new(500),
         Keyspace::default_with(Defaults::default()),
-        Bounds::default(),
+        NodeLimits::default(),
         1,
     )
 }

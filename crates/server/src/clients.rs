@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rkv_kv::Engine;
+use rkv_kv::NodeCore;
 use rkv_messages::message::{Message, RequestId};
 use rkv_messages::request::{Remedy, Reply, Request, STRONG_SERVICE};
 use rkv_messages::siblings::SIBLINGS_SERVICE;
@@ -77,7 +77,7 @@ impl Clients {
     /// Checks a client's request, then dispatches or rejects it.
     pub(crate) fn request(
         self: &Arc<Self>,
-        engine: &Arc<Engine>,
+        engine: &Arc<NodeCore>,
         from: &PeerInfo,
         id: RequestId,
         within_ms: u32,

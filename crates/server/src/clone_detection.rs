@@ -12,14 +12,14 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rkv_kv::Engine;
-use rkv_messages::trouble::Cause;
+use rkv_kv::NodeCore;
+use rkv_messages::alarm::AlarmKind;
 use rkv_ring::Incarnation;
 use rkv_wire::handshake::PeerInfo;
 use rkv_wire::tcp::{ConnectError, TcpTransport};
 use tokio::net::TcpListener;
 
-use crate::node::Ending;
+use crate::node::StopReason;
 use crate::world::RealWorld;
 
 /// Log filters refer to this target, so it does not follow the module name.
@@ -41,7 +41,7 @@ const CLONE_SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
      {address} and start this one again. To test a restore, start copies of all members in an \
      isolated network in which the members' addresses lead to the copies"
 )]
-pub struct Twin {
+pub struct CloneDetected {
     /// The node's name.
     pub name: String,
     /// The address of the other process.
@@ -94,7 +94,7 @@ pub(crate) async fn await_exit(
     addresses: BTreeSet<String>,
     transport: &TcpTransport,
     listener: &TcpListener,
-) -> Result<(), Twin> {
+) -> Result<(), CloneDetected> {
     let mut left = Vec::new();
     for address in addresses {
         if !address.is_empty() && !leads_to(&address, listener).await {
@@ -128,7 +128,7 @@ pub(crate) async fn await_exit(
         left = remaining;
         if begun.elapsed() >= EXIT_TIMEOUT {
             let name = name.to_owned();
-            return twin.map_or(Ok(()), |address| Err(Twin { name, address }));
+            return twin.map_or(Ok(()), |address| Err(CloneDetected { name, address }));
         }
         if !left.is_empty() {
             tokio::time::sleep(REDIAL_DELAY).await;
@@ -169,12 +169,15 @@ pub(crate) struct CloneDetector {
 
 impl CloneDetector {
     /// Records a clone of this node at `address`. Raises an alarm until the clone goes silent.
-    pub(crate) fn is_heard(&self, world: &RealWorld, engine: &Arc<Engine>, address: &str) {
+    pub(crate) fn is_heard(&self, world: &RealWorld, engine: &Arc<NodeCore>, address: &str) {
         *self.copy.lock() = Some(Instant::now());
         let what =
             format!("another process runs on a copy of this node's data directory, at {address}");
         let remedy = "stop that process; the cluster ignores it while this node runs";
-        if engine.host().troubled(Cause::Cloned, what.clone(), remedy) {
+        if engine
+            .host()
+            .troubled(AlarmKind::Cloned, what.clone(), remedy)
+        {
             tracing::warn!(target: LOG_TARGET, "{what}; rejecting it");
             world.spawn(forget(self.copy.clone(), Arc::downgrade(engine)));
         }
@@ -192,7 +195,7 @@ impl CloneDetector {
         *original = Some((since, now));
         // Stale gossip about a process that was just killed expires sooner than this.
         if now - since >= EXIT_TIMEOUT {
-            world.end(Ending::IsCopy(Twin {
+            world.end(StopReason::IsCopy(CloneDetected {
                 name: world.me().to_string(),
                 address: address.to_owned(),
             }));
@@ -201,7 +204,7 @@ impl CloneDetector {
 }
 
 /// Clears the alarm once the clone has been silent for long enough.
-async fn forget(copy: Arc<Mutex<Option<Instant>>>, engine: Weak<Engine>) {
+async fn forget(copy: Arc<Mutex<Option<Instant>>>, engine: Weak<NodeCore>) {
     loop {
         let silent = copy.lock().map_or(CLONE_SILENCE_TIMEOUT, |at| at.elapsed());
         if silent >= CLONE_SILENCE_TIMEOUT {
@@ -210,7 +213,7 @@ async fn forget(copy: Arc<Mutex<Option<Instant>>>, engine: Weak<Engine>) {
         tokio::time::sleep(CLONE_SILENCE_TIMEOUT - silent).await;
     }
     if let Some(engine) = engine.upgrade()
-        && engine.host().recovered(Cause::Cloned)
+        && engine.host().recovered(AlarmKind::Cloned)
     {
         tracing::info!(target: LOG_TARGET, "the process on a copy of this node's data directory is gone");
     }

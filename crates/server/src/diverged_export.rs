@@ -6,8 +6,8 @@ use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use rkv_groups::{Aside, Keep};
-use rkv_kv::Engine;
+use rkv_groups::{DivergedExport, ExportSink};
+use rkv_kv::NodeCore;
 
 /// Log filters refer to this target, so it does not follow the module name.
 const LOG_TARGET: &str = "rkv_server::asides";
@@ -20,9 +20,9 @@ const STATES: &str = "states";
 const PARTIAL: &str = "partial";
 
 /// Returns a callback that writes each export to its own file and lists it in `rkv status`.
-pub(crate) fn exporter(data_dir: &Path, engine: Weak<Engine>) -> Keep {
+pub(crate) fn exporter(data_dir: &Path, engine: Weak<NodeCore>) -> ExportSink {
     let dir = data_dir.join(DIRECTORY);
-    Arc::new(move |aside: Aside| {
+    Arc::new(move |aside: DivergedExport| {
         let (dir, engine) = (dir.clone(), engine.clone());
         // The export may be large, so it gets its own thread.
         std::thread::spawn(move || match write(&dir, &aside) {
@@ -41,7 +41,7 @@ pub(crate) fn exporter(data_dir: &Path, engine: Weak<Engine>) -> Keep {
     })
 }
 
-fn write(dir: &Path, aside: &Aside) -> io::Result<PathBuf> {
+fn write(dir: &Path, aside: &DivergedExport) -> io::Result<PathBuf> {
     crate::permissions::create_dir(dir)?;
     let (keyspace, group) = (&aside.keyspace, aside.group);
     let shard = group.number & u64::from(u32::MAX);

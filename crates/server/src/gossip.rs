@@ -25,9 +25,9 @@
 //! - `listener`: turns changes into events.
 //! - `encryption`, `sockets` and `dns`: datagrams and addresses.
 
-use rkv_ring::cluster::Facts;
+use rkv_ring::cluster::GossipState;
 use rkv_ring::{Addresses, NodeName};
-use rkv_vnode::Offered;
+use rkv_vnode::ServiceNames;
 use serde::{Deserialize, Serialize};
 
 mod chitchat_driver;
@@ -41,14 +41,17 @@ mod swim;
 mod swim_driver;
 mod transport;
 
-pub use encryption::{Blocked, Way};
-pub use runner::{Chat, ChatConfig, GossipError, SMALL};
+pub use encryption::{Blocked, Direction};
+pub use runner::{Gossip, GossipConfig, GossipError, MAX_CHITCHAT_MEMBERS};
+
+#[doc(hidden)]
+pub use crate::compat::gossip_names::*;
 
 /// The state that a node publishes about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published {
     /// Its incarnation, boot ID and current ring.
-    pub facts: Facts,
+    pub facts: GossipState,
     /// Its peer address.
     #[serde(default)]
     pub peer: String,
@@ -59,8 +62,8 @@ pub struct Published {
     #[serde(default)]
     pub stopping: bool,
     /// Its user-defined services.
-    #[serde(default, skip_serializing_if = "Offered::is_empty")]
-    pub services: Offered,
+    #[serde(default, skip_serializing_if = "ServiceNames::is_empty")]
+    pub services: ServiceNames,
     /// A counter of its publications since boot. 0 marks an older version that supports only
     /// chitchat.
     #[serde(default)]

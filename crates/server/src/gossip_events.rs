@@ -6,12 +6,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use rkv_kv::{Engine, Surroundings as _};
-use rkv_ring::cluster::{Event, Facts};
+use rkv_kv::{Environment as _, NodeCore};
+use rkv_ring::cluster::{Event, GossipState};
 use rkv_ring::{NodeName, boot};
 use rkv_wire::faults::FaultSwitch;
 
-use crate::gossip::{Chat, ChatConfig, GossipEvent, Published, Way};
+use crate::gossip::{Direction, Gossip, GossipConfig, GossipEvent, Published};
 use crate::services::{builtin_services, offered};
 use crate::settings::Settings;
 use crate::world::RealWorld;
@@ -24,30 +24,30 @@ pub(crate) struct GossipOrigin {
     pub(crate) listen: SocketAddr,
     /// Must increase with every boot, whatever the data directory.
     pub(crate) generation: u64,
-    pub(crate) facts: Facts,
+    pub(crate) facts: GossipState,
 }
 
 /// Starts gossip and connects it to the node core.
 pub(crate) fn chat(
     settings: &Settings,
     from: GossipOrigin,
-    engine: &Arc<Engine>,
+    engine: &Arc<NodeCore>,
     world: &Arc<RealWorld>,
     links: Arc<FaultSwitch>,
-) -> anyhow::Result<Arc<Chat>> {
+) -> anyhow::Result<Arc<Gossip>> {
     let (hearing, by_address) = (Arc::downgrade(engine), Arc::downgrade(world));
     let blocked = {
         let world = Arc::downgrade(world);
-        move |address: &SocketAddr, way: Way| {
+        move |address: &SocketAddr, way: Direction| {
             let world = world.upgrade();
             let node = world.and_then(|world| world.node_at(&address.to_string()));
             node.is_some_and(|node| match way {
-                Way::To => links.drops(&node),
-                Way::From => links.is_deaf_to(&node),
+                Direction::To => links.drops(&node),
+                Direction::From => links.is_deaf_to(&node),
             })
         }
     };
-    let chat_config = ChatConfig {
+    let chat_config = GossipConfig {
         node: engine.me().clone(),
         generation: from.generation,
         cluster_name: settings.cluster.clone(),
@@ -67,7 +67,7 @@ pub(crate) fn chat(
         let (Some(engine), Some(world)) = (lives.upgrade(), places.upgrade()) else {
             return false;
         };
-        let Facts {
+        let GossipState {
             incarnation, boot, ..
         } = published.facts;
         let liveness = &world.liveness;
@@ -75,7 +75,7 @@ pub(crate) fn chat(
             || !engine.is_itself(node, incarnation, boot)
     };
     let me = from.facts;
-    let chat = Chat::start(chat_config, is_other_incarnation, move |event| {
+    let chat = Gossip::start(chat_config, is_other_incarnation, move |event| {
         let (Some(engine), Some(world)) = (hearing.upgrade(), by_address.upgrade()) else {
             return;
         };

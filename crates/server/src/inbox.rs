@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use rkv_kv::{Engine, Heard};
+use rkv_kv::{NodeCore, SenderStatus};
 use rkv_messages::message::{Command, Envelope, Message};
 use rkv_ring::NodeName;
 use rkv_wire::handshake::{PeerInfo, Role};
@@ -28,7 +28,7 @@ fn key_of(envelope: &Envelope) -> Option<&Bytes> {
 
 /// The transport's handler, which passes incoming messages to the node core.
 pub(crate) struct Inbox {
-    pub(crate) engine: Weak<Engine>,
+    pub(crate) engine: Weak<NodeCore>,
     pub(crate) strong: Weak<Strong>,
     pub(crate) redis: Arc<RedisPeers>,
     pub(crate) world: Arc<RealWorld>,
@@ -38,7 +38,7 @@ pub(crate) struct Inbox {
 impl Inbox {
     /// Handles a client's message. Only requests are accepted: a client's clock and address are
     /// ignored, whatever name it uses.
-    fn handle_client(&self, engine: &Arc<Engine>, from: &PeerInfo, envelope: Envelope) {
+    fn handle_client(&self, engine: &Arc<NodeCore>, from: &PeerInfo, envelope: Envelope) {
         if let Message::Request {
             id,
             within_ms,
@@ -52,7 +52,7 @@ impl Inbox {
         }
     }
 
-    fn take_in(&self, engine: &Engine, from: &NodeName, envelope: Envelope) {
+    fn take_in(&self, engine: &NodeCore, from: &NodeName, envelope: Envelope) {
         match envelope.message {
             Message::Raft { message, body } => {
                 if let Some(strong) = self.strong.upgrade() {
@@ -65,7 +65,7 @@ impl Inbox {
     }
 
     /// Handles a batch of messages from a peer. Its identity and clock are checked once per batch.
-    fn handle_peer(&self, engine: &Engine, from: &PeerInfo, envelopes: &mut Vec<Envelope>) {
+    fn handle_peer(&self, engine: &NodeCore, from: &PeerInfo, envelopes: &mut Vec<Envelope>) {
         let start = (from.incarnation, from.boot);
         let is_itself = engine.is_itself(&from.name, start.0, start.1);
         if is_itself {
@@ -79,12 +79,12 @@ impl Inbox {
                 false => engine.hears(&from.name, start, &envelope.message),
             };
             match heard {
-                Heard::Itself => self.take_in(engine, &from.name, envelope),
-                Heard::Stranger => {
+                SenderStatus::Itself => self.take_in(engine, &from.name, envelope),
+                SenderStatus::Stranger => {
                     let clock = 0;
                     engine.take_in(&from.name, Envelope { clock, ..envelope });
                 }
-                Heard::Not => {}
+                SenderStatus::Not => {}
             }
         }
     }
@@ -129,7 +129,7 @@ impl Handler for Inbox {
 
     fn refused(&self, name: &NodeName) {
         let engine = self.engine.upgrade();
-        let is_member = |engine: &Arc<Engine>| engine.view().ring().members.contains_key(name);
+        let is_member = |engine: &Arc<NodeCore>| engine.view().ring().members.contains_key(name);
         if !engine.as_ref().is_some_and(is_member) && !self.world.liveness.is_heard(name) {
             return;
         }
@@ -144,7 +144,7 @@ impl Handler for Inbox {
     fn appeared(&self, peer: &PeerInfo) {
         let engine = self.engine.upgrade();
         let is_another =
-            |engine: &Arc<Engine>| !engine.is_itself(&peer.name, peer.incarnation, peer.boot);
+            |engine: &Arc<NodeCore>| !engine.is_itself(&peer.name, peer.incarnation, peer.boot);
         if engine.as_ref().is_some_and(is_another) {
             return;
         }

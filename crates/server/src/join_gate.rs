@@ -3,12 +3,12 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use rkv_groups::{AskId, Failure};
+use rkv_groups::{Failure, RequestId};
 use rkv_kv::KvError;
 use tokio::runtime::Handle;
 
 /// The ID of a rejected request. The groups never assign it, so cancelling it has no effect.
-const REJECTED: AskId = AskId(u64::MAX);
+const REJECTED: RequestId = RequestId(u64::MAX);
 
 pub(crate) struct JoinGate {
     is_closed: AtomicBool,
@@ -37,7 +37,7 @@ impl JoinGate {
     pub(crate) fn reject(
         &self,
         done: impl FnOnce(Result<Bytes, Failure>) + Send + 'static,
-    ) -> AskId {
+    ) -> RequestId {
         let failure = Failure::Refused(KvError::AwaitsJoin.redis_text());
         self.runtime.spawn(async move { done(Err(failure)) });
         REJECTED

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rkv_kv::Engine;
+use rkv_kv::NodeCore;
 use rkv_messages::message::Report;
 use rkv_messages::request::{Remedy, Reply};
 use rkv_resp::{Protocol, Reply as Answer};
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::{Rule, STRONG_NAME, Settings};
 use rkv_ring::slot::SLOTS;
-use rkv_ring::{KeyspaceChange, Keyspaces, NodeName, Refusal, Slot};
+use rkv_ring::{AdminError, KeyspaceChange, Keyspaces, NodeName, Slot};
 
 use crate::request::{Done, refusal};
 use crate::world::RealWorld;
@@ -34,7 +34,7 @@ pub(crate) fn read(command: &Bytes) -> Option<Vec<Bytes>> {
 
 /// Starts a keyspace command. `done` is called exactly once.
 pub(crate) fn begin(
-    engine: &Arc<Engine>,
+    engine: &Arc<NodeCore>,
     world: &Arc<RealWorld>,
     (keyspace, args): (Bytes, Vec<Bytes>),
     done: Done,
@@ -53,7 +53,7 @@ pub(crate) fn begin(
     }
 }
 
-fn answer(engine: &Engine, answer: &Answer, done: Done) {
+fn answer(engine: &NodeCore, answer: &Answer, done: Done) {
     let mut out = bytes::BytesMut::new();
     answer.write(Protocol::Resp2, &mut out);
     let reply = Reply::Custom {
@@ -64,11 +64,11 @@ fn answer(engine: &Engine, answer: &Answer, done: Done) {
     done(reply, out.freeze());
 }
 
-fn refused(refused: &Refusal, done: Done) {
+fn refused(refused: &AdminError, done: Done) {
     let remedy = match refused {
-        Refusal::BadName { .. } | Refusal::BadProperty { .. } | Refusal::KeyspaceExists { .. } => {
-            Remedy::Yours
-        }
+        AdminError::BadName { .. }
+        | AdminError::BadProperty { .. }
+        | AdminError::KeyspaceExists { .. } => Remedy::Yours,
         _ => Remedy::Again,
     };
     let text = refused.message();
@@ -81,7 +81,7 @@ fn refused(refused: &Refusal, done: Done) {
 /// Creates a keyspace. Replies with 1 if it is new and 0 if an identical one exists. Fails if it
 /// exists with other settings.
 fn create(
-    engine: &Arc<Engine>,
+    engine: &Arc<NodeCore>,
     world: &Arc<RealWorld>,
     name: String,
     properties: &[Bytes],
@@ -105,7 +105,7 @@ fn create(
         });
         return match is_same {
             true => answer(engine, &Answer::Integer(0), done),
-            false => refused(&Refusal::KeyspaceExists { name }, done),
+            false => refused(&AdminError::KeyspaceExists { name }, done),
         };
     }
     let (engine, world) = (engine.clone(), world.clone());
@@ -130,7 +130,7 @@ fn create(
 }
 
 /// Replies with the first slot, last slot, key count and leader of each shard.
-fn shards(engine: &Arc<Engine>, world: &Arc<RealWorld>, name: String, done: Done) {
+fn shards(engine: &Arc<NodeCore>, world: &Arc<RealWorld>, name: String, done: Done) {
     let asked = engine.clone();
     // These keyspaces are created by their first request.
     let is_implicit = name == STRONG_NAME || world.strong().is_some_and(|it| it.has_machine(&name));
@@ -139,7 +139,7 @@ fn shards(engine: &Arc<Engine>, world: &Arc<RealWorld>, name: String, done: Done
         let listed = ring.keyspaces.named(&name);
         if listed.is_none() && !is_implicit {
             let keyspace = u32::MAX;
-            return refused(&Refusal::NoSuchKeyspace { keyspace, name }, done);
+            return refused(&AdminError::NoSuchKeyspace { keyspace, name }, done);
         }
         if listed.is_some_and(|(_, listed)| listed.rule.is_eventual()) {
             return answer(&asked, &Answer::Array(Vec::new()), done);

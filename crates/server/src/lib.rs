@@ -55,6 +55,7 @@
 mod address_book;
 pub mod clients;
 mod clone_detection;
+mod compat;
 mod diverged_export;
 pub mod files;
 pub mod gossip;
@@ -91,10 +92,12 @@ mod ticker;
 pub mod users;
 mod world;
 
-pub use clone_detection::Twin;
-pub use node::{Ending, Node};
+pub use clone_detection::CloneDetected;
+#[doc(hidden)]
+pub use compat::*;
+pub use node::{Node, StopReason};
 pub use redis_peers::RedisPeers;
 pub use rkv_raft::GroupId;
 pub use services::{Services, Unnumbered, custom_names, led};
-pub use settings::{Settings, Switches};
+pub use settings::{FaultSwitches, Settings};
 pub use strong::{Strong, seen_by_groups};

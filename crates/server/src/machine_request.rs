@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_groups::machine::{Ask, answered};
-use rkv_kv::{Engine, KvError};
+use rkv_groups::machine::{MachineCall, answered};
+use rkv_kv::{KvError, NodeCore};
 use rkv_messages::machine::{self, opaque};
 use rkv_messages::request::{Remedy, Reply};
 use rkv_ring::keyspace::Rule;
@@ -17,12 +17,12 @@ use crate::strong::Strong;
 use crate::strong_request::{failed, stale_read_error};
 
 /// Returns whether `name` is a Raft-backed state machine.
-pub(crate) fn is_raft_machine(engine: &Engine, name: &str) -> bool {
+pub(crate) fn is_raft_machine(engine: &NodeCore, name: &str) -> bool {
     is_listed(engine, name) || engine.host().service_named(&led(name)).is_some()
 }
 
 /// Returns whether the ring lists the machine, which it does from the first call on.
-fn is_listed(engine: &Engine, name: &str) -> bool {
+fn is_listed(engine: &NodeCore, name: &str) -> bool {
     let view = engine.view();
     let listed = view.ring().keyspaces.named(name);
     listed.is_some_and(|(_, listed)| listed.rule == Rule::Machine)
@@ -31,7 +31,7 @@ fn is_listed(engine: &Engine, name: &str) -> bool {
 /// Starts a call, given the machine's name, the key and the encoded call. `done` is called exactly
 /// once.
 pub(crate) fn begin(
-    engine: &Arc<Engine>,
+    engine: &Arc<NodeCore>,
     strong: Option<Arc<Strong>>,
     (name, key, call): (String, Bytes, Bytes),
     within_ms: u32,
@@ -62,7 +62,7 @@ pub(crate) fn begin(
         let reply = refusal(Remedy::Again, "refused", "no_such_machine", text);
         return done(reply, Bytes::new());
     }
-    let is_stale = matches!(call, machine::Ask::Stale(_));
+    let is_stale = matches!(call, machine::MachineRequest::Stale(_));
     if let Some(refusal) = stale_read_error(engine, &name).filter(|_| is_stale) {
         return done(refusal, Bytes::new());
     }
@@ -70,8 +70,11 @@ pub(crate) fn begin(
     let partition = engine.view().ring().partition_of(slot);
     let node = strong.leader(engine, &name, slot);
     let until_ms = engine.now_ms() + u64::from(within_ms);
-    let is_write = matches!(call, machine::Ask::Write(_));
-    let is_name = matches!(call, machine::Ask::Leader(()) | machine::Ask::HandOver(_));
+    let is_write = matches!(call, machine::MachineRequest::Write(_));
+    let is_name = matches!(
+        call,
+        machine::MachineRequest::Leader(()) | machine::MachineRequest::HandOver(_)
+    );
     let request = to_group_call(call).of(&name, key);
     strong.ask(&name, request, until_ms, move |result| {
         let answer = result.map(|answer| answered(&answer));
@@ -105,13 +108,13 @@ pub(crate) fn begin(
     });
 }
 
-fn to_group_call(call: machine::Opaque) -> Ask {
+fn to_group_call(call: machine::Opaque) -> MachineCall {
     match call {
-        machine::Ask::Write(command) => Ask::Write(command),
-        machine::Ask::Read(query) => Ask::Read(query),
-        machine::Ask::Stale(query) => Ask::Stale(query),
-        machine::Ask::Leader(()) => Ask::Leader,
-        machine::Ask::HandOver(to) => Ask::HandOver(to),
+        machine::MachineRequest::Write(command) => MachineCall::Write(command),
+        machine::MachineRequest::Read(query) => MachineCall::Read(query),
+        machine::MachineRequest::Stale(query) => MachineCall::Stale(query),
+        machine::MachineRequest::Leader(()) => MachineCall::Leader,
+        machine::MachineRequest::HandOver(to) => MachineCall::HandOver(to),
     }
 }
 

@@ -4,8 +4,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rkv_kv::Engine;
-use rkv_messages::trouble::Cause;
+use rkv_kv::NodeCore;
+use rkv_messages::alarm::AlarmKind;
 use rkv_ring::NodeName;
 
 use crate::identity::Identity;
@@ -23,7 +23,7 @@ const RECORD_EVERY_CHECKS: u32 = 600;
 /// `is_rejoining` is set if the node is waiting to reclaim its identity from a clone.
 pub(crate) async fn confirm_membership(
     identity: Arc<Mutex<Identity>>,
-    engine: Weak<Engine>,
+    engine: Weak<NodeCore>,
     mut is_rejoining: bool,
 ) {
     let mut checks = 0;
@@ -44,7 +44,7 @@ pub(crate) async fn confirm_membership(
         }
         if std::mem::take(&mut is_rejoining) {
             tracing::info!("this node has reclaimed its identity");
-            engine.host().recovered(Cause::Cloned);
+            engine.host().recovered(AlarmKind::Cloned);
         }
         if !up.is_empty() {
             engine.looks_for_ring(up[checks as usize % up.len()]);

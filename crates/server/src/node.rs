@@ -6,23 +6,26 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rkv_kv::Engine;
+use rkv_kv::NodeCore;
 use rkv_ring::Status;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::clients::Clients;
-use crate::clone_detection::Twin;
+use crate::clone_detection::CloneDetected;
 use crate::inbox::Inbox;
 use crate::membership::confirm_membership;
 use crate::reachability::probe_members;
 use crate::redis_peers::RedisPeers;
 use crate::seeds::join_seeds;
-use crate::settings::{Settings, Switches};
+use crate::settings::{FaultSwitches, Settings};
 use crate::startup::{Components, open};
 use crate::strong::Strong;
 use crate::ticker::{TICK, resume_transfers, tick};
+
+#[doc(hidden)]
+pub use crate::compat::node_names::*;
 
 /// How long clients are redirected to other nodes before their connections close.
 const REDIRECT_PERIOD: Duration = Duration::from_millis(300);
@@ -41,7 +44,7 @@ pub const DISK: &str = "the disk";
 
 /// The reason why a node stops on its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ending {
+pub enum StopReason {
     /// It was removed from the cluster.
     LetGo,
     /// A process started from its data directory, or from a clone of it, has taken over its
@@ -52,7 +55,7 @@ pub enum Ending {
         may_return: bool,
     },
     /// It runs on a clone of the data directory of a running node.
-    IsCopy(Twin),
+    IsCopy(CloneDetected),
 }
 
 /// A running node. It must be closed explicitly: dropping it leaves its threads running.
@@ -65,18 +68,18 @@ pub struct Node {
     join_task: JoinHandle<()>,
     probe_task: JoinHandle<()>,
     membership_task: JoinHandle<()>,
-    ending: watch::Receiver<Option<Ending>>,
+    ending: watch::Receiver<Option<StopReason>>,
 }
 
 impl Node {
     /// Opens or creates the data directory, and serves peers on `listener` and gossip on the same
     /// port number. Tasks run on the calling runtime.
     ///
-    /// Fails with a [`Twin`] if the directory is a clone of a running node's.
+    /// Fails with a [`CloneDetected`] if the directory is a clone of a running node's.
     pub async fn start(
         settings: &Settings,
         listener: TcpListener,
-        switches: Switches,
+        switches: FaultSwitches,
     ) -> anyhow::Result<Node> {
         let (end, ending) = watch::channel(None);
         let components = open(settings, &listener, switches, end).await?;
@@ -133,7 +136,7 @@ impl Node {
     }
 
     /// Returns the node core, which coordinates requests and holds the ring.
-    pub fn engine(&self) -> &Arc<Engine> {
+    pub fn engine(&self) -> &Arc<NodeCore> {
         &self.components.engine
     }
 
@@ -148,7 +151,7 @@ impl Node {
     }
 
     /// Resolves with the reason when this node must stop on its own. Stays pending otherwise.
-    pub async fn let_go(&self) -> Ending {
+    pub async fn let_go(&self) -> StopReason {
         let mut ending = self.ending.clone();
         let why = ending.wait_for(Option::is_some).await;
         match why.ok().and_then(|why| why.clone()) {
@@ -266,7 +269,7 @@ impl Node {
             Ok(()) => components.identity.lock().mark_clean()?,
             Err(error) => tracing::error!(%error, "storage did not close cleanly"),
         }
-        if *self.ending.borrow() == Some(Ending::Superseded { may_return: true })
+        if *self.ending.borrow() == Some(StopReason::Superseded { may_return: true })
             && let Some(me) = components
                 .engine
                 .view()
@@ -309,7 +312,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
         let settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
-        let node = Node::start(&settings, listener, Switches::default())
+        let node = Node::start(&settings, listener, FaultSwitches::default())
             .await
             .unwrap();
         let whole = tokio::time::timeout(2 * HEALTH_CHECK_INTERVAL, node.broken()).await;
@@ -329,7 +332,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
         let settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
-        let node = Node::start(&settings, listener, Switches::default())
+        let node = Node::start(&settings, listener, FaultSwitches::default())
             .await
             .unwrap();
         let begun = std::time::Instant::now();

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use rkv_groups::{Failure, Replies};
-use rkv_kv::{Engine, KvError};
+use rkv_kv::{KvError, NodeCore};
 use rkv_messages::request::{Remedy, Reply, Request};
-use rkv_quorum::clock::Stamp;
+use rkv_quorum::clock::Timestamp;
 use rkv_quorum::outcome::Replicas;
 use rkv_resp::{Protocol, Reply as Answer, ReplyLimits, ReplyParser};
 use rkv_ring::keyspace::{Rule, STRONG_NAME};
@@ -16,7 +16,7 @@ use crate::strong::Strong;
 use crate::strong_request::failed;
 
 /// Returns whether `request` is a get, put or delete on a strong keyspace.
-pub(crate) fn is_strong_value_request(engine: &Engine, request: &Request) -> bool {
+pub(crate) fn is_strong_value_request(engine: &NodeCore, request: &Request) -> bool {
     let (Request::Get { keyspace, .. }
     | Request::Put { keyspace, .. }
     | Request::Delete { keyspace, .. }) = request
@@ -30,7 +30,7 @@ pub(crate) fn is_strong_value_request(engine: &Engine, request: &Request) -> boo
 
 /// Returns whether `name` is a strong keyspace. The keyspace `strong` counts as one even before its
 /// first request creates it.
-pub fn is_strong(engine: &Engine, name: &str) -> bool {
+pub fn is_strong(engine: &NodeCore, name: &str) -> bool {
     match engine.view().ring().keyspaces.named(name) {
         Some((_, listed)) => listed.rule == Rule::Strong,
         None => name == STRONG_NAME,
@@ -39,7 +39,7 @@ pub fn is_strong(engine: &Engine, name: &str) -> bool {
 
 /// Starts a get, put or delete on a strong keyspace. `done` is called exactly once.
 pub fn begin(
-    engine: &Arc<Engine>,
+    engine: &Arc<NodeCore>,
     strong: Option<Arc<Strong>>,
     (request, body): (Request, Bytes),
     within_ms: u32,
@@ -78,7 +78,7 @@ pub fn begin(
 
 /// Returns the keyspace, the key and the equivalent Redis command.
 fn command(
-    engine: &Engine,
+    engine: &NodeCore,
     request: Request,
     body: Bytes,
 ) -> Result<(String, Bytes, Vec<Bytes>), Box<Reply>> {
@@ -141,7 +141,7 @@ fn to_reply(is_get: bool, result: Result<Bytes, Failure>) -> (Reply, Bytes) {
     let reply = replies.0.into_iter().next().unwrap_or_default();
     let mut parser = ReplyParser::new(ReplyLimits::default());
     let written = Reply::Written {
-        context: Stamp::default(),
+        context: Timestamp::default(),
         replicas: Replicas::new(),
     };
     let got = |found| Reply::Got {

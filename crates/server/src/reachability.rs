@@ -7,8 +7,8 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use rkv_kv::Engine;
-use rkv_messages::trouble::Cause;
+use rkv_kv::NodeCore;
+use rkv_messages::alarm::AlarmKind;
 use rkv_ring::NodeName;
 
 use crate::world::RealWorld;
@@ -50,7 +50,7 @@ impl PathFault {
 
 /// Periodically probes the members that appear to be down, and raises an alarm if their addresses
 /// accept connections.
-pub(crate) async fn probe_members(engine: Weak<Engine>, world: Weak<RealWorld>) {
+pub(crate) async fn probe_members(engine: Weak<NodeCore>, world: Weak<RealWorld>) {
     let (mut last, mut probes) = (None, 0);
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;
@@ -64,13 +64,13 @@ pub(crate) async fn probe_members(engine: Weak<Engine>, world: Weak<RealWorld>) 
         match &last {
             Some(fault) if probes >= PROBES_TO_CONFIRM => {
                 let (what, remedy) = fault.describe();
-                if host.troubled(Cause::Address, what.clone(), remedy) {
+                if host.troubled(AlarmKind::Address, what.clone(), remedy) {
                     tracing::warn!(target: LOG_TARGET, "{what}: {remedy}");
                 }
             }
             Some(_) => {}
             None => {
-                if host.recovered(Cause::Address) {
+                if host.recovered(AlarmKind::Address) {
                     tracing::info!(target: LOG_TARGET, "gossip arrives from all reachable members again");
                 }
             }
@@ -78,7 +78,7 @@ pub(crate) async fn probe_members(engine: Weak<Engine>, world: Weak<RealWorld>) 
     }
 }
 
-async fn probe(engine: &Weak<Engine>, world: &Weak<RealWorld>) -> Option<PathFault> {
+async fn probe(engine: &Weak<NodeCore>, world: &Weak<RealWorld>) -> Option<PathFault> {
     let (down, transport) = {
         let (engine, world) = (engine.upgrade()?, world.upgrade()?);
         let view = engine.view();

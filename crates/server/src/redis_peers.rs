@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use rkv_kv::Engine;
+use rkv_kv::NodeCore;
 use rkv_messages::message::Message;
 use rkv_messages::redis::RedisMessage;
 use rkv_ring::{NodeName, WITH_EVENTS};
@@ -17,12 +17,12 @@ type Heard = Box<dyn Fn(&NodeName, RedisMessage, Bytes) + Send + Sync>;
 /// A Redis listener's channel to those of the other nodes.
 pub struct RedisPeers {
     world: Arc<RealWorld>,
-    engine: Weak<Engine>,
+    engine: Weak<NodeCore>,
     heard: OnceLock<Heard>,
 }
 
 impl RedisPeers {
-    pub(crate) fn new(world: Arc<RealWorld>, engine: Weak<Engine>) -> RedisPeers {
+    pub(crate) fn new(world: Arc<RealWorld>, engine: Weak<NodeCore>) -> RedisPeers {
         RedisPeers {
             world,
             engine,

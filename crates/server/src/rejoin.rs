@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use anyhow::Context as _;
-use rkv_ring::cluster::Comeback;
+use rkv_ring::cluster::Rejoin;
 use rkv_ring::{Incarnation, Ring};
 use rkv_wire::tcp::TcpTransport;
 use tokio::net::TcpListener;
 
-use crate::clone_detection::{self, Start, Twin};
+use crate::clone_detection::{self, CloneDetected, Start};
 use crate::identity::Identity;
 use crate::settings::Settings;
 
@@ -28,7 +28,7 @@ pub(crate) async fn await_earlier_process(
     ring: &Ring,
     transport: &TcpTransport,
     listener: &TcpListener,
-) -> Result<(), Twin> {
+) -> Result<(), CloneDetected> {
     if ring.members.len() < 2 {
         return Ok(());
     }
@@ -62,7 +62,7 @@ pub(crate) fn prepare_rejoin(
     identity: &mut Identity,
     ring: &Ring,
     storage_dir: &Path,
-) -> anyhow::Result<Option<Comeback>> {
+) -> anyhow::Result<Option<Rejoin>> {
     let listed = ring.members.get(&settings.name);
     let is_listed = |former: &Incarnation| listed.is_some_and(|it| it.incarnation == *former);
     let Some(from) = identity.former().filter(is_listed) else {
@@ -77,7 +77,7 @@ pub(crate) fn prepare_rejoin(
         }
         identity.is_member_at(now_ms)?;
     }
-    Ok(Some(Comeback {
+    Ok(Some(Rejoin {
         from,
         until_ms: identity.merges_until_ms(merge_grace_ms(settings)),
     }))

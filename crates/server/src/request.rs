@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_kv::{Engine, KvError, Write, coordinate};
+use rkv_kv::{KvError, NodeCore, Write, coordinate};
 use rkv_messages::message::Answer;
-use rkv_messages::request::{Refused, Remedy, Reply, Request, RoutingTable, TableNode};
+use rkv_messages::request::{Remedy, Reply, Request, RequestError, RoutingTable, TableNode};
 use rkv_quorum::outcome::{GetOutcome, PutOutcome, Replicas};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_ring::{Partition, Status};
@@ -18,7 +18,7 @@ pub(crate) type Done = Box<dyn FnOnce(Reply, Bytes) + Send>;
 
 /// Starts a request. `done` is called exactly once, possibly before this function returns.
 pub(crate) fn begin(
-    engine: &Arc<Engine>,
+    engine: &Arc<NodeCore>,
     request: Request,
     body: Bytes,
     within_ms: u32,
@@ -89,7 +89,7 @@ pub(crate) fn begin(
 }
 
 fn put(
-    engine: &Arc<Engine>,
+    engine: &Arc<NodeCore>,
     keyspace: Option<String>,
     key: &[u8],
     write: Write,
@@ -114,7 +114,7 @@ fn put(
 }
 
 fn get(
-    engine: &Arc<Engine>,
+    engine: &Arc<NodeCore>,
     keyspace: Option<String>,
     key: &[u8],
     options: &GetOptions,
@@ -144,7 +144,7 @@ fn get(
 }
 
 fn custom(
-    engine: &Arc<Engine>,
+    engine: &Arc<NodeCore>,
     service: &str,
     key: &[u8],
     command: Bytes,
@@ -207,7 +207,7 @@ fn answer(partition: Partition, reply: coordinate::Reply) -> Reply {
 }
 
 /// Returns this node's routing table, including the liveness of the members.
-fn table(engine: &Engine) -> RoutingTable {
+fn table(engine: &NodeCore) -> RoutingTable {
     let view = engine.view();
     let ring = view.ring();
     // Omit joining nodes: they still acknowledge writes for their own single-node cluster.
@@ -247,7 +247,7 @@ pub(crate) fn refused(error: &KvError) -> Reply {
         KvError::Quorum(error) => error.message.clone(),
         error => error.to_string(),
     };
-    Reply::Refused(Box::new(Refused {
+    Reply::Refused(Box::new(RequestError {
         remedy,
         kind: error.kind().to_owned(),
         reason: error.reason().to_owned(),
@@ -258,7 +258,7 @@ pub(crate) fn refused(error: &KvError) -> Reply {
 
 /// Builds an error reply without replica details.
 pub(crate) fn refusal(remedy: Remedy, kind: &str, reason: &str, text: impl Into<String>) -> Reply {
-    Reply::Refused(Box::new(Refused {
+    Reply::Refused(Box::new(RequestError {
         remedy,
         kind: kind.to_owned(),
         reason: reason.to_owned(),

@@ -1,7 +1,7 @@
 //! Applies injected disk faults to the ring files, which share a disk with the store.
 
 use rkv_ring::cluster::Stored;
-use rkv_ring::keeper::RingStore;
+use rkv_ring::driver::RingStore;
 use rkv_storage::{DiskFault, Faults};
 
 use crate::ring_file::RingFile;

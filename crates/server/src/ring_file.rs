@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 
 use rkv_ring::cluster::Stored;
-use rkv_ring::keeper::RingStore;
+use rkv_ring::driver::RingStore;
 use serde::{Deserialize, Serialize};
 
 use crate::files::{self, FileError};

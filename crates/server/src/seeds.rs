@@ -14,7 +14,7 @@
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
-use rkv_kv::Engine;
+use rkv_kv::NodeCore;
 use rkv_ring::cluster::AdminRequest;
 use tokio::sync::oneshot;
 
@@ -98,7 +98,7 @@ impl LogLimiter {
 /// commit. `has_chosen` is dropped after the first round of probes that gives a definite result.
 pub(crate) async fn join_seeds(
     seeds: Vec<String>,
-    engine: Weak<Engine>,
+    engine: Weak<NodeCore>,
     world: Weak<RealWorld>,
     has_chosen: oneshot::Sender<()>,
 ) {
@@ -161,11 +161,16 @@ pub(crate) async fn join_seeds(
 }
 
 /// Returns whether this node is standalone and has no staged join.
-fn is_standalone(engine: &Engine) -> bool {
+fn is_standalone(engine: &NodeCore) -> bool {
     engine.view().ring().members.len() == 1 && engine.asked().is_none()
 }
 
-async fn probe(seed: &str, engine: &Weak<Engine>, world: &Weak<RealWorld>, is_late: bool) -> Seen {
+async fn probe(
+    seed: &str,
+    engine: &Weak<NodeCore>,
+    world: &Weak<RealWorld>,
+    is_late: bool,
+) -> Seen {
     let Some(transport) = world.upgrade().map(|world| world.transport()) else {
         return Seen::Unreachable;
     };
@@ -190,7 +195,7 @@ async fn probe(seed: &str, engine: &Weak<Engine>, world: &Weak<RealWorld>, is_la
 }
 
 /// Asks `seed` to stage this node's join. `None` if the node is shutting down.
-async fn ask(seed: &str, engine: &Weak<Engine>) -> Option<Result<(), String>> {
+async fn ask(seed: &str, engine: &Weak<NodeCore>) -> Option<Result<(), String>> {
     let (tx, rx) = tokio::sync::oneshot::channel();
     let request = AdminRequest::Join {
         peer: seed.to_owned(),

@@ -1,6 +1,6 @@
 //! Validates a client's call of a service or merging machine before it is routed.
 
-use rkv_kv::{Engine, KvError};
+use rkv_kv::{KvError, NodeCore};
 use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
 use rkv_messages::message::ServiceId;
 use rkv_messages::request::{Remedy, Reply};
@@ -11,7 +11,7 @@ use crate::services::{builtin_services, registered_name};
 
 /// Returns the number of the service `name`, or the reply that rejects the call.
 pub(crate) fn check(
-    engine: &Engine,
+    engine: &NodeCore,
     name: &str,
     key: &[u8],
     command: &[u8],
@@ -40,7 +40,7 @@ pub(crate) fn check(
     }
 }
 
-fn unknown_name(engine: &Engine, name: &str) -> String {
+fn unknown_name(engine: &NodeCore, name: &str) -> String {
     let (view, builtin) = (engine.view(), builtin_services());
     let offered = view.offered(view.me()).into_iter().flatten();
     let user_defined = offered.filter(|(id, _)| builtin.iter().all(|it| it.id() != **id));

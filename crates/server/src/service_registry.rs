@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use parking_lot::Mutex;
-use rkv_messages::message::{CopyId, ServiceId};
-use rkv_messages::trouble::Cause;
+use rkv_messages::alarm::AlarmKind;
+use rkv_messages::message::{ServiceId, VnodeId};
 use rkv_ring::slot::SLOTS;
 use rkv_ring::{NodeName, PartitionCount, Status};
 use rkv_storage::{Batch, Space, Store, StoreKey};
@@ -94,8 +94,8 @@ impl ServiceRegistry {
         let view = host.view();
         let mut running = self.running.iter();
         match running.find_map(|(name, id)| conflict(&view, name, *id, view.peers())) {
-            Some(what) => host.troubled(Cause::ServiceConflict, what, REMEDY),
-            None => host.recovered(Cause::ServiceConflict),
+            Some(what) => host.troubled(AlarmKind::ServiceConflict, what, REMEDY),
+            None => host.recovered(AlarmKind::ServiceConflict),
         };
 
         let mut saved = self.saved.lock();
@@ -152,7 +152,7 @@ fn forget_replicas(
 ) -> Result<(), rkv_storage::Error> {
     let mut batch = Batch::default();
     for partition in partitions.partitions() {
-        batch.delete(phase_key(CopyId { service, partition }));
+        batch.delete(phase_key(VnodeId { service, partition }));
     }
     store.apply(&batch)?;
     synced(store)

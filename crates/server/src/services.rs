@@ -12,7 +12,7 @@ use rkv_messages::siblings::SIBLINGS_SERVICE;
 use rkv_ring::keyspace::{DEFAULT_NAME, is_name};
 use rkv_ring::{KeyspaceChange, Keyspaces};
 use rkv_vnode::ping::Ping;
-use rkv_vnode::{Offered, Service, View};
+use rkv_vnode::{Service, ServiceNames, View};
 
 use crate::settings::Settings;
 
@@ -76,7 +76,7 @@ pub(crate) fn services(settings: &Settings) -> Vec<Arc<dyn Service>> {
 }
 
 /// Returns the numbers and names of `services`, as announced to other nodes.
-pub(crate) fn offered(services: &[Arc<dyn Service>]) -> Offered {
+pub(crate) fn offered(services: &[Arc<dyn Service>]) -> ServiceNames {
     let all = services.iter();
     all.map(|service| (service.id(), service.name().to_owned()))
         .collect()

@@ -7,16 +7,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rkv_kv::Bounds;
+use rkv_kv::NodeLimits;
 use rkv_quorum::policy::Defaults;
 use rkv_ring::{Addresses, NodeName, PartitionCount};
 use rkv_storage::{BackendKind, Durability};
 use rkv_wire::faults::FaultSwitch;
 use rkv_wire::tcp::Tls;
 
-use crate::gossip::SMALL;
+use crate::gossip::MAX_CHITCHAT_MEMBERS;
 use crate::services::Services;
 use crate::users::Users;
+
+#[doc(hidden)]
+pub use crate::compat::settings_names::*;
 
 /// All settings of one node.
 #[derive(Debug, Clone)]
@@ -45,7 +48,8 @@ pub struct Settings {
     pub seeds: Vec<String>,
     /// `cluster.gossip_interval_ms`
     pub gossip_interval: Duration,
-    /// Maximum number of members for which gossip uses chitchat. Always [`SMALL`], except in tests.
+    /// Maximum number of members for which gossip uses chitchat. Always [`MAX_CHITCHAT_MEMBERS`],
+    /// except in tests.
     pub small_cluster: usize,
     /// `ring.partitions`. Used only if this node bootstraps a cluster.
     pub partitions: PartitionCount,
@@ -60,7 +64,7 @@ pub struct Settings {
     /// The defaults of the keyspace `default`: `default.*` and `request.timeout_ms`.
     pub defaults: Defaults,
     /// `limits.key_bytes` and `limits.value_bytes`
-    pub bounds: Bounds,
+    pub bounds: NodeLimits,
     /// `limits.memory_bytes`. `None` means no limit.
     pub memory_bytes: Option<u64>,
     /// `transfers.limit`
@@ -98,14 +102,14 @@ impl Settings {
             tls: None,
             seeds: Vec::new(),
             gossip_interval: Duration::from_millis(50),
-            small_cluster: SMALL,
+            small_cluster: MAX_CHITCHAT_MEMBERS,
             partitions: PartitionCount::new(16).expect("16 is a power of two"),
             replicas: 3,
             backend: BackendKind::Memory,
             durability: Durability::Batch,
             sync_interval: Duration::from_millis(100),
             defaults: Defaults::default(),
-            bounds: Bounds::default(),
+            bounds: NodeLimits::default(),
             memory_bytes: None,
             transfers: 8,
             bytes_per_s: 0,
@@ -119,7 +123,7 @@ impl Settings {
 
 /// The switches for fault injection.
 #[derive(Clone, Default)]
-pub struct Switches {
+pub struct FaultSwitches {
     /// Cuts or delays links, including those of gossip.
     pub links: Arc<FaultSwitch>,
     /// Makes the store fail.

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_kv::parts::{Over, Seen, Sibling, Siblings, ending_of};
-use rkv_kv::{Engine, KvError, Strings};
+use rkv_kv::collections::{CausalContext, Replaces, Sibling, Siblings, ending_of};
+use rkv_kv::{KvError, NodeCore, StringMode};
 use rkv_messages::request::{Remedy, Reply};
-use rkv_messages::siblings::{Asked, Deed, Told};
+use rkv_messages::siblings::{SiblingsOp, SiblingsReply, SiblingsRequest};
 use rkv_quorum::outcome::PutOutcome;
 use rkv_quorum::policy::{GetOptions, PutOptions};
 
@@ -14,13 +14,13 @@ use crate::request::{Done, refusal, refused};
 
 /// Starts a request. `done` is called exactly once.
 pub(crate) fn begin(
-    engine: &Arc<Engine>,
+    engine: &Arc<NodeCore>,
     (key, command, value): (Bytes, Bytes, Bytes),
     within_ms: u32,
     done: Done,
 ) {
     let usage = |reason: &str, text: String| refusal(Remedy::Yours, "usage", reason, text);
-    let Ok(asked) = rmp_serde::from_slice::<Asked>(&command) else {
+    let Ok(asked) = rmp_serde::from_slice::<SiblingsRequest>(&command) else {
         let text = "failed to decode the siblings request".to_owned();
         return done(usage("bad_command", text), Bytes::new());
     };
@@ -28,14 +28,14 @@ pub(crate) fn begin(
         Ok(keyspace) => keyspace,
         Err(error) => return done(refused(&error), Bytes::new()),
     };
-    if keyspace.strings != Strings::Siblings {
+    if keyspace.strings != StringMode::Siblings {
         let text = format!(
             "keyspace '{}' keeps one value per key; concurrent values require `rule=siblings`",
             keyspace.name
         );
         return done(usage("no_siblings", text), Bytes::new());
     }
-    let Ok(seen) = asked.context.parse::<Seen>() else {
+    let Ok(seen) = asked.context.parse::<CausalContext>() else {
         let text = format!(
             "invalid context {:?}; pass the context that a get returned",
             asked.context
@@ -45,24 +45,25 @@ pub(crate) fn begin(
     let timeout_ms = Some(u64::from(within_ms));
     let (node, ring) = (engine.me().clone(), engine.view());
     let partition = ring.ring().partition_of(rkv_ring::Slot::of(&key));
-    let answer =
-        move |result: Result<Told, KvError>| match result.map(|it| rmp_serde::to_vec_named(&it)) {
-            Ok(Ok(body)) => {
-                let answer = Bytes::new();
-                let reply = Reply::Custom {
-                    node,
-                    partition,
-                    answer,
-                };
-                done(reply, body.into());
-            }
-            Ok(Err(error)) => {
-                let failed = refusal(Remedy::Unknown, "internal", "bad_answer", error.to_string());
-                done(failed, Bytes::new());
-            }
-            Err(error) => done(refused(&error), Bytes::new()),
-        };
-    if asked.deed == Deed::Get {
+    let answer = move |result: Result<SiblingsReply, KvError>| match result
+        .map(|it| rmp_serde::to_vec_named(&it))
+    {
+        Ok(Ok(body)) => {
+            let answer = Bytes::new();
+            let reply = Reply::Custom {
+                node,
+                partition,
+                answer,
+            };
+            done(reply, body.into());
+        }
+        Ok(Err(error)) => {
+            let failed = refusal(Remedy::Unknown, "internal", "bad_answer", error.to_string());
+            done(failed, Bytes::new());
+        }
+        Err(error) => done(refused(&error), Bytes::new()),
+    };
+    if asked.deed == SiblingsOp::Get {
         let options = GetOptions {
             n: asked.n,
             r: asked.answers,
@@ -70,7 +71,7 @@ pub(crate) fn begin(
             notfound_ok: None,
             timeout_ms,
         };
-        let to_reply = |read: Siblings| Told {
+        let to_reply = |read: Siblings| SiblingsReply {
             context: read.seen.to_string(),
             values: read.values,
             replicas: read.replicas,
@@ -82,8 +83,8 @@ pub(crate) fn begin(
         .ttl_ms
         .map(|ttl_ms| engine.wall_ms().saturating_add(ttl_ms));
     let sibling = Sibling {
-        body: (asked.deed == Deed::Put).then_some(value),
-        over: Over::These(seen),
+        body: (asked.deed == SiblingsOp::Put).then_some(value),
+        over: Replaces::These(seen),
         ends: at_ms.map(|at_ms| ending_of(Some(at_ms))),
     };
     let options = PutOptions {
@@ -92,9 +93,9 @@ pub(crate) fn begin(
         pw: asked.owners,
         timeout_ms,
     };
-    let to_reply = move |put: PutOutcome| Told {
+    let to_reply = move |put: PutOutcome| SiblingsReply {
         context: match asked.deed {
-            Deed::Delete => String::new(),
+            SiblingsOp::Delete => String::new(),
             _ => put.stamp.to_string(),
         },
         values: Vec::new(),

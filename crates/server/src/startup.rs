@@ -6,31 +6,31 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use parking_lot::Mutex;
-use rkv_kv::{Engine, Keyspace};
-use rkv_messages::trouble::Cause;
+use rkv_kv::{Keyspace, NodeCore};
+use rkv_messages::alarm::AlarmKind;
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_ring::ClusterId;
 use rkv_ring::cluster::{self, Cluster, Stored};
-use rkv_ring::keeper::{Keeper, RingStore as _};
+use rkv_ring::driver::{RingDriver, RingStore as _};
 use rkv_storage::memory::Memory;
 use rkv_storage::{Durability, Store};
-use rkv_vnode::{Beginning, Fault, Host, World};
+use rkv_vnode::{BootKind, Fault, Host, World};
 use rkv_wire::handshake::{self, Role, Secrets};
 use rkv_wire::tcp::{TcpConfig, TcpTransport, Timings};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::gossip::Chat;
+use crate::gossip::Gossip;
 use crate::gossip_events::{GossipOrigin, chat};
 use crate::identity::{self, Identity};
-use crate::node::Ending;
+use crate::node::StopReason;
 use crate::permissions::restrict_data_dir;
 use crate::rejoin::{await_earlier_process, merge_grace_ms, prepare_rejoin};
 use crate::ring_disk::RingDisk;
 use crate::ring_file::RingFile;
 use crate::service_registry::ServiceRegistry;
 use crate::services::{check, check_machines, check_names, services};
-use crate::settings::{Settings, Switches};
+use crate::settings::{FaultSwitches, Settings};
 use crate::strong::Strong;
 use crate::ticker::{DriverWatchdog, TICK, spawn_ring_driver};
 use crate::world::RealWorld;
@@ -49,11 +49,11 @@ pub(crate) const RING_DRIVER_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Components {
     pub(crate) identity: Arc<Mutex<Identity>>,
     pub(crate) store: Arc<dyn Store>,
-    pub(crate) engine: Arc<Engine>,
+    pub(crate) engine: Arc<NodeCore>,
     pub(crate) strong: Arc<Strong>,
     pub(crate) registry: ServiceRegistry,
     pub(crate) transport: Arc<TcpTransport>,
-    pub(crate) gossip: Arc<Chat>,
+    pub(crate) gossip: Arc<Gossip>,
     pub(crate) ring_driver: JoinHandle<()>,
     pub(crate) watchdog: DriverWatchdog,
     pub(crate) world: Arc<RealWorld>,
@@ -87,8 +87,8 @@ impl Components {
 pub(crate) async fn open(
     settings: &Settings,
     listener: &TcpListener,
-    switches: Switches,
-    ending: watch::Sender<Option<Ending>>,
+    switches: FaultSwitches,
+    ending: watch::Sender<Option<StopReason>>,
 ) -> anyhow::Result<Components> {
     check(&services(settings))?;
     check_names(&settings.services)?;
@@ -158,11 +158,11 @@ pub(crate) async fn open(
     let volatile = opened.backend.is_volatile();
     let is_lossy = volatile || opened.fresh || opened.lost.is_some() || identity.may_lack_writes();
     let beginning = match is_founded_now {
-        true => Beginning::Founded,
+        true => BootKind::Founded,
         // This store lacks the writes that another process acknowledged under this identity.
-        false if comeback.is_some() => Beginning::Lossy,
-        false if is_lossy => Beginning::Lossy,
-        false => Beginning::Intact,
+        false if comeback.is_some() => BootKind::Lossy,
+        false if is_lossy => BootKind::Lossy,
+        false => BootKind::Intact,
     };
     // Such a store becomes a new voter in its Raft groups, so that no group relies on state that it
     // may have lost.
@@ -223,9 +223,9 @@ pub(crate) async fn open(
     if comeback.is_some() {
         let what = "a copy or later state of this data directory took this node's place; this node is waiting to rejoin";
         let remedy = "stop the process that runs on the copy; if a member runs an older version, run `rkv cluster commit`";
-        host.troubled(Cause::Cloned, what.to_owned(), remedy);
+        host.troubled(AlarmKind::Cloned, what.to_owned(), remedy);
     }
-    let engine = Engine::start(
+    let engine = NodeCore::start(
         host,
         world.clone(),
         clock,
@@ -269,7 +269,7 @@ pub(crate) async fn open(
         file: ring_file,
         faults: switches.disk,
     };
-    let ring_driver = Keeper::new(machine, Box::new(ring_disk));
+    let ring_driver = RingDriver::new(machine, Box::new(ring_disk));
     let watchdog = DriverWatchdog::default();
     let driven = (Arc::downgrade(&engine), Arc::downgrade(&strong));
     let ring_driver = spawn_ring_driver(ring_driver, inbox, driven, watchdog.clone())?;

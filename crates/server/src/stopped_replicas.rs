@@ -1,7 +1,7 @@
 //! Raises the alarms for Raft replicas that have stopped on this node.
 
 use rkv_groups::Stop;
-use rkv_messages::trouble::Cause;
+use rkv_messages::alarm::AlarmKind;
 use rkv_vnode::Host;
 
 const STOPPED_REMEDY: &str = "the data is unchanged: restart this node with the previous program, \
@@ -12,10 +12,10 @@ const MISSING_REMEDY: &str = "restart this node with a program that has the mach
 /// Raises or clears the alarms, given every stopped replica and its keyspace.
 pub(crate) fn report(host: &Host, stopped: &[(Option<String>, Stop)]) {
     for (cause, remedy) in [
-        (Cause::ReplicaStopped, STOPPED_REMEDY),
-        (Cause::MachineMissing, MISSING_REMEDY),
+        (AlarmKind::ReplicaStopped, STOPPED_REMEDY),
+        (AlarmKind::MachineMissing, MISSING_REMEDY),
     ] {
-        let is_missing = cause == Cause::MachineMissing;
+        let is_missing = cause == AlarmKind::MachineMissing;
         let mut matching = stopped
             .iter()
             .filter(|(_, stop)| stop.is_machine_missing == is_missing);

@@ -7,19 +7,19 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rkv_groups::machine::Later;
+use rkv_groups::machine::SideEffect;
 use rkv_groups::{
-    AskId, Carrier, Failure, Figures, Groups, Identity, Leaderless, Machines, Parcel, Surroundings,
-    View,
+    Driver, EncodedRequest, Environment, Failure, Groups, Identity, Leaderless, Machines,
+    ReplicaCounts, RequestId, View,
 };
-use rkv_kv::Engine;
+use rkv_kv::NodeCore;
+use rkv_messages::alarm::AlarmKind;
 use rkv_messages::groups::{GroupMessage, GroupReport};
 use rkv_messages::message::Message;
-use rkv_messages::trouble::Cause;
 use rkv_raft::{GroupId, Options, StoreId};
 use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::keyspace::{KeyspaceChange, ShardChange};
-use rkv_ring::{NodeName, Refusal, Slot};
+use rkv_ring::{AdminError, NodeName, Slot};
 use rkv_storage::Store;
 use rkv_types::{EventClasses, KeyEvent};
 use rkv_vnode::World;
@@ -42,7 +42,7 @@ type Listener = Box<dyn Fn(&str, &[KeyEvent]) + Send + Sync>;
 
 /// The strong keyspaces of one node.
 pub struct Strong {
-    driver: Carrier,
+    driver: Driver,
     machines: Machines,
     /// The last view that was passed to the groups.
     seen: Mutex<Option<Arc<rkv_vnode::View>>>,
@@ -54,7 +54,7 @@ pub struct Strong {
 /// The environment of the thread that drives the groups.
 struct GroupsEnvironment {
     world: Weak<RealWorld>,
-    engine: Weak<Engine>,
+    engine: Weak<NodeCore>,
     /// The last time returned, so that the clock stays monotonic during shutdown.
     last_ms: AtomicU64,
     machines: Machines,
@@ -67,7 +67,7 @@ impl Strong {
         identity: &Identity,
         machines: Machines,
         (store, data_dir): (Arc<dyn Store>, &Path),
-        engine: &Arc<Engine>,
+        engine: &Arc<NodeCore>,
         world: &Arc<RealWorld>,
     ) -> anyhow::Result<Arc<Strong>> {
         let limits = rkv_types::Limits {
@@ -90,7 +90,7 @@ impl Strong {
             strong: myself.clone(),
         };
         let strong = Arc::new(Strong {
-            driver: Carrier::start(groups, store, environment)?,
+            driver: Driver::start(groups, store, environment)?,
             machines,
             seen: Mutex::new(None),
             clock_sent_at: AtomicU64::new(0),
@@ -110,7 +110,7 @@ impl Strong {
 
     /// Passes changes of the view and the clock to the groups. Call it about twenty times per
     /// second.
-    pub(crate) fn refresh(&self, engine: &Engine) {
+    pub(crate) fn refresh(&self, engine: &NodeCore) {
         let now = engine.now_ms();
         let clock_sent_at = self.clock_sent_at.load(Ordering::Relaxed);
         if now >= clock_sent_at + CLOCK_INTERVAL_MS {
@@ -145,10 +145,10 @@ impl Strong {
     pub fn ask(
         &self,
         keyspace: &str,
-        request: impl Into<Parcel>,
+        request: impl Into<EncodedRequest>,
         until_ms: u64,
         done: impl FnOnce(Result<Bytes, Failure>) + Send + 'static,
-    ) -> AskId {
+    ) -> RequestId {
         if self.join_gate.is_closed() {
             return self.join_gate.reject(done);
         }
@@ -169,7 +169,7 @@ impl Strong {
     }
 
     /// Returns the leader for `slot`, or this node if the leader is unknown.
-    pub(crate) fn leader(&self, engine: &Engine, keyspace: &str, slot: Slot) -> NodeName {
+    pub(crate) fn leader(&self, engine: &NodeCore, keyspace: &str, slot: Slot) -> NodeName {
         let known = self.driver.leader(keyspace, slot.0);
         known.unwrap_or_else(|| engine.me().clone())
     }
@@ -180,7 +180,7 @@ impl Strong {
     }
 
     /// Cancels a blocked request whose client has disconnected.
-    pub fn forget(&self, ask: AskId) {
+    pub fn forget(&self, ask: RequestId) {
         self.driver.forget(ask);
     }
 
@@ -247,7 +247,7 @@ impl Strong {
     }
 
     /// Returns the metrics of the replicas on this node.
-    pub fn figures(&self) -> Figures {
+    pub fn figures(&self) -> ReplicaCounts {
         self.driver.told().figures
     }
 
@@ -262,7 +262,7 @@ impl Strong {
     }
 }
 
-impl Surroundings for GroupsEnvironment {
+impl Environment for GroupsEnvironment {
     fn now_ms(&self) -> u64 {
         let now = self.world.upgrade().map(|world| world.now_ms());
         let last = &self.last_ms;
@@ -286,7 +286,7 @@ impl Surroundings for GroupsEnvironment {
         }
     }
 
-    fn run(&self, later: Later) {
+    fn run(&self, later: SideEffect) {
         if let Some(world) = self.world.upgrade() {
             world.spawn(later);
         }
@@ -308,7 +308,7 @@ impl Surroundings for GroupsEnvironment {
         let machine = self.machines.get(&keyspace);
         let settings = machine.filter(|it| !it.is_one()).map(|it| it.policy());
         let name = keyspace.clone();
-        let done = move |result: Result<AdminReply, Refusal>| {
+        let done = move |result: Result<AdminReply, AdminError>| {
             let strong = strong.get().and_then(Weak::upgrade);
             if let (Some(strong), Err(refusal)) = (strong, result)
                 && is_permanent(&refusal)
@@ -327,8 +327,8 @@ impl Surroundings for GroupsEnvironment {
         // Create the machine's keyspace first, with the policy that the program specifies.
         let made = AdminRequest::Keyspace(KeyspaceChange::Machines { name, settings });
         let asked = engine.clone();
-        let then = move |result: Result<AdminReply, Refusal>| match result {
-            Ok(_) | Err(Refusal::KeyspaceExists { .. }) => {
+        let then = move |result: Result<AdminReply, AdminError>| match result {
+            Ok(_) | Err(AdminError::KeyspaceExists { .. }) => {
                 asked.admin(AdminRequest::Keyspace(change), Box::new(done));
             }
             Err(refusal) => done(Err(refusal)),
@@ -348,9 +348,9 @@ impl Surroundings for GroupsEnvironment {
 
 /// Raises or clears the alarm for keyspaces without a leader, shown in `rkv status` and the
 /// metrics.
-fn report_leaderless(engine: &Engine, all: &[Leaderless]) {
+fn report_leaderless(engine: &NodeCore, all: &[Leaderless]) {
     let Some(first) = all.first() else {
-        engine.host().recovered(Cause::NoLeader);
+        engine.host().recovered(AlarmKind::NoLeader);
         return;
     };
     let nodes: Vec<&str> = first.missing.iter().map(NodeName::as_str).collect();
@@ -377,18 +377,18 @@ fn report_leaderless(engine: &Engine, all: &[Leaderless]) {
             format!("start them, or if they are lost: rkv cluster recover --without {lost}"),
         )
     };
-    engine.host().troubled(Cause::NoLeader, what, &remedy);
+    engine.host().troubled(AlarmKind::NoLeader, what, &remedy);
 }
 
 /// Returns whether a retry would be rejected too. Other rejections stem from concurrent requests or
 /// from waiting for a member.
-fn is_permanent(refusal: &Refusal) -> bool {
+fn is_permanent(refusal: &AdminError) -> bool {
     matches!(
         refusal,
-        Refusal::TooOld { .. }
-            | Refusal::BadName { .. }
-            | Refusal::BadProperty { .. }
-            | Refusal::NoSuchKeyspace { .. }
+        AdminError::TooOld { .. }
+            | AdminError::BadName { .. }
+            | AdminError::BadProperty { .. }
+            | AdminError::NoSuchKeyspace { .. }
     )
 }
 
@@ -410,7 +410,7 @@ mod tests {
     use rkv_ring::keyspace::STRONG_NAME;
     use tokio::net::TcpListener;
 
-    use crate::{Node, Settings, Switches};
+    use crate::{FaultSwitches, Node, Settings};
 
     #[tokio::test]
     async fn first_request_creates_the_strong_keyspace_on_a_single_node() {
@@ -418,7 +418,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
         let settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
-        let started = Node::start(&settings, listener, Switches::default());
+        let started = Node::start(&settings, listener, FaultSwitches::default());
         let node = started.await.unwrap();
         for expected in [":1\r\n", ":2\r\n"] {
             let (tx, rx) = tokio::sync::oneshot::channel();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_groups::{Failure, Replies, Request};
-use rkv_kv::{Engine, KvError};
+use rkv_kv::{KvError, NodeCore};
 use rkv_messages::request::{Remedy, Reply, STALE_GET};
 use rkv_resp::Protocol;
 use rkv_ring::Slot;
@@ -16,7 +16,7 @@ use crate::strong::Strong;
 /// Starts a command, given the keyspace name, the routing key and the encoded arguments. `done` is
 /// called exactly once.
 pub(crate) fn begin(
-    engine: &Arc<Engine>,
+    engine: &Arc<NodeCore>,
     strong: Option<Arc<Strong>>,
     (keyspace, key, command): (Bytes, Bytes, Bytes),
     within_ms: u32,
@@ -67,7 +67,7 @@ pub(crate) fn begin(
 
 /// Validates the request. Returns the keyspace name and the decoded arguments.
 fn check(
-    engine: &Engine,
+    engine: &NodeCore,
     keyspace: &Bytes,
     key: &Bytes,
     command: &Bytes,
@@ -115,7 +115,7 @@ fn check(
 }
 
 /// Returns an error reply if the keyspace has stale reads disabled.
-pub(crate) fn stale_read_error(engine: &Engine, name: &str) -> Option<Reply> {
+pub(crate) fn stale_read_error(engine: &NodeCore, name: &str) -> Option<Reply> {
     let view = engine.view();
     let (_, listed) = view.ring().keyspaces.named(name)?;
     (!listed.policy.takes_stale_reads()).then(|| {

@@ -6,9 +6,9 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use rkv_kv::Engine;
+use rkv_kv::NodeCore;
 use rkv_ring::cluster::Event;
-use rkv_ring::keeper::{Keeper, Outward as _};
+use rkv_ring::driver::{RingDriver, RingIo as _};
 
 use crate::strong::Strong;
 
@@ -28,7 +28,7 @@ pub(crate) struct DriverWatchdog(Arc<AtomicU64>);
 
 impl DriverWatchdog {
     /// Raises an alarm if the ring driver is blocked on the disk, which it cannot report itself.
-    fn check(&self, engine: &Engine) {
+    fn check(&self, engine: &NodeCore) {
         let since_ms = self.0.load(Ordering::Relaxed);
         if since_ms > 0 && engine.now_ms().saturating_sub(since_ms) >= STALL_THRESHOLD_MS {
             engine.not_saved("the disk is not responding");
@@ -38,9 +38,9 @@ impl DriverWatchdog {
 
 /// Spawns the ring driver's thread, the only one that blocks on the disk to save a ring.
 pub(crate) fn spawn_ring_driver(
-    mut ring_driver: Keeper,
+    mut ring_driver: RingDriver,
     inbox: Receiver<Event>,
-    (engine, strong): (Weak<Engine>, Weak<Strong>),
+    (engine, strong): (Weak<NodeCore>, Weak<Strong>),
     watchdog: DriverWatchdog,
 ) -> anyhow::Result<std::thread::JoinHandle<()>> {
     let run = move || {
@@ -74,7 +74,7 @@ pub(crate) fn spawn_ring_driver(
     thread.spawn(run).context("failed to start the ring driver")
 }
 
-pub(crate) async fn tick(engine: Weak<Engine>, strong: Weak<Strong>, watchdog: DriverWatchdog) {
+pub(crate) async fn tick(engine: Weak<NodeCore>, strong: Weak<Strong>, watchdog: DriverWatchdog) {
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut last_broadcast = Instant::now();
@@ -96,7 +96,7 @@ pub(crate) async fn tick(engine: Weak<Engine>, strong: Weak<Strong>, watchdog: D
 }
 
 /// Resumes transfers that yielded to requests.
-pub(crate) async fn resume_transfers(engine: Weak<Engine>) {
+pub(crate) async fn resume_transfers(engine: Weak<NodeCore>) {
     loop {
         let Some(engine) = engine.upgrade() else {
             return;

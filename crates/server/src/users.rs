@@ -18,9 +18,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use rkv_messages::machine::{Ask, opaque};
+use rkv_messages::machine::{MachineRequest, opaque};
 use rkv_messages::request::{Request, STALE_GET, STRONG_SERVICE};
-use rkv_messages::siblings::{Asked, Deed, SIBLINGS_SERVICE};
+use rkv_messages::siblings::{SIBLINGS_SERVICE, SiblingsOp, SiblingsRequest};
 use rkv_resp::Reply;
 use rkv_resp::acl::{Account, Denied, Rules};
 use rkv_ring::keyspace::DEFAULT_NAME;
@@ -84,11 +84,12 @@ impl Users {
                 key,
                 command,
             } if service == SIBLINGS_SERVICE => {
-                let asked: Asked = rmp_serde::from_slice(command).map_err(|_| undecodable())?;
+                let asked: SiblingsRequest =
+                    rmp_serde::from_slice(command).map_err(|_| undecodable())?;
                 let command = match asked.deed {
-                    Deed::Get => Equivalent::Get(key),
-                    Deed::Put => Equivalent::Set(key),
-                    Deed::Delete => Equivalent::Del(key),
+                    SiblingsOp::Get => Equivalent::Get(key),
+                    SiblingsOp::Put => Equivalent::Set(key),
+                    SiblingsOp::Delete => Equivalent::Del(key),
                 };
                 (asked.keyspace, command)
             }
@@ -100,11 +101,13 @@ impl Users {
                 let call = opaque(if command.is_empty() { body } else { command });
                 // Any other service gives the bytes its own meaning, so they may be a write.
                 let command = match call.filter(|_| is_raft_machine(service)) {
-                    Some(Ask::Read(_) | Ask::Stale(_) | Ask::Leader(())) => {
-                        Equivalent::FcallRo(key)
-                    }
-                    Some(Ask::HandOver(_)) => Equivalent::Failover,
-                    Some(Ask::Write(_)) | None => Equivalent::Fcall(key),
+                    Some(
+                        MachineRequest::Read(_)
+                        | MachineRequest::Stale(_)
+                        | MachineRequest::Leader(()),
+                    ) => Equivalent::FcallRo(key),
+                    Some(MachineRequest::HandOver(_)) => Equivalent::Failover,
+                    Some(MachineRequest::Write(_)) | None => Equivalent::Fcall(key),
                 };
                 (Some(service.clone()), command)
             }
@@ -235,12 +238,12 @@ mod tests {
         custom(STRONG_SERVICE, "orders", rmp_serde::to_vec(&args).unwrap())
     }
 
-    fn call(service: &str, ask: Ask<u8, u8>) -> (Request, Bytes) {
+    fn call(service: &str, ask: MachineRequest<u8, u8>) -> (Request, Bytes) {
         custom(service, rmp_serde::to_vec_named(&ask).unwrap(), Vec::new())
     }
 
-    fn sibling(deed: Deed) -> (Request, Bytes) {
-        let asked = Asked {
+    fn sibling(deed: SiblingsOp) -> (Request, Bytes) {
+        let asked = SiblingsRequest {
             deed,
             keyspace: Some("orders".to_owned()),
             context: String::new(),
@@ -255,7 +258,7 @@ mod tests {
 
     #[test]
     fn each_request_needs_its_command_key_and_keyspace() {
-        let (read, hand_over) = (Ask::Read(1), Ask::HandOver(None));
+        let (read, hand_over) = (MachineRequest::Read(1), MachineRequest::HandOver(None));
         for (request, command, keys, keyspace) in [
             (strong("get a"), "get", "%R~a", "orders"),
             (strong("rkv.get-stale a"), "get", "%R~a", "orders"),
@@ -263,11 +266,16 @@ mod tests {
             (strong("rkv.swap a 1 2"), "set", "~a", "orders"),
             (strong("rkv.keyspace shards"), "dbsize", "", "orders"),
             (strong("rkv.keyspace create"), "config|set", "", "orders"),
-            (sibling(Deed::Get), "get", "%R~a", "orders"),
-            (sibling(Deed::Put), "set", "%W~a", "orders"),
-            (sibling(Deed::Delete), "del", "%W~a", "orders"),
+            (sibling(SiblingsOp::Get), "get", "%R~a", "orders"),
+            (sibling(SiblingsOp::Put), "set", "%W~a", "orders"),
+            (sibling(SiblingsOp::Delete), "del", "%W~a", "orders"),
             (call("ledger", read.clone()), "fcall_ro", "%R~a", "ledger"),
-            (call("ledger", Ask::Write(1)), "fcall", "~a", "ledger"),
+            (
+                call("ledger", MachineRequest::Write(1)),
+                "fcall",
+                "~a",
+                "ledger",
+            ),
             (call("ledger", hand_over), "failover", "", "ledger"),
             (call("counter", read), "fcall", "~a", "counter"),
         ] {

@@ -9,11 +9,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
-use rkv_kv::{Done, Surroundings};
+use rkv_kv::{Done, Environment};
 use rkv_messages::message::{Envelope, Message};
 use rkv_quorum::clock::Clock;
-use rkv_ring::cluster::{ClusterMessage, Event, Facts, Target};
-use rkv_ring::{ClusterId, NodeName, Refusal, Ring};
+use rkv_ring::cluster::{ClusterMessage, Event, GossipState, Target};
+use rkv_ring::{AdminError, ClusterId, NodeName, Ring};
 use rkv_vnode::World;
 use rkv_wire::handshake::PeerInfo;
 use rkv_wire::tcp::TcpTransport;
@@ -23,9 +23,9 @@ use tokio::sync::watch;
 
 use crate::address_book::AddressBook;
 use crate::clone_detection::CloneDetector;
-use crate::gossip::Chat;
+use crate::gossip::Gossip;
 use crate::liveness::Liveness;
-use crate::node::Ending;
+use crate::node::StopReason;
 use crate::strong::Strong;
 
 /// The initial value of the monotonic clock. It is not 0, so that times before startup can be
@@ -46,12 +46,12 @@ pub(crate) struct RealWorld {
     reads: parking_lot::Mutex<BTreeMap<NodeName, u16>>,
     keeper: parking_lot::Mutex<Sender<Event>>,
     /// Weak, so that gossip stops with the node even if this struct outlives it.
-    gossip: OnceLock<Weak<Chat>>,
+    gossip: OnceLock<Weak<Gossip>>,
     /// The strong keyspaces, once they have started.
     strong: OnceLock<Weak<Strong>>,
     /// The state to publish once gossip has started.
-    facts: parking_lot::Mutex<Option<Facts>>,
-    ending: watch::Sender<Option<Ending>>,
+    facts: parking_lot::Mutex<Option<GossipState>>,
+    ending: watch::Sender<Option<StopReason>>,
     /// The liveness of the other nodes.
     pub(crate) liveness: Liveness,
     /// Other processes with this node's identity.
@@ -67,7 +67,7 @@ impl RealWorld {
         clock: Arc<Clock>,
         transport: Arc<TcpTransport>,
         keeper: Sender<Event>,
-        ending: watch::Sender<Option<Ending>>,
+        ending: watch::Sender<Option<StopReason>>,
     ) -> RealWorld {
         RealWorld {
             me,
@@ -89,7 +89,7 @@ impl RealWorld {
     }
 
     /// Signals that the node must stop.
-    pub(crate) fn end(&self, why: Ending) {
+    pub(crate) fn end(&self, why: StopReason) {
         self.ending.send_replace(Some(why));
     }
 
@@ -104,7 +104,7 @@ impl RealWorld {
     }
 
     /// Attaches gossip and publishes any pending state.
-    pub(crate) fn attach_gossip(&self, gossip: &Arc<Chat>) {
+    pub(crate) fn attach_gossip(&self, gossip: &Arc<Gossip>) {
         self.gossip.get_or_init(|| Arc::downgrade(gossip));
         if let Some(facts) = self.facts.lock().take() {
             gossip.publish(facts);
@@ -121,7 +121,7 @@ impl RealWorld {
         self.strong.get()?.upgrade()
     }
 
-    fn gossip(&self) -> Option<Arc<Chat>> {
+    fn gossip(&self) -> Option<Arc<Gossip>> {
         self.gossip.get()?.upgrade()
     }
 
@@ -243,8 +243,8 @@ impl RealWorld {
                         tracing::warn!(address, %error, "failed to connect to a peer address");
                     }
                     let refusal = match error.is_wrong_secret() {
-                        true => Some(Refusal::WrongSecret),
-                        false => error.is_nobody().then(|| Refusal::NotReachable {
+                        true => Some(AdminError::WrongSecret),
+                        false => error.is_nobody().then(|| AdminError::NotReachable {
                             node: address.as_str().into(),
                         }),
                     };
@@ -279,7 +279,7 @@ impl World for RealWorld {
     }
 }
 
-impl Surroundings for RealWorld {
+impl Environment for RealWorld {
     fn tell_keeper(&self, event: Event) {
         // A node may leave only after its Raft groups have removed it too.
         if matches!(event, Event::Drained) && self.strong().is_some_and(|it| !it.may_go()) {
@@ -296,7 +296,7 @@ impl Surroundings for RealWorld {
         }
     }
 
-    fn publish(&self, facts: Facts) {
+    fn publish(&self, facts: GossipState) {
         match self.gossip() {
             Some(gossip) => gossip.publish(facts),
             None => *self.facts.lock() = Some(facts),
@@ -335,11 +335,11 @@ impl Surroundings for RealWorld {
     }
 
     fn left(&self) {
-        self.end(Ending::LetGo);
+        self.end(StopReason::LetGo);
     }
 
     fn superseded(&self, may_return: bool) {
-        self.end(Ending::Superseded { may_return });
+        self.end(StopReason::Superseded { may_return });
     }
 
     fn warn(&self, text: String) {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_ring::{NodeName, Partition, Slot};
 use rkv_storage::{Space, StoreKey};
-use rkv_vnode::trial::{SETTINGS, Trial};
+use rkv_vnode::test_ring::{SETTINGS, TestRing};
 use rkv_vnode::{Context, Decision, Merged, Service, Vnode};
 
 const COUNTER: ServiceId = ServiceId(7);
@@ -78,7 +78,7 @@ impl Vnode for Counter {
 }
 
 /// Executes `command` on the counter `visits` at `node`, and returns the counter's value.
-fn visits(trial: &mut Trial, node: &str, command: &'static str) -> u64 {
+fn visits(trial: &mut TestRing, node: &str, command: &'static str) -> u64 {
     let (name, command) = (Bytes::from("visits"), Command::Custom(command.into()));
     let (answer, _) = trial.ask(node, (COUNTER, Slot::of(&name)), command, name);
     match answer {
@@ -88,7 +88,7 @@ fn visits(trial: &mut Trial, node: &str, command: &'static str) -> u64 {
 }
 
 fn main() {
-    let mut trial = Trial::found("node1", 3, SETTINGS, || vec![Arc::new(Counter)]);
+    let mut trial = TestRing::found("node1", 3, SETTINGS, || vec![Arc::new(Counter)]);
     for (members, newest) in (1..).zip(["node1", "node2", "node3"]) {
         trial.join(newest);
         for _ in 0..100 {

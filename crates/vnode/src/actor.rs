@@ -59,22 +59,22 @@ mod writes;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use rkv_messages::message::{CopyId, CopyState, Message, RequestId, Totals};
-use rkv_ring::{ClusterId, Floors, NodeName, PartitionCount, RingId};
+use rkv_messages::message::{Message, ReplicaState, RequestId, Totals, VnodeId};
+use rkv_ring::{ClusterId, FlushWatermarks, NodeName, PartitionCount, RingId};
 use rkv_storage::{Error, Store};
 
 use crate::catch_up::CatchUp;
 use crate::handoff_in::HandoffIn;
-use crate::holding::{Contents, Holding};
 use crate::phase::Phase;
-use crate::places::Place;
+use crate::replica_store::{Contents, ReplicaStore};
+use crate::transfer_limits::TransferPermit;
 use crate::view::View;
 use crate::vnode::Vnode;
 
 pub(crate) use commands::CommandEnv;
-pub use event::{Asked, Cx, Effect, Event, QuietAt, ReplyTo};
+pub use event::{BarrierTime, Cx, Effect, Event, ReplyTo, Request};
 pub use ids::{Ids, asking_copy};
-pub use import::Lift;
+pub use import::ImportOptions;
 pub use step::Step;
 pub use writes::phase_key;
 
@@ -92,9 +92,12 @@ pub(crate) use ring_change::Assignment;
 use watermarks::Sweep;
 use writes::Continuation;
 
+#[doc(hidden)]
+pub use crate::compat::actor_names::*;
+
 /// The state machine of one replica.
 pub struct Actor {
-    pub(crate) id: CopyId,
+    pub(crate) id: VnodeId,
     /// The cluster to which the data belongs.
     cluster: ClusterId,
     /// The ring that was last applied to this replica.
@@ -105,7 +108,7 @@ pub struct Actor {
     is_closed: bool,
     pub(crate) phase: Phase,
     pub(crate) assignment: Assignment,
-    pub(crate) holding: Holding,
+    pub(crate) holding: ReplicaStore,
     vnode: Box<dyn Vnode>,
     /// The continuation of each in-flight write, in token order.
     then: VecDeque<(u64, Continuation)>,
@@ -125,7 +128,7 @@ pub struct Actor {
     pub(crate) leaving: Leaving,
     catch_up: Option<CatchUp>,
     /// Held while a catch-up exchange runs.
-    catch_up_permit: Option<Place>,
+    catch_up_permit: Option<TransferPermit>,
     pub(crate) repair: Repair,
     expiry_scan: ExpiryScan,
     /// The position in the collection that is being purged.
@@ -147,7 +150,7 @@ impl Actor {
     /// Creates a replica in its persisted phase. `seed` must differ between boots, so that request
     /// IDs do not repeat.
     pub fn new(
-        id: CopyId,
+        id: VnodeId,
         cluster: ClusterId,
         partitions: PartitionCount,
         phase: Phase,
@@ -162,7 +165,7 @@ impl Actor {
             is_closed: false,
             phase,
             assignment: Assignment::default(),
-            holding: Holding::new(id, partitions, vnode.cut()),
+            holding: ReplicaStore::new(id, partitions, vnode.cut()),
             vnode,
             then: VecDeque::new(),
             failures: 0,
@@ -195,7 +198,7 @@ impl Actor {
     }
 
     /// Sets the initial flush watermarks. Call before [`Actor::load`].
-    pub(crate) fn open_under(&mut self, floors: &Floors) {
+    pub(crate) fn open_under(&mut self, floors: &FlushWatermarks) {
         self.holding.rename_floors(floors);
     }
 
@@ -233,7 +236,7 @@ impl Actor {
     }
 
     /// Returns the state to report.
-    pub fn state(&self) -> CopyState {
+    pub fn state(&self) -> ReplicaState {
         self.phase.state(self.outgoing.out.is_some())
     }
 

@@ -9,11 +9,11 @@
 //! acknowledged in its absence. Each of those is on w other owners, so any n - w of the other
 //! owners include one that has it.
 
-use rkv_messages::message::CopyId;
+use rkv_messages::message::VnodeId;
 use rkv_ring::{NodeName, Status};
 
-use crate::compare::{Aim, Comparison};
-use crate::holding::Holding;
+use crate::anti_entropy::{Exchange, ExchangeMode};
+use crate::replica_store::ReplicaStore;
 use crate::view::View;
 
 /// How long to wait for members that are not yet known to be up before ignoring their hints.
@@ -27,7 +27,7 @@ pub struct CatchUp {
     /// Whether a coordinator reads this replica as part of a quorum.
     is_coordinated: bool,
     exchanged: Vec<NodeName>,
-    comparison: Option<Comparison>,
+    comparison: Option<Exchange>,
 }
 
 impl CatchUp {
@@ -48,17 +48,17 @@ impl CatchUp {
     }
 
     /// Returns the exchange in progress, mutably.
-    pub fn comparison_mut(&mut self) -> Option<&mut Comparison> {
+    pub fn comparison_mut(&mut self) -> Option<&mut Exchange> {
         self.comparison.as_mut()
     }
 
     /// Returns the exchange in progress.
-    pub fn comparison(&self) -> Option<&Comparison> {
+    pub fn comparison(&self) -> Option<&Exchange> {
         self.comparison.as_ref()
     }
 
     /// Starts the next exchange if one is needed and none is in progress.
-    pub fn advance(&mut self, copy: CopyId, view: &View, holding: &Holding) {
+    pub fn advance(&mut self, copy: VnodeId, view: &View, holding: &ReplicaStore) {
         if let Some(done) = self.comparison.take_if(|c| c.is_done()) {
             self.exchanged.push(done.with);
         }
@@ -70,11 +70,11 @@ impl CatchUp {
         }
         others.retain(|node| view.is_up(node) && !self.exchanged.contains(node));
         if let Some(next) = others.into_iter().next() {
-            self.comparison = Some(Comparison::new(copy, next, Aim::Fill, holding));
+            self.comparison = Some(Exchange::new(copy, next, ExchangeMode::Fill, holding));
         }
     }
 
-    fn has_exchanged(&self, view: &View, copy: CopyId) -> bool {
+    fn has_exchanged(&self, view: &View, copy: VnodeId) -> bool {
         if !self.lost && self.is_coordinated {
             return true;
         }
@@ -103,7 +103,7 @@ impl CatchUp {
     }
 
     /// Returns whether enough exchanges have completed. The caller must check for hints itself.
-    pub fn is_done(&self, view: &View, copy: CopyId) -> bool {
+    pub fn is_done(&self, view: &View, copy: VnodeId) -> bool {
         self.comparison.is_none() && self.has_exchanged(view, copy)
     }
 }

@@ -13,7 +13,7 @@ use rkv_ring::NodeName;
 
 use crate::actor::Cx;
 use crate::fault::Fault;
-use crate::places::Place;
+use crate::transfer_limits::TransferPermit;
 
 /// Maximum number of out-of-order messages buffered per stream. A correct source's window is
 /// smaller.
@@ -57,7 +57,7 @@ pub struct HandoffIn {
     early: [BTreeMap<u64, Bytes>; 2],
     mark: Option<Mark>,
     /// Held while entries are being transferred.
-    place: Option<Place>,
+    place: Option<TransferPermit>,
     heard_ms: u64,
 }
 
@@ -67,7 +67,7 @@ impl HandoffIn {
         from: NodeName,
         session: SessionId,
         kept: Option<Totals>,
-        place: Place,
+        place: TransferPermit,
         now_ms: u64,
     ) -> HandoffIn {
         HandoffIn {
@@ -161,7 +161,7 @@ impl HandoffIn {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::places::Places;
+    use crate::transfer_limits::TransferPermits;
 
     fn totals(entries: u64) -> Totals {
         Totals {
@@ -173,7 +173,9 @@ mod tests {
     #[test]
     fn mark_is_checked_exactly_at_its_position() {
         let session = SessionId { boot: 1, number: 1 };
-        let place = Places::default().take_in(1).expect("a permit is free");
+        let place = TransferPermits::default()
+            .take_in(1)
+            .expect("a permit is free");
         let mut handoff = HandoffIn::new("a".into(), session, None, place, 0);
         let mark = Mark {
             items: 1,

@@ -16,16 +16,16 @@
 
 use bytes::Bytes;
 use rkv_messages::items::{ItemsWriter, one_item};
-use rkv_messages::message::{CopyId, Message, SessionId, Totals};
+use rkv_messages::message::{Message, SessionId, Totals, VnodeId};
 use rkv_ring::{NodeName, RingId};
 use rkv_storage::{Error, Space};
 
 use crate::actor::{Cx, Effect, Ids};
+use crate::anti_entropy::{Exchange, ExchangeMode};
 use crate::budget::Urgency;
-use crate::compare::{Aim, Comparison};
 use crate::fault::Fault;
-use crate::holding::{Contents, Holding};
 use crate::progress::{Amount, Progress};
+use crate::replica_store::{Contents, ReplicaStore};
 
 /// How long to wait for an outstanding reply from the target before aborting the session.
 pub const SILENCE_MS: u64 = 2_000;
@@ -55,7 +55,7 @@ pub enum Stage {
 /// The source's side of one session.
 #[derive(Debug)]
 pub struct HandoffOut {
-    copy: CopyId,
+    copy: VnodeId,
     /// The target node.
     pub to: NodeName,
     /// The session's ID.
@@ -69,7 +69,7 @@ pub struct HandoffOut {
     /// Whether the target may keep the data of earlier sessions.
     resume: bool,
     /// Finds the entries that the target is missing, if it kept such data.
-    resumed: Option<Comparison>,
+    resumed: Option<Exchange>,
     items_sent: u64,
     items_acked: u64,
     forwards_sent: u64,
@@ -85,7 +85,7 @@ impl HandoffOut {
     /// Creates a session in the `Opening` stage. Writes do not wait for the target until it
     /// accepts.
     pub fn new(
-        copy: CopyId,
+        copy: VnodeId,
         to: NodeName,
         session: SessionId,
         attempt: u32,
@@ -147,7 +147,7 @@ impl HandoffOut {
         &mut self,
         cx: &Cx<'_>,
         kept: Option<Totals>,
-        holding: &Holding,
+        holding: &ReplicaStore,
         effects: &mut Vec<Effect>,
     ) {
         self.last_received_ms = cx.now_ms;
@@ -161,7 +161,8 @@ impl HandoffOut {
                 self.progress.begin_behind(cx.now_ms, kept.into());
                 if cx.settings.fault != Fault::ResumeByCursorAlone {
                     let to = self.to.clone();
-                    self.resumed = Some(Comparison::new(self.copy, to, Aim::Resume, holding));
+                    self.resumed =
+                        Some(Exchange::new(self.copy, to, ExchangeMode::Resume, holding));
                 }
             }
             None => self.cursor = Some(holding.range(Space::Data).0),
@@ -172,7 +173,7 @@ impl HandoffOut {
     }
 
     /// Returns the exchange that compares with the data of an earlier session, if any.
-    pub fn resumed_mut(&mut self) -> Option<&mut Comparison> {
+    pub fn resumed_mut(&mut self) -> Option<&mut Exchange> {
         self.resumed.as_mut()
     }
 
@@ -289,7 +290,7 @@ impl HandoffOut {
         &mut self,
         cx: &Cx<'_>,
         cursor: Bytes,
-        holding: &Holding,
+        holding: &ReplicaStore,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Error> {
         let end = holding.range(Space::Data).1;
@@ -322,7 +323,7 @@ impl HandoffOut {
         effects.push(Effect::send(self.to.clone(), message));
     }
 
-    fn send_mark(&mut self, now_ms: u64, holding: &Holding, effects: &mut Vec<Effect>) {
+    fn send_mark(&mut self, now_ms: u64, holding: &ReplicaStore, effects: &mut Vec<Effect>) {
         self.last_sent_ms = now_ms;
         self.mark = self.forwards_sent;
         let message = Message::HandoffMark {
@@ -368,7 +369,7 @@ impl HandoffOut {
 
     /// Returns whether an outstanding reply from the target has timed out.
     pub fn is_silent(&self, now_ms: u64) -> bool {
-        let compares = self.resumed.as_ref().is_some_and(Comparison::waits);
+        let compares = self.resumed.as_ref().is_some_and(Exchange::waits);
         let outstanding = match self.stage {
             Stage::Opening | Stage::Marking => true,
             Stage::Filling if compares => true,
@@ -383,7 +384,7 @@ impl HandoffOut {
     pub fn was_quiet(&self) -> bool {
         self.stage != Stage::Opening
             && self.stage != Stage::Marking
-            && !self.resumed.as_ref().is_some_and(Comparison::waits)
+            && !self.resumed.as_ref().is_some_and(Exchange::waits)
             && self.items_acked == self.items_sent
             && self.forwards_took == self.forwards_sent
     }

@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::progress::Amount;
 
+#[doc(hidden)]
+pub use crate::compat::hint_names::*;
+
 /// A write kept for owners that missed it. Stored under the entry's key in the hint space.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Hint {
@@ -106,13 +109,13 @@ impl Head {
 
 /// Counts the hints of a replica by recipient. Updated on every write of a hint.
 #[derive(Debug, Default)]
-pub struct Addressed {
+pub struct HintCounts {
     /// The amount per distinct header. There are few, because most hints are written while the same
     /// owners are down.
     heads: Vec<(Head, Amount)>,
 }
 
-impl Addressed {
+impl HintCounts {
     /// Counts a stored hint.
     pub fn add(&mut self, key: &[u8], raw: &Bytes) {
         *self.of(raw) += Amount::one(key, raw);
@@ -208,10 +211,10 @@ mod tests {
         let then: Vec<NodeName> = vec!["a".into(), "b".into(), "c".into()];
         assert_eq!(hint.targets(ring(3), &then), vec![NodeName::from("c")]);
         assert_eq!(Hint::decode(hint.encode()), Some(hint.clone()));
-        let mut addressed = Addressed::default();
+        let mut addressed = HintCounts::default();
         let key = Bytes::from("key");
         addressed.add(&key, &hint.encode());
-        let to_c = |addressed: &Addressed, ring, owners: &[NodeName]| {
+        let to_c = |addressed: &HintCounts, ring, owners: &[NodeName]| {
             let targets = addressed.targets(ring, owners);
             let entries = targets.get(&NodeName::from("c")).map(|held| held.entries);
             (targets.len(), entries)

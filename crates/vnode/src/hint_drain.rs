@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rkv_messages::items::ItemsWriter;
-use rkv_messages::message::{Answer, CopyId, Message, RequestId};
+use rkv_messages::message::{Answer, Message, RequestId, VnodeId};
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Space, StoreKey};
 
@@ -17,8 +17,8 @@ use crate::actor::{Cx, Effect, Ids};
 use crate::budget::Urgency;
 use crate::fault::Fault;
 use crate::hint::Hint;
-use crate::holding::{Contents, Holding, Write};
 use crate::progress::{Amount, Progress};
+use crate::replica_store::{Contents, ReplicaStore, Write};
 use crate::vnode::Merged;
 
 const PAGE_ENTRIES: usize = 512;
@@ -56,7 +56,7 @@ impl InFlightHint {
 /// One pass over the hints of a replica.
 #[derive(Debug)]
 pub struct HintDrain {
-    copy: CopyId,
+    copy: VnodeId,
     cursor: Bytes,
     page: Vec<InFlightHint>,
     awaited: BTreeMap<RequestId, NodeName>,
@@ -75,7 +75,7 @@ pub struct HintDrain {
 
 impl HintDrain {
     /// Creates a drain that starts at the first hint.
-    pub fn new(copy: CopyId, holding: &Holding) -> HintDrain {
+    pub fn new(copy: VnodeId, holding: &ReplicaStore) -> HintDrain {
         HintDrain {
             copy,
             cursor: holding.range(Space::Hint).0,
@@ -143,7 +143,7 @@ impl HintDrain {
     fn send_page(
         &mut self,
         cx: &Cx<'_>,
-        holding: &Holding,
+        holding: &ReplicaStore,
         ids: &mut Ids,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Error> {

@@ -42,19 +42,19 @@ use std::sync::{Arc, OnceLock, Weak};
 use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rkv_messages::message::{Answer, Command, CopyId, Message, RequestId, ServiceId};
+use rkv_messages::message::{Answer, Command, Message, RequestId, ServiceId, VnodeId};
 use rkv_ring::{Incarnation, NodeName, Partition, Ring, RingId};
 use rkv_storage::{Error, Space, Store};
 
-use crate::actor::{Actor, Asked, Event, ReplyTo, asking_copy};
+use crate::actor::{Actor, Event, ReplyTo, Request, asking_copy};
 use crate::budget::Budget;
 use crate::fault::Fault;
-use crate::figures::{Counters, Figures};
+use crate::metrics::{Counters, Metrics};
 use crate::phase::Phase;
-use crate::places::Places;
 use crate::router::Route;
 use crate::settings::{Limits, Settings};
-use crate::view::{Offered, View};
+use crate::transfer_limits::TransferPermits;
+use crate::view::{ServiceNames, View};
 use crate::vnode::Service;
 use crate::world::World;
 
@@ -64,6 +64,9 @@ use mailbox::{Mailbox, Outbox, Running};
 use opening::Opening;
 use peer_hints::PeerHints;
 use resize::ResizeState;
+
+#[doc(hidden)]
+pub use crate::compat::host_names::*;
 
 /// Every replica, even an idle one, receives a tick at least once in this many host ticks.
 const SWEEP_TICKS: usize = 20;
@@ -77,18 +80,18 @@ pub struct Host {
     world: Arc<dyn World>,
     store: Arc<dyn Store>,
     settings: Settings,
-    places: Places,
+    places: TransferPermits,
     sweeps: Limits,
     budget: Budget,
     figures: Counters,
     view: ArcSwap<View>,
     services: Vec<Running>,
     /// Replicas with background work, which receive every tick.
-    active: Mutex<BTreeSet<CopyId>>,
+    active: Mutex<BTreeSet<VnodeId>>,
     parked: Mutex<Vec<Parked>>,
     hints: Mutex<PeerHints>,
     quiet: Mutex<GcBarrier>,
-    upward: OnceLock<Arc<dyn Upward>>,
+    upward: OnceLock<Arc<dyn HostEvents>>,
     sweep: AtomicUsize,
     /// Whether this node's clock agrees with its peers' clocks. False until reported otherwise.
     clock_fits: AtomicBool,
@@ -108,7 +111,7 @@ pub struct Host {
 }
 
 /// Callbacks through which the host notifies the layer above it.
-pub trait Upward: Send + Sync {
+pub trait HostEvents: Send + Sync {
     /// Called when a replica replies to a request from this node.
     fn answered(&self, id: RequestId, from: &NodeName, answer: Answer, body: Bytes);
     /// Called when the target of a handoff is ready to become an owner.
@@ -125,7 +128,7 @@ pub trait Upward: Send + Sync {
 
 /// The state of this node's data at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Beginning {
+pub enum BootKind {
     /// The cluster was just bootstrapped, so empty replicas are complete.
     Founded,
     /// A restart that preserved every acknowledged write.
@@ -143,7 +146,7 @@ impl Host {
         store: Arc<dyn Store>,
         world: Arc<dyn World>,
         settings: Settings,
-        beginning: Beginning,
+        beginning: BootKind,
     ) -> Result<Arc<Host>, Error> {
         let own = services.iter();
         let own = own.map(|service| (service.id(), service.name().to_owned()));
@@ -173,7 +176,7 @@ impl Host {
             store,
             next_id: Mutex::new(settings.boot),
             is_broken: AtomicBool::new(false),
-            places: Places::default(),
+            places: TransferPermits::default(),
             sweeps: Limits::new(MAX_CONCURRENT_SWEEPS),
             budget: Budget::new(settings.bytes_per_s),
             figures: Counters::default(),
@@ -198,7 +201,7 @@ impl Host {
 
     /// Registers the callbacks and applies the current ring to every replica. Panics if called
     /// twice.
-    pub fn start(&self, upward: Arc<dyn Upward>) {
+    pub fn start(&self, upward: Arc<dyn HostEvents>) {
         assert!(
             self.upward.set(upward).is_ok(),
             "the host was already started"
@@ -225,7 +228,7 @@ impl Host {
     }
 
     /// Sends a command to a local vnode. Returns the reply if it is available immediately.
-    /// Otherwise returns `None` and delivers the reply through [`Upward::answered`].
+    /// Otherwise returns `None` and delivers the reply through [`HostEvents::answered`].
     pub fn ask_here(&self, route: Route, command: Command, body: Bytes) -> Option<(Answer, Bytes)> {
         let view = self.view.load();
         if route.ring != view.id() {
@@ -233,7 +236,7 @@ impl Host {
         }
         let service = route.service;
         let partition = view.ring().partition_of(route.slot);
-        let Some(mailbox) = self.mailbox_in(&view, CopyId { service, partition }) else {
+        let Some(mailbox) = self.mailbox_in(&view, VnodeId { service, partition }) else {
             return Some((no_such_service(service), Bytes::new()));
         };
         let fence = (route.ring, route.role);
@@ -241,7 +244,7 @@ impl Host {
             Ok(answered) => return Some(answered),
             Err(asked) => asked,
         };
-        let event = Event::Command(Asked {
+        let event = Event::Command(Request {
             to: ReplyTo::Local(route.id),
             role: route.role,
             command,
@@ -266,7 +269,7 @@ impl Host {
         body: Bytes,
     ) -> Option<(Answer, Bytes)> {
         let service = route.service;
-        let mailbox = self.mailbox(CopyId { service, partition })?;
+        let mailbox = self.mailbox(VnodeId { service, partition })?;
         let fence = (route.ring, route.role);
         self.execute_inline(mailbox, fence, (command, body), true)
             .ok()
@@ -456,7 +459,7 @@ impl Host {
     }
 
     /// Records the services that `node` has announced.
-    pub fn heard_services(&self, node: &NodeName, services: Offered) {
+    pub fn heard_services(&self, node: &NodeName, services: ServiceNames) {
         if self.view.load().offered(node) != Some(&services) {
             self.view
                 .rcu(|view| view.with_offered(node, services.clone()));
@@ -558,19 +561,19 @@ impl Host {
     }
 
     /// Returns a snapshot of the metrics.
-    pub fn figures(&self) -> Figures {
+    pub fn figures(&self) -> Metrics {
         self.figures.read(self.mailboxes().map(Mailbox::waiting))
     }
 
     /// Calls `look` with a replica's state, for tests and checkers. `None` if there is no such
     /// replica.
-    pub fn inspect<T>(&self, copy: CopyId, look: impl FnOnce(&Phase, &Actor) -> T) -> Option<T> {
+    pub fn inspect<T>(&self, copy: VnodeId, look: impl FnOnce(&Phase, &Actor) -> T) -> Option<T> {
         let mailbox = self.mailbox(copy)?;
         Some(self.look(mailbox, |actor| look(&actor.phase, actor)))
     }
 
     /// Returns all entries of a replica that readers can see, for tests and checkers.
-    pub fn shown(&self, copy: CopyId) -> Result<Vec<(Bytes, Bytes)>, Error> {
+    pub fn shown(&self, copy: VnodeId) -> Result<Vec<(Bytes, Bytes)>, Error> {
         let Some(mailbox) = self.mailbox(copy) else {
             return Ok(Vec::new());
         };

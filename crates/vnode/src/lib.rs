@@ -1,7 +1,8 @@
 //! The vnode framework: runs the vnodes of a node, and hands off, rebuilds and repairs their
 //! replicas.
 //!
-//! To write a service, implement [`Service`] and [`Vnode`], and test it with [`trial::Trial`].
+//! To write a service, implement [`Service`] and [`Vnode`], and test it with
+//! [`test_ring::TestRing`].
 //!
 //! **Invariants:**
 //!
@@ -17,17 +18,17 @@
 //! - [`view`]: the ring and the liveness of its members.
 //! - [`actor`]: the state machine of one replica.
 //! - [`phase`]: a replica's persisted state.
-//! - [`holding`]: a replica's contents. [`mask`] hides its flushed entries.
+//! - [`replica_store`]: a replica's contents. [`mask`] hides its flushed entries.
 //! - [`handoff_out`], [`handoff_in`]: the two sides of an ownership handoff.
 //! - [`hint`], [`hint_drain`]: hinted handoff.
-//! - [`compare`], [`survey`], [`stretch`]: anti-entropy, its Merkle tree diff and its key range
-//!   diff.
+//! - [`anti_entropy`], [`merkle_diff`], [`range_diff`]: anti-entropy, its Merkle tree diff and its
+//!   key range diff.
 //! - [`catch_up`]: when a recovering replica counts towards read quorums again.
 //! - [`progress`]: the progress of a transfer.
-//! - [`places`], [`budget`], [`throttle`]: limits on the concurrency, bandwidth and CPU time of
-//!   transfers.
-//! - [`figures`]: the node's metrics.
-//! - [`trial`]: an in-process cluster for testing a service.
+//! - [`transfer_limits`], [`budget`], [`throttle`]: limits on the concurrency, bandwidth and CPU
+//!   time of transfers.
+//! - [`metrics`]: the node's metrics.
+//! - [`test_ring`]: an in-process cluster for testing a service.
 //! - [`settings`], [`world`], [`fault`]: configuration, clocks and network, and fault injection.
 //! - [`ping`]: a minimal service.
 //! - `resize`: converts replica records when the partition count changes.
@@ -48,38 +49,44 @@
 //! | trouble | alarm |
 
 pub mod actor;
+pub mod anti_entropy;
 pub mod budget;
 pub mod catch_up;
-pub mod compare;
+mod compat;
 pub mod fault;
-pub mod figures;
 pub mod handoff_in;
 pub mod handoff_out;
 pub mod hint;
 pub mod hint_drain;
-pub mod holding;
 pub mod host;
 pub mod mask;
+pub mod merkle_diff;
+pub mod metrics;
 pub mod phase;
 pub mod ping;
-pub mod places;
 pub mod progress;
+pub mod range_diff;
+pub mod replica_store;
 pub(crate) mod resize;
 pub mod router;
 pub mod settings;
-pub mod stretch;
-pub mod survey;
+pub mod test_ring;
 pub mod throttle;
-pub mod trial;
+pub mod transfer_limits;
 pub mod view;
 pub mod vnode;
 pub mod world;
 
+#[doc(hidden)]
+pub use compat::*;
 pub use fault::Fault;
-pub use host::{Beginning, Host, Upward};
+pub use host::{BootKind, Host, HostEvents};
 pub use phase::Phase;
 pub use router::Router;
 pub use settings::{Limits, Settings};
-pub use view::{Offered, View};
-pub use vnode::{Context, Cut, Decision, Fate, Known, Merged, Nature, Service, Vnode, Weighed};
+pub use view::{ServiceNames, View};
+pub use vnode::{
+    Context, Decision, ElementAction, EntryMeta, FlushFilter, Merged, Service, SizedMeta, Vnode,
+    WriteMeta,
+};
 pub use world::World;

@@ -1,37 +1,37 @@
 //! Hides flushed entries that the sweep has not deleted yet.
 
 use bytes::Bytes;
-use rkv_ring::Floors;
+use rkv_ring::FlushWatermarks;
 use rkv_storage::{Space, StoreKey};
 
 use crate::hint::Hint;
-use crate::vnode::Cut;
+use crate::vnode::FlushFilter;
 
 /// Filters a replica's entries by the flush watermarks.
 pub struct Mask {
-    floors: Floors,
-    cut: Cut,
+    floors: FlushWatermarks,
+    cut: FlushFilter,
     /// If false, neither the store nor any in-flight write contains flushed data.
     is_on: bool,
 }
 
 impl Mask {
     /// Creates a mask without watermarks.
-    pub fn new(cut: Cut) -> Mask {
+    pub fn new(cut: FlushFilter) -> Mask {
         Mask {
-            floors: Floors::default(),
+            floors: FlushWatermarks::default(),
             cut,
             is_on: false,
         }
     }
 
     /// Returns the watermarks.
-    pub fn floors(&self) -> &Floors {
+    pub fn floors(&self) -> &FlushWatermarks {
         &self.floors
     }
 
     /// Replaces the watermarks without turning the mask on or off.
-    pub fn set_floors(&mut self, floors: Floors) {
+    pub fn set_floors(&mut self, floors: FlushWatermarks) {
         self.floors = floors;
     }
 

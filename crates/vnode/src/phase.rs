@@ -10,7 +10,7 @@
 //! ```
 
 use bytes::Bytes;
-use rkv_messages::message::{CopyState, SessionId};
+use rkv_messages::message::{ReplicaState, SessionId};
 use rkv_ring::{ClusterId, NodeName};
 use serde::{Deserialize, Serialize};
 
@@ -65,15 +65,15 @@ pub enum Phase {
 
 impl Phase {
     /// Returns the state to report. `sending` is whether an outgoing handoff is in progress.
-    pub fn state(&self, sending: bool) -> CopyState {
+    pub fn state(&self, sending: bool) -> ReplicaState {
         match self {
-            Phase::Absent => CopyState::Absent,
-            Phase::Serving if sending => CopyState::Sending,
-            Phase::Serving => CopyState::Serving,
-            Phase::CatchingUp { .. } => CopyState::CatchingUp,
-            Phase::Forwarding { .. } => CopyState::Forwarding,
-            Phase::Receiving { .. } => CopyState::Receiving,
-            Phase::Draining { .. } => CopyState::Draining,
+            Phase::Absent => ReplicaState::Absent,
+            Phase::Serving if sending => ReplicaState::Sending,
+            Phase::Serving => ReplicaState::Serving,
+            Phase::CatchingUp { .. } => ReplicaState::CatchingUp,
+            Phase::Forwarding { .. } => ReplicaState::Forwarding,
+            Phase::Receiving { .. } => ReplicaState::Receiving,
+            Phase::Draining { .. } => ReplicaState::Draining,
         }
     }
 

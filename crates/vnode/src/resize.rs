@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use rkv_messages::message::{CopyId, ServiceId};
+use rkv_messages::message::{ServiceId, VnodeId};
 use rkv_ring::{Partition, PartitionCount};
 use rkv_storage::{Batch, Error, Store, StoreKey};
 
@@ -20,7 +20,7 @@ use crate::actor::phase_key;
 use crate::phase::{Phase, Record};
 
 /// Replica records by ID. A replica without a record is absent.
-pub(crate) type Records = BTreeMap<CopyId, Record>;
+pub(crate) type Records = BTreeMap<VnodeId, Record>;
 
 /// The key prefix of the records.
 const RECORD_PREFIX: &str = "copy/";
@@ -49,10 +49,10 @@ pub(crate) fn resized_records(
         for partition in to.partitions() {
             let parts = sources((from, to), partition).map(|part| {
                 let partition = Partition(part as u16);
-                records.get(&CopyId { service, partition })
+                records.get(&VnodeId { service, partition })
             });
             if let Some(record) = merged_record(&parts.collect::<Vec<_>>()) {
-                successors.insert(CopyId { service, partition }, record);
+                successors.insert(VnodeId { service, partition }, record);
             }
         }
     }
@@ -123,7 +123,7 @@ pub(crate) fn stored(store: &dyn Store) -> Result<Records, Error> {
         let Some((last, _)) = page.last() else {
             return Ok(records);
         };
-        from = rkv_storage::order::after(last);
+        from = rkv_storage::key_encoding::after(last);
         for (key, value) in page {
             if let (Some(copy), Some(record)) = (copy_of(&key), Record::decode(&value)) {
                 records.insert(copy, record);
@@ -132,10 +132,10 @@ pub(crate) fn stored(store: &dyn Store) -> Result<Records, Error> {
     }
 }
 
-fn copy_of(key: &[u8]) -> Option<CopyId> {
+fn copy_of(key: &[u8]) -> Option<VnodeId> {
     let name = std::str::from_utf8(key.get(1..)?).ok()?;
     let (service, partition) = name.strip_prefix(RECORD_PREFIX)?.split_once('/')?;
-    Some(CopyId {
+    Some(VnodeId {
         service: ServiceId(service.parse().ok()?),
         partition: Partition(partition.parse().ok()?),
     })
@@ -144,7 +144,7 @@ fn copy_of(key: &[u8]) -> Option<CopyId> {
 /// Returns the batch that replaces the records of `before` with `successors` and stores the new
 /// partition count.
 pub(crate) fn batch<'a>(
-    before: impl IntoIterator<Item = &'a CopyId>,
+    before: impl IntoIterator<Item = &'a VnodeId>,
     successors: &Records,
     partitions: PartitionCount,
 ) -> Batch {
@@ -185,8 +185,8 @@ mod tests {
         }
     }
 
-    fn copy(partition: u16) -> CopyId {
-        CopyId {
+    fn copy(partition: u16) -> VnodeId {
+        VnodeId {
             service: ServiceId(1),
             partition: Partition(partition),
         }

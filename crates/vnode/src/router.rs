@@ -56,7 +56,7 @@ impl Router {
     }
 
     /// Sends a command to node `to`. Returns the reply if a local vnode answers immediately.
-    /// Otherwise returns `None`, and the reply arrives through [`crate::Upward::answered`].
+    /// Otherwise returns `None`, and the reply arrives through [`crate::HostEvents::answered`].
     pub fn deliver(
         &self,
         me: &NodeName,

@@ -10,13 +10,16 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use rkv_messages::message::{CopyId, ServiceId};
+use rkv_messages::message::{ServiceId, VnodeId};
 use rkv_ring::preflist::{self, Preflist};
 use rkv_ring::walk::Walk;
-use rkv_ring::{Floors, NodeName, Partition, Ring, RingId, Status};
+use rkv_ring::{FlushWatermarks, NodeName, Partition, Ring, RingId, Status};
+
+#[doc(hidden)]
+pub use crate::compat::view_names::*;
 
 /// The services that a program runs: their names by ID.
-pub type Offered = BTreeMap<ServiceId, String>;
+pub type ServiceNames = BTreeMap<ServiceId, String>;
 
 /// One node's view of the cluster.
 pub struct View {
@@ -27,7 +30,7 @@ pub struct View {
     /// The latest ring that each member is known to use.
     seen: BTreeMap<NodeName, RingId>,
     /// The services of each node that has announced them.
-    offered: Arc<BTreeMap<NodeName, Offered>>,
+    offered: Arc<BTreeMap<NodeName, ServiceNames>>,
     /// The preference list of each partition, computed on first use.
     preflists: Box<[OnceLock<Arc<Preflist>>]>,
 }
@@ -37,7 +40,7 @@ struct ByRing {
     ring: Arc<Ring>,
     id: RingId,
     walk: Arc<Walk>,
-    floors: Floors,
+    floors: FlushWatermarks,
     /// Whether this node may own partitions and coordinate requests.
     serves: bool,
     /// Whether this node is an owner, per partition.
@@ -47,7 +50,7 @@ struct ByRing {
 }
 
 impl ByRing {
-    fn new(me: &NodeName, ring: Arc<Ring>, walk: Arc<Walk>, floors: Floors) -> ByRing {
+    fn new(me: &NodeName, ring: Arc<Ring>, walk: Arc<Walk>, floors: FlushWatermarks) -> ByRing {
         let member = ring.members.get(me);
         let is_mine = |row: &Vec<NodeName>| row.iter().take(2).all(|node| node == me);
         ByRing {
@@ -81,7 +84,7 @@ impl View {
         by_ring: Arc<ByRing>,
         known: BTreeMap<NodeName, bool>,
         seen: BTreeMap<NodeName, RingId>,
-        offered: Arc<BTreeMap<NodeName, Offered>>,
+        offered: Arc<BTreeMap<NodeName, ServiceNames>>,
     ) -> View {
         let partitions = by_ring.ring.partitions.partitions();
         View {
@@ -136,7 +139,7 @@ impl View {
     }
 
     /// Returns this view with the services that `node` has announced.
-    pub fn with_offered(&self, node: &NodeName, services: Offered) -> View {
+    pub fn with_offered(&self, node: &NodeName, services: ServiceNames) -> View {
         let mut offered = BTreeMap::clone(&self.offered);
         offered.insert(node.clone(), services);
         View {
@@ -146,7 +149,7 @@ impl View {
     }
 
     /// Returns the services of `node`, if known.
-    pub fn offered(&self, node: &NodeName) -> Option<&Offered> {
+    pub fn offered(&self, node: &NodeName) -> Option<&ServiceNames> {
         self.offered.get(node)
     }
 
@@ -177,14 +180,14 @@ impl View {
     }
 
     /// Returns the owners of the replica's partition that run its service.
-    pub fn owners_of(&self, copy: CopyId) -> Vec<NodeName> {
+    pub fn owners_of(&self, copy: VnodeId) -> Vec<NodeName> {
         let mut owners = self.owners(copy.partition);
         owners.retain(|node| self.offers(node, copy.service));
         owners
     }
 
     /// Returns [`View::owners_of`] without this node.
-    pub fn others_of(&self, copy: CopyId) -> Vec<NodeName> {
+    pub fn others_of(&self, copy: VnodeId) -> Vec<NodeName> {
         let mut owners = self.owners_of(copy);
         owners.retain(|node| *node != self.me);
         owners
@@ -211,7 +214,7 @@ impl View {
     }
 
     /// Returns the flush watermarks of all keyspaces.
-    pub fn floors(&self) -> &Floors {
+    pub fn floors(&self) -> &FlushWatermarks {
         &self.by_ring.floors
     }
 

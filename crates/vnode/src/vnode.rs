@@ -14,14 +14,17 @@
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, ServiceId};
-use rkv_quorum::clock::Stamp;
-use rkv_ring::{Floors, NodeName, Partition};
+use rkv_quorum::clock::Timestamp;
+use rkv_ring::{FlushWatermarks, NodeName, Partition};
+
+#[doc(hidden)]
+pub use crate::compat::vnode_names::*;
 
 /// Returns the entry under a store key, or `None` if there is none.
-pub type Held<'a> = &'a dyn Fn(&Bytes) -> Result<Option<Bytes>, rkv_storage::Error>;
+pub type EntryLookup<'a> = &'a dyn Fn(&Bytes) -> Result<Option<Bytes>, rkv_storage::Error>;
 
 /// Calls a closure with the borrowed entry under a store key, or with `None` if there is none.
-pub type Look<'a> =
+pub type BorrowedLookup<'a> =
     &'a dyn Fn(&Bytes, &mut dyn FnMut(Option<&[u8]>)) -> Result<(), rkv_storage::Error>;
 
 /// The state available to a vnode while it handles one command.
@@ -34,18 +37,18 @@ pub struct Context<'a> {
     pub wall_ms: u64,
     /// Set while the replica may have lost acknowledged writes. The vnode must reject a write at or
     /// below this timestamp with [`Answer::Floor`], because a newer one may have been lost.
-    pub floor: Option<Stamp>,
+    pub floor: Option<Timestamp>,
     /// The flush watermark of each keyspace. Data written at or below it is deleted and is hidden
     /// from `held` and `look`. The vnode must reject a write at or below it with [`Answer::Floor`].
-    pub floors: &'a Floors,
+    pub floors: &'a FlushWatermarks,
     /// The highest HLC timestamp of any reaped tombstone. The vnode must reject a write of a
     /// missing key at or below it with [`Answer::Floor`], because a reaped tombstone may have
     /// superseded that write.
     pub reaped: u64,
     /// Reads the entry under a store key, including in-flight writes.
-    pub held: Held<'a>,
+    pub held: EntryLookup<'a>,
     /// Like `held`, but avoids copying an entry that is in memory.
-    pub look: Look<'a>,
+    pub look: BorrowedLookup<'a>,
 }
 
 /// The outcome of [`Vnode::handle_command`].
@@ -69,26 +72,26 @@ pub enum Decision {
         answer: Answer,
         /// Metadata of the old and new entry, as an optimisation. If `None`, the framework reads
         /// both entries again to update its totals.
-        known: Option<Known>,
+        known: Option<WriteMeta>,
     },
 }
 
 /// Metadata of a new entry and of the entry that it replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Known {
+pub struct WriteMeta {
     /// Describes the entry that [`Context::held`] returned. `None` if the key did not exist.
-    pub held: Option<Weighed>,
+    pub held: Option<SizedMeta>,
     /// Describes the new entry.
-    pub nature: Nature,
+    pub nature: EntryMeta,
 }
 
 /// The size and metadata of a stored entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Weighed {
+pub struct SizedMeta {
     /// The entry's size in bytes, without its key.
     pub bytes: usize,
     /// The entry's metadata.
-    pub nature: Nature,
+    pub nature: EntryMeta,
 }
 
 /// The result of [`Vnode::merge`].
@@ -102,7 +105,7 @@ pub enum Merged {
 
 /// Metadata that the framework needs about a stored entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Nature {
+pub struct EntryMeta {
     /// See [`Vnode::digest`].
     pub digest: u64,
     /// The highest HLC timestamp in the entry, or 0 if it has none.
@@ -122,7 +125,7 @@ pub struct Nature {
     pub needs_parts: bool,
 }
 
-impl Nature {
+impl EntryMeta {
     /// Returns whether the entry is a value that has not expired at `wall_ms`.
     pub fn is_live(&self, wall_ms: u64) -> bool {
         self.is_value && self.ends_ms.is_none_or(|ends_ms| wall_ms < ends_ms)
@@ -131,7 +134,7 @@ impl Nature {
     /// Returns the Unix time in milliseconds at which the entry became a tombstone, or will become
     /// one by expiry. `None` if it is neither deleted nor expiring.
     pub fn gone_ms(&self) -> Option<u64> {
-        let written_ms = Stamp::last_of(self.newest).wall_ms();
+        let written_ms = Timestamp::last_of(self.newest).wall_ms();
         let ended = || self.ends_ms.map(|ends_ms| ends_ms.max(written_ms));
         self.trace_ms.or_else(ended)
     }
@@ -139,7 +142,7 @@ impl Nature {
 
 /// The action to take on a collection element, returned by [`Vnode::fate`].
 #[derive(Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum ElementAction {
     /// Keep the element.
     Stays,
     /// Replace the element with this tombstone, which must have the same digest.
@@ -150,7 +153,7 @@ pub enum Fate {
 
 /// Returns the part of an entry that was written after an HLC timestamp, or `None` if there is
 /// none.
-pub type Cut = fn(&Bytes, u64) -> Option<Bytes>;
+pub type FlushFilter = fn(&Bytes, u64) -> Option<Bytes>;
 
 /// The vnode of one service and partition. Calls are serialised and must not block.
 pub trait Vnode: Send {
@@ -177,8 +180,8 @@ pub trait Vnode: Send {
     }
 
     /// Returns the entry's metadata. Called for every entry, so it must be fast.
-    fn nature(&self, entry: &[u8]) -> Nature {
-        Nature {
+    fn nature(&self, entry: &[u8]) -> EntryMeta {
+        EntryMeta {
             digest: self.digest(entry),
             newest: 0,
             is_value: true,
@@ -205,9 +208,9 @@ pub trait Vnode: Send {
 
     /// Returns the action to take on the element `part`, given its collection's metadata record
     /// `whole`. All nodes agree that expiry times before `wall_ms` have passed.
-    fn fate(&self, whole: &[u8], part: &Bytes, wall_ms: u64) -> Fate {
+    fn fate(&self, whole: &[u8], part: &Bytes, wall_ms: u64) -> ElementAction {
         let _ = (whole, part, wall_ms);
-        Fate::Stays
+        ElementAction::Stays
     }
 
     /// Returns an element without its value, for readers that only need to know that it exists.
@@ -219,14 +222,14 @@ pub trait Vnode: Send {
 
     /// Returns the function that applies a flush watermark to an entry. The default keeps every
     /// entry, which suits services without timestamps.
-    fn cut(&self) -> Cut {
+    fn cut(&self) -> FlushFilter {
         |entry, _| Some(entry.clone())
     }
 
     /// Restamps an entry imported from another cluster, to which the flush watermark `floor` does
     /// not apply. Returns the entry as if written at `stamp` if it is at or below `floor`, and
     /// unchanged otherwise. `None` discards it.
-    fn lifted(&self, entry: &Bytes, floor: u64, stamp: Stamp) -> Option<Bytes> {
+    fn lifted(&self, entry: &Bytes, floor: u64, stamp: Timestamp) -> Option<Bytes> {
         let _ = (floor, stamp);
         Some(entry.clone())
     }
@@ -295,7 +298,7 @@ mod tests {
     #[test]
     fn expired_entry_counts_as_deleted_from_its_expiry_time() {
         let written_ms = 300;
-        let value = Nature {
+        let value = EntryMeta {
             digest: 0,
             newest: written_ms << 16,
             is_value: true,
@@ -304,14 +307,14 @@ mod tests {
             buries: 0,
             needs_parts: false,
         };
-        let expiring = |ends_ms| Nature {
+        let expiring = |ends_ms| EntryMeta {
             ends_ms: Some(ends_ms),
             ..value
         };
         assert_eq!(value.gone_ms(), None);
         assert_eq!(expiring(500).gone_ms(), Some(500));
         assert_eq!(expiring(200).gone_ms(), Some(written_ms), "written expired");
-        let tombstone = Nature {
+        let tombstone = EntryMeta {
             trace_ms: Some(400),
             ..expiring(500)
         };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use rkv_client::{Client, Error, ResultWord, TestCluster, WriteOptions};
+use rkv_client::{Client, Error, ReplicaStatus, TestCluster, WriteOptions};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 
@@ -139,7 +139,7 @@ async fn documented_operations_return_expected_results() {
     let mut nodes: Vec<_> = put.result.iter().map(|r| r.node.to_string()).collect();
     nodes.sort();
     assert_eq!(nodes, ["node1", "node2", "node3"]);
-    assert!(put.result.iter().all(|r| r.result == ResultWord::Ok));
+    assert!(put.result.iter().all(|r| r.result == ReplicaStatus::Ok));
     let got = client.get_quorum("k", 3, 3, second).await.unwrap();
     assert_eq!(
         (got.value.as_deref(), got.result.len()),
@@ -188,7 +188,7 @@ async fn documented_operations_return_expected_results() {
         error
             .replicas()
             .iter()
-            .any(|r| r.node.as_str() == "node3" && r.result != ResultWord::Ok)
+            .any(|r| r.node.as_str() == "node3" && r.result != ReplicaStatus::Ok)
     );
     assert!(!(error.was_maybe_applied() && error.is_retryable()));
     client.put_quorum("k", "x", 3, 2, second).await.unwrap();

@@ -9,7 +9,7 @@ use rkv_resp::Protocol;
 use rkv_ring::NodeName;
 
 use super::Coordinator;
-use crate::event::{AskId, Listed};
+use crate::event::{ListedGroup, RequestId};
 use crate::request::Request;
 use crate::request_batch::PendingRequest;
 
@@ -69,9 +69,9 @@ impl Coordinator {
     }
 
     /// Starts a probe for each outage that has none, and drops the outages of unlisted groups.
-    pub(crate) fn probe(&mut self, now: u64, listed: &[Listed]) {
+    pub(crate) fn probe(&mut self, now: u64, listed: &[ListedGroup]) {
         for group in Vec::from_iter(self.outages.keys().copied()) {
-            let is_it = |it: &&Listed| it.group == group && !it.is_expected;
+            let is_it = |it: &&ListedGroup| it.group == group && !it.is_expected;
             let Some(listed) = listed.iter().find(is_it) else {
                 self.end_outage(group);
                 continue;
@@ -83,14 +83,14 @@ impl Coordinator {
         }
     }
 
-    fn begin_probe(&mut self, now: u64, listed: &Listed) {
+    fn begin_probe(&mut self, now: u64, listed: &ListedGroup) {
         let ping = Request {
             protocol: Protocol::Resp2,
             commands: vec![vec!["ping".into()]],
             waits_ms: None,
         };
         let pending = PendingRequest {
-            ask: AskId(0),
+            ask: RequestId(0),
             keyspace: listed.keyspace.clone(),
             request: ping.into(),
             until_ms: u64::MAX,

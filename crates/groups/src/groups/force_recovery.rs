@@ -11,7 +11,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use rkv_messages::groups::Held;
+use rkv_messages::groups::HostedReplica;
 use rkv_raft::{GroupId, ReplicaId};
 use rkv_ring::NodeName;
 use rkv_storage::Error;
@@ -73,13 +73,13 @@ impl Groups {
 
     /// Returns the replica to recover from, and its node: the most up-to-date one of the latest
     /// generation.
-    fn recovery_source(&self, now: u64, of: GroupId) -> Option<(Held, NodeName)> {
+    fn recovery_source(&self, now: u64, of: GroupId) -> Option<(HostedReplica, NodeName)> {
         let mine = self.held().map(|held| (held, self.me.node.clone()));
         let theirs = self.hellos.iter().flat_map(|(node, hello)| {
             let holds = hello.holds.iter();
             holds.map(|held| (*held, node.clone()))
         });
-        let is_of = |held: &Held| {
+        let is_of = |held: &HostedReplica| {
             (held.group.cluster, held.group.number) == (of.cluster, of.number)
                 && held.group.generation <= of.generation
         };

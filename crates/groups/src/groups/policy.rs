@@ -13,7 +13,7 @@ use rkv_ring::keyspace::{ShardChange, Usage};
 
 use super::Groups;
 use super::shards::number_of;
-use crate::event::{Effect, Listed, View};
+use crate::event::{Effect, ListedGroup, View};
 
 /// Cooldown of a shard after a split or merge.
 const COOLDOWN_MS: u64 = 10_000;
@@ -21,7 +21,7 @@ const COOLDOWN_MS: u64 = 10_000;
 const FRESH_MS: u64 = 3_000;
 /// Maximum size of a shard that can be merged into another. A larger one would be unavailable for
 /// too long.
-pub const MERGE_BYTES: u64 = 8 << 20;
+pub const MAX_MERGE_BYTES: u64 = 8 << 20;
 
 /// The inputs and status of split and merge decisions.
 #[derive(Default)]
@@ -43,7 +43,7 @@ enum Need {
     Merge,
 }
 
-fn need(listed: &Listed, usage: Usage) -> Need {
+fn need(listed: &ListedGroup, usage: Usage) -> Need {
     let (policy, then) = (&listed.policy, listed.shards.1);
     let percent = policy.percent(usage);
     if then < policy.least() || percent > 100 && usage.keys > 1 {
@@ -121,7 +121,7 @@ impl Groups {
     fn decide_change(
         &mut self,
         now: u64,
-        listed: &Listed,
+        listed: &ListedGroup,
         view: &View,
     ) -> Option<Result<ShardChange, String>> {
         let (of, policy) = (listed.group, &listed.policy);
@@ -147,7 +147,8 @@ impl Groups {
                 wait("it is too large, and all its keys share one slot")
             };
         }
-        let behind = |it: &&Listed| it.keyspace == listed.keyspace && it.slots.0 == listed.slots.1;
+        let behind =
+            |it: &&ListedGroup| it.keyspace == listed.keyspace && it.slots.0 == listed.slots.1;
         let next = view
             .groups
             .iter()
@@ -170,7 +171,7 @@ impl Groups {
         let is_small = policy.percent(usage.with(*theirs)) < policy.merges_below();
         if !(is_forced || is_small) || !has_rested || next.wish.is_some() {
             None
-        } else if theirs.bytes > MERGE_BYTES {
+        } else if theirs.bytes > MAX_MERGE_BYTES {
             wait("the next shard is too large to be merged: it holds more than 8 MiB")
         } else {
             Some(Ok(ShardChange::Merge { left: group }))

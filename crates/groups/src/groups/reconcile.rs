@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rkv_raft::{Event as Happens, GroupId, Site};
+use rkv_raft::{Event as Happens, GroupId, StoreAddress};
 use rkv_ring::NodeName;
 
 use super::Groups;
@@ -166,7 +166,7 @@ impl Groups {
                     false => self.hellos.get(node).map(|hello| hello.store),
                 };
                 let node = node.clone();
-                let known = store.map(|store| Site {
+                let known = store.map(|store| StoreAddress {
                     node: node.clone(),
                     store,
                 });
@@ -178,7 +178,7 @@ impl Groups {
             };
             let stay = listed.row.iter().filter(|node| !leaves(node));
             let stay = stay.filter(|node| !self.is_too_old(replica, node));
-            let mut sites = stay.map(site).collect::<Option<Vec<Site>>>();
+            let mut sites = stay.map(site).collect::<Option<Vec<StoreAddress>>>();
             if sites.is_none() && listed.row.iter().any(leaves) {
                 // A target store is still unknown, and the departing node cannot wait for it.
                 let voters = replica.members().voters.iter().map(|id| &id.site);

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rkv_messages::groups::Held;
+use rkv_messages::groups::HostedReplica;
 use rkv_ring::NodeName;
 
 use super::Groups;
@@ -25,7 +25,7 @@ struct RemovedNode {
     heard_at: u64,
     is_silent: bool,
     /// Its replicas; `None` if it has not reported them since its removal.
-    holds: Option<Vec<Held>>,
+    holds: Option<Vec<HostedReplica>>,
 }
 
 /// The removed nodes that the ring still records.
@@ -67,7 +67,7 @@ impl RemovedNodes {
     }
 
     /// Records the replicas that a node reports.
-    pub(super) fn holds(&mut self, node: &NodeName, holds: &[Held]) {
+    pub(super) fn holds(&mut self, node: &NodeName, holds: &[HostedReplica]) {
         if let Some(removed) = self.0.get_mut(node) {
             removed.holds = Some(holds.to_vec());
         }
@@ -80,7 +80,7 @@ impl RemovedNodes {
     }
 
     /// Returns the replicas of responsive nodes whose groups can still remove them safely.
-    pub(super) fn held(&self, now: u64) -> impl Iterator<Item = (Held, NodeName)> {
+    pub(super) fn held(&self, now: u64) -> impl Iterator<Item = (HostedReplica, NodeName)> {
         let there = self.0.iter().filter(|(_, removed)| !removed.is_silent);
         there.flat_map(move |(node, removed)| {
             let is_new = now < removed.since + LEADERLESS_MS;

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rkv_messages::groups::{Elsewhere, GroupMessage, Letter, ShardMessage};
+use rkv_messages::groups::{GroupMessage, RaftEnvelope, ShardMessage, SlotOwner};
 use rkv_raft::{Fault, GroupId, ReplicaId};
 use rkv_ring::NodeName;
 use rkv_ring::keyspace::ShardChange;
 
 use super::Groups;
-use crate::event::{Effect, Listed, View, Wished};
+use crate::event::{Effect, ListedGroup, ShardPlan, View};
 use crate::opening;
 use crate::replica::{Replica, SealedState};
 use crate::state::corrupt;
@@ -36,11 +36,11 @@ pub(super) struct Shards {
     /// The time of the next step, if a change is pending.
     pub(super) step_at: Option<u64>,
     /// Groups that are being created, with their buffered messages.
-    founded: BTreeMap<GroupId, Vec<Letter>>,
+    founded: BTreeMap<GroupId, Vec<RaftEnvelope>>,
     /// Groups that are on disk and can be opened.
     pub(super) ready_children: Vec<GroupId>,
     /// The successors of merged groups.
-    heirs: BTreeMap<GroupId, Elsewhere>,
+    heirs: BTreeMap<GroupId, SlotOwner>,
     /// For each pending merge: its start time, and the number of requests for the neighbour's
     /// state.
     pulls: BTreeMap<(u64, u32), (u64, usize)>,
@@ -66,7 +66,7 @@ impl Shards {
     }
 
     /// Buffers a message until its group has been created.
-    pub(super) fn keep(&mut self, letter: Letter) {
+    pub(super) fn keep(&mut self, letter: RaftEnvelope) {
         if let Some(kept) = self.founded.get_mut(&letter.group)
             && kept.len() < MAX_BUFFERED_MESSAGES
         {
@@ -75,7 +75,7 @@ impl Shards {
     }
 
     /// Returns the group that took over the slots of a merged group.
-    pub(super) fn heir(&self, group: GroupId) -> Option<&Elsewhere> {
+    pub(super) fn heir(&self, group: GroupId) -> Option<&SlotOwner> {
         self.heirs.get(&group)
     }
 }
@@ -163,8 +163,8 @@ impl Groups {
             return;
         };
         let listed = view.groups.iter();
-        let listed: BTreeMap<GroupId, &Listed> = listed.map(|it| (it.group, it)).collect();
-        let wants = |it: &&Listed| it.wish.is_some() || it.is_expected;
+        let listed: BTreeMap<GroupId, &ListedGroup> = listed.map(|it| (it.group, it)).collect();
+        let wants = |it: &&ListedGroup| it.wish.is_some() || it.is_expected;
         let mut is_busy = listed.values().any(wants);
         let may_want = |(of, replica): &(&GroupId, &Replica)| {
             let listed = listed.get(of);
@@ -218,12 +218,12 @@ impl Groups {
     }
 
     /// Advances a leader's pending change. Returns the result to report to the ring, if any.
-    fn step_shard(&mut self, now: u64, listed: &Listed, view: &View) -> Option<ShardChange> {
+    fn step_shard(&mut self, now: u64, listed: &ListedGroup, view: &View) -> Option<ShardChange> {
         let of = listed.group;
         let shard = self.replicas.get(&of)?.shard().clone();
         let (left, end) = (number_of(of), shard.end);
         match listed.wish {
-            Some((wish, Wished::Split { at, into })) => {
+            Some((wish, ShardPlan::Split { at, into })) => {
                 let is_over = !shard.has_founded(into) && !shard.slots().contains(&at);
                 if is_over {
                     return Some(ShardChange::CalledOff { wish });
@@ -238,7 +238,7 @@ impl Groups {
                 self.with(now, of, |it, env| it.split(at, into, true, env));
                 None
             }
-            Some((wish, Wished::Absorb { right })) => match shard.fates.get(&wish) {
+            Some((wish, ShardPlan::Absorb { right })) => match shard.fates.get(&wish) {
                 Some(true) => Some(ShardChange::IsMerged {
                     left,
                     right: number_of(right),
@@ -249,7 +249,7 @@ impl Groups {
                     None
                 }
             },
-            Some((wish, Wished::Yield { left })) => {
+            Some((wish, ShardPlan::Yield { left })) => {
                 if shard.sealed.is_none() && shard.declined != Some(wish) {
                     self.with(now, of, |it, env| it.seal(left.number, wish, env));
                 }
@@ -258,7 +258,7 @@ impl Groups {
             // A recovered ring may have forgotten a merge, and a recovered group a split.
             None if end > listed.slots.1 => {
                 let behind =
-                    |it: &&Listed| it.slots.0 == listed.slots.1 && same_keyspace(it.group, of);
+                    |it: &&ListedGroup| it.slots.0 == listed.slots.1 && same_keyspace(it.group, of);
                 let next = view
                     .groups
                     .iter()
@@ -392,7 +392,7 @@ impl Groups {
         for (of, replica) in kin {
             let shard = replica.shard();
             if let Some(is_absorbed) = shard.fates.get(&wish) {
-                let heir = is_absorbed.then(|| Elsewhere {
+                let heir = is_absorbed.then(|| SlotOwner {
                     slots: (shard.first, shard.end),
                     group: *of,
                     nodes: vec![self.me.node.clone()],
@@ -410,7 +410,7 @@ impl Groups {
         None
     }
 
-    fn handle_merge_outcome(&mut self, now: u64, of: GroupId, wish: u32, heir: Option<Elsewhere>) {
+    fn handle_merge_outcome(&mut self, now: u64, of: GroupId, wish: u32, heir: Option<SlotOwner>) {
         let replica = self.replicas.get(&of).filter(|it| !it.has_left());
         let seal = replica.and_then(|it| it.shard().sealed);
         if seal.is_none_or(|seal| seal.wish != wish) {

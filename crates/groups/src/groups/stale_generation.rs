@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rkv_raft::GroupId;
 
 use super::Groups;
-use crate::diverged_export::{Aside, Keep};
+use crate::diverged_export::{DivergedExport, ExportSink};
 use crate::event::View;
 use crate::replica::Replica;
 
@@ -20,7 +20,7 @@ pub(super) enum ExportState {
 
 impl Groups {
     /// Sets the callback that receives a stale generation's diverged data before it is deleted.
-    pub fn keeps_asides(&mut self, keep: Keep) {
+    pub fn keeps_asides(&mut self, keep: ExportSink) {
         self.keep = Some(keep);
     }
 
@@ -53,7 +53,7 @@ impl Groups {
             }
             Some(ExportState::Draining) if replica.is_written() => {
                 let is_done = Arc::new(AtomicBool::new(false));
-                let aside = Aside {
+                let aside = DivergedExport {
                     keyspace: later.keyspace.clone(),
                     group: of,
                     held: replica.held(self.limits),

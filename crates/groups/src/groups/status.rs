@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rkv_messages::groups::{GroupReport, Led};
+use rkv_messages::groups::{GroupReport, LeaderReport};
 use rkv_ring::NodeName;
 
 use super::Groups;
 use super::force_recovery::Majority;
-use crate::event::{Listed, View};
+use crate::event::{ListedGroup, View};
 use crate::replica::{Replica, Stop};
 
 /// Longer than an election takes.
@@ -54,7 +54,7 @@ impl Groups {
         here.collect()
     }
 
-    fn report(&self, view: &View, listed: &Listed, replica: &Replica) -> GroupReport {
+    fn report(&self, view: &View, listed: &ListedGroup, replica: &Replica) -> GroupReport {
         let is_lost = || self.majority_of(listed.group, replica, view) == Majority::Lost;
         GroupReport {
             group: listed.group,
@@ -63,7 +63,7 @@ impl Groups {
             slots: (replica.shard().first, replica.shard().end),
             is_lost: replica.is_leaderless() && is_lost(),
             is_stopped: replica.stop_reason().is_some(),
-            led: replica.leads().then(|| Led {
+            led: replica.leads().then(|| LeaderReport {
                 waits_for: self.policy.waits_for(listed.group),
                 ..replica.led()
             }),
@@ -126,7 +126,7 @@ impl Groups {
         self.coordinator.probe(now, &view.groups);
     }
 
-    fn leaderless_one(&self, view: &View, listed: &Listed) -> Leaderless {
+    fn leaderless_one(&self, view: &View, listed: &ListedGroup) -> Leaderless {
         let keyspace = listed.keyspace.clone();
         let replica = self.replicas.get(&listed.group).filter(|it| it.holds());
         let Some(replica) = replica else {
@@ -139,7 +139,7 @@ impl Groups {
             };
         };
         let members = replica.members();
-        let is_missing = |site: &rkv_raft::Site| {
+        let is_missing = |site: &rkv_raft::StoreAddress| {
             let hello = self.hellos.get(&site.node);
             let is_there = hello.is_some_and(|hello| hello.store == site.store);
             *site != self.me && !is_there
@@ -157,7 +157,7 @@ impl Groups {
 
 impl Replica {
     /// Returns the leader's report on its group.
-    fn led(&self) -> Led {
+    fn led(&self) -> LeaderReport {
         let members = self.members();
         let nodes = |ids: &mut dyn Iterator<Item = &rkv_raft::ReplicaId>| -> BTreeSet<NodeName> {
             ids.map(|id| id.site.node.clone()).collect()
@@ -166,7 +166,7 @@ impl Replica {
         let is_needed = |node: &&NodeName| {
             !members.has_majority(|id| id.site.node != **node && self.has_caught_up(id))
         };
-        Led {
+        LeaderReport {
             needs: voters.iter().filter(is_needed).cloned().collect(),
             learners: nodes(&mut members.learners.iter()),
             is_placed: self.is_placed(),

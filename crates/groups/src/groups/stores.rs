@@ -1,7 +1,7 @@
 //! Exchanges store IDs and held groups between nodes, since the ring records neither.
 
 use bytes::Bytes;
-use rkv_messages::groups::{GroupMessage, Held, Hello};
+use rkv_messages::groups::{GroupMessage, Hello, HostedReplica};
 use rkv_ring::NodeName;
 
 use super::Groups;
@@ -9,9 +9,9 @@ use crate::event::View;
 
 impl Groups {
     /// Returns the non-empty local replicas.
-    pub(super) fn held(&self) -> impl Iterator<Item = Held> {
+    pub(super) fn held(&self) -> impl Iterator<Item = HostedReplica> {
         let holds = self.replicas.iter().filter(|(_, replica)| replica.holds());
-        holds.map(|(of, replica)| Held {
+        holds.map(|(of, replica)| HostedReplica {
             group: *of,
             last: replica.last(),
             is_led: !replica.is_leaderless(),

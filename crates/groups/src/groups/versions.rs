@@ -4,7 +4,7 @@
 use rkv_ring::NodeName;
 
 use super::Groups;
-use crate::event::Listed;
+use crate::event::ListedGroup;
 use crate::replica::Replica;
 
 impl Groups {
@@ -29,7 +29,7 @@ impl Groups {
 
     /// Informs each state machine replica of the version that all members support.
     pub(super) fn update_versions(&mut self) {
-        let lowest = |listed: &Listed| {
+        let lowest = |listed: &ListedGroup| {
             let machine = &listed.keyspace;
             self.machines.get(machine)?;
             let replica = self.replicas.get(&listed.group)?;

@@ -11,7 +11,7 @@ use crate::request::Request;
 
 /// A request to a state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ask {
+pub enum MachineCall {
     /// Apply this command.
     Write(Bytes),
     /// Evaluate this query linearizably.
@@ -40,15 +40,15 @@ const FAILED: u8 = 1;
 /// A reply and its tag must fit into the body of one message.
 const MAX_REPLY_BYTES: usize = rkv_messages::MAX_BODY - 1;
 
-impl Ask {
+impl MachineCall {
     /// Returns the request for this machine's group. `key` is empty for a single-state machine.
     pub fn of(self, machine: &str, key: Bytes) -> Request {
         let (op, body) = match self {
-            Ask::Write(command) => (MachineOp::Write, command),
-            Ask::Read(query) => (MachineOp::Read, query),
-            Ask::Stale(query) => (MachineOp::Stale, query),
-            Ask::Leader => (MachineOp::Leader, Bytes::new()),
-            Ask::HandOver(to) => {
+            MachineCall::Write(command) => (MachineOp::Write, command),
+            MachineCall::Read(query) => (MachineOp::Read, query),
+            MachineCall::Stale(query) => (MachineOp::Stale, query),
+            MachineCall::Leader => (MachineOp::Leader, Bytes::new()),
+            MachineCall::HandOver(to) => {
                 let to = to.map_or(Bytes::new(), |to| {
                     Bytes::copy_from_slice(to.as_str().as_bytes())
                 });
@@ -116,11 +116,19 @@ mod tests {
     fn machine_requests_and_replies_round_trip() {
         let body = Bytes::from_static(b"\x00body");
         let asks = [
-            (Ask::Write(body.clone()), MachineOp::Write, &body[..]),
-            (Ask::Read(body.clone()), MachineOp::Read, &body),
-            (Ask::Stale(body.clone()), MachineOp::Stale, &body),
-            (Ask::Leader, MachineOp::Leader, b""),
-            (Ask::HandOver(Some("b".into())), MachineOp::HandOver, b"b"),
+            (
+                MachineCall::Write(body.clone()),
+                MachineOp::Write,
+                &body[..],
+            ),
+            (MachineCall::Read(body.clone()), MachineOp::Read, &body),
+            (MachineCall::Stale(body.clone()), MachineOp::Stale, &body),
+            (MachineCall::Leader, MachineOp::Leader, b""),
+            (
+                MachineCall::HandOver(Some("b".into())),
+                MachineOp::HandOver,
+                b"b",
+            ),
         ];
         for (ask, op, body) in asks {
             let request = ask.of("store", Bytes::from_static(b"key"));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_storage::{Error, Op, Store};
-use rkv_types::{Place, Table as _, Unreadable};
+use rkv_types::{KeyPrefix, ReadError, Table as _};
 use serde::{Deserialize, Serialize};
 
 use super::{Machine, Machines, State, guarded};
@@ -119,7 +119,7 @@ impl Running {
         let (Some(one), Some(bytes)) = (&mut running.one, head.bytes) else {
             return Ok(Found::Running(running));
         };
-        let first = rkv_storage::order::after(&from);
+        let first = rkv_storage::key_encoding::after(&from);
         let parts = store.page(&first, &to, usize::MAX, usize::MAX)?;
         let written: Vec<u8> = parts
             .iter()
@@ -143,11 +143,11 @@ impl Running {
     pub(crate) fn check_keyed_states(
         &self,
         stored: &StoredTable<'_>,
-    ) -> Result<Option<Stop>, Unreadable> {
+    ) -> Result<Option<Stop>, ReadError> {
         if self.one.is_some() {
             return Ok(None);
         }
-        let (place, mut slot, mut stop) = (Place::default(), 0, None);
+        let (place, mut slot, mut stop) = (KeyPrefix::default(), 0, None);
         for _ in 0..SAMPLED_STATES {
             let Some(used) = stored.next_slot(place, slot)? else {
                 break;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rkv_raft::{Content, Entry, Proposal, RequestId};
 use rkv_storage::{Batch, Op};
-use rkv_types::place::{put_replotted, slot_of};
+use rkv_types::key_layout::{put_replotted, slot_of};
 
 use super::{Replica, ReplicaContext};
 use crate::machine::command::Command;

@@ -3,11 +3,11 @@
 
 use std::collections::VecDeque;
 
-use rkv_messages::groups::GroupAnswer;
+use rkv_messages::groups::GroupReply;
 use rkv_raft::RequestId;
 
 use super::{Replica, ReplicaContext};
-use crate::job::{Job, Worked};
+use crate::job::{Job, JobResult};
 use crate::request::Request;
 
 /// Maximum number of requests in one job.
@@ -115,7 +115,7 @@ impl Replica {
 
     /// Handles a completed job. A job from an earlier leadership is ignored, because its requests
     /// got their replies when that leadership ended.
-    pub(crate) fn worked(&mut self, worked: Worked, env: &mut ReplicaContext<'_>) {
+    pub(crate) fn worked(&mut self, worked: JobResult, env: &mut ReplicaContext<'_>) {
         let in_flight = self.leader_state.as_mut().and_then(|leader_state| {
             let is_this = |(number, _): &mut (u64, _)| *number == worked.number;
             leader_state.background.in_flight.take_if(is_this)
@@ -130,7 +130,7 @@ impl Replica {
                 continue;
             };
             match result {
-                _ if is_broken => asked.answer(GroupAnswer::Busy, Default::default(), env),
+                _ if is_broken => asked.answer(GroupReply::Busy, Default::default(), env),
                 Ok(evaluated) => is_broken = !self.append(asked, evaluated, env),
                 Err(text) => asked.refuse(&text, env),
             }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use rkv_messages::groups::GroupAnswer;
+use rkv_messages::groups::GroupReply;
 use rkv_raft::{CommandId, Fault, RequestId};
 use rkv_resp::Reply;
 use rkv_ring::{NodeName, Slot};
@@ -151,7 +151,7 @@ impl Replica {
         }
         let replies = replies.encode();
         if env.fault == Fault::EmptyWaitWithoutBarrier {
-            return asked.answer(GroupAnswer::Done, replies, env);
+            return asked.answer(GroupReply::Done, replies, env);
         }
         let mut outcome = Outcome {
             replies,

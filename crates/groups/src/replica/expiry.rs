@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rkv_raft::{Event, Proposal, RequestId};
 use rkv_resp::Protocol;
-use rkv_types::Ended;
+use rkv_types::ExpiryScan;
 
 use super::{Replica, ReplicaContext};
 use crate::overlay::Layered;
@@ -65,7 +65,7 @@ impl Replica {
         let layers = &[&leader_state.above.layer, &self.state.fresh];
         let stored = self.state.table();
         let table = Layered { layers, stored };
-        let Ended {
+        let ExpiryScan {
             keys,
             next,
             then_ms,

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rkv_messages::groups::{GroupAnswer, GroupMessage};
-use rkv_raft::{CommandId, Event, Fault, Proposal, Refusal, ReplicaId, RequestId, Standing};
+use rkv_messages::groups::{GroupMessage, GroupReply};
+use rkv_raft::{CommandId, DedupResult, Event, Fault, Proposal, Rejection, ReplicaId, RequestId};
 use rkv_ring::NodeName;
 use rkv_scripts::Scripts;
-use rkv_types::{KeyEvent, KnownBlocks};
+use rkv_types::{BlockCache, KeyEvent};
 
 use super::background_eval::BackgroundEval;
 use super::blocked_clients::BlockedClients;
@@ -34,7 +34,7 @@ pub(super) struct LeaderState {
     /// Appended but unapplied writes.
     pub(super) above: Unapplied,
     /// A cache of sorted set blocks as of the last appended entry.
-    pub(super) blocks: KnownBlocks,
+    pub(super) blocks: BlockCache,
     pub(super) changed: Changed,
     /// Keyspace events of entries that are not applied yet, by index. The log does not have them.
     pub(super) events: BTreeMap<u64, Vec<KeyEvent>>,
@@ -62,7 +62,7 @@ impl LeaderState {
                 keys: applied.keys,
                 last_id: applied.last_id,
             },
-            blocks: KnownBlocks::default(),
+            blocks: BlockCache::default(),
             changed: Changed::since(applied.index),
             events: BTreeMap::new(),
             sweep: Sweep::default(),
@@ -158,10 +158,10 @@ impl LeaderRequest {
     /// Completes the request. `replies` are those from the log.
     pub(super) fn done(mut self, replies: Bytes, env: &mut ReplicaContext<'_>) {
         let replies = self.replies.take().unwrap_or(replies);
-        self.answer(GroupAnswer::Done, replies, env);
+        self.answer(GroupReply::Done, replies, env);
     }
 
-    pub(super) fn answer(self, answer: GroupAnswer, replies: Bytes, env: &mut ReplicaContext<'_>) {
+    pub(super) fn answer(self, answer: GroupReply, replies: Bytes, env: &mut ReplicaContext<'_>) {
         let asked = (self.id.boot, self.id.number);
         let message = GroupMessage::Answer {
             asked,
@@ -177,7 +177,7 @@ impl LeaderRequest {
         let message = GroupMessage::Answer {
             asked: (self.id.boot, self.id.number),
             attempt,
-            answer: GroupAnswer::Waits,
+            answer: GroupReply::Waits,
         };
         let resolved = self.request.as_ref();
         let resolved = resolved.filter(|_| is_resolved && !self.traits.is_write);
@@ -187,12 +187,12 @@ impl LeaderRequest {
 
     pub(super) fn refuse(self, text: &str, env: &mut ReplicaContext<'_>) {
         let text = text.to_owned();
-        self.answer(GroupAnswer::Refused { text }, Bytes::new(), env);
+        self.answer(GroupReply::Refused { text }, Bytes::new(), env);
     }
 
     pub(super) fn redirect(self, env: &mut ReplicaContext<'_>) {
         let leader = None;
-        self.answer(GroupAnswer::NotLeader { leader }, Bytes::new(), env);
+        self.answer(GroupReply::NotLeader { leader }, Bytes::new(), env);
     }
 }
 
@@ -247,7 +247,7 @@ impl Replica {
         } else if traits.is_stale {
             return self.answer_stale(asked, env);
         } else if self.waits_for_others(env.now) {
-            return asked.answer(GroupAnswer::Busy, Bytes::new(), env);
+            return asked.answer(GroupReply::Busy, Bytes::new(), env);
         }
         if traits.is_logged && self.leads() {
             let waits = self
@@ -318,7 +318,7 @@ impl Replica {
                 asked.request = Some(reads);
                 self.log(asked, env);
             }
-            Ok(read) => asked.answer(GroupAnswer::Done, read.outcome.replies, env),
+            Ok(read) => asked.answer(GroupReply::Done, read.outcome.replies, env),
             Err(text) => asked.refuse(&text, env),
         }
     }
@@ -362,11 +362,11 @@ impl Replica {
     /// thread.
     fn log(&mut self, mut asked: LeaderRequest, env: &mut ReplicaContext<'_>) {
         match self.state.sessions.look(&asked.id) {
-            Standing::Open => {}
+            DedupResult::Open => {}
             _ if env.fault == Fault::SessionForgotten => {}
-            Standing::Done(replies) => return asked.answer(GroupAnswer::Done, replies, env),
+            DedupResult::Done(replies) => return asked.answer(GroupReply::Done, replies, env),
             // The coordinator has already completed the request.
-            Standing::Closed => return,
+            DedupResult::Closed => return,
         }
         let shard = self
             .leader_state
@@ -398,7 +398,7 @@ impl Replica {
             let request = self.note(asked);
             match &mut self.leader_state {
                 Some(leader_state) => leader_state.background.push(request),
-                None => return self.refused(request, Refusal::NotLeader { leader: None }, env),
+                None => return self.refused(request, Rejection::NotLeader { leader: None }, env),
             }
             return self.resume(env);
         }
@@ -518,7 +518,7 @@ impl Replica {
     pub(super) fn refused(
         &mut self,
         request: RequestId,
-        why: Refusal,
+        why: Rejection,
         env: &mut ReplicaContext<'_>,
     ) {
         let Some(asked) = self.asked.remove(&request) else {
@@ -526,11 +526,11 @@ impl Replica {
         };
         let name = |leader: ReplicaId| leader.site.node;
         let answer = match why {
-            Refusal::NotLeader { leader } => GroupAnswer::NotLeader {
+            Rejection::NotLeader { leader } => GroupReply::NotLeader {
                 leader: leader.map(name),
             },
-            Refusal::Busy => GroupAnswer::Busy,
-            Refusal::Unsure => GroupAnswer::Unsure,
+            Rejection::Busy => GroupReply::Busy,
+            Rejection::Unsure => GroupReply::Unsure,
         };
         asked.answer(answer, Bytes::new(), env);
     }
@@ -538,7 +538,7 @@ impl Replica {
     /// Completes all pending requests with an unknown outcome, because the replica has stopped.
     pub(super) fn refuse_all(&mut self, env: &mut ReplicaContext<'_>) {
         for (_, asked) in std::mem::take(&mut self.asked) {
-            asked.answer(GroupAnswer::Unsure, Bytes::new(), env);
+            asked.answer(GroupReply::Unsure, Bytes::new(), env);
         }
     }
 }

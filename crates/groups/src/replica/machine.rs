@@ -8,11 +8,11 @@
 //! leads in the same term when it applies the command.
 
 use bytes::Bytes;
-use rkv_messages::groups::GroupAnswer;
-use rkv_raft::{CommandId, Event, Members, Proposal, RequestId, Standing};
+use rkv_messages::groups::GroupReply;
+use rkv_raft::{CommandId, DedupResult, Event, Members, Proposal, RequestId};
 use rkv_ring::NodeName;
-use rkv_types::place::slot_of;
-use rkv_types::{Place, Table, Unreadable};
+use rkv_types::key_layout::slot_of;
+use rkv_types::{KeyPrefix, ReadError, Table};
 
 use super::leader::{LeaderRequest, LeaderState};
 use super::stop::{Stop, check_command};
@@ -55,7 +55,7 @@ impl Replica {
         let is_behind = Replica::misses(&self.state.shard, asked.request.as_ref(), None).is_some();
         let holds = |leader_state: &LeaderState| env.now < leader_state.holds_until;
         if is_behind || self.leader_state.as_ref().is_some_and(holds) {
-            return asked.answer(GroupAnswer::Busy, Bytes::new(), env);
+            return asked.answer(GroupReply::Busy, Bytes::new(), env);
         }
         let checked = self.with_state(&wanted, |state| state.check(&wanted.body));
         match checked {
@@ -65,7 +65,7 @@ impl Replica {
         }
         let version = match self.version_for(&wanted) {
             Ok(Some(version)) => version,
-            Ok(None) => return asked.answer(GroupAnswer::Busy, Bytes::new(), env),
+            Ok(None) => return asked.answer(GroupReply::Busy, Bytes::new(), env),
             Err(why) => return asked.refuse(&why, env),
         };
         let command = Command {
@@ -143,7 +143,7 @@ impl Replica {
             }
         };
         match answer {
-            Ok(answer) => asked.answer(GroupAnswer::Done, ask::answer(Ok(answer)), env),
+            Ok(answer) => asked.answer(GroupReply::Done, ask::answer(Ok(answer)), env),
             Err(why) => asked.refuse(&why, env),
         }
     }
@@ -157,7 +157,7 @@ impl Replica {
     ) {
         let answer = self.with_state(wanted, |state| state.query(&wanted.body));
         match answer {
-            Some(answer) => asked.answer(GroupAnswer::Done, ask::answer(answer), env),
+            Some(answer) => asked.answer(GroupReply::Done, ask::answer(answer), env),
             None => asked.redirect(env),
         }
     }
@@ -233,10 +233,10 @@ impl Replica {
     }
 
     /// Returns the applied, serialized state of a key.
-    fn written(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
+    fn written(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         let layers = &[&self.state.fresh];
         let stored = self.state.table();
-        Layered { layers, stored }.get(&Place::default().head(key))
+        Layered { layers, stored }.get(&KeyPrefix::default().head(key))
     }
 
     // ---- all replicas ---------------------------------------------------------------------------
@@ -260,26 +260,28 @@ impl Replica {
         (self.state.applied.index, self.state.applied.time_ms) = (index, time_ms);
         let standing = id.as_ref().map(|id| self.state.sessions.look(id));
         let reply = match standing {
-            Some(Standing::Closed) => None,
-            Some(Standing::Done(reply)) => Some(reply),
-            Some(Standing::Open) | None => match self.apply_command(&command, id.as_ref(), env) {
-                Ok((reply, later)) => {
-                    if request.is_some() {
-                        env.out.run(later);
+            Some(DedupResult::Closed) => None,
+            Some(DedupResult::Done(reply)) => Some(reply),
+            Some(DedupResult::Open) | None => {
+                match self.apply_command(&command, id.as_ref(), env) {
+                    Ok((reply, later)) => {
+                        if request.is_some() {
+                            env.out.run(later);
+                        }
+                        Some(reply)
                     }
-                    Some(reply)
+                    Err(stop) => {
+                        self.state.applied = before;
+                        return self.record_and_stop(&stop);
+                    }
                 }
-                Err(stop) => {
-                    self.state.applied = before;
-                    return self.record_and_stop(&stop);
-                }
-            },
+            }
         };
         let asked = request.and_then(|request| self.asked.remove(&request));
         match (asked, reply) {
             (Some(asked), Some(reply)) => asked.done(reply, env),
             // The coordinator has already completed the request.
-            (Some(asked), None) => asked.answer(GroupAnswer::Unsure, Bytes::new(), env),
+            (Some(asked), None) => asked.answer(GroupReply::Unsure, Bytes::new(), env),
             (None, _) => {}
         }
         self.update_machine_keys(index);
@@ -345,7 +347,7 @@ impl Replica {
         command: &Command,
         id: Option<&CommandId>,
         env: &mut ReplicaContext<'_>,
-    ) -> Result<(Bytes, Vec<crate::machine::Later>), Stop> {
+    ) -> Result<(Bytes, Vec<crate::machine::SideEffect>), Stop> {
         let index = self.state.applied.index;
         let cx = Context {
             node: &command.node,
@@ -381,7 +383,7 @@ impl Replica {
                 applied.map(|(applied, left)| {
                     if left != written {
                         outcome.keys = i64::from(left.is_some()) - i64::from(written.is_some());
-                        let head = Place::default().head(&command.key);
+                        let head = KeyPrefix::default().head(&command.key);
                         outcome.writes.push((head, left));
                     }
                     applied

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use rkv_messages::items::{ItemsWriter, read_items};
 use rkv_raft::Sessions;
 use rkv_storage::Batch;
-use rkv_types::place::{replot, slot_of};
-use rkv_types::{Place, Table as _};
+use rkv_types::key_layout::{replot, slot_of};
+use rkv_types::{KeyPrefix, Table as _};
 use serde::{Deserialize, Serialize};
 
 use super::{Replica, ReplicaContext};
@@ -132,7 +132,7 @@ impl Replica {
             return None;
         }
         let (mut entries, mut slot) = (ItemsWriter::new(), shard.first);
-        let place = Place::default();
+        let place = KeyPrefix::default();
         while let Some(next) = self.state.table().next_slot(place, slot).ok()? {
             for (from, to) in layout::slot_ranges(next, self.state.prefix_map.prefix_at(next)?) {
                 let found = self.state.store.page(&from, &to, usize::MAX, MAX_BYTES);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use rkv_ring::keyspace::Usage;
 use rkv_storage::Store;
 use rkv_storage::backend::covered;
-use rkv_types::{Place, Table as _};
+use rkv_types::{KeyPrefix, Table as _};
 
 use super::Replica;
 use crate::layout;
@@ -124,7 +124,7 @@ impl Replica {
         let layers = &[&leader_state.above.layer, &self.state.fresh];
         let stored = self.state.table();
         let table = Layered { layers, stored };
-        let (place, mut looked) = (Place::default(), 0);
+        let (place, mut looked) = (KeyPrefix::default(), 0);
         while looked < PAGE {
             let found = match table.next_slot(place, next) {
                 Ok(found) => found.filter(|slot| slots.contains(slot)),

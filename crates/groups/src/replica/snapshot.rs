@@ -13,9 +13,9 @@ use bytes::Bytes;
 use rkv_messages::groups::GroupMessage;
 use rkv_messages::items::{ItemsWriter, read_items};
 use rkv_raft::message::transfer_allowance_ms;
-use rkv_raft::{Base, Event, GroupId, ReplicaId};
+use rkv_raft::{Event, GroupId, ReplicaId, SnapshotMeta};
 use rkv_storage::{Error, Op, Scan};
-use rkv_types::place::replot;
+use rkv_types::key_layout::replot;
 
 use super::{Replica, ReplicaContext};
 use crate::prefix_map::{PrefixMap, PrefixRange};
@@ -42,7 +42,7 @@ pub(super) struct Outgoing {
 }
 
 struct Sending {
-    base: Box<Base>,
+    base: Box<SnapshotMeta>,
     /// The location of the state being sent. The replica may have switched prefixes since.
     prefix_map: Arc<PrefixMap>,
     /// `None` while the scan is being opened.
@@ -57,7 +57,7 @@ struct Sending {
 /// An incoming snapshot.
 pub(super) struct Incoming {
     from: ReplicaId,
-    base: Box<Base>,
+    base: Box<SnapshotMeta>,
     prefix: u32,
     /// The next expected page.
     next: u64,
@@ -259,7 +259,7 @@ impl Replica {
     pub(crate) fn page(
         &mut self,
         from: ReplicaId,
-        base: Box<Base>,
+        base: Box<SnapshotMeta>,
         (number, is_last): (u64, bool),
         body: Bytes,
         env: &mut ReplicaContext<'_>,

@@ -8,9 +8,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::groups::GroupAnswer;
+use rkv_messages::groups::GroupReply;
 use rkv_raft::{
-    Base, Event, Fault, GroupId, Members, Position, Proposal, ReplicaId, RequestId, Sessions,
+    Event, Fault, GroupId, Members, Position, Proposal, ReplicaId, RequestId, Sessions,
+    SnapshotMeta,
 };
 use rkv_ring::NodeName;
 use rkv_storage::{Batch, Op};
@@ -269,7 +270,7 @@ impl Replica {
         let Some(id) = founder else {
             return self.abandon(state.prefix_map.keys());
         };
-        let base = Base {
+        let base = SnapshotMeta {
             at: Position { term: 1, index: 1 },
             time_ms: state.applied.time_ms,
             members,
@@ -309,9 +310,9 @@ impl Replica {
         shard: &Shard,
         request: Option<&Request>,
         part: Option<(u16, u16)>,
-    ) -> Option<GroupAnswer> {
+    ) -> Option<GroupReply> {
         match shard.sealed {
-            Some(_) => Some(GroupAnswer::Busy),
+            Some(_) => Some(GroupReply::Busy),
             None => Replica::lacks(shard, request, part),
         }
     }
@@ -321,7 +322,7 @@ impl Replica {
         shard: &Shard,
         request: Option<&Request>,
         part: Option<(u16, u16)>,
-    ) -> Option<GroupAnswer> {
+    ) -> Option<GroupReply> {
         if shard.is_whole() && part.is_none() {
             return None;
         }
@@ -332,7 +333,7 @@ impl Replica {
             // The shard must match the slots that the coordinator expects.
             Some(SlotSpan::All) => part == Some((shard.first, shard.end)),
         };
-        (!is_here).then(|| GroupAnswer::WrongShard {
+        (!is_here).then(|| GroupReply::WrongShard {
             slots: (shard.first, shard.end),
             others: shard.gone.clone(),
         })

@@ -1,7 +1,7 @@
 //! Serves stale reads from the state applied here, on any replica and without a majority.
 
 use bytes::Bytes;
-use rkv_messages::groups::GroupAnswer;
+use rkv_messages::groups::GroupReply;
 
 use super::leader::LeaderRequest;
 use super::{Replica, ReplicaContext};
@@ -38,7 +38,7 @@ impl Replica {
         };
         let table = self.state.table();
         match evaluate(&get, &[&self.state.fresh], &table, setting, None) {
-            Ok(read) => asked.answer(GroupAnswer::Done, read.outcome.replies, env),
+            Ok(read) => asked.answer(GroupReply::Done, read.outcome.replies, env),
             Err(text) => asked.refuse(&text, env),
         }
     }

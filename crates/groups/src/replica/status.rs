@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rkv_raft::{GroupId, ReplicaId, Status};
 use rkv_storage::Error;
 use rkv_types::Limits;
-use rkv_types::place::replot;
+use rkv_types::key_layout::replot;
 
 use super::Replica;
 use crate::diverged_export::ReplicaData;
@@ -15,7 +15,7 @@ use crate::state::{Applied, State};
 
 /// The status of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Glance {
+pub struct ReplicaStatus {
     /// Its group.
     pub group: GroupId,
     /// Its ID.
@@ -28,8 +28,8 @@ pub struct Glance {
 
 impl Replica {
     /// Returns the status; `None` if the replica has stopped.
-    pub(crate) fn glance(&self) -> Option<Glance> {
-        (!self.has_ended).then(|| Glance {
+    pub(crate) fn glance(&self) -> Option<ReplicaStatus> {
+        (!self.has_ended).then(|| ReplicaStatus {
             group: self.of,
             id: self.id.clone(),
             status: self.group.status(),

@@ -4,7 +4,7 @@
 //! stopped replica therefore neither votes nor serves, and leaves its log and its state on disk
 //! as they are. A program that can decode them continues from the same entry.
 
-use rkv_raft::{Content, Entry, Proposal, Saved};
+use rkv_raft::{Content, Entry, PersistentState, Proposal};
 
 use super::{Replica, ReplicaContext};
 use crate::machine::command::Command;
@@ -74,7 +74,7 @@ impl Progress {
     ///
     /// A restarted replica applies them only after it has heard from a leader. Without this check
     /// its node would report ready until then, and a rolling upgrade would move on.
-    pub(super) fn at_open(state: &State, saved: &Saved) -> Progress {
+    pub(super) fn at_open(state: &State, saved: &PersistentState) -> Progress {
         if state.machines.names().next().is_none() {
             return Progress::Clear;
         }

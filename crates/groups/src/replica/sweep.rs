@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use rkv_raft::{Event, Proposal, RequestId};
-use rkv_types::place::slot_of;
-use rkv_types::{Place, Table, Unreadable};
+use rkv_types::key_layout::slot_of;
+use rkv_types::{KeyPrefix, ReadError, Table};
 
 use super::{Replica, ReplicaContext};
 use crate::outcome::Outcome;
@@ -94,7 +94,7 @@ impl Replica {
         }
     }
 
-    fn find_dropped(&mut self) -> Result<(), Unreadable> {
+    fn find_dropped(&mut self) -> Result<(), ReadError> {
         let Some(leader_state) = &mut self.leader_state else {
             return Ok(());
         };
@@ -102,7 +102,7 @@ impl Replica {
         let first = leader_state.sweep.slot.max(slots.start);
         let end = first.saturating_add(MAX_SLOTS_PER_STEP).min(slots.end);
         for slot in first..end {
-            let (from, to) = rkv_types::notes(Place::default(), slot);
+            let (from, to) = rkv_types::notes(KeyPrefix::default(), slot);
             let found = self.state.table().range(&from, &to, PAGE)?;
             let known = &mut leader_state.sweep.notes;
             for (note, _) in found {

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use rkv_groups::machine::{Ask, answered};
-use rkv_groups::{AskId, Failure, Replies, Request};
+use rkv_groups::machine::{MachineCall, answered};
+use rkv_groups::{Failure, Replies, Request, RequestId};
 use rkv_resp::Protocol;
 
 use crate::counters::MACHINE;
@@ -24,7 +24,7 @@ pub(crate) struct Clients {
     /// The number of counters; at least three are used.
     pub(crate) counters: u64,
     last: u64,
-    open: BTreeMap<AskId, Open>,
+    open: BTreeMap<RequestId, Open>,
     shown: BTreeMap<u64, i64>,
     values: BTreeSet<(u64, i64)>,
     acknowledged: BTreeMap<u64, i64>,
@@ -44,10 +44,10 @@ impl Clients {
     }
 
     /// Generates the next request.
-    pub(crate) fn ask(&mut self, random: u64) -> (AskId, Request) {
+    pub(crate) fn ask(&mut self, random: u64) -> (RequestId, Request) {
         self.last += 1;
         let counter = (random >> 8) % self.counters.max(3);
-        let (ask, is_read) = (AskId(self.last), random.is_multiple_of(4));
+        let (ask, is_read) = (RequestId(self.last), random.is_multiple_of(4));
         let floor = self.shown.get(&counter).copied().unwrap_or(0);
         let open = Open {
             counter,
@@ -68,8 +68,8 @@ impl Clients {
                 let name = Bytes::from(name);
                 let key = if is_one { Bytes::new() } else { name.clone() };
                 let ask = match is_read {
-                    true => Ask::Read(name),
-                    false => Ask::Write(name),
+                    true => MachineCall::Read(name),
+                    false => MachineCall::Write(name),
                 };
                 ask.of(MACHINE, key)
             }
@@ -87,7 +87,7 @@ impl Clients {
         }
     }
 
-    pub(crate) fn answered(&mut self, ask: AskId, result: &Result<Bytes, Failure>) {
+    pub(crate) fn answered(&mut self, ask: RequestId, result: &Result<Bytes, Failure>) {
         let open = self.open.remove(&ask).expect("each request completes once");
         let counter = open.counter;
         let Ok(replies) = result else {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context as Waiting, Poll, Waker};
 
 use bytes::Bytes;
-use rkv_groups::machine::{Applied, Context, Later, Role, State};
+use rkv_groups::machine::{Applied, Context, Role, SideEffect, State};
 use rkv_groups::{Machine, Machines};
 use rkv_ring::NodeName;
 
@@ -50,7 +50,7 @@ pub(crate) fn machines(is_one: bool, version: u32, effects: &Effects) -> Machine
 }
 
 /// Runs a command's side effect.
-pub(crate) fn run(mut later: Later) {
+pub(crate) fn run(mut later: SideEffect) {
     let done = later.as_mut().poll(&mut Waiting::from_waker(Waker::noop()));
     assert_eq!(done, Poll::Ready(()));
 }
@@ -107,7 +107,7 @@ impl State for CounterState {
         let value = self.values.entry(name.clone()).or_default();
         *value += 1;
         let (effects, done) = (self.effects.clone(), (name, *value));
-        let later: Later = Box::pin(async move { effects.lock().unwrap().push(done) });
+        let later: SideEffect = Box::pin(async move { effects.lock().unwrap().push(done) });
         Ok(Applied {
             reply: value.to_string().into(),
             later: vec![later],

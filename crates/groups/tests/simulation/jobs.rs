@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use rkv_groups::{AskId, Failure, Replies, Request};
+use rkv_groups::{Failure, Replies, Request, RequestId};
 
 use crate::clients::request;
 
@@ -20,7 +20,7 @@ enum Open {
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
     last: u64,
-    open: BTreeMap<AskId, Open>,
+    open: BTreeMap<RequestId, Open>,
     pushed: BTreeSet<u64>,
     pub(crate) popped: BTreeSet<u64>,
     /// The number of pops with an unknown outcome.
@@ -29,9 +29,9 @@ pub(crate) struct Jobs {
 
 impl Jobs {
     /// Generates the next request.
-    pub(crate) fn ask(&mut self, random: u64) -> (AskId, Request) {
+    pub(crate) fn ask(&mut self, random: u64) -> (RequestId, Request) {
         self.last += 1;
-        let ask = AskId(FIRST + self.last);
+        let ask = RequestId(FIRST + self.last);
         if random.is_multiple_of(2) {
             self.open.insert(ask, Open::Push(self.last));
             return (ask, request(&["rpush", "jobs", &self.last.to_string()]));
@@ -44,7 +44,7 @@ impl Jobs {
         (ask, Request { waits_ms, ..waits })
     }
 
-    pub(crate) fn answered(&mut self, ask: AskId, result: &Result<Bytes, Failure>) {
+    pub(crate) fn answered(&mut self, ask: RequestId, result: &Result<Bytes, Failure>) {
         let open = self.open.remove(&ask).expect("each request completes once");
         match (open, result) {
             (Open::Push(job), Ok(_)) => {

@@ -11,7 +11,7 @@ mod world;
 use clients::request;
 use counters::{DROP, MACHINE};
 use rkv_groups::Request;
-use rkv_groups::machine::Ask;
+use rkv_groups::machine::MachineCall;
 use rkv_raft::Fault;
 use world::{MS, World};
 
@@ -345,7 +345,7 @@ fn shard_count_follows_the_number_of_machine_states() {
     let world = World::with_machine(41, &["a", "b", "c"], 3, false);
     keys_come_and_go(world, |key, is_there| {
         let command = if is_there { key } else { DROP };
-        Ask::Write(command.to_owned().into()).of(MACHINE, key.to_owned().into())
+        MachineCall::Write(command.to_owned().into()).of(MACHINE, key.to_owned().into())
     });
 }
 

@@ -9,9 +9,10 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
-use rkv_groups::machine::{Ask, answered};
+use rkv_groups::machine::{MachineCall, answered};
 use rkv_groups::{
-    AskId, Effect, Event, Failure, Groups, Identity, Listed, Machines, Replies, View, Writer,
+    Effect, Event, Failure, Groups, Identity, ListedGroup, Machines, Replies, RequestId, View,
+    Writer,
 };
 use rkv_messages::groups::GroupMessage;
 use rkv_raft::{Fault, Options};
@@ -77,7 +78,7 @@ pub(crate) struct World {
     /// Multiplier for the clients' pause between requests.
     pub(crate) pace: u64,
     /// The test's own latest request, and its result.
-    asked: Option<(AskId, Option<Result<Bytes, Failure>>)>,
+    asked: Option<(RequestId, Option<Result<Bytes, Failure>>)>,
     scripts: Scripts,
     /// Whether there are clients with jobs.
     pub(crate) has_jobs: bool,
@@ -356,7 +357,7 @@ impl World {
         retired.collect()
     }
 
-    fn listed(&self) -> Vec<Listed> {
+    fn listed(&self) -> Vec<ListedGroup> {
         let row = |_: &Keyspace, home: Slot| {
             let row = self.rows[usize::from(home.0) * 4 / usize::from(SLOTS)].as_ref();
             let row = row.unwrap_or(&self.row).iter();
@@ -526,12 +527,12 @@ impl World {
         self.at(after, SimEvent::Ask(client));
     }
 
-    fn ask(&mut self, name: &str, ask: AskId, request: rkv_groups::Request) {
+    fn ask(&mut self, name: &str, ask: RequestId, request: rkv_groups::Request) {
         let event = self.asks(ask, request);
         self.step(name, event);
     }
 
-    fn asks(&self, ask: AskId, request: rkv_groups::Request) -> Event {
+    fn asks(&self, ask: RequestId, request: rkv_groups::Request) -> Event {
         let until_ms = self.now / MS + 4_000 + request.waits_ms.unwrap_or(0);
         let keyspace = "strong".to_owned();
         Event::Ask {
@@ -662,7 +663,7 @@ impl World {
         let names: Vec<String> = self.nodes.keys().cloned().collect();
         names.iter().for_each(|name| self.start(name));
         self.run(20_000 * MS);
-        let ask = AskId(u64::MAX);
+        let ask = RequestId(u64::MAX);
         self.asked = Some((ask, None));
         self.ask(&names[0], ask, request(&["lrange", "jobs", "0", "-1"]));
         self.run(5_000 * MS);
@@ -728,14 +729,14 @@ impl World {
     }
 
     pub(crate) fn tell_at(&mut self, name: &str, request: rkv_groups::Request) {
-        let ask = AskId(u64::MAX / 2 + self.number);
+        let ask = RequestId(u64::MAX / 2 + self.number);
         self.ask(name, ask, request);
         self.run(2 * MS);
     }
 
     /// Submits a request and returns its reply.
     fn answer(&mut self, request: rkv_groups::Request) -> Bytes {
-        let ask = AskId(u64::MAX - self.number);
+        let ask = RequestId(u64::MAX - self.number);
         self.asked = Some((ask, None));
         let name = self.nodes.keys().next().unwrap().clone();
         self.ask(&name, ask, request);
@@ -745,7 +746,7 @@ impl World {
     }
 
     /// Checks that a group's replicas are exactly where the ring wants them and have equal states.
-    fn is_at_rest(&self, listed: &Listed) {
+    fn is_at_rest(&self, listed: &ListedGroup) {
         let mut states = Vec::new();
         for (name, node) in &self.nodes {
             let groups = node.groups.as_ref().unwrap();
@@ -780,11 +781,11 @@ impl World {
         key: &'static str,
         what: &'static str,
     ) -> Bytes {
-        self.asked = Some((AskId(u64::MAX), None));
+        self.asked = Some((RequestId(u64::MAX), None));
         self.ask(
             name,
-            AskId(u64::MAX),
-            Ask::Stale(what.into()).of(MACHINE, key.into()),
+            RequestId(u64::MAX),
+            MachineCall::Stale(what.into()).of(MACHINE, key.into()),
         );
         self.run(10 * MS);
         let answer = self

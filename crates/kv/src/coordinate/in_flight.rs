@@ -8,20 +8,20 @@ use rkv_quorum::clock::Clock;
 use rkv_quorum::object::Object;
 use rkv_quorum::outcome::{ErrorKind, GetOutcome, PutOutcome, QuorumError};
 use rkv_quorum::put::Extent;
-use rkv_quorum::roster::{Ask, Awaited};
+use rkv_quorum::tracker::{PendingRequests, ReplicaRequestId};
 use rkv_quorum::{Get, Put, Role, get, put};
 use rkv_ring::{NodeName, Preflist, RingId, Slot};
 use smallvec::{SmallVec, smallvec};
 
-use super::request::{Place, Reply, Times};
+use super::request::{KeyLocation, Reply, RequestTiming};
 use super::translate::{get_event, put_event};
-use super::{FIRE_AND_FORGET, MOST_REQUEST_BYTES, MOST_REQUESTS, SHARDS};
-use crate::engine::Done;
+use super::{FIRE_AND_FORGET, MAX_REQUEST_BYTES, MAX_REQUESTS, SHARDS};
 use crate::error::KvError;
-use crate::figures::{End, Op};
+use crate::metrics::{Op, RequestResult};
+use crate::node_core::Done;
 
 /// The only sub-request of a [`Machine::Ask`].
-pub(super) const ONLY_ASK: Ask = Ask(0);
+pub(super) const ONLY_ASK: ReplicaRequestId = ReplicaRequestId(0);
 
 /// A request's state machine, and its callback until the caller has been answered.
 pub(super) enum Machine {
@@ -34,9 +34,9 @@ pub(super) enum Machine {
 /// An input to a request's state machine.
 pub(super) enum Event<'a> {
     Begin,
-    Answer(NodeName, Ask, Answer, Bytes),
+    Answer(NodeName, ReplicaRequestId, Answer, Bytes),
     /// A sub-request will get no reply. The flag is `true` if it may have been delivered.
-    Unreachable(NodeName, Ask, bool),
+    Unreachable(NodeName, ReplicaRequestId, bool),
     Preflist(&'a Preflist),
     Tick,
 }
@@ -44,8 +44,8 @@ pub(super) enum Event<'a> {
 pub(super) struct InFlight {
     pub(super) machine: Machine,
     pub(super) op: Op,
-    pub(super) place: Place,
-    pub(super) times: Times,
+    pub(super) place: KeyLocation,
+    pub(super) times: RequestTiming,
     /// Size of the key and the written value.
     pub(super) bytes: usize,
     /// Sub-requests up to this number were sent at the start, so their round-trip time is known.
@@ -67,7 +67,7 @@ pub(super) struct Output {
 /// A command for a replica.
 pub(super) struct Outgoing {
     pub(super) to: NodeName,
-    pub(super) ask: Ask,
+    pub(super) ask: ReplicaRequestId,
     pub(super) slot: Slot,
     pub(super) ring: RingId,
     pub(super) role: Role,
@@ -147,7 +147,7 @@ impl InFlight {
         })
     }
 
-    pub(super) fn awaited(&self) -> Awaited<'_> {
+    pub(super) fn awaited(&self) -> PendingRequests<'_> {
         match &self.machine {
             Machine::Put(put, _) => put.awaited(),
             Machine::Get(get, _) => get.awaited(),
@@ -176,7 +176,7 @@ impl InFlight {
 }
 
 impl Output {
-    fn take_of_put(&mut self, put: &Put, place: &Place, effects: &mut put::Effects) {
+    fn take_of_put(&mut self, put: &Put, place: &KeyLocation, effects: &mut put::Effects) {
         let key = || place.key.clone();
         let mut last = None;
         for effect in effects.drain(..) {
@@ -221,7 +221,7 @@ impl Output {
         }
     }
 
-    fn take_of_get(&mut self, get: &Get, place: &Place, effects: &mut get::Effects) {
+    fn take_of_get(&mut self, get: &Get, place: &KeyLocation, effects: &mut get::Effects) {
         let key = || place.key.clone();
         for effect in effects.drain(..) {
             let (to, role, ask, object, command) = match effect {
@@ -258,14 +258,14 @@ impl Output {
 }
 
 impl Completion {
-    pub(super) fn end(&self, wall_ms: impl Fn() -> u64) -> End {
+    pub(super) fn end(&self, wall_ms: impl Fn() -> u64) -> RequestResult {
         match self {
-            Completion::Put(_, Ok(_)) | Completion::Ask(_, Some(_)) => End::Ok,
-            Completion::Get(_, Ok(got)) => End::of_object(got.object.as_ref(), wall_ms),
+            Completion::Put(_, Ok(_)) | Completion::Ask(_, Some(_)) => RequestResult::Ok,
+            Completion::Get(_, Ok(got)) => RequestResult::of_object(got.object.as_ref(), wall_ms),
             Completion::Put(_, Err(error)) | Completion::Get(_, Err(error)) => {
-                End::of_kind(error.kind)
+                RequestResult::of_kind(error.kind)
             }
-            Completion::Ask(_, None) => End::Timeout,
+            Completion::Ask(_, None) => RequestResult::Timeout,
         }
     }
 
@@ -287,7 +287,7 @@ pub(super) struct Table {
 
 impl Table {
     pub(super) fn has_room(&self) -> bool {
-        self.requests.len() < MOST_REQUESTS / SHARDS && self.bytes < MOST_REQUEST_BYTES / SHARDS
+        self.requests.len() < MAX_REQUESTS / SHARDS && self.bytes < MAX_REQUEST_BYTES / SHARDS
     }
 
     pub(super) fn insert(&mut self, number: u64, request: Box<InFlight>) {

@@ -6,7 +6,7 @@ use rkv_ring::{NodeName, RingId, Slot};
 
 /// The location of a key.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct KeyLocation {
     /// The hash slot.
     pub slot: Slot,
     /// The store key, which is the same on every replica.
@@ -45,14 +45,14 @@ impl Now {
 
 /// The start time and deadline of a request.
 #[derive(Debug, Clone, Copy)]
-pub struct Times {
+pub struct RequestTiming {
     /// The start time.
     pub now: Now,
     /// The deadline, in monotonic milliseconds.
     pub until_ms: u64,
 }
 
-/// A vnode's reply to a [`Question`].
+/// A vnode's reply to a [`VnodeCommand`].
 #[derive(Debug, Clone)]
 pub struct Reply {
     /// The node that replied.
@@ -65,7 +65,7 @@ pub struct Reply {
 
 /// A command addressed to a single vnode.
 #[derive(Debug, Clone)]
-pub struct Question {
+pub struct VnodeCommand {
     /// The target service.
     pub service: ServiceId,
     /// The slot that selects the partition.

@@ -8,15 +8,15 @@ use parking_lot::Mutex;
 use rkv_messages::message::Answer;
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_ring::Epoch;
-use rkv_ring::keeper::Outward as _;
+use rkv_ring::driver::RingIo as _;
 use rkv_storage::memory::Memory;
 use rkv_storage::store::Snapshot;
 use rkv_storage::{Backend, Batch, Done, Error, Job, Stats, Store};
 
 use super::*;
-use crate::coordinate::MOST_REQUESTS;
+use crate::coordinate::MAX_REQUESTS;
 use crate::test_node::{engine, engine_with_store, ring, ring_of_three};
-use crate::{Engine, Write};
+use crate::{NodeCore, Write};
 
 /// A store that applies queued writes only when the test asks it to.
 #[derive(Default)]
@@ -94,7 +94,7 @@ impl Store for SlowDisk {
 
 type PutReceiver = Receiver<Result<PutOutcome, KvError>>;
 
-fn put(engine: &Arc<Engine>, key: &[u8], timeout_ms: u64) -> PutReceiver {
+fn put(engine: &Arc<NodeCore>, key: &[u8], timeout_ms: u64) -> PutReceiver {
     let (tx, rx) = mpsc::channel();
     let done = Box::new(move |put: Result<_, _>| tx.send(put).expect("receiver dropped"));
     let write = Write::Value {
@@ -166,7 +166,7 @@ fn put_on_broken_disk_is_reported_as_maybe_applied() {
 fn requests_beyond_the_limit_fail_immediately_with_busy() {
     let disk = Arc::new(SlowDisk::default());
     let engine = engine_with_store(&ring(), disk.clone());
-    let all = 0..MOST_REQUESTS as u32;
+    let all = 0..MAX_REQUESTS as u32;
     let rx: Vec<PutReceiver> = all
         .map(|key| put(&engine, &key.to_be_bytes(), LONG_MS))
         .collect();
@@ -207,7 +207,7 @@ fn put_on_hung_disk_times_out() {
 
 /// Returns node `a` and the number of its next request. `b` and `c` count as up, but receive
 /// nothing; the test supplies their replies.
-fn among_three() -> (Arc<Engine>, u64) {
+fn among_three() -> (Arc<NodeCore>, u64) {
     let engine = engine(&ring_of_three());
     engine.suspect(&"b".into(), true);
     engine.suspect(&"c".into(), true);
@@ -216,22 +216,22 @@ fn among_three() -> (Arc<Engine>, u64) {
 }
 
 /// Injects a reply from `node`. Sub-requests are numbered in replica set order.
-fn reply_from(engine: &Engine, number: u64, node: &str, answer: Answer) {
+fn reply_from(engine: &NodeCore, number: u64, node: &str, answer: Answer) {
     reply_with(engine, number, node, answer, Bytes::new());
 }
 
-fn reply_with(engine: &Engine, number: u64, node: &str, answer: Answer, body: Bytes) {
+fn reply_with(engine: &NodeCore, number: u64, node: &str, answer: Answer, body: Bytes) {
     let view = engine.view();
     let mut row = view.ring().rows[0].iter();
     let at = row.position(|it| it.as_str() == node).expect("an owner");
-    let id = wire_id(number, Ask(at as u32 + 1));
+    let id = wire_id(number, ReplicaRequestId(at as u32 + 1));
     let now = Now::at_us(engine.now_us());
     let coordinator = engine.coordinator();
     coordinator.answered(id, &node.into(), answer, body, now);
 }
 
 /// Returns the number of in-flight requests that have left the fast path.
-fn off_fast_path(engine: &Engine) -> usize {
+fn off_fast_path(engine: &NodeCore) -> usize {
     let is_off_fast_path = |request: &InFlight| match &request.machine {
         Machine::Put(put, _) => !put.is_fast(),
         Machine::Get(get, _) => !get.is_fast(),
@@ -305,7 +305,7 @@ fn put_handles_failing_lost_and_silent_owners() {
 
 type Got = Receiver<Result<GetOutcome, KvError>>;
 
-fn get(engine: &Arc<Engine>, key: &[u8]) -> Got {
+fn get(engine: &Arc<NodeCore>, key: &[u8]) -> Got {
     let (tx, rx) = mpsc::channel();
     let done = Box::new(move |got: Result<_, _>| tx.send(got).expect("receiver dropped"));
     let options = GetOptions {
@@ -317,7 +317,7 @@ fn get(engine: &Arc<Engine>, key: &[u8]) -> Got {
 }
 
 /// Like [`among_three`], but all replicas store the same object for `k`, which is also returned.
-fn with_equal_replicas() -> (Arc<Engine>, u64, Object) {
+fn with_equal_replicas() -> (Arc<NodeCore>, u64, Object) {
     let (engine, number) = among_three();
     let rx = put(&engine, b"k", LONG_MS);
     reply_from(&engine, number, "b", Answer::Stored);
@@ -328,7 +328,7 @@ fn with_equal_replicas() -> (Arc<Engine>, u64, Object) {
     (engine, number, held)
 }
 
-fn holds(engine: &Engine, number: u64, node: &str, held: &Object) {
+fn holds(engine: &NodeCore, number: u64, node: &str, held: &Object) {
     reply_with(engine, number, node, Answer::Found, held.encode().into());
 }
 
@@ -421,46 +421,46 @@ fn get_handles_diverged_failing_and_lost_owners() {
 }
 
 /// An event for the request with the given number. Each runs on its own thread.
-type Action = fn(&Engine, u64);
+type Action = fn(&NodeCore, u64);
 
-fn b_stores(engine: &Engine, number: u64) {
+fn b_stores(engine: &NodeCore, number: u64) {
     reply_from(engine, number, "b", Answer::Stored);
 }
 
-fn c_stores(engine: &Engine, number: u64) {
+fn c_stores(engine: &NodeCore, number: u64) {
     reply_from(engine, number, "c", Answer::Stored);
 }
 
-fn b_holds_nothing(engine: &Engine, number: u64) {
+fn b_holds_nothing(engine: &NodeCore, number: u64) {
     reply_from(engine, number, "b", Answer::NotFound);
 }
 
-fn c_holds_nothing(engine: &Engine, number: u64) {
+fn c_holds_nothing(engine: &NodeCore, number: u64) {
     reply_from(engine, number, "c", Answer::NotFound);
 }
 
-fn c_holds_something(engine: &Engine, number: u64) {
+fn c_holds_something(engine: &NodeCore, number: u64) {
     let stamp = engine.coordinator().clock.now(1_700_000_000_000);
     let held = Object::value(stamp, Bytes::from_static(b"w"));
     holds(engine, number, "c", &held);
 }
 
-fn c_refuses(engine: &Engine, number: u64) {
+fn c_refuses(engine: &NodeCore, number: u64) {
     reply_from(engine, number, "c", fails());
 }
 
-fn c_is_lost(engine: &Engine, _: u64) {
+fn c_is_lost(engine: &NodeCore, _: u64) {
     let coordinator = engine.coordinator();
     coordinator.node_lost(&"c".into(), &[], engine.now_ms());
 }
 
-fn it_is_late(engine: &Engine, _: u64) {
+fn it_is_late(engine: &NodeCore, _: u64) {
     engine.coordinator().tick(engine.now_ms() + LONG_MS);
 }
 
 /// Repeatedly starts a request, races each set of events against it, and checks that it completes
 /// exactly once.
-fn race<T>(races: &[&[Action]], begin: impl Fn(&Arc<Engine>) -> Receiver<T>) {
+fn race<T>(races: &[&[Action]], begin: impl Fn(&Arc<NodeCore>) -> Receiver<T>) {
     const ROUNDS: usize = 200;
     for actions in races.iter().cycle().take(ROUNDS * races.len()) {
         let (engine, number) = among_three();
@@ -523,7 +523,9 @@ fn service_call_retries_busy_owner_on_each_tick() {
     let disk = Arc::new(SlowDisk::default());
     let engine = engine_with_store(&ring(), disk.clone());
     let fill = |number| put(&engine, format!("{{k}}{number}").as_bytes(), LONG_MS);
-    let _puts: Vec<PutReceiver> = (0..rkv_vnode::holding::MAILBOX).map(fill).collect();
+    let _puts: Vec<PutReceiver> = (0..rkv_vnode::replica_store::MAX_QUEUED_WRITES)
+        .map(fill)
+        .collect();
     let (tx, rx) = mpsc::channel();
     let done = Box::new(move |reply: Option<(_, Reply)>| {
         let answer = reply.map(|(_, reply)| reply.answer);
@@ -539,7 +541,7 @@ fn service_call_retries_busy_owner_on_each_tick() {
 }
 
 /// Inspects the replicas of `k`. The channel receives their states.
-fn replicas(engine: &Engine, timeout_ms: u64) -> Receiver<Vec<&'static str>> {
+fn replicas(engine: &NodeCore, timeout_ms: u64) -> Receiver<Vec<&'static str>> {
     let (tx, rx) = mpsc::channel();
     let done = Box::new(move |views: Result<Vec<crate::ReplicaView>, _>| {
         let states = views.unwrap().iter().map(|view| view.state).collect();
@@ -549,11 +551,11 @@ fn replicas(engine: &Engine, timeout_ms: u64) -> Receiver<Vec<&'static str>> {
     rx
 }
 
-const HELD: Answer = Answer::Held(rkv_messages::message::CopyState::Serving);
+const HELD: Answer = Answer::Held(rkv_messages::message::ReplicaState::Serving);
 
 /// Completes the latest round: `b` replies as given and `c` with its contents. The local replica
 /// has already replied inline.
-fn answer_round(engine: &Engine, b: Answer) {
+fn answer_round(engine: &NodeCore, b: Answer) {
     let coordinator = engine.coordinator();
     let next = coordinator.fresh_number();
     for (number, node, answer) in [(next - 2, "b", b), (next - 1, "c", HELD)] {

@@ -2,20 +2,23 @@
 
 use rkv_messages::message::{Answer, RequestId, Role};
 use rkv_quorum::object::Object;
-use rkv_quorum::roster::{Ask, Refusal};
+use rkv_quorum::tracker::{Rejection, ReplicaRequestId};
 use rkv_quorum::{get, put, tally};
 
 use super::in_flight::Event;
 use super::{ASK_BITS, FIRE_AND_FORGET};
 
 /// Returns the wire ID of sub-request `ask` of request `number`.
-pub(super) fn wire_id(number: u64, ask: Ask) -> RequestId {
+pub(super) fn wire_id(number: u64, ask: ReplicaRequestId) -> RequestId {
     RequestId((number << ASK_BITS) | u64::from(ask.0 & FIRE_AND_FORGET.0))
 }
 
 /// The inverse of [`wire_id`].
-pub(super) fn number_and_ask(id: RequestId) -> (u64, Ask) {
-    (id.0 >> ASK_BITS, Ask(id.0 as u32 & FIRE_AND_FORGET.0))
+pub(super) fn number_and_ask(id: RequestId) -> (u64, ReplicaRequestId) {
+    (
+        id.0 >> ASK_BITS,
+        ReplicaRequestId(id.0 as u32 & FIRE_AND_FORGET.0),
+    )
 }
 
 pub(super) fn within(deadline_ms: u64, now_ms: u64) -> u32 {
@@ -60,7 +63,7 @@ pub(super) fn get_event(event: Event<'_>) -> get::Event {
             let answer = match answer {
                 Answer::Found => match Object::decode(body) {
                     Ok(object) => get::Answer::Found(object),
-                    Err(error) => get::Answer::Refused(Refusal::Failed {
+                    Err(error) => get::Answer::Refused(Rejection::Failed {
                         message: error.to_string(),
                         maybe_applied: false,
                     }),
@@ -78,20 +81,20 @@ pub(super) fn get_event(event: Event<'_>) -> get::Event {
     }
 }
 
-fn refusal(answer: Answer) -> Refusal {
+fn refusal(answer: Answer) -> Rejection {
     match answer {
-        Answer::NotOwner(ring) => Refusal::NotOwner(ring),
-        Answer::Moved(ring) => Refusal::Moved(ring),
-        Answer::Behind(_) => Refusal::Behind,
-        Answer::Busy => Refusal::Busy,
+        Answer::NotOwner(ring) => Rejection::NotOwner(ring),
+        Answer::Moved(ring) => Rejection::Moved(ring),
+        Answer::Behind(_) => Rejection::Behind,
+        Answer::Busy => Rejection::Busy,
         Answer::Failed {
             text,
             maybe_applied,
-        } => Refusal::Failed {
+        } => Rejection::Failed {
             message: text,
             maybe_applied,
         },
-        other => Refusal::Failed {
+        other => Rejection::Failed {
             message: format!("unexpected reply: {other:?}"),
             maybe_applied: true,
         },

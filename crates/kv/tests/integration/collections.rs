@@ -6,19 +6,19 @@ use bytes::Bytes;
 use rkv_kv::KvService;
 use rkv_kv::replica::KV;
 use rkv_messages::message::{Answer, Command};
-use rkv_quorum::clock::Stamp;
-use rkv_quorum::object::{Birth, Collection, Deadline, Object};
+use rkv_quorum::clock::Timestamp;
+use rkv_quorum::object::{Collection, CollectionVersion, Expiry, Object};
 use rkv_ring::{DEFAULT_KEYSPACE, Slot};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::Service;
-use rkv_vnode::trial::{SETTINGS, Trial};
+use rkv_vnode::test_ring::{SETTINGS, TestRing};
 
 const SLOT: Slot = Slot(0);
 const HASH: Collection = Collection::Hash;
 
 /// A single node that reaps tombstones after one second.
 struct SingleNode {
-    trial: Trial,
+    trial: TestRing,
     whole: Bytes,
 }
 
@@ -30,16 +30,16 @@ impl SingleNode {
             void_after_ms: 1_000,
             ..SETTINGS
         };
-        let trial = Trial::found("a", 1, settings, services);
+        let trial = TestRing::found("a", 1, settings, services);
         trial.host("a").clock_fits(true);
         let whole = StoreKey::entry(Space::Data, KV.0, SLOT.0, DEFAULT_KEYSPACE, b"h");
         SingleNode { trial, whole }
     }
 
     /// Advances the clock and returns a fresh timestamp.
-    fn now(&mut self) -> Stamp {
+    fn now(&mut self) -> Timestamp {
         self.trial.pass(1);
-        Stamp {
+        Timestamp {
             time: self.trial.now_ms() << 16,
             boot: 1,
             seq: 0,
@@ -53,17 +53,17 @@ impl SingleNode {
         self.trial.ask("a", (KV, SLOT), command, body).0
     }
 
-    fn begin(&mut self) -> Birth {
+    fn begin(&mut self) -> CollectionVersion {
         let (whole, stamp) = (self.whole.clone(), self.now());
         assert_eq!(
             self.put(whole, &Object::birth(HASH, stamp, None)),
             Answer::Stored
         );
         let time = stamp.time;
-        Birth { time, of: HASH }
+        CollectionVersion { time, of: HASH }
     }
 
-    fn field(&mut self, birth: Birth, name: &str, value: Option<&str>) -> Answer {
+    fn field(&mut self, birth: CollectionVersion, name: &str, value: Option<&str>) -> Answer {
         let stamp = self.now();
         let value = value.map(|value| Bytes::copy_from_slice(value.as_bytes()));
         let key = StoreKey::part(&self.whole, HASH as u8, name.as_bytes());
@@ -132,7 +132,7 @@ fn expired_or_emptied_hash_is_purged() {
     let birth = one.begin();
     one.field(birth, "b", Some("1"));
     let (whole, stamp) = (one.whole.clone(), one.now());
-    let deadline = Deadline {
+    let deadline = Expiry {
         at_ms: Some(stamp.wall_ms() + 1_000),
         stamp,
         of: birth.as_stamp(),

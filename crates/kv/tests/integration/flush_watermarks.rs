@@ -5,16 +5,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_kv::KvService;
 use rkv_kv::replica::KV;
-use rkv_messages::message::{Answer, Command, CopyReport};
-use rkv_quorum::clock::Stamp;
-use rkv_quorum::object::{Deadline, Object};
+use rkv_messages::message::{Answer, Command, ReplicaReport};
+use rkv_quorum::clock::Timestamp;
+use rkv_quorum::object::{Expiry, Object};
 use rkv_ring::{DEFAULT_KEYSPACE, Slot};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::Service;
-use rkv_vnode::trial::{SETTINGS, Trial};
+use rkv_vnode::test_ring::{SETTINGS, TestRing};
 
-fn at(time: u64) -> Stamp {
-    Stamp {
+fn at(time: u64) -> Timestamp {
+    Timestamp {
         time,
         boot: 1,
         seq: 0,
@@ -23,7 +23,7 @@ fn at(time: u64) -> Stamp {
 
 /// A single node with all keys in one slot.
 struct SingleNode {
-    trial: Trial,
+    trial: TestRing,
 }
 
 const SLOT: Slot = Slot(0);
@@ -32,7 +32,7 @@ impl SingleNode {
     fn new() -> SingleNode {
         let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(KvService)] };
         SingleNode {
-            trial: Trial::found("a", 1, SETTINGS, services),
+            trial: TestRing::found("a", 1, SETTINGS, services),
         }
     }
 
@@ -70,7 +70,7 @@ impl SingleNode {
         self.trial.adopt(ring);
     }
 
-    fn copy(&self) -> CopyReport {
+    fn copy(&self) -> ReplicaReport {
         let report = self.trial.host("a").report();
         let mut copies = report.copies.into_iter();
         copies.find(|copy| copy.copy.partition.0 == 0).unwrap()
@@ -128,7 +128,10 @@ fn flushed_keys_are_hidden_immediately_and_deleted_later() {
 fn writes_and_repairs_below_the_watermark_are_not_stored() {
     let mut one = SingleNode::new();
     one.raise(7);
-    assert_eq!(one.put("a", &value(7)), Answer::Floor(Stamp::last_of(7)));
+    assert_eq!(
+        one.put("a", &value(7)),
+        Answer::Floor(Timestamp::last_of(7))
+    );
     assert_eq!(
         one.repair("a", &value(7)),
         Answer::Stored,
@@ -139,7 +142,7 @@ fn writes_and_repairs_below_the_watermark_are_not_stored() {
     // An expiry for a flushed value is a no-op. One for a missing value must be resent with the
     // value.
     let deadline = |of| {
-        Object::deadline(Deadline {
+        Object::deadline(Expiry {
             at_ms: Some(1),
             stamp: at(20),
             of: at(of),
@@ -213,14 +216,14 @@ fn reap_watermark_is_handed_off_to_the_next_owner() {
         void_after_ms: 1_000,
         ..SETTINGS
     };
-    let mut trial = Trial::found("a", 1, settings, services);
+    let mut trial = TestRing::found("a", 1, settings, services);
     trial.host("a").clock_fits(true);
     let moving = *trial.joined("b").moves.keys().next().unwrap();
     let slot = Slot(*trial.ring.partitions.slots(moving).start());
     let key = StoreKey::entry(Space::Data, KV.0, slot.0, DEFAULT_KEYSPACE, b"k");
     let deleted_ms = trial.now_ms();
     let of_ms = |ms: u64| at(ms << 16);
-    let put = |trial: &mut Trial, node: &str, object: &Object| {
+    let put = |trial: &mut TestRing, node: &str, object: &Object| {
         let command = Command::Put {
             key: key.clone(),
             hint_for: Vec::new(),
@@ -238,7 +241,7 @@ fn reap_watermark_is_handed_off_to_the_next_owner() {
         );
     }
     let older = Object::value(of_ms(deleted_ms - 1), Bytes::from("v"));
-    let floor = Answer::Floor(Stamp::last_of(deleted_ms << 16));
+    let floor = Answer::Floor(Timestamp::last_of(deleted_ms << 16));
     assert_eq!(put(&mut trial, "a", &older), floor);
 
     trial.join("b");
@@ -258,7 +261,7 @@ fn tombstone_written_after_clock_correction_gets_full_grace_period() {
         delete_grace_ms: GRACE_MS,
         ..SETTINGS
     };
-    let trial = Trial::found("a", 1, settings, services);
+    let trial = TestRing::found("a", 1, settings, services);
     let mut one = SingleNode { trial };
     one.trial.host("a").clock_fits(true);
     one.trial.set_clocks(wrong_ms);

@@ -21,11 +21,11 @@ use super::swim::Packet;
 pub(super) const MAX_DATAGRAM: usize = 65_507;
 
 /// A filter for injected link faults. Returns `true` to drop datagrams to or from an address.
-pub type Blocked = Arc<dyn Fn(&SocketAddr, Way) -> bool + Send + Sync>;
+pub type Blocked = Arc<dyn Fn(&SocketAddr, Direction) -> bool + Send + Sync>;
 
 /// The direction of a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum Direction {
     /// Outgoing, to the address.
     To,
     /// Incoming, from the address.
@@ -80,7 +80,7 @@ impl Link {
 
     /// Encrypts and sends a datagram. Failures are ignored, because gossip tolerates loss.
     pub(super) async fn send(&self, to: SocketAddr, protocol: Protocol, plain: &[u8]) {
-        if (self.blocked)(&to, Way::To) {
+        if (self.blocked)(&to, Direction::To) {
             return;
         }
         if let Some(datagram) = self.seal.close(protocol, plain) {
@@ -99,7 +99,7 @@ impl Link {
                 tokio::task::yield_now().await;
                 continue;
             };
-            if (self.blocked)(&from, Way::From) {
+            if (self.blocked)(&from, Direction::From) {
                 continue;
             }
             match self.seal.open(&buffer[..length]).and_then(read) {

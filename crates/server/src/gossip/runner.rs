@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use rkv_ring::cluster::Facts;
+use rkv_ring::cluster::GossipState;
 use rkv_ring::{Addresses, NodeName, Ring};
-use rkv_vnode::Offered;
+use rkv_vnode::ServiceNames;
 use tokio::sync::mpsc;
 
 use super::dns::{Seeds, resolve};
@@ -29,10 +29,10 @@ const SEED_ROUNDS: u32 = 5;
 
 /// Maximum number of members of a cluster that uses chitchat. When idle, each node sends 1.5 kB/s
 /// per member.
-pub const SMALL: usize = 32;
+pub const MAX_CHITCHAT_MEMBERS: usize = 32;
 
 /// The gossip configuration.
-pub struct ChatConfig {
+pub struct GossipConfig {
     /// This node's name.
     pub node: NodeName,
     /// Must increase with every boot, whatever the data directory, so that peers replace their
@@ -50,14 +50,14 @@ pub struct ChatConfig {
     pub interval: Duration,
     /// `cluster.seeds`.
     pub seeds: Vec<String>,
-    /// The initial number of ring members; see [`Chat::ring_has`].
+    /// The initial number of ring members; see [`Gossip::ring_has`].
     pub members: usize,
-    /// Maximum number of members for chitchat. Always [`SMALL`], except in tests.
+    /// Maximum number of members for chitchat. Always [`MAX_CHITCHAT_MEMBERS`], except in tests.
     pub small: usize,
     /// The initial state to publish.
-    pub facts: Facts,
+    pub facts: GossipState,
     /// This node's user-defined services.
-    pub services: Offered,
+    pub services: ServiceNames,
     /// The filter for injected link faults.
     pub blocked: Blocked,
 }
@@ -79,7 +79,7 @@ pub enum GossipError {
 }
 
 enum Control {
-    Publish(Facts),
+    Publish(GossipState),
     Ring(usize, Vec<String>),
     Goodbye,
     /// Aborts chitchat's task, as a panic would.
@@ -88,22 +88,22 @@ enum Control {
 }
 
 /// A handle to the gossip thread, which stops when the handle is dropped.
-pub struct Chat {
+pub struct Gossip {
     controls: mpsc::UnboundedSender<Control>,
     traffic: Arc<Traffic>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Chat {
+impl Gossip {
     /// Starts gossip. `hear` is called with each event, on the gossip thread.
     ///
     /// `is_other_incarnation` returns whether published state comes from a process other than the
     /// known node of that name. Such a process does not make the node count as up.
     pub fn start(
-        config: ChatConfig,
+        config: GossipConfig,
         is_other_incarnation: impl Fn(&NodeName, &Published) -> bool + Send + 'static,
         hear: impl Fn(GossipEvent) + Send + 'static,
-    ) -> Result<Chat, GossipError> {
+    ) -> Result<Gossip, GossipError> {
         let bind = |error| GossipError::Bind {
             address: config.listen,
             error,
@@ -135,7 +135,7 @@ impl Chat {
                 }
             })
             .map_err(|e| GossipError::Start(e.to_string()))?;
-        Ok(Chat {
+        Ok(Gossip {
             controls,
             traffic,
             thread: Some(thread),
@@ -159,7 +159,7 @@ impl Chat {
     }
 
     /// Publishes `facts`, replacing the previous state.
-    pub fn publish(&self, facts: Facts) {
+    pub fn publish(&self, facts: GossipState) {
         let _ = self.controls.send(Control::Publish(facts));
     }
 
@@ -183,7 +183,7 @@ impl Chat {
     }
 }
 
-impl Drop for Chat {
+impl Drop for Gossip {
     fn drop(&mut self) {
         let (closed, _) = mpsc::unbounded_channel();
         drop(std::mem::replace(&mut self.controls, closed));
@@ -194,7 +194,7 @@ impl Drop for Chat {
 }
 
 async fn run(
-    config: ChatConfig,
+    config: GossipConfig,
     socket: std::net::UdpSocket,
     traffic: Arc<Traffic>,
     mut controls: mpsc::UnboundedReceiver<Control>,
@@ -283,7 +283,7 @@ mod tests {
 
     use super::*;
 
-    fn facts() -> Facts {
+    fn facts() -> GossipState {
         let me = Identity {
             name: "a".into(),
             incarnation: Incarnation(1),
@@ -300,7 +300,7 @@ mod tests {
     /// Otherwise the node would keep running with a frozen list of live peers.
     #[test]
     fn gossip_thread_exits_when_chitchat_task_dies() {
-        let config = ChatConfig {
+        let config = GossipConfig {
             node: "a".into(),
             generation: 1,
             cluster_name: "test".to_owned(),
@@ -310,12 +310,12 @@ mod tests {
             interval: Duration::from_millis(10),
             seeds: Vec::new(),
             members: 1,
-            small: SMALL,
+            small: MAX_CHITCHAT_MEMBERS,
             facts: facts(),
-            services: Offered::new(),
+            services: ServiceNames::new(),
             blocked: Arc::new(|_, _| false),
         };
-        let chat = Chat::start(config, |_, _| false, |_| ()).unwrap();
+        let chat = Gossip::start(config, |_, _| false, |_| ()).unwrap();
         std::thread::park_timeout(Duration::from_millis(100));
         assert!(!chat.has_ended(), "gossip exited prematurely");
         chat.controls.send(Control::Break).unwrap();

@@ -305,7 +305,7 @@ impl GossipTransport {
 mod tests {
     use std::cell::RefCell;
 
-    use rkv_ring::cluster::Facts;
+    use rkv_ring::cluster::GossipState;
     use rkv_ring::{Addresses, ClusterId, Epoch, Incarnation, RingDigest};
 
     use super::*;
@@ -316,7 +316,7 @@ mod tests {
 
     fn published(number: u64) -> Published {
         Published {
-            facts: Facts {
+            facts: GossipState {
                 incarnation: Incarnation(7),
                 boot: 1,
                 cluster: ClusterId(1),

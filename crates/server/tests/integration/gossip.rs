@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
-use rkv_ring::cluster::Facts;
+use rkv_ring::cluster::GossipState;
 use rkv_ring::{Addresses, ClusterId, Epoch, Incarnation, RingDigest};
-use rkv_server::gossip::{Blocked, Chat, ChatConfig, GossipError, GossipEvent, SMALL};
+use rkv_server::gossip::{
+    Blocked, Gossip, GossipConfig, GossipError, GossipEvent, MAX_CHITCHAT_MEMBERS,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Node {
-    chat: Option<Chat>,
+    chat: Option<Gossip>,
     heard: Receiver<GossipEvent>,
 }
 
@@ -61,8 +63,8 @@ fn free() -> SocketAddr {
     socket.local_addr().expect("the socket is not bound")
 }
 
-fn facts(epoch: u64) -> Facts {
-    Facts {
+fn facts(epoch: u64) -> GossipState {
+    GossipState {
         incarnation: Incarnation(7),
         boot: 1,
         cluster: ClusterId(1),
@@ -74,8 +76,8 @@ fn facts(epoch: u64) -> Facts {
     }
 }
 
-fn config(name: &str, listen: SocketAddr, seeds: &[SocketAddr], secret: &str) -> ChatConfig {
-    ChatConfig {
+fn config(name: &str, listen: SocketAddr, seeds: &[SocketAddr], secret: &str) -> GossipConfig {
+    GossipConfig {
         node: name.into(),
         generation: 1,
         cluster_name: "test".to_owned(),
@@ -88,16 +90,16 @@ fn config(name: &str, listen: SocketAddr, seeds: &[SocketAddr], secret: &str) ->
         interval: Duration::from_millis(50),
         seeds: seeds.iter().map(SocketAddr::to_string).collect(),
         members: 1,
-        small: SMALL,
+        small: MAX_CHITCHAT_MEMBERS,
         facts: facts(1),
         services: Default::default(),
         blocked: Arc::new(|_, _| false),
     }
 }
 
-fn start(config: ChatConfig) -> Node {
+fn start(config: GossipConfig) -> Node {
     let (tell, heard) = mpsc::channel();
-    let chat = Chat::start(config, |_, _| false, move |event| drop(tell.send(event)));
+    let chat = Gossip::start(config, |_, _| false, move |event| drop(tell.send(event)));
     Node {
         chat: Some(chat.expect("failed to start gossip")),
         heard,
@@ -124,7 +126,7 @@ fn updates_crashes_and_shutdowns_are_reported() {
     a.hears_down("b");
 
     let again = config("b", at_b, &[at_a], "s");
-    let b = start(ChatConfig {
+    let b = start(GossipConfig {
         generation: 2,
         ..again
     });
@@ -175,7 +177,7 @@ fn injected_link_fault_blocks_gossip() {
     let blocked: Blocked = Arc::new(move |address, _| *address == at_a);
     let a = start(config("a", at_a, &[], "s"));
     let b = config("b", at_b, &[at_a], "s");
-    let b = start(ChatConfig { blocked, ..b });
+    let b = start(GossipConfig { blocked, ..b });
     let c = start(config("c", free(), &[at_a], "s"));
     c.hears_up("a");
     a.hears_up("c");
@@ -200,7 +202,7 @@ fn ipv4_and_ipv6_nodes_discover_each_other() {
 #[test]
 fn dual_stack_name_resolves_to_the_listeners_family() {
     let (at_a, at_b) = (free(), free());
-    let named = |node: &str, at: SocketAddr, seeds: &[String]| ChatConfig {
+    let named = |node: &str, at: SocketAddr, seeds: &[String]| GossipConfig {
         addresses: Addresses {
             peer: format!("localhost:{}", at.port()),
             ..Addresses::default()
@@ -218,7 +220,7 @@ fn dual_stack_name_resolves_to_the_listeners_family() {
 fn port_in_use_error_names_the_config_key() {
     let taken = UdpSocket::bind("127.0.0.1:0").expect("failed to bind to loopback");
     let listen = taken.local_addr().expect("the socket is not bound");
-    let started = Chat::start(config("a", listen, &[], "s"), |_, _| false, |_| ());
+    let started = Gossip::start(config("a", listen, &[], "s"), |_, _| false, |_| ());
     let Err(error @ GossipError::Bind { .. }) = started else {
         panic!("expected a bind error");
     };

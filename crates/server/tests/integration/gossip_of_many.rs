@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use rkv_ring::cluster::Facts;
+use rkv_ring::cluster::GossipState;
 use rkv_ring::{Addresses, ClusterId, Epoch, Incarnation, RingDigest};
-use rkv_server::gossip::{Chat, ChatConfig, GossipEvent, SMALL};
+use rkv_server::gossip::{Gossip, GossipConfig, GossipEvent, MAX_CHITCHAT_MEMBERS};
 
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Returns facts as large as those of a real node.
-fn facts(epoch: u64) -> Facts {
-    Facts {
+fn facts(epoch: u64) -> GossipState {
+    GossipState {
         incarnation: Incarnation(u128::MAX / 7),
         boot: 1 << 40,
         cluster: ClusterId(u128::MAX / 3),
@@ -35,7 +35,7 @@ struct Heard {
 }
 
 struct Nodes {
-    chats: Vec<Chat>,
+    chats: Vec<Gossip>,
     seeds: Vec<String>,
     small: usize,
     heard: Arc<Heard>,
@@ -68,7 +68,7 @@ impl Nodes {
     /// Adds a node whose ring has `members` members.
     fn add(&mut self, listen: SocketAddr, members: usize) {
         let address = listen.to_string();
-        let config = ChatConfig {
+        let config = GossipConfig {
             node: format!("node{}", self.chats.len()).into(),
             generation: 1 << 40,
             cluster_name: "test".to_owned(),
@@ -96,7 +96,7 @@ impl Nodes {
             }
             _ => {}
         };
-        let chat = Chat::start(config, |_, _| false, hear);
+        let chat = Gossip::start(config, |_, _| false, hear);
         self.chats.push(chat.expect("failed to start gossip"));
     }
 
@@ -119,7 +119,7 @@ impl Nodes {
 
     /// Returns the bytes sent per node and round, averaged over `rounds` rounds.
     fn bytes_a_round(&self, rounds: u32) -> f64 {
-        let sent = || self.chats.iter().map(Chat::sent_bytes).sum::<u64>();
+        let sent = || self.chats.iter().map(Gossip::sent_bytes).sum::<u64>();
         let (begun, before) = (Instant::now(), sent());
         std::thread::sleep(self.interval * rounds);
         let passed = begun.elapsed().as_secs_f64() / self.interval.as_secs_f64();
@@ -148,7 +148,7 @@ impl Nodes {
 
 #[test]
 fn idle_traffic_per_node_is_low_in_a_large_cluster() {
-    let mut nodes = Nodes::start(80, SMALL, Duration::from_millis(200));
+    let mut nodes = Nodes::start(80, MAX_CHITCHAT_MEMBERS, Duration::from_millis(200));
     nodes.until_all_are_up();
     // Updates from startup are still forwarded for a while.
     let at_most = Instant::now() + TIMEOUT;

@@ -1,11 +1,11 @@
 //! Catches a replica up after a restart or data loss, before it counts towards read quorums again.
 
-use rkv_quorum::clock::Stamp;
+use rkv_quorum::clock::Timestamp;
 
 use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
+use crate::anti_entropy::Exchange;
 use crate::catch_up::CatchUp;
-use crate::compare::Comparison;
 use crate::phase::Phase;
 
 impl Actor {
@@ -61,9 +61,9 @@ impl Actor {
 
     /// Returns the timestamp at or below which puts are rejected, because a newer write may have
     /// been lost. `None` if nothing was lost.
-    pub(super) fn floor(&self) -> Option<Stamp> {
+    pub(super) fn floor(&self) -> Option<Timestamp> {
         match self.phase {
-            Phase::CatchingUp { lost: true, floor } => Some(Stamp {
+            Phase::CatchingUp { lost: true, floor } => Some(Timestamp {
                 time: floor,
                 boot: u64::MAX,
                 seq: u32::MAX,
@@ -73,7 +73,7 @@ impl Actor {
     }
 
     /// Returns the catch-up exchange in progress.
-    pub(crate) fn catching_up_with(&self) -> Option<&Comparison> {
+    pub(crate) fn catching_up_with(&self) -> Option<&Exchange> {
         self.catch_up.as_ref().and_then(CatchUp::comparison)
     }
 }

@@ -9,9 +9,9 @@ use bytes::Bytes;
 
 use super::writes::{self, Continuation};
 use super::{Actor, Cx, Effect};
-use crate::holding::Write;
 use crate::phase::Phase;
-use crate::vnode::Fate;
+use crate::replica_store::Write;
+use crate::vnode::ElementAction;
 
 /// Limits on the work per tick.
 const PAGE_ENTRIES: usize = 512;
@@ -74,9 +74,9 @@ impl Actor {
         let checked = page.entries.len();
         for (key, part) in page.entries {
             match self.vnode.fate(&whole, &part, ended_ms) {
-                Fate::Stays => {}
-                Fate::Becomes(tombstone) => writes.push(Write::put(key, tombstone)),
-                Fate::Goes => writes.push(Write::delete(key)),
+                ElementAction::Stays => {}
+                ElementAction::Becomes(tombstone) => writes.push(Write::put(key, tombstone)),
+                ElementAction::Goes => writes.push(Write::delete(key)),
             }
         }
         match page.next {

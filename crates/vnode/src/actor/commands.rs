@@ -11,10 +11,10 @@ use rkv_storage::{Error, Store};
 
 use super::forwarding::Gate;
 use super::writes::{Continuation, PendingReply};
-use super::{Actor, Asked, Cx, Effect, ReplyTo};
+use super::{Actor, Cx, Effect, ReplyTo, Request};
 use crate::fault::Fault;
-use crate::holding::Write;
 use crate::phase::Phase;
+use crate::replica_store::Write;
 use crate::view::View;
 use crate::vnode::{Context, Decision};
 
@@ -37,7 +37,7 @@ impl<'a> CommandEnv<'a> {
 }
 
 impl Actor {
-    pub(super) fn command(&mut self, cx: &Cx<'_>, asked: Asked, effects: &mut Vec<Effect>) {
+    pub(super) fn command(&mut self, cx: &Cx<'_>, asked: Request, effects: &mut Vec<Effect>) {
         if self.importing {
             return answer(asked.to, Answer::Busy, effects);
         }
@@ -90,9 +90,9 @@ impl Actor {
     }
 
     /// Passes the command to the service and executes its decision.
-    fn decide(&mut self, cx: &Cx<'_>, asked: Asked, effects: &mut Vec<Effect>) {
+    fn decide(&mut self, cx: &Cx<'_>, asked: Request, effects: &mut Vec<Effect>) {
         let until_ms = asked.until_ms(cx);
-        let Asked {
+        let Request {
             to,
             role,
             command,

@@ -17,11 +17,11 @@ use rkv_storage::{Error, Space, StoreKey};
 use super::commands::answer;
 use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
-use crate::compare::{Aim, Comparison};
+use crate::anti_entropy::{Exchange, ExchangeMode};
 use crate::fault::Fault;
 use crate::hint::Hint;
-use crate::holding::Write;
 use crate::phase::Phase;
+use crate::replica_store::Write;
 
 /// How many anti-entropy intervals to wait for members that do not adopt the ring. A member with a
 /// full disk cannot, and is then treated as unreachable: its requests under the old ring are
@@ -35,7 +35,7 @@ const RETRY_DELAY_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(crate) struct Leaving {
     /// The exchanges with the owners that must have all of its entries.
-    pub(crate) proofs: Vec<Comparison>,
+    pub(crate) proofs: Vec<Exchange>,
     /// Whether all of those exchanges have completed.
     pub(crate) proven: bool,
     since_ms: u64,
@@ -99,7 +99,7 @@ impl Actor {
         }
         self.pump_comparisons(cx, effects);
         let proofs = &self.leaving.proofs;
-        if !proofs.is_empty() && proofs.iter().all(Comparison::is_done) {
+        if !proofs.is_empty() && proofs.iter().all(Exchange::is_done) {
             self.leaving.proofs.clear();
             self.leaving.proven = true;
         }
@@ -119,7 +119,7 @@ impl Actor {
 
     /// Creates an exchange with the replacement node. If that is no longer an owner or already held
     /// a position, creates one with every owner.
-    fn proofs(&self, cx: &Cx<'_>, to: Option<&NodeName>) -> Vec<Comparison> {
+    fn proofs(&self, cx: &Cx<'_>, to: Option<&NodeName>) -> Vec<Exchange> {
         let row = cx.view.ring().row(self.id.partition);
         let places = |of: &NodeName| row.iter().filter(|node| *node == of).count();
         let with = match to {
@@ -128,7 +128,7 @@ impl Actor {
         };
         with.into_iter()
             .filter(|node| node != cx.view.me())
-            .map(|node| Comparison::new(self.id, node, Aim::Cover, &self.holding))
+            .map(|node| Exchange::new(self.id, node, ExchangeMode::Cover, &self.holding))
             .collect()
     }
 

@@ -1,15 +1,15 @@
 //! The events and effects of a replica's state machine.
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, Command, CopyId, Message, RequestId, Role};
+use rkv_messages::message::{Answer, Command, Message, RequestId, Role, VnodeId};
 use rkv_ring::NodeName;
 use rkv_storage::{Batch, Error, Store};
 
 use crate::budget::{Budget, Urgency};
-use crate::figures::Counters;
+use crate::metrics::Counters;
 use crate::phase::Phase;
-use crate::places::{Place, Places, Turn};
 use crate::settings::{Limits, Settings};
+use crate::transfer_limits::{TransferClass, TransferPermit, TransferPermits};
 use crate::view::View;
 
 /// The destination of a reply.
@@ -22,7 +22,7 @@ pub enum ReplyTo {
 }
 
 /// A command for a replica, with its reply address.
-pub struct Asked {
+pub struct Request {
     /// The destination of the reply.
     pub to: ReplyTo,
     /// The role in which the replica is addressed.
@@ -35,7 +35,7 @@ pub struct Asked {
     pub within_ms: u32,
 }
 
-impl Asked {
+impl Request {
     /// Returns the deadline, measured from the current step.
     pub(super) fn until_ms(&self, cx: &Cx<'_>) -> u64 {
         cx.now_ms + u64::from(self.within_ms)
@@ -45,7 +45,7 @@ impl Asked {
 /// An input to a replica's state machine.
 pub enum Event {
     /// A command from a coordinator or client.
-    Command(Asked),
+    Command(Request),
     /// Any other message about this replica.
     Message {
         /// The sender.
@@ -143,14 +143,14 @@ impl Effect {
 
 /// A time at which no node held a hint or stray replica of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct QuietAt {
+pub struct BarrierTime {
     /// The monotonic time, which orders events even if the wall clock is changed.
     pub now_ms: u64,
     /// The Unix time, taken while this node's clock agreed with its peers' clocks.
     pub wall_ms: u64,
 }
 
-impl QuietAt {
+impl BarrierTime {
     /// Returns whether the wall clock has advanced normally since. If it jumped, either reading may
     /// be wrong, and the earlier one may be ahead of the timestamps of current writes.
     pub(crate) fn is_credible(&self, now_ms: u64, wall_ms: u64, max_drift_ms: u64) -> bool {
@@ -173,7 +173,7 @@ pub struct Cx<'a> {
     /// The configuration.
     pub settings: &'a Settings,
     /// The transfer permits.
-    pub places: &'a Places,
+    pub places: &'a TransferPermits,
     /// The permits for sweeping flushed entries.
     pub sweeps: &'a Limits,
     /// The bandwidth budget for transfers.
@@ -185,7 +185,7 @@ pub struct Cx<'a> {
     pub hints_clear_since: Option<u64>,
     /// A time at which, under the current ring, no node held a hint or stray replica of this
     /// partition. `None` if unknown.
-    pub quiet_at: Option<QuietAt>,
+    pub quiet_at: Option<BarrierTime>,
     /// Whether this node's clock agrees with its peers' clocks.
     pub clock_fits: bool,
     /// Whether the service stores entries.
@@ -207,13 +207,13 @@ impl Cx<'_> {
     }
 
     /// Tries to acquire a permit for an outgoing transfer of `copy`.
-    pub(super) fn take_out(&self, turn: Turn, copy: CopyId) -> Option<Place> {
+    pub(super) fn take_out(&self, turn: TransferClass, copy: VnodeId) -> Option<TransferPermit> {
         let most = self.max_transfers();
         self.places.take_out(turn, copy, most, self.now_ms)
     }
 
     /// Tries to acquire a permit for the handoff of the small replica `copy` to `to`.
-    pub(super) fn take_small(&self, copy: CopyId, to: &NodeName) -> Option<Place> {
+    pub(super) fn take_small(&self, copy: VnodeId, to: &NodeName) -> Option<TransferPermit> {
         let most = self.max_transfers();
         self.places.take_small(copy, to, most, self.now_ms)
     }

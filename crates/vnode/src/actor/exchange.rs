@@ -4,29 +4,29 @@
 //! repair. As responder, it reports the entries that it is missing and merges those it receives.
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, CopyId, Message, RequestId, SpanSum};
+use rkv_messages::message::{Answer, Message, RequestId, SpanHash, VnodeId};
 use rkv_ring::NodeName;
 
 use super::drop_replica::Leaving;
 use super::repair::Repair;
 use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
+use crate::anti_entropy::{Compared, Exchange};
 use crate::budget::Urgency;
 use crate::catch_up::CatchUp;
-use crate::compare::{Compared, Comparison};
 use crate::fault::Fault;
-use crate::holding::Contents;
+use crate::merkle_diff;
 use crate::phase::Phase;
-use crate::places::{Place, Turn};
-use crate::stretch::{self, FILL_BYTES, Found, Stretch};
-use crate::survey;
+use crate::range_diff::{self, FILL_BYTES, RangeDiff, RangeRequest};
+use crate::replica_store::Contents;
+use crate::transfer_limits::{TransferClass, TransferPermit};
 
 /// Returns the replica's exchanges, except the one that belongs to a handoff session.
 fn own_exchanges<'a>(
     leaving: &'a mut Leaving,
     catch_up: &'a mut Option<CatchUp>,
     repair: &'a mut Repair,
-) -> impl Iterator<Item = &'a mut Comparison> {
+) -> impl Iterator<Item = &'a mut Exchange> {
     let catch_up = catch_up.as_mut().and_then(CatchUp::comparison_mut);
     leaving
         .proofs
@@ -38,12 +38,12 @@ fn own_exchanges<'a>(
 /// Returns the exchange if it holds a permit or can acquire one. Releases the permit if the
 /// exchange is done, paused or backing off.
 fn with_permit<'a>(
-    comparison: Option<&'a mut Comparison>,
-    place: &mut Option<Place>,
+    comparison: Option<&'a mut Exchange>,
+    place: &mut Option<TransferPermit>,
     cx: &Cx<'_>,
-    (turn, copy): (Turn, CopyId),
-) -> Option<&'a mut Comparison> {
-    let wants = |c: &&mut Comparison| !c.is_done() && !c.is_resting(cx.now_ms);
+    (turn, copy): (TransferClass, VnodeId),
+) -> Option<&'a mut Exchange> {
+    let wants = |c: &&mut Exchange| !c.is_done() && !c.is_resting(cx.now_ms);
     let comparison = comparison.filter(wants);
     place.take_if(|place| !place.is_for(turn));
     match &comparison {
@@ -95,7 +95,7 @@ impl Actor {
                 body,
                 ..
             } => {
-                let stretch = Stretch {
+                let stretch = RangeRequest {
                     spared_ms: spares.then(|| cx.reap_cutoff_ms(cx.wall_ms)),
                     from: start,
                     to: end,
@@ -155,7 +155,7 @@ impl Actor {
         &mut self,
         cx: &Cx<'_>,
         to: NodeName,
-        (id, both_ways, sums): (RequestId, bool, Vec<SpanSum>),
+        (id, both_ways, sums): (RequestId, bool, Vec<SpanHash>),
         effects: &mut Vec<Effect>,
     ) {
         let refused = if !self.is_comparable(cx, &to) {
@@ -169,7 +169,7 @@ impl Actor {
             self.repair.defer_to(cx.view.me(), &to, cx.now_ms);
         }
         let differ = match refused {
-            None => survey::answer(&self.holding, &sums),
+            None => merkle_diff::answer(&self.holding, &sums),
             Some(_) => Vec::new(),
         };
         let immediately = both_ways || refused.is_some();
@@ -211,7 +211,7 @@ impl Actor {
         cx: &Cx<'_>,
         id: RequestId,
         refused: Option<Answer>,
-        differ: Vec<SpanSum>,
+        differ: Vec<SpanHash>,
         effects: &mut Vec<Effect>,
     ) {
         if self.is_session_refused(cx, id, refused.as_ref(), effects) {
@@ -264,7 +264,7 @@ impl Actor {
         cx: &Cx<'_>,
         to: NodeName,
         id: RequestId,
-        asked: Stretch,
+        asked: RangeRequest,
         effects: &mut Vec<Effect>,
     ) {
         let (start, both_ways) = (asked.from.clone(), asked.both_ways);
@@ -276,7 +276,7 @@ impl Actor {
             Err(Answer::Busy)
         } else {
             let most_bytes = cx.budget.message_bytes(FILL_BYTES);
-            let found = stretch::answer(cx.store, self.contents(), asked, most_bytes);
+            let found = range_diff::answer(cx.store, self.contents(), asked, most_bytes);
             found.map_err(|error| Answer::Failed {
                 text: error.to_string(),
                 maybe_applied: false,
@@ -295,9 +295,9 @@ impl Actor {
             }
             Err(refused) => {
                 let upto = start;
-                let nothing = Found {
+                let nothing = RangeDiff {
                     upto,
-                    ..Found::default()
+                    ..RangeDiff::default()
                 };
                 (nothing, Some(refused))
             }
@@ -470,7 +470,7 @@ impl Actor {
             catch_up,
             &mut self.catch_up_permit,
             cx,
-            (Turn::CatchUp, self.id),
+            (TransferClass::CatchUp, self.id),
         );
         let turn = self.repair.permit_kind();
         let repair = self.repair.exchange.as_mut().filter(|_| !is_paused);

@@ -10,8 +10,8 @@ use rkv_storage::Space;
 
 use super::writes::{self, Continuation};
 use super::{Actor, Cx, Effect};
-use crate::holding::Write;
 use crate::phase::Phase;
+use crate::replica_store::Write;
 
 /// Limits on the work per tick.
 const PAGE_ENTRIES: usize = 256;

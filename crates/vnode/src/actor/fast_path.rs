@@ -13,7 +13,7 @@ use rkv_storage::{Error, Store};
 
 use super::Actor;
 use super::commands::{CommandEnv, failed};
-use crate::holding::Write;
+use crate::replica_store::Write;
 use crate::view::View;
 use crate::vnode::Decision;
 

@@ -11,10 +11,10 @@ use rkv_storage::StoreKey;
 
 use super::commands::{answer, bad_key};
 use super::writes::PendingReply;
-use super::{Actor, Asked, Cx, Effect, ReplyTo};
+use super::{Actor, Cx, Effect, ReplyTo, Request};
 use crate::fault::Fault;
-use crate::holding::Write;
 use crate::phase::Phase;
+use crate::replica_store::Write;
 
 /// The forwarded write that a session's target must confirm before a reply is sent.
 #[derive(Debug, Clone, Copy)]
@@ -113,7 +113,7 @@ impl Actor {
     }
 
     /// Relays a read to the handoff target, which may already be the owner.
-    pub(super) fn relay(&mut self, cx: &Cx<'_>, asked: Asked, effects: &mut Vec<Effect>) {
+    pub(super) fn relay(&mut self, cx: &Cx<'_>, asked: Request, effects: &mut Vec<Effect>) {
         let Phase::Forwarding {
             to: target,
             session,

@@ -12,11 +12,11 @@ use super::backoff::Backoff;
 use super::forwarding::Gate;
 use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
-use crate::compare::Comparison;
+use crate::anti_entropy::Exchange;
 use crate::handoff_out::{HandoffOut, Stage};
-use crate::holding::Contents;
 use crate::phase::Phase;
-use crate::places::{Place, SMALL_BYTES, Turn};
+use crate::replica_store::Contents;
+use crate::transfer_limits::{MAX_SMALL_BYTES, TransferClass, TransferPermit};
 
 /// The interval at which readiness is reported until an epoch decides the handoff.
 const READY_REPEAT_MS: u64 = 500;
@@ -31,7 +31,7 @@ pub(crate) struct OutgoingHandoff {
     /// Whether the ring lists a handoff of this replica.
     is_listed: bool,
     /// Held while entries are being transferred.
-    place: Option<Place>,
+    place: Option<TransferPermit>,
     pub(crate) backoff: Backoff,
     reported_ms: u64,
     sessions: u64,
@@ -58,7 +58,7 @@ impl OutgoingHandoff {
     }
 
     /// Returns the exchange that compares with the data of an earlier session, if any.
-    pub(super) fn resumed_mut(&mut self) -> Option<&mut Comparison> {
+    pub(super) fn resumed_mut(&mut self) -> Option<&mut Exchange> {
         self.out.as_mut().and_then(HandoffOut::resumed_mut)
     }
 
@@ -145,10 +145,10 @@ impl Actor {
         if !startable {
             return;
         }
-        let is_small = self.holding.totals().bytes <= SMALL_BYTES;
+        let is_small = self.holding.totals().bytes <= MAX_SMALL_BYTES;
         let place = match is_small {
             true => cx.take_small(self.id, &listed.to),
-            false => cx.take_out(Turn::Move, self.id),
+            false => cx.take_out(TransferClass::Move, self.id),
         };
         let Some(place) = place else {
             return;

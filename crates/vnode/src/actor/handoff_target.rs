@@ -22,8 +22,8 @@ use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
 use crate::fault::Fault;
 use crate::handoff_in::{HandoffIn, Mark, Stream};
-use crate::holding::Write;
 use crate::phase::Phase;
+use crate::replica_store::Write;
 use crate::vnode::Merged;
 
 /// The fields of a [`Message::HandoffOpen`].

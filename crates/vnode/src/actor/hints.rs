@@ -8,11 +8,11 @@ use rkv_storage::{Error, Space, StoreKey};
 use super::backoff::Backoff;
 use super::commands::{answer, bad_key, failed};
 use super::writes::{Continuation, PendingReply};
-use super::{Actor, Asked, Cx, Effect};
+use super::{Actor, Cx, Effect, Request};
 use crate::hint::Hint;
 use crate::hint_drain::HintDrain;
-use crate::holding::{Contents, Write};
-use crate::places::{Place, Turn};
+use crate::replica_store::{Contents, Write};
+use crate::transfer_limits::{TransferClass, TransferPermit};
 use crate::vnode::{Context, Decision, Merged};
 
 /// The state of a replica's hint delivery.
@@ -21,7 +21,7 @@ pub(crate) struct HintDelivery {
     /// The drain in progress.
     pub(crate) drain: Option<HintDrain>,
     /// Held while hints are being sent.
-    place: Option<Place>,
+    place: Option<TransferPermit>,
     pub(super) backoff: Backoff,
 }
 
@@ -43,9 +43,14 @@ impl HintDelivery {
 
 impl Actor {
     /// Executes a command as a fallback, on the key's hint instead of its data.
-    pub(super) fn command_on_hint(&mut self, cx: &Cx<'_>, asked: Asked, effects: &mut Vec<Effect>) {
+    pub(super) fn command_on_hint(
+        &mut self,
+        cx: &Cx<'_>,
+        asked: Request,
+        effects: &mut Vec<Effect>,
+    ) {
         let until_ms = asked.until_ms(cx);
-        let Asked {
+        let Request {
             to, command, body, ..
         } = asked;
         let (key, hint_for) = match &command {
@@ -105,7 +110,7 @@ impl Actor {
     }
 
     /// Stores a hint for owners that turned out not to acknowledge a write.
-    pub(super) fn keep_hint(&mut self, cx: &Cx<'_>, asked: Asked, effects: &mut Vec<Effect>) {
+    pub(super) fn keep_hint(&mut self, cx: &Cx<'_>, asked: Request, effects: &mut Vec<Effect>) {
         let until_ms = asked.until_ms(cx);
         let Command::Hint { key, missing } = asked.command else {
             unreachable!("expected a hint command");
@@ -253,7 +258,7 @@ impl Actor {
             return true;
         }
         if self.hint_delivery.place.is_none() {
-            self.hint_delivery.place = cx.take_out(Turn::Hint, self.id);
+            self.hint_delivery.place = cx.take_out(TransferClass::Hint, self.id);
         }
         self.hint_delivery.place.is_some()
     }

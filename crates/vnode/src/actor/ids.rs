@@ -1,13 +1,13 @@
 //! Request IDs that encode the requesting replica, so that replies can be routed back to it.
 
-use rkv_messages::message::{CopyId, RequestId, ServiceId};
+use rkv_messages::message::{RequestId, ServiceId, VnodeId};
 use rkv_ring::Partition;
 
 /// Generates the request IDs of one replica. Each consists of a set top bit, the replica's ID and a
 /// sequence number.
 #[derive(Debug)]
 pub struct Ids {
-    copy: CopyId,
+    copy: VnodeId,
     last: u64,
 }
 
@@ -15,7 +15,7 @@ const NUMBER_BITS: u32 = 40;
 const NUMBER_MASK: u64 = (1 << NUMBER_BITS) - 1;
 
 impl Ids {
-    pub(super) fn new(copy: CopyId, seed: u64) -> Ids {
+    pub(super) fn new(copy: VnodeId, seed: u64) -> Ids {
         Ids {
             copy,
             last: seed & NUMBER_MASK,
@@ -32,8 +32,8 @@ impl Ids {
 }
 
 /// Returns the replica that issued `id`, or `None` if it did not come from a replica.
-pub fn asking_copy(id: RequestId) -> Option<CopyId> {
-    (id.0 >> 63 == 1).then_some(CopyId {
+pub fn asking_copy(id: RequestId) -> Option<VnodeId> {
+    (id.0 >> 63 == 1).then_some(VnodeId {
         service: ServiceId(((id.0 >> 55) & 0xff) as u8),
         partition: Partition(((id.0 >> NUMBER_BITS) & 0x7fff) as u16),
     })
@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn request_id_identifies_its_replica() {
         for (service, partition) in [(0, 0), (1, 16_383), (255, 32_767)] {
-            let copy = CopyId {
+            let copy = VnodeId {
                 service: ServiceId(service),
                 partition: Partition(partition),
             };

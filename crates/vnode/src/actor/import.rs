@@ -11,9 +11,9 @@
 //! new cluster. A node with keys in other keyspaces is not allowed to join.
 
 use bytes::Bytes;
-use rkv_quorum::clock::Stamp;
-use rkv_ring::{DEFAULT_KEYSPACE, Floors};
-use rkv_storage::order::after;
+use rkv_quorum::clock::Timestamp;
+use rkv_ring::{DEFAULT_KEYSPACE, FlushWatermarks};
+use rkv_storage::key_encoding::after;
 use rkv_storage::{Batch, Error, Space, Store, StoreKey};
 
 use super::writes::Continuation;
@@ -27,9 +27,9 @@ const PAGE_ENTRIES: usize = 1024;
 const PAGE_BYTES: usize = 4 << 20;
 
 /// The parameters of an import.
-pub struct Lift {
+pub struct ImportOptions {
     /// The flush watermarks of the destination cluster.
-    pub floors: Floors,
+    pub floors: FlushWatermarks,
     /// This node's boot ID.
     pub boot: u64,
     /// Whether the data comes from another cluster.
@@ -53,7 +53,7 @@ impl Actor {
         if !self.importing || self.holding.in_flight() > 0 {
             return;
         }
-        let lift = Lift {
+        let lift = ImportOptions {
             floors: cx.view.floors().clone(),
             boot: cx.settings.boot,
             is_foreign: true,
@@ -73,7 +73,7 @@ impl Actor {
     /// Converts every entry of this replica into a hint, page by page, and returns their number.
     /// Used for data from a previous cluster or from a replica without a record. Call only before
     /// the first event or while no write is in flight.
-    pub fn turn_to_hints(&mut self, store: &dyn Store, lift: &Lift) -> Result<u64, Error> {
+    pub fn turn_to_hints(&mut self, store: &dyn Store, lift: &ImportOptions) -> Result<u64, Error> {
         let mut turned = 0;
         let (mut from, to) = self.holding.range(Space::Data);
         loop {
@@ -100,7 +100,7 @@ impl Actor {
         Ok(turned)
     }
 
-    fn lifted(&self, key: &[u8], entry: Bytes, lift: &Lift) -> Option<Bytes> {
+    fn lifted(&self, key: &[u8], entry: Bytes, lift: &ImportOptions) -> Option<Bytes> {
         let keyspace = StoreKey::keyspace_of(key)?;
         if lift.is_foreign && keyspace != DEFAULT_KEYSPACE {
             return None;
@@ -110,7 +110,7 @@ impl Actor {
             return Some(entry);
         }
         // No restamped request uses this sequence number.
-        let stamp = Stamp {
+        let stamp = Timestamp {
             time: floor.saturating_add(1),
             boot: lift.boot,
             seq: u32::MAX,

@@ -8,13 +8,13 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use rkv_messages::items::ItemsWriter;
 use rkv_messages::message::{Answer, Command};
-use rkv_storage::order::after;
+use rkv_storage::key_encoding::after;
 use rkv_storage::{Error, Space, StoreKey};
 
 use super::commands::{answer, bad_key, failed};
-use super::{Actor, Asked, Cx, Effect, ReplyTo};
+use super::{Actor, Cx, Effect, ReplyTo, Request};
 use crate::phase::Phase;
-use crate::stretch::FILL_BYTES;
+use crate::range_diff::FILL_BYTES;
 
 /// Maximum number of entries scanned for one reply.
 const MAX_SCANNED_ENTRIES: usize = 4096;
@@ -105,8 +105,8 @@ impl Actor {
 
     /// Replies with a collection's metadata record and a page of its elements. Deleted elements are
     /// included, because liveness is known only after the replies of several replicas are merged.
-    pub(super) fn list_parts(&self, cx: &Cx<'_>, asked: Asked, effects: &mut Vec<Effect>) {
-        let Asked { to, command, .. } = asked;
+    pub(super) fn list_parts(&self, cx: &Cx<'_>, asked: Request, effects: &mut Vec<Effect>) {
+        let Request { to, command, .. } = asked;
         if let Some(refusal) = self.may_not_list(cx) {
             return answer(to, refusal, effects);
         }

@@ -14,21 +14,21 @@
 //! is removed, and the highest removed timestamp is persisted in the same batch. A put of a missing
 //! key at or below that timestamp is rejected and restamped. A new ring or a clock jump restarts
 //! the proof. An owner that still has such a tombstone sends it in anti-entropy only if the peer
-//! has an older version (`crate::stretch`).
+//! has an older version (`crate::range_diff`).
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use rkv_quorum::clock::Stamp;
+use rkv_quorum::clock::Timestamp;
 use rkv_ring::{NodeName, RingId};
 use rkv_storage::{Error, Space, StoreKey};
 
 use super::writes::{self, Continuation};
-use super::{Actor, Cx, Effect, QuietAt};
+use super::{Actor, BarrierTime, Cx, Effect};
 use crate::fault::Fault;
-use crate::holding::Write;
 use crate::phase::Phase;
-use crate::vnode::Nature;
+use crate::replica_store::Write;
+use crate::vnode::EntryMeta;
 
 /// Limits on the work per tick.
 const PAGE_ENTRIES: usize = 256;
@@ -50,7 +50,7 @@ pub(crate) struct Reaping {
 struct Proof {
     ring: RingId,
     /// The time C at which no node held a hint or stray replica.
-    quiet: QuietAt,
+    quiet: BarrierTime,
     /// The owners with which an exchange has completed since.
     compared: BTreeSet<NodeName>,
     /// The time at which the last of those exchanges had completed.
@@ -207,7 +207,7 @@ impl Actor {
         &self,
         cx: &Cx<'_>,
         (key, entry): (&Bytes, &Bytes),
-        nature: &Nature,
+        nature: &EntryMeta,
         cutoff_ms: u64,
     ) -> Result<bool, Error> {
         let gone_ms = match nature.trace_ms {
@@ -223,7 +223,7 @@ impl Actor {
     /// Adopts a peer's reap watermark, because a key that the peer lacks may have been deleted up
     /// to that time. Ignores a value in the future, which cannot belong to a reaped tombstone.
     pub(super) fn learn_reaped(&mut self, cx: &Cx<'_>, reaped: u64, effects: &mut Vec<Effect>) {
-        let is_past = Stamp::last_of(reaped).wall_ms() <= cx.wall_ms + cx.settings.max_drift_ms;
+        let is_past = Timestamp::last_of(reaped).wall_ms() <= cx.wall_ms + cx.settings.max_drift_ms;
         if reaped > self.reaped && is_past {
             self.reaped = reaped;
             self.write(

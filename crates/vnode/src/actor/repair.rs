@@ -3,17 +3,17 @@
 //! An owner can silently miss a write, for example if the coordinator crashes between acknowledging
 //! it and storing the hint, or if a disk loses data. Each serving replica therefore compares itself
 //! with its peers in turn, which costs one message in each direction if they are equal. Differences
-//! caused by in-flight writes are skipped (`Aim::Mend`). `rkv cluster repair` starts exchanges with
-//! all peers immediately.
+//! caused by in-flight writes are skipped (`ExchangeMode::Mend`). `rkv cluster repair` starts
+//! exchanges with all peers immediately.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rkv_ring::NodeName;
 
 use super::{Actor, Cx, Effect};
-use crate::compare::{Aim, Comparison};
+use crate::anti_entropy::{Exchange, ExchangeMode};
 use crate::phase::Phase;
-use crate::places::{Place, Turn};
+use crate::transfer_limits::{TransferClass, TransferPermit};
 
 /// The delay after an aborted exchange.
 const PAUSE_MS: u64 = 500;
@@ -25,9 +25,9 @@ const DEFER_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(crate) struct Repair {
     /// The exchange in progress.
-    pub(crate) exchange: Option<Comparison>,
+    pub(crate) exchange: Option<Exchange>,
     /// Held while the exchange runs.
-    pub(super) place: Option<Place>,
+    pub(super) place: Option<TransferPermit>,
     /// The time of the next routine exchange. 0 before the first tick.
     due_ms: u64,
     /// The start time of the exchange in progress.
@@ -52,7 +52,7 @@ impl Repair {
         self.exchange.is_some() || !self.requested.is_empty()
     }
 
-    pub(super) fn comparison_mut(&mut self) -> Option<&mut Comparison> {
+    pub(super) fn comparison_mut(&mut self) -> Option<&mut Exchange> {
         self.exchange.as_mut()
     }
 
@@ -63,7 +63,7 @@ impl Repair {
     /// Defers to an exchange that `from` has started. It repairs both replicas, so the node with
     /// the higher name postpones its own.
     pub(super) fn defer_to(&mut self, me: &NodeName, from: &NodeName, now_ms: u64) {
-        let is_duplicate = |own: &mut Comparison| own.with == *from && !own.has_walked();
+        let is_duplicate = |own: &mut Exchange| own.with == *from && !own.has_walked();
         let may = from < me && !self.deferred_to.contains(from);
         if may && self.exchange.take_if(is_duplicate).is_some() {
             self.place = None;
@@ -76,15 +76,15 @@ impl Repair {
 
     /// Returns the number of slots currently known to differ from a peer.
     pub(crate) fn divergence(&self) -> u64 {
-        self.exchange.as_ref().map_or(0, Comparison::slots)
+        self.exchange.as_ref().map_or(0, Exchange::slots)
     }
 
     /// Returns the kind of permit that the current exchange needs.
-    pub(super) fn permit_kind(&self) -> Turn {
-        let is_routine = |c: &Comparison| !c.has_walked() && !self.requested.contains(&c.with);
+    pub(super) fn permit_kind(&self) -> TransferClass {
+        let is_routine = |c: &Exchange| !c.has_walked() && !self.requested.contains(&c.with);
         match self.exchange.as_ref().is_some_and(is_routine) {
-            true => Turn::Look,
-            false => Turn::Repair,
+            true => TransferClass::Look,
+            false => TransferClass::Repair,
         }
     }
 
@@ -130,8 +130,8 @@ impl Actor {
         self.repair.requested.retain(|node| up.contains(node));
         let interval_ms = cx.settings.anti_entropy_ms;
         if let Some(with) = self.repair.next_peer(cx.now_ms, interval_ms, &up) {
-            let aim = Aim::Mend(self.repair.turn);
-            let exchange = Comparison::new(self.id, with, aim, &self.holding);
+            let aim = ExchangeMode::Mend(self.repair.turn);
+            let exchange = Exchange::new(self.id, with, aim, &self.holding);
             self.repair.exchange = Some(exchange);
             self.repair.began_ms = cx.now_ms;
             self.pump_comparisons(cx, effects);

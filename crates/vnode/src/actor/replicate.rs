@@ -14,7 +14,7 @@ use rkv_storage::StoreKey;
 use super::commands::{answer, bad_key, failed};
 use super::writes::{Continuation, PendingReply, is_writing};
 use super::{Actor, Cx, Effect};
-use crate::holding::Write;
+use crate::replica_store::Write;
 use crate::vnode::Merged;
 
 /// An entry being replicated to the other owners.

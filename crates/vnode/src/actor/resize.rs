@@ -4,7 +4,7 @@
 //! exchanges start over, while entries and replica records carry on. Each pending request gets its
 //! reply, or is told to retry under the next ring.
 
-use rkv_messages::message::{Answer, CopyId};
+use rkv_messages::message::{Answer, VnodeId};
 use rkv_ring::PartitionCount;
 use rkv_storage::Store;
 
@@ -19,7 +19,7 @@ use crate::vnode::Vnode;
 
 /// The parameters of a replica that takes over slots from closed replicas.
 pub(crate) struct Successor {
-    pub(crate) id: CopyId,
+    pub(crate) id: VnodeId,
     /// The new partition count.
     pub(crate) partitions: PartitionCount,
     /// The successor's replica record.

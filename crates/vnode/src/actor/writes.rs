@@ -1,7 +1,7 @@
 //! Submits writes and runs their continuations when they complete or fail.
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, CopyId, Message, RequestId, SessionId, Totals};
+use rkv_messages::message::{Answer, Message, RequestId, SessionId, Totals, VnodeId};
 use rkv_ring::NodeName;
 use rkv_storage::{Batch, Error, Store, StoreKey};
 
@@ -9,8 +9,8 @@ use super::commands::{answer, failed, failed_here};
 use super::forwarding::{Gate, Gated};
 use super::{Actor, Cx, Effect, ReplyTo};
 use crate::handoff_in::Stream;
-use crate::holding::Write;
 use crate::phase::{Phase, Record};
+use crate::replica_store::Write;
 
 /// The action to take when a write completes.
 pub(super) enum Continuation {
@@ -256,7 +256,7 @@ pub(super) fn is_writing(effects: &[Effect]) -> bool {
 }
 
 /// Returns the store key of a replica's record.
-pub fn phase_key(copy: CopyId) -> Bytes {
+pub fn phase_key(copy: VnodeId) -> Bytes {
     let name = format!("copy/{}/{}", copy.service.0, copy.partition);
     StoreKey::meta(name.as_bytes())
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
+use rkv_messages::alarm::{Alarm, AlarmKind};
 use rkv_messages::groups::GroupReport;
-use rkv_messages::message::Vitals;
-use rkv_messages::trouble::{Cause, Trouble};
+use rkv_messages::message::NodeHealth;
 
 use super::Host;
 
@@ -20,8 +20,8 @@ type Replicas = Box<dyn Fn() -> Vec<GroupReport> + Send + Sync>;
 /// The active alarms, one per cause, and the sources of other health data.
 #[derive(Default)]
 pub(super) struct Alarms {
-    now: Mutex<BTreeMap<Cause, ActiveAlarm>>,
-    vitals: Mutex<Option<Vitals>>,
+    now: Mutex<BTreeMap<AlarmKind, ActiveAlarm>>,
+    vitals: Mutex<Option<NodeHealth>>,
     disk: OnceLock<DiskSpace>,
     groups: OnceLock<Replicas>,
 }
@@ -29,7 +29,7 @@ pub(super) struct Alarms {
 /// An alarm and its start time. The time is monotonic, because the wall clock may be changed.
 #[derive(Debug, Clone)]
 struct ActiveAlarm {
-    trouble: Trouble,
+    trouble: Alarm,
     at_ms: u64,
 }
 
@@ -37,10 +37,10 @@ impl Host {
     /// Raises an alarm until [`recovered`](Host::recovered) is called for the same cause. Raising
     /// it again keeps the original start time. Returns whether it is new, so that the caller logs
     /// it only once.
-    pub fn troubled(&self, cause: Cause, what: String, remedy: &str) -> bool {
+    pub fn troubled(&self, cause: AlarmKind, what: String, remedy: &str) -> bool {
         let mut troubles = self.troubles.now.lock();
         let began = troubles.get(&cause).map(|active| active.at_ms);
-        let trouble = Trouble {
+        let trouble = Alarm {
             cause,
             what,
             remedy: remedy.to_owned(),
@@ -52,17 +52,17 @@ impl Host {
     }
 
     /// Clears an alarm. Returns whether it was active.
-    pub fn recovered(&self, cause: Cause) -> bool {
+    pub fn recovered(&self, cause: AlarmKind) -> bool {
         self.troubles.now.lock().remove(&cause).is_some()
     }
 
     /// Returns the active alarms.
-    pub fn troubles(&self) -> Vec<Trouble> {
+    pub fn troubles(&self) -> Vec<Alarm> {
         let (now_ms, wall_ms) = (self.world.now_ms(), self.world.wall_ms());
         let troubles = self.troubles.now.lock();
         let active = troubles.values().cloned();
         active
-            .map(|ActiveAlarm { trouble, at_ms }| Trouble {
+            .map(|ActiveAlarm { trouble, at_ms }| Alarm {
                 since_ms: wall_ms.saturating_sub(now_ms.saturating_sub(at_ms)),
                 ..trouble
             })
@@ -70,7 +70,7 @@ impl Host {
     }
 
     /// Sets the health data for reports. Disk space comes from [`Host::knows_disk`] instead.
-    pub fn finds_itself(&self, vitals: Vitals) {
+    pub fn finds_itself(&self, vitals: NodeHealth) {
         *self.troubles.vitals.lock() = Some(vitals);
     }
 
@@ -91,10 +91,10 @@ impl Host {
     }
 
     /// Returns this node's health data. `None` until [`Host::finds_itself`] has been called.
-    pub fn vitals(&self) -> Option<Vitals> {
+    pub fn vitals(&self) -> Option<NodeHealth> {
         let vitals = self.troubles.vitals.lock().clone()?;
         let disk = self.troubles.disk.get().and_then(|space| space());
-        Some(Vitals {
+        Some(NodeHealth {
             disk,
             wall_ms: self.world.wall_ms(),
             ..vitals

@@ -4,11 +4,11 @@
 //! ring is adopted. A command from an older ring is rejected, so that its sender fetches the ring.
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, Command, CopyId, Role, ServiceId};
+use rkv_messages::message::{Answer, Command, Role, ServiceId, VnodeId};
 use rkv_ring::NodeName;
 
 use super::Host;
-use crate::actor::{Asked, Event, ReplyTo};
+use crate::actor::{Event, ReplyTo, Request};
 use crate::router::Route;
 
 /// Maximum number of commands waiting for a newer ring.
@@ -48,7 +48,7 @@ impl Host {
         }
         let service = route.service;
         let partition = view.ring().partition_of(route.slot);
-        let copy = CopyId { service, partition };
+        let copy = VnodeId { service, partition };
         let Some(mailbox) = self.mailbox_in(&view, copy) else {
             let answer = no_such_service(service);
             return self.reply_remote(from, route.id, answer, Bytes::new());
@@ -58,7 +58,7 @@ impl Host {
             Ok((answer, body)) => return self.reply_remote(from, route.id, answer, body),
             Err(asked) => asked,
         };
-        let asked = Asked {
+        let asked = Request {
             to: ReplyTo::Remote(from.clone(), route.id),
             role: route.role,
             command,

@@ -8,11 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use rkv_messages::message::{CopyId, Message, RequestId};
+use rkv_messages::message::{Message, RequestId, VnodeId};
 use rkv_ring::{NodeName, RingId, Status};
 
 use super::Host;
-use crate::actor::{Actor, QuietAt};
+use crate::actor::{Actor, BarrierTime};
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::view::View;
@@ -35,21 +35,21 @@ pub(super) struct GcBarrier {
 /// A polling round in progress.
 struct Round {
     ring: RingId,
-    began: QuietAt,
+    began: BarrierTime,
     awaited: BTreeMap<RequestId, NodeName>,
-    unsettled: BTreeSet<CopyId>,
+    unsettled: BTreeSet<VnodeId>,
 }
 
 /// The result of a completed round.
 struct RoundResult {
     ring: RingId,
-    began: QuietAt,
-    unsettled: BTreeSet<CopyId>,
+    began: BarrierTime,
+    unsettled: BTreeSet<VnodeId>,
 }
 
 impl Host {
     /// Returns the local replicas that hold hints, or are neither plainly serving nor absent.
-    pub(super) fn unsettled(&self) -> Vec<CopyId> {
+    pub(super) fn unsettled(&self) -> Vec<VnodeId> {
         let copies = self.active_replicas();
         let ignores_hints = self.settings.fault == Fault::ReapDespiteHints;
         let is_unsettled = |actor: &Actor| {
@@ -58,7 +58,7 @@ impl Host {
             let has_hints = actor.holding.hints() > 0;
             !is_plain || (has_hints && !ignores_hints) || actor.is_moving()
         };
-        let is_unsettled = |copy: &CopyId| {
+        let is_unsettled = |copy: &VnodeId| {
             let mailbox = self.mailbox(*copy);
             mailbox.is_some_and(|mailbox| self.look(mailbox, is_unsettled))
         };
@@ -94,7 +94,7 @@ impl Host {
         }
         let mut round = Round {
             ring: view.id(),
-            began: QuietAt { now_ms, wall_ms },
+            began: BarrierTime { now_ms, wall_ms },
             awaited: BTreeMap::new(),
             unsettled,
         };
@@ -137,7 +137,7 @@ impl Host {
         from: &NodeName,
         id: RequestId,
         ring: RingId,
-        copies: Vec<CopyId>,
+        copies: Vec<VnodeId>,
     ) {
         let mut quiet = self.quiet.lock();
         let Some(round) = quiet.round.as_mut() else {
@@ -157,7 +157,7 @@ impl Host {
 
     /// Returns a time at which, under the ring of `view`, no node held a hint or stray replica of
     /// `copy`. `None` if no such time is known.
-    pub(super) fn quiet_at(&self, view: &View, copy: CopyId) -> Option<QuietAt> {
+    pub(super) fn quiet_at(&self, view: &View, copy: VnodeId) -> Option<BarrierTime> {
         let (now_ms, wall_ms) = (self.world.now_ms(), self.wall_ms());
         let max_drift_ms = self.settings.max_drift_ms;
         let quiet = self.quiet.lock();

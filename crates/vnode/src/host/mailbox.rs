@@ -10,15 +10,15 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use rkv_messages::message::{Answer, Command, CopyId, Message, RequestId, Role, ServiceId};
+use rkv_messages::message::{Answer, Command, Message, RequestId, Role, ServiceId, VnodeId};
 use rkv_ring::{NodeName, Partition, PartitionCount, RingId};
-use rkv_storage::{Awaited, Ended, Error, Job, Listener};
+use rkv_storage::{Error, Job, Listener, WriteResult, WriteTicket};
 use smallvec::SmallVec;
 
-use super::{Host, Upward};
-use crate::actor::{Actor, Asked, CommandEnv, Cx, Effect, Event, ReplyTo};
-use crate::holding::MAILBOX;
+use super::{Host, HostEvents};
+use crate::actor::{Actor, CommandEnv, Cx, Effect, Event, ReplyTo, Request};
 use crate::phase::Phase;
+use crate::replica_store::MAX_QUEUED_WRITES;
 use crate::view::View;
 use crate::vnode::Service;
 
@@ -49,7 +49,7 @@ impl Mailbox {
     fn enqueue(&self, event: Event) -> Result<(), ReplyTo> {
         let mut queue = self.queue.lock();
         match event {
-            Event::Command(Asked { to, .. }) if queue.len() >= MAILBOX => Err(to),
+            Event::Command(Request { to, .. }) if queue.len() >= MAX_QUEUED_WRITES => Err(to),
             event => {
                 queue.push_back(event);
                 Ok(())
@@ -60,7 +60,7 @@ impl Mailbox {
 
 impl Mailbox {
     /// Queues write completions in order.
-    fn enqueue_completions(&self, ended: &mut [Ended]) {
+    fn enqueue_completions(&self, ended: &mut [WriteResult]) {
         let events = ended.iter_mut().map(|ended| Event::Landed {
             token: ended.number,
             result: std::mem::replace(&mut ended.result, Ok(())),
@@ -71,7 +71,7 @@ impl Mailbox {
 
 impl Listener for Host {
     /// Groups completions by replica, so that each is locked once. Replies are sent at the end.
-    fn landed(&self, mut ended: Vec<Ended>) {
+    fn landed(&self, mut ended: Vec<WriteResult>) {
         ended.sort_by_key(|ended| ended.of);
         let mut outbox = Outbox::default();
         for of_one in ended.chunk_by_mut(|a, b| a.of == b.of) {
@@ -82,12 +82,12 @@ impl Listener for Host {
 }
 
 /// Returns the ID by which the store refers to a replica.
-fn number_of(copy: CopyId) -> u64 {
+fn number_of(copy: VnodeId) -> u64 {
     (u64::from(copy.service.0) << 16) | u64::from(copy.partition.0)
 }
 
-fn copy_of(number: u64) -> CopyId {
-    CopyId {
+fn copy_of(number: u64) -> VnodeId {
+    VnodeId {
         service: ServiceId((number >> 16) as u8),
         partition: Partition(number as u16),
     }
@@ -187,12 +187,12 @@ impl Outbox {
 }
 
 impl Host {
-    pub(super) fn mailbox(&self, copy: CopyId) -> Option<&Mailbox> {
+    pub(super) fn mailbox(&self, copy: VnodeId) -> Option<&Mailbox> {
         self.mailbox_in(&self.view.load(), copy)
     }
 
     /// Returns the mailbox of `copy` under the partition count of `view`.
-    pub(super) fn mailbox_in(&self, view: &View, copy: CopyId) -> Option<&Mailbox> {
+    pub(super) fn mailbox_in(&self, view: &View, copy: VnodeId) -> Option<&Mailbox> {
         let mut running = self.services.iter();
         let running = running.find(|r| r.service.id() == copy.service)?;
         let mailboxes = running.mailboxes(view.ring().partitions);
@@ -207,7 +207,7 @@ impl Host {
     }
 
     /// Delivers an event to one replica and dispatches the output.
-    pub(super) fn notify(&self, copy: CopyId, event: Event) {
+    pub(super) fn notify(&self, copy: VnodeId, event: Event) {
         if let Some(mailbox) = self.mailbox(copy) {
             let mut outbox = Outbox::default();
             self.deliver(mailbox, event, &mut outbox);
@@ -215,7 +215,7 @@ impl Host {
         }
     }
 
-    pub(super) fn to_copy(&self, copy: CopyId, from: &NodeName, message: Message) {
+    pub(super) fn to_copy(&self, copy: VnodeId, from: &NodeName, message: Message) {
         self.figures.count_incoming(&message);
         let (from, message) = (from.clone(), Box::new(message));
         self.notify(copy, Event::Message { from, message });
@@ -230,7 +230,7 @@ impl Host {
     }
 
     /// Returns a snapshot of the replicas with background work.
-    pub(super) fn active_replicas(&self) -> Vec<CopyId> {
+    pub(super) fn active_replicas(&self) -> Vec<VnodeId> {
         self.active.lock().iter().copied().collect()
     }
 
@@ -289,7 +289,7 @@ impl Host {
     }
 
     /// Delivers write completions that all belong to one replica.
-    fn serve_completions(&self, ended: &mut [Ended], outbox: &mut Outbox) {
+    fn serve_completions(&self, ended: &mut [WriteResult], outbox: &mut Outbox) {
         let copy = ended.first().map(|first| copy_of(first.of));
         let Some(mailbox) = copy.and_then(|copy| self.mailbox(copy)) else {
             return;
@@ -475,7 +475,7 @@ impl Host {
     /// writes to a volatile store do.
     fn execute(
         &self,
-        copy: CopyId,
+        copy: VnodeId,
         effect: Effect,
         outbox: &mut Outbox,
     ) -> Option<(u64, Result<(), Error>)> {
@@ -490,7 +490,7 @@ impl Host {
                 sync: false,
             } => self.store.submit_awaited(
                 batch,
-                Awaited {
+                WriteTicket {
                     by: self.this.clone(),
                     of: number_of(copy),
                     number: token,
@@ -520,7 +520,7 @@ impl Host {
         None
     }
 
-    fn when_landed(&self, copy: CopyId, token: u64) -> Landed {
+    fn when_landed(&self, copy: VnodeId, token: u64) -> Landed {
         let host = self.this.clone();
         Box::new(move |result| {
             if let Some(host) = host.upgrade() {
@@ -608,7 +608,7 @@ impl Host {
         self.world.send(to, Message::Answer { id, answer, body });
     }
 
-    pub(super) fn upward(&self) -> &Arc<dyn Upward> {
+    pub(super) fn upward(&self) -> &Arc<dyn HostEvents> {
         self.upward
             .get()
             .expect("the host is started before it handles events")

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use rkv_messages::message::CopyId;
+use rkv_messages::message::VnodeId;
 use rkv_ring::{Partition, PartitionCount};
 use rkv_storage::{Error, Space, Store, StoreKey};
 
-use super::Beginning;
+use super::BootKind;
 use super::mailbox::Running;
-use crate::actor::{Actor, Lift, phase_key};
+use crate::actor::{Actor, ImportOptions, phase_key};
 use crate::fault::Fault;
 use crate::phase::{Phase, Record};
 use crate::resize::{self, Records};
@@ -21,7 +21,7 @@ pub(super) struct Opening<'a> {
     pub(super) store: &'a dyn Store,
     pub(super) view: &'a View,
     pub(super) settings: &'a Settings,
-    pub(super) beginning: Beginning,
+    pub(super) beginning: BootKind,
     pub(super) wall_ms: u64,
 }
 
@@ -66,7 +66,7 @@ impl Opening<'_> {
     ) -> Result<(), Error> {
         let cluster = self.view.ring().cluster;
         for partition in from.partitions() {
-            let copy = CopyId {
+            let copy = VnodeId {
                 service: service.id(),
                 partition,
             };
@@ -87,8 +87,8 @@ impl Opening<'_> {
         Ok(())
     }
 
-    fn lift(&self, is_foreign: bool) -> Lift {
-        Lift {
+    fn lift(&self, is_foreign: bool) -> ImportOptions {
+        ImportOptions {
             floors: self.view.floors().clone(),
             boot: self.settings.boot,
             is_foreign,
@@ -97,7 +97,7 @@ impl Opening<'_> {
 
     fn copy(&self, service: &dyn Service, partition: Partition) -> Result<Actor, Error> {
         let ring = self.view.ring();
-        let copy = CopyId {
+        let copy = VnodeId {
             service: service.id(),
             partition,
         };
@@ -106,7 +106,7 @@ impl Opening<'_> {
         let record = stored.and_then(|bytes| Record::decode(&bytes));
         let foreign = record.as_ref().is_none_or(|r| r.cluster != ring.cluster);
         let is_foreign = foreign && record.is_some();
-        let founded = self.beginning == Beginning::Founded;
+        let founded = self.beginning == BootKind::Founded;
         let known = record.as_ref().filter(|_| !foreign);
         let (places, reaped) = known.map_or((None, 0), |r| (r.places, r.reaped));
         let phase = match record {
@@ -142,7 +142,7 @@ impl Opening<'_> {
     fn after_restart(&self, before: Phase) -> Phase {
         let alone = self.view.peers().next().is_none();
         match (before, self.beginning) {
-            (Phase::Serving | Phase::CatchingUp { .. }, Beginning::Lossy) => self.lost(),
+            (Phase::Serving | Phase::CatchingUp { .. }, BootKind::Lossy) => self.lost(),
             // Fallbacks may have acknowledged writes while this node was down.
             (Phase::Serving, _) if !alone => Phase::CatchingUp {
                 lost: false,
@@ -157,7 +157,7 @@ impl Opening<'_> {
                     since,
                     ..
                 },
-                Beginning::Lossy,
+                BootKind::Lossy,
             ) => Phase::Receiving {
                 from,
                 session,

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rkv_messages::message::{CopyId, Message, RequestId};
+use rkv_messages::message::{Message, RequestId, VnodeId};
 use rkv_ring::NodeName;
 
 use super::Host;
@@ -22,7 +22,7 @@ pub(super) struct PeerHints {
     asked_ms: u64,
     asked: BTreeMap<RequestId, NodeName>,
     /// For each peer that replied: when it was polled, and the replicas for which it holds hints.
-    reports: BTreeMap<NodeName, (u64, BTreeSet<CopyId>)>,
+    reports: BTreeMap<NodeName, (u64, BTreeSet<VnodeId>)>,
 }
 
 impl PeerHints {
@@ -33,10 +33,10 @@ impl PeerHints {
 
 impl Host {
     /// Returns the replicas for which this node holds hints as a fallback.
-    pub(super) fn counted_hints(&self) -> Vec<CopyId> {
+    pub(super) fn counted_hints(&self) -> Vec<VnodeId> {
         let view = self.view.load();
         let copies = self.active_replicas();
-        let holds = |copy: &CopyId| {
+        let holds = |copy: &VnodeId| {
             let mailbox = self.mailbox(*copy);
             mailbox.is_some_and(|mailbox| self.look(mailbox, |actor| actor.holding.hints() > 0))
         };
@@ -80,7 +80,7 @@ impl Host {
             .all(|mailbox| !self.look(mailbox, |actor| actor.needs_catch_up(&view)))
     }
 
-    pub(super) fn record_peer_hints(&self, from: &NodeName, id: RequestId, counted: Vec<CopyId>) {
+    pub(super) fn record_peer_hints(&self, from: &NodeName, id: RequestId, counted: Vec<VnodeId>) {
         let mut hints = self.hints.lock();
         if hints.asked.get(&id) == Some(from) {
             let asked_ms = hints.asked_ms;
@@ -91,7 +91,7 @@ impl Host {
 
     /// Returns the time since which no reachable peer holds hints for `copy`. `None` if one does or
     /// has not replied.
-    pub(super) fn hints_clear_since(&self, view: &View, copy: CopyId, now_ms: u64) -> Option<u64> {
+    pub(super) fn hints_clear_since(&self, view: &View, copy: VnodeId, now_ms: u64) -> Option<u64> {
         let hints = self.hints.lock();
         let mut since = now_ms;
         for node in view.peers_up() {

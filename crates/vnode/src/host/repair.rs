@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use rkv_messages::message::{CopyId, RepairReport, ServiceId};
+use rkv_messages::message::{RepairReport, ServiceId, VnodeId};
 use rkv_ring::{NodeName, Partition, Slot};
 use rkv_storage::StoreKey;
 
@@ -19,7 +19,7 @@ impl Host {
     /// or are moving, draining or catching up, are excluded.
     pub fn begin_repair(&self, partition: Option<Partition>) -> u32 {
         let view = self.view();
-        let has_peer_up = |copy: CopyId| {
+        let has_peer_up = |copy: VnodeId| {
             let mut others = view.others_of(copy).into_iter();
             view.owns(copy.partition) && others.any(|node| view.is_up(&node))
         };
@@ -27,7 +27,7 @@ impl Host {
             let actor = mailbox.actor.lock();
             (actor.phase == Phase::Serving && has_peer_up(actor.id)).then_some(actor.id)
         };
-        let copies: Vec<CopyId> = self.repairable(partition).filter_map(serving).collect();
+        let copies: Vec<VnodeId> = self.repairable(partition).filter_map(serving).collect();
         for copy in &copies {
             self.notify(*copy, Event::Repair);
         }
@@ -44,12 +44,12 @@ impl Host {
         let partitions = self.view().ring().partitions;
         let copy_of = |key: &Bytes| {
             let slot = StoreKey::slot_of(key).and_then(|slot| Slot::try_from(slot).ok())?;
-            Some(CopyId {
+            Some(VnodeId {
                 service: ServiceId(*key.get(1)?),
                 partition: partitions.partition_of(slot),
             })
         };
-        let copies: BTreeSet<CopyId> = keys.iter().filter_map(copy_of).collect();
+        let copies: BTreeSet<VnodeId> = keys.iter().filter_map(copy_of).collect();
         for copy in copies {
             self.notify(copy, Event::Damaged);
         }

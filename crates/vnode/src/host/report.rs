@@ -1,6 +1,6 @@
 //! Builds this node's report on its replicas and transfers.
 
-use rkv_messages::message::{CopyReport, HintReport, Report, TransferKind, TransferReport};
+use rkv_messages::message::{HintReport, ReplicaReport, Report, TransferKind, TransferReport};
 use rkv_ring::NodeName;
 use rkv_ring::handoff::PAUSED;
 
@@ -75,7 +75,7 @@ impl Reporter<'_> {
 
     fn copy(&self, report: &mut Report) {
         if self.actor.phase != Phase::Absent {
-            report.copies.push(CopyReport {
+            report.copies.push(ReplicaReport {
                 copy: self.actor.id,
                 state: self.actor.state(),
                 totals: self.actor.holding.totals(),

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
-use rkv_messages::message::CopyId;
+use rkv_messages::message::VnodeId;
 use rkv_ring::{Partition, Ring};
 use rkv_storage::{Error, Job};
 
@@ -153,7 +153,7 @@ impl Host {
         let from = self.view.load().ring().partitions;
         // Includes the records of services that this program does not run.
         let mut before = resize::stored(&*self.store)?;
-        let keys: BTreeSet<CopyId> = before.keys().copied().collect();
+        let keys: BTreeSet<VnodeId> = before.keys().copied().collect();
         for running in self.services.iter().filter(|r| r.service.has_entries()) {
             for mailbox in running.mailboxes(from) {
                 let actor = mailbox.actor.lock();
@@ -194,7 +194,7 @@ impl Host {
                 let sources = &olds[resize::sources((from, to), partition)];
                 let mut parts: Vec<MutexGuard<'_, Actor>> =
                     sources.iter().map(|mailbox| mailbox.actor.lock()).collect();
-                let id = CopyId {
+                let id = VnodeId {
                     service: running.service.id(),
                     partition,
                 };
@@ -219,7 +219,7 @@ impl Host {
             running.put(successors);
             for (partition, mailbox) in to.partitions().zip(running.mailboxes(to)) {
                 let service = running.service.id();
-                let is_restless = active.contains(&CopyId { service, partition });
+                let is_restless = active.contains(&VnodeId { service, partition });
                 mailbox.active.store(is_restless, Ordering::Relaxed);
             }
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use rkv_messages::trouble::Cause;
+use rkv_messages::alarm::AlarmKind;
 use rkv_storage::ProblemKind;
 
 use super::Host;
@@ -129,12 +129,12 @@ impl Host {
     }
 }
 
-fn cause_of(kind: ProblemKind) -> Cause {
+fn cause_of(kind: ProblemKind) -> AlarmKind {
     match kind {
-        ProblemKind::DiskFull => Cause::DiskFull,
-        ProblemKind::DiskFailing => Cause::DiskFailing,
-        ProblemKind::DiskSlow => Cause::DiskSlow,
-        ProblemKind::MemoryFull => Cause::MemoryFull,
+        ProblemKind::DiskFull => AlarmKind::DiskFull,
+        ProblemKind::DiskFailing => AlarmKind::DiskFailing,
+        ProblemKind::DiskSlow => AlarmKind::DiskSlow,
+        ProblemKind::MemoryFull => AlarmKind::MemoryFull,
     }
 }
 

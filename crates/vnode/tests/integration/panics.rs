@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_ring::{Partition, Slot};
 use rkv_storage::{Space, StoreKey};
-use rkv_vnode::trial::{SETTINGS, Trial};
+use rkv_vnode::test_ring::{SETTINGS, TestRing};
 use rkv_vnode::{Context, Decision, Merged, Service, Vnode};
 
 const FAULTY: ServiceId = ServiceId(9);
@@ -45,7 +45,7 @@ impl Vnode for Faulty {
 #[test]
 fn panic_in_a_step_marks_the_host_as_broken() {
     let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(Faulty)] };
-    let mut trial = Trial::found("a", 1, SETTINGS, services);
+    let mut trial = TestRing::found("a", 1, SETTINGS, services);
     let place = (FAULTY, Slot(0));
     let key = StoreKey::entry(Space::Data, FAULTY.0, 0, 0, b"k");
     let get = Command::Get { key: key.clone() };

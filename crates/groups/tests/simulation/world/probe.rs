@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_groups::{AskId, Event, Failure, Groups, Replies, Request};
+use rkv_groups::{Event, Failure, Groups, Replies, Request, RequestId};
 use rkv_messages::groups::GroupMessage;
 use rkv_storage::Faults;
 use rkv_storage::direct::Direct;
@@ -19,7 +19,7 @@ const TIMEOUT_MS: u64 = 10_000;
 
 #[derive(Default)]
 pub(super) struct Probe {
-    pub(super) replies: BTreeMap<AskId, Option<Result<Bytes, Failure>>>,
+    pub(super) replies: BTreeMap<RequestId, Option<Result<Bytes, Failure>>>,
     /// The messages that wait in each stalled link, as in a TCP connection whose packets are lost.
     stalled: BTreeMap<(String, String), Vec<(GroupMessage, Bytes)>>,
 }
@@ -101,10 +101,10 @@ impl World {
     }
 
     /// Sends a command to a node without waiting for the reply.
-    pub(crate) fn submit(&mut self, name: &str, line: &str) -> AskId {
+    pub(crate) fn submit(&mut self, name: &str, line: &str) -> RequestId {
         let request = request(&Vec::from_iter(line.split(' ')));
         let waits_ms = rkv_types::command::waits_ms(&request.commands[0]);
-        let ask = AskId((1 << 50) + self.probe.replies.len() as u64);
+        let ask = RequestId((1 << 50) + self.probe.replies.len() as u64);
         self.probe.replies.insert(ask, None);
         let event = Event::Ask {
             ask,
@@ -122,7 +122,7 @@ impl World {
 
     /// Runs until the request completes, for at most `timeout_ms`. Returns the reply on one line,
     /// the name of the failure, or `pending`.
-    pub(crate) fn reply(&mut self, ask: AskId, timeout_ms: u64) -> String {
+    pub(crate) fn reply(&mut self, ask: RequestId, timeout_ms: u64) -> String {
         let deadline = self.now + timeout_ms * MS;
         while self.probe.replies[&ask].is_none() && self.now < deadline {
             self.run(MS);

@@ -1,6 +1,6 @@
 //! Tests handoffs in which one node's disk fails writes.
 
-use rkv_messages::message::{Answer, CopyId, Message, Role};
+use rkv_messages::message::{Answer, Message, Role, VnodeId};
 use rkv_ring::Ring;
 use rkv_storage::DiskFault;
 use rkv_vnode::Phase;
@@ -113,7 +113,7 @@ fn source_keeps_forwarding_if_persisting_the_phase_fails() {
 
 /// Returns the phase of the source replica.
 fn phase(two: &Two) -> Phase {
-    let copy = CopyId {
+    let copy = VnodeId {
         service: LARGEST,
         partition: two.moving(),
     };

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, Command, CopyId};
+use rkv_messages::message::{Answer, Command, VnodeId};
 use rkv_ring::{Partition, Slot, moves};
 use rkv_storage::{DiskFault, Space, StoreKey};
 use rkv_vnode::ping::Ping;
-use rkv_vnode::trial::{SETTINGS, Trial};
+use rkv_vnode::test_ring::{SETTINGS, TestRing};
 use rkv_vnode::{Phase, Service};
 
 use crate::hosts::two::{LARGEST, Largest};
@@ -16,9 +16,9 @@ const ENTRIES: usize = 20;
 
 /// Returns a cluster of three in which `a` has just handed a partition off to `c`. If `lag` is set,
 /// `b` has not adopted that ring.
-fn handed_over(lag: bool) -> (Trial, Partition) {
+fn handed_over(lag: bool) -> (TestRing, Partition) {
     let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(Ping), Arc::new(Largest)] };
-    let mut trial = Trial::found("a", 1, SETTINGS, services);
+    let mut trial = TestRing::found("a", 1, SETTINGS, services);
     trial.join("b");
     trial.start("c");
     let mut ring = trial.joined("c");
@@ -52,8 +52,8 @@ fn handed_over(lag: bool) -> (Trial, Partition) {
     (trial, moving)
 }
 
-fn entries(trial: &Trial, node: &str, partition: Partition) -> u64 {
-    let copy = CopyId {
+fn entries(trial: &TestRing, node: &str, partition: Partition) -> u64 {
+    let copy = VnodeId {
         service: LARGEST,
         partition,
     };

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::items::read_items;
-use rkv_messages::message::{Answer, Command, CopyId, CopyState, Message, Role, Totals};
+use rkv_messages::message::{Answer, Command, Message, ReplicaState, Role, Totals, VnodeId};
 use rkv_ring::{Partition, Slot};
-use rkv_storage::checked::Checked;
+use rkv_storage::checksum::Checksummed;
 use rkv_storage::memory::Memory;
 use rkv_storage::{Backend, Batch, Error, Scan, Space, Stats, StoreKey};
 use rkv_vnode::Service;
-use rkv_vnode::trial::{SETTINGS, Trial};
+use rkv_vnode::test_ring::{SETTINGS, TestRing};
 
 use crate::hosts::two::{LARGEST, Largest, Two};
 
@@ -19,12 +19,12 @@ const PARTITION: Partition = Partition(0);
 const SLOTS: u16 = 2_048;
 
 /// Two owners, `a` and `b`.
-struct Pair(Trial);
+struct Pair(TestRing);
 
 impl Pair {
     fn new() -> Pair {
         let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(Largest)] };
-        let mut trial = Trial::found("a", 2, SETTINGS, services);
+        let mut trial = TestRing::found("a", 2, SETTINGS, services);
         trial.join("b");
         Pair(trial)
     }
@@ -65,7 +65,7 @@ impl Pair {
     }
 
     fn totals(&self, node: &str) -> Totals {
-        let copy = CopyId {
+        let copy = VnodeId {
             service: LARGEST,
             partition: PARTITION,
         };
@@ -280,8 +280,8 @@ impl Backend for Shared {
 #[test]
 fn corrupt_entry_triggers_a_rebuild_when_read() {
     let engine = Shared::default();
-    let mut trial = Trial::found("a", 2, SETTINGS, || vec![Arc::new(Largest)]);
-    trial.join_on("b", Arc::new(Checked::new(engine.clone())));
+    let mut trial = TestRing::found("a", 2, SETTINGS, || vec![Arc::new(Largest)]);
+    trial.join_on("b", Arc::new(Checksummed::new(engine.clone())));
     let mut pair = Pair(trial);
     for i in 0..100 {
         pair.put("a", i, b"value");
@@ -298,12 +298,12 @@ fn corrupt_entry_triggers_a_rebuild_when_read() {
     let state = || pair.0.host("b").report().copies[0].state;
     assert_eq!(
         state(),
-        CopyState::CatchingUp,
+        ReplicaState::CatchingUp,
         "excluded from read quorums during the rebuild"
     );
     pair.pass(1_000, |_| ());
     assert_eq!(pair.get("b", 7), Some(Bytes::from_static(b"value")));
-    assert_eq!(state(), CopyState::Serving);
+    assert_eq!(state(), ReplicaState::Serving);
     assert_eq!(
         pair.0.host("b").report().warnings.len(),
         1,
@@ -347,7 +347,7 @@ fn data_from_another_handoff_is_dropped_first() {
 #[test]
 fn old_replica_is_kept_while_the_new_owner_holds_fallback_hints() {
     let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(Largest)] };
-    let mut trial = Trial::found("a", 2, SETTINGS, services);
+    let mut trial = TestRing::found("a", 2, SETTINGS, services);
     trial.join("b");
     trial.start("c");
     let mut joined = trial.joined("c");
@@ -361,7 +361,7 @@ fn old_replica_is_kept_while_the_new_owner_holds_fallback_hints() {
     let mut owners = joined.row(partition).iter();
     let away = owners.find(|owner| **owner != from).expect("two owners");
     let (from, away) = (from.to_string(), away.clone());
-    let set_liveness = |trial: &Trial, up| {
+    let set_liveness = |trial: &TestRing, up| {
         for node in ["a", "b", "c"]
             .iter()
             .filter(|node| **node != away.as_str())
@@ -383,7 +383,7 @@ fn old_replica_is_kept_while_the_new_owner_holds_fallback_hints() {
         assert_eq!(asked.0, Answer::Stored, "{node}");
     }
     trial.adopt(joined);
-    let holders = |trial: &Trial| {
+    let holders = |trial: &TestRing| {
         let holds = |node: &&str| {
             trial
                 .host(node)
@@ -394,7 +394,7 @@ fn old_replica_is_kept_while_the_new_owner_holds_fallback_hints() {
         };
         ["a", "b", "c"].iter().filter(|node| holds(node)).count()
     };
-    let pass_without = |trial: &Trial| {
+    let pass_without = |trial: &TestRing| {
         for _ in 0..100 {
             trial.tick();
             while let Some(message) = trial.next() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rkv_ring::{Incarnation, Removed};
 use rkv_vnode::ping::Ping;
-use rkv_vnode::trial::{SETTINGS, Trial};
+use rkv_vnode::test_ring::{SETTINGS, TestRing};
 use rkv_vnode::{Service, Settings};
 
 /// Such a node could resurrect keys that were deleted after its removal.
@@ -15,7 +15,7 @@ fn entries_from_a_long_removed_node_are_rejected() {
         delete_grace_ms: 10_000,
         ..SETTINGS
     };
-    let mut trial = Trial::found("a", 1, settings, services);
+    let mut trial = TestRing::found("a", 1, settings, services);
     let (incarnation, unknown) = (Incarnation(9), Incarnation(10));
     let mut ring = (*trial.ring).clone();
     ring.epoch.0 += 1;
@@ -25,7 +25,7 @@ fn entries_from_a_long_removed_node_are_rejected() {
         at_ms: trial.now_ms(),
     });
     trial.adopt(ring);
-    let accepts = |trial: &Trial, node: &str, incarnation| {
+    let accepts = |trial: &TestRing, node: &str, incarnation| {
         let host = trial.host("a");
         host.takes_entries_of(&node.into(), incarnation)
     };

@@ -7,8 +7,8 @@ use rkv_messages::message::{Answer, Command, RequestId, Role, ServiceId};
 use rkv_ring::{NodeName, Partition, Slot};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::router::Route;
-use rkv_vnode::trial::{SETTINGS, Trial};
-use rkv_vnode::{Context, Decision, Merged, Offered, Service, Vnode};
+use rkv_vnode::test_ring::{SETTINGS, TestRing};
+use rkv_vnode::{Context, Decision, Merged, Service, ServiceNames, Vnode};
 
 const SETS: ServiceId = ServiceId(8);
 
@@ -69,13 +69,13 @@ impl Vnode for Sets {
     }
 }
 
-fn bootstrapped() -> Trial {
+fn bootstrapped() -> TestRing {
     let services =
         || -> Vec<Arc<dyn Service>> { vec![Arc::new(Sets(SETS)), Arc::new(Sets(ServiceId(9)))] };
-    Trial::found("a", 3, SETTINGS, services)
+    TestRing::found("a", 3, SETTINGS, services)
 }
 
-fn three() -> Trial {
+fn three() -> TestRing {
     let mut trial = bootstrapped();
     trial.join("b");
     trial.join("c");
@@ -84,7 +84,7 @@ fn three() -> Trial {
 }
 
 /// Adds `letter`, which may be empty, at `node` and returns the resulting set.
-fn add(trial: &mut Trial, node: &str, letter: &'static str) -> Result<String, Answer> {
+fn add(trial: &mut TestRing, node: &str, letter: &'static str) -> Result<String, Answer> {
     let (name, command) = (Bytes::from("k"), Command::Custom(letter.into()));
     match trial.ask(node, (SETS, Slot::of(&name)), command, name).0 {
         Answer::Custom(all) => Ok(String::from_utf8(all.to_vec()).expect("letters")),
@@ -92,7 +92,7 @@ fn add(trial: &mut Trial, node: &str, letter: &'static str) -> Result<String, An
     }
 }
 
-fn suspect(trial: &Trial, at: &[&str], node: &str, up: bool) {
+fn suspect(trial: &TestRing, at: &[&str], node: &str, up: bool) {
     for host in at {
         trial.host(host).suspect(&NodeName::from(node), up);
     }
@@ -148,7 +148,7 @@ fn concurrent_writes_of_a_key_leave_one_hint_for_a_failed_owner() {
     // The restart drops the messages in flight to `c`.
     trial.restart("c");
     suspect(&trial, &["a"], "c", false);
-    let hints = |trial: &Trial| trial.host("a").report().hints;
+    let hints = |trial: &TestRing| trial.host("a").report().hints;
     assert_eq!(hints(&trial).iter().map(|it| it.keys).sum::<u64>(), 1);
     suspect(&trial, &["a"], "c", true);
     trial.pass(5_000);
@@ -172,7 +172,7 @@ fn node_without_the_service_blocks_neither_join_nor_commands() {
     let mut trial = bootstrapped();
     trial.join("b");
     for node in ["a", "b"] {
-        let others = Offered::from([(ServiceId(9), "others".to_owned())]);
+        let others = ServiceNames::from([(ServiceId(9), "others".to_owned())]);
         trial.host(node).heard_services(&"c".into(), others);
     }
     trial.join("c");

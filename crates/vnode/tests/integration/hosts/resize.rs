@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, Command, CopyId, CopyState};
+use rkv_messages::message::{Answer, Command, ReplicaState, VnodeId};
 use rkv_ring::plan::{commit, stage_resize};
 use rkv_ring::{PartitionCount, Ring, SLOTS, Slot, resize};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::Service;
 use rkv_vnode::ping::Ping;
-use rkv_vnode::trial::{SETTINGS, Trial};
+use rkv_vnode::test_ring::{SETTINGS, TestRing};
 
 use crate::hosts::two::{LARGEST, Largest};
 
 /// Returns three nodes with two replicas per partition and an entry in every tenth slot.
-fn three() -> Trial {
+fn three() -> TestRing {
     let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(Ping), Arc::new(Largest)] };
-    let mut trial = Trial::found("a", 2, SETTINGS, services);
+    let mut trial = TestRing::found("a", 2, SETTINGS, services);
     for node in ["b", "c"] {
         trial.join(node);
     }
@@ -34,7 +34,7 @@ fn key(slot: u16) -> Bytes {
 }
 
 /// Writes to all owners.
-fn put(trial: &mut Trial, slot: u16, value: &'static str) {
+fn put(trial: &mut TestRing, slot: u16, value: &'static str) {
     let row = trial.ring.row(trial.ring.partition_of(Slot(slot))).clone();
     for owner in row {
         let command = Command::Put {
@@ -56,7 +56,7 @@ fn resized(ring: &Ring, partitions: u16) -> Ring {
 }
 
 /// Runs until all handoffs and pending partition merges have completed.
-fn settle(trial: &mut Trial) {
+fn settle(trial: &mut TestRing) {
     let end_ms = trial.now_ms() + 60_000;
     loop {
         assert!(trial.now_ms() < end_ms, "{:?}", trial.ring.moves);
@@ -75,13 +75,13 @@ fn settle(trial: &mut Trial) {
 }
 
 /// Checks that every owner has all of its entries and correct totals.
-fn check(trial: &Trial, value: &str) {
+fn check(trial: &TestRing, value: &str) {
     let ring = &trial.ring;
     for name in ["a", "b", "c"] {
         let host = trial.host(name);
         let mut held = BTreeMap::new();
         for partition in ring.partitions.partitions() {
-            let copy = CopyId {
+            let copy = VnodeId {
                 service: LARGEST,
                 partition,
             };
@@ -107,7 +107,7 @@ fn check(trial: &Trial, value: &str) {
         );
         let copies = host.report().copies;
         assert!(
-            copies.iter().all(|it| it.state == CopyState::Serving),
+            copies.iter().all(|it| it.state == ReplicaState::Serving),
             "{name}"
         );
     }

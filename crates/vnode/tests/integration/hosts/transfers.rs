@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rkv_messages::message::{Answer, Message, Role, TransferKind};
 use rkv_ring::handoff::HandoffChange;
 use rkv_vnode::ping::Ping;
-use rkv_vnode::trial::{SETTINGS, Trial};
+use rkv_vnode::test_ring::{SETTINGS, TestRing};
 use rkv_vnode::{Service, Settings};
 
 use crate::hosts::two::{Largest, Two};
@@ -167,7 +167,7 @@ fn target_respects_the_incoming_transfer_limit() {
         transfers: 4,
         ..SETTINGS
     };
-    let mut trial = Trial::found("a", 1, settings, services);
+    let mut trial = TestRing::found("a", 1, settings, services);
     trial.join("b");
     trial.start("c");
     let mut ring = trial.joined("c");

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::message::{
-    Answer, Command, CopyId, Message, Report, Role, ServiceId, Totals, TransferKind, TransferReport,
+    Answer, Command, Message, Report, Role, ServiceId, Totals, TransferKind, TransferReport,
+    VnodeId,
 };
 use rkv_ring::{NodeName, Partition, Ring, Slot, moves};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::actor::Actor;
 use rkv_vnode::ping::Ping;
-use rkv_vnode::trial::{SETTINGS, Trial};
+use rkv_vnode::test_ring::{SETTINGS, TestRing};
 use rkv_vnode::{Context, Decision, Merged, Phase, Service, Settings, Vnode};
 
 pub(crate) const LARGEST: ServiceId = ServiceId(9);
@@ -61,7 +62,7 @@ impl Vnode for Largest {
 
 /// A cluster of the bootstrap node `a` and the joining node `b`.
 pub(crate) struct Two {
-    pub(crate) trial: Trial,
+    pub(crate) trial: TestRing,
     /// The ring that lists one handoff from `a` to `b`.
     pub(crate) joined: Ring,
     /// The arrival time and size in bytes of each transferred page.
@@ -76,21 +77,21 @@ impl Two {
 
     /// Like [`Two::new`], but `b` has bootstrapped its own cluster, as a node does by default.
     pub(crate) fn separate_clusters() -> Two {
-        Two::started(0, Trial::start_alone)
+        Two::started(0, TestRing::start_alone)
     }
 
     /// Like [`Two::new`], with a bandwidth limit for transfers.
     pub(crate) fn sending(bytes_per_s: u64) -> Two {
-        Two::started(bytes_per_s, Trial::start)
+        Two::started(bytes_per_s, TestRing::start)
     }
 
-    fn started(bytes_per_s: u64, start: fn(&mut Trial, &str)) -> Two {
+    fn started(bytes_per_s: u64, start: fn(&mut TestRing, &str)) -> Two {
         let settings = Settings {
             bytes_per_s,
             ..SETTINGS
         };
         let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(Ping), Arc::new(Largest)] };
-        let mut trial = Trial::found("a", 1, settings, services);
+        let mut trial = TestRing::found("a", 1, settings, services);
         start(&mut trial, "b");
         let mut joined = trial.joined("b");
         // A single handoff is easier to observe.
@@ -160,7 +161,7 @@ impl Two {
 
     /// Returns the totals of a node's replica of that partition.
     pub(crate) fn totals(&self, node: &str) -> Totals {
-        let copy = CopyId {
+        let copy = VnodeId {
             service: LARGEST,
             partition: self.moving(),
         };

@@ -1,0 +1,683 @@
+//! Drives a node's groups: delivers their events and executes their effects.
+//!
+//! The driver takes all queued events and then settles the groups once, so that the entries of many
+//! commands share one write and one message.
+//!
+//! It normally runs on a dedicated thread. On a single node the caller may run it inline instead
+//! ([`InlineGuard`]), which saves context switches. With an in-memory store nothing blocks, so the
+//! caller does all the work. With a disk it only processes requests.
+//!
+//! - `inbox`: the queue of pending work.
+//! - `inline`: execution on the caller's thread.
+//! - `scripts`: the thread for long-running requests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering, fence};
+use std::sync::mpsc::Sender;
+use std::sync::{Arc, Mutex, PoisonError, TryLockError, Weak};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rkv_messages::groups::{GroupMessage, GroupReport};
+use rkv_raft::{GroupId, StoreId};
+use rkv_ring::NodeName;
+use rkv_ring::keyspace::ShardChange;
+use rkv_scripts::Kill;
+use rkv_storage::{Job, Store};
+use rkv_types::{EventClasses, KeyEvent};
+
+use crate::event::{Effect, Event, Failure, RequestId, View, Writer};
+use crate::groups::{Groups, Leaderless, Leaders, ReplicaCounts};
+use crate::job;
+use crate::machine::SideEffect;
+use crate::request::EncodedRequest;
+
+mod inbox;
+mod inline;
+mod scripts;
+
+use inbox::Inbox;
+pub use inline::InlineGuard;
+use inline::{GuardFlags, Work};
+
+#[doc(hidden)]
+pub use crate::compat::driver_names::*;
+
+/// Maximum number of events that are taken before the groups are settled.
+const MAX_EVENTS_PER_TURN: usize = 512;
+
+/// An in-memory write is applied inline, and its effects are processed before other events. This is
+/// the maximum number of such rounds before other events get a turn.
+const MAX_INLINE_WRITE_ROUNDS: usize = 8;
+
+/// Maximum number of commands in a request that its caller may run inline with a disk store. Larger
+/// requests gain from being evaluated while others are written.
+const MAX_INLINE_COMMANDS: usize = 4;
+
+/// How long to wait for replicas to know whether they hold keys.
+const KEYS_TIMEOUT_MS: u64 = 2_000;
+/// Polling interval during that wait.
+const KEYS_POLL_MS: u64 = 10;
+
+/// Interval at which the status is refreshed.
+const STATUS_INTERVAL_MS: u64 = 250;
+/// The same interval while the groups are idle.
+const IDLE_STATUS_INTERVAL_MS: u64 = 5_000;
+
+/// The services that the driver needs from its node.
+pub trait Environment: Send + 'static {
+    /// Returns the monotonic time in milliseconds.
+    fn now_ms(&self) -> u64;
+    /// Sends a message, at most once; never blocks.
+    fn send(&self, to: &NodeName, message: GroupMessage, body: Bytes);
+    /// Runs a background task until it completes or the node stops.
+    fn run(&self, later: SideEffect);
+    /// Executes [`Effect::Notify`]; never blocks.
+    fn notify(&self, keyspace: &str, events: &[KeyEvent]);
+    /// Executes [`Effect::Begin`].
+    fn begin(&self, keyspace: String, group: u32, over: Option<u32>, store: StoreId);
+    /// Executes [`Effect::Shards`].
+    fn shards(&self, keyspace: String, change: ShardChange);
+}
+
+/// A callback that receives the result of a request.
+pub type Done = Box<dyn FnOnce(Result<Bytes, Failure>) + Send>;
+
+/// A callback that receives the names of the keyspaces that hold keys.
+type Keys = Box<dyn FnOnce(Vec<String>) + Send>;
+
+enum Order {
+    Event(Event),
+    /// The wall clock minus the monotonic clock, in milliseconds.
+    ClockOffset(u64),
+    Keys(Keys),
+    End,
+}
+
+#[derive(Default)]
+struct Shared {
+    done: Mutex<BTreeMap<RequestId, Done>>,
+    last: AtomicU64,
+    may_go: AtomicBool,
+    may_stop: AtomicBool,
+    keys: AtomicI64,
+    has_ended: AtomicBool,
+    kill: Kill,
+    told: Mutex<GroupsStatus>,
+    /// Whether any caller may run the driver inline.
+    allows_inline: AtomicBool,
+    /// Whether callers with small requests may run it inline.
+    allows_small_inline: AtomicBool,
+    /// The time at which the driver thread wakes up next.
+    sleeps_until: AtomicU64,
+}
+
+/// The status of this node's groups, for operators.
+#[derive(Debug, Clone, Default)]
+pub struct GroupsStatus {
+    /// Replica counts.
+    pub figures: ReplicaCounts,
+    /// A report for each replica.
+    pub reports: Vec<GroupReport>,
+    /// Shards without a reachable leader.
+    pub leaderless: Vec<Leaderless>,
+    /// See [`Groups::stopped`].
+    pub stopped: Vec<(Option<String>, crate::Stop)>,
+    /// The known leader of each shard.
+    pub leaders: Leaders,
+}
+
+/// The driver: a node's groups and the thread that runs them.
+pub struct Driver {
+    inbox: Arc<Inbox<Order>>,
+    shared: Arc<Shared>,
+    work: Arc<dyn Work>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl Driver {
+    /// Starts the thread.
+    pub fn start(
+        groups: Groups,
+        store: Arc<dyn Store>,
+        env: impl Environment,
+    ) -> std::io::Result<Driver> {
+        let inbox = Arc::new(Inbox::default());
+        let shared = Arc::new(Shared::default());
+        lock(&shared.told).stopped = groups.stopped();
+        let driver = Arc::new_cyclic(|driver: &Weak<DriverState<_>>| {
+            let run = EventLoop {
+                groups,
+                store,
+                env,
+                inbox: inbox.clone(),
+                shared: shared.clone(),
+                work: driver.clone(),
+                jobs: None,
+                asked_for_keys: Vec::new(),
+                counted_at: 0,
+                is_counted: false,
+                news_at: 0,
+                is_over: false,
+            };
+            DriverState {
+                run: Mutex::new(Some(run)),
+                inbox: inbox.clone(),
+                shared: shared.clone(),
+                hands: GuardFlags::default(),
+            }
+        });
+        let thread = std::thread::Builder::new().name("rkv-groups".to_owned());
+        let (ended, work) = (Ended(shared.clone()), driver.clone());
+        let thread = thread.spawn(move || {
+            let _ended = ended;
+            work.run();
+        })?;
+        Ok(Driver {
+            inbox,
+            shared,
+            work: driver,
+            thread: Mutex::new(Some(thread)),
+        })
+    }
+
+    fn tell(&self, event: Event) {
+        self.inbox.send(Order::Event(event));
+    }
+
+    /// Delivers a message from another node.
+    pub fn heard(&self, from: NodeName, message: GroupMessage, body: Bytes) {
+        self.tell(Event::Heard {
+            from,
+            message,
+            body,
+        });
+    }
+
+    /// Reports a change of the ring or of node liveness.
+    pub fn sees(&self, view: View) {
+        self.tell(Event::View(view));
+    }
+
+    /// Reports the wall clock; `None` if it cannot be trusted.
+    pub fn clock(&self, unix_ms: Option<u64>) {
+        self.tell(Event::Clock(unix_ms));
+    }
+
+    /// Reports a trusted wall clock that showed `unix_ms` when [`Environment::now_ms`] showed
+    /// `at_ms`. Unlike with [`Driver::clock`], time in the queue does not distort the reading.
+    pub fn clock_at(&self, at_ms: u64, unix_ms: u64) {
+        let offset = unix_ms.saturating_sub(at_ms);
+        self.inbox.send(Order::ClockOffset(offset));
+    }
+
+    /// See [`Event::NotifyOf`].
+    pub fn notify_of(&self, classes: EventClasses) {
+        self.tell(Event::NotifyOf(classes));
+    }
+
+    /// Starts or stops rejecting client writes.
+    pub fn hold_writes(&self, hold: bool) {
+        self.tell(Event::HoldWrites(hold));
+    }
+
+    /// Calls `done` with the keyspaces in which this node has or may have keys, including the
+    /// effect of all earlier requests.
+    pub fn keyspaces_with_keys(&self, done: impl FnOnce(Vec<String>) + Send + 'static) {
+        if self.has_ended() {
+            return done(Vec::new());
+        }
+        self.inbox.send(Order::Keys(Box::new(done)));
+    }
+
+    /// Reports that the ring cannot list this keyspace's group. See [`Event::CannotBegin`].
+    pub fn cannot_begin(&self, keyspace: String, text: String) {
+        self.tell(Event::CannotBegin { keyspace, text });
+    }
+
+    /// Submits a request to a keyspace. `done` is called with the encoded
+    /// [`Replies`](crate::Replies) on another thread.
+    pub fn ask(
+        &self,
+        keyspace: &str,
+        request: EncodedRequest,
+        until_ms: u64,
+        done: Done,
+    ) -> RequestId {
+        let (ask, order) = self.pending(keyspace, request, until_ms, done);
+        self.inbox.send(order);
+        self.give_up_if_over();
+        ask
+    }
+
+    /// Like [`Driver::ask`], for callers that can run the driver inline soon, after any other
+    /// requests that they are about to submit. If an [`InlineGuard`] is returned, nothing happens
+    /// until it is used or dropped. `done` may be called on the caller's thread.
+    pub fn ask_and_help(
+        &self,
+        keyspace: &str,
+        request: EncodedRequest,
+        until_ms: u64,
+        done: Done,
+    ) -> (RequestId, Option<InlineGuard>) {
+        let is_short = request.commands <= MAX_INLINE_COMMANDS && !request.is_long;
+        let may_help = self.shared.allows_inline.load(Ordering::Relaxed)
+            || is_short && self.shared.allows_small_inline.load(Ordering::Relaxed);
+        if !may_help {
+            return (self.ask(keyspace, request, until_ms, done), None);
+        }
+        let (ask, order) = self.pending(keyspace, request, until_ms, done);
+        self.inbox.leave(order);
+        self.give_up_if_over();
+        (ask, InlineGuard::new(&self.work))
+    }
+
+    fn pending(
+        &self,
+        keyspace: &str,
+        request: EncodedRequest,
+        until_ms: u64,
+        done: Done,
+    ) -> (RequestId, Order) {
+        let ask = RequestId(self.shared.last.fetch_add(1, Ordering::Relaxed));
+        lock(&self.shared.done).insert(ask, done);
+        let event = Event::Ask {
+            ask,
+            keyspace: keyspace.to_owned(),
+            request,
+            until_ms,
+        };
+        (ask, Order::Event(event))
+    }
+
+    fn give_up_if_over(&self) {
+        if self.has_ended() {
+            self.shared.give_up();
+        }
+    }
+
+    /// Cancels a blocked request whose client has disconnected.
+    pub fn forget(&self, ask: RequestId) {
+        self.tell(Event::Forget(ask));
+    }
+
+    /// Aborts the script that is running on this node. Returns `false` if there is none.
+    pub fn kill_script(&self) -> bool {
+        self.shared.kill.kill()
+    }
+
+    /// Returns the number of pending requests.
+    pub fn in_flight(&self) -> usize {
+        lock(&self.shared.done).len()
+    }
+
+    /// Asks the groups to remove this node, because it is about to stop and lose its store.
+    pub fn leave(&self) {
+        self.tell(Event::Leave);
+    }
+
+    /// Allows groups that have permanently lost their majority to recover from a surviving replica.
+    pub fn accept_loss(&self, groups: BTreeSet<GroupId>) {
+        self.tell(Event::AcceptLoss(groups));
+    }
+
+    /// Returns whether the ring and all groups have released this node.
+    pub fn may_go(&self) -> bool {
+        self.shared.may_go.load(Ordering::Acquire)
+    }
+
+    /// See [`Groups::may_stop`].
+    pub fn may_stop(&self) -> bool {
+        self.shared.may_stop.load(Ordering::Acquire)
+    }
+
+    /// Returns the number of keys in the local replicas.
+    pub fn keys(&self) -> i64 {
+        self.shared.keys.load(Ordering::Relaxed)
+    }
+
+    /// Returns the status, which lags by at most 250 ms.
+    pub fn told(&self) -> GroupsStatus {
+        lock(&self.shared.told).clone()
+    }
+
+    /// Returns the presumed leader for a slot. The information lags by at most 250 ms.
+    pub fn leader(&self, keyspace: &str, slot: u16) -> Option<NodeName> {
+        let told = lock(&self.shared.told);
+        let (_, leader) = told.leaders.get(keyspace)?.range(..=slot).next_back()?;
+        Some(leader.clone())
+    }
+
+    /// Returns whether the driver thread has exited.
+    pub fn has_ended(&self) -> bool {
+        self.shared.has_ended.load(Ordering::Acquire)
+    }
+
+    /// Stops the driver thread and joins it. Its writes have been submitted to the store.
+    pub fn close(&self) {
+        self.inbox.send(Order::End);
+        if let Some(thread) = lock(&self.thread).take() {
+            // A panic has already been reported.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.inbox.send(Order::End);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Shared {
+    fn give_up(&self) {
+        let all = std::mem::take(&mut *lock(&self.done));
+        for (_, done) in all {
+            done(Err(Failure::Unknown));
+        }
+    }
+}
+
+/// Marks the driver thread as exited when dropped, also after a panic.
+struct Ended(Arc<Shared>);
+
+impl Drop for Ended {
+    fn drop(&mut self) {
+        self.0.has_ended.store(true, Ordering::Release);
+        self.0.give_up();
+    }
+}
+
+/// The state shared by the driver thread and inline callers.
+struct DriverState<S> {
+    /// `None` after shutdown.
+    run: Mutex<Option<EventLoop<S>>>,
+    inbox: Arc<Inbox<Order>>,
+    shared: Arc<Shared>,
+    hands: GuardFlags,
+}
+
+impl<S: Environment> DriverState<S> {
+    /// The main loop of the driver thread.
+    fn run(&self) {
+        // A poisoned lock ends the loop: after a panic the state may be inconsistent.
+        while let Ok(mut driver) = self.run.lock() {
+            let Some(run) = driver.as_mut() else {
+                return;
+            };
+            rkv_yielding::came(run.turn());
+            if run.is_over {
+                *driver = None;
+                return;
+            }
+            let now = run.env.now_ms();
+            let wakes_at = run.wakes_at(now);
+            let sleeps_until = &self.shared.sleeps_until;
+            sleeps_until.store(wakes_at, Ordering::Relaxed);
+            drop(driver);
+            // A caller that found the lock taken has queued its order before trying it.
+            fence(Ordering::SeqCst);
+            if self.inbox.is_empty() {
+                rkv_yielding::yield_before_park();
+                let wait = Duration::from_millis(wakes_at.saturating_sub(now));
+                self.inbox.wait(wait);
+            }
+        }
+    }
+}
+
+impl<S: Environment> Work for DriverState<S> {
+    fn help(&self) {
+        while !self.inbox.is_empty() {
+            fence(Ordering::SeqCst);
+            let mut driver = match self.run.try_lock() {
+                Ok(driver) => driver,
+                // The lock holder checks the inbox again after unlocking.
+                Err(TryLockError::WouldBlock) => return,
+                Err(TryLockError::Poisoned(_)) => return self.call(),
+            };
+            let Some(run) = driver.as_mut() else {
+                return;
+            };
+            if !run.can_run_inline() {
+                drop(driver);
+                return self.call();
+            }
+            run.turn();
+            let wakes_at = run.wakes_at(run.env.now_ms());
+            let is_due = wakes_at < self.shared.sleeps_until.load(Ordering::Relaxed);
+            if run.is_over || is_due {
+                drop(driver);
+                return self.call();
+            }
+            drop(driver);
+            fence(Ordering::SeqCst);
+        }
+    }
+
+    fn call(&self) {
+        self.inbox.call();
+    }
+
+    fn hands(&self) -> &GuardFlags {
+        &self.hands
+    }
+}
+
+struct EventLoop<S> {
+    groups: Groups,
+    store: Arc<dyn Store>,
+    env: S,
+    inbox: Arc<Inbox<Order>>,
+    shared: Arc<Shared>,
+    /// A reference to the enclosing driver state.
+    work: Weak<dyn Work>,
+    /// The script thread, started on first use.
+    jobs: Option<Sender<(Writer, Box<job::Job>)>>,
+    /// Pending queries for the keyspaces with keys, with their deadlines.
+    asked_for_keys: Vec<(u64, Keys)>,
+    /// When the status was last refreshed.
+    counted_at: u64,
+    /// Whether nothing has happened since that refresh.
+    is_counted: bool,
+    /// When the last event other than a clock reading arrived.
+    news_at: u64,
+    is_over: bool,
+}
+
+impl<S: Environment> EventLoop<S> {
+    /// Processes queued orders and executes their effects. Returns the number of requests.
+    fn turn(&mut self) -> usize {
+        let orders = self.inbox.take(MAX_EVENTS_PER_TURN);
+        // Read after the orders, so that no request is evaluated at a time before it was sent.
+        let now = self.env.now_ms();
+        let mut asked = 0;
+        let is_news =
+            |order: &Order| !matches!(order, Order::Event(Event::Clock(_)) | Order::ClockOffset(_));
+        if orders.iter().any(is_news) {
+            self.news_at = now;
+        }
+        self.is_counted &= orders.is_empty();
+        for order in orders {
+            match order {
+                Order::Event(event) => {
+                    asked += usize::from(matches!(event, Event::Ask { .. }));
+                    self.groups.take(now, event);
+                }
+                Order::ClockOffset(ms) => self.groups.take(now, Event::Clock(Some(now + ms))),
+                Order::Keys(done) => self.asked_for_keys.push((now + KEYS_TIMEOUT_MS, done)),
+                Order::End => self.is_over = true,
+            }
+        }
+        self.settle(now);
+        self.report_keys(now);
+        let (groups, shared) = (&self.groups, &self.shared);
+        shared.may_go.store(groups.may_go(), Ordering::Release);
+        let may_stop = groups.may_stop(now);
+        shared.may_stop.store(may_stop, Ordering::Release);
+        shared.keys.store(groups.keys(), Ordering::Relaxed);
+        let (is_alone, is_volatile) = (groups.is_alone(), self.store.is_volatile());
+        let (allows_inline, allows_small_inline) =
+            (is_alone && is_volatile, is_alone && !is_volatile);
+        shared.allows_inline.store(allows_inline, Ordering::Relaxed);
+        shared
+            .allows_small_inline
+            .store(allows_small_inline, Ordering::Relaxed);
+        if !self.is_counted && now >= self.counts_at() {
+            (self.counted_at, self.is_counted) = (now, true);
+            *lock(&shared.told) = GroupsStatus {
+                figures: groups.figures(),
+                reports: groups.reports(),
+                leaderless: groups.leaderless(now),
+                stopped: groups.stopped(),
+                leaders: groups.leaders(),
+            };
+        }
+        asked
+    }
+
+    /// Returns whether the pending work is short enough to run inline. Timers and ring changes may
+    /// read a lot from disk.
+    fn can_run_inline(&self) -> bool {
+        let is_of_requests = |order: &Order| {
+            matches!(
+                order,
+                Order::Event(Event::Ask { .. } | Event::Written { .. })
+            )
+        };
+        self.store.is_volatile()
+            || self.groups.due() > self.env.now_ms() && self.inbox.has_only(is_of_requests)
+    }
+
+    /// Returns when the status is next due for a refresh.
+    fn counts_at(&self) -> u64 {
+        let has_rested = self.groups.rest() && self.counted_at > self.news_at + STATUS_INTERVAL_MS;
+        let pause = if has_rested {
+            IDLE_STATUS_INTERVAL_MS
+        } else {
+            STATUS_INTERVAL_MS
+        };
+        self.counted_at + pause
+    }
+
+    /// Returns when the driver must wake up even if no order arrives.
+    fn wakes_at(&self, now: u64) -> u64 {
+        let counts_at = (!self.is_counted).then(|| self.counts_at());
+        let has_asked = !self.asked_for_keys.is_empty();
+        let asks_at = has_asked.then_some(now + KEYS_POLL_MS);
+        let due = self.groups.due();
+        counts_at.into_iter().chain(asks_at).fold(due, u64::min)
+    }
+
+    /// Settles the groups and executes their effects.
+    fn settle(&mut self, now: u64) {
+        let mut effects = Vec::new();
+        for left in (0..MAX_INLINE_WRITE_ROUNDS).rev() {
+            self.groups.settle(now, &mut effects);
+            let mut has_written = false;
+            for effect in effects.drain(..) {
+                match effect {
+                    Effect::Write { by, batch, .. } if left > 0 && self.store.is_volatile() => {
+                        let result = self.store.apply(&batch);
+                        self.groups.take(now, Event::Written { by, result });
+                        has_written = true;
+                    }
+                    effect => self.execute(effect),
+                }
+            }
+            if !has_written {
+                return;
+            }
+        }
+    }
+
+    fn evaluate(&mut self, by: Writer, job: Box<job::Job>) {
+        let (inbox, work) = (self.inbox.clone(), self.work.clone());
+        let shared = self.shared.clone();
+        let done = move |event| {
+            let order = Order::Event(event);
+            match work.upgrade() {
+                Some(work) if shared.allows_inline.load(Ordering::Relaxed) => {
+                    inbox.leave(order);
+                    work.help();
+                }
+                _ => inbox.send(order),
+            }
+        };
+        let kill = self.shared.kill.clone();
+        let jobs = self.jobs.get_or_insert_with(|| scripts::run(done, kill));
+        if let Err(error) = jobs.send((by, job)) {
+            // The thread failed to start or has exited. The next job starts a new one.
+            self.jobs = None;
+            let (number, requests) = error.0.1.size();
+            let worked = Box::new(job::Job::failed(number, requests));
+            let event = Event::Worked { by, worked };
+            self.inbox.send(Order::Event(event));
+        }
+    }
+
+    fn report_keys(&mut self, now: u64) {
+        if self.asked_for_keys.is_empty() {
+            return;
+        }
+        let known = self.groups.keyspaces_with_keys();
+        let is_over = |(until, _): &mut (u64, Keys)| known.is_some() || now >= *until;
+        for (_, done) in self.asked_for_keys.extract_if(.., is_over) {
+            let unknown = || vec!["unknown: this node does not lead all its groups".to_owned()];
+            done(known.clone().unwrap_or_else(unknown));
+        }
+    }
+
+    fn execute(&mut self, effect: Effect) {
+        match effect {
+            Effect::Evaluate { by, job } => self.evaluate(by, job),
+            Effect::Write { by, batch, sync } => {
+                let inbox = self.inbox.clone();
+                let done = Box::new(move |result| {
+                    inbox.send(Order::Event(Event::Written { by, result }));
+                });
+                let batch = Arc::unwrap_or_clone(batch);
+                match sync {
+                    true => self.store.submit(Job { batch, sync, done }),
+                    // The write can be repeated from the Raft log.
+                    false => self.store.submit_repeatable(batch, done),
+                }
+            }
+            Effect::Snapshot { by, to, range } => {
+                let inbox = self.inbox.clone();
+                let done = Box::new(move |entries| {
+                    inbox.send(Order::Event(Event::Opened { by, to, entries }));
+                });
+                self.store.snapshot(range.0, range.1, done);
+            }
+            Effect::DropRange(from, to) => {
+                // Anything left over is dropped at the next boot.
+                self.store.drop_range(from, to, Box::new(|_| {}));
+            }
+            Effect::Notify { keyspace, events } => self.env.notify(&keyspace, &events),
+            Effect::Run(later) => self.env.run(later),
+            Effect::Send { to, message, body } => self.env.send(&to, message, body),
+            Effect::Answer { ask, result } => {
+                let done = lock(&self.shared.done).remove(&ask);
+                if let Some(done) = done {
+                    done(result);
+                }
+            }
+            Effect::Begin {
+                keyspace,
+                group,
+                over,
+                store,
+            } => self.env.begin(keyspace, group, over, store),
+            Effect::Shards { keyspace, change } => self.env.shards(keyspace, change),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

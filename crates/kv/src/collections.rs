@@ -1,0 +1,119 @@
+//! Multi-record values in eventual keyspaces: hashes, sets, sorted sets, counters and siblings.
+//!
+//! A collection (`rkv_quorum::object::Collection`) consists of a metadata record (`head`), stored
+//! under the key itself, and one record per element (`part`). Each record is read and written
+//! independently, with the usual quorums, so the cost of writing a field does not depend on the
+//! size of the collection.
+//!
+//! ```text
+//! key            -> metadata: type, collection version, delete watermark, expiry
+//! key + "field1" -> element:  collection version, timestamp, value
+//! key + "field2" -> element:  collection version, timestamp, value
+//! ```
+//!
+//! Each element carries the collection version under which it was written. Deleting the key only
+//! updates the metadata record, which invalidates the elements of all earlier versions.
+//!
+//! - `read`: reads elements by name.
+//! - `pages`: reads all elements, or a page of them.
+//! - `write`: writes and deletes elements.
+//! - `fan_out`: runs many requests concurrently.
+//! - `text`: assembles strings that are stored as elements.
+//! - `counter`: INCR and related commands.
+//! - `score`: the encoding of sorted set scores.
+//! - `siblings`: concurrently written values.
+
+mod counter;
+mod fan_out;
+mod pages;
+mod read;
+mod score;
+mod siblings;
+mod text;
+mod write;
+
+use bytes::Bytes;
+use rkv_quorum::object::{Collection, Object, Version};
+use rkv_ring::Slot;
+use rkv_storage::StoreKey;
+
+use crate::coordinate::KeyLocation;
+use crate::keyspace::Keyspace;
+
+pub(crate) use counter::CounterQueues;
+pub use counter::IncrementResult;
+pub use pages::ElementSelection;
+pub use score::{score_bytes, score_of};
+pub use siblings::{CausalContext, MAX_SIBLINGS, Replaces, Sibling, Siblings, ending_of};
+pub use write::{Change, Changed};
+
+#[doc(hidden)]
+pub use crate::compat::collections_names::*;
+
+/// The result of a quorum read of a key and its elements.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct KeyRead {
+    /// The record stored under the key itself: a string, a tombstone or collection metadata.
+    pub head: Option<Object>,
+    /// The key's type.
+    pub what: KeyType,
+    /// The requested elements that exist, as (name, value) pairs. Range reads return them in name
+    /// hash order.
+    pub parts: Vec<(Bytes, Bytes)>,
+    /// The cursor for the next page. `None` if there are no more pages.
+    pub next: Option<u64>,
+    /// The HLC time just before the read. `None` if it was not recorded.
+    pub as_of: Option<u64>,
+}
+
+impl KeyRead {
+    /// Returns the key's expiry time in Unix milliseconds.
+    pub fn ends_ms(&self) -> Option<u64> {
+        self.head.as_ref()?.version().ends_ms()
+    }
+}
+
+/// The type of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum KeyType {
+    /// The key does not exist.
+    #[default]
+    Nothing,
+    /// A string.
+    String,
+    /// A collection with at least one element.
+    Collection(Collection),
+}
+
+impl KeyType {
+    /// Returns the name that TYPE reports.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            KeyType::Nothing => "none",
+            KeyType::String => "string",
+            KeyType::Collection(of) => of.as_str(),
+        }
+    }
+}
+
+/// Returns the location of the element `name` of a key.
+fn place_of(keyspace: &Keyspace, key: &[u8], of: Collection, name: &[u8]) -> KeyLocation {
+    let (slot, whole) = keyspace.locate(key);
+    let key = StoreKey::part(&whole, of as u8, name);
+    KeyLocation { slot, key }
+}
+
+/// Returns the location of the key's own record.
+fn place_of_key(keyspace: &Keyspace, key: &[u8]) -> KeyLocation {
+    let (slot, key): (Slot, Bytes) = keyspace.locate(key);
+    KeyLocation { slot, key }
+}
+
+/// Returns the value of an element if it is live according to `head`.
+fn living(head: &Version, part: Option<&Object>, wall_ms: u64) -> Option<Bytes> {
+    let part = part.filter(|part| head.holds(part.version(), wall_ms))?;
+    Some(part.body().clone())
+}
+
+#[cfg(test)]
+mod tests;

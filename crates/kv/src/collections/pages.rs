@@ -1,0 +1,426 @@
+//! Reads all elements of a collection, or a page of them.
+//!
+//! The coordinator queries a read quorum of owners, so that at least one has every acknowledged
+//! write. Each returns its metadata record and a range of elements. The replies are merged, and the
+//! elements are filtered by the merged metadata only at the end. A collection that is deleted and
+//! recreated during the read therefore never appears as a mix of both versions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rkv_messages::items::read_items;
+use rkv_messages::message::{Answer, Command};
+use rkv_quorum::object::{Collection, Object};
+use rkv_quorum::outcome::GetOutcome;
+use rkv_quorum::policy::{GetOptions, GetPolicy};
+use rkv_ring::NodeName;
+use rkv_ring::keyspace::Rule;
+use rkv_storage::StoreKey;
+use rkv_storage::key_encoding::after;
+use rkv_vnode::Fault;
+
+use super::{KeyRead, KeyType, living, place_of_key};
+use crate::coordinate::{KeyLocation, Reply, VnodeCommand};
+use crate::error::KvError;
+use crate::keyspace::Keyspace;
+use crate::node_core::{Done, NodeCore};
+use crate::replica::KV;
+
+/// Maximum number of elements per reply.
+const MAX_PAGE_ELEMENTS: u32 = 4_096;
+/// Maximum number of elements per reply when one live element is enough.
+const MAX_PROBE_ELEMENTS: u32 = 64;
+
+/// The elements to read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ElementSelection {
+    /// All elements. The read fails if they exceed `limits.value_bytes`.
+    All,
+    /// All element names, without values.
+    Names,
+    /// Just enough to determine whether any element exists.
+    Any,
+    /// One page of elements, in name hash order.
+    Page {
+        /// The collection type.
+        of: Collection,
+        /// The name hash at which the page starts.
+        from: u64,
+        /// The approximate number of elements.
+        most: u32,
+    },
+}
+
+/// A collection read in progress.
+struct CollectionRead {
+    keyspace: Keyspace,
+    place: KeyLocation,
+    wanted: ElementSelection,
+    from: Bytes,
+    to: Bytes,
+    n: usize,
+    r: usize,
+    until_ms: u64,
+    head: Option<Object>,
+    parts: BTreeMap<Bytes, Object>,
+    bytes: usize,
+    done: Done<Result<KeyRead, KvError>>,
+}
+
+/// The queries to the owners for one page.
+struct Round {
+    reading: Option<CollectionRead>,
+    asked: Vec<NodeName>,
+    /// Number of replica positions whose reply is still needed.
+    missing: usize,
+    in_flight: usize,
+    lists: Vec<List>,
+}
+
+/// One owner's reply.
+struct List {
+    items: Vec<(Bytes, Bytes)>,
+    /// `items` is complete up to this store key, exclusive.
+    end: Bytes,
+}
+
+impl NodeCore {
+    /// Reads the `wanted` elements of `key`, whatever its collection type.
+    pub fn parts(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        wanted: ElementSelection,
+        done: Done<Result<KeyRead, KvError>>,
+    ) {
+        let done = self.dated(done);
+        if self.allows_collections(keyspace) {
+            return self.read_parts(keyspace, key, wanted, &GetOptions::default(), done);
+        }
+        // Older members may not support the element query. Read the key's own record first to find
+        // out whether it is needed.
+        let (engine, space, name) = (self.clone(), keyspace.clone(), Bytes::copy_from_slice(key));
+        let callback = Box::new(move |got: Result<GetOutcome, KvError>| {
+            let head = match got {
+                Ok(got) => got.object,
+                Err(error) => return done(Err(error)),
+            };
+            let (version, wall_ms) = (head.as_ref().map(Object::version), engine.wall_ms());
+            let what = match version {
+                Some(version) if version.is_live(wall_ms) => KeyType::String,
+                Some(version) if version.collection_at(wall_ms).is_some() => {
+                    return engine.read_parts(&space, &name, wanted, &GetOptions::default(), done);
+                }
+                _ => KeyType::Nothing,
+            };
+            done(Ok(KeyRead {
+                head,
+                what,
+                ..KeyRead::default()
+            }));
+        });
+        self.get_record(keyspace, key, &GetOptions::default(), callback);
+    }
+
+    /// Returns whether the ring allows multi-record values in this keyspace, which implies that all
+    /// members support them.
+    pub(super) fn allows_collections(&self, keyspace: &Keyspace) -> bool {
+        let view = self.view();
+        let listed = view.ring().keyspaces.named(&keyspace.name);
+        listed.is_some_and(|(_, listed)| {
+            let has_texts = listed.properties.counters || listed.rule == Rule::Siblings;
+            listed.properties.collections || has_texts
+        })
+    }
+
+    /// Like [`NodeCore::parts`], but assumes that all members support the element query.
+    pub(super) fn read_parts(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        wanted: ElementSelection,
+        options: &GetOptions,
+        done: Done<Result<KeyRead, KvError>>,
+    ) {
+        let view = self.view();
+        let checked = self.may_read(&view, keyspace, key).and_then(|()| {
+            let ring_n = view.ring().replicas;
+            Ok(GetPolicy::new(options, &keyspace.defaults, ring_n)?)
+        });
+        let policy = match checked {
+            Ok(policy) => policy,
+            Err(error) => return done(Err(error)),
+        };
+        let place = place_of_key(keyspace, key);
+        let (from, to) = match wanted {
+            ElementSelection::Page { of, from, .. } => {
+                StoreKey::parts_from(&place.key, of as u8, from)
+            }
+            _ => StoreKey::parts_of(&place.key),
+        };
+        self.read_next_page(CollectionRead {
+            keyspace: keyspace.clone(),
+            place,
+            wanted,
+            from,
+            to,
+            n: usize::from(policy.n),
+            r: usize::from(policy.r),
+            until_ms: self.now_ms().saturating_add(policy.timeout_ms),
+            head: None,
+            parts: BTreeMap::new(),
+            bytes: 0,
+            done,
+        });
+    }
+
+    /// Requests the next page.
+    fn read_next_page(self: &Arc<Self>, reading: CollectionRead) {
+        let missing = reading.r;
+        let round = Arc::new(Mutex::new(Round {
+            reading: Some(reading),
+            asked: Vec::new(),
+            missing,
+            in_flight: 0,
+            lists: Vec::new(),
+        }));
+        self.ask_owners(&round);
+    }
+
+    /// Queries further owners until the requests in flight can complete the quorum.
+    fn ask_owners(self: &Arc<Self>, round: &Arc<Mutex<Round>>) {
+        loop {
+            let mut of = round.lock();
+            let Some(reading) = &of.reading else {
+                return;
+            };
+            let now_ms = self.now_ms();
+            let view = self.view();
+            let preflist = view.preflist(view.ring().partition_of(reading.place.slot));
+            let places = || preflist.places.iter().take(reading.n);
+            let held = |node: &NodeName| places().filter(|it| it.node == *node).count();
+            if of.missing <= of.in_flight {
+                return;
+            }
+            let next = places().find(|it| it.up && !of.asked.contains(&it.node));
+            let Some(node) = next.map(|place| place.node.clone()) else {
+                if of.in_flight == 0 {
+                    let reading = of.reading.take();
+                    drop(of);
+                    reading.into_iter().for_each(|it| self.read_later(it));
+                }
+                return;
+            };
+            let votes = held(&node);
+            let question = VnodeCommand {
+                service: KV,
+                slot: reading.place.slot,
+                ring: preflist.ring,
+                command: reading.command(),
+                body: Bytes::new(),
+                timeout_ms: reading.until_ms.saturating_sub(now_ms).max(1),
+            };
+            of.asked.push(node.clone());
+            of.in_flight += votes;
+            drop(of);
+            let (engine, round) = (self.clone(), round.clone());
+            let callback = Box::new(move |reply| engine.handle_reply(&round, votes, reply));
+            self.coordinator()
+                .ask(&node, question, self.now(), callback);
+        }
+    }
+
+    fn handle_reply(
+        self: &Arc<Self>,
+        round: &Arc<Mutex<Round>>,
+        votes: usize,
+        reply: Option<Reply>,
+    ) {
+        let mut of = round.lock();
+        of.in_flight = of.in_flight.saturating_sub(votes);
+        let Some(reading) = &of.reading else {
+            return;
+        };
+        if let Some(list) = reading.list(reply) {
+            of.lists.push(list);
+            of.missing = of.missing.saturating_sub(votes);
+        }
+        if of.missing > 0 {
+            drop(of);
+            return self.ask_owners(round);
+        }
+        let (reading, lists) = (of.reading.take(), std::mem::take(&mut of.lists));
+        drop(of);
+        if let Some(mut reading) = reading {
+            reading.take(lists);
+            self.continue_read(reading);
+        }
+    }
+
+    /// Retries on the next tick because too few owners replied. Fails the read once its deadline
+    /// has passed.
+    fn read_later(self: &Arc<Self>, reading: CollectionRead) {
+        if self.now_ms() >= reading.until_ms {
+            let why = "too few replicas replied".to_owned();
+            return (reading.done)(Err(KvError::NotListed { why }));
+        }
+        self.later(Box::new(move |engine| engine.read_next_page(reading)));
+    }
+
+    fn continue_read(self: &Arc<Self>, reading: CollectionRead) {
+        let most = self.bounds().value_bytes;
+        let is_whole = reading.from >= reading.to;
+        if reading.wanted == ElementSelection::All && reading.bytes > most {
+            let length = reading.bytes;
+            return (reading.done)(Err(KvError::Collection { length, most }));
+        }
+        if is_whole || reading.has_enough(self.wall_ms()) {
+            let floor = self.view().floors().of(reading.keyspace.id);
+            if self.host().fault() == Fault::PartsOutliveDelete {
+                return reading.end_with_all(self.wall_ms());
+            }
+            return reading.end(floor, self.wall_ms());
+        }
+        self.read_next_page(reading);
+    }
+}
+
+impl CollectionRead {
+    fn command(&self) -> Command {
+        let most = match self.wanted {
+            ElementSelection::All | ElementSelection::Names => MAX_PAGE_ELEMENTS,
+            ElementSelection::Any => MAX_PROBE_ELEMENTS,
+            ElementSelection::Page { most, .. } => most.clamp(1, MAX_PAGE_ELEMENTS),
+        };
+        Command::Parts {
+            whole: self.place.key.clone(),
+            from: Box::new(self.from.clone()),
+            to: Box::new(self.to.clone()),
+            most,
+            bare: matches!(self.wanted, ElementSelection::Names | ElementSelection::Any),
+        }
+    }
+
+    fn list(&self, reply: Option<Reply>) -> Option<List> {
+        let Reply {
+            answer: Answer::Keys { next, .. },
+            body,
+            ..
+        } = reply?
+        else {
+            return None;
+        };
+        let items = read_items(body).ok()?;
+        let end = next.unwrap_or_else(|| self.to.clone());
+        Some(List { items, end })
+    }
+
+    /// Merges the owners' replies up to the store key that all of them have covered.
+    fn take(&mut self, lists: Vec<List>) {
+        let ends = lists.iter().map(|list| &list.end);
+        let end = ends.min().cloned().unwrap_or_else(|| self.to.clone());
+        for (key, entry) in lists.into_iter().flat_map(|list| list.items) {
+            let Ok(object) = Object::decode(entry) else {
+                continue;
+            };
+            if key == self.place.key {
+                match &mut self.head {
+                    Some(head) => head.merge(&object),
+                    None => self.head = Some(object),
+                }
+            } else if key < end {
+                let bytes = key.len() + object.body().len();
+                match self.parts.get_mut(&key) {
+                    Some(part) => part.merge(&object),
+                    None => {
+                        self.bytes += bytes;
+                        self.parts.insert(key, object);
+                    }
+                }
+            }
+        }
+        // Always advance, even if a reply is faulty.
+        self.from = end.max(after(&self.from));
+    }
+
+    fn has_enough(&self, wall_ms: u64) -> bool {
+        let Some(head) = &self.head else {
+            return true;
+        };
+        let lives = |part: &&Object| head.version().holds(part.version(), wall_ms);
+        match self.wanted {
+            ElementSelection::All | ElementSelection::Names => {
+                head.version().collection_at(wall_ms).is_none()
+            }
+            ElementSelection::Any if head.version().has_value_beneath() => true,
+            ElementSelection::Any => self.parts.values().any(|part| lives(&part)),
+            ElementSelection::Page { most, .. } => {
+                self.parts.values().filter(lives).count() >= most as usize
+            }
+        }
+    }
+
+    /// A deliberately faulty variant of [`Self::end`], used to test the simulator's checks.
+    fn end_with_all(mut self, wall_ms: u64) {
+        let all = self.parts.values();
+        let oldest = all.filter_map(|part| part.version().birth()).min();
+        if let (Some(head), Some(oldest)) = (&self.head, oldest)
+            && head.version().collection().is_some()
+        {
+            self.head = Some(Object::birth(oldest.of, oldest.as_stamp(), None));
+        }
+        self.end(0, wall_ms);
+    }
+
+    fn end(self, floor: u64, wall_ms: u64) {
+        let head = self.head.and_then(|head| head.above(floor));
+        let version = head
+            .as_ref()
+            .map(|head| *head.version())
+            .unwrap_or_default();
+        let is_above = |part: &Object| part.version().above(floor).is_some();
+        let mut parts = Vec::with_capacity(self.parts.len());
+        for (key, part) in self.parts.iter().filter(|(_, part)| is_above(part)) {
+            if let Some(value) = living(&version, Some(part), wall_ms)
+                && let Some((_, _, hash, name)) = StoreKey::split_part(key)
+            {
+                parts.push((hash, name, value));
+            }
+        }
+        let next = (self.from < self.to).then(|| StoreKey::split_part(&self.from));
+        let mut next = next.flatten().map(|(_, _, hash, _)| hash);
+        // Elements with the same hash must be on the same page.
+        match (next, parts.first()) {
+            (Some(cut), Some((first, ..))) if *first < cut => {
+                parts.retain(|(hash, ..)| *hash < cut)
+            }
+            (Some(cut), _) => next = Some(cut + 1),
+            _ => {}
+        }
+        let parts: Vec<_> = parts
+            .into_iter()
+            .map(|(_, name, value)| (name, value))
+            .collect();
+        let what = match version.collection_at(wall_ms) {
+            Some(birth) if birth.of == Collection::Text => {
+                match version.has_value_beneath() || !parts.is_empty() {
+                    true => KeyType::String,
+                    false => KeyType::Nothing,
+                }
+            }
+            // An empty page with a cursor does not prove that the collection is empty.
+            Some(birth) if !parts.is_empty() || next.is_some() => KeyType::Collection(birth.of),
+            _ if version.is_live(wall_ms) => KeyType::String,
+            _ => KeyType::Nothing,
+        };
+        (self.done)(Ok(KeyRead {
+            head,
+            what,
+            parts,
+            next,
+            as_of: None,
+        }));
+    }
+}

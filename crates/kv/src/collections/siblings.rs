@@ -1,0 +1,364 @@
+//! Concurrently written values, in keyspaces with the rule `siblings`.
+//!
+//! Each value is an element of its key, named by a unique timestamp, so writes never overwrite each
+//! other. A writer passes the context of the values that it has read. Its own value is stored
+//! first, then those values are deleted. Values written concurrently remain as siblings.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkv_quorum::clock::{ParseTimestampError, Timestamp};
+use rkv_quorum::object::Collection;
+use rkv_quorum::outcome::{FINISHED, GetOutcome, PutOutcome, Replicas};
+use rkv_quorum::policy::{GetOptions, PutOptions};
+
+use super::write::partially_applied;
+use super::{Change, Changed, ElementSelection, KeyRead};
+use crate::error::KvError;
+use crate::expire::{ExpiryChange, ExpiryCondition, ExpiryOutcome};
+use crate::keyspace::Keyspace;
+use crate::metrics::Op;
+use crate::node_core::{Done, NodeCore};
+use crate::store::Write;
+
+/// Maximum number of siblings per key. Concurrent writers can exceed it.
+pub const MAX_SIBLINGS: usize = 100;
+
+/// The causal context that a get returns: the timestamps of the values read. Its text form is a
+/// comma-separated list.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct CausalContext(pub Vec<Timestamp>);
+
+impl fmt::Display for CausalContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (at, stamp) in self.0.iter().enumerate() {
+            let comma = if at > 0 { "," } else { "" };
+            write!(f, "{comma}{stamp}")?;
+        }
+        Ok(())
+    }
+}
+
+impl FromStr for CausalContext {
+    type Err = ParseTimestampError;
+
+    fn from_str(text: &str) -> Result<CausalContext, ParseTimestampError> {
+        let stamps = text.split(',').filter(|stamp| !stamp.is_empty());
+        stamps
+            .map(str::parse)
+            .collect::<Result<_, _>>()
+            .map(CausalContext)
+    }
+}
+
+/// The values that a write replaces.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Replaces {
+    /// All values that a quorum read returns at the time of the write.
+    All,
+    /// The values in this context.
+    These(CausalContext),
+}
+
+/// All values of a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Siblings {
+    /// The values, newest first.
+    pub values: Vec<Bytes>,
+    /// The context to pass to a write that replaces these values.
+    pub seen: CausalContext,
+    /// The replicas that replied.
+    pub replicas: Replicas,
+}
+
+/// A write to a key with siblings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sibling {
+    /// The new value. `None` only deletes the values in `over`.
+    pub body: Option<Bytes>,
+    /// The values to replace.
+    pub over: Replaces,
+    /// The change to the key's expiry time. `None` keeps it.
+    pub ends: Option<ExpiryChange>,
+}
+
+impl Sibling {
+    /// Converts a write and its context. Without a context, a value is added as another sibling and
+    /// a delete removes all values.
+    pub fn of(write: Write, seen: Option<CausalContext>) -> Sibling {
+        let (body, ends) = match write {
+            Write::Value { body, at_ms } => {
+                let ends = at_ms.map(|at_ms| ending_of(Some(at_ms)));
+                (Some(body), ends)
+            }
+            Write::ValueKeepingDeadline { body } => (Some(body), None),
+            Write::Delete => (None, None),
+        };
+        let over = match seen {
+            None if body.is_none() => Replaces::All,
+            seen => Replaces::These(seen.unwrap_or_default()),
+        };
+        Sibling { body, over, ends }
+    }
+}
+
+/// Decodes the timestamp in an element name.
+fn stamp_of(name: &[u8]) -> Option<Timestamp> {
+    name.try_into().ok().map(Timestamp::decode)
+}
+
+/// Returns the newest sibling.
+pub(super) fn latest(held: &KeyRead) -> Option<&Bytes> {
+    let last = held.parts.iter().max_by_key(|(name, _)| name);
+    last.map(|(_, value)| value)
+}
+
+impl NodeCore {
+    /// Reads all values of a key.
+    pub fn get_siblings(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        options: &GetOptions,
+        done: Done<Result<Siblings, KvError>>,
+    ) {
+        let callback = move |read: Result<(GetOutcome, Option<KeyRead>), KvError>| {
+            done(read.map(|(got, held)| {
+                let mut parts = held.map(|held| held.parts).unwrap_or_default();
+                parts.sort_by(|(one, _), (other, _)| other.cmp(one));
+                Siblings {
+                    seen: CausalContext(
+                        parts
+                            .iter()
+                            .filter_map(|(name, _)| stamp_of(name))
+                            .collect(),
+                    ),
+                    values: parts.into_iter().map(|(_, value)| value).collect(),
+                    replicas: got.replicas,
+                }
+            }));
+        };
+        self.get_with_parts(keyspace, key, options, Box::new(callback));
+    }
+
+    /// Executes a write without a context, which replaces all values that a quorum read returns.
+    pub(crate) fn put_over_all(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        write: Write,
+        options: &PutOptions,
+        done: Done<Result<PutOutcome, KvError>>,
+    ) {
+        let ends = match &write {
+            Write::Value { at_ms, .. } => {
+                let usual = keyspace.ends_ms(self.wall_ms());
+                Some(ending_of(at_ms.or(usual)))
+            }
+            _ => None,
+        };
+        let sibling = Sibling {
+            over: Replaces::All,
+            ends,
+            ..Sibling::of(write, None)
+        };
+        self.put_sibling(keyspace, key, sibling, options, done);
+    }
+
+    /// Writes a value and deletes the values that it replaces. The timestamp in the outcome
+    /// identifies the new value.
+    pub fn put_sibling(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        sibling: Sibling,
+        options: &PutOptions,
+        done: Done<Result<PutOutcome, KvError>>,
+    ) {
+        let (view, length) = (self.view(), sibling.body.as_ref().map_or(0, Bytes::len));
+        if let Err(error) = self.may_write(&view, keyspace, key, length) {
+            return self.reject(Op::Put, error, done);
+        }
+        let timeout_ms = options.timeout_ms.unwrap_or(keyspace.defaults.timeout_ms);
+        let writing = SiblingWrite {
+            keyspace: keyspace.clone(),
+            key: Bytes::copy_from_slice(key),
+            sibling,
+            options: *options,
+            until_ms: self.now_ms().saturating_add(timeout_ms),
+            done,
+        };
+        let read = GetOptions {
+            n: options.n,
+            timeout_ms: Some(timeout_ms),
+            ..GetOptions::default()
+        };
+        let engine = self.clone();
+        let callback = Box::new(move |held: Result<KeyRead, KvError>| match held {
+            Ok(held) => engine.add_sibling(writing, held),
+            Err(error) => (writing.done)(Err(error)),
+        });
+        self.read_parts(keyspace, key, ElementSelection::Names, &read, callback);
+    }
+
+    fn add_sibling(self: &Arc<Self>, mut writing: SiblingWrite, held: KeyRead) {
+        let is_idle = |ending: &ExpiryChange| ending.at_ms.is_none() && held.ends_ms().is_none();
+        writing.sibling.ends = writing.sibling.ends.filter(|ending| !is_idle(ending));
+        let over: Vec<Bytes> = match &writing.sibling.over {
+            Replaces::All => held.parts.iter().map(|(name, _)| name.clone()).collect(),
+            Replaces::These(CausalContext(stamps)) => {
+                let name = |stamp: &Timestamp| Bytes::copy_from_slice(&stamp.encode());
+                stamps.iter().map(name).collect()
+            }
+        };
+        let Some(body) = writing.sibling.body.clone() else {
+            return self.delete_replaced(writing, (held, over), None);
+        };
+        let stays = held.parts.iter().filter(|(name, _)| !over.contains(name));
+        if stays.count() >= MAX_SIBLINGS {
+            return (writing.done)(Err(KvError::Siblings));
+        }
+        let newest = held
+            .parts
+            .iter()
+            .filter_map(|(name, _)| stamp_of(name))
+            .max();
+        let stamp = match self.next_stamp_above(newest) {
+            Ok(stamp) => stamp,
+            Err(error) => return (writing.done)(Err(error)),
+        };
+        let change = Change {
+            of: Collection::Text,
+            parts: vec![(Bytes::copy_from_slice(&stamp.encode()), Some(body))],
+        };
+        let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
+        let (options, engine, before) = (writing.options_now(self), self.clone(), held.clone());
+        let callback = Box::new(move |changed: Result<Changed, KvError>| match changed {
+            Ok(Changed::Written { replicas }) => {
+                let put = PutOutcome {
+                    reason: FINISHED,
+                    stamp,
+                    replicas,
+                };
+                engine.delete_replaced(writing, (before, over), Some(put));
+            }
+            Ok(Changed::OtherType) => (writing.done)(Err(KvError::Siblings)),
+            Err(error) => (writing.done)(Err(error)),
+        });
+        self.change_parts(&keyspace, &key, (change, held), &options, callback);
+    }
+
+    /// Deletes the replaced values. This runs after the new value is stored, so the key is never
+    /// empty in between.
+    fn delete_replaced(
+        self: &Arc<Self>,
+        writing: SiblingWrite,
+        (held, over): (KeyRead, Vec<Bytes>),
+        put: Option<PutOutcome>,
+    ) {
+        if over.is_empty() {
+            return match put {
+                Some(put) => self.update_expiry(writing, put),
+                None => self.finish_empty_delete(writing),
+            };
+        }
+        let change = Change {
+            of: Collection::Text,
+            parts: over.into_iter().map(|name| (name, None)).collect(),
+        };
+        let (engine, stamp) = (self.clone(), self.next_stamp());
+        let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
+        let options = writing.options_now(self);
+        let callback = Box::new(
+            move |changed: Result<Changed, KvError>| match (changed, put) {
+                (Ok(_), Some(put)) => engine.update_expiry(writing, put),
+                (Ok(Changed::Written { replicas }), None) if replicas.is_empty() => {
+                    engine.finish_empty_delete(writing);
+                }
+                (Ok(Changed::Written { replicas }), None) => {
+                    let reason = FINISHED;
+                    (writing.done)(Ok(PutOutcome {
+                        reason,
+                        stamp,
+                        replicas,
+                    }));
+                }
+                (Ok(Changed::OtherType), None) => (writing.done)(Err(KvError::Siblings)),
+                // The new value is stored, but the replaced ones may remain.
+                (Err(error), Some(_)) => (writing.done)(Err(partially_applied(&error))),
+                (Err(error), _) => (writing.done)(Err(error)),
+            },
+        );
+        self.change_parts(&keyspace, &key, (change, held), &options, callback);
+    }
+
+    /// Completes a delete that has nothing to remove. A quorum read supplies the list of replicas
+    /// for the outcome.
+    fn finish_empty_delete(&self, writing: SiblingWrite) {
+        let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
+        let (options, stamp) = (writing.options_now(self), self.next_stamp());
+        let read = GetOptions {
+            n: options.n,
+            timeout_ms: options.timeout_ms,
+            ..GetOptions::default()
+        };
+        let callback = Box::new(move |got: Result<GetOutcome, KvError>| {
+            (writing.done)(got.map(|got| PutOutcome {
+                reason: got.reason,
+                stamp,
+                replicas: got.replicas,
+            }));
+        });
+        self.get_record(&keyspace, &key, &read, callback);
+    }
+
+    fn update_expiry(self: &Arc<Self>, writing: SiblingWrite, put: PutOutcome) {
+        let Some(ending) = writing.sibling.ends else {
+            return (writing.done)(Ok(put));
+        };
+        let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
+        let options = writing.options_now(self);
+        let callback = Box::new(move |ended: Result<ExpiryOutcome, KvError>| {
+            let callback = ended.map(|_| put);
+            (writing.done)(callback.map_err(|error| partially_applied(&error)));
+        });
+        self.end(&keyspace, &key, ending, &options, callback);
+    }
+}
+
+/// A sibling write in progress.
+struct SiblingWrite {
+    keyspace: Keyspace,
+    key: Bytes,
+    sibling: Sibling,
+    options: PutOptions,
+    until_ms: u64,
+    done: Done<Result<PutOutcome, KvError>>,
+}
+
+impl SiblingWrite {
+    /// Returns the options with the remaining time as their timeout.
+    fn options_now(&self, engine: &NodeCore) -> PutOptions {
+        let left_ms = self.until_ms.saturating_sub(engine.now_ms());
+        PutOptions {
+            timeout_ms: Some(left_ms.max(1)),
+            ..self.options
+        }
+    }
+}
+
+/// Returns the expiry change of a plain write: sets `at_ms`, or removes an existing expiry if it is
+/// `None`.
+pub fn ending_of(at_ms: Option<u64>) -> ExpiryChange {
+    let when = match at_ms {
+        Some(_) => ExpiryCondition::Always,
+        None => ExpiryCondition::Set,
+    };
+    ExpiryChange { at_ms, when }
+}
+
+#[cfg(test)]
+#[path = "siblings_tests.rs"]
+mod tests;

@@ -1,0 +1,421 @@
+//! Writes and deletes elements: HSET, SADD, ZADD and the corresponding removals.
+//!
+//! Each element write carries the collection version that a quorum read returned. If no version is
+//! live, a new one is created first. A replica that knows the version to be deleted rejects the
+//! write, and the coordinator reads the key again. Each element is a separate put, so a command
+//! that writes several is not atomic.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkv_quorum::clock::Timestamp;
+use rkv_quorum::object::{Collection, CollectionVersion, Object, Version, WriteVersion};
+use rkv_quorum::outcome::{ErrorKind, GetOutcome, PutOutcome, QuorumError, Replicas};
+use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy};
+use rkv_quorum::put::WriteOp;
+use rkv_ring::cluster::{AdminReply, AdminRequest};
+use rkv_ring::keyspace::Settings;
+use rkv_ring::{AdminError, KeyspaceChange};
+
+use super::fan_out::fan_out;
+use super::{KeyRead, KeyType, place_of, place_of_key};
+use crate::error::KvError;
+use crate::expire::{ExpiryChange, ExpiryCondition};
+use crate::keyspace::Keyspace;
+use crate::metrics::Op;
+use crate::node_core::{Done, NodeCore};
+
+/// Maximum number of retries when the collection is deleted during a write.
+const MAX_RETRIES: u8 = 4;
+
+/// A set of element writes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Change {
+    /// The collection's type.
+    pub of: Collection,
+    /// Element names and their new values. `None` deletes the element.
+    pub parts: Vec<(Bytes, Option<Bytes>)>,
+}
+
+/// The result of a [`Change`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Changed {
+    /// The change was written, or there was nothing to delete.
+    Written {
+        /// The replicas that had stored each record when it was acknowledged.
+        replicas: Replicas,
+    },
+    /// The key has another type.
+    OtherType,
+}
+
+/// A change in progress.
+struct ElementWrite {
+    keyspace: Keyspace,
+    key: Bytes,
+    change: Change,
+    policy: PutPolicy,
+    until_ms: u64,
+    tries: u8,
+    /// The HLC time at which the key was read; see [`KeyRead::as_of`].
+    as_of: Option<u64>,
+    /// Set if some elements may have been written.
+    has_begun: bool,
+    replicas: Replicas,
+    done: Done<Result<Changed, KvError>>,
+}
+
+impl NodeCore {
+    /// Applies `change` to a key. `held` is the result of a preceding read of that key.
+    pub fn change_parts(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        (change, held): (Change, KeyRead),
+        options: &PutOptions,
+        done: Done<Result<Changed, KvError>>,
+    ) {
+        let bounds = self.bounds();
+        let values = change.parts.iter().filter_map(|(_, value)| value.as_ref());
+        let length = values.map(Bytes::len).max().unwrap_or(0);
+        let name = change.parts.iter().map(|(name, _)| name.len()).max();
+        let view = self.view();
+        let checked = self.may_write(&view, keyspace, key, length).and_then(|()| {
+            let ring_n = view.ring().replicas;
+            let is_alone = view.ring().members.len() == 1;
+            match name.filter(|length| *length > bounds.key_bytes) {
+                // The join would lose the elements, or move them to members that do not support
+                // them.
+                _ if self.joins() && is_alone => Err(KvError::Joins(keyspace.name.clone())),
+                Some(length) => Err(KvError::Key {
+                    length,
+                    most: bounds.key_bytes,
+                }),
+                None => Ok(PutPolicy::new(options, &keyspace.defaults, ring_n)?),
+            }
+        });
+        let policy = match checked {
+            Ok(policy) => policy,
+            Err(error) => return self.reject(Op::Put, error, done),
+        };
+        let writing = ElementWrite {
+            keyspace: keyspace.clone(),
+            key: Bytes::copy_from_slice(key),
+            change,
+            policy,
+            until_ms: self.now_ms().saturating_add(policy.timeout_ms),
+            tries: 0,
+            as_of: held.as_of,
+            has_begun: false,
+            replicas: Replicas::new(),
+            done,
+        };
+        let head = held.head.as_ref().map(|head| *head.version());
+        self.write_under(writing, head.unwrap_or_default(), held.what);
+    }
+
+    /// Chooses the collection version for the elements, then writes them.
+    fn write_under(self: &Arc<Self>, writing: ElementWrite, head: Version, what: KeyType) {
+        let of = writing.change.of;
+        let under = match head.under(of, self.wall_ms()) {
+            WriteVersion::Other if what == KeyType::Nothing => WriteVersion::New(head.all_seen()),
+            // A replica knows that this version is deleted, or has reaped the key. Create a newer
+            // version.
+            WriteVersion::Birth(_) if writing.tries > 0 => WriteVersion::New(head.stamp()),
+            under => under,
+        };
+        let deletes = !writing.has_values();
+        let lives = head.collection_at(self.wall_ms());
+        let lives = lives.is_some_and(|birth| birth.of == of);
+        match under {
+            WriteVersion::Other => (writing.done)(Ok(Changed::OtherType)),
+            _ if deletes && !lives => writing.end(),
+            // Deletions carry a fresh version, so that a replica that has missed writes does not
+            // reject them as obsolete.
+            _ if deletes => match self.next_stamp_above(head.all_seen()) {
+                Ok(Timestamp { time, .. }) => {
+                    let writing = ElementWrite {
+                        as_of: Some(time),
+                        ..writing
+                    };
+                    self.write_parts(writing, CollectionVersion { time, of });
+                }
+                Err(error) => self.reject(Op::Put, error, writing.done),
+            },
+            WriteVersion::Birth(birth) => self.write_parts(writing, birth),
+            WriteVersion::New(floor) => self.begin_collection(writing, (head, floor)),
+        }
+    }
+
+    /// Creates a collection. If necessary, first enables collections in the ring, which requires
+    /// all members to support them.
+    fn begin_collection(
+        self: &Arc<Self>,
+        writing: ElementWrite,
+        (head, floor): (Version, Option<Timestamp>),
+    ) {
+        // Check the property, not the ring's version: the feature that raised the version may be
+        // removed again.
+        if !self.allows_collections(&writing.keyspace) {
+            let change = KeyspaceChange::Set {
+                name: writing.keyspace.name.clone(),
+                settings: Settings::of(&[("collections", "true")]),
+            };
+            let engine = self.clone();
+            let then = Box::new(move |result: Result<AdminReply, AdminError>| match result {
+                Ok(_) => engine.write_birth(writing, (head, floor)),
+                Err(refusal) => {
+                    let why = refusal.message();
+                    engine.reject(Op::Put, KvError::NoCollections { why }, writing.done);
+                }
+            });
+            return self.admin(AdminRequest::Keyspace(change), then);
+        }
+        self.write_birth(writing, (head, floor));
+    }
+
+    fn write_birth(
+        self: &Arc<Self>,
+        mut writing: ElementWrite,
+        (head, floor): (Version, Option<Timestamp>),
+    ) {
+        let of = writing.change.of;
+        let stamp = match self.next_stamp_above(head.all_seen()) {
+            Ok(stamp) => stamp,
+            Err(error) => return self.reject(Op::Put, error, writing.done),
+        };
+        let place = place_of_key(&writing.keyspace, &writing.key);
+        let (policy, engine) = (writing.policy_now(self), self.clone());
+        let callback = Box::new(move |put: Result<PutOutcome, KvError>| match put {
+            Ok(put) => {
+                let time = put.stamp.time;
+                writing.replicas.extend(put.replicas);
+                writing.as_of = Some(time);
+                engine.write_parts(writing, CollectionVersion { time, of });
+            }
+            Err(error) => (writing.done)(Err(error)),
+        });
+        self.start_put_at(
+            place,
+            (WriteOp::Birth { of, floor }, stamp),
+            policy,
+            callback,
+        );
+    }
+
+    fn write_parts(self: &Arc<Self>, mut writing: ElementWrite, birth: CollectionVersion) {
+        let (space, key) = (writing.keyspace.clone(), writing.key.clone());
+        let (policy, of) = (writing.policy_now(self), writing.change.of);
+        let as_of = writing.as_of;
+        let put = move |engine: &Arc<NodeCore>, (name, body): (Bytes, Option<Bytes>), done| {
+            let stamp = match engine.stamp_of_part(birth, as_of) {
+                Ok(stamp) => stamp,
+                Err(error) => return engine.reject(Op::Put, error, done),
+            };
+            let place = place_of(&space, &key, of, &name);
+            let draft = WriteOp::Part { birth, body };
+            engine.start_put_at(place, (draft, stamp), policy, done);
+        };
+        let engine = self.clone();
+        let parts = writing.change.parts.clone();
+        let callback = move |results: Vec<Result<PutOutcome, KvError>>| {
+            let (all, mut failed) = (results.len(), Vec::new());
+            for result in results {
+                match result {
+                    Ok(put) => writing.replicas.extend(put.replicas),
+                    Err(error) => failed.push(error),
+                }
+            }
+            writing.has_begun |=
+                failed.len() < all || failed.iter().any(KvError::was_maybe_applied);
+            match failed.into_iter().next() {
+                None => engine.written(writing),
+                Some(error) => engine.try_again(writing, error),
+            }
+        };
+        fan_out(self, parts, Box::new(put), Box::new(callback));
+    }
+
+    /// Updates the key's expiry time after all elements have been written.
+    fn written(self: &Arc<Self>, writing: ElementWrite) {
+        let has_values = writing.has_values();
+        let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
+        let callback: Done<Result<(), KvError>> = Box::new(move |ended| match ended {
+            Ok(()) => writing.end(),
+            Err(error) => (writing.done)(Err(partially_applied(&error))),
+        });
+        match keyspace.ends_ms(self.wall_ms()) {
+            // The keyspace's default TTL applies to a collection from its first element on.
+            Some(at_ms) if has_values => {
+                let ending = ExpiryChange {
+                    at_ms: Some(at_ms),
+                    when: ExpiryCondition::Unset,
+                };
+                let callback = Box::new(move |ended: Result<_, KvError>| callback(ended.map(drop)));
+                self.end(&keyspace, &key, ending, &PutOptions::default(), callback);
+            }
+            _ if has_values => callback(Ok(())),
+            _ => self.clear_expiry_if_empty(&keyspace, &key, callback),
+        }
+    }
+
+    /// Clears the expiry time if the collection is now empty, because the next element starts a new
+    /// collection.
+    fn clear_expiry_if_empty(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        done: Done<Result<(), KvError>>,
+    ) {
+        let (engine, space, name) = (self.clone(), keyspace.clone(), Bytes::copy_from_slice(key));
+        let looked = Box::new(move |got: Result<GetOutcome, KvError>| {
+            let object = match got {
+                Ok(got) => got.object,
+                Err(error) => return done(Err(error)),
+            };
+            let ends = |object: &Object| object.version().ends_ms().is_some();
+            let of = |object: &Object| object.version().collection_at(engine.wall_ms());
+            let Some(object) = object.filter(ends) else {
+                return done(Ok(()));
+            };
+            let Some(birth) = of(&object) else {
+                return done(Ok(()));
+            };
+            let (again, of) = (engine.clone(), (space.clone(), name.clone()));
+            let held = object.clone();
+            let callback = Box::new(move |what: Result<KeyType, KvError>| match what {
+                Ok(KeyType::Nothing) => again.clear_expiry(&of.0, &of.1, (object, birth), done),
+                Ok(_) => done(Ok(())),
+                Err(error) => done(Err(error)),
+            });
+            engine.what(&space, &name, Some(&held), callback);
+        });
+        self.get_record(keyspace, key, &GetOptions::default(), looked);
+    }
+
+    fn clear_expiry(
+        &self,
+        keyspace: &Keyspace,
+        key: &[u8],
+        (value, birth): (Object, CollectionVersion),
+        done: Done<Result<(), KvError>>,
+    ) {
+        let ring_n = self.view().ring().replicas;
+        let policy = PutPolicy::new(&PutOptions::default(), &keyspace.defaults, ring_n);
+        let stamp = self.next_stamp_above(Some(Timestamp::last_of(value.version().newest())));
+        let (policy, stamp) = match policy
+            .map_err(KvError::from)
+            .and_then(|it| Ok((it, stamp?)))
+        {
+            Ok(both) => both,
+            Err(error) => return done(Err(error)),
+        };
+        let draft = WriteOp::Deadline {
+            at_ms: None,
+            of: birth.as_stamp(),
+            value,
+        };
+        let callback = Box::new(move |put: Result<PutOutcome, KvError>| done(put.map(drop)));
+        self.start_put(keyspace, key, (draft, stamp), policy, callback);
+    }
+
+    /// Reads the key again and retries if replicas may have rejected the collection version as
+    /// deleted. Fails the change otherwise.
+    fn try_again(self: &Arc<Self>, mut writing: ElementWrite, error: KvError) {
+        let is_refused =
+            matches!(&error, KvError::Quorum(error) if error.kind == ErrorKind::QuorumNotMet);
+        if !is_refused || writing.tries >= MAX_RETRIES || self.now_ms() >= writing.until_ms {
+            let error = writing.qualify_error(error);
+            return (writing.done)(Err(error));
+        }
+        writing.tries += 1;
+        writing.as_of = Some(self.clock().reading(self.wall_ms()));
+        let (space, key) = (writing.keyspace.clone(), writing.key.clone());
+        let engine = self.clone();
+        let callback = Box::new(move |got: Result<GetOutcome, KvError>| match got {
+            Ok(got) => {
+                let object = got.object;
+                let head = object.as_ref().map(|head| *head.version());
+                let again = engine.clone();
+                let (space, key) = (writing.keyspace.clone(), writing.key.clone());
+                let callback = Box::new(move |what: Result<KeyType, KvError>| match what {
+                    Ok(what) => again.write_under(writing, head.unwrap_or_default(), what),
+                    Err(error) => (writing.done)(Err(error)),
+                });
+                engine.what(&space, &key, object.as_ref(), callback);
+            }
+            Err(_) => (writing.done)(Err(error)),
+        });
+        self.get_record(&space, &key, &GetOptions::default(), callback);
+    }
+
+    /// Returns the timestamp for an element, based on the time at which its key was read. The
+    /// collection may have been deleted since, and an element of the deleted version must not
+    /// overwrite one that was written afterwards.
+    fn stamp_of_part(
+        &self,
+        birth: CollectionVersion,
+        as_of: Option<u64>,
+    ) -> Result<Timestamp, KvError> {
+        let Some(as_of) = as_of else {
+            return self.next_stamp_above(Some(Timestamp::last_of(birth.time)));
+        };
+        self.clock_agrees()?;
+        let before = birth.time.max(as_of.saturating_sub(1));
+        Ok(self.clock().after(&Timestamp::last_of(before)))
+    }
+
+    /// Returns a timestamp for a new write that is above `seen`. Fails if this node's clock has
+    /// drifted.
+    pub(crate) fn next_stamp_above(&self, seen: Option<Timestamp>) -> Result<Timestamp, KvError> {
+        self.clock_agrees()?;
+        let now = self.stamp(&self.host().view_now());
+        Ok(match seen.filter(|seen| seen.time >= now.time) {
+            Some(seen) => self.clock().after(&Timestamp::last_of(seen.time)),
+            None => now,
+        })
+    }
+}
+
+/// Converts the error of a follow-up step into "may have been applied", because the elements have
+/// already been written.
+pub(super) fn partially_applied(error: &KvError) -> KvError {
+    let (kind, counted) = match error {
+        KvError::Quorum(error) => (error.kind, (error.got, error.needed)),
+        _ => (ErrorKind::Timeout, (0, 1)),
+    };
+    QuorumError::of_put(kind, counted, true).into()
+}
+
+impl ElementWrite {
+    fn end(self) {
+        let replicas = self.replicas;
+        (self.done)(Ok(Changed::Written { replicas }));
+    }
+
+    fn has_values(&self) -> bool {
+        let mut parts = self.change.parts.iter();
+        parts.any(|(_, value)| value.is_some())
+    }
+
+    /// Returns the policy with the remaining time as its timeout.
+    fn policy_now(&self, engine: &NodeCore) -> PutPolicy {
+        PutPolicy {
+            timeout_ms: self.until_ms.saturating_sub(engine.now_ms()),
+            ..self.policy
+        }
+    }
+
+    /// Marks `error` as "may have been applied" if other elements of the change may have been
+    /// written.
+    fn qualify_error(&self, error: KvError) -> KvError {
+        match error {
+            KvError::Quorum(mut error) if self.has_begun && !error.maybe_applied => {
+                error.maybe_applied = true;
+                error.message = format!("{}; other elements may have been written", error.message);
+                KvError::Quorum(error)
+            }
+            error => error,
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! EXPIRE and PERSIST: changes a key's expiry time without rewriting its value.
+//!
+//! The coordinator reads the version with a quorum, then writes only an expiry time that is bound
+//! to the value it read. A value written in the meantime is therefore unaffected. The expiry time
+//! of a collection covers every version of it that was created earlier.
+
+use std::sync::Arc;
+
+use rkv_quorum::clock::Timestamp;
+use rkv_quorum::object::{Object, Version};
+use rkv_quorum::outcome::{GetOutcome, PutOutcome};
+use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy};
+use rkv_quorum::put::WriteOp;
+use rkv_vnode::Fault;
+
+use crate::collections::KeyType;
+use crate::error::KvError;
+use crate::keyspace::{Keyspace, StringMode};
+use crate::metrics::Op;
+use crate::node_core::{Done, NodeCore};
+
+#[doc(hidden)]
+pub use crate::compat::expire_names::*;
+
+/// A change to a key's expiry time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ExpiryChange {
+    /// The new expiry time in Unix milliseconds. A time in the past deletes the key, and `None`
+    /// removes the expiry.
+    pub at_ms: Option<u64>,
+    /// The condition under which the change applies.
+    pub when: ExpiryCondition,
+}
+
+/// A condition for changing an expiry time. It is checked against the version that was read, so it
+/// is not atomic with the write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ExpiryCondition {
+    /// Unconditionally.
+    #[default]
+    Always,
+    /// Only if the key has no expiry (`NX`).
+    Unset,
+    /// Only if the key has an expiry (`XX`).
+    Set,
+    /// Only if the key has an expiry and the new one is later (`GT`).
+    Later,
+    /// Only if the key has no expiry or the new one is earlier (`LT`).
+    Sooner,
+    /// Only if the key has an expiry and the new one is earlier (`XX LT`).
+    SetAndSooner,
+}
+
+impl ExpiryCondition {
+    /// Returns whether the expiry time `new` may replace `old`.
+    pub fn admits(self, old: Option<u64>, new: Option<u64>) -> bool {
+        let last = |at: Option<u64>| at.unwrap_or(u64::MAX);
+        match self {
+            ExpiryCondition::Always => true,
+            ExpiryCondition::Unset => old.is_none(),
+            ExpiryCondition::Set => old.is_some(),
+            ExpiryCondition::Later => old.is_some() && last(new) > last(old),
+            ExpiryCondition::Sooner => last(new) < last(old),
+            ExpiryCondition::SetAndSooner => old.is_some() && last(new) < last(old),
+        }
+    }
+}
+
+/// The result of an expiry change.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ExpiryOutcome {
+    /// The object before the change. `None` if the key did not exist.
+    pub object: Option<Object>,
+    /// The outcome of the write. `None` if the key did not exist or the condition did not hold.
+    pub put: Option<PutOutcome>,
+}
+
+impl NodeCore {
+    /// Reads `key` and changes its expiry time if the key exists and the condition holds.
+    pub fn end(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        ending: ExpiryChange,
+        options: &PutOptions,
+        done: Done<Result<ExpiryOutcome, KvError>>,
+    ) {
+        self.end_if(keyspace, key, (ending, |_| true), options, done);
+    }
+
+    /// Like [`NodeCore::end`], but changes only strings.
+    pub fn end_string(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        ending: ExpiryChange,
+        options: &PutOptions,
+        done: Done<Result<ExpiryOutcome, KvError>>,
+    ) {
+        let is_string =
+            |object: &Object| object.version().is_text() || object.version().collection().is_none();
+        if keyspace.strings == StringMode::Whole {
+            return self.end_if(keyspace, key, (ending, is_string), options, done);
+        }
+        // The caller needs the assembled string, not just the record that carries the expiry.
+        let (engine, space, name, options) =
+            (self.clone(), keyspace.clone(), key.to_vec(), *options);
+        let and_end = Box::new(move |got: Result<GetOutcome, KvError>| {
+            let read = match got {
+                Ok(got) => got.object,
+                Err(error) => return done(Err(error)),
+            };
+            let callback = Box::new(move |ended: Result<ExpiryOutcome, KvError>| {
+                done(ended.map(|ended| ExpiryOutcome {
+                    object: ended.object.and(read),
+                    ..ended
+                }));
+            });
+            engine.end_if(&space, &name, (ending, is_string), &options, callback);
+        });
+        self.get(keyspace, key, &GetOptions::default(), and_end);
+    }
+
+    fn end_if(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        (ending, is_wanted): (ExpiryChange, fn(&Object) -> bool),
+        options: &PutOptions,
+        done: Done<Result<ExpiryOutcome, KvError>>,
+    ) {
+        let view = self.view();
+        let checked = self.may_write(&view, keyspace, key, 0).and_then(|()| {
+            let ring_n = view.ring().replicas;
+            Ok(PutPolicy::new(options, &keyspace.defaults, ring_n)?)
+        });
+        let policy = match checked {
+            Ok(policy) => policy,
+            Err(error) => return self.reject(Op::Put, error, done),
+        };
+        let read = GetOptions {
+            n: Some(u32::from(policy.n)),
+            timeout_ms: Some(policy.timeout_ms),
+            ..GetOptions::default()
+        };
+        let until_ms = self.now_ms().saturating_add(policy.timeout_ms);
+        let (engine, space, name) = (self.clone(), keyspace.clone(), key.to_vec());
+        let and_write = Box::new(move |read: Result<Option<Object>, KvError>| {
+            let object = match read {
+                Ok(object) => object,
+                Err(error) => return done(Err(error)),
+            };
+            let wanted = object.as_ref().filter(|object| is_wanted(object));
+            let admitted = wanted.and_then(|object| {
+                let of = object.version().ending()?;
+                let admits = ending.when.admits(object.version().ends_ms(), ending.at_ms);
+                admits.then(|| (engine.draft(object, of, ending.at_ms), object.version()))
+            });
+            let Some((draft, version)) = admitted else {
+                return done(Ok(ExpiryOutcome { object, put: None }));
+            };
+            if let Err(error) = engine.clock_agrees() {
+                return engine.reject(Op::Put, error, done);
+            }
+            let stamp = engine.stamp_above(version);
+            // The read has used part of the timeout.
+            let left_ms = until_ms.saturating_sub(engine.now_ms());
+            let policy = PutPolicy {
+                timeout_ms: left_ms,
+                ..policy
+            };
+            let callback = Box::new(move |put: Result<PutOutcome, KvError>| {
+                done(put.map(|put| ExpiryOutcome {
+                    object,
+                    put: Some(put),
+                }));
+            });
+            engine.start_put(&space, &name, (draft, stamp), policy, callback);
+        });
+        self.get_living(keyspace, key, &read, and_write);
+    }
+
+    /// Reads a key's object. The result is `None` if the key does not exist.
+    fn get_living(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        options: &GetOptions,
+        done: Done<Result<Option<Object>, KvError>>,
+    ) {
+        let (engine, space, name) = (self.clone(), keyspace.clone(), key.to_vec());
+        let looked = Box::new(move |got: Result<GetOutcome, KvError>| {
+            let object = match got {
+                Ok(got) => got.object,
+                Err(error) => return done(Err(error)),
+            };
+            let held = object.clone();
+            let callback = Box::new(move |what: Result<KeyType, KvError>| {
+                done(what.map(|what| object.filter(|_| what != KeyType::Nothing)));
+            });
+            engine.what(&space, &name, held.as_ref(), callback);
+        });
+        self.get_record(keyspace, key, options, looked);
+    }
+
+    fn draft(&self, object: &Object, of: Timestamp, at_ms: Option<u64>) -> WriteOp {
+        if self.host().fault() == Fault::ExpireRewritesValue {
+            let body = object.body().clone();
+            return WriteOp::Value { body, at_ms };
+        }
+        let value = object.clone();
+        WriteOp::Deadline { at_ms, of, value }
+    }
+
+    /// Returns a timestamp above the stored expiry's timestamp and above the collection version.
+    /// Replicas would otherwise reject the write of a coordinator whose clock is behind.
+    fn stamp_above(&self, version: &Version) -> Timestamp {
+        let now = self.stamp(&self.host().view_now());
+        let held = version.deadline().map(|held| held.stamp);
+        let born = version
+            .collection()
+            .map(|birth| Timestamp::last_of(birth.time));
+        match held.max(born).filter(|held| *held >= now) {
+            Some(held) => self.clock().after(&held),
+            None => now,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conditions_treat_missing_expiry_as_infinite() {
+        let (none, soon, late) = (None, Some(5), Some(9));
+        let admitted = |when: ExpiryCondition| {
+            let pairs = [(none, soon), (soon, late), (late, soon), (soon, soon)];
+            pairs.map(|(old, new)| when.admits(old, new))
+        };
+        assert_eq!(admitted(ExpiryCondition::Always), [true; 4]);
+        assert_eq!(
+            admitted(ExpiryCondition::Unset),
+            [true, false, false, false]
+        );
+        assert_eq!(admitted(ExpiryCondition::Set), [false, true, true, true]);
+        assert_eq!(
+            admitted(ExpiryCondition::Later),
+            [false, true, false, false]
+        );
+        assert_eq!(
+            admitted(ExpiryCondition::Sooner),
+            [true, false, true, false]
+        );
+        assert_eq!(
+            admitted(ExpiryCondition::SetAndSooner),
+            [false, false, true, false]
+        );
+        assert!(
+            ExpiryCondition::Set.admits(soon, none) && !ExpiryCondition::Set.admits(none, none)
+        );
+    }
+}

@@ -1,0 +1,611 @@
+//! Anti-entropy: compares two replicas of a partition and sends the missing entries.
+//!
+//! The initiator finds the slot spans that differ ([`crate::merkle_diff`]) and scans its entries in
+//! those spans in key order. For each key range it sends the digests of its entries. The responder
+//! ([`crate::range_diff`]) replies with the entries it needs and, in a two-way exchange, includes
+//! the entries that the initiator needs. Missing entries are sent, merged and synced before the
+//! scan continues. Every step is a merge, so concurrent writes and repeated steps are safe.
+//!
+//! ```text
+//! initiator                          responder
+//! AskSums (range hashes)      --->
+//!                             <---   SumsAre (spans that differ)
+//! Compare (entry digests)     --->
+//!                             <---   Compared (positions it needs, its own entries)
+//! Fill (missing entries)      --->
+//!                             <---   Filled (after sync)
+//! ```
+//!
+//! A one-way exchange proves that an owner has all entries of a replica that is about to be
+//! dropped. Spans with equal hashes can be skipped, because the responder reports hashes only for
+//! synced data. A two-way exchange rebuilds a replica that lost its data and repairs the effects of
+//! lost messages. When a handoff resumes, the missing entries are sent through its session.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use rkv_messages::items::ItemsWriter;
+use rkv_messages::message::{Answer, Message, RequestId, SpanHash, VnodeId};
+use rkv_ring::NodeName;
+use rkv_storage::Error;
+
+use crate::actor::{Cx, Effect, Ids};
+use crate::budget::Urgency;
+use crate::merkle_diff::{self, Differing, MerkleDiff};
+use crate::progress::{Amount, Progress};
+use crate::range_diff::{self, FILL_BYTES, MAX_RANGE_ENTRIES};
+use crate::replica_store::{Contents, ReplicaStore};
+
+#[doc(hidden)]
+pub use crate::compat::anti_entropy_names::*;
+
+/// How long to wait for a reply before resending a request.
+const REPLY_TIMEOUT_MS: u64 = 2_000;
+/// How long to wait after a request was rejected.
+const RETRY_DELAY_MS: u64 = 250;
+/// Approximate limit on the keys queued for a handoff session. At the limit, the scan pauses until
+/// the session has sent some of them.
+const MAX_QUEUED_KEYS: usize = 2_048;
+
+/// The purpose of an exchange.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExchangeMode {
+    /// One-way: ensures that the peer has all local entries, so that this replica can be dropped.
+    Cover,
+    /// Two-way: repairs every difference immediately.
+    Fill,
+    /// Two-way, between replicas that both accept writes. Differences caused by in-flight writes
+    /// are skipped. The value is the round number.
+    Mend(usize),
+    /// Resumes a handoff: finds the entries that the peer is missing, for the session to send.
+    Resume,
+}
+
+/// The state of an exchange.
+#[derive(Debug)]
+enum Step {
+    /// Waiting to request range hashes, no earlier than the given time.
+    Survey {
+        not_before_ms: u64,
+    },
+    /// Range hashes were requested.
+    Surveying {
+        since_ms: u64,
+    },
+    /// Waiting to compare the key range that starts at the cursor, no earlier than the given time.
+    Ask {
+        not_before_ms: u64,
+    },
+    /// The digests of these keys were sent.
+    Asked {
+        id: RequestId,
+        since_ms: u64,
+        keys: Vec<(Bytes, Amount)>,
+    },
+    /// Missing entries of this key range were sent. `rest` did not fit and is sent next.
+    Filling {
+        id: RequestId,
+        since_ms: u64,
+        rest: Vec<Bytes>,
+        upto: Bytes,
+    },
+    /// Waiting for bandwidth to send the missing entries of this key range.
+    Fill {
+        lacking: Vec<Bytes>,
+        upto: Bytes,
+    },
+    Done,
+}
+
+/// The initiator's side of an anti-entropy exchange with one peer.
+#[derive(Debug)]
+pub struct Exchange {
+    copy: VnodeId,
+    /// The peer.
+    pub with: NodeName,
+    aim: ExchangeMode,
+    survey: MerkleDiff,
+    /// Differing spans that have not been fully scanned.
+    walk: VecDeque<Differing>,
+    /// Whether any span differed.
+    has_walked: bool,
+    cursor: Bytes,
+    step: Step,
+    /// Keys that the peer is missing, queued for the handoff session.
+    lacking: VecDeque<Bytes>,
+    /// The number of entries repaired on either side.
+    pub mended: u64,
+    /// Whether either side skipped tombstones that are old enough to be reaped.
+    has_spared: bool,
+    /// Whether the peer rejected the exchange for a reason other than being busy.
+    is_refused: bool,
+    /// Progress, for status reports.
+    pub progress: Progress,
+    /// The reason why the exchange is stalled, if it is.
+    pub trouble: Option<String>,
+}
+
+impl Exchange {
+    /// Creates an exchange that compares the whole replica with the one on node `with`.
+    pub fn new(
+        copy: VnodeId,
+        with: NodeName,
+        aim: ExchangeMode,
+        holding: &ReplicaStore,
+    ) -> Exchange {
+        let patient = match aim {
+            ExchangeMode::Mend(round) => Some(round),
+            ExchangeMode::Cover | ExchangeMode::Fill | ExchangeMode::Resume => None,
+        };
+        let both_ways = aim != ExchangeMode::Cover;
+        Exchange {
+            copy,
+            survey: MerkleDiff::new(copy, with.clone(), both_ways, patient, holding),
+            with,
+            aim,
+            walk: VecDeque::new(),
+            has_walked: false,
+            cursor: Bytes::new(),
+            step: Step::Survey { not_before_ms: 0 },
+            lacking: VecDeque::new(),
+            mended: 0,
+            has_spared: false,
+            is_refused: false,
+            progress: Progress::default(),
+            trouble: None,
+        }
+    }
+
+    /// Returns whether the exchange has completed.
+    pub fn is_done(&self) -> bool {
+        matches!(self.step, Step::Done)
+    }
+
+    /// Returns whether the exchange is backing off before its next request.
+    pub fn is_resting(&self, now_ms: u64) -> bool {
+        matches!(self.step, Step::Ask { not_before_ms } if now_ms < not_before_ms)
+    }
+
+    /// Returns whether the peer rejected the exchange for a reason other than being busy.
+    pub fn is_refused(&self) -> bool {
+        self.is_refused
+    }
+
+    /// Returns whether any span was found to differ.
+    pub fn has_walked(&self) -> bool {
+        self.has_walked
+    }
+
+    /// Returns the number of slots currently known to differ.
+    pub fn slots(&self) -> u64 {
+        let walk = self.walk.iter();
+        self.survey.slots()
+            + walk
+                .map(|differing| merkle_diff::slots(differing.span))
+                .sum::<u64>()
+    }
+
+    /// Returns whether a difference was found that no in-flight write can explain.
+    pub fn has_certain(&self) -> bool {
+        self.has_walked && self.survey.is_certain()
+    }
+
+    /// Returns whether a range hash differed in the same way twice although all its entries were
+    /// equal. In that case the totals of one replica are wrong.
+    pub fn shows_miscount(&self) -> bool {
+        self.has_certain() && self.mended == 0 && !self.has_spared
+    }
+
+    /// Returns whether no difference was skipped because of in-flight writes.
+    pub fn is_certain(&self) -> bool {
+        self.survey.is_certain()
+    }
+
+    /// Returns whether this exchange is waiting for the reply to `id`.
+    pub fn is_about(&self, id: RequestId) -> bool {
+        match &self.step {
+            Step::Asked { id: asked, .. } | Step::Filling { id: asked, .. } => *asked == id,
+            Step::Surveying { .. } => self.survey.is_about(id),
+            Step::Survey { .. } | Step::Ask { .. } | Step::Fill { .. } | Step::Done => false,
+        }
+    }
+
+    /// Sends the next request or missing entries, if they are due and the budget allows. Fails if
+    /// the store cannot be read.
+    pub fn pump(
+        &mut self,
+        cx: &Cx<'_>,
+        copy: Contents<'_>,
+        ids: &mut Ids,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Error> {
+        let allowed = cx.budget.allows(self.urgency(), cx.now_ms);
+        match &mut self.step {
+            Step::Asked { since_ms, .. } | Step::Filling { since_ms, .. }
+                if cx.now_ms.saturating_sub(*since_ms) >= REPLY_TIMEOUT_MS =>
+            {
+                self.trouble = Some(format!("{} is not responding", self.with));
+                self.ask(cx, copy, ids, effects)
+            }
+            Step::Surveying { since_ms }
+                if cx.now_ms.saturating_sub(*since_ms) >= REPLY_TIMEOUT_MS =>
+            {
+                self.trouble = Some(format!("{} is not responding", self.with));
+                self.request_hashes(cx, copy, ids, effects)
+            }
+            Step::Survey { not_before_ms } if allowed && cx.now_ms >= *not_before_ms => {
+                self.request_hashes(cx, copy, ids, effects)
+            }
+            Step::Ask { not_before_ms }
+                if allowed
+                    && cx.now_ms >= *not_before_ms
+                    && self.lacking.len() < MAX_QUEUED_KEYS =>
+            {
+                self.ask(cx, copy, ids, effects)
+            }
+            Step::Fill { lacking, upto } if allowed => {
+                let stretch = (std::mem::take(lacking), std::mem::take(upto));
+                self.fill(cx, copy.holding, stretch, ids, effects)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn urgency(&self) -> Urgency {
+        match self.aim {
+            ExchangeMode::Fill | ExchangeMode::Mend(_) => Urgency::Repair,
+            ExchangeMode::Cover | ExchangeMode::Resume => Urgency::Move,
+        }
+    }
+
+    /// Returns the Unix time up to which deleted or expired entries are not sent to a peer that
+    /// lacks their key. Two serving owners both know of such a deletion already. `None` for all
+    /// other aims, which must send every entry.
+    fn spared_ms(&self, cx: &Cx<'_>) -> Option<u64> {
+        matches!(self.aim, ExchangeMode::Mend(_)).then(|| cx.reap_cutoff_ms(cx.wall_ms))
+    }
+
+    /// Returns whether to skip the entry of `key`, which the peer does not have.
+    fn skips(&self, cx: &Cx<'_>, copy: Contents<'_>, key: &Bytes) -> Result<bool, Error> {
+        let Some(spared_ms) = self.spared_ms(cx) else {
+            return Ok(false);
+        };
+        match copy.holding.get(cx.store, key)? {
+            Some(entry) => range_diff::is_spared(cx.store, copy, (key, &entry), Some(spared_ms)),
+            None => Ok(false),
+        }
+    }
+
+    fn both_ways(&self) -> bool {
+        self.aim != ExchangeMode::Cover
+    }
+
+    /// Removes and returns the next key that the handoff session must send.
+    pub fn next_lacking(&mut self) -> Option<Bytes> {
+        self.lacking.pop_front()
+    }
+
+    /// Returns whether a reply is outstanding.
+    pub fn waits(&self) -> bool {
+        matches!(
+            self.step,
+            Step::Surveying { .. } | Step::Asked { .. } | Step::Filling { .. }
+        )
+    }
+
+    /// Returns whether keys are queued for the handoff session.
+    pub fn has_lacking(&self) -> bool {
+        !self.lacking.is_empty()
+    }
+
+    /// Requests range hashes, or starts the scan once all differing spans are known.
+    fn request_hashes(
+        &mut self,
+        cx: &Cx<'_>,
+        copy: Contents<'_>,
+        ids: &mut Ids,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Error> {
+        self.progress.begin(cx.now_ms);
+        let urgency = self.urgency();
+        if self.survey.ask(cx, urgency, copy.holding, ids, effects) {
+            let since_ms = cx.now_ms;
+            self.step = Step::Surveying { since_ms };
+        } else if self.survey.is_done() {
+            self.walk = self.survey.take_found();
+            self.has_walked = !self.walk.is_empty();
+            self.note_equal(cx.now_ms, copy.holding);
+            self.next_span(copy.holding);
+            return self.pump(cx, copy, ids, effects);
+        } else {
+            self.step = Step::Survey { not_before_ms: 0 };
+        }
+        Ok(())
+    }
+
+    /// Counts all entries outside the differing spans as compared.
+    fn note_equal(&mut self, now_ms: u64, holding: &ReplicaStore) {
+        let differ: u64 = self
+            .walk
+            .iter()
+            .map(|differing| holding.sum(differing.span).entries)
+            .sum();
+        let all = holding.totals();
+        let equal = Amount {
+            entries: all.entries.saturating_sub(differ),
+            bytes: all.share(all.entries.saturating_sub(differ)),
+        };
+        self.progress.begin_behind(now_ms, equal);
+    }
+
+    /// Handles the peer's range hashes for the spans that differ, or its rejection.
+    pub fn surveyed(
+        &mut self,
+        cx: &Cx<'_>,
+        copy: Contents<'_>,
+        (refused, differ): (Option<Answer>, Vec<SpanHash>),
+        ids: &mut Ids,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Error> {
+        if let Some(refused) = refused {
+            self.trouble = Some(self.refusal(&refused));
+            self.is_refused = refused != Answer::Busy;
+            self.step = Step::Survey {
+                not_before_ms: cx.now_ms + RETRY_DELAY_MS,
+            };
+            return Ok(());
+        }
+        self.trouble = None;
+        self.survey.answered(cx.now_ms, differ);
+        self.step = Step::Survey { not_before_ms: 0 };
+        if cx.budget.allows(self.urgency(), cx.now_ms) {
+            return self.request_hashes(cx, copy, ids, effects);
+        }
+        Ok(())
+    }
+
+    /// Advances to the next differing span, or completes the exchange.
+    fn next_span(&mut self, holding: &ReplicaStore) {
+        self.step = match self.walk.front() {
+            Some(next) => {
+                self.cursor = holding.keys_of(next.span).0;
+                Step::Ask { not_before_ms: 0 }
+            }
+            None => Step::Done,
+        };
+    }
+
+    fn ask(
+        &mut self,
+        cx: &Cx<'_>,
+        copy: Contents<'_>,
+        ids: &mut Ids,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Error> {
+        let Some(differing) = self.walk.front().copied() else {
+            self.step = Step::Done;
+            return Ok(());
+        };
+        let end = copy.holding.keys_of(differing.span).1;
+        let page =
+            copy.holding
+                .page(cx.store, &self.cursor, &end, MAX_RANGE_ENTRIES, usize::MAX)?;
+        let to = page.next.unwrap_or(end);
+        if differing.is_empty_there {
+            // The peer has no entries in this span, so digests are unnecessary.
+            let mut compared = Amount::default();
+            let mut lacking = Vec::with_capacity(page.entries.len());
+            for (key, entry) in &page.entries {
+                compared += Amount::one(key, entry);
+                if range_diff::is_spared(cx.store, copy, (key, entry), self.spared_ms(cx))? {
+                    self.has_spared = true;
+                } else {
+                    lacking.push(key.clone());
+                }
+            }
+            self.progress.add(cx.now_ms, compared);
+            return self.fill(cx, copy.holding, (lacking, to), ids, effects);
+        }
+        let mut digests = ItemsWriter::new();
+        for (key, value) in &page.entries {
+            digests.push(key, &copy.vnode.digest(value).to_le_bytes());
+        }
+        cx.spend(self.urgency(), digests.bytes());
+        self.progress.begin(cx.now_ms);
+        let id = ids.fresh();
+        let message = Message::Compare {
+            id,
+            copy: self.copy,
+            ring: cx.view.id(),
+            numbered: cx.view.numbered(),
+            from: self.cursor.clone(),
+            to,
+            both_ways: self.both_ways(),
+            spares: self.spared_ms(cx).is_some(),
+            body: digests.finish(),
+        };
+        self.step = Step::Asked {
+            id,
+            since_ms: cx.now_ms,
+            keys: page.entries.iter().map(key_and_size).collect(),
+        };
+        effects.push(Effect::send(self.with.clone(), message));
+        Ok(())
+    }
+
+    /// Handles the peer's reply to a list of digests. Returns `true` if the caller should merge the
+    /// entries in the reply's body.
+    pub fn compared(
+        &mut self,
+        cx: &Cx<'_>,
+        copy: Contents<'_>,
+        answer: Compared,
+        ids: &mut Ids,
+        effects: &mut Vec<Effect>,
+    ) -> Result<bool, Error> {
+        let keys = match &mut self.step {
+            Step::Asked { id, keys, .. } if *id == answer.id => std::mem::take(keys),
+            _ => return Ok(false),
+        };
+        if let Some(refused) = answer.refused {
+            self.back_off(cx.now_ms, &refused);
+            return Ok(false);
+        }
+        self.trouble = None;
+        self.has_spared |= answer.spared;
+        let mut lacking = Vec::with_capacity(answer.lacking.len());
+        for at in &answer.lacking {
+            let Some((key, _)) = keys.get(*at as usize) else {
+                continue;
+            };
+            if answer.absent.contains(at) && self.skips(cx, copy, key)? {
+                self.has_spared = true;
+            } else {
+                lacking.push(key.clone());
+            }
+        }
+        if answer.upto <= self.cursor {
+            // A valid reply advances by at least one entry.
+            self.back_off(cx.now_ms, &Answer::Busy);
+            return Ok(false);
+        }
+        self.mended += answer.mended;
+        let mut compared = Amount::default();
+        for (_, amount) in keys.iter().filter(|(key, _)| *key < answer.upto) {
+            compared += *amount;
+        }
+        self.progress.add(cx.now_ms, compared);
+        self.fill(cx, copy.holding, (lacking, answer.upto), ids, effects)?;
+        Ok(true)
+    }
+
+    /// Sends as many missing entries of a key range as fit in a message. Advances to the next range
+    /// if none are left.
+    fn fill(
+        &mut self,
+        cx: &Cx<'_>,
+        holding: &ReplicaStore,
+        (lacking, upto): (Vec<Bytes>, Bytes),
+        ids: &mut Ids,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Error> {
+        if self.aim == ExchangeMode::Resume {
+            self.lacking.extend(lacking);
+            self.advance(upto, holding);
+            return Ok(());
+        }
+        if !lacking.is_empty() && !cx.budget.allows(self.urgency(), cx.now_ms) {
+            self.step = Step::Fill { lacking, upto };
+            return Ok(());
+        }
+        let most = cx.budget.message_bytes(FILL_BYTES);
+        let mut items = ItemsWriter::new();
+        let mut lacking = lacking.into_iter();
+        for key in lacking.by_ref() {
+            if let Some(value) = holding.get(cx.store, &key)? {
+                items.push(&key, &value);
+            }
+            if items.bytes() >= most {
+                break;
+            }
+        }
+        if items.is_empty() {
+            self.advance(upto, holding);
+            return Ok(());
+        }
+        cx.spend(self.urgency(), items.bytes());
+        let id = ids.fresh();
+        self.step = Step::Filling {
+            id,
+            since_ms: cx.now_ms,
+            rest: lacking.collect(),
+            upto,
+        };
+        let message = Message::Fill {
+            id,
+            copy: self.copy,
+            ring: cx.view.id(),
+            numbered: cx.view.numbered(),
+            mends: matches!(self.aim, ExchangeMode::Fill | ExchangeMode::Mend(_)),
+            body: items.finish(),
+        };
+        effects.push(Effect::send(self.with.clone(), message));
+        Ok(())
+    }
+
+    /// Handles the peer's reply to sent entries: it has stored and synced them, or rejected them.
+    pub fn filled(
+        &mut self,
+        cx: &Cx<'_>,
+        copy: Contents<'_>,
+        (id, changed, answer): (RequestId, u32, &Answer),
+        ids: &mut Ids,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Error> {
+        let (rest, upto) = match &mut self.step {
+            Step::Filling {
+                id: asked,
+                rest,
+                upto,
+                ..
+            } if *asked == id => (std::mem::take(rest), upto.clone()),
+            _ => return Ok(()),
+        };
+        if *answer == Answer::Stored {
+            self.trouble = None;
+            self.mended += u64::from(changed);
+            self.fill(cx, copy.holding, (rest, upto), ids, effects)
+        } else {
+            self.back_off(cx.now_ms, answer);
+            Ok(())
+        }
+    }
+
+    fn advance(&mut self, upto: Bytes, holding: &ReplicaStore) {
+        let current = self.walk.front();
+        if current.is_some_and(|current| upto < holding.keys_of(current.span).1) {
+            self.cursor = upto;
+            self.step = Step::Ask { not_before_ms: 0 };
+        } else {
+            self.walk.pop_front();
+            self.next_span(holding);
+        }
+    }
+
+    fn back_off(&mut self, now_ms: u64, refused: &Answer) {
+        self.trouble = Some(self.refusal(refused));
+        self.step = Step::Ask {
+            not_before_ms: now_ms + RETRY_DELAY_MS,
+        };
+    }
+
+    fn refusal(&self, refused: &Answer) -> String {
+        match refused {
+            Answer::Busy => format!("{} is busy", self.with),
+            Answer::Failed { text, .. } => format!("{}: {text}", self.with),
+            _ => format!("{} rejected the request: {refused:?}", self.with),
+        }
+    }
+}
+
+fn key_and_size((key, value): &(Bytes, Bytes)) -> (Bytes, Amount) {
+    (key.clone(), Amount::one(key, value))
+}
+
+/// The fields of a [`Message::Compared`].
+pub struct Compared {
+    /// The request that this replies to.
+    pub id: RequestId,
+    /// Positions, in the digest list, of the entries that the responder needs.
+    pub lacking: Vec<u32>,
+    /// The subset of `lacking` whose keys the responder does not have at all.
+    pub absent: Vec<u32>,
+    /// Whether the responder skipped old tombstones.
+    pub spared: bool,
+    /// The responder's reason for rejecting the request, if it did.
+    pub refused: Option<Answer>,
+    /// The exclusive end of the key range that was compared.
+    pub upto: Bytes,
+    /// The number of entries in the reply that change the local replica.
+    pub mended: u64,
+}

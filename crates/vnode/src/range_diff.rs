@@ -1,0 +1,147 @@
+//! Compares a key range ("stretch") of the local replica with a peer's digests.
+//!
+//! This is the responder's side of an anti-entropy exchange. [`crate::anti_entropy`] is the
+//! initiator's.
+
+use bytes::Bytes;
+use rkv_messages::items::{BadItems, ItemsWriter, read_items};
+use rkv_storage::key_encoding::after;
+use rkv_storage::{Error, Space, Store};
+
+use crate::replica_store::{Contents, Page};
+
+#[doc(hidden)]
+pub use crate::compat::range_diff_names::*;
+
+/// Maximum number of digests compared in one step. Bounds the delay of a request queued behind it.
+pub const MAX_RANGE_ENTRIES: usize = 256;
+/// Approximate limit on the bytes of entries in one message.
+pub const FILL_BYTES: usize = 512 << 10;
+
+/// The fields of a [`rkv_messages::message::Message::Compare`].
+pub struct RangeRequest {
+    /// The first store key of the range.
+    pub from: Bytes,
+    /// The exclusive end of the range.
+    pub to: Bytes,
+    /// Whether the initiator also wants the entries that it is missing.
+    pub both_ways: bool,
+    /// Entries deleted or expired by this Unix time are not sent if the initiator lacks their key.
+    pub spared_ms: Option<u64>,
+    /// The initiator's keys and digests.
+    pub digests: Bytes,
+}
+
+/// The result of comparing a key range.
+#[derive(Debug, Default)]
+pub struct RangeDiff {
+    /// Positions, in the digest list, of the entries that are missing or different locally.
+    pub lacking: Vec<u32>,
+    /// The subset of `lacking` whose keys do not exist locally.
+    pub absent: Vec<u32>,
+    /// Whether a local entry was skipped because of [`RangeRequest::spared_ms`].
+    pub spared: bool,
+    /// The exclusive end of the range that was compared.
+    pub upto: Bytes,
+    /// The encoded entries that are missing or different at the initiator.
+    pub items: Bytes,
+}
+
+/// Compares the local entries in a key range with the initiator's digests. In a two-way exchange,
+/// stops early after collecting about `most_bytes` of entries for the initiator. Fails if the
+/// digests are malformed or the store cannot be read.
+pub fn answer(
+    store: &dyn Store,
+    copy: Contents<'_>,
+    stretch: RangeRequest,
+    most_bytes: usize,
+) -> Result<RangeDiff, Uncomparable> {
+    let RangeRequest {
+        from,
+        to,
+        both_ways,
+        spared_ms,
+        digests,
+    } = stretch;
+    let Contents { holding, vnode } = copy;
+    let theirs = read_items(digests)?;
+    let (start, end) = holding.range(Space::Data);
+    let (from, to) = (from.max(start), to.min(end));
+    let mut items = ItemsWriter::new();
+    let mut found = RangeDiff::default();
+    let mut next_theirs = 0usize;
+    let mut cursor = from;
+    loop {
+        let Page { entries, next } =
+            holding.page(store, &cursor, &to, MAX_RANGE_ENTRIES, most_bytes)?;
+        for (key, value) in &entries {
+            while theirs
+                .get(next_theirs)
+                .is_some_and(|(their, _)| their < key)
+            {
+                found.lacking.push(next_theirs as u32);
+                found.absent.push(next_theirs as u32);
+                next_theirs += 1;
+            }
+            let same = match theirs.get(next_theirs) {
+                Some((their, digest)) if their == key => {
+                    let same = digest[..] == vnode.digest(value).to_le_bytes();
+                    if !same {
+                        found.lacking.push(next_theirs as u32);
+                    }
+                    next_theirs += 1;
+                    same
+                }
+                _ if is_spared(store, copy, (key, value), spared_ms)? => {
+                    found.spared = true;
+                    true
+                }
+                _ => false,
+            };
+            if both_ways && !same {
+                items.push(key, value);
+            }
+            if items.bytes() >= most_bytes {
+                found.upto = after(key);
+                found.items = items.finish();
+                return Ok(found);
+            }
+        }
+        match next {
+            Some(next) => cursor = next,
+            None => break,
+        }
+    }
+    let behind = next_theirs as u32..theirs.len() as u32;
+    found.lacking.extend(behind.clone());
+    found.absent.extend(behind);
+    found.upto = to;
+    found.items = items.finish();
+    Ok(found)
+}
+
+/// Returns whether an entry was deleted or expired by `spared_ms`. A peer that lacks its key may
+/// have reaped it already, even if this replica still stores the expired value.
+pub fn is_spared(
+    store: &dyn Store,
+    copy: Contents<'_>,
+    (key, entry): (&Bytes, &Bytes),
+    spared_ms: Option<u64>,
+) -> Result<bool, Error> {
+    let Some(spared_ms) = spared_ms else {
+        return Ok(false);
+    };
+    let gone_ms = copy.gone_ms(store, key, entry)?;
+    Ok(gone_ms.is_some_and(|gone_ms| gone_ms <= spared_ms))
+}
+
+/// The reason why a key range could not be compared.
+#[derive(Debug, thiserror::Error)]
+pub enum Uncomparable {
+    /// The digest list is malformed.
+    #[error(transparent)]
+    Bad(#[from] BadItems),
+    /// The store failed.
+    #[error(transparent)]
+    Store(#[from] Error),
+}

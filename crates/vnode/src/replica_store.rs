@@ -1,0 +1,646 @@
+//! The contents of one replica, including its in-flight writes.
+//!
+//! Writes are submitted to the store in order and complete ("land") in order. Until a write
+//! completes, reads see it in an in-memory overlay. The totals are updated when a write is
+//! submitted, so they are exact at every point in the replica's write order. Entries at or below a
+//! keyspace's flush watermark ("floor") are hidden and not counted, even if the store still has
+//! them.
+//!
+//! Submodules:
+//!
+//! - `count`: the totals.
+//! - `tree`: the Merkle tree, which gives the totals of any slot range.
+//! - `watermarks`: entries deleted by a flush.
+//! - `collections`: collections and their elements.
+//! - `inherit`: takes over other replicas' contents when the partition count changes.
+
+mod collections;
+mod count;
+mod inherit;
+mod tree;
+mod watermarks;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use rkv_messages::message::{KeyCount, RangeHash, Span, Totals, VnodeId};
+use rkv_ring::{DEFAULT_KEYSPACE, PartitionCount};
+use rkv_storage::key_encoding::after;
+use rkv_storage::{Batch, Error, Space, Store, StoreKey};
+use smallvec::SmallVec;
+
+use crate::actor::Effect;
+use crate::hint::{Hint, HintCounts};
+use crate::mask::Mask;
+use crate::vnode::{EntryMeta, FlushFilter, SizedMeta, Vnode, WriteMeta};
+
+use count::{Tally, earlier, newest_of_hint, note_newest};
+
+#[doc(hidden)]
+pub use crate::compat::replica_store_names::*;
+
+/// Maximum number of in-flight writes, and of queued commands, per replica. Further commands are
+/// rejected as busy.
+pub const MAX_QUEUED_WRITES: usize = 4096;
+
+/// A put or delete of one store key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Write {
+    /// The store key.
+    pub key: Bytes,
+    /// The new entry, or `None` to delete the key.
+    pub value: Option<Bytes>,
+    /// Metadata of the old and new entry, if the vnode supplied it.
+    known: Option<WriteMeta>,
+}
+
+impl Write {
+    /// Creates a put of `value`, or a delete if it is `None`.
+    pub fn new(key: Bytes, value: Option<Bytes>) -> Write {
+        let known = None;
+        Write { key, value, known }
+    }
+
+    /// Creates a put.
+    pub fn put(key: Bytes, value: Bytes) -> Write {
+        Write::new(key, Some(value))
+    }
+
+    /// Creates a delete.
+    pub fn delete(key: Bytes) -> Write {
+        Write::new(key, None)
+    }
+
+    /// Returns whether this write needs free capacity. Tombstones and the replica's own metadata do
+    /// not.
+    pub(crate) fn needs_capacity(&self, vnode: &dyn Vnode) -> bool {
+        let Some(value) = &self.value else {
+            return false;
+        };
+        match StoreKey::space_of(&self.key) {
+            Some(Space::Data) => match self.known {
+                Some(known) => known.nature.trace_ms.is_none(),
+                None => vnode.nature(value).trace_ms.is_none(),
+            },
+            Some(Space::Hint) => {
+                let entry = Hint::decode(value.clone()).and_then(|hint| hint.entry);
+                entry.is_some_and(|entry| vnode.nature(&entry).trace_ms.is_none())
+            }
+            Some(Space::Meta) => false,
+            Some(Space::Foreign | Space::Log) | None => true,
+        }
+    }
+
+    /// Attaches metadata that saves reading the old entry again.
+    pub fn knowing(self, known: Option<WriteMeta>) -> Write {
+        Write { known, ..self }
+    }
+}
+
+/// Read access to a replica: its entries and the vnode that interprets them.
+#[derive(Clone, Copy)]
+pub struct Contents<'a> {
+    /// The entries.
+    pub holding: &'a ReplicaStore,
+    /// Merges and digests the entries.
+    pub vnode: &'a dyn Vnode,
+}
+
+/// A page of a replica's entries in key order.
+pub struct Page {
+    /// Pairs of store key and entry.
+    pub entries: Vec<(Bytes, Bytes)>,
+    /// The start of the next page. `None` if this is the last page.
+    pub next: Option<Bytes>,
+}
+
+/// The replica store: the entries and hints of one replica.
+pub struct ReplicaStore {
+    id: VnodeId,
+    partitions: PartitionCount,
+    /// The latest in-flight write for each key, with its token.
+    leaving: BTreeMap<Bytes, (u64, Option<Bytes>)>,
+    /// The keys of each in-flight batch, in token order.
+    keys: VecDeque<(u64, SmallVec<[Bytes; 1]>)>,
+    in_flight: usize,
+    last_token: u64,
+    /// The token of the last write that later writes must not overtake: a phase, a hint, a deletion
+    /// or a synced write.
+    barrier: u64,
+    tally: Tally,
+    hints: HintCounts,
+    /// A lower bound on the expiry times of all entries.
+    first_end_ms: Option<u64>,
+    /// A lower bound on the deletion times of all tombstones.
+    oldest_trace_ms: Option<u64>,
+    /// The highest HLC timestamp per keyspace since the last recount, including hints.
+    newest: BTreeMap<u32, u64>,
+    /// Whether an entry without a timestamp was stored since the last recount.
+    has_unstamped: bool,
+    /// Keys of collections that may have deleted elements to purge.
+    purge_queue: BTreeSet<Bytes>,
+    /// Hides flushed entries.
+    mask: Mask,
+    /// Tokens of in-flight range deletions.
+    drops: BTreeSet<u64>,
+    /// Set if the totals may be wrong, for example because a counted write failed.
+    miscounted: bool,
+    /// Whether some totals were estimated during a split and have not been recounted since.
+    is_estimate: bool,
+}
+
+impl ReplicaStore {
+    /// Creates an empty replica store. Call [`ReplicaStore::count`] to load the totals from the
+    /// store.
+    pub fn new(id: VnodeId, partitions: PartitionCount, cut: FlushFilter) -> ReplicaStore {
+        ReplicaStore {
+            id,
+            partitions,
+            leaving: BTreeMap::new(),
+            keys: VecDeque::new(),
+            in_flight: 0,
+            last_token: 0,
+            barrier: 0,
+            tally: Tally::new(partitions.slots(id.partition)),
+            hints: HintCounts::default(),
+            first_end_ms: None,
+            oldest_trace_ms: None,
+            newest: BTreeMap::new(),
+            has_unstamped: false,
+            purge_queue: BTreeSet::new(),
+            mask: Mask::new(cut),
+            drops: BTreeSet::new(),
+            miscounted: false,
+            is_estimate: false,
+        }
+    }
+
+    /// Returns this replica's range of store keys in `space`.
+    pub fn range(&self, space: Space) -> (Bytes, Bytes) {
+        let slots = self.partitions.slots(self.id.partition);
+        StoreKey::range(space, self.id.service.0, slots)
+    }
+
+    /// Returns whether `key` is a data key that belongs to this replica.
+    pub fn is_place_of(&self, key: &[u8]) -> bool {
+        let [space, service, high, low, ..] = *key else {
+            return false;
+        };
+        let slots = self.partitions.slots(self.id.partition);
+        space == Space::Data as u8
+            && service == self.id.service.0
+            && slots.contains(&u16::from_be_bytes([high, low]))
+    }
+
+    /// Returns the number of entries that are values.
+    pub fn live(&self) -> u64 {
+        self.tally.keys.iter().map(|keys| keys.live).sum()
+    }
+
+    /// Returns the number of values with an expiry time.
+    pub fn ending(&self) -> u64 {
+        self.tally.keys.iter().map(|keys| keys.ending).sum()
+    }
+
+    /// Returns both counts for each non-empty keyspace other than `default`.
+    pub fn elsewhere(&self) -> Vec<KeyCount> {
+        let keys = self.tally.keys.iter();
+        let is_reported = |keys: &&KeyCount| keys.keyspace != DEFAULT_KEYSPACE && keys.live > 0;
+        keys.filter(is_reported).copied().collect()
+    }
+
+    /// Returns an upper bound on the HLC timestamps stored since the last recount.
+    pub fn newest(&self) -> u64 {
+        self.newest.values().copied().max().unwrap_or(0)
+    }
+
+    /// Returns the token of the last submitted write.
+    pub fn last_token(&self) -> u64 {
+        self.last_token
+    }
+
+    /// Returns the replica's totals, including in-flight writes.
+    pub fn totals(&self) -> Totals {
+        self.tally.totals
+    }
+
+    /// Returns an empty tally for this replica's slots.
+    fn empty_tally(&self) -> Tally {
+        Tally::new(self.partitions.slots(self.id.partition))
+    }
+
+    /// Returns the span of all slots of this replica.
+    pub fn span(&self) -> Span {
+        let slots = self.partitions.slots(self.id.partition);
+        Span {
+            first: *slots.start(),
+            last: *slots.end(),
+        }
+    }
+
+    /// Returns the entry count and hash of `span`, including in-flight writes.
+    pub fn sum(&self, span: Span) -> RangeHash {
+        self.tally.tree.sum(span)
+    }
+
+    /// Prefetches the Merkle leaf of `key`, which is about to be written.
+    pub fn expect(&self, key: &[u8]) {
+        self.tally.tree.expect(key);
+    }
+
+    /// Returns the half-open range of data keys in `span`.
+    pub fn keys_of(&self, span: Span) -> (Bytes, Bytes) {
+        StoreKey::range(Space::Data, self.id.service.0, span.first..=span.last)
+    }
+
+    /// Returns whether the totals and range hashes are reliable. They are not between a failed
+    /// write and the next recount.
+    pub fn is_exact(&self) -> bool {
+        !self.miscounted
+    }
+
+    /// Returns a lower bound on the expiry times of all entries. `None` if no entry expires.
+    pub fn first_end_ms(&self) -> Option<u64> {
+        self.first_end_ms
+    }
+
+    /// Resets the expiry bound before a full scan, which rebuilds it with
+    /// [`ReplicaStore::note_end`].
+    pub fn forget_ends(&mut self) {
+        self.first_end_ms = None;
+    }
+
+    /// Lowers the expiry bound to `ends_ms`, if that is earlier.
+    pub fn note_end(&mut self, ends_ms: Option<u64>) {
+        self.first_end_ms = earlier(self.first_end_ms, ends_ms);
+    }
+
+    /// Returns a lower bound on the deletion times of all tombstones. `None` if there are none.
+    pub fn oldest_trace_ms(&self) -> Option<u64> {
+        self.oldest_trace_ms
+    }
+
+    /// Resets the tombstone bound before a full scan, which rebuilds it with
+    /// [`ReplicaStore::note_trace`].
+    pub fn forget_traces(&mut self) {
+        self.oldest_trace_ms = None;
+    }
+
+    /// Lowers the tombstone bound to `trace_ms`, if that is earlier.
+    pub fn note_trace(&mut self, trace_ms: Option<u64>) {
+        self.oldest_trace_ms = earlier(self.oldest_trace_ms, trace_ms);
+    }
+
+    /// Returns the number of hints.
+    pub fn hints(&self) -> u64 {
+        self.hints.count()
+    }
+
+    /// Returns the total size of all keys and values in bytes, including hints.
+    pub fn live_bytes(&self) -> u64 {
+        self.totals().bytes + self.hints.bytes()
+    }
+
+    /// Returns the hint counts by recipient.
+    pub fn addressed(&self) -> &HintCounts {
+        &self.hints
+    }
+
+    /// Returns the number of in-flight writes.
+    pub fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
+    /// Returns whether the limit on in-flight writes is reached.
+    pub fn is_full(&self) -> bool {
+        self.in_flight >= MAX_QUEUED_WRITES
+    }
+
+    /// Returns whether a write of `key` is in flight.
+    pub fn is_leaving(&self, key: &[u8]) -> bool {
+        self.leaving.contains_key(key)
+    }
+
+    /// Returns the keys and entries of the in-flight puts in `space`.
+    pub fn leaving(&self, space: Space) -> Vec<(Bytes, Bytes)> {
+        let (from, to) = self.range(space);
+        let range = self.leaving.range(from..to);
+        range
+            .filter_map(|(key, (_, value))| {
+                Some((key.clone(), self.mask.see(key, value.clone()?)?))
+            })
+            .collect()
+    }
+
+    /// Returns the entry under `key`, taking in-flight writes and flushes into account.
+    pub fn get(&self, store: &dyn Store, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let value = match self.leaving.get(key) {
+            Some((_, value)) => value.clone(),
+            None => store.get(key)?,
+        };
+        Ok(value.and_then(|value| self.mask.see(key, value)))
+    }
+
+    /// Calls `see` with the entry under `key`, without copying it if possible. `see` must not
+    /// access the store.
+    pub fn look(
+        &self,
+        store: &dyn Store,
+        key: &[u8],
+        see: &mut dyn FnMut(Option<&[u8]>),
+    ) -> Result<(), Error> {
+        if self.mask.is_on() || self.is_leaving(key) {
+            see(self.get(store, key)?.as_deref());
+            return Ok(());
+        }
+        store.look(key, see)
+    }
+
+    /// Returns a page of the entries in `from..to`, limited to about `entries` entries and `bytes`
+    /// bytes.
+    pub fn page(
+        &self,
+        store: &dyn Store,
+        from: &Bytes,
+        to: &Bytes,
+        entries: usize,
+        bytes: usize,
+    ) -> Result<Page, Error> {
+        let mut page = self.stored(store, from, to, entries, bytes)?;
+        if self.mask.is_on() {
+            let stored = std::mem::take(&mut page.entries).into_iter();
+            let seen =
+                stored.filter_map(|(key, value)| Some((key.clone(), self.mask.see(&key, value)?)));
+            page.entries = seen.collect();
+        }
+        Ok(page)
+    }
+
+    /// Like [`ReplicaStore::page`], but includes flushed entries.
+    fn stored(
+        &self,
+        store: &dyn Store,
+        from: &Bytes,
+        to: &Bytes,
+        entries: usize,
+        bytes: usize,
+    ) -> Result<Page, Error> {
+        if from >= to {
+            return Ok(Page {
+                entries: Vec::new(),
+                next: None,
+            });
+        }
+        let stored = store.page(from, to, entries, bytes)?;
+        let next = stored.last().map(|(last, _)| after(last));
+        let end = next.clone().unwrap_or_else(|| to.clone());
+        let pending = self.leaving.range(from.clone()..end);
+        let entries = if pending.clone().next().is_none() {
+            stored
+        } else {
+            let mut merged: BTreeMap<Bytes, Bytes> = stored.into_iter().collect();
+            for (key, (_, value)) in pending {
+                match value {
+                    Some(value) => merged.insert(key.clone(), value.clone()),
+                    None => merged.remove(key),
+                };
+            }
+            merged.into_iter().collect()
+        };
+        Ok(Page { entries, next })
+    }
+
+    /// Submits `writes` as one batch and updates the totals. Returns the token that identifies the
+    /// batch when it completes.
+    pub fn write(
+        &mut self,
+        store: &dyn Store,
+        vnode: &dyn Vnode,
+        writes: impl IntoIterator<Item = Write>,
+        sync: bool,
+        effects: &mut Vec<Effect>,
+    ) -> u64 {
+        self.last_token += 1;
+        let token = self.last_token;
+        let volatile = store.is_volatile();
+        let mut batch = Batch {
+            without_values: true,
+            ..Batch::default()
+        };
+        let mut keys = SmallVec::new();
+        for write in writes {
+            self.recount(store, vnode, &write);
+            batch.without_values &= !write.needs_capacity(vnode);
+            let Write { key, value, .. } = write;
+            if !volatile {
+                if sync || value.is_none() || !self.is_place_of(&key) {
+                    self.barrier = token;
+                }
+                self.leaving.insert(key.clone(), (token, value.clone()));
+                keys.push(key.clone());
+            }
+            match value {
+                Some(value) => batch.put(key, value),
+                None => batch.delete(key),
+            }
+        }
+        if !keys.is_empty() {
+            self.keys.push_back((token, keys));
+        }
+        self.in_flight += 1;
+        effects.push(Effect::Write { token, batch, sync });
+        token
+    }
+
+    /// Returns whether a write of `key` may reach the store before the in-flight writes. It may if
+    /// they only put entries under other keys.
+    pub fn may_overtake(&self, key: &[u8]) -> bool {
+        let is_behind_barrier = |(token, _): &(u64, _)| *token > self.barrier;
+        self.in_flight == self.keys.len()
+            && self.keys.front().is_none_or(is_behind_barrier)
+            && !self.is_leaving(key)
+    }
+
+    /// Applies one write inline. It must not be acknowledged before [`Store::land`] has persisted
+    /// it. Returns `None`, without any effect, if the store cannot apply it inline.
+    pub fn write_at_once(
+        &mut self,
+        store: &dyn Store,
+        vnode: &dyn Vnode,
+        write: Write,
+    ) -> Option<Result<(), Error>> {
+        let applied = store.apply_at_once(&mut || {
+            self.last_token += 1;
+            self.recount(store, vnode, &write);
+            let mut batch = Batch {
+                without_values: !write.needs_capacity(vnode),
+                ..Batch::default()
+            };
+            match &write.value {
+                Some(value) => batch.put(write.key.clone(), value.clone()),
+                None => batch.delete(write.key.clone()),
+            }
+            batch
+        })?;
+        self.write_finished(store, vnode, &applied);
+        Some(applied)
+    }
+
+    fn recount(&mut self, store: &dyn Store, vnode: &dyn Vnode, write: &Write) {
+        match StoreKey::space_of(&write.key) {
+            Some(Space::Data) => self.recount_entry(store, vnode, write),
+            Some(Space::Hint) => self.recount_hint(store, vnode, write),
+            Some(Space::Meta | Space::Foreign | Space::Log) | None => {}
+        }
+    }
+
+    fn recount_entry(&mut self, store: &dyn Store, vnode: &dyn Vnode, write: &Write) {
+        let key = &write.key;
+        let weighed = |entry: Bytes| SizedMeta {
+            bytes: entry.len(),
+            nature: vnode.nature(&entry),
+        };
+        let look = || self.get(store, key).map(|held| held.map(weighed));
+        let held = match write.known {
+            Some(known) => Ok(known.held),
+            None => look(),
+        };
+        let Ok(held) = held else {
+            self.miscounted = true;
+            return;
+        };
+        debug_assert!(
+            look().is_ok_and(|seen| seen == held) || look().is_err(),
+            "the vnode supplied wrong entry metadata"
+        );
+        if let Some(held) = held {
+            self.tally.remove(key, &held);
+        }
+        if let Some(value) = &write.value {
+            let bytes = value.len();
+            let known = write.known.map(|known| known.nature);
+            let nature = known.unwrap_or_else(|| vnode.nature(value));
+            debug_assert_eq!(
+                nature,
+                vnode.nature(value),
+                "the vnode supplied wrong entry metadata"
+            );
+            let held = held.as_ref().map(|held| &held.nature);
+            self.queue_purge_if_changed(key, held, &nature);
+            if StoreKey::is_part(key) && nature.trace_ms.is_none() {
+                self.queue_purge_if_deleted(store, vnode, (key, value));
+            }
+            self.tally.add(key, &SizedMeta { bytes, nature });
+            self.note(key, &nature);
+        }
+    }
+
+    /// Updates the time bounds for a newly stored entry.
+    fn note(&mut self, key: &[u8], nature: &EntryMeta) {
+        self.note_end(nature.ends_ms);
+        self.note_trace(nature.trace_ms);
+        self.has_unstamped |= nature.newest == 0;
+        note_newest(&mut self.newest, key, nature.newest);
+    }
+
+    fn recount_hint(&mut self, store: &dyn Store, vnode: &dyn Vnode, write: &Write) {
+        let key = &write.key;
+        let Ok(held) = self.get(store, key) else {
+            self.miscounted = true;
+            return;
+        };
+        if let Some(held) = held {
+            self.hints.remove(key, &held);
+        }
+        if let Some(value) = &write.value {
+            self.hints.add(key, value);
+            let newest = newest_of_hint(value.clone(), vnode);
+            note_newest(&mut self.newest, key, newest);
+        }
+    }
+
+    /// Handles the completion or failure of a batch. After a failure, the replica is recounted as
+    /// soon as no write is in flight.
+    pub fn landed(
+        &mut self,
+        store: &dyn Store,
+        vnode: &dyn Vnode,
+        token: u64,
+        result: &Result<(), Error>,
+    ) {
+        self.in_flight = self.in_flight.saturating_sub(1);
+        for key in self.take_keys(token) {
+            if self
+                .leaving
+                .get(&key)
+                .is_some_and(|(latest, _)| *latest == token)
+            {
+                self.leaving.remove(&key);
+            }
+        }
+        self.drops.remove(&token);
+        self.write_finished(store, vnode, result);
+    }
+
+    fn write_finished(&mut self, store: &dyn Store, vnode: &dyn Vnode, result: &Result<(), Error>) {
+        if result.is_err() {
+            self.miscounted = true;
+            // The failed batch may have been deleting flushed entries.
+            self.mask.set(true);
+        }
+        self.recount_if_needed(store, vnode);
+    }
+
+    /// Records that inline writes failed to persist. The next completed write triggers a recount.
+    pub fn has_lost(&mut self) {
+        self.miscounted = true;
+        self.mask.set(true);
+    }
+
+    fn take_keys(&mut self, token: u64) -> SmallVec<[Bytes; 1]> {
+        let at = self.keys.binary_search_by_key(&token, |(of, _)| *of);
+        let taken = at.ok().and_then(|at| self.keys.remove(at));
+        taken.map(|(_, keys)| keys).unwrap_or_default()
+    }
+
+    /// Marks the totals as unreliable. The replica is recounted as soon as no write is in flight.
+    pub fn doubt(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
+        self.miscounted = true;
+        self.recount_if_needed(store, vnode);
+    }
+
+    fn recount_if_needed(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
+        if self.miscounted && self.in_flight == 0 && self.count(store, vnode).is_err() {
+            self.miscounted = true;
+        }
+    }
+
+    /// Deletes all of this replica's keys in `space`. Returns the token of the deletion.
+    pub fn drop_all(&mut self, space: Space, effects: &mut Vec<Effect>) -> u64 {
+        self.last_token += 1;
+        let token = self.last_token;
+        let (start, end) = self.range(space);
+        let gone: SmallVec<[Bytes; 1]> = self
+            .leaving
+            .range(start.clone()..end.clone())
+            .map(|(key, _)| key.clone())
+            .collect();
+        for key in &gone {
+            self.leaving.insert(key.clone(), (token, None));
+        }
+        self.keys.push_back((token, gone));
+        match space {
+            Space::Data => {
+                self.tally = self.empty_tally();
+                self.purge_queue.clear();
+            }
+            Space::Hint => self.hints = HintCounts::default(),
+            Space::Meta | Space::Foreign | Space::Log => {}
+        }
+        self.in_flight += 1;
+        self.barrier = token;
+        self.drops.insert(token);
+        effects.push(Effect::Drop { token, start, end });
+        token
+    }
+}

@@ -1,0 +1,142 @@
+//! Collections and their elements ("parts"), such as the fields of a hash, within one replica.
+//!
+//! Deleting a collection writes only its metadata record. That record marks the elements as
+//! deleted, and `actor::collection_gc` purges them later. The record is removed last, because
+//! without it the elements could not be recognised as deleted.
+
+use bytes::Bytes;
+use rkv_quorum::clock::Timestamp;
+use rkv_storage::{Error, Store, StoreKey};
+
+use super::{Contents, ReplicaStore};
+use crate::vnode::{ElementAction, EntryMeta, Vnode};
+
+/// The number of elements read per page.
+const PAGE_ENTRIES: usize = 64;
+
+impl ReplicaStore {
+    /// Queues a collection for purging if its delete watermark has changed.
+    pub(super) fn queue_purge_if_changed(
+        &mut self,
+        key: &[u8],
+        held: Option<&EntryMeta>,
+        nature: &EntryMeta,
+    ) {
+        if nature.buries != held.map_or(0, |held| held.buries) {
+            self.purge_queue.insert(Bytes::copy_from_slice(key));
+        }
+    }
+
+    /// Returns the number of collection elements that are not tombstones.
+    pub fn parts(&self) -> u64 {
+        self.tally.parts
+    }
+
+    /// Queues the collection of a newly written element for purging if the element is already
+    /// deleted.
+    pub(super) fn queue_purge_if_deleted(
+        &mut self,
+        store: &dyn Store,
+        vnode: &dyn Vnode,
+        (key, part): (&Bytes, &Bytes),
+    ) {
+        let Some((whole, ..)) = StoreKey::split_part(key) else {
+            return;
+        };
+        let mut is_dead = false;
+        let looked = self.look(store, &whole, &mut |entry| {
+            is_dead = entry.is_some_and(|whole| {
+                // If the metadata record is a tombstone, its expiry time has passed.
+                let has_expired = vnode.nature(whole).trace_ms.is_some();
+                let wall_ms = if has_expired { u64::MAX } else { 0 };
+                vnode.fate(whole, part, wall_ms) != ElementAction::Stays
+            });
+        });
+        if is_dead || looked.is_err() {
+            self.purge_queue.insert(whole);
+        }
+    }
+
+    /// Returns the key of the next collection that may have elements to purge.
+    pub fn next_buried(&self) -> Option<&Bytes> {
+        self.purge_queue.first()
+    }
+
+    /// Removes a collection from the purge queue.
+    pub fn has_buried(&mut self, key: &Bytes) {
+        self.purge_queue.remove(key);
+    }
+}
+
+impl Contents<'_> {
+    /// Returns whether the key exists for readers at `wall_ms`. A collection exists only if it has
+    /// a live element.
+    pub fn is_live(
+        &self,
+        store: &dyn Store,
+        (key, entry): (&Bytes, &Bytes),
+        wall_ms: u64,
+    ) -> Result<bool, Error> {
+        let nature = self.vnode.nature(entry);
+        if !nature.is_live(wall_ms) || !nature.needs_parts {
+            return Ok(nature.is_live(wall_ms));
+        }
+        let Some((mut from, to)) = self.vnode.parts(key, entry) else {
+            return Ok(false);
+        };
+        loop {
+            let page = self
+                .holding
+                .page(store, &from, &to, PAGE_ENTRIES, usize::MAX)?;
+            let mut parts = page.entries.iter();
+            if parts.any(|(_, part)| self.vnode.holds(entry, part, wall_ms)) {
+                return Ok(true);
+            }
+            match page.next {
+                Some(next) => from = next,
+                None => return Ok(false),
+            }
+        }
+    }
+
+    /// Returns whether any elements of `entry` are stored, including deleted ones.
+    pub fn has_parts(&self, store: &dyn Store, key: &Bytes, entry: &Bytes) -> Result<bool, Error> {
+        let Some((from, to)) = self.vnode.parts(key, entry) else {
+            return Ok(false);
+        };
+        let page = self.holding.page(store, &from, &to, 1, usize::MAX)?;
+        Ok(!page.entries.is_empty() || page.next.is_some())
+    }
+
+    /// Returns the Unix time in milliseconds at which an entry was deleted or expires, or `None` if
+    /// neither applies. A collection whose elements are all tombstones counts as deleted, and so
+    /// does an element whose metadata record was reaped.
+    pub fn gone_ms(
+        &self,
+        store: &dyn Store,
+        key: &Bytes,
+        entry: &Bytes,
+    ) -> Result<Option<u64>, Error> {
+        let nature = self.vnode.nature(entry);
+        if let Some(gone_ms) = nature.gone_ms() {
+            return Ok(Some(gone_ms));
+        }
+        let written_ms = Timestamp::last_of(nature.newest).wall_ms();
+        if let Some((whole, ..)) = StoreKey::split_part(key) {
+            let is_orphan = self.holding.get(store, &whole)?.is_none();
+            return Ok(is_orphan.then_some(written_ms));
+        }
+        let Some((from, to)) = self.vnode.parts(key, entry).filter(|_| nature.needs_parts) else {
+            return Ok(None);
+        };
+        let page = self
+            .holding
+            .page(store, &from, &to, PAGE_ENTRIES, usize::MAX)?;
+        let parts = page.entries.iter();
+        let deleted_at = parts.map(|(_, part)| self.vnode.nature(part).trace_ms);
+        let mut deleted_at = deleted_at.chain([Some(written_ms)]);
+        let last_ms = deleted_at.try_fold(0, |last, at_ms| Some(last.max(at_ms?)));
+        // Only one page is inspected, so a larger collection never counts as deleted.
+        Ok(last_ms.filter(|_| page.entries.len() < PAGE_ENTRIES))
+    }
+}

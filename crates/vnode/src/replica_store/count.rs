@@ -1,0 +1,184 @@
+//! The count, size and hash of a replica's entries.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use rkv_messages::message::{KeyCount, Totals};
+use rkv_ring::DEFAULT_KEYSPACE;
+use rkv_storage::{Error, Space, Store, StoreKey};
+use smallvec::SmallVec;
+
+use super::ReplicaStore;
+use super::tree::Tree;
+use crate::hint::{Hint, HintCounts};
+use crate::vnode::{EntryMeta, SizedMeta, Vnode};
+
+const COUNT_PAGE_ENTRIES: usize = 4096;
+const COUNT_PAGE_BYTES: usize = 4 << 20;
+
+impl ReplicaStore {
+    /// Recomputes the totals from the store and detects whether flushed entries remain. Must not be
+    /// called while a range deletion is in flight, because its entries would be counted.
+    pub fn count(&mut self, store: &dyn Store, vnode: &dyn Vnode) -> Result<(), Error> {
+        let (mut tally, mut has_dead) = (self.empty_tally(), false);
+        let (mut first_end_ms, mut oldest_trace_ms) = (None, None);
+        let (mut newest, mut has_unstamped) = (BTreeMap::new(), false);
+        self.purge_queue.clear();
+        let (mut from, to) = self.range(Space::Data);
+        loop {
+            let page = self.stored(store, &from, &to, COUNT_PAGE_ENTRIES, COUNT_PAGE_BYTES)?;
+            for (key, stored) in page.entries {
+                let seen = self.mask.above(&key, stored.clone());
+                has_dead |= seen.as_ref() != Some(&stored);
+                if let Some(entry) = seen {
+                    let (bytes, nature) = (entry.len(), vnode.nature(&entry));
+                    tally.add(&key, &SizedMeta { bytes, nature });
+                    first_end_ms = earlier(first_end_ms, nature.ends_ms);
+                    oldest_trace_ms = earlier(oldest_trace_ms, nature.trace_ms);
+                    has_unstamped |= nature.newest == 0;
+                    note_newest(&mut newest, &key, nature.newest);
+                    self.queue_purge_if_changed(&key, None, &nature);
+                }
+            }
+            match page.next {
+                Some(next) => from = next,
+                None => break,
+            }
+        }
+        self.tally = tally;
+        self.first_end_ms = first_end_ms;
+        self.oldest_trace_ms = oldest_trace_ms;
+        self.newest = newest;
+        self.has_unstamped = has_unstamped;
+        has_dead |= self.count_hints(store, vnode)?;
+        self.mask.set(has_dead);
+        self.miscounted = false;
+        self.is_estimate = false;
+        Ok(())
+    }
+
+    /// Recounts the hints. Returns whether flushed hints remain.
+    pub(super) fn count_hints(
+        &mut self,
+        store: &dyn Store,
+        vnode: &dyn Vnode,
+    ) -> Result<bool, Error> {
+        let (mut hints, mut has_dead) = (HintCounts::default(), false);
+        let (mut from, to) = self.range(Space::Hint);
+        loop {
+            let page = self.stored(store, &from, &to, COUNT_PAGE_ENTRIES, COUNT_PAGE_BYTES)?;
+            for (key, stored) in page.entries {
+                let seen = self.mask.above(&key, stored.clone());
+                has_dead |= seen.as_ref() != Some(&stored);
+                if let Some(hint) = seen {
+                    hints.add(&key, &hint);
+                    note_newest(&mut self.newest, &key, newest_of_hint(hint, vnode));
+                }
+            }
+            match page.next {
+                Some(next) => from = next,
+                None => break,
+            }
+        }
+        self.hints = hints;
+        Ok(has_dead)
+    }
+}
+
+/// Aggregate statistics of a set of entries.
+#[derive(Debug)]
+pub(super) struct Tally {
+    pub(super) totals: Totals,
+    /// Value counts per keyspace. There is usually only one keyspace.
+    pub(super) keys: SmallVec<[KeyCount; 1]>,
+    /// The number of collection elements that are not tombstones.
+    pub(super) parts: u64,
+    /// The totals per slot.
+    pub(super) tree: Tree,
+}
+
+impl Tally {
+    /// Creates an empty tally for `slots`.
+    pub(super) fn new(slots: RangeInclusive<u16>) -> Tally {
+        Tally {
+            totals: Totals::default(),
+            keys: SmallVec::new(),
+            parts: 0,
+            tree: Tree::new(slots),
+        }
+    }
+
+    /// Returns the counters of the keyspace that contains `key`.
+    fn keyspace_counts(&mut self, key: &[u8]) -> &mut KeyCount {
+        let keyspace = StoreKey::keyspace_of(key).unwrap_or(DEFAULT_KEYSPACE);
+        let known = self.keys.iter().position(|keys| keys.keyspace == keyspace);
+        let at = known.unwrap_or_else(|| {
+            self.keys.push(KeyCount {
+                keyspace,
+                ..KeyCount::default()
+            });
+            self.keys.len() - 1
+        });
+        &mut self.keys[at]
+    }
+
+    /// Adds an entry.
+    pub(super) fn add(&mut self, key: &[u8], entry: &SizedMeta) {
+        let keys = self.keyspace_counts(key);
+        keys.live += u64::from(entry.nature.is_value);
+        keys.ending += u64::from(has_expiry(&entry.nature));
+        self.parts += u64::from(is_part(key, &entry.nature));
+        let totals = &mut self.totals;
+        totals.entries += 1;
+        totals.bytes += (key.len() + entry.bytes) as u64;
+        let hash = entry_hash(key, entry.nature.digest);
+        totals.hash = totals.hash.wrapping_add(hash);
+        self.tree.add(key, hash);
+    }
+
+    /// Removes an entry.
+    pub(super) fn remove(&mut self, key: &[u8], entry: &SizedMeta) {
+        let (is_value, has_expiry) = (entry.nature.is_value, has_expiry(&entry.nature));
+        let keys = self.keyspace_counts(key);
+        keys.live = keys.live.saturating_sub(u64::from(is_value));
+        keys.ending = keys.ending.saturating_sub(u64::from(has_expiry));
+        let was_part = is_part(key, &entry.nature);
+        self.parts = self.parts.saturating_sub(u64::from(was_part));
+        let totals = &mut self.totals;
+        totals.entries = totals.entries.saturating_sub(1);
+        let bytes = (key.len() + entry.bytes) as u64;
+        totals.bytes = totals.bytes.saturating_sub(bytes);
+        let hash = entry_hash(key, entry.nature.digest);
+        totals.hash = totals.hash.wrapping_sub(hash);
+        self.tree.remove(key, hash);
+    }
+}
+
+fn is_part(key: &[u8], nature: &EntryMeta) -> bool {
+    nature.trace_ms.is_none() && StoreKey::is_part(key)
+}
+
+fn has_expiry(nature: &EntryMeta) -> bool {
+    nature.is_value && nature.ends_ms.is_some()
+}
+
+fn entry_hash(key: &[u8], digest: u64) -> u64 {
+    xxhash_rust::xxh3::xxh3_64_with_seed(key, digest)
+}
+
+pub(super) fn earlier(a: Option<u64>, b: Option<u64>) -> Option<u64> {
+    a.into_iter().chain(b).min()
+}
+
+pub(super) fn newest_of_hint(hint: Bytes, vnode: &dyn Vnode) -> u64 {
+    let entry = Hint::decode(hint).and_then(|hint| hint.entry);
+    entry.map_or(0, |entry| vnode.nature(&entry).newest)
+}
+
+pub(super) fn note_newest(newest: &mut BTreeMap<u32, u64>, key: &[u8], time: u64) {
+    if let Some(keyspace) = StoreKey::keyspace_of(key) {
+        let known = newest.entry(keyspace).or_default();
+        *known = (*known).max(time);
+    }
+}

@@ -1,0 +1,95 @@
+//! Builds a replica's contents from its predecessors when the partition count changes.
+//!
+//! Range hashes are kept per slot, so they are exact immediately. When a replica is split, the
+//! other totals are divided in proportion to the entry counts, so that the shares add up to the
+//! original. These estimates are recounted later, one replica at a time.
+
+use rkv_messages::message::KeyCount;
+use rkv_storage::Store;
+
+use super::count::{Tally, earlier};
+use super::{ReplicaStore, Vnode};
+
+/// A replica with at most this many entries is recounted immediately.
+const MAX_INLINE_RECOUNT: u64 = 1_024;
+
+impl ReplicaStore {
+    /// Takes over this replica's slots from `parts`, which must have no writes in flight.
+    pub(crate) fn inherit(
+        &mut self,
+        parts: &[&ReplicaStore],
+        store: &dyn Store,
+        vnode: &dyn Vnode,
+    ) {
+        for part in parts {
+            self.is_estimate |= self.tally.inherit(&part.tally) || part.is_estimate;
+            self.miscounted |= part.miscounted;
+            self.first_end_ms = earlier(self.first_end_ms, part.first_end_ms);
+            self.oldest_trace_ms = earlier(self.oldest_trace_ms, part.oldest_trace_ms);
+            self.has_unstamped |= part.has_unstamped;
+            for (keyspace, newest) in &part.newest {
+                let known = self.newest.entry(*keyspace).or_default();
+                *known = (*known).max(*newest);
+            }
+            let purge_queue = part.purge_queue.iter().filter(|key| self.is_place_of(key));
+            let purge_queue: Vec<_> = purge_queue.cloned().collect();
+            self.purge_queue.extend(purge_queue);
+            self.mask.set_floors(part.mask.floors().clone());
+        }
+        self.mask.set(parts.iter().any(|part| part.mask.is_on()));
+        let counted = if self.miscounted
+            || (self.is_estimate && self.tally.totals.entries <= MAX_INLINE_RECOUNT)
+        {
+            self.count(store, vnode)
+        } else if parts.iter().any(|part| part.hints.count() > 0) {
+            self.count_hints(store, vnode).map(drop)
+        } else {
+            Ok(())
+        };
+        self.miscounted |= counted.is_err();
+    }
+
+    /// Recounts the replica if its totals are estimates.
+    pub(crate) fn count_estimate(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
+        let may_count = self.is_estimate && self.drops.is_empty();
+        if may_count && self.count(store, vnode).is_err() {
+            self.miscounted = true;
+        }
+    }
+
+    /// Returns whether some totals are estimates.
+    pub(crate) fn is_estimate(&self) -> bool {
+        self.is_estimate
+    }
+}
+
+impl Tally {
+    /// Adds the share of `other` that falls in this tally's slots. Returns whether it is an
+    /// estimate.
+    fn inherit(&mut self, other: &Tally) -> bool {
+        let all = other.totals.entries;
+        let (before, taken) = self.tree.inherit(&other.tree);
+        let upto = |whole: u64, entries: u64| {
+            let share = u128::from(whole) * u128::from(entries);
+            u64::try_from(share.checked_div(u128::from(all)).unwrap_or(0)).unwrap_or(whole)
+        };
+        let share = |whole: u64| upto(whole, before + taken.entries) - upto(whole, before);
+        self.totals.entries += taken.entries;
+        self.totals.hash = self.totals.hash.wrapping_add(taken.hash);
+        self.totals.bytes += share(other.totals.bytes);
+        self.parts += share(other.parts);
+        for keys in &other.keys {
+            let known = self.keys.iter().position(|it| it.keyspace == keys.keyspace);
+            let at = known.unwrap_or_else(|| {
+                self.keys.push(KeyCount {
+                    keyspace: keys.keyspace,
+                    ..KeyCount::default()
+                });
+                self.keys.len() - 1
+            });
+            self.keys[at].live += share(keys.live);
+            self.keys[at].ending += share(keys.ending);
+        }
+        taken.entries > 0 && taken.entries < all
+    }
+}
