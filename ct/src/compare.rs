@@ -7,17 +7,17 @@
 //!
 //! - [`spread`]: medians and quantiles
 //! - [`table`]: the results
-//! - [`stage`]: starts the servers
+//! - [`servers`]: starts the servers
 //! - [`benchmark`]: runs redis-benchmark
-//! - [`asking`]: a minimal RESP client
+//! - [`client`]: a minimal RESP client
 //! - the cases: `one_node` (1, 2, 14), `three_nodes` (3, 4), `replicated_write` (5), `memory` (6),
 //!   `handoff` (7, 8), `strong` (9), `types` (10), `large` (11), `groups` (12), `tls` (13),
 //!   `engines` (15), `node_failure` (16), `latency` (17), `thousand` (18)
 //! - [`before`]: compares with an older rkv binary instead
 
-pub mod asking;
 pub mod before;
 pub mod benchmark;
+pub mod client;
 mod engines;
 mod groups;
 mod handoff;
@@ -27,8 +27,8 @@ mod memory;
 mod node_failure;
 mod one_node;
 mod replicated_write;
+pub mod servers;
 pub mod spread;
-pub mod stage;
 mod strong;
 pub mod table;
 mod thousand;
@@ -42,14 +42,14 @@ use self::table::{Case, Line};
 
 /// The size of a run.
 #[derive(Debug, Clone, Copy)]
-pub struct Extent {
+pub struct RunSize {
     /// Rounds of each case.
     pub rounds: usize,
     /// Whether this is a smoke test, whose results are meaningless.
     pub is_quick: bool,
 }
 
-impl Extent {
+impl RunSize {
     /// Returns `quick` in a smoke test and `whole` otherwise.
     pub fn of(&self, whole: usize, quick: usize) -> usize {
         if self.is_quick { quick } else { whole }
@@ -57,7 +57,7 @@ impl Extent {
 }
 
 /// Runs one of the [`CASES`]. Yields [`Line::Skipped`] if the other system is not installed.
-pub fn run(case: u8, extent: Extent) -> Result<Vec<Line>> {
+pub fn run(case: u8, extent: RunSize) -> Result<Vec<Line>> {
     match case {
         1 => one_node::in_memory(extent),
         2 => one_node::durable(extent),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use crate::processes::{Node, PATIENCE, Processes};
+use crate::processes::{DEFAULT_TIMEOUT, Node, Processes};
 
 /// The number of clients and their load.
 #[derive(Debug, Clone, Copy)]
@@ -24,7 +24,7 @@ pub struct Crowd {
 
 /// Memory of the node, in bytes.
 #[derive(Debug, Clone, Copy)]
-pub struct Held {
+pub struct MemoryUsage {
     /// Before any client has connected.
     pub alone: u64,
     /// With the idle clients connected, before their first command.
@@ -51,7 +51,7 @@ pub fn raise_open_files() -> Result<u64> {
 
 impl Crowd {
     /// Starts an in-memory node, connects the clients and measures the node's memory.
-    pub fn come(&self) -> Result<Held> {
+    pub fn come(&self) -> Result<MemoryUsage> {
         let all = self.idle + self.busy;
         let granted = raise_open_files()?;
         ensure!(
@@ -78,7 +78,7 @@ impl Crowd {
         let used = node.resident_bytes()?;
         let (busy, requests) = self.run_load(node)?;
         self.connected(node, self.idle)?;
-        Ok(Held {
+        Ok(MemoryUsage {
             alone,
             silent,
             used,
@@ -124,7 +124,7 @@ impl Crowd {
 fn client(node: &Node) -> Result<TcpStream> {
     let stream = TcpStream::connect(("127.0.0.1", node.redis))
         .context("failed to connect another client")?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
     Ok(stream)
 }
 

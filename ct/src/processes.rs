@@ -18,7 +18,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 /// The default timeout of every wait. Generous, because test hosts are busy.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeout of HTTP requests that a node answers immediately.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,11 +47,15 @@ pub fn binary() -> &'static Path {
     })
 }
 
-/// Polls until `holds` returns true. Fails after [`PATIENCE`] with an error that quotes `what`.
+/// Polls until `holds` returns true. Fails after [`DEFAULT_TIMEOUT`] with an error that quotes
+/// `what`.
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) -> Result<()> {
     let begun = Instant::now();
     while !holds() {
-        ensure!(begun.elapsed() < PATIENCE, "timed out waiting for: {what}");
+        ensure!(
+            begun.elapsed() < DEFAULT_TIMEOUT,
+            "timed out waiting for: {what}"
+        );
         std::thread::park_timeout(Duration::from_millis(40));
     }
     Ok(())
@@ -77,14 +81,14 @@ pub struct Node {
     pub sets: Vec<String>,
     /// A program to run instead of the one under test, from its next start on.
     pub program: Option<PathBuf>,
-    shape: Shape,
+    shape: NodeOptions,
     data: PathBuf,
     child: Option<Child>,
 }
 
 /// The settings that all nodes of a cluster share.
 #[derive(Debug, Clone, Default)]
-pub struct Shape {
+pub struct NodeOptions {
     /// `storage.backend`.
     pub backend: String,
     /// `storage.durability`.
@@ -101,7 +105,7 @@ pub struct Shape {
 pub struct Processes {
     /// The nodes.
     pub nodes: Vec<Node>,
-    shape: Shape,
+    shape: NodeOptions,
     folder: TempDir,
 }
 
@@ -121,17 +125,17 @@ impl Processes {
         let environment = environment
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        let shape = Shape {
+        let shape = NodeOptions {
             backend: backend.to_owned(),
             durability: durability.to_owned(),
             environment: environment.collect(),
-            ..Shape::default()
+            ..NodeOptions::default()
         };
         Processes::start_shaped(count, shape)
     }
 
     /// Starts `count` single nodes with the settings of `shape`.
-    pub fn start_shaped(count: usize, shape: Shape) -> Result<Processes> {
+    pub fn start_shaped(count: usize, shape: NodeOptions) -> Result<Processes> {
         let mut folder = tempfile::tempdir()?;
         if std::env::var_os("RKV_CT_KEEP").is_some() {
             folder.disable_cleanup(true);
@@ -406,8 +410,8 @@ impl Node {
     }
 
     /// Returns a handle that runs the command line against this node without borrowing it.
-    pub fn asked(&self) -> Asked {
-        Asked {
+    pub fn asked(&self) -> CliTarget {
+        CliTarget {
             http: (self.host, self.http).into(),
         }
     }
@@ -420,11 +424,11 @@ impl Node {
 
 /// The HTTP address of a node, for running the command line against it.
 #[derive(Debug, Clone, Copy)]
-pub struct Asked {
+pub struct CliTarget {
     http: SocketAddr,
 }
 
-impl Asked {
+impl CliTarget {
     /// As [`Node::cli_raw`].
     pub fn cli_raw(self, args: &[&str]) -> Result<(Option<i32>, Value)> {
         let url = format!("http://{}", self.http);
@@ -542,7 +546,7 @@ impl Redis {
     pub fn connect(port: u16) -> Result<Redis> {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
         Ok(Redis {
             reader: BufReader::new(stream),
         })

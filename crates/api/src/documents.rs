@@ -31,7 +31,7 @@ pub struct LeaveRequest {
 /// `POST /v1/cluster/remove`, `/v1/cluster/down`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct AboutNode {
+pub struct NodeRequest {
     /// The name of the node.
     pub node: String,
 }
@@ -152,7 +152,7 @@ pub struct Replica {
 
 /// The response to a put or delete.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct PutAnswer {
+pub struct PutResponse {
     /// Always `true`; failures are reported as error documents.
     pub ok: bool,
     /// Always `finished`.
@@ -167,7 +167,7 @@ pub struct PutAnswer {
 
 /// One sibling: one of several concurrently written values.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct OneValue {
+pub struct Sibling {
     /// The value, or null if it is not UTF-8.
     pub value: Option<String>,
     /// The value in base64.
@@ -176,7 +176,7 @@ pub struct OneValue {
 
 /// The response to a get.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct GetAnswer {
+pub struct GetResponse {
     /// Whether the key exists.
     pub found: bool,
     /// The value, or null if it is missing or not UTF-8.
@@ -185,7 +185,7 @@ pub struct GetAnswer {
     pub value_base64: Option<String>,
     /// All concurrently written values, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub siblings: Vec<OneValue>,
+    pub siblings: Vec<Sibling>,
     /// The causal context to pass with the next write of this key.
     #[serde(default)]
     pub context: Option<String>,
@@ -316,7 +316,7 @@ pub struct RingTable {
 
 /// `GET /v1/cluster/ring?key=KEY`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct KeyPlace {
+pub struct KeyLocation {
     /// The key.
     pub key: String,
     /// Its slot.
@@ -324,12 +324,12 @@ pub struct KeyPlace {
     /// Its partition.
     pub partition: u16,
     /// The current preference list.
-    pub preflist: Vec<Place>,
+    pub preflist: Vec<PreflistEntry>,
 }
 
 /// One entry of a preference list.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Place {
+pub struct PreflistEntry {
     /// The name of the node.
     pub node: String,
     /// The position in the preference list.
@@ -694,7 +694,7 @@ pub struct RepairRequest {
 
 /// The response to `POST /v1/cluster/repair`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct RepairBegun {
+pub struct RepairStarted {
     /// The number of replicas for which anti-entropy was started.
     pub begun: u64,
     /// Members with selected replicas that did not respond.
@@ -762,7 +762,7 @@ pub struct PartitionHealth {
 
 /// An alarm: a problem that needs an operator's attention.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Trouble {
+pub struct Alarm {
     /// The affected node.
     pub node: String,
     /// A machine-readable identifier of the problem.
@@ -778,7 +778,7 @@ pub struct Trouble {
 
 /// A partition with a high request rate.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Busy {
+pub struct BusyPartition {
     /// The partition.
     pub partition: u16,
     /// Its owners.
@@ -794,7 +794,7 @@ pub struct Status {
     pub health: String,
     /// The alarms, most severe first.
     #[serde(default)]
-    pub troubles: Vec<Trouble>,
+    pub troubles: Vec<Alarm>,
     /// The time of this report, in Unix milliseconds.
     #[serde(default)]
     pub now_ms: u64,
@@ -809,7 +809,7 @@ pub struct Status {
     pub transfers: Vec<Transfer>,
     /// The partitions with the highest request rates.
     #[serde(default)]
-    pub busiest: Vec<Busy>,
+    pub busiest: Vec<BusyPartition>,
     /// The responding node.
     #[serde(default)]
     pub node: Option<String>,

@@ -12,11 +12,11 @@ pub mod json;
 
 use bytes::Bytes;
 use rkv_ring::Slot;
-use rkv_storage::order::{HASH_BYTES, HEADER_BYTES};
+use rkv_storage::key_encoding::{HASH_BYTES, HEADER_BYTES};
 use rkv_storage::{Space, StoreKey};
 
 /// The approximate maximum size of a chunk. A single larger element gets a chunk of its own.
-pub const PIECE_BYTES: usize = 1 << 20;
+pub const MAX_CHUNK_BYTES: usize = 1 << 20;
 
 /// Returns the sort key of `key`. Records are exported in this order, which is the order of every
 /// store and independent of the ring.
@@ -174,13 +174,13 @@ impl Content {
         }
     }
 
-    /// Keeps the first `PIECE_BYTES` and returns the rest, if any. Elements are never split.
+    /// Keeps the first `MAX_CHUNK_BYTES` and returns the rest, if any. Elements are never split.
     pub fn split_off(&mut self) -> Option<Content> {
         fn cut<T>(all: &mut Vec<T>, bytes: impl Fn(&T) -> usize) -> Option<Vec<T>> {
             let mut sum = 0;
             let mut fits = |it: &T| {
                 sum += bytes(it) + 8;
-                sum <= PIECE_BYTES
+                sum <= MAX_CHUNK_BYTES
             };
             let at = all.iter().take_while(|it| fits(it)).count().max(1);
             (at < all.len()).then(|| all.split_off(at))
@@ -207,7 +207,7 @@ impl Content {
 }
 
 impl Record {
-    /// Splits the record into chunks of about `PIECE_BYTES`.
+    /// Splits the record into chunks of about `MAX_CHUNK_BYTES`.
     pub fn in_pieces(self) -> impl Iterator<Item = Record> {
         let mut rest = Some(self);
         std::iter::from_fn(move || {
@@ -239,7 +239,11 @@ mod tests {
         };
         let pieces: Vec<Record> = record.in_pieces().collect();
         assert_eq!(pieces.len(), 4);
-        assert!(pieces.iter().all(|it| it.content.bytes() <= PIECE_BYTES));
+        assert!(
+            pieces
+                .iter()
+                .all(|it| it.content.bytes() <= MAX_CHUNK_BYTES)
+        );
         assert!(pieces.iter().all(|it| it.ends_ms == Some(5)));
         let continues: Vec<bool> = pieces.iter().map(|it| it.continues).collect();
         assert_eq!(continues, [false, true, true, true]);

@@ -7,12 +7,12 @@
 //! |---|---|---|
 //! | `POST /v1/cluster/join` | `JoinRequest {peer}` | `Staged {ok, staged: {action: "join", node}}` |
 //! | `POST /v1/cluster/leave` | `LeaveRequest {node?}` | `Staged {ok, staged: {action: "leave", node}}` |
-//! | `POST /v1/cluster/remove` | `AboutNode {node}` | `Staged {ok, staged: {action: "remove", node}}` |
+//! | `POST /v1/cluster/remove` | `NodeRequest {node}` | `Staged {ok, staged: {action: "remove", node}}` |
 //! | `POST /v1/cluster/replace` | `ReplaceRequest {node, with, force}` | `Staged {..., staged: {action: "replace", node, with}}`, or `"force-replace"` with `force` |
 //! | `POST /v1/cluster/weight` | `WeightRequest {node, weight}` | `Staged {..., staged: {action: "weight", node, weight}}` |
 //! | `POST /v1/cluster/resize` | `ResizeRequest {partitions}` | `Staged {..., staged: {action: "resize", partitions}}` |
 //! | `POST /v1/cluster/zone` | `ZoneRequest {node, zone}` | `Staged {..., staged: {action: "zone", node, zone}}` |
-//! | `POST /v1/cluster/down` | `AboutNode {node}` | `MarkedDown {ok, down, epoch}` |
+//! | `POST /v1/cluster/down` | `NodeRequest {node}` | `MarkedDown {ok, down, epoch}` |
 //! | `POST /v1/cluster/recover` | `RecoverRequest {without, accept_data_loss}` | `Recovered {ok, without, epoch}` |
 //! | `POST /v1/cluster/cancel` | `{}` | `Cancelled {ok, cancelled, epoch}` |
 //! | `POST /v1/cluster/commit` | `CommitRequest {plan?}` | `Committed {ok, plan, epoch, transfers}` |
@@ -23,18 +23,18 @@
 //! | `GET /v1/cluster/members` | | `Members` |
 //! | `GET /v1/cluster/status` | | `ClusterStatus` |
 //! | `GET /v1/cluster/ring` | | `RingTable` |
-//! | `GET /v1/cluster/ring` | `?key=KEY` | `KeyPlace` |
+//! | `GET /v1/cluster/ring` | `?key=KEY` | `KeyLocation` |
 //! | `GET /v1/cluster/transfers` | | `Transfers` |
 //! | `GET /v1/cluster/can-stop` | `?node=NODE`, by default the contacted node | `CanStop`, with status 200 even if the node cannot stop |
-//! | `POST /v1/cluster/repair` | `RepairRequest {partition?, node?}` | `RepairBegun {ok, begun, nodes, unreachable}` |
+//! | `POST /v1/cluster/repair` | `RepairRequest {partition?, node?}` | `RepairStarted {ok, begun, nodes, unreachable}` |
 //! | `GET /v1/cluster/repair` | `?partition=P`, `?node=NODE` | `Repairs {repairs, unreachable}` |
 //! | `GET /v1/keyspaces`, `GET /v1/keyspaces/NAME` | | `Keyspaces`, `Keyspace` |
 //! | `POST /v1/keyspaces/create`, `/v1/keyspaces/set` | `KeyspaceRequest {name, properties}` | `KeyspaceChanged {ok, keyspace, epoch}` |
 //! | `POST /v1/keyspaces/drop` | `{name}` | `KeyspaceDropped {ok, dropped, epoch}` |
 //! | `GET /v1/status` | | `Status` |
 //! | `POST /v1/ping` | `PingRequest {value}` | `Pong` |
-//! | `POST /v1/kv/get` | `KvRequest` | `GetAnswer`, with status 200 even if the key is missing |
-//! | `POST /v1/kv/put`, `/v1/kv/delete` | `KvRequest` | `PutAnswer` |
+//! | `POST /v1/kv/get` | `KvRequest` | `GetResponse`, with status 200 even if the key is missing |
+//! | `POST /v1/kv/put`, `/v1/kv/delete` | `KvRequest` | `PutResponse` |
 //! | `GET /v1/export` | `?keyspace=K`, `?from=N` | JSON lines (`records::json`), interleaved with `{"next": N}` checkpoints |
 //! | `POST /v1/import` | `?keyspace=K`; JSON lines | `Imported {ok, written, ended}` |
 //!
@@ -83,9 +83,9 @@ pub struct Node {
 
 /// The unparsed body of a successful response.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Answer(pub String);
+pub struct Response(pub String);
 
-impl Answer {
+impl Response {
     /// Parses the body as JSON.
     pub(crate) fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         serde_json::from_str(&self.0).map_err(|why| {
@@ -171,12 +171,12 @@ impl Node {
     }
 
     /// Sends a GET request with the default timeout and returns the response body.
-    pub fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Answer, Failure> {
+    pub fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Response, Failure> {
         self.send_get(path, query, RESPONSE_TIMEOUT)
     }
 
     /// Sends a GET request with the given timeout.
-    pub(crate) fn get_within(&self, path: &str, timeout: Duration) -> Result<Answer, Failure> {
+    pub(crate) fn get_within(&self, path: &str, timeout: Duration) -> Result<Response, Failure> {
         self.send_get(path, &[], timeout)
     }
 
@@ -185,7 +185,7 @@ impl Node {
         path: &str,
         query: &[(&str, &str)],
         timeout: Duration,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Response, Failure> {
         let mut request = self.agent.get(format!("{}{path}", self.base));
         for (name, value) in query {
             request = request.query(name, value);
@@ -208,7 +208,7 @@ impl Node {
         path: &str,
         body: &impl Serialize,
         timeout: Duration,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Response, Failure> {
         self.send(path, body, timeout, Effect::Reads)
     }
 
@@ -218,7 +218,7 @@ impl Node {
         path: &str,
         body: &impl Serialize,
         timeout: Duration,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Response, Failure> {
         self.send(path, body, timeout, Effect::Writes)
     }
 
@@ -228,7 +228,7 @@ impl Node {
         body: &impl Serialize,
         timeout: Duration,
         effect: Effect,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Response, Failure> {
         let mut request = self.agent.post(format!("{}{path}", self.base));
         if let Some(token) = &self.token {
             request = request.header("Authorization", format!("Bearer {token}"));
@@ -271,7 +271,7 @@ impl Node {
         query: &[(&str, &str)],
         lines: &[u8],
         timeout: Duration,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Response, Failure> {
         let mut request = self.agent.post(format!("{}{path}", self.base));
         for (name, value) in query {
             request = request.query(name, value);
@@ -287,7 +287,7 @@ impl Node {
         &self,
         outcome: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
         effect: Effect,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Response, Failure> {
         let mut response = outcome.map_err(|error| self.failed(&error, effect))?;
         let status = response.status();
         let text = response
@@ -297,7 +297,7 @@ impl Node {
             .read_to_string();
         let text = text.map_err(|error| self.failed(&error, effect))?;
         if status.is_success() {
-            return Ok(Answer(text.trim().to_owned()));
+            return Ok(Response(text.trim().to_owned()));
         }
         Err(Failure::from_document(&text).unwrap_or_else(|| {
             let start: String = text.trim().chars().take(200).collect();

@@ -8,9 +8,9 @@ use clap::Args;
 use rkv_bench::keys::Keys;
 use rkv_bench::mix::{Mix, Workload};
 use rkv_bench::seed::Seed;
-use rkv_bench::summary::Figures;
+use rkv_bench::summary::Results;
 use rkv_bench::values::Values;
-use rkv_bench::{BenchError, Driver, Extent, Mode, Plan, Quorum, Summary};
+use rkv_bench::{BenchError, Driver, Mode, Plan, Quorum, RunLength, Summary};
 
 use super::failure::{Failure, Kind};
 use super::{Global, Outcome};
@@ -189,9 +189,9 @@ impl BenchArgs {
             workers: self.workers,
             threads: self.threads.unwrap_or_else(half_of_the_cores),
             extent: match (self.count, self.duration) {
-                (Some(count), _) => Extent::Count(count),
-                (None, Some(duration)) => Extent::Duration(duration),
-                (None, None) => Extent::Duration(Duration::from_secs(60)),
+                (Some(count), _) => RunLength::Count(count),
+                (None, Some(duration)) => RunLength::Duration(duration),
+                (None, None) => RunLength::Duration(Duration::from_secs(60)),
             },
             warmup: self.warmup,
             mix: match self.workload {
@@ -278,7 +278,7 @@ fn report(summary: &Summary) -> String {
     text
 }
 
-fn figures(figures: &Figures) -> String {
+fn figures(figures: &Results) -> String {
     let mut text = format!(
         "{:<18}{:>10}{:>11}{:>9}{:>9}{:>9}{:>9}{:>10}{:>8}\n",
         "microseconds", "n", "per s", "median", "95th", "99th", "99.9th", "max", "errors"
@@ -314,7 +314,7 @@ fn figures(figures: &Figures) -> String {
     text
 }
 
-fn errors(figures: &Figures, suffix: &str) -> String {
+fn errors(figures: &Results, suffix: &str) -> String {
     if figures.errors.is_empty() {
         return "No Errors\n".to_owned();
     }
@@ -360,7 +360,7 @@ mod tests {
             (default.workers, default.pipeline, default.rounds),
             (2, 1, 1)
         );
-        assert_eq!(default.extent, Extent::Duration(Duration::from_secs(60)));
+        assert_eq!(default.extent, RunLength::Duration(Duration::from_secs(60)));
         assert_eq!(default.warmup, Duration::from_secs(5));
         assert_eq!(default.targets, ["127.0.0.1:7379"]);
         let other = plan(
@@ -371,7 +371,7 @@ mod tests {
         assert_eq!(other.targets, ["h:1", "h:2"]);
         assert_eq!(
             (other.mode, other.extent),
-            (Mode::Rate(500), Extent::Count(7))
+            (Mode::Rate(500), RunLength::Count(7))
         );
         assert_eq!(other.keys.to_string(), "latest:100000");
         assert_eq!(other.mix.to_string(), "read:95,insert:5");
@@ -421,7 +421,7 @@ mod tests {
     /// Scripts wait for these lines, so their format must not change.
     #[test]
     fn closing_lines_list_errors_by_kind() {
-        let mut figures = Figures::default();
+        let mut figures = Results::default();
         assert_eq!(errors(&figures, ""), "No Errors\n");
         figures.errors = [("BUSY".to_owned(), 3), ("timeout".to_owned(), 1)].into();
         figures.error_messages = [("BUSY".to_owned(), "BUSY so much".to_owned())].into();

@@ -7,9 +7,9 @@ use super::api::RESPONSE_TIMEOUT;
 use super::failure::Failure;
 use super::{Global, Outcome, table};
 use rkv_api::documents::{
-    AboutNode, Cancelled, Change, Cleared, CommitRequest, Committed, HandoffRequest,
-    HandoffSetting, JoinRequest, LeaveRequest, MarkedDown, RecoverRequest, Recovered,
-    ReplaceRequest, ResizeRequest, Staged, WeightRequest, ZoneRequest,
+    Cancelled, Change, Cleared, CommitRequest, Committed, HandoffRequest, HandoffSetting,
+    JoinRequest, LeaveRequest, MarkedDown, NodeRequest, RecoverRequest, Recovered, ReplaceRequest,
+    ResizeRequest, Staged, WeightRequest, ZoneRequest,
 };
 use rkv_config::keys;
 
@@ -55,7 +55,7 @@ pub(crate) fn leave(global: &Global, leaver: Option<String>) -> Result<Outcome, 
 
 /// `rkv cluster remove NODE`.
 pub(crate) fn remove(global: &Global, node: String) -> Result<Outcome, Failure> {
-    let request = AboutNode { node };
+    let request = NodeRequest { node };
     stage(global, "/v1/cluster/remove", &request, |staged| {
         format!(
             "remove request for {}; its replicas will be rebuilt",
@@ -119,7 +119,7 @@ pub(crate) fn resize(global: &Global, partitions: u16) -> Result<Outcome, Failur
 /// `rkv cluster down NODE`.
 pub(crate) fn down(global: &Global, node: String) -> Result<Outcome, Failure> {
     let (client, output) = (global.node()?, global.output());
-    let answer = client.post("/v1/cluster/down", &AboutNode { node }, RESPONSE_TIMEOUT)?;
+    let answer = client.post("/v1/cluster/down", &NodeRequest { node }, RESPONSE_TIMEOUT)?;
     let marked: MarkedDown = answer.read()?;
     output.result(&answer.0, || {
         format!("Success: {} marked as down\n", marked.down)
@@ -220,7 +220,7 @@ pub(crate) fn limit(text: &str) -> Result<Limit, String> {
     if text == "default" {
         return Ok(Limit(None));
     }
-    let max = rkv_ring::MOST_TRANSFERS;
+    let max = rkv_ring::MAX_TRANSFERS;
     let limit = text
         .parse()
         .ok()

@@ -26,8 +26,8 @@ use load::{Load, LoadResults};
 use nodes::{COUNT, Nodes};
 use resp::Reply;
 use rkv_api::documents::{
-    ClusterStatus, CommitRequest, Committed, GetAnswer, JoinRequest, KvRequest, Members,
-    PingRequest, Plan, Pong, PutAnswer, RingTable, Status,
+    ClusterStatus, CommitRequest, Committed, GetResponse, JoinRequest, KvRequest, Members,
+    PingRequest, Plan, Pong, PutResponse, RingTable, Status,
 };
 
 /// The number of keys written to node1 before the other nodes join.
@@ -359,7 +359,7 @@ impl Demo<'_> {
             w,
             ..KvRequest::default()
         };
-        let put: PutAnswer = self
+        let put: PutResponse = self
             .nodes
             .api(0)
             .post(
@@ -380,7 +380,7 @@ impl Demo<'_> {
             observed,
             stored.len() == 3,
         )?;
-        let got: GetAnswer = self
+        let got: GetResponse = self
             .nodes
             .api(1)
             .query(
@@ -399,7 +399,7 @@ impl Demo<'_> {
             observed,
             got.value.as_deref() == Some("hello") && got.replicas.len() >= 2,
         )?;
-        let gone: PutAnswer = self
+        let gone: PutResponse = self
             .nodes
             .api(2)
             .post(
@@ -413,7 +413,7 @@ impl Demo<'_> {
             gone.replicas.len(),
             gone.ok && gone.replicas.len() == 3,
         )?;
-        let got: GetAnswer = self
+        let got: GetResponse = self
             .nodes
             .api(0)
             .query(

@@ -12,7 +12,7 @@ use clap::Args;
 use super::api::{RESPONSE_TIMEOUT, TIMEOUT_MARGIN};
 use super::failure::{Failure, Kind};
 use super::{Global, Outcome, table};
-use rkv_api::documents::{GetAnswer, KvRequest, PutAnswer};
+use rkv_api::documents::{GetResponse, KvRequest, PutResponse};
 use rkv_config::duration::parse_millis;
 
 /// The flags shared by get, put and delete.
@@ -118,7 +118,7 @@ pub(crate) fn get(global: &Global, key: OsString, args: &ReadArgs) -> Result<Out
     let answer = global
         .node()?
         .query("/v1/kv/get", &request, args.common.response_timeout())?;
-    let got: GetAnswer = answer.read()?;
+    let got: GetResponse = answer.read()?;
     let absent = match args.exit_code {
         true => Outcome::Failed,
         false => Outcome::Done,
@@ -152,7 +152,7 @@ pub(crate) fn get(global: &Global, key: OsString, args: &ReadArgs) -> Result<Out
     Ok(Outcome::Done)
 }
 
-fn value(got: &GetAnswer) -> Result<Vec<u8>, Failure> {
+fn value(got: &GetResponse) -> Result<Vec<u8>, Failure> {
     match (&got.value_base64, &got.value) {
         (Some(encoded), _) => STANDARD
             .decode(encoded)
@@ -204,7 +204,7 @@ fn write(
     let answer = global
         .node()?
         .post(path, request, args.common.response_timeout())?;
-    let put: PutAnswer = answer.read()?;
+    let put: PutResponse = answer.read()?;
     output.result(&answer.0, || {
         let list = if args.has_quorum_flags() || output.is_verbose() {
             table::replicas(&put.replicas)

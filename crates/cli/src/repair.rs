@@ -10,7 +10,7 @@ use super::failure::Failure;
 use super::output::Output;
 use super::table::{rule, title};
 use super::{Global, Outcome};
-use rkv_api::documents::{RepairBegun, RepairRequest, Repairs};
+use rkv_api::documents::{RepairRequest, RepairStarted, Repairs};
 
 /// The flags of `rkv cluster repair`.
 #[derive(Debug, Clone, Args)]
@@ -64,7 +64,7 @@ pub(crate) fn repair(global: &Global, args: RepairArgs) -> Result<Outcome, Failu
         node: args.member,
     };
     let answer = node.post("/v1/cluster/repair", &request, RESPONSE_TIMEOUT)?;
-    let begun: RepairBegun = answer.read()?;
+    let begun: RepairStarted = answer.read()?;
     output.result(&answer.0, || {
         if begun.begun == 0 {
             return "Nothing to repair: no selected replica has a reachable peer\n".to_owned();

@@ -10,7 +10,7 @@ use super::output::{Colour, Output};
 use super::watch::Watch;
 use super::{Global, Outcome, status, table};
 use rkv_api::documents::{
-    CanStop, ClusterStatus, KeyPlace, Members, PingRequest, Plan, Pong, RingTable, Status,
+    CanStop, ClusterStatus, KeyLocation, Members, PingRequest, Plan, Pong, RingTable, Status,
     Transfers,
 };
 
@@ -65,7 +65,7 @@ pub(crate) fn ring(global: &Global, key: Option<&str>) -> Result<Outcome, Failur
     match key {
         Some(key) => {
             let answer = node.get("/v1/cluster/ring", &[("key", key)])?;
-            let place: KeyPlace = answer.read()?;
+            let place: KeyLocation = answer.read()?;
             output.result(&answer.0, || table::key_place(&place))?;
         }
         None => {

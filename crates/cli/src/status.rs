@@ -7,7 +7,7 @@ use rkv_ring::handoff::PAUSED;
 
 use super::table::{WIDTH, bytes, rule, title};
 use super::time_format::{span, timestamp};
-use rkv_api::documents::{Member, Status, Trouble};
+use rkv_api::documents::{Alarm, Member, Status};
 
 /// Maximum number of alarms shown in full. The rest are only counted.
 const MAX_ALARMS: usize = 6;
@@ -99,7 +99,7 @@ pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> Stri
 fn alarms(status: &Status, alarm: impl Fn(&str) -> String) -> String {
     let mut text = String::new();
     for trouble in status.troubles.iter().take(MAX_ALARMS) {
-        let Trouble {
+        let Alarm {
             node, what, remedy, ..
         } = trouble;
         let lasts = trouble.since_ms.filter(|_| status.now_ms > 0);
@@ -214,7 +214,7 @@ fn clock(status: &Status, member: &Member) -> String {
     let Some(ahead_ms) = member.clock_ahead_ms else {
         return "--".to_owned();
     };
-    let is_off = |it: &Trouble| it.node == member.name && it.cause == "clock_off";
+    let is_off = |it: &Alarm| it.node == member.name && it.cause == "clock_off";
     if ahead_ms.unsigned_abs() < MIN_CLOCK_OFFSET_MS && !status.troubles.iter().any(is_off) {
         return "ok".to_owned();
     }

@@ -9,7 +9,7 @@ use rkv_ring::handoff::PAUSED;
 
 use super::status::wrapped;
 use rkv_api::documents::{
-    CanStop, Change, ClusterStatus, HandoffSetting, KeyPlace, Keyspace, Member, Plan,
+    CanStop, Change, ClusterStatus, HandoffSetting, KeyLocation, Keyspace, Member, Plan,
     PlannedTransfer, Replica, RingTable, Shard, Transfer,
 };
 
@@ -116,7 +116,7 @@ pub(crate) fn ring(ring: &RingTable) -> String {
 }
 
 /// Renders the slot, partition and preference list of a key.
-pub(crate) fn key_place(place: &KeyPlace) -> String {
+pub(crate) fn key_place(place: &KeyLocation) -> String {
     let mut text = format!(
         "key {:?} slot {} partition {}\n",
         place.key, place.slot, place.partition

@@ -5,11 +5,11 @@ use base64::engine::general_purpose::STANDARD;
 use rkv_tls::client::Files;
 use rkv_tls::rustls::pki_types::PrivateKeyDer;
 use rkv_tls::rustls::{CertificateError, Error, InvalidMessage};
-use rkv_tls::{Unusable, provider, why};
+use rkv_tls::{TlsFileError, provider, why};
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 
 /// Builds the TLS configuration of the HTTP client.
-pub(crate) fn tls(files: &Files) -> Result<TlsConfig, Unusable> {
+pub(crate) fn tls(files: &Files) -> Result<TlsConfig, TlsFileError> {
     let trust = files.read()?;
     let certificate = |der: &[u8]| Certificate::from_der(der).to_owned();
     let authorities = trust.authorities.iter().map(|it| certificate(it));

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use rkv_resp::acl::Account;
 use rkv_server::users::LoginScope;
 
-use crate::doors::is_loopback;
-use crate::{AuthClients, Config, Speaks};
+use crate::listener_auth::is_loopback;
+use crate::{AuthClients, Config, TlsMode};
 
 impl Config {
     /// Returns a warning for each listener that is less protected than the rest of the
@@ -57,9 +57,9 @@ impl Config {
         let listeners = [("tls.redis", self.tls.redis), ("tls.http", self.tls.http)];
         let warning = |(key, configured)| {
             let mode = match self.tls.speaks(configured) {
-                Speaks::Required => return None,
-                Speaks::Optional => "optional",
-                Speaks::Off => "off",
+                TlsMode::Required => return None,
+                TlsMode::Optional => "optional",
+                TlsMode::Off => "off",
             };
             Some(format!(
                 "tls.auth_clients is `yes` but {key} is `{mode}`, so a client that connects \
@@ -89,7 +89,7 @@ impl Config {
     /// client certificate.
     pub fn login_scope(&self) -> LoginScope {
         let needs_certificate = self.tls.auth_clients == AuthClients::Yes
-            && self.tls.speaks(self.tls.redis) == Speaks::Required;
+            && self.tls.speaks(self.tls.redis) == TlsMode::Required;
         if needs_certificate {
             LoginScope::Nowhere
         } else if is_loopback(&self.listen.redis) {
@@ -135,13 +135,13 @@ mod tests {
     fn client_certificates_that_plaintext_bypasses_are_reported() {
         let mut config = Config::default();
         config.tls.cert_file = Some("node.pem".into());
-        config.tls.redis = Some(Speaks::Optional);
+        config.tls.redis = Some(TlsMode::Optional);
         assert_eq!(keys(&config), [""; 0]);
         config.tls.auth_clients = AuthClients::Yes;
         assert_eq!(keys(&config), ["tls.redis"]);
-        config.tls.http = Some(Speaks::Off);
+        config.tls.http = Some(TlsMode::Off);
         assert_eq!(keys(&config), ["tls.redis", "tls.http"]);
-        (config.tls.redis, config.tls.http) = (None, Some(Speaks::Required));
+        (config.tls.redis, config.tls.http) = (None, Some(TlsMode::Required));
         assert_eq!(keys(&config), [""; 0]);
     }
 

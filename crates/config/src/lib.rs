@@ -10,17 +10,17 @@
 //! - [`layers`]: merges defaults, file, environment and `--set`
 //! - `coerce`, [`duration`], [`text`]: accepted spellings of values, and file encodings
 //! - [`secret`], `user`: secrets and Redis users
-//! - [`doors`], `strength`, `exposure`, `tls`: security checks of the listeners
+//! - [`listener_auth`], `strength`, `exposure`, `tls`: security checks of the listeners
 //! - [`show`]: the output of `rkv config show`
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
 mod coerce;
-pub mod doors;
 pub mod duration;
 mod exposure;
 pub mod keys;
 pub mod layers;
+pub mod listener_auth;
 #[cfg(test)]
 mod property;
 pub mod secret;
@@ -146,7 +146,7 @@ impl Default for Cluster {
             client_secret_file: None,
             seeds: Vec::new(),
             gossip_interval_ms: 100,
-            small: rkv_server::gossip::SMALL,
+            small: rkv_server::gossip::MAX_CHITCHAT_MEMBERS,
         }
     }
 }
@@ -321,20 +321,20 @@ pub struct Tls {
     /// Whether clients need a certificate in addition to their password. Default `no`.
     pub auth_clients: AuthClients,
     /// The TLS mode of the Redis listener. Default `required` with a certificate, otherwise `off`.
-    pub redis: Option<Speaks>,
+    pub redis: Option<TlsMode>,
     /// The TLS mode of the HTTP listener, with the same default.
-    pub http: Option<Speaks>,
+    pub http: Option<TlsMode>,
     /// The TLS mode of the peer listener and of connections to other nodes. Default `off`, since
     /// nodes encrypt with their secret.
-    pub peer: Option<Speaks>,
+    pub peer: Option<TlsMode>,
 }
 
 impl Tls {
     /// Returns the effective TLS mode of a Redis or HTTP listener configured with `speaks`.
-    pub fn speaks(&self, speaks: Option<Speaks>) -> Speaks {
+    pub fn speaks(&self, speaks: Option<TlsMode>) -> TlsMode {
         speaks.unwrap_or(match self.cert_file {
-            Some(_) => Speaks::Required,
-            None => Speaks::Off,
+            Some(_) => TlsMode::Required,
+            None => TlsMode::Off,
         })
     }
 }
@@ -353,7 +353,7 @@ pub enum AuthClients {
 /// The TLS mode of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Speaks {
+pub enum TlsMode {
     /// No TLS.
     Off,
     /// Both TLS and plaintext, for migrating clients.
@@ -507,7 +507,7 @@ impl Config {
         ];
         for (i, (key, address)) in listeners.iter().enumerate() {
             for (other, taken) in &listeners[..i] {
-                if doors::addresses_conflict(address, taken) {
+                if listener_auth::addresses_conflict(address, taken) {
                     found.push(format!(
                         "{key} and {other} are both {address}: give each listener its own port"
                     ));

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::keys::KEYS;
 use super::layers::{Loaded, Origin};
-use super::{Config, Secret, Speaks};
+use super::{Config, Secret, TlsMode};
 use rkv_server::process;
 
 impl Loaded {
@@ -69,7 +69,7 @@ fn derived(config: &Config, key: &str) -> (Value, String) {
         "advertise.http" => (json!(config.listen.http), "listen.http"),
         "default.n" => (json!(n), "ring.replicas"),
         "default.r" | "default.w" => (json!(n / 2 + 1), "majority of default.n"),
-        "tls.peer" => return (json!(Speaks::Off), Origin::Default.to_string()),
+        "tls.peer" => return (json!(TlsMode::Off), Origin::Default.to_string()),
         "tls.redis" | "tls.http" => (json!(config.tls.speaks(None)), "tls.cert_file"),
         "limits.memory_bytes" => (json!(process::memory_share()), "3/4 of total memory"),
         _ => return (Value::Null, Origin::Default.to_string()),

@@ -4,7 +4,7 @@
 //! therefore allows offline guessing, which only a long random secret withstands.
 
 use super::Config;
-use super::doors::is_loopback;
+use super::listener_auth::is_loopback;
 
 /// Minimum length, in characters, of a secret that is exposed to offline guessing.
 const MIN_SECRET_CHARS: usize = 16;

@@ -1,18 +1,18 @@
 //! Validates the `[tls]` section and loads its certificate.
 
 use rkv_tls::server::{Certificates, Files};
-use rkv_tls::{Source, Unusable};
+use rkv_tls::{Source, TlsFileError};
 
-use crate::{AuthClients, Config, Speaks, Tls};
+use crate::{AuthClients, Config, Tls, TlsMode};
 
 impl Config {
     /// Loads the listeners' certificate. Returns `None` if TLS is not configured.
-    pub fn certificates(&self) -> Result<Option<Certificates>, Unusable> {
+    pub fn certificates(&self) -> Result<Option<Certificates>, TlsFileError> {
         self.tls.files().map(Certificates::open).transpose()
     }
 
     /// Fails if the certificate is unusable. Returns a warning if it has expired or expires soon.
-    pub fn judge_certificate(&self) -> Result<Option<String>, Unusable> {
+    pub fn judge_certificate(&self) -> Result<Option<String>, TlsFileError> {
         let certificates = self.certificates()?;
         let end = certificates.and_then(|it| it.ends_soon());
         Ok(end.map(|end| end.to_string()))
@@ -23,7 +23,7 @@ impl Tls {
     /// Returns an error message if the keys of this section conflict.
     pub(crate) fn contradiction(&self) -> Option<String> {
         let (certificate, key) = (self.cert_file.is_some(), self.key_file.is_some());
-        let wants = |speaks| !matches!(speaks, None | Some(Speaks::Off));
+        let wants = |speaks| !matches!(speaks, None | Some(TlsMode::Off));
         if certificate != key {
             let missing = if key { "tls.cert_file" } else { "tls.key_file" };
             Some(format!(
@@ -87,21 +87,21 @@ mod tests {
             ),
             (
                 Tls {
-                    redis: Some(Speaks::Off),
+                    redis: Some(TlsMode::Off),
                     ..tls()
                 },
                 None,
             ),
             (
                 Tls {
-                    redis: Some(Speaks::Optional),
+                    redis: Some(TlsMode::Optional),
                     ..tls()
                 },
                 Some("tls.redis"),
             ),
             (
                 Tls {
-                    http: Some(Speaks::Required),
+                    http: Some(TlsMode::Required),
                     ..tls()
                 },
                 Some("tls.http"),

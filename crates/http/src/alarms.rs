@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use rkv_messages::trouble::{Cause, Trouble};
+use rkv_messages::alarm::{Alarm, AlarmKind};
 use rkv_ring::{NodeName, Status};
 use serde::Serialize;
 
@@ -10,10 +10,10 @@ use super::cluster_report::ClusterReport;
 
 /// One alarm.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Alarm {
+pub(crate) struct NodeAlarm {
     /// The affected node.
     pub(crate) node: NodeName,
-    /// `unreachable`, or the name of a [`Cause`].
+    /// `unreachable`, or the name of an [`AlarmKind`].
     cause: &'static str,
     what: String,
     remedy: String,
@@ -21,23 +21,23 @@ pub(crate) struct Alarm {
     since_ms: Option<u64>,
 }
 
-impl Alarm {
-    pub(crate) fn is(&self, cause: Cause) -> bool {
+impl NodeAlarm {
+    pub(crate) fn is(&self, cause: AlarmKind) -> bool {
         self.cause == cause.as_str()
     }
 }
 
-impl fmt::Display for Alarm {
+impl fmt::Display for NodeAlarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.node, self.what)
     }
 }
 
 /// Returns all alarms, ordered by severity and then oldest first.
-pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<Alarm> {
+pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<NodeAlarm> {
     let members = cluster_report.ring().members.iter();
     let members = members.filter(|(_, member)| member.status != Status::Joining);
-    let mut all: Vec<(usize, Alarm)> = Vec::new();
+    let mut all: Vec<(usize, NodeAlarm)> = Vec::new();
     for (node, _) in members {
         match cluster_report.reports.contains_key(node) {
             true => {
@@ -54,13 +54,13 @@ pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<Alarm> {
             }
         }
     }
-    if !all.iter().any(|(_, alarm)| alarm.is(Cause::NoLeader)) {
+    if !all.iter().any(|(_, alarm)| alarm.is(AlarmKind::NoLeader)) {
         all.extend(
-            halted_shard(cluster_report).map(|alarm| (severity_rank(Cause::NoLeader), alarm)),
+            halted_shard(cluster_report).map(|alarm| (severity_rank(AlarmKind::NoLeader), alarm)),
         );
     }
     all.sort_by(|(a, x), (b, y)| {
-        let since = |alarm: &Alarm| alarm.since_ms.unwrap_or(u64::MAX);
+        let since = |alarm: &NodeAlarm| alarm.since_ms.unwrap_or(u64::MAX);
         (a, since(x), &x.node).cmp(&(b, since(y), &y.node))
     });
     all.into_iter().map(|(_, alarm)| alarm).collect()
@@ -70,18 +70,18 @@ pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<Alarm> {
 /// higher, because they describe its consequences.
 const UNREACHABLE_RANK: usize = 3;
 
-fn severity_rank(cause: Cause) -> usize {
-    let index = Cause::ALL.iter().position(|known| *known == cause);
-    2 * index.unwrap_or(Cause::ALL.len())
+fn severity_rank(cause: AlarmKind) -> usize {
+    let index = AlarmKind::ALL.iter().position(|known| *known == cause);
+    2 * index.unwrap_or(AlarmKind::ALL.len())
 }
 
-fn reported(cluster_report: &ClusterReport, node: &NodeName, trouble: &Trouble) -> Alarm {
+fn reported(cluster_report: &ClusterReport, node: &NodeName, trouble: &Alarm) -> NodeAlarm {
     // Convert to cluster time, because the node's own clock may be the problem.
     let own_ms = cluster_report
         .vitals(node)
         .map_or(cluster_report.wall_ms, |it| it.wall_ms);
     let age_ms = own_ms.saturating_sub(trouble.since_ms);
-    Alarm {
+    NodeAlarm {
         node: node.clone(),
         cause: trouble.cause.as_str(),
         what: trouble.what.clone(),
@@ -92,11 +92,11 @@ fn reported(cluster_report: &ClusterReport, node: &NodeName, trouble: &Trouble) 
 
 /// Returns the alarm for a shard whose replicas have stopped. They cannot raise it themselves,
 /// because a stopped replica does not know whether the others have a leader.
-fn halted_shard(cluster_report: &ClusterReport) -> Option<Alarm> {
+fn halted_shard(cluster_report: &ClusterReport) -> Option<NodeAlarm> {
     let shard = cluster_report.strong().find(|shard| shard.is_halted())?;
-    Some(Alarm {
+    Some(NodeAlarm {
         node: (*shard.stopped.first()?).clone(),
-        cause: Cause::NoLeader.as_str(),
+        cause: AlarmKind::NoLeader.as_str(),
         what: format!("keyspace {} has no leader", shard.what),
         remedy: "recover its stopped replicas; see their alarms for instructions".to_owned(),
         since_ms: None,
@@ -105,7 +105,7 @@ fn halted_shard(cluster_report: &ClusterReport) -> Option<Alarm> {
 
 /// Returns the alarm for a member that did not report. `None` if other members reach it and this
 /// node already reports a broken link.
-fn unreachable(cluster_report: &ClusterReport, node: &NodeName) -> Option<Alarm> {
+fn unreachable(cluster_report: &ClusterReport, node: &NodeName) -> Option<NodeAlarm> {
     let me = cluster_report.view.me();
     let others = cluster_report.reports.keys().filter(|other| *other != me);
     let reaches_node = |other: &&NodeName| {
@@ -115,7 +115,7 @@ fn unreachable(cluster_report: &ClusterReport, node: &NodeName) -> Option<Alarm>
     let reached_by: Vec<&str> = others.filter(reaches_node).map(NodeName::as_str).collect();
     let knows_cut = cluster_report
         .alarms_of(me)
-        .any(|t| t.cause == Cause::CutLinks);
+        .any(|t| t.cause == AlarmKind::CutLinks);
     if knows_cut && !reached_by.is_empty() {
         return None;
     }
@@ -141,7 +141,7 @@ fn unreachable(cluster_report: &ClusterReport, node: &NodeName) -> Option<Alarm>
             format!("check the network between {me} and {node}"),
         ),
     };
-    Some(Alarm {
+    Some(NodeAlarm {
         node: node.clone(),
         cause: "unreachable",
         what,
@@ -170,8 +170,8 @@ mod tests {
                 let vitals = report.vitals.get_or_insert_default();
                 vitals.missing_ms.insert("node4".into(), 20_000);
             });
-        let cluster_report = with_alarm(cluster_report, "node2", Cause::DiskSlow);
-        let mut cluster_report = with_alarm(cluster_report, "node3", Cause::DiskFull);
+        let cluster_report = with_alarm(cluster_report, "node2", AlarmKind::DiskSlow);
+        let mut cluster_report = with_alarm(cluster_report, "node3", AlarmKind::DiskFull);
         cluster_report.wall_ms = 60_000;
         let shown = json(&alarms(&cluster_report));
         assert_eq!(
@@ -196,7 +196,7 @@ mod tests {
         let off = with_report(healthy_report(cluster(3), &[]), "node3", |report| {
             report.vitals.get_or_insert_default().wall_ms = 14_000;
         });
-        let mut off = with_alarm(off, "node3", Cause::ClockOff);
+        let mut off = with_alarm(off, "node3", AlarmKind::ClockOff);
         off.wall_ms = 60_000;
         let alarm = alarms(&off);
         assert_eq!(alarm.first().and_then(|alarm| alarm.since_ms), Some(56_000));

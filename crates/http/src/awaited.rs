@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use rkv_kv::{Done, Engine};
+use rkv_kv::{Done, NodeCore};
 use rkv_ring::cluster::{AdminReply, AdminRequest};
-use rkv_ring::{Epoch, Plan, Refusal};
+use rkv_ring::{AdminError, Epoch, Plan};
 use tokio::sync::oneshot;
 
 use super::error::ApiError;
@@ -30,7 +30,7 @@ pub(crate) async fn await_callback<T: Send + 'static>(
 }
 
 /// Returns the plan that a commit would apply, or `None` if nothing is staged.
-pub(crate) async fn staged(engine: &Engine) -> Result<Option<Plan>, ApiError> {
+pub(crate) async fn staged(engine: &NodeCore) -> Result<Option<Plan>, ApiError> {
     match admin(engine, AdminRequest::Plan).await? {
         AdminReply::Plan(plan) => Ok(plan.map(|plan| *plan)),
         AdminReply::Done { .. } => Err(unexpected_reply()),
@@ -38,7 +38,7 @@ pub(crate) async fn staged(engine: &Engine) -> Result<Option<Plan>, ApiError> {
 }
 
 /// Executes an admin request and returns the ring epoch that contains the change.
-pub(crate) async fn change(engine: &Engine, request: AdminRequest) -> Result<Epoch, ApiError> {
+pub(crate) async fn change(engine: &NodeCore, request: AdminRequest) -> Result<Epoch, ApiError> {
     match admin(engine, request).await? {
         AdminReply::Done { ring } => Ok(ring.epoch),
         AdminReply::Plan(_) => Err(unexpected_reply()),
@@ -53,9 +53,10 @@ fn unexpected_reply() -> ApiError {
 }
 
 /// Sends a request to the ring state machine and waits for its reply.
-async fn admin(engine: &Engine, request: AdminRequest) -> Result<AdminReply, ApiError> {
+async fn admin(engine: &NodeCore, request: AdminRequest) -> Result<AdminReply, ApiError> {
     let changes = request != AdminRequest::Plan;
-    let answer = await_callback::<Result<AdminReply, Refusal>>(|done| engine.admin(request, done));
+    let answer =
+        await_callback::<Result<AdminReply, AdminError>>(|done| engine.admin(request, done));
     match tokio::time::timeout(ADMIN_TIMEOUT, answer).await {
         Ok(answer) => Ok(answer??),
         Err(_) => Err(ApiError::timeout(

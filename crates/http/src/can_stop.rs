@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use rkv_messages::trouble::Cause;
-use rkv_ring::{NodeName, Partition, Refusal};
+use rkv_messages::alarm::AlarmKind;
+use rkv_ring::{AdminError, NodeName, Partition};
 use serde::{Deserialize, Serialize};
 
 use super::Http;
@@ -79,7 +79,7 @@ pub(crate) fn document(cluster_report: &ClusterReport, node: NodeName) -> CanSto
 /// Returns whether the replica on `owner` can contribute to a quorum.
 fn counts(cluster_report: &ClusterReport, owner: &NodeName, partition: Partition) -> bool {
     // A node with clock skew rejects writes, and a slow disk delays every quorum that needs it.
-    let impairs_quorum = |cause| matches!(cause, Cause::ClockOff | Cause::DiskSlow);
+    let impairs_quorum = |cause| matches!(cause, AlarmKind::ClockOff | AlarmKind::DiskSlow);
     cluster_report.is_storing(owner, partition)
         && !cluster_report
             .alarms_of(owner)
@@ -101,14 +101,14 @@ pub(crate) async fn show(
     let node = params.node.unwrap_or_else(|| http.engine.me().clone());
     let cluster_report = ClusterReport::take(&http).await?;
     if !cluster_report.ring().members.contains_key(&node) {
-        return Err(Refusal::NotMember { node }.into());
+        return Err(AdminError::NotMember { node }.into());
     }
     Ok(Json(document(&cluster_report, node)))
 }
 
 #[cfg(test)]
 mod tests {
-    use rkv_messages::message::CopyState;
+    use rkv_messages::message::ReplicaState;
     use serde_json::json;
 
     use super::super::cluster_report::fixture::*;
@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(lost(&healthy_report(cluster(3), &["node3"]), "node3"), 0);
 
         let catching_up = with_report(three(), "node3", |report| {
-            report.copies[3].state = CopyState::CatchingUp;
+            report.copies[3].state = ReplicaState::CatchingUp;
         });
         let shown = json(&document(&catching_up, "node2".into()));
         let reason =
@@ -145,18 +145,22 @@ mod tests {
             document(cluster_report, node.into()).partitions.len()
         };
         for (cause, partitions) in [
-            (Cause::DiskFull, 16),
-            (Cause::DiskFailing, 16),
-            (Cause::DiskSlow, 16),
-            (Cause::MemoryFull, 16),
-            (Cause::ClockOff, 16),
-            (Cause::RingNotSaved, 0),
+            (AlarmKind::DiskFull, 16),
+            (AlarmKind::DiskFailing, 16),
+            (AlarmKind::DiskSlow, 16),
+            (AlarmKind::MemoryFull, 16),
+            (AlarmKind::ClockOff, 16),
+            (AlarmKind::RingNotSaved, 0),
         ] {
             let impaired = with_alarm(healthy_report(cluster(3), &[]), "node3", cause);
             assert_eq!(lost(&impaired, "node2"), partitions, "{cause:?}");
             assert_eq!(lost(&impaired, "node3"), 0, "{cause:?}");
         }
-        let full = with_alarm(healthy_report(cluster(3), &[]), "node3", Cause::DiskFull);
+        let full = with_alarm(
+            healthy_report(cluster(3), &[]),
+            "node3",
+            AlarmKind::DiskFull,
+        );
         let reason = document(&full, "node2".into()).reason.unwrap();
         assert!(reason.ends_with("; node3: it has disk_full"), "{reason}");
 

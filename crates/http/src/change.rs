@@ -7,8 +7,8 @@ use std::time::SystemTime;
 use axum::Json;
 use axum::extract::State;
 use rkv_ring::cluster::AdminRequest;
-use rkv_ring::member::{MOST_WEIGHT, is_weight};
-use rkv_ring::{Change, NodeName, PartitionCount, Refusal};
+use rkv_ring::member::{MAX_WEIGHT, is_weight};
+use rkv_ring::{AdminError, Change, NodeName, PartitionCount};
 use rkv_server::GroupId;
 
 use super::Http;
@@ -17,9 +17,9 @@ use super::cluster_report::ClusterReport;
 use super::error::ApiError;
 use super::input::Body;
 use rkv_api::documents::{
-    AboutNode, Cancelled, Change as ChangeDocument, Cleared, CommitRequest, Committed, JoinRequest,
-    LeaveRequest, MarkedDown, RecoverRequest, Recovered, ReplaceRequest, ResizeRequest, Staged,
-    WeightRequest, ZoneRequest,
+    Cancelled, Change as ChangeDocument, Cleared, CommitRequest, Committed, JoinRequest,
+    LeaveRequest, MarkedDown, NodeRequest, RecoverRequest, Recovered, ReplaceRequest,
+    ResizeRequest, Staged, WeightRequest, ZoneRequest,
 };
 use rkv_config::keys;
 
@@ -110,7 +110,7 @@ pub(crate) async fn leave(
 /// `POST /v1/cluster/remove`
 pub(crate) async fn remove(
     State(http): State<Arc<Http>>,
-    Body(AboutNode { node }): Body<AboutNode>,
+    Body(NodeRequest { node }): Body<NodeRequest>,
 ) -> Result<Json<Staged>, ApiError> {
     let node = NodeName::from(node);
     let request = AdminRequest::Remove { node: node.clone() };
@@ -142,7 +142,7 @@ pub(crate) async fn weight(
     Body(WeightRequest { node, weight }): Body<WeightRequest>,
 ) -> Result<Json<Staged>, ApiError> {
     if !is_weight(weight) {
-        let message = format!("the weight must be above 0 and at most {MOST_WEIGHT}, not {weight}");
+        let message = format!("the weight must be above 0 and at most {MAX_WEIGHT}, not {weight}");
         return Err(ApiError::usage("bad_weight", message));
     }
     let node = NodeName::from(node);
@@ -187,7 +187,7 @@ pub(crate) async fn resize(
 /// `POST /v1/cluster/down`
 pub(crate) async fn down(
     State(http): State<Arc<Http>>,
-    Body(AboutNode { node }): Body<AboutNode>,
+    Body(NodeRequest { node }): Body<NodeRequest>,
 ) -> Result<Json<MarkedDown>, ApiError> {
     let request = AdminRequest::Down {
         node: NodeName::from(&*node),
@@ -246,7 +246,7 @@ async fn recover_strong(http: &Http, is_accepted: bool) -> Result<Json<Recovered
             )
         });
         let losses = losses.collect();
-        return Err(Refusal::DataLoss { losses }.into());
+        return Err(AdminError::DataLoss { losses }.into());
     }
     strong.accept_loss(lost);
     Ok(Json(Recovered {

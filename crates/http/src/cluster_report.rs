@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rkv_kv::replica::KV;
-use rkv_messages::message::{CopyState, HintReport, Report, Totals, Vitals};
-use rkv_messages::trouble::Trouble;
+use rkv_messages::alarm::Alarm;
+use rkv_messages::message::{HintReport, NodeHealth, ReplicaState, Report, Totals};
 use rkv_ring::{NodeName, Partition, Ring};
 use rkv_vnode::View;
 
@@ -70,7 +70,7 @@ impl ClusterReport {
 
     pub(crate) fn new(view: Arc<View>, reports: BTreeMap<NodeName, Report>) -> ClusterReport {
         let serves = |state| {
-            use CopyState::*;
+            use ReplicaState::*;
             matches!(state, Serving | Sending | Forwarding)
         };
         let copies = |report: &Report| {
@@ -120,12 +120,12 @@ impl ClusterReport {
     }
 
     /// Returns the alarms that `node` reported.
-    pub(crate) fn alarms_of(&self, node: &NodeName) -> impl Iterator<Item = &Trouble> {
+    pub(crate) fn alarms_of(&self, node: &NodeName) -> impl Iterator<Item = &Alarm> {
         self.reports.get(node).into_iter().flat_map(|r| &r.troubles)
     }
 
     /// Returns the health data that `node` reported, if any.
-    pub(crate) fn vitals(&self, node: &NodeName) -> Option<&Vitals> {
+    pub(crate) fn vitals(&self, node: &NodeName) -> Option<&NodeHealth> {
         self.reports.get(node)?.vitals.as_ref()
     }
 
@@ -137,7 +137,7 @@ impl ClusterReport {
     /// Returns whether `from` reaches `to`, according to the report of `from`. Without a report,
     /// uses this node's liveness view of `to`.
     pub(crate) fn reaches(&self, from: &NodeName, to: &NodeName) -> bool {
-        let misses = |vitals: &Vitals| vitals.missing_ms.contains_key(to);
+        let misses = |vitals: &NodeHealth| vitals.missing_ms.contains_key(to);
         let is_up = self.view.is_up(to);
         let is_missed = self.vitals(from).map(misses);
         match from == self.view.me() {
@@ -202,8 +202,8 @@ impl ClusterReport {
 /// Rings and reports for tests.
 #[cfg(test)]
 pub(crate) mod fixture {
-    use rkv_messages::message::{CopyId, CopyReport, TransferKind, TransferReport};
-    use rkv_messages::trouble::Cause;
+    use rkv_messages::alarm::AlarmKind;
+    use rkv_messages::message::{ReplicaReport, TransferKind, TransferReport, VnodeId};
     use rkv_ring::cluster::{Identity, Stored};
     use rkv_ring::plan::{commit, stage_join};
     use rkv_ring::{Addresses, ClusterId, Incarnation, Member, PartitionCount, Status, moves};
@@ -263,8 +263,8 @@ pub(crate) mod fixture {
         ring
     }
 
-    pub(in super::super) fn copy(partition: u16) -> CopyId {
-        CopyId {
+    pub(in super::super) fn copy(partition: u16) -> VnodeId {
+        VnodeId {
             service: KV,
             partition: Partition(partition),
         }
@@ -311,9 +311,9 @@ pub(crate) mod fixture {
                 digest: ring.digest().to_string(),
                 version: "0.1.0".to_owned(),
                 copies: owned
-                    .map(|partition| CopyReport {
+                    .map(|partition| ReplicaReport {
                         copy: copy(partition.0),
-                        state: CopyState::Serving,
+                        state: ReplicaState::Serving,
                         totals: Totals {
                             entries: 10,
                             bytes: 1000,
@@ -348,10 +348,10 @@ pub(crate) mod fixture {
     pub(in super::super) fn with_alarm(
         cluster_report: ClusterReport,
         node: &str,
-        cause: Cause,
+        cause: AlarmKind,
     ) -> ClusterReport {
         with_report(cluster_report, node, |report| {
-            report.troubles.push(Trouble {
+            report.troubles.push(Alarm {
                 cause,
                 what: format!("it has {}", cause.as_str()),
                 remedy: "fix it".to_owned(),

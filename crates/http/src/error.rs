@@ -9,9 +9,9 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use rkv_kv::KvError;
-use rkv_messages::request::{Refused, Remedy};
+use rkv_messages::request::{Remedy, RequestError};
 use rkv_quorum::outcome::Replicas;
-use rkv_ring::Refusal;
+use rkv_ring::AdminError;
 use serde::Serialize;
 
 /// An error response.
@@ -187,8 +187,8 @@ impl From<KvError> for ApiError {
 }
 
 /// Converts a rejection by a strong keyspace.
-impl From<Refused> for ApiError {
-    fn from(refused: Refused) -> ApiError {
+impl From<RequestError> for ApiError {
+    fn from(refused: RequestError) -> ApiError {
         let kind = match (refused.remedy, &*refused.kind) {
             (Remedy::Unknown, _) => "timeout",
             (_, "usage") => "usage",
@@ -200,17 +200,17 @@ impl From<Refused> for ApiError {
     }
 }
 
-impl From<Refusal> for ApiError {
-    fn from(refusal: Refusal) -> ApiError {
+impl From<AdminError> for ApiError {
+    fn from(refusal: AdminError) -> ApiError {
         let kind = match refusal {
-            Refusal::BadName { .. }
-            | Refusal::BadProperty { .. }
-            | Refusal::NoSuchKeyspace { .. } => "usage",
+            AdminError::BadName { .. }
+            | AdminError::BadProperty { .. }
+            | AdminError::NoSuchKeyspace { .. } => "usage",
             _ => "refused",
         };
         let mut error = ApiError::new(kind, refusal.word(), refusal.message());
         // The only rejection after which the change may still take effect.
-        error.document.maybe_applied = refusal == Refusal::NoMajority;
+        error.document.maybe_applied = refusal == AdminError::NoMajority;
         error
     }
 }
@@ -289,14 +289,14 @@ mod tests {
                 true,
             ),
             (
-                Refusal::NotMember { node }.into(),
+                AdminError::NotMember { node }.into(),
                 409,
                 "refused",
                 "not_member",
                 false,
             ),
             (
-                Refusal::NoMajority.into(),
+                AdminError::NoMajority.into(),
                 409,
                 "refused",
                 "no_majority",

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use rkv_ring::cluster::AdminRequest;
-use rkv_ring::handoff::{HandoffChange, MOST_TRANSFERS};
+use rkv_ring::handoff::{HandoffChange, MAX_TRANSFERS};
 
 use super::Http;
 use super::awaited::change;
@@ -40,10 +40,10 @@ fn changed(request: HandoffRequest) -> Result<HandoffChange, ApiError> {
         HandoffRequest::Limit { limit: Some(limit) } => limit,
     };
     let bounded = u16::try_from(limit).ok();
-    let bounded = bounded.filter(|limit| (1..=MOST_TRANSFERS).contains(limit));
+    let bounded = bounded.filter(|limit| (1..=MAX_TRANSFERS).contains(limit));
     let bounded = bounded.ok_or_else(|| {
         let text = format!(
-            "the transfer limit must be 1 to {MOST_TRANSFERS}, not {limit}; to pause all \
+            "the transfer limit must be 1 to {MAX_TRANSFERS}, not {limit}; to pause all \
              transfers: rkv cluster handoff pause"
         );
         ApiError::usage("bad_limit", text)

@@ -11,11 +11,11 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use rkv_api::documents::Custom;
-use rkv_groups::MERGE_BYTES;
-use rkv_kv::{Engine, KvError};
+use rkv_groups::MAX_MERGE_BYTES;
+use rkv_kv::{KvError, NodeCore};
 use rkv_ring::cluster::AdminRequest;
-use rkv_ring::keyspace::{Keyspace, Rule, Settings, Wish};
-use rkv_ring::{Epoch, KeyspaceChange, NodeName, Refusal};
+use rkv_ring::keyspace::{Keyspace, Rule, Settings, ShardRequest};
+use rkv_ring::{AdminError, Epoch, KeyspaceChange, NodeName};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -78,8 +78,8 @@ fn shard(strong: &ShardStatus<'_>) -> Shard {
         bytes: usage.map(|usage| usage.bytes),
         load: usage.map(|usage| usage.load),
         state: strong.wish.map(|wish| match wish {
-            Wish::Split { .. } => "splitting",
-            Wish::Merge { .. } => "merging",
+            ShardRequest::Split { .. } => "splitting",
+            ShardRequest::Merge { .. } => "merging",
         }),
         waits_for: led.and_then(|led| led.waits_for.clone()),
     }
@@ -248,15 +248,16 @@ async fn check_shard_limit(http: &Http, name: &str, settings: &Settings) -> Resu
         .len()
         .saturating_sub(max_shards.unwrap_or(usize::MAX));
     let bytes = |strong: &ShardStatus<'_>| Some(strong.leader?.2.usage?.bytes);
-    let is_small = |strong: &&ShardStatus<'_>| bytes(strong).is_some_and(|it| it <= MERGE_BYTES);
+    let is_small =
+        |strong: &&ShardStatus<'_>| bytes(strong).is_some_and(|it| it <= MAX_MERGE_BYTES);
     if shards.iter().skip(1).filter(is_small).count() < excess {
         let why = format!(
             "{excess} of {} shards would have to be merged, but too few are known to hold at most \
              {} MiB: delete keys first",
             shards.len(),
-            MERGE_BYTES >> 20
+            MAX_MERGE_BYTES >> 20
         );
-        return Err(Refusal::BadProperty { why }.into());
+        return Err(AdminError::BadProperty { why }.into());
     }
     Ok(())
 }
@@ -302,7 +303,7 @@ pub(crate) async fn drop(
     }))
 }
 
-async fn apply_change(engine: &Engine, request: KeyspaceChange) -> Result<Epoch, ApiError> {
+async fn apply_change(engine: &NodeCore, request: KeyspaceChange) -> Result<Epoch, ApiError> {
     engine.check_joined()?;
     let epoch = change(engine, AdminRequest::Keyspace(request)).await?;
     let propagated = async {

@@ -11,8 +11,8 @@ use axum::extract::State;
 use base64::Engine as _;
 use base64::engine::general_purpose::{GeneralPurpose, STANDARD};
 use bytes::Bytes;
-use rkv_kv::parts::{Seen, Sibling, Siblings};
-use rkv_kv::{Engine, Keyspace, Strings, Write};
+use rkv_kv::collections::{CausalContext, Sibling, Siblings};
+use rkv_kv::{Keyspace, NodeCore, StringMode, Write};
 use rkv_messages::request::{Reply, Request};
 use rkv_quorum::outcome::{FINISHED, GetOutcome, PutOutcome, Replicas};
 use rkv_quorum::policy::{GetOptions, PutOptions};
@@ -101,7 +101,7 @@ pub(crate) async fn get(
     }
     let (keyspace, key) = operation.target(engine)?;
     let options = operation.get_options();
-    if keyspace.strings == Strings::Siblings {
+    if keyspace.strings == StringMode::Siblings {
         let read = await_callback(|done| engine.get_siblings(&keyspace, &key, &options, done));
         return Ok(Json(show_siblings(read.await??)));
     }
@@ -155,13 +155,13 @@ pub(crate) async fn delete(
 }
 
 async fn write(
-    engine: &Arc<Engine>,
+    engine: &Arc<NodeCore>,
     operation: Operation,
     write: Write,
 ) -> Result<Json<WriteResponse>, ApiError> {
     let (keyspace, key) = operation.target(engine)?;
     let options = operation.put_options();
-    if keyspace.strings == Strings::Siblings {
+    if keyspace.strings == StringMode::Siblings {
         let sibling = Sibling::of(write, context_of(operation.context.as_deref())?);
         let put =
             await_callback(|done| engine.put_sibling(&keyspace, &key, sibling, &options, done));
@@ -183,7 +183,7 @@ fn written_by_majority() -> WriteResponse {
 
 impl Operation {
     /// Returns the request's keyspace if it is a strong one.
-    fn strong(&self, engine: &Engine) -> Option<Option<String>> {
+    fn strong(&self, engine: &NodeCore) -> Option<Option<String>> {
         let name = self.keyspace.as_deref();
         let name = name.filter(|name| plain_values::is_strong(engine, name));
         name.map(|name| Some(name.to_owned()))
@@ -216,7 +216,7 @@ impl Operation {
     }
 
     /// Validates the request and returns its keyspace and key.
-    fn target(&self, engine: &Engine) -> Result<(Arc<Keyspace>, Vec<u8>), ApiError> {
+    fn target(&self, engine: &NodeCore) -> Result<(Arc<Keyspace>, Vec<u8>), ApiError> {
         let keyspace = engine.keyspace(self.keyspace.as_deref())?;
         context_of(self.context.as_deref())?;
         let key = key_of(self.key.clone(), self.key_base64.clone())?;
@@ -268,7 +268,7 @@ fn bytes_of(name: &str, text: Option<String>, base64: Option<String>) -> Result<
     }
 }
 
-fn context_of(text: Option<&str>) -> Result<Option<Seen>, ApiError> {
+fn context_of(text: Option<&str>) -> Result<Option<CausalContext>, ApiError> {
     let text = text.filter(|text| !text.is_empty());
     text.map(|text| {
         text.parse().map_err(|_| {
@@ -330,8 +330,8 @@ fn show_value(value: Option<&Bytes>) -> GetResponse {
 #[cfg(test)]
 mod tests {
     use rkv_quorum::Object;
-    use rkv_quorum::clock::Stamp;
-    use rkv_quorum::outcome::{ReplicaResult, ResultWord};
+    use rkv_quorum::clock::Timestamp;
+    use rkv_quorum::outcome::{ReplicaResult, ReplicaStatus};
     use rkv_quorum::tally::Role;
     use rkv_ring::Partition;
     use serde_json::json;
@@ -341,11 +341,11 @@ mod tests {
 
     const STAMP: &str = "0000000000000001-0000000000000002-00000003";
 
-    fn stamp() -> Stamp {
+    fn stamp() -> Timestamp {
         STAMP.parse().unwrap()
     }
 
-    fn replicas(role: Role, result: ResultWord) -> Replicas {
+    fn replicas(role: Role, result: ReplicaStatus) -> Replicas {
         let node = "node1".into();
         Replicas::from_iter([ReplicaResult {
             node,
@@ -371,7 +371,7 @@ mod tests {
         let written = show_written(PutOutcome {
             reason: FINISHED,
             stamp: stamp(),
-            replicas: replicas(Role::Fallback, ResultWord::Ok),
+            replicas: replicas(Role::Fallback, ReplicaStatus::Ok),
         });
         assert_eq!(
             json(&written),
@@ -424,7 +424,10 @@ mod tests {
         assert_eq!(key(Some("a"), Some("YQ==")), None);
         assert_eq!(key(None, Some("?")), None);
         assert_eq!(context_of(Some("")), Ok(None));
-        assert_eq!(context_of(Some(STAMP)), Ok(Some(Seen(vec![stamp()]))));
+        assert_eq!(
+            context_of(Some(STAMP)),
+            Ok(Some(CausalContext(vec![stamp()])))
+        );
         assert!(context_of(Some("yesterday")).is_err());
     }
 }

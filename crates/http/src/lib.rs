@@ -62,14 +62,14 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::routing::{get, post};
-use rkv_kv::Engine;
+use rkv_kv::NodeCore;
 use tokio::sync::Semaphore;
 
 pub use faults::FaultsHandle;
 pub use health::NodeState;
 pub use hosts::AllowedHosts;
-pub use listener::{Patience, serve};
-pub use metrics::Watched;
+pub use listener::{Timeouts, serve};
+pub use metrics::NodeParts;
 
 use error::ApiError;
 
@@ -78,14 +78,14 @@ const MAX_CONCURRENT_REPORTS: usize = 4;
 
 /// The state that all handlers share.
 pub struct Http {
-    engine: Arc<Engine>,
+    engine: Arc<NodeCore>,
     /// `http.token`; `None` disables authentication.
     token: Option<String>,
     /// Set only with `--faults`.
     faults: Option<FaultsHandle>,
     state: Arc<NodeState>,
-    watched: Watched,
-    patience: Patience,
+    watched: NodeParts,
+    patience: Timeouts,
     report_permits: Semaphore,
     readiness: readiness::ReadinessCache,
     busiest: busiest::Busiest,
@@ -94,12 +94,12 @@ pub struct Http {
 impl Http {
     /// Creates the handler state of one node.
     pub fn new(
-        engine: Arc<Engine>,
+        engine: Arc<NodeCore>,
         token: Option<String>,
         faults: Option<FaultsHandle>,
         state: Arc<NodeState>,
-        watched: Watched,
-        patience: Patience,
+        watched: NodeParts,
+        patience: Timeouts,
     ) -> Arc<Http> {
         Arc::new(Http {
             engine,

@@ -30,7 +30,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Timeouts for slow clients.
 #[derive(Debug, Clone, Copy)]
-pub struct Patience {
+pub struct Timeouts {
     /// Time from the start of the connection, or the previous response, to the end of the request
     /// headers. Also the idle timeout.
     pub headers: Duration,
@@ -40,9 +40,9 @@ pub struct Patience {
     pub answer: Duration,
 }
 
-impl Default for Patience {
-    fn default() -> Patience {
-        Patience {
+impl Default for Timeouts {
+    fn default() -> Timeouts {
+        Timeouts {
             headers: Duration::from_secs(30),
             body: Duration::from_secs(60),
             answer: Duration::from_secs(30),
@@ -56,7 +56,7 @@ pub async fn serve(
     listener: TcpListener,
     tls: Option<TlsGate>,
     router: Router,
-    timeouts: Patience,
+    timeouts: Timeouts,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
@@ -101,7 +101,7 @@ async fn answer(
     _permit: OwnedSemaphorePermit,
     tls: Option<TlsGate>,
     router: Router,
-    timeouts: Patience,
+    timeouts: Timeouts,
     mut stopped: watch::Receiver<bool>,
 ) {
     // Responses are small, so Nagle's algorithm would only delay them. A failure is harmless.
@@ -131,7 +131,7 @@ async fn answer(
 async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     router: Router,
-    timeouts: Patience,
+    timeouts: Timeouts,
     mut stopped: watch::Receiver<bool>,
 ) {
     let stream = TokioIo::new(Stream::new(stream, timeouts.answer));

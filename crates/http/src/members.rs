@@ -111,7 +111,7 @@ pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Members>,
 
 #[cfg(test)]
 mod tests {
-    use rkv_messages::message::Vitals;
+    use rkv_messages::message::NodeHealth;
     use serde_json::json;
 
     use super::super::cluster_report::fixture::*;
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn members_match_the_documented_json() {
         let mut seen = with_report(healthy_report(cluster(3), &["node3"]), "node1", |report| {
-            report.vitals = Some(Vitals {
+            report.vitals = Some(NodeHealth {
                 wall_ms: 60_000,
                 up_ms: 5_000,
                 disk: Some((1, 4)),

@@ -19,16 +19,16 @@ use axum::response::IntoResponse;
 use rkv_server::Strong;
 
 use super::Http;
-use rkv_redis::RedisFigures;
+use rkv_redis::RedisMetrics;
 use text::Text;
 
 /// Parts of the node, other than the node core, that the handlers query.
 #[derive(Default)]
-pub struct Watched {
+pub struct NodeParts {
     /// `storage.backend`.
     pub backend: String,
     /// The statistics of the Redis listener.
-    pub redis: RedisFigures,
+    pub redis: RedisMetrics,
     /// The Raft groups that serve strong keyspaces.
     pub strong: Option<Arc<Strong>>,
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rkv_messages::trouble::Cause;
+use rkv_messages::alarm::AlarmKind;
 use rkv_quorum::policy::majority;
 use rkv_ring::{NodeName, Partition, Status};
 use tokio::sync::Mutex;
@@ -24,7 +24,7 @@ const CACHE_TTL: Duration = Duration::from_millis(500);
 /// The reason why this node is not ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NotReady {
-    /// `no_quorum`, `not_member`, or the name of a [`Cause`].
+    /// `no_quorum`, `not_member`, or the name of an [`AlarmKind`].
     pub(crate) reason: &'static str,
     /// The problem and its remedy.
     pub(crate) message: String,
@@ -69,10 +69,10 @@ fn is_healthy(http: &Http) -> bool {
 
 /// Returns whether a node with this alarm fails some of the requests that it coordinates. Disk
 /// alarms do not count, because the other owners still store the writes.
-fn fails_requests(cause: Cause) -> bool {
+fn fails_requests(cause: AlarmKind) -> bool {
     matches!(
         cause,
-        Cause::ClockOff | Cause::RingNotSaved | Cause::NoLeader
+        AlarmKind::ClockOff | AlarmKind::RingNotSaved | AlarmKind::NoLeader
     )
 }
 
@@ -85,7 +85,7 @@ fn why_not_ready(cluster_report: &ClusterReport) -> Option<NotReady> {
     }
     // Even if every node has this alarm: a rolling upgrade must not continue past it.
     let mut alarms = cluster_report.alarms_of(me);
-    if let Some(alarm) = alarms.find(|alarm| alarm.cause == Cause::ReplicaStopped) {
+    if let Some(alarm) = alarms.find(|alarm| alarm.cause == AlarmKind::ReplicaStopped) {
         let message = format!("{}; {}", alarm.what, alarm.remedy);
         return Some(because(alarm.cause.as_str(), message));
     }
@@ -101,7 +101,9 @@ fn why_not_ready(cluster_report: &ClusterReport) -> Option<NotReady> {
             .any(|t| fails_requests(t.cause))
     };
     let unaffected: Vec<&NodeName> = others.iter().filter(is_unaffected).copied().collect();
-    let own = Cause::ALL.iter().filter(|cause| fails_requests(**cause));
+    let own = AlarmKind::ALL
+        .iter()
+        .filter(|cause| fails_requests(**cause));
     let mut own = own.filter_map(|cause| cluster_report.alarms_of(me).find(|t| t.cause == *cause));
     if let Some(trouble) = own.next().filter(|_| !unaffected.is_empty()) {
         let message = format!("{}; {}", trouble.what, trouble.remedy);
@@ -120,7 +122,7 @@ fn because(reason: &'static str, message: String) -> NotReady {
 }
 
 fn lacks_quorum(cluster_report: &ClusterReport, mine: usize) -> NotReady {
-    let links = [Cause::NoMajority, Cause::CutLinks];
+    let links = [AlarmKind::NoMajority, AlarmKind::CutLinks];
     let mut own = cluster_report.alarms_of(cluster_report.view.me());
     let own = own.find(|trouble| links.contains(&trouble.cause));
     let all = cluster_report.ring().partitions.get();
@@ -195,8 +197,8 @@ mod tests {
     fn node_with_an_alarm_is_not_ready_if_another_would_do_better() {
         let three = || healthy_report(cluster(3), &[]);
         assert_eq!(reason(&three()), None);
-        for cause in Cause::ALL {
-            let always = (cause == Cause::ReplicaStopped).then(|| cause.as_str());
+        for cause in AlarmKind::ALL {
+            let always = (cause == AlarmKind::ReplicaStopped).then(|| cause.as_str());
             let expected = fails_requests(cause).then(|| cause.as_str()).or(always);
             assert_eq!(reason(&with_alarm(three(), "node1", cause)), expected);
             assert_eq!(reason(&with_alarm(three(), "node2", cause)), None);
@@ -210,7 +212,7 @@ mod tests {
             reason(&with_alarm(
                 healthy_report(bootstrapped(), &[]),
                 "node1",
-                Cause::ClockOff
+                AlarmKind::ClockOff
             )),
             None
         );
@@ -218,7 +220,11 @@ mod tests {
 
     #[test]
     fn node_that_reaches_no_leader_is_not_ready() {
-        let cluster_report = with_alarm(healthy_report(cluster(3), &[]), "node1", Cause::NoLeader);
+        let cluster_report = with_alarm(
+            healthy_report(cluster(3), &[]),
+            "node1",
+            AlarmKind::NoLeader,
+        );
         assert_eq!(reason(&cluster_report), Some("no_leader"));
     }
 

@@ -9,9 +9,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::Json;
 use axum::extract::State;
-use rkv_kv::repair::{Ask, ByNode, Told};
-use rkv_messages::message::{CopyState, RepairReport};
-use rkv_ring::{NodeName, Partition, Refusal};
+use rkv_kv::repair::{ByNode, RepairRequest, RepairStatus};
+use rkv_messages::message::{RepairReport, ReplicaState};
+use rkv_ring::{AdminError, NodeName, Partition};
 use rkv_vnode::View;
 use serde::{Deserialize, Serialize};
 
@@ -103,7 +103,7 @@ async fn ask(
 ) -> Result<(Arc<View>, ByNode), ApiError> {
     let view = http.engine.view();
     check(&view, selection)?;
-    let ask = Ask {
+    let ask = RepairRequest {
         partition: selection.partition.map(Partition),
         node: selection.node.clone(),
         begin,
@@ -127,7 +127,7 @@ fn check(view: &View, selection: &Selection) -> Result<(), ApiError> {
         return Ok(());
     };
     if !view.ring().members.contains_key(node) {
-        return Err(Refusal::NotMember { node: node.clone() }.into());
+        return Err(AdminError::NotMember { node: node.clone() }.into());
     }
     if node != view.me() && !view.is_up(node) {
         let message =
@@ -169,7 +169,7 @@ fn unreachable(view: &View, selection: &Selection, replies: &ByNode) -> Vec<Node
 
 fn begun(view: &View, selection: &Selection, replies: ByNode) -> RepairStarted {
     let unreachable = unreachable(view, selection, &replies);
-    let at = |(node, replies): (NodeName, Told)| StartedOnNode {
+    let at = |(node, replies): (NodeName, RepairStatus)| StartedOnNode {
         node,
         begun: replies.begun,
     };
@@ -201,10 +201,10 @@ fn repairs(view: &View, selection: &Selection, replies: ByNode, now_ms: u64) -> 
 fn repair(node: NodeName, of: RepairReport, now_ms: u64) -> Repair {
     let waits_for = of.asked_for.first().cloned();
     let state = match of.state {
-        CopyState::CatchingUp => "catching_up",
-        CopyState::Forwarding => "forwarding",
-        CopyState::Receiving => "receiving",
-        CopyState::Draining => "draining",
+        ReplicaState::CatchingUp => "catching_up",
+        ReplicaState::Forwarding => "forwarding",
+        ReplicaState::Receiving => "receiving",
+        ReplicaState::Draining => "draining",
         _ if of.with.is_some() => "exchanging",
         _ if waits_for.is_some() => "waiting",
         _ => "idle",
@@ -241,7 +241,7 @@ mod tests {
     fn replies() -> ByNode {
         let report = RepairReport {
             copy: copy(3),
-            state: CopyState::Serving,
+            state: ReplicaState::Serving,
             exchanged_ms: Some(1_000),
             repaired: 7,
             divergence: 2,
@@ -249,7 +249,7 @@ mod tests {
             asked_for: vec!["node3".into()],
             last_error: None,
         };
-        let replies = Told {
+        let replies = RepairStatus {
             begun: 1,
             copies: vec![report],
         };

@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use rkv_quorum::tally::Role;
-use rkv_ring::{Epoch, NodeName, Partition, Preflist, Ring, Row, Slot};
+use rkv_ring::{Epoch, NodeName, Partition, Preflist, ReplicaSet, Ring, Slot};
 use serde::{Deserialize, Serialize};
 
 use super::Http;
@@ -21,7 +21,7 @@ pub(crate) struct Owners {
     epoch: Epoch,
     partitions: u16,
     replicas: u8,
-    owners: Vec<Row>,
+    owners: Vec<ReplicaSet>,
 }
 
 fn owners(ring: &Ring) -> Owners {
@@ -35,7 +35,7 @@ fn owners(ring: &Ring) -> Owners {
 
 /// The response of `rkv cluster ring --key KEY`.
 #[derive(Debug, Serialize)]
-pub(crate) struct KeyPlace {
+pub(crate) struct KeyLocation {
     /// The key as text, with invalid UTF-8 replaced.
     key: String,
     key_base64: String,
@@ -54,8 +54,8 @@ pub(crate) struct PreflistEntry {
     up: bool,
 }
 
-fn key_place(key: &[u8], slot: Slot, preflist: &Preflist) -> KeyPlace {
-    KeyPlace {
+fn key_location(key: &[u8], slot: Slot, preflist: &Preflist) -> KeyLocation {
+    KeyLocation {
         key: String::from_utf8_lossy(key).into_owned(),
         key_base64: BASE64.encode(key),
         slot,
@@ -114,12 +114,12 @@ pub(crate) async fn show(
     }
     let key = key_of(params.key, params.key_base64)?;
     let (slot, preflist) = http.engine.preflist(&key);
-    Ok(Json(key_place(&key, slot, &preflist)).into_response())
+    Ok(Json(key_location(&key, slot, &preflist)).into_response())
 }
 
 #[cfg(test)]
 mod tests {
-    use rkv_ring::{Place, Walk};
+    use rkv_ring::{ReplicaPosition, Walk};
     use serde_json::json;
 
     use super::super::cluster_report::fixture::*;
@@ -141,7 +141,7 @@ mod tests {
             ring: bootstrapped().id(),
             places: (0..)
                 .zip(places)
-                .map(|(replica, (node, up))| Place {
+                .map(|(replica, (node, up))| ReplicaPosition {
                     replica,
                     node: (*node).into(),
                     up: *up,
@@ -184,7 +184,7 @@ mod tests {
         let slot = Slot::of(b"foo");
         let partition = ring.partition_of(slot);
         let list = rkv_ring::preflist(&ring, &Walk::of(&ring), partition, |_| true);
-        let shown = json(&key_place(b"foo", slot, &list));
+        let shown = json(&key_location(b"foo", slot, &list));
         let entry =
             |replica| json!({"node": "node1", "replica": replica, "role": "primary", "up": true});
         let expected = json!({

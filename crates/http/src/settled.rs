@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use rkv_kv::Engine;
-use rkv_messages::trouble::Cause;
+use rkv_kv::NodeCore;
+use rkv_messages::alarm::AlarmKind;
 use rkv_ring::claimant::is_majority;
 use rkv_ring::{Epoch, Member, NodeName, Status};
 use rkv_vnode::View;
@@ -50,7 +50,7 @@ fn waits_for(cluster_report: &ClusterReport) -> Vec<String> {
     let mut waits = Vec::new();
     for (node, report) in &cluster_report.reports {
         let mut troubles = report.troubles.iter();
-        let not_saved = troubles.find(|trouble| trouble.cause == Cause::RingNotSaved);
+        let not_saved = troubles.find(|trouble| trouble.cause == AlarmKind::RingNotSaved);
         match (not_saved, report.ring) {
             (Some(trouble), _) => waits.push(format!("{node}: {}", trouble.what)),
             (None, Some(id)) if id != view.id() => {
@@ -149,7 +149,7 @@ fn removed_node_status(view: Arc<View>) -> Settled {
 }
 
 /// Returns the reasons to wait that the members' reports do not show.
-fn pending_joins(engine: &Engine) -> Vec<String> {
+fn pending_joins(engine: &NodeCore) -> Vec<String> {
     let newcomers = engine.awaited_newcomers().into_iter();
     let mut waits: Vec<String> = newcomers
         .map(|node| format!("{node} was admitted and has not reported its replicas yet"))

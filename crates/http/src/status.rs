@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use rkv_messages::trouble::Cause;
+use rkv_messages::alarm::AlarmKind;
 use rkv_quorum::policy::majority;
 use rkv_ring::{Epoch, NodeName, Partition};
 use serde::Serialize;
 
 use super::Http;
-use super::alarms::{Alarm, alarms};
+use super::alarms::{NodeAlarm, alarms};
 use super::busiest::PartitionRate;
 use super::cluster_report::ClusterReport;
 use super::error::ApiError;
@@ -44,10 +44,10 @@ pub(crate) struct Partitions {
 
 /// Returns the cluster's health: that of its worst partition or strong keyspace. Any alarm makes it
 /// at best `Degraded`.
-pub(crate) fn health(partitions: &Partitions, troubles: &[Alarm]) -> Health {
+pub(crate) fn health(partitions: &Partitions, troubles: &[NodeAlarm]) -> Health {
     match partitions {
         Partitions { no_quorum: 1.., .. } => Health::NoQuorum,
-        _ if troubles.iter().any(|alarm| alarm.is(Cause::NoLeader)) => Health::NoQuorum,
+        _ if troubles.iter().any(|alarm| alarm.is(AlarmKind::NoLeader)) => Health::NoQuorum,
         Partitions { degraded: 1.., .. } => Health::Degraded,
         _ if !troubles.is_empty() => Health::Degraded,
         _ => Health::Ok,
@@ -88,7 +88,7 @@ fn of_one(cluster_report: &ClusterReport, partition: Partition, hinted: bool) ->
 pub(crate) struct Overview {
     health: Health,
     /// The alarms of all members, most severe first.
-    troubles: Vec<Alarm>,
+    troubles: Vec<NodeAlarm>,
     /// Unix time of this document, in milliseconds.
     now_ms: u64,
     node: NodeName,
@@ -172,7 +172,7 @@ pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Overview>
 
 #[cfg(test)]
 mod tests {
-    use rkv_messages::message::{CopyState, HintReport};
+    use rkv_messages::message::{HintReport, ReplicaState};
 
     use super::super::cluster_report::fixture::*;
     use super::*;
@@ -199,7 +199,7 @@ mod tests {
         assert_eq!(counts(&three(&["node2", "node3"])), two_down);
 
         let catching_up = with_report(three(&[]), "node3", |report| {
-            report.copies[4].state = CopyState::CatchingUp;
+            report.copies[4].state = ReplicaState::CatchingUp;
         });
         assert_eq!(counts(&catching_up), (Health::Degraded, [15, 1, 0]));
         let hinted = with_report(three(&[]), "node3", |report| {
@@ -217,17 +217,17 @@ mod tests {
     #[test]
     fn alarms_degrade_cluster_health() {
         let ill = |cause| with_alarm(healthy_report(cluster(3), &[]), "node3", cause);
-        for cause in Cause::ALL {
+        for cause in AlarmKind::ALL {
             let (health, [ok, degraded, _]) = counts(&ill(cause));
             let expected = match cause {
-                Cause::NoLeader => Health::NoQuorum,
+                AlarmKind::NoLeader => Health::NoQuorum,
                 _ => Health::Degraded,
             };
             assert_eq!(health, expected, "{cause:?}");
             let refuses = cause.refuses_writes();
             assert_eq!((ok, degraded), if refuses { (0, 16) } else { (16, 0) });
         }
-        let two = with_alarm(ill(Cause::DiskFull), "node2", Cause::DiskFailing);
+        let two = with_alarm(ill(AlarmKind::DiskFull), "node2", AlarmKind::DiskFailing);
         assert_eq!(counts(&two), (Health::NoQuorum, [0, 0, 16]));
         let shown = json(&overview(&two));
         assert_eq!(shown["troubles"][0]["node"], "node2");

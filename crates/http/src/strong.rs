@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use rkv_messages::groups::{GroupReport, Led};
-use rkv_ring::keyspace::{Keyspace, Wish};
+use rkv_messages::groups::{GroupReport, LeaderReport};
+use rkv_ring::keyspace::{Keyspace, ShardRequest};
 use rkv_ring::slot::SLOTS;
 use rkv_ring::{NodeName, Partition, Slot};
 use serde::Serialize;
@@ -21,13 +21,13 @@ pub(crate) struct ShardStatus<'a> {
     /// The number of the shard's Raft group.
     pub(crate) group: u64,
     /// The requested split or merge.
-    pub(crate) wish: Option<&'a Wish>,
+    pub(crate) wish: Option<&'a ShardRequest>,
     /// The partition whose owners host the shard's replicas.
     pub(crate) home: Partition,
     /// The slot that determines `home`.
     pub(crate) home_slot: Slot,
     /// The leader's node and report, or `None` if no member reports leading the shard.
-    pub(crate) leader: Option<(&'a NodeName, &'a GroupReport, &'a Led)>,
+    pub(crate) leader: Option<(&'a NodeName, &'a GroupReport, &'a LeaderReport)>,
     /// The nodes whose replicas have stopped.
     pub(crate) stopped: BTreeSet<&'a NodeName>,
     /// The number of replicas that members have reported.
@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     /// Returns a report of node1 to node3 with database 1 in use, as node2 reports it.
-    fn used(down: &[&str], led: Option<Led>) -> ClusterReport {
+    fn used(down: &[&str], led: Option<LeaderReport>) -> ClusterReport {
         let mut ring = cluster(3);
         let begin = KeyspaceChange::Begin {
             name: "strong".to_owned(),
@@ -233,10 +233,10 @@ mod tests {
     #[test]
     fn cluster_is_unsettled_until_strong_replicas_are_placed() {
         let waits = |down: &[&str], voters: &[&str], is_placed| {
-            let led = Led {
+            let led = LeaderReport {
                 voters: nodes(voters),
                 is_placed,
-                ..Led::default()
+                ..LeaderReport::default()
             };
             let shown = json(&settled::document(&used(down, Some(led))));
             let is_settled = shown["settled"] == true;
@@ -306,10 +306,10 @@ mod tests {
 
     #[test]
     fn stopped_replica_does_not_count_towards_the_majority() {
-        let led = Led {
+        let led = LeaderReport {
             voters: nodes(&["node1", "node2", "node3"]),
             is_placed: true,
-            ..Led::default()
+            ..LeaderReport::default()
         };
         let healthy = used(&[], Some(led));
         let stopped = GroupReport {
@@ -327,9 +327,9 @@ mod tests {
 
     #[test]
     fn node_needed_by_a_shard_cannot_stop() {
-        let led = Led {
+        let led = LeaderReport {
             needs: nodes(&["node1"]),
-            ..Led::default()
+            ..LeaderReport::default()
         };
         let cluster_report = used(&[], Some(led));
         let shown = |node: &str| json(&can_stop::document(&cluster_report, node.into()));

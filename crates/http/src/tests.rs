@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use parking_lot::Mutex;
-use rkv_kv::{Bounds, Engine, Keyspace, KvService, Surroundings};
+use rkv_kv::{Environment, Keyspace, KvService, NodeCore, NodeLimits};
 use rkv_messages::message::Message;
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_quorum::policy::Defaults;
-use rkv_ring::cluster::{ClusterMessage, Config, Event, Facts, Stored, Target};
-use rkv_ring::keeper::{Keeper, RingStore};
+use rkv_ring::cluster::{ClusterMessage, Config, Event, GossipState, Stored, Target};
+use rkv_ring::driver::{RingDriver, RingStore};
 use rkv_ring::{Cluster, ClusterId, NodeName, PartitionCount, Ring};
 use rkv_storage::{BackendKind, Durability};
 use rkv_vnode::ping::Ping;
-use rkv_vnode::{Beginning, Fault, Host, Settings, World};
+use rkv_vnode::{BootKind, Fault, Host, Settings, World};
 use rkv_wire::faults::FaultSwitch;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -47,13 +47,13 @@ impl World for SingleNode {
     }
 }
 
-impl Surroundings for SingleNode {
+impl Environment for SingleNode {
     fn tell_keeper(&self, event: Event) {
         // Fails once the ring driver's thread has exited.
         let _ = self.keeper.lock().send(event);
     }
     fn send_cluster(&self, _: Target, _: ClusterMessage) {}
-    fn publish(&self, _: Facts) {}
+    fn publish(&self, _: GossipState) {}
     fn adopted(&self, _: &Arc<Ring>) {}
     fn left(&self) {}
     fn warn(&self, text: String) {
@@ -69,7 +69,7 @@ impl RingStore for NullRingStore {
     }
 }
 
-fn engine(dir: &std::path::Path, faults: rkv_storage::Faults) -> Arc<Engine> {
+fn engine(dir: &std::path::Path, faults: rkv_storage::Faults) -> Arc<NodeCore> {
     let (keeper, events) = std::sync::mpsc::channel();
     let world = Arc::new(SingleNode {
         start: Instant::now(),
@@ -99,23 +99,23 @@ fn engine(dir: &std::path::Path, faults: rkv_storage::Faults) -> Arc<Engine> {
         store,
         world.clone(),
         settings,
-        Beginning::Founded,
+        BootKind::Founded,
     );
     let keyspace = Keyspace::default_with(Defaults::default());
     let clock = Arc::new(Clock::new(1, 500));
-    let engine = Engine::start(
+    let engine = NodeCore::start(
         host.unwrap_or_else(|error| panic!("{error}")),
         world.clone(),
         clock,
         Drift::new(500),
         keyspace,
-        Bounds::default(),
+        NodeLimits::default(),
         1,
     );
     let machine = Cluster::new(me, stored, Config::default(), 0);
     let outward = engine.clone();
     std::thread::spawn(move || {
-        let mut keeper = Keeper::new(machine, Box::new(NullRingStore));
+        let mut keeper = RingDriver::new(machine, Box::new(NullRingStore));
         for event in events {
             keeper.step(world.now_ms(), event, &*outward);
         }
@@ -125,7 +125,7 @@ fn engine(dir: &std::path::Path, faults: rkv_storage::Faults) -> Arc<Engine> {
 
 pub(crate) struct TestNode {
     base: String,
-    engine: Arc<Engine>,
+    engine: Arc<NodeCore>,
     state: Arc<NodeState>,
     stop: oneshot::Sender<()>,
     serving: tokio::task::JoinHandle<()>,
@@ -134,17 +134,17 @@ pub(crate) struct TestNode {
 
 /// Starts a node that serves HTTP with the given token.
 pub(crate) async fn start_node(token: Option<&str>, with_faults: bool) -> TestNode {
-    start_node_with(token, with_faults, Patience::default()).await
+    start_node_with(token, with_faults, Timeouts::default()).await
 }
 
-async fn start_node_with(token: Option<&str>, with_faults: bool, patience: Patience) -> TestNode {
+async fn start_node_with(token: Option<&str>, with_faults: bool, patience: Timeouts) -> TestNode {
     let dir = tempfile::tempdir().unwrap();
     let disk = rkv_storage::Faults::default();
     let engine = engine(dir.path(), disk.clone());
     let faults = with_faults.then(|| FaultsHandle::new(Arc::new(FaultSwitch::new()), disk));
     let state = Arc::new(NodeState::default());
     let token = token.map(str::to_owned);
-    let watched = Watched::default();
+    let watched = NodeParts::default();
     let http = Http::new(
         engine.clone(),
         token,
@@ -305,7 +305,7 @@ async fn responses_deserialize_as_the_cli_types() {
     reads::<documents::ClusterStatus>(node.get("/v1/cluster/status").await);
     reads::<documents::Plan>(node.get("/v1/cluster/plan").await);
     reads::<documents::RingTable>(node.get("/v1/cluster/ring").await);
-    reads::<documents::KeyPlace>(node.get("/v1/cluster/ring?key=a%20b").await);
+    reads::<documents::KeyLocation>(node.get("/v1/cluster/ring?key=a%20b").await);
     reads::<documents::Transfers>(node.get("/v1/cluster/transfers").await);
     reads::<documents::CanStop>(node.get("/v1/cluster/can-stop?node=node1").await);
     reads::<documents::Cleared>(node.post("/v1/cluster/clear", json!({})).await);
@@ -323,9 +323,9 @@ async fn responses_deserialize_as_the_cli_types() {
         timeout_ms: Some(1_000),
         ..documents::KvRequest::default()
     });
-    reads::<documents::PutAnswer>(node.post("/v1/kv/put", operation.clone()).await);
-    reads::<documents::GetAnswer>(node.post("/v1/kv/get", operation.clone()).await);
-    reads::<documents::PutAnswer>(node.post("/v1/kv/delete", operation).await);
+    reads::<documents::PutResponse>(node.post("/v1/kv/put", operation.clone()).await);
+    reads::<documents::GetResponse>(node.post("/v1/kv/get", operation.clone()).await);
+    reads::<documents::PutResponse>(node.post("/v1/kv/delete", operation).await);
     // A no-op change needs no new epoch, which this test node could not decide.
     let nothing = json!(documents::KeyspaceRequest {
         name: "default".to_owned(),
@@ -573,7 +573,7 @@ async fn send_raw(
 async fn slow_and_idle_clients_are_disconnected() {
     use tokio::io::AsyncWriteExt;
     let short = std::time::Duration::from_millis(300);
-    let patience = Patience {
+    let patience = Timeouts {
         headers: short,
         body: short,
         answer: short,
@@ -615,9 +615,9 @@ async fn slow_and_idle_clients_are_disconnected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_never_read_are_disconnected() {
     use tokio::io::AsyncWriteExt;
-    let patience = Patience {
+    let patience = Timeouts {
         answer: std::time::Duration::from_millis(300),
-        ..Patience::default()
+        ..Timeouts::default()
     };
     let node = start_node_with(None, false, patience).await;
     let address = node.base.strip_prefix("http://").unwrap();

@@ -218,7 +218,7 @@ mod tests {
                 keys_per_s: 40,
                 ..transfer(TransferKind::Repair, 3, "node1", "node2")
             });
-            let nothing = rkv_messages::message::CopyId {
+            let nothing = rkv_messages::message::VnodeId {
                 service: PING,
                 ..copy(3)
             };

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use rkv_bench::{Driver, Extent, Plan};
+use rkv_bench::{Driver, Plan, RunLength};
 use rkv_resp::{Limits, Protocol, Reply, RequestParser};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -36,7 +36,7 @@ fn main() {
             against: Some(baseline.to_string()),
             rounds: ROUNDS,
             workers: 50,
-            extent: Extent::Duration(RECORDED),
+            extent: RunLength::Duration(RECORDED),
             warmup: Duration::from_millis(500),
             mix: "put:1,get:1".parse().expect("a mix"),
             pipeline,

@@ -7,11 +7,11 @@
 use rkv_groups::machine::guarded;
 use rkv_messages::MAX_BODY;
 use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
-use rkv_quorum::clock::Stamp;
-use rkv_vnode::vnode::{Cut, Fate};
+use rkv_quorum::clock::Timestamp;
+use rkv_vnode::vnode::{ElementAction, FlushFilter};
 
 use crate::{
-    Answer, Bytes, Command, Context, Decision, Merged, Nature, NodeName, Partition, Service,
+    Answer, Bytes, Command, Context, Decision, EntryMeta, Merged, NodeName, Partition, Service,
     ServiceId, Vnode,
 };
 
@@ -117,8 +117,8 @@ impl Vnode for IsolatedVnode {
         self.or_default(|vnode| vnode.digest(entry))
     }
 
-    fn nature(&self, entry: &[u8]) -> Nature {
-        caught(|| self.0.nature(entry)).unwrap_or_else(|| Nature {
+    fn nature(&self, entry: &[u8]) -> EntryMeta {
+        caught(|| self.0.nature(entry)).unwrap_or_else(|| EntryMeta {
             digest: self.digest(entry),
             ..Defaults.nature(entry)
         })
@@ -132,7 +132,7 @@ impl Vnode for IsolatedVnode {
         self.or_default(|vnode| vnode.holds(whole, part, wall_ms))
     }
 
-    fn fate(&self, whole: &[u8], part: &Bytes, wall_ms: u64) -> Fate {
+    fn fate(&self, whole: &[u8], part: &Bytes, wall_ms: u64) -> ElementAction {
         self.or_default(|vnode| vnode.fate(whole, part, wall_ms))
     }
 
@@ -140,11 +140,11 @@ impl Vnode for IsolatedVnode {
         self.or_default(|vnode| vnode.bared(part))
     }
 
-    fn cut(&self) -> Cut {
+    fn cut(&self) -> FlushFilter {
         self.or_default(|vnode| vnode.cut())
     }
 
-    fn lifted(&self, entry: &Bytes, floor: u64, stamp: Stamp) -> Option<Bytes> {
+    fn lifted(&self, entry: &Bytes, floor: u64, stamp: Timestamp) -> Option<Bytes> {
         self.or_default(|vnode| vnode.lifted(entry, floor, stamp))
     }
 

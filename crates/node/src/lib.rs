@@ -21,6 +21,7 @@
 //! - `isolated`: contains the panics of user-defined services
 
 mod codec;
+mod compat;
 mod isolated;
 mod log;
 #[cfg(test)]
@@ -37,6 +38,8 @@ use std::sync::Arc;
 
 #[doc(no_inline)]
 pub use bytes::Bytes;
+#[doc(hidden)]
+pub use compat::*;
 #[doc(inline)]
 pub use rkv_client::machine::Role;
 #[doc(inline)]
@@ -51,7 +54,7 @@ use rkv_server::{Services, Unnumbered};
 #[doc(inline)]
 pub use rkv_storage::{Space, StoreKey};
 #[doc(inline)]
-pub use rkv_vnode::{Context, Decision, Merged, Nature, Service, Vnode};
+pub use rkv_vnode::{Context, Decision, EntryMeta, Merged, Service, Vnode};
 
 use isolated::Isolated;
 use merging_machine::MergingMachine;

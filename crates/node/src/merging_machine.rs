@@ -2,15 +2,15 @@
 
 use std::marker::PhantomData;
 
-use rkv_client::machine::{Ask, Cx};
+use rkv_client::machine::{Cx, MachineRequest};
 use rkv_client::{Data, Machine, Merging};
 use tokio::runtime::Handle;
 
 use crate::codec::{decode, encode};
 use crate::isolated::{check_sizes, reject};
 use crate::{
-    Answer, Bytes, Command, Context, Decision, Merged, Nature, Partition, Service, ServiceId, Slot,
-    Space, StoreKey, Vnode,
+    Answer, Bytes, Command, Context, Decision, EntryMeta, Merged, Partition, Service, ServiceId,
+    Slot, Space, StoreKey, Vnode,
 };
 
 const STATE: &str = "the state";
@@ -77,18 +77,18 @@ fn stored<M: Machine>(state: &M, gone_ms: Option<u64>) -> Result<Bytes, String> 
 
 impl<M: Merging> MergingMachine<M> {
     fn ask(&self, cx: &Context<'_>, request: &Bytes, key: &Bytes) -> Result<Decision, String> {
-        let ask = decode::<Ask<M::Command, M::Query>>(request, "the request")?;
+        let ask = decode::<MachineRequest<M::Command, M::Query>>(request, "the request")?;
         let store_key = StoreKey::entry(Space::Data, self.id.0, Slot::of(key).0, 0, key);
         let held = (cx.held)(&store_key).map_err(|error| error.to_string())?;
         let state = held.as_ref().map(|held| decode::<M>(held, STATE));
         let mut state = state.transpose()?.unwrap_or_default();
         let command = match ask {
-            Ask::Write(command) => command,
-            Ask::Read(query) | Ask::Stale(query) => {
+            MachineRequest::Write(command) => command,
+            MachineRequest::Read(query) | MachineRequest::Stale(query) => {
                 let answer = Answer::Custom(encode(&state.query(query))?);
                 return Ok(Decision::Answer(answer, Bytes::new()));
             }
-            Ask::Leader(()) | Ask::HandOver(_) => {
+            MachineRequest::Leader(()) | MachineRequest::HandOver(_) => {
                 return Err(format!(
                     "machine {} has no leader: any owner of a key accepts commands",
                     self.name
@@ -154,9 +154,9 @@ impl<M: Merging> Vnode for MergingMachine<M> {
         })
     }
 
-    fn nature(&self, entry: &[u8]) -> Nature {
+    fn nature(&self, entry: &[u8]) -> EntryMeta {
         let gone_ms = gone_ms::<M>(entry);
-        Nature {
+        EntryMeta {
             digest: self.digest(entry),
             newest: 0,
             is_value: gone_ms.is_none(),

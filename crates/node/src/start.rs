@@ -8,20 +8,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use rkv_kv::Bounds;
+use rkv_kv::NodeLimits;
 use rkv_quorum::policy::Defaults;
 use rkv_ring::{Addresses, NodeName, PartitionCount};
 use rkv_server::node::DISK;
-use rkv_server::{Ending, Node, Services, Settings, Switches};
+use rkv_server::{FaultSwitches, Node, Services, Settings, StopReason};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 use crate::signals::{Signals, ignore_sighup};
 use crate::tls;
-use rkv_config::{Config, Secret, Speaks};
-use rkv_http::{AllowedHosts, FaultsHandle, Http, NodeState, Patience, Watched};
-use rkv_redis::{RedisConfig, Threads};
+use rkv_config::{Config, Secret, TlsMode};
+use rkv_http::{AllowedHosts, FaultsHandle, Http, NodeParts, NodeState, Timeouts};
+use rkv_redis::{RedisConfig, Runtimes};
 use rkv_server::process;
 use rkv_server::users::Users;
 
@@ -44,7 +44,7 @@ pub(crate) fn run(config: Config, faults: bool, services: Services) -> anyhow::R
     let node = runtime("rkv", cores.div_ceil(2))?;
     let pipelines = (0..cores).map(|_| runtime("rkv-pipelines", 1));
     let pipelines: Vec<Runtime> = pipelines.collect::<anyhow::Result<_>>()?;
-    let threads = Threads {
+    let threads = Runtimes {
         calls: node.handle().clone(),
         pipelines: pipelines.iter().map(|it| it.handle().clone()).collect(),
     };
@@ -78,7 +78,7 @@ fn runtime(name: &str, threads: usize) -> anyhow::Result<Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let built = builder
         .enable_all()
-        .on_thread_park(rkv_yielding::let_others_go)
+        .on_thread_park(rkv_yielding::yield_before_park)
         .worker_threads(threads)
         .thread_name(name)
         .build();
@@ -88,7 +88,7 @@ fn runtime(name: &str, threads: usize) -> anyhow::Result<Runtime> {
 async fn serve(
     config: &mut Config,
     services: &Services,
-    threads: Threads,
+    threads: Runtimes,
     faults: bool,
     is_first: bool,
 ) -> anyhow::Result<AfterShutdown> {
@@ -105,12 +105,12 @@ async fn serve(
     config.listen.redis = redis_listener.local_addr()?.to_string();
     config.listen.peer = peer.local_addr()?.to_string();
     config.listen.http = http_listener.local_addr()?.to_string();
-    let switches = Switches::default();
+    let switches = FaultSwitches::default();
     let settings = Settings {
         services: services.clone(),
         tls: tls::peer_tls(
             certificates.as_ref(),
-            config.tls.peer.unwrap_or(Speaks::Off),
+            config.tls.peer.unwrap_or(TlsMode::Off),
         ),
         ..settings(config, addresses.clone())?
     };
@@ -133,7 +133,7 @@ async fn serve(
     redis_config.door = door(config.tls.redis);
     redis_config.strong = Some(node.strong().clone());
     redis_config.peers = Some(node.redis_peers().clone());
-    let watched = Watched {
+    let watched = NodeParts {
         backend: config.storage.backend.to_string(),
         redis: redis_config.figures.clone(),
         strong: redis_config.strong.clone(),
@@ -144,7 +144,7 @@ async fn serve(
         handle,
         state.clone(),
         watched,
-        Patience::default(),
+        Timeouts::default(),
     );
     let router = rkv_http::router(http, hosts.map_or(AllowedHosts::Any, AllowedHosts::Only));
     let mut http_stop = stopped.clone();
@@ -152,7 +152,7 @@ async fn serve(
         http_listener,
         http_gate,
         router,
-        Patience::default(),
+        Timeouts::default(),
         async move {
             let _ = http_stop.wait_for(|stop| *stop).await;
         },
@@ -182,22 +182,22 @@ async fn serve(
             DRAIN_DELAY
         }
         why = node.let_go() => match why {
-            Ending::LetGo => {
+            StopReason::LetGo => {
                 tracing::info!("stopping: this node was removed from the cluster");
                 state.set_let_go();
                 REMOVAL_DELAY
             }
-            Ending::Superseded { may_return: true } => {
+            StopReason::Superseded { may_return: true } => {
                 tracing::warn!("restarting with a new incarnation to rejoin the cluster with this \
                     node's data");
                 then = AfterShutdown::Restart;
                 Duration::ZERO
             }
-            Ending::IsCopy(twin) => {
+            StopReason::IsCopy(twin) => {
                 node.close().await?;
                 return Err(twin.into());
             }
-            Ending::Superseded { may_return: false } => {
+            StopReason::Superseded { may_return: false } => {
                 node.close().await?;
                 anyhow::bail!(
                     "this data directory is older than the membership of {} in its cluster, so \
@@ -290,10 +290,10 @@ fn settings(config: &Config, addresses: Addresses) -> anyhow::Result<Settings> {
             timeout_ms: config.request.timeout_ms,
             ..Defaults::default()
         },
-        bounds: Bounds {
+        bounds: NodeLimits {
             key_bytes: config.limits.key_bytes as usize,
             value_bytes: config.limits.value_bytes as usize,
-            ..Bounds::default()
+            ..NodeLimits::default()
         },
         memory_bytes: config.limits.memory_bytes.or_else(process::memory_share),
         transfers: config.transfers.limit as usize,

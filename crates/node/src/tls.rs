@@ -6,40 +6,40 @@ mod tests;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use rkv_config::Speaks;
-use rkv_kv::Engine;
-use rkv_messages::trouble::Cause;
+use rkv_config::TlsMode;
+use rkv_kv::NodeCore;
+use rkv_messages::alarm::AlarmKind;
 use rkv_tls::gate::TlsGate;
-use rkv_tls::server::{Certificates, Look};
+use rkv_tls::server::{Certificates, Reload};
 use rkv_wire::tcp::Tls as PeerTls;
 
 /// Interval between checks of the certificate files.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the gate of a Redis or HTTP listener, or `None` if the listener does not use TLS.
-pub(crate) fn gate(certificates: Option<&Arc<Certificates>>, speaks: Speaks) -> Option<TlsGate> {
-    let certificates = certificates.filter(|_| speaks != Speaks::Off)?;
+pub(crate) fn gate(certificates: Option<&Arc<Certificates>>, speaks: TlsMode) -> Option<TlsGate> {
+    let certificates = certificates.filter(|_| speaks != TlsMode::Off)?;
     Some(TlsGate::new(
         certificates.clone(),
-        speaks == Speaks::Optional,
+        speaks == TlsMode::Optional,
     ))
 }
 
 /// Returns the TLS settings for incoming and outgoing peer connections, or `None` if TLS is off.
 pub(crate) fn peer_tls(
     certificates: Option<&Arc<Certificates>>,
-    speaks: Speaks,
+    speaks: TlsMode,
 ) -> Option<PeerTls> {
-    let certificates = certificates.filter(|_| speaks != Speaks::Off)?;
+    let certificates = certificates.filter(|_| speaks != TlsMode::Off)?;
     Some(PeerTls::Node {
         certificates: certificates.clone(),
-        is_required: speaks == Speaks::Required,
+        is_required: speaks == TlsMode::Required,
     })
 }
 
 /// Reloads the certificates when their files change, and raises an alarm if they are invalid or
 /// about to expire. Returns when the node is dropped.
-pub(crate) async fn renew(certificates: Arc<Certificates>, engine: Weak<Engine>) {
+pub(crate) async fn renew(certificates: Arc<Certificates>, engine: Weak<NodeCore>) {
     loop {
         tokio::time::sleep(RELOAD_INTERVAL).await;
         let looking = certificates.clone();
@@ -50,15 +50,15 @@ pub(crate) async fn renew(certificates: Arc<Certificates>, engine: Weak<Engine>)
             return;
         };
         let trouble = match look {
-            Look::Refused(why) => Some((
+            Reload::Refused(why) => Some((
                 format!("{why}; the previous certificate stays in use"),
                 "fix the files: they are reloaded within seconds, without a restart",
             )),
-            Look::Renewed => {
+            Reload::Renewed => {
                 tracing::info!("reloaded the TLS certificate; new connections use it");
                 None
             }
-            Look::Same => None,
+            Reload::Same => None,
         };
         let ends = || {
             certificates
@@ -69,12 +69,12 @@ pub(crate) async fn renew(certificates: Arc<Certificates>, engine: Weak<Engine>)
             Some((what, remedy)) => {
                 if engine
                     .host()
-                    .troubled(Cause::Certificate, what.clone(), remedy)
+                    .troubled(AlarmKind::Certificate, what.clone(), remedy)
                 {
                     tracing::warn!("{what}: {remedy}");
                 }
             }
-            None => drop(engine.host().recovered(Cause::Certificate)),
+            None => drop(engine.host().recovered(AlarmKind::Certificate)),
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-use rkv_groups::{Bundle, Parcel, Replies};
+use rkv_groups::{EncodedPipeline, EncodedRequest, Replies};
 use rkv_resp::names::Names;
 use rkv_resp::{Label, Reply};
 use rkv_scripts::sha1_hex;
@@ -79,7 +79,7 @@ pub(crate) struct PipelineBatch {
     /// When the first command was read.
     pub(crate) began: Instant,
     labels: SmallVec<[Label; 16]>,
-    bundle: Bundle,
+    bundle: EncodedPipeline,
     /// Whether another batch follows for the same reply queue entry, because a rejected batch was
     /// split.
     has_next: bool,
@@ -89,7 +89,7 @@ pub(crate) struct PipelineBatch {
 #[derive(Debug)]
 pub(crate) struct InFlight {
     pub(crate) of: PipelineBatch,
-    pub(crate) parcel: Parcel,
+    pub(crate) parcel: EncodedRequest,
 }
 
 impl PipelineBatch {
@@ -106,7 +106,7 @@ impl PipelineBatch {
             reply_options,
             began,
             labels: SmallVec::new(),
-            bundle: Bundle::new(reply_options.protocol),
+            bundle: EncodedPipeline::new(reply_options.protocol),
             has_next: false,
         }
     }

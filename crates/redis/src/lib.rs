@@ -73,7 +73,7 @@ mod tls;
 mod transaction;
 
 pub use listener::serve;
-pub use metrics::{Read, RedisFigures};
+pub use metrics::{RedisMetrics, RedisMetricsSnapshot};
 pub use server::RedisConfig;
-pub use slow_clients::Patience;
-pub use threads::Threads;
+pub use slow_clients::ClientTimeouts;
+pub use threads::Runtimes;

@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rkv_kv::Engine;
+use rkv_kv::NodeCore;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -15,7 +15,7 @@ use tokio::task::{JoinError, JoinSet};
 use super::connection::Connection;
 use super::minority;
 use super::server::{RedisConfig, Server};
-use super::threads::{Migration, Threads};
+use super::threads::{Migration, Runtimes};
 use super::tls;
 
 /// Idle time before TCP keepalive probes start. They close the connection if the client's host is
@@ -32,9 +32,9 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// connections have closed.
 pub async fn serve(
     listener: TcpListener,
-    engine: Arc<Engine>,
+    engine: Arc<NodeCore>,
     config: RedisConfig,
-    threads: Threads,
+    threads: Runtimes,
     mut shutdown: watch::Receiver<bool>,
 ) {
     let unknown = || SocketAddr::from(([0, 0, 0, 0], 0));
@@ -106,7 +106,7 @@ fn reject(stream: TcpStream) {
 /// Handles a finished connection task, and respawns the connection if it is migrating.
 fn handle_exit(
     ended: Result<Option<Box<Migration>>, JoinError>,
-    threads: &Threads,
+    threads: &Runtimes,
     connections: &mut JoinSet<Option<Box<Migration>>>,
 ) {
     match ended {

@@ -8,13 +8,13 @@ use super::stats::Stats;
 /// A handle to the counters of one listener. It is valid before the listener starts and after it
 /// stops.
 #[derive(Clone, Debug, Default)]
-pub struct RedisFigures {
+pub struct RedisMetrics {
     pub(crate) stats: Arc<Stats>,
 }
 
 /// A snapshot of the counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Read {
+pub struct RedisMetricsSnapshot {
     /// Open connections.
     pub open: u64,
     /// Total connections accepted.
@@ -31,12 +31,12 @@ pub struct Read {
     pub output_bytes: u64,
 }
 
-impl RedisFigures {
+impl RedisMetrics {
     /// Returns the current values.
-    pub fn read(&self) -> Read {
+    pub fn read(&self) -> RedisMetricsSnapshot {
         let stats = &self.stats;
         let totals = stats.totals();
-        Read {
+        RedisMetricsSnapshot {
             open: stats.open.load(Relaxed),
             accepted: totals.connections,
             rejected: totals.rejected,

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_kv::parts::What;
+use rkv_kv::collections::KeyType;
 use rkv_kv::{KvError, Write};
 use rkv_quorum::Object;
 use rkv_quorum::outcome::GetOutcome;
@@ -113,7 +113,8 @@ fn is_there(
     object: &Object,
     then: impl FnOnce(Result<bool, KvError>) + Send + 'static,
 ) {
-    let done = move |what: Result<What, KvError>| then(what.map(|what| what != What::Nothing));
+    let done =
+        move |what: Result<KeyType, KvError>| then(what.map(|what| what != KeyType::Nothing));
     let keyspace = &server.keyspace;
     let engine = &server.engine;
     engine.what(keyspace, key, Some(object), Box::new(done));

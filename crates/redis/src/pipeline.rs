@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use rkv_groups::{AskId, Failure};
-use rkv_kv::{Landing, Located, Write};
+use rkv_groups::{Failure, RequestId};
+use rkv_kv::{Located, PendingFlush, Write};
 use rkv_quorum::Object;
 use rkv_resp::{Args, Label, Name, Reply};
 use xxhash_rust::xxh3::xxh3_64;
@@ -49,7 +49,7 @@ const FLUSH: u32 = u32::MAX - 2;
 enum FlushState {
     None,
     /// A flush is needed and has not started.
-    Needed(Landing),
+    Needed(PendingFlush),
     /// The operation with this number is flushing, and times out at `until`.
     InFlight {
         operation: u64,
@@ -97,7 +97,7 @@ pub(crate) struct Pipeline {
     /// Whether the keyspace of the queued strong requests may have several shards.
     has_shards: bool,
     /// The blocking command in flight, such as BLPOP.
-    waits: Option<AskId>,
+    waits: Option<RequestId>,
     flush_state: FlushState,
     // Empty between calls.
     results: Vec<(Ticket, Answer)>,
@@ -507,7 +507,7 @@ impl Pipeline {
         self.server.engine.host().store().is_volatile()
     }
 
-    fn require_flush(&mut self, landing: Option<Landing>) {
+    fn require_flush(&mut self, landing: Option<PendingFlush>) {
         if let (FlushState::None, Some(landing)) = (self.flush_state, landing) {
             self.flush_state = FlushState::Needed(landing);
         }
@@ -537,7 +537,7 @@ impl Pipeline {
         true
     }
 
-    fn begin_flush(&mut self, landing: Landing) -> FlushState {
+    fn begin_flush(&mut self, landing: PendingFlush) -> FlushState {
         let operation = self.next;
         let ticket = Ticket {
             operation,

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rkv_kv::Engine;
+use rkv_kv::NodeCore;
 use rkv_messages::redis::RedisMessage;
 use rkv_resp::Limits;
 use rkv_ring::keyspace::{DEFAULT_NAME, Rule, STRONG_NAME};
@@ -27,8 +27,8 @@ use super::scripts::ScriptCache;
 use super::slow_log::SlowLog;
 use super::stats::Stats;
 
-use super::metrics::RedisFigures;
-use super::slow_clients::Patience;
+use super::metrics::RedisMetrics;
+use super::slow_clients::ClientTimeouts;
 use rkv_resp::acl::Account;
 use rkv_tls::gate::TlsGate;
 
@@ -61,7 +61,7 @@ pub struct RedisConfig {
     /// `advertise.redis`: the address that is advertised to clients.
     pub announced: String,
     /// Timeouts for clients.
-    pub patience: Patience,
+    pub patience: ClientTimeouts,
     /// The TLS acceptor. `None` disables TLS.
     pub door: Option<TlsGate>,
     /// The service for strong keyspaces. `None` if they are unavailable.
@@ -69,7 +69,7 @@ pub struct RedisConfig {
     /// The link to the Redis listeners of other nodes.
     pub peers: Option<Arc<RedisPeers>>,
     /// The counters that the listener updates for metrics.
-    pub figures: RedisFigures,
+    pub figures: RedisMetrics,
 }
 
 impl Default for RedisConfig {
@@ -82,11 +82,11 @@ impl Default for RedisConfig {
             connections: 10_000,
             memory_bytes: None,
             announced: String::new(),
-            patience: Patience::default(),
+            patience: ClientTimeouts::default(),
             door: None,
             strong: None,
             peers: None,
-            figures: RedisFigures::default(),
+            figures: RedisMetrics::default(),
         }
     }
 }
@@ -108,7 +108,7 @@ impl RedisConfig {
 
 /// One listener and its connections.
 pub(crate) struct Server {
-    pub(crate) engine: Arc<Engine>,
+    pub(crate) engine: Arc<NodeCore>,
     pub(crate) config: RedisConfig,
     pub(crate) local: SocketAddr,
     /// 40 random hexadecimal digits, generated at startup.
@@ -131,7 +131,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub(crate) fn new(engine: Arc<Engine>, config: RedisConfig, local: SocketAddr) -> Server {
+    pub(crate) fn new(engine: Arc<NodeCore>, config: RedisConfig, local: SocketAddr) -> Server {
         let mut id = [0; 20];
         // The ID only distinguishes runs of the server, so the time is an adequate fallback.
         if getrandom::fill(&mut id).is_err() {

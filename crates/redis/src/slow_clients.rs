@@ -12,7 +12,7 @@ const MIN_BYTES_PER_S: u64 = 4 << 10;
 
 /// Timeouts for clients.
 #[derive(Debug, Clone, Copy)]
-pub struct Patience {
+pub struct ClientTimeouts {
     /// The time allowed for authentication.
     pub auth: Duration,
     /// The time allowed to finish sending a request or to read pending replies. It is extended by
@@ -20,9 +20,9 @@ pub struct Patience {
     pub slow: Duration,
 }
 
-impl Default for Patience {
-    fn default() -> Patience {
-        Patience {
+impl Default for ClientTimeouts {
+    fn default() -> ClientTimeouts {
+        ClientTimeouts {
             auth: Duration::from_secs(10),
             slow: Duration::from_secs(60),
         }

@@ -16,7 +16,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use rkv_groups::{
-    AskId, CROSSES_SLOTS, Failure, Parcel, Replies, Request, crosses_slots, limited, slot_of,
+    CROSSES_SLOTS, EncodedRequest, Failure, Replies, Request, RequestId, crosses_slots, limited,
+    slot_of,
 };
 use rkv_resp::acl::Rules;
 use rkv_resp::frame::detach;
@@ -212,7 +213,7 @@ enum Waiting {
 /// The requests to send next.
 pub(crate) enum Next {
     StrongRequest(Vec<(Ticket, StrongRequest)>),
-    Bundle(Arc<str>, Parcel),
+    Bundle(Arc<str>, EncodedRequest),
 }
 
 impl Queue {
@@ -331,7 +332,7 @@ pub(crate) fn max_bytes(is_in_memory: bool) -> usize {
 pub(crate) fn begin_bundle(
     server: &Arc<Server>,
     keyspace: &str,
-    parcel: Parcel,
+    parcel: EncodedRequest,
     handle: ReplyHandle,
 ) {
     let Some(strong) = &server.config.strong else {
@@ -364,7 +365,7 @@ type All = Vec<(ReplyHandle, StrongRequest)>;
 
 /// Sends requests to their keyspace and completes their handles. Returns the request ID for a
 /// blocking command, which is always sent alone.
-pub(crate) fn begin(server: &Arc<Server>, mut all: All) -> Option<AskId> {
+pub(crate) fn begin(server: &Arc<Server>, mut all: All) -> Option<RequestId> {
     all.iter_mut()
         .for_each(|(_, client_request)| client_request.prepare());
     if server.has_shards(&all.first()?.1.keyspace) {
@@ -398,7 +399,7 @@ fn refuse_crossing(all: &mut All) {
 }
 
 /// Splits the requests by shard and sends them.
-fn ask_all(server: &Arc<Server>, all: All, until_ms: u64) -> Option<AskId> {
+fn ask_all(server: &Arc<Server>, all: All, until_ms: u64) -> Option<RequestId> {
     let keyspace = all.first()?.1.keyspace.clone();
     let firsts = server.shards_of(&keyspace);
     if firsts.len() < 2 {
@@ -454,7 +455,7 @@ fn name_scripts(server: &Server, all: &mut All) -> Vec<Bytes> {
 
 /// Sends `all` as one request, followed by `rest`. A rejected request is retried in halves, which
 /// is safe because none of it was executed.
-fn ask(server: &Arc<Server>, mut all: All, mut rest: All, until_ms: u64) -> Option<AskId> {
+fn ask(server: &Arc<Server>, mut all: All, mut rest: All, until_ms: u64) -> Option<RequestId> {
     let Some(strong) = server.config.strong.clone() else {
         answer(server, all, Err(not_served()));
         return None;
@@ -466,7 +467,7 @@ fn ask(server: &Arc<Server>, mut all: All, mut rest: All, until_ms: u64) -> Opti
         .iter()
         .map(|(_, client_request)| client_request.to_send())
         .collect();
-    let request = Parcel::of(protocol, waits_ms, commands.iter().flat_map(|it| it.iter()));
+    let request = EncodedRequest::of(protocol, waits_ms, commands.iter().flat_map(|it| it.iter()));
     let until_ms = until_ms.saturating_add(waits_ms.unwrap_or(0));
     let server = server.clone();
     let id = strong.ask(&keyspace, request, until_ms, move |result| {

@@ -8,23 +8,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
-use rkv_kv::{Bounds, Engine, Keyspace, KvService, Surroundings};
+use rkv_kv::{Environment, Keyspace, KvService, NodeCore, NodeLimits};
 use rkv_messages::message::Message;
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_quorum::policy::Defaults;
 use rkv_resp::{Reply, ReplyLimits, ReplyParser};
-use rkv_ring::cluster::{ClusterMessage, Event, Facts, Target};
+use rkv_ring::cluster::{ClusterMessage, Event, GossipState, Target};
 use rkv_ring::keyspace::{self, KeyspaceChange};
 use rkv_ring::{Addresses, ClusterId, Incarnation, Member, NodeName, PartitionCount, Ring, Status};
 use rkv_storage::{BackendKind, Durability, Faults, Store};
-use rkv_vnode::{Beginning, Fault, Host, Service, Settings, World};
+use rkv_vnode::{BootKind, Fault, Host, Service, Settings, World};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::{RedisConfig, Threads, serve};
+use super::{RedisConfig, Runtimes, serve};
 
 mod acl;
 mod collections;
@@ -57,17 +57,17 @@ impl World for Alone {
     fn send(&self, _: &NodeName, _: Message) {}
 }
 
-impl Surroundings for Alone {
+impl Environment for Alone {
     fn tell_keeper(&self, _: Event) {}
     fn send_cluster(&self, _: Target, _: ClusterMessage) {}
-    fn publish(&self, _: Facts) {}
+    fn publish(&self, _: GossipState) {}
     fn adopted(&self, _: &Arc<Ring>) {}
     fn left(&self) {}
     fn warn(&self, _: String) {}
 }
 
 /// Starts a cluster of one node, n1, with 8 partitions.
-pub(crate) fn engine(store: Arc<dyn Store>, bounds: Bounds) -> Arc<Engine> {
+pub(crate) fn engine(store: Arc<dyn Store>, bounds: NodeLimits) -> Arc<NodeCore> {
     let world = Arc::new(Alone {
         started: Instant::now(),
     });
@@ -122,10 +122,10 @@ pub(crate) fn engine(store: Arc<dyn Store>, bounds: Bounds) -> Arc<Engine> {
         store,
         world.clone(),
         settings,
-        Beginning::Founded,
+        BootKind::Founded,
     )
     .unwrap();
-    Engine::start(
+    NodeCore::start(
         host,
         world,
         Arc::new(Clock::new(257, 500)),
@@ -144,7 +144,7 @@ struct Running {
     _dir: tempfile::TempDir,
 }
 
-async fn start(kind: BackendKind, config: RedisConfig, bounds: Bounds) -> Running {
+async fn start(kind: BackendKind, config: RedisConfig, bounds: NodeLimits) -> Running {
     let here = Handle::current();
     start_on(vec![here], kind, config, bounds).await
 }
@@ -154,7 +154,7 @@ async fn start_on(
     pipelines: Vec<Handle>,
     kind: BackendKind,
     config: RedisConfig,
-    bounds: Bounds,
+    bounds: NodeLimits,
 ) -> Running {
     let dir = tempfile::tempdir().unwrap();
     let opened = rkv_storage::open(kind, dir.path()).unwrap();
@@ -169,7 +169,7 @@ async fn start_on(
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let (stop, stopped) = watch::channel(false);
-    let threads = Threads {
+    let threads = Runtimes {
         calls: Handle::current(),
         pipelines,
     };
@@ -185,7 +185,7 @@ async fn start_on(
 
 async fn memory() -> Running {
     let config = RedisConfig::default();
-    start(BackendKind::Memory, config, Bounds::default()).await
+    start(BackendKind::Memory, config, NodeLimits::default()).await
 }
 
 impl Running {
@@ -262,7 +262,7 @@ fn shown(reply: &Reply) -> String {
 async fn pipeline_is_answered_in_order_on_every_backend() {
     for kind in [BackendKind::Memory, BackendKind::Fjall, BackendKind::Sled] {
         for hello in ["HELLO 2", "HELLO 3"] {
-            let running = start(kind, RedisConfig::default(), Bounds::default()).await;
+            let running = start(kind, RedisConfig::default(), NodeLimits::default()).await;
             let mut client = running.client().await;
             client.say(hello).await;
             let lines = "SET a 1
@@ -390,7 +390,7 @@ async fn key_and_expiry_commands_match_redis() {
     ];
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
         for hello in ["HELLO 2", "HELLO 3"] {
-            let running = start(kind, RedisConfig::default(), Bounds::default()).await;
+            let running = start(kind, RedisConfig::default(), NodeLimits::default()).await;
             let mut client = running.client().await;
             client.say(hello).await;
             let lines = table.map(|(line, _)| line).join("\n");
@@ -599,7 +599,7 @@ async fn commands_require_authentication() {
         users: BTreeMap::from([("ann".to_owned(), "hers".into())]),
         ..RedisConfig::default()
     };
-    let running = start(BackendKind::Memory, config, Bounds::default()).await;
+    let running = start(BackendKind::Memory, config, NodeLimits::default()).await;
     let mut client = running.client().await;
     let no = "-NOAUTH Authentication required.";
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.";
@@ -649,7 +649,7 @@ async fn connection_setup_commands_work() {
         databases: vec!["default".to_owned(), "other".to_owned()],
         ..RedisConfig::default()
     };
-    let running = start(BackendKind::Memory, config, Bounds::default()).await;
+    let running = start(BackendKind::Memory, config, NodeLimits::default()).await;
     let mut client = running.client().await;
     let lines = "SELECT 0
         SELECT 1
@@ -755,7 +755,7 @@ async fn client_type_filter_separates_subscribers_from_other_clients() {
     let running = start(
         BackendKind::Memory,
         RedisConfig::default(),
-        Bounds::default(),
+        NodeLimits::default(),
     )
     .await;
     let (mut subscriber, mut client) = (running.client().await, running.client().await);
@@ -801,7 +801,7 @@ async fn slow_log_and_command_stats_record_commands() {
 async fn config_resetstat_does_not_reset_metrics() {
     let config = RedisConfig::default();
     let figures = config.figures.clone();
-    let running = start(BackendKind::Memory, config, Bounds::default()).await;
+    let running = start(BackendKind::Memory, config, NodeLimits::default()).await;
     let mut client = running.client().await;
     client.say(&["GET a"; 50].join("\n")).await;
     let before = figures.read();
@@ -822,7 +822,7 @@ async fn config_resetstat_does_not_reset_metrics() {
 #[tokio::test]
 async fn wait_returns_zero_on_a_single_node() {
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
-        let running = start(kind, RedisConfig::default(), Bounds::default()).await;
+        let running = start(kind, RedisConfig::default(), NodeLimits::default()).await;
         let mut client = running.client().await;
         let lines = "WAIT 0 0
             SET a 1
@@ -876,7 +876,7 @@ async fn object_and_cluster_commands_work_on_a_single_node() {
 #[tokio::test]
 async fn reply_mode_is_fixed_when_the_request_is_read() {
     let config = RedisConfig::default();
-    let running = start(BackendKind::Fjall, config, Bounds::default()).await;
+    let running = start(BackendKind::Fjall, config, NodeLimits::default()).await;
     let mut client = running.client().await;
     client
         .send("SET a 1\nGET nosuch\nHELLO 3\nGET nosuch\nCLIENT REPLY SKIP\nPING\nCLIENT REPLY OFF\nGET a\nCLIENT REPLY ON\nGET a\nQUIT\nPING")
@@ -893,10 +893,10 @@ async fn reply_mode_is_fixed_when_the_request_is_read() {
 
 #[tokio::test]
 async fn value_size_limit_is_enforced_without_disconnecting() {
-    let bounds = Bounds {
+    let bounds = NodeLimits {
         key_bytes: 100,
         value_bytes: 3 << 20,
-        ..Bounds::default()
+        ..NodeLimits::default()
     };
     let running = start(BackendKind::Memory, RedisConfig::default(), bounds).await;
     let mut client = running.client().await;
@@ -967,7 +967,7 @@ async fn connection_limit_is_enforced() {
         connections: 1,
         ..RedisConfig::default()
     };
-    let running = start(BackendKind::Memory, config, Bounds::default()).await;
+    let running = start(BackendKind::Memory, config, NodeLimits::default()).await;
     let mut first = running.client().await;
     assert_eq!(first.say("PING").await, ["+PONG"]);
     let mut second = running.client().await;
@@ -994,7 +994,7 @@ async fn half_close_and_shutdown_lose_no_replies() {
     let running = start(
         BackendKind::Fjall,
         RedisConfig::default(),
-        Bounds::default(),
+        NodeLimits::default(),
     )
     .await;
     let mut half = running.client().await;

@@ -67,7 +67,7 @@ impl PatternDetector {
 
 /// The runtimes that connections run on, by traffic pattern.
 #[derive(Debug, Clone)]
-pub struct Threads {
+pub struct Runtimes {
     /// The node's main runtime, for clients that do not pipeline. Peer connections and the other
     /// listeners run there too.
     pub calls: Handle,
@@ -81,7 +81,7 @@ pub(crate) struct Migration {
     pub(crate) stream: Parked,
 }
 
-impl Threads {
+impl Runtimes {
     /// Resumes a connection on the runtime for its traffic pattern.
     pub(crate) fn resume(
         &self,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// A write operation on a hash. Each written value is unique.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Deed {
+pub enum CollectionOp {
     /// HSET of this field.
     Set(u8),
     /// HDEL of this field.
@@ -15,7 +15,7 @@ pub enum Deed {
 
 /// The outcome of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum CollectionOutcome {
     /// No definite reply: the write may have taken effect, or may still do so.
     Unknown,
     /// The write was not applied and never will be.
@@ -33,18 +33,18 @@ pub struct Change {
     /// The key of the hash.
     pub key: String,
     /// The operation.
-    pub deed: Deed,
+    pub deed: CollectionOp,
     /// The start time.
     pub began_ms: u64,
     /// The completion time, or `u64::MAX` if there was no reply.
     pub ended_ms: u64,
     /// The outcome.
-    pub fate: Fate,
+    pub fate: CollectionOutcome,
 }
 
 /// One read of all fields of a hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Look {
+pub struct CollectionRead {
     /// The key of the hash.
     pub key: String,
     /// The start time.
@@ -60,20 +60,20 @@ pub struct Collections {
     /// The writes, in start order.
     pub changes: Vec<Change>,
     /// The reads, in start order.
-    pub looks: Vec<Look>,
+    pub looks: Vec<CollectionRead>,
     /// The indexes of the reads in completion order. A read on a node that crashes never completes.
     pub ended: Vec<usize>,
 }
 
 impl Collections {
     /// Records the start of a write and returns its index.
-    pub fn begins(&mut self, key: &str, deed: Deed, now_ms: u64) -> usize {
+    pub fn begins(&mut self, key: &str, deed: CollectionOp, now_ms: u64) -> usize {
         self.changes.push(Change {
             key: key.to_owned(),
             deed,
             began_ms: now_ms,
             ended_ms: u64::MAX,
-            fate: Fate::Unknown,
+            fate: CollectionOutcome::Unknown,
         });
         self.changes.len() - 1
     }
@@ -85,15 +85,16 @@ impl Collections {
     pub fn may_skip_write(&self, number: usize) -> bool {
         let hdel = &self.changes[number];
         let hides = |(at, other): (usize, &Change)| {
-            let deletes = other.deed == Deed::Delete || other.deed == hdel.deed;
-            let is_open = other.fate == Fate::Unknown || other.ended_ms >= hdel.began_ms;
+            let deletes = other.deed == CollectionOp::Delete || other.deed == hdel.deed;
+            let is_open =
+                other.fate == CollectionOutcome::Unknown || other.ended_ms >= hdel.began_ms;
             at != number && other.key == hdel.key && deletes && is_open
         };
-        matches!(hdel.deed, Deed::Remove(_)) && self.changes.iter().enumerate().any(hides)
+        matches!(hdel.deed, CollectionOp::Remove(_)) && self.changes.iter().enumerate().any(hides)
     }
 
     /// Records the outcome of a write.
-    pub fn ends(&mut self, number: usize, now_ms: u64, fate: Fate) {
+    pub fn ends(&mut self, number: usize, now_ms: u64, fate: CollectionOutcome) {
         let change = &mut self.changes[number];
         change.ended_ms = now_ms;
         change.fate = fate;
@@ -101,7 +102,7 @@ impl Collections {
 
     /// Records the start of a read and returns its index.
     pub fn looks_begin(&mut self, key: &str, now_ms: u64) -> usize {
-        self.looks.push(Look {
+        self.looks.push(CollectionRead {
             key: key.to_owned(),
             began_ms: now_ms,
             saw: None,

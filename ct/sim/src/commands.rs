@@ -6,7 +6,7 @@ use rkv_resp::Protocol;
 
 /// An operation on one key. Each written number is unique.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Deed {
+pub enum CommandOp {
     /// INCR.
     Increment,
     /// GET of a counter.
@@ -17,7 +17,7 @@ pub enum Deed {
     List,
     /// SET.
     Set(u64),
-    /// GET of a register, which is a key that [`Deed::Set`] writes.
+    /// GET of a register, which is a key that [`CommandOp::Set`] writes.
     Get,
     /// RPUSH to a queue, which is a list that clients also pop from.
     Enqueue(u64),
@@ -34,7 +34,7 @@ pub enum Deed {
     Append(u64),
     /// XRANGE of a whole stream. The reply has the position and the value of each entry.
     Range,
-    /// XREAD BLOCK. The reply is like that of [`Deed::Range`].
+    /// XREAD BLOCK. The reply is like that of [`CommandOp::Range`].
     Follow {
         /// The position to read after; `None` is `$`.
         after: Option<u64>,
@@ -78,16 +78,16 @@ const FIELD: &str = "value";
 /// Small, so that a scan spans splits, merges and leader changes.
 const SCAN_COUNT: u32 = 6;
 
-impl Deed {
+impl CommandOp {
     /// Returns the Redis command line for this operation on `key`.
     pub fn line(self, key: &str) -> String {
         match self {
-            Deed::Increment => format!("incr {key}"),
-            Deed::Count | Deed::Get | Deed::Holder => format!("get {key}"),
-            Deed::Push(number) | Deed::Enqueue(number) => format!("rpush {key} {number}"),
-            Deed::List | Deed::Queue => format!("lrange {key} 0 -1"),
-            Deed::Set(number) => format!("set {key} {number}"),
-            Deed::Dequeue { pop, timeout_ms } => {
+            CommandOp::Increment => format!("incr {key}"),
+            CommandOp::Count | CommandOp::Get | CommandOp::Holder => format!("get {key}"),
+            CommandOp::Push(number) | CommandOp::Enqueue(number) => format!("rpush {key} {number}"),
+            CommandOp::List | CommandOp::Queue => format!("lrange {key} 0 -1"),
+            CommandOp::Set(number) => format!("set {key} {number}"),
+            CommandOp::Dequeue { pop, timeout_ms } => {
                 let seconds = timeout_ms as f64 / 1_000.0;
                 match pop {
                     Pop::Lpop => format!("lpop {key}"),
@@ -96,16 +96,18 @@ impl Deed {
                     Pop::Blmove => format!("blmove {key} {{{key}}}done left right {seconds}"),
                 }
             }
-            Deed::Append(number) => format!("xadd {key} 0-* {FIELD} {number}"),
-            Deed::Range => format!("xrange {key} - +"),
-            Deed::Follow { after, timeout_ms } => {
+            CommandOp::Append(number) => format!("xadd {key} 0-* {FIELD} {number}"),
+            CommandOp::Range => format!("xrange {key} - +"),
+            CommandOp::Follow { after, timeout_ms } => {
                 let id = after.map_or("$".to_owned(), |position| format!("0-{position}"));
                 format!("xread block {timeout_ms} streams {key} {id}")
             }
-            Deed::Acquire { holder, ttl_ms } => format!("set {key} {holder} nx get px {ttl_ms}"),
-            Deed::Create => format!("set {key} 1"),
-            Deed::Delete => format!("del {key}"),
-            Deed::Scan(cursor) => format!("scan {cursor} count {SCAN_COUNT}"),
+            CommandOp::Acquire { holder, ttl_ms } => {
+                format!("set {key} {holder} nx get px {ttl_ms}")
+            }
+            CommandOp::Create => format!("set {key} 1"),
+            CommandOp::Delete => format!("del {key}"),
+            CommandOp::Scan(cursor) => format!("scan {cursor} count {SCAN_COUNT}"),
         }
     }
 
@@ -113,8 +115,10 @@ impl Deed {
     /// command that does not block.
     pub fn timeout_ms(self) -> Option<u64> {
         match self {
-            Deed::Dequeue { pop: Pop::Lpop, .. } => None,
-            Deed::Dequeue { timeout_ms, .. } | Deed::Follow { timeout_ms, .. } => Some(timeout_ms),
+            CommandOp::Dequeue { pop: Pop::Lpop, .. } => None,
+            CommandOp::Dequeue { timeout_ms, .. } | CommandOp::Follow { timeout_ms, .. } => {
+                Some(timeout_ms)
+            }
             _ => None,
         }
     }
@@ -122,7 +126,7 @@ impl Deed {
 
 /// The outcome of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Fate {
+pub enum CommandOutcome {
     /// No definite reply: the command may have taken effect, or may still do so.
     Unknown,
     /// The command was not executed and never will be.
@@ -137,13 +141,13 @@ pub struct Command {
     /// The key.
     pub key: String,
     /// The operation.
-    pub deed: Deed,
+    pub deed: CommandOp,
     /// The moment at which it began: a position in the order of all starts and completions.
     pub began: u64,
     /// The moment at which it completed, or `u64::MAX` if its outcome is unknown.
     pub ended: u64,
     /// The outcome.
-    pub fate: Fate,
+    pub fate: CommandOutcome,
     /// The completion time in milliseconds, by [`Commands::now_ms`].
     pub ended_ms: u64,
     /// The time at which it began.
@@ -158,8 +162,8 @@ impl Command {
     /// Returns the numbers in the reply, or `None` unless the command succeeded.
     pub fn reply(&self) -> Option<&[u64]> {
         match &self.fate {
-            Fate::Done(reply) => Some(reply),
-            Fate::Unknown | Fate::Nothing => None,
+            CommandOutcome::Done(reply) => Some(reply),
+            CommandOutcome::Unknown | CommandOutcome::Nothing => None,
         }
     }
 }
@@ -180,7 +184,7 @@ pub struct Commands {
 
 impl Commands {
     /// Records the start of a command. Returns its number and the request to send.
-    pub fn begins(&mut self, key: &str, deed: Deed) -> (usize, Request) {
+    pub fn begins(&mut self, key: &str, deed: CommandOp) -> (usize, Request) {
         let line = deed.line(key);
         let words = line.split(' ').map(|word| Bytes::from(word.to_owned()));
         let words: Vec<Bytes> = words.collect();
@@ -193,14 +197,14 @@ impl Commands {
     }
 
     /// Records the start of a command and returns its number.
-    pub fn note(&mut self, key: &str, deed: Deed) -> usize {
+    pub fn note(&mut self, key: &str, deed: CommandOp) -> usize {
         self.moment += 1;
         self.all.push(Command {
             key: key.to_owned(),
             deed,
             began: self.moment,
             ended: u64::MAX,
-            fate: Fate::Unknown,
+            fate: CommandOutcome::Unknown,
             ended_ms: 0,
             began_ms: self.now_ms,
             skew_ms: 0,
@@ -217,23 +221,23 @@ impl Commands {
     /// Parses the result of a command and records its outcome.
     pub fn ends(&mut self, number: usize, result: &Result<Bytes, Failure>) {
         match result {
-            _ if is_out_of_memory(result) => self.end(number, Fate::Nothing),
+            _ if is_out_of_memory(result) => self.end(number, CommandOutcome::Nothing),
             Ok(replies) => match numbers(&self.all[number], replies) {
-                Some(numbers) => self.end(number, Fate::Done(numbers)),
+                Some(numbers) => self.end(number, CommandOutcome::Done(numbers)),
                 None => self.end_oddly(number, &format!("{replies:?}")),
             },
-            Err(Failure::NoLeader) => self.end(number, Fate::Nothing),
-            Err(Failure::Unknown) => self.end(number, Fate::Unknown),
+            Err(Failure::NoLeader) => self.end(number, CommandOutcome::Nothing),
+            Err(Failure::Unknown) => self.end(number, CommandOutcome::Unknown),
             Err(Failure::Refused(text)) => self.end_oddly(number, text),
         }
     }
 
     /// Records the outcome of a command. An unknown outcome leaves the command open, because it may
     /// take effect at any later time.
-    pub fn end(&mut self, number: usize, fate: Fate) {
+    pub fn end(&mut self, number: usize, fate: CommandOutcome) {
         self.moment += 1;
         let command = &mut self.all[number];
-        if fate != Fate::Unknown {
+        if fate != CommandOutcome::Unknown {
             command.ended = self.moment;
         }
         command.fate = fate;
@@ -255,7 +259,8 @@ impl Commands {
 
     /// Returns the commands on `key` that took effect or may have.
     pub fn of<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a Command> {
-        let counts = move |command: &&Command| command.key == key && command.fate != Fate::Nothing;
+        let counts =
+            move |command: &&Command| command.key == key && command.fate != CommandOutcome::Nothing;
         self.all.iter().filter(counts)
     }
 }
@@ -280,7 +285,7 @@ fn numbers(command: &Command, replies: &Bytes) -> Option<Vec<u64>> {
     let reply = only_reply(replies)?;
     let lines = str::from_utf8(&reply).ok()?.split_terminator("\r\n");
     let mut values = lines.filter(|line| !line.starts_with(['$', '*', '+']));
-    if let Deed::Scan(_) = command.deed {
+    if let CommandOp::Scan(_) = command.deed {
         let cursor = values.next()?;
         let items = values.filter_map(|key| key.strip_prefix(ITEM_PREFIX));
         let all = std::iter::once(cursor).chain(items);
@@ -300,7 +305,7 @@ pub(crate) mod testing {
     pub(crate) const NEVER: u64 = u64::MAX;
 
     /// A command on the key `key`: its beginning, its end and its reply.
-    pub(crate) type Step<'a> = (Deed, u64, u64, &'a [u64]);
+    pub(crate) type Step<'a> = (CommandOp, u64, u64, &'a [u64]);
 
     /// Returns a history in which each moment is also the time in milliseconds.
     pub(crate) fn history(steps: &[Step<'_>]) -> Commands {
@@ -310,8 +315,8 @@ pub(crate) mod testing {
             began,
             ended,
             fate: match ended {
-                NEVER => Fate::Unknown,
-                _ => Fate::Done(reply.to_vec()),
+                NEVER => CommandOutcome::Unknown,
+                _ => CommandOutcome::Done(reply.to_vec()),
             },
             ended_ms: ended,
             began_ms: began,
@@ -325,9 +330,9 @@ pub(crate) mod testing {
     }
 
     /// Returns BLPOP with a timeout.
-    pub(crate) fn blpop(timeout_ms: u64) -> Deed {
+    pub(crate) fn blpop(timeout_ms: u64) -> CommandOp {
         let pop = Pop::Blpop;
-        Deed::Dequeue { pop, timeout_ms }
+        CommandOp::Dequeue { pop, timeout_ms }
     }
 
     /// Asserts that a check fails, and for the expected reason.

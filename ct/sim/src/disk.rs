@@ -9,18 +9,18 @@
 //!            lost by a kill   lost by a power cut   lost by a wipe
 //! ```
 //!
-//! [`Landing`] selects how queued jobs are batched. A disk that rejects writes applies nothing, not
-//! even the ring's files. A full store still has a reserve: it rejects only the batches that need
-//! space for values.
+//! [`Batching`] selects how queued jobs are batched. A disk that rejects writes applies nothing,
+//! not even the ring's files. A full store still has a reserve: it rejects only the batches that
+//! need space for values.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rkv_storage::{Awaited, Batch, Done, Error, Job, Op, Scan, Snapshot, Stats, Store};
+use rkv_storage::{Batch, Done, Error, Job, Op, Scan, Snapshot, Stats, Store, WriteTicket};
 
-use crate::landing::{AppliedBatch, Completion, Landing};
+use crate::batching::{AppliedBatch, Batching, Completion};
 
 /// A kind of crash, which determines what the disk loses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl State {
 }
 
 /// The result of applying a batch of jobs.
-pub struct Landed {
+pub struct BatchResult {
     /// The number of replicas whose writes complete in this batch.
     pub copies: usize,
     /// Whether the batch was rejected or its sync failed. All its jobs then fail, although after a
@@ -148,7 +148,7 @@ impl SimDisk {
     /// Applies the queued jobs as one batch, and syncs it if `landing` or a job requires that. The
     /// sync fails if `fails` is set. Returns `None` if the queue is empty or the previous batch has
     /// not been reported yet.
-    pub fn land_all(&self, landing: Landing, fails: bool) -> Option<Landed> {
+    pub fn land_all(&self, landing: Batching, fails: bool) -> Option<BatchResult> {
         let mut state = self.state.lock();
         if state.unreported.is_some() || state.queue.is_empty() {
             return None;
@@ -166,12 +166,12 @@ impl SimDisk {
             };
             let copies = group.copies();
             state.unreported = Some(group);
-            return Some(Landed {
+            return Some(BatchResult {
                 copies,
                 has_failed: true,
             });
         }
-        let mut syncs = landing == Landing::Synced;
+        let mut syncs = landing == Batching::Synced;
         let mut completion = Vec::new();
         for job in jobs {
             apply(&mut state.applied, &job.batch, job.drop.as_ref());
@@ -190,7 +190,7 @@ impl SimDisk {
         let group = AppliedBatch { completion, result };
         let copies = group.copies();
         state.unreported = Some(group);
-        Some(Landed { copies, has_failed })
+        Some(BatchResult { copies, has_failed })
     }
 
     /// Delivers the completions of the applied batch.
@@ -346,7 +346,7 @@ impl Store for SimDisk {
         self.enqueue(job.batch, None, job.sync, Completion::Done(job.done));
     }
 
-    fn submit_awaited(&self, batch: Batch, awaited: Awaited) {
+    fn submit_awaited(&self, batch: Batch, awaited: WriteTicket) {
         self.enqueue(batch, None, false, Completion::Awaited(awaited));
     }
 

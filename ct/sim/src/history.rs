@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use rkv_kv::{Ended, KvError};
+use rkv_kv::{ExpiryOutcome, KvError};
 use rkv_quorum::Version;
-use rkv_quorum::clock::Stamp;
+use rkv_quorum::clock::Timestamp;
 use rkv_quorum::object::{Kind, Object};
-use rkv_quorum::outcome::{GetOutcome, PutOutcome, ReplicaResult, ResultWord};
+use rkv_quorum::outcome::{GetOutcome, PutOutcome, ReplicaResult, ReplicaStatus};
 use rkv_quorum::tally::Role;
 
 /// The outcome of a put.
@@ -15,7 +15,7 @@ pub enum Put {
     /// Acknowledged.
     Acknowledged {
         /// The version.
-        stamp: Stamp,
+        stamp: Timestamp,
         /// Whether a fallback counted towards the quorum.
         fallback: bool,
     },
@@ -41,9 +41,9 @@ impl Put {
 
 /// The outcome of a get.
 #[derive(Debug, Clone)]
-pub enum Got {
+pub enum GetResult {
     /// The version read, or `None` if the key was not found.
-    Version(Option<Stamp>),
+    Version(Option<Timestamp>),
     /// A fallback took part in the read, so no guarantee applies.
     ByFallback,
     /// The read succeeded with only this many valid votes, fewer than [`R`].
@@ -52,16 +52,18 @@ pub enum Got {
     Failed,
 }
 
-impl Got {
+impl GetResult {
     /// Classifies the result of a get.
-    pub fn of(result: Result<GetOutcome, KvError>) -> Got {
+    pub fn of(result: Result<GetOutcome, KvError>) -> GetResult {
         match result {
-            Ok(outcome) if has_too_few(&outcome) => Got::TooFew(votes(&outcome)),
+            Ok(outcome) if has_too_few(&outcome) => GetResult::TooFew(votes(&outcome)),
             Ok(outcome) if outcome.replicas.iter().any(|r| r.role == Role::Fallback) => {
-                Got::ByFallback
+                GetResult::ByFallback
             }
-            Ok(outcome) => Got::Version(outcome.object.and_then(|object| object.version().stamp())),
-            Err(_) => Got::Failed,
+            Ok(outcome) => {
+                GetResult::Version(outcome.object.and_then(|object| object.version().stamp()))
+            }
+            Err(_) => GetResult::Failed,
         }
     }
 }
@@ -72,10 +74,10 @@ fn votes(outcome: &GetOutcome) -> usize {
     let is_value = |object: &Object| object.version().kind() == Some(Kind::Value);
     let is_trace = outcome.object.as_ref().is_some_and(|o| !is_value(o));
     let votes = |replica: &&ReplicaResult| match (replica.role, &replica.result) {
-        (_, ResultWord::Ok | ResultWord::Stale) => true,
-        (Role::Owner, ResultWord::NotFound) => true,
+        (_, ReplicaStatus::Ok | ReplicaStatus::Stale) => true,
+        (Role::Owner, ReplicaStatus::NotFound) => true,
         // A tombstone is an object too.
-        (Role::Fallback, ResultWord::NotFound) => is_trace,
+        (Role::Fallback, ReplicaStatus::NotFound) => is_trace,
         _ => false,
     };
     outcome.replicas.iter().filter(votes).count()
@@ -91,7 +93,7 @@ pub const R: usize = 2;
 
 /// The object that a get returned, regardless of which replicas voted.
 #[derive(Debug, Clone)]
-pub struct Saw {
+pub struct ReadObject {
     /// The version.
     pub version: Version,
     /// Whether it had a live value, by the coordinator's clock.
@@ -102,16 +104,16 @@ pub struct Saw {
     pub fallback: bool,
 }
 
-impl Saw {
+impl ReadObject {
     /// Returns the object in a result, or `None` if the get failed or found none. `wall_ms` is the
     /// coordinator's wall clock.
-    pub fn of(result: &Result<GetOutcome, KvError>, wall_ms: u64) -> Option<Saw> {
+    pub fn of(result: &Result<GetOutcome, KvError>, wall_ms: u64) -> Option<ReadObject> {
         let outcome = result.as_ref().ok()?;
         let object = outcome.object.as_ref()?;
         let body = object.read(wall_ms);
         let text = body.and_then(|body| str::from_utf8(body).ok());
         let number = text.and_then(|text| text.strip_prefix('v')?.split_once('-'));
-        Some(Saw {
+        Some(ReadObject {
             version: *object.version(),
             live: body.is_some(),
             number: number.and_then(|(number, _)| number.parse().ok()),
@@ -126,9 +128,9 @@ pub enum Expired {
     /// Acknowledged.
     Written {
         /// The timestamp of the value that it applies to.
-        of: Stamp,
+        of: Timestamp,
         /// The timestamp of the operation itself.
-        stamp: Stamp,
+        stamp: Timestamp,
         /// Whether a fallback voted.
         fallback: bool,
     },
@@ -140,7 +142,7 @@ pub enum Expired {
 
 impl Expired {
     /// Classifies the result of an EXPIRE or PERSIST.
-    pub fn of(result: Result<Ended, KvError>) -> Expired {
+    pub fn of(result: Result<ExpiryOutcome, KvError>) -> Expired {
         let ended = match result {
             Ok(ended) => ended,
             Err(error) if error.was_maybe_applied() => return Expired::Unknown,
@@ -173,7 +175,7 @@ pub struct Expire {
 
 impl Expire {
     /// Returns the timestamps of the value and of the operation, if it was acknowledged.
-    pub fn written(&self) -> Option<(Stamp, Stamp)> {
+    pub fn written(&self) -> Option<(Timestamp, Timestamp)> {
         match self.end {
             Some((_, Expired::Written { of, stamp, .. })) => Some((of, stamp)),
             _ => None,
@@ -182,7 +184,7 @@ impl Expire {
 
     /// Returns the completion time, or `None` while in flight. It comes with the result of
     /// [`Expire::written`] if no fallback voted.
-    pub fn by_owners(&self) -> Option<(u64, Option<(Stamp, Stamp)>)> {
+    pub fn by_owners(&self) -> Option<(u64, Option<(Timestamp, Timestamp)>)> {
         let (at, how) = self.end.as_ref()?;
         let fallback = matches!(how, Expired::Written { fallback: true, .. });
         Some((*at, self.written().filter(|_| !fallback)))
@@ -216,9 +218,9 @@ pub struct GetRecord {
     /// When it began.
     pub began_ms: u64,
     /// When and how it ended.
-    pub end: Option<(u64, Got)>,
+    pub end: Option<(u64, GetResult)>,
     /// The object that it returned.
-    pub saw: Option<Saw>,
+    pub saw: Option<ReadObject>,
 }
 
 /// One flush of the default keyspace.
@@ -336,7 +338,7 @@ impl History {
     }
 
     /// Records the outcome of a get.
-    pub fn get_ends(&mut self, number: u64, now_ms: u64, how: Got, saw: Option<Saw>) {
+    pub fn get_ends(&mut self, number: u64, now_ms: u64, how: GetResult, saw: Option<ReadObject>) {
         self.gets_ended += 1;
         self.ended += 1;
         let get = &mut self.gets[number as usize];
@@ -390,8 +392,8 @@ impl History {
     }
 
     /// Returns the newest acknowledged version of each key.
-    pub fn newest_acknowledged(&self) -> BTreeMap<&str, Stamp> {
-        let mut newest: BTreeMap<&str, Stamp> = BTreeMap::new();
+    pub fn newest_acknowledged(&self) -> BTreeMap<&str, Timestamp> {
+        let mut newest: BTreeMap<&str, Timestamp> = BTreeMap::new();
         for put in &self.puts {
             if let Some((_, Put::Acknowledged { stamp, .. })) = &put.end {
                 let known = newest.entry(&put.key).or_insert(*stamp);

@@ -10,26 +10,26 @@
 //! - [`world`]: the cluster, its network, its clients and the nemesis
 //! - [`node`]: one node; [`strong`]: its Raft groups
 //! - [`links`]: cuts and bandwidth between nodes
-//! - [`disk`]: what survives a crash; [`landing`]: which writes are persisted together
+//! - [`disk`]: what survives a crash; [`batching`]: which writes are persisted together
 //! - [`history`], [`collections`], [`commands`]: client operations on strings, on hashes and on the
 //!   strong keyspace
 //! - [`check`]: the invariants, one per file
-//! - [`occurrence`]: the events that a long run must cover
+//! - [`coverage`]: the events that a long run must cover
 
+pub mod batching;
 pub mod check;
 pub mod collections;
 pub mod commands;
+pub mod coverage;
 pub mod disk;
 pub mod history;
-pub mod landing;
 pub mod links;
 pub mod node;
-pub mod occurrence;
 pub mod options;
 pub mod strong;
 pub mod world;
 
-pub use options::{Council, Options};
+pub use options::{ConsensusOptions, Options};
 pub use world::{Outcome, World};
 
 use rkv_vnode::Fault;

@@ -19,7 +19,7 @@ use std::process::ExitCode;
 use std::sync::mpsc;
 use std::thread;
 
-use rkv_sim::occurrence::{self, ENOUGH_SEEDS};
+use rkv_sim::coverage::{self, ENOUGH_SEEDS};
 use rkv_sim::{OUTAGE_FAULTS, Options, Outcome, World, fault_named};
 use rkv_vnode::Fault;
 
@@ -47,7 +47,7 @@ fn main() -> ExitCode {
     }
     let count: u64 = args.first().and_then(|n| n.parse().ok()).unwrap_or(200);
     let from: u64 = value("--from").and_then(|n| n.parse().ok()).unwrap_or(0);
-    let mut occurred = occurrence::none_yet();
+    let mut occurred = coverage::none_yet();
     let (mut steps, mut acknowledged, mut amid_fault, mut excused, mut broken) = (0, 0, 0, 0, 0);
     let may_show = |run: &Options| {
         run.may_show(run.fault) && (run.outages || run.group_fault == rkv_raft::Fault::None)

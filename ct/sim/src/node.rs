@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rkv_groups::{Groups, Writer};
-use rkv_kv::{Engine, Surroundings};
+use rkv_kv::{Environment, NodeCore};
 use rkv_messages::message::Message;
-use rkv_ring::cluster::{AdminReply, ClusterMessage, Comeback, Event, Facts, Stored, Target};
-use rkv_ring::keeper::{Keeper, Outward, RingStore};
-use rkv_ring::plan::Refusal;
+use rkv_ring::cluster::{AdminReply, ClusterMessage, Event, GossipState, Rejoin, Stored, Target};
+use rkv_ring::driver::{RingDriver, RingIo, RingStore};
+use rkv_ring::plan::AdminError;
 use rkv_ring::{NodeName, Ring};
 use rkv_storage::Error;
-use rkv_vnode::{Beginning, World};
+use rkv_vnode::{BootKind, World};
 
 use crate::disk::{Crash, SimDisk};
 use crate::strong::Strong;
@@ -20,7 +20,7 @@ use crate::strong::Strong;
 /// An effect that a node requested during a step. The world executes effects in order and decides
 /// their outcome at random.
 #[derive(Debug)]
-pub enum Wish {
+pub enum NodeEffect {
     /// A message to a member.
     Send(NodeName, Message),
     /// A message of the ring protocol.
@@ -28,7 +28,7 @@ pub enum Wish {
     /// An event for the node's own ring driver.
     Keeper(Event),
     /// Facts to publish by gossip.
-    Publish(Facts),
+    Publish(GossipState),
     /// A job was queued on its disk.
     DiskJob,
     /// A write of its Raft groups has completed.
@@ -54,7 +54,7 @@ pub struct NodeWorld {
     /// The offset of this node's wall clock from true time.
     pub wall_offset_ms: Arc<AtomicI64>,
     /// The effects that it has requested.
-    pub wishes: Arc<Mutex<Vec<Wish>>>,
+    pub wishes: Arc<Mutex<Vec<NodeEffect>>>,
     /// Whether it hosts a Raft replica that has not been removed from its group.
     pub holds_groups: Arc<AtomicBool>,
 }
@@ -73,41 +73,45 @@ impl World for NodeWorld {
     }
 
     fn send(&self, to: &NodeName, message: Message) {
-        self.wishes.lock().push(Wish::Send(to.clone(), message));
+        self.wishes
+            .lock()
+            .push(NodeEffect::Send(to.clone(), message));
     }
 }
 
-impl Surroundings for NodeWorld {
+impl Environment for NodeWorld {
     fn tell_keeper(&self, event: Event) {
         // A node may leave only after its Raft groups have removed it too.
         if matches!(event, Event::Drained) && self.holds_groups.load(Ordering::Relaxed) {
             return;
         }
-        self.wishes.lock().push(Wish::Keeper(event));
+        self.wishes.lock().push(NodeEffect::Keeper(event));
     }
 
     fn send_cluster(&self, to: Target, message: ClusterMessage) {
-        self.wishes.lock().push(Wish::SendCluster(to, message));
+        self.wishes
+            .lock()
+            .push(NodeEffect::SendCluster(to, message));
     }
 
-    fn publish(&self, facts: Facts) {
-        self.wishes.lock().push(Wish::Publish(facts));
+    fn publish(&self, facts: GossipState) {
+        self.wishes.lock().push(NodeEffect::Publish(facts));
     }
 
     fn adopted(&self, ring: &Arc<Ring>) {
-        self.wishes.lock().push(Wish::Adopted(ring.clone()));
+        self.wishes.lock().push(NodeEffect::Adopted(ring.clone()));
     }
 
     fn left(&self) {
-        self.wishes.lock().push(Wish::Left);
+        self.wishes.lock().push(NodeEffect::Left);
     }
 
     fn superseded(&self, _may_return: bool) {
-        self.wishes.lock().push(Wish::Superseded);
+        self.wishes.lock().push(NodeEffect::Superseded);
     }
 
     fn warn(&self, text: String) {
-        self.wishes.lock().push(Wish::Warn(text));
+        self.wishes.lock().push(NodeEffect::Warn(text));
     }
 }
 
@@ -118,15 +122,15 @@ pub struct SimRingFile {
     /// The state saved last.
     pub saved: Arc<Mutex<Option<Stored>>>,
     /// The crash point, shared with [`Crashing`].
-    pub mortal: Arc<Mortal>,
+    pub mortal: Arc<CrashPoint>,
     /// The node's effect queue, in which each save is recorded.
-    pub wishes: Arc<Mutex<Vec<Wish>>>,
+    pub wishes: Arc<Mutex<Vec<NodeEffect>>>,
 }
 
 impl RingStore for SimRingFile {
     fn save(&mut self, stored: &Stored) -> Result<(), String> {
         if let Some(error) = self.disk.refusal() {
-            self.wishes.lock().push(Wish::NotSaved);
+            self.wishes.lock().push(NodeEffect::NotSaved);
             return Err(error.to_string());
         }
         let mut saved = self.saved.lock();
@@ -140,7 +144,7 @@ impl RingStore for SimRingFile {
         drop(saved);
         self.wishes
             .lock()
-            .push(Wish::Saved(Box::new(stored.clone())));
+            .push(NodeEffect::Saved(Box::new(stored.clone())));
         Ok(())
     }
 }
@@ -161,21 +165,21 @@ fn describe_save(before: Option<&Stored>, after: &Stored) -> &'static str {
 
 /// A crash point: the number of effects that a ring driver may still execute, and the effect before
 /// which it crashed.
-pub struct Mortal {
+pub struct CrashPoint {
     left: AtomicU64,
     died_before: Mutex<Option<String>>,
 }
 
-impl Default for Mortal {
-    fn default() -> Mortal {
-        Mortal {
+impl Default for CrashPoint {
+    fn default() -> CrashPoint {
+        CrashPoint {
             left: AtomicU64::new(u64::MAX),
             died_before: Mutex::default(),
         }
     }
 }
 
-impl Mortal {
+impl CrashPoint {
     /// Returns the number of effects left before the crash.
     pub fn left(&self) -> u64 {
         self.left.load(Ordering::Relaxed)
@@ -206,9 +210,9 @@ impl Mortal {
 /// The ring driver's I/O, which drops all effects from the crash point on, even within a step.
 pub struct Crashing<'a> {
     /// The node core that executes the effects.
-    pub engine: &'a Engine,
+    pub engine: &'a NodeCore,
     /// The crash point.
-    pub mortal: &'a Mortal,
+    pub mortal: &'a CrashPoint,
 }
 
 impl Crashing<'_> {
@@ -217,7 +221,7 @@ impl Crashing<'_> {
     }
 }
 
-impl Outward for Crashing<'_> {
+impl RingIo for Crashing<'_> {
     fn send(&self, to: Target, message: ClusterMessage) {
         let name = || {
             let body = format!("{:?}", message.body);
@@ -235,13 +239,13 @@ impl Outward for Crashing<'_> {
         }
     }
 
-    fn answer(&self, id: u64, result: Result<AdminReply, Refusal>) {
+    fn answer(&self, id: u64, result: Result<AdminReply, AdminError>) {
         if self.may_execute("answer") {
             self.engine.answer(id, result);
         }
     }
 
-    fn publish(&self, facts: Facts) {
+    fn publish(&self, facts: GossipState) {
         if self.may_execute("publish") {
             self.engine.publish(facts);
         }
@@ -277,15 +281,15 @@ impl Outward for Crashing<'_> {
 /// One boot of a node.
 pub struct Running {
     /// Its node core.
-    pub engine: Arc<Engine>,
+    pub engine: Arc<NodeCore>,
     /// Its ring driver.
-    pub keeper: Keeper,
+    pub keeper: RingDriver,
     /// Its strong keyspaces, in runs that have them.
     pub strong: Option<Strong>,
     /// The effects that it has requested.
-    pub wishes: Arc<Mutex<Vec<Wish>>>,
+    pub wishes: Arc<Mutex<Vec<NodeEffect>>>,
     /// The crash point of its ring driver.
-    pub mortal: Arc<Mortal>,
+    pub mortal: Arc<CrashPoint>,
 }
 
 /// One node through all its boots.
@@ -303,13 +307,13 @@ pub struct SimNode {
     /// The number of its earlier incarnations.
     pub life: u32,
     /// The earlier incarnation that it replaces, if it rejoins after a restore.
-    pub comeback: Option<Comeback>,
+    pub comeback: Option<Rejoin>,
     /// The offset of its wall clock from true time.
     pub wall_offset_ms: Arc<AtomicI64>,
     /// Its state machines, while it runs.
     pub running: Option<Running>,
     /// The facts that it last published by gossip.
-    pub facts: Option<Facts>,
+    pub facts: Option<GossipState>,
     /// Whether it has left the cluster.
     pub left: bool,
     /// Whether the last crash was a power cut.
@@ -340,11 +344,11 @@ impl SimNode {
     }
 
     /// Returns the state in which the next boot finds a durable disk.
-    pub fn beginning(&self) -> Beginning {
+    pub fn beginning(&self) -> BootKind {
         if self.power_cut {
-            Beginning::Lossy
+            BootKind::Lossy
         } else {
-            Beginning::Intact
+            BootKind::Intact
         }
     }
 }

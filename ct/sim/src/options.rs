@@ -1,9 +1,9 @@
 //! Derives the options of a simulated run from its seed.
 
-use rkv_kv::Bounds;
+use rkv_kv::NodeLimits;
 use rkv_vnode::Fault;
 
-use crate::landing::Landing;
+use crate::batching::Batching;
 
 /// The tombstone grace period. Exceeds the duration of any request, including delayed messages.
 const DELETE_GRACE_MS: u64 = 3_000;
@@ -22,7 +22,7 @@ pub struct Options {
     /// Whether the disks lose all data in a crash.
     pub volatile: bool,
     /// How the disks batch queued jobs.
-    pub landing: Landing,
+    pub landing: Batching,
     /// A deliberately injected bug, which the checks should catch.
     pub fault: Fault,
     /// The same for faults that only Raft groups have; see [`crate::OUTAGE_FAULTS`].
@@ -58,7 +58,7 @@ pub struct Options {
     /// Whether the last node leaves again.
     pub leaves: bool,
     /// The membership fault of this run, if any.
-    pub upheaval: Option<Upheaval>,
+    pub upheaval: Option<MembershipFault>,
     /// Whether the operator changes weights, marks crashed nodes as down and cancels handoffs.
     pub fidgets: bool,
     /// Whether the operator changes the number of partitions.
@@ -77,14 +77,14 @@ pub struct Options {
     /// The tombstone grace period, in virtual milliseconds.
     pub delete_grace_ms: u64,
     /// The timing and the faults of ring consensus.
-    pub council: Council,
+    pub council: ConsensusOptions,
     /// Whether to print every step.
     pub trace: bool,
 }
 
 /// A membership fault: a change of one member other than a normal join or leave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Upheaval {
+pub enum MembershipFault {
     /// The node is force-removed while it runs.
     RemoveLive,
     /// The node crashes, is force-removed, and restarts with its old disk.
@@ -100,20 +100,20 @@ pub enum Upheaval {
     OldDisk,
 }
 
-impl Upheaval {
-    const ALL: [Upheaval; 6] = [
-        Upheaval::RemoveLive,
-        Upheaval::RemoveDead,
-        Upheaval::Replace,
-        Upheaval::ForceReplace,
-        Upheaval::Rejoin,
-        Upheaval::OldDisk,
+impl MembershipFault {
+    const ALL: [MembershipFault; 6] = [
+        MembershipFault::RemoveLive,
+        MembershipFault::RemoveDead,
+        MembershipFault::Replace,
+        MembershipFault::ForceReplace,
+        MembershipFault::Rejoin,
+        MembershipFault::OldDisk,
     ];
 }
 
 /// The timing and the faults of ring consensus.
 #[derive(Debug, Clone, Copy)]
-pub struct Council {
+pub struct ConsensusOptions {
     /// How long a node is silent before it is suspected.
     pub detection_ms: u64,
     /// The minimum time between two epochs.
@@ -131,9 +131,9 @@ pub struct Council {
     pub unrest: bool,
 }
 
-impl Council {
+impl ConsensusOptions {
     /// The default conditions.
-    pub const CALM: Council = Council {
+    pub const CALM: ConsensusOptions = ConsensusOptions {
         detection_ms: 700,
         epoch_interval_ms: 300,
         late_one_in: 100,
@@ -145,14 +145,14 @@ impl Council {
 
     /// Messages about handoffs are delayed, while the operator keeps cancelling and restarting
     /// handoffs.
-    pub const DELAYED: Council = Council {
+    pub const DELAYED: ConsensusOptions = ConsensusOptions {
         late_one_in: 4,
-        ..Council::CALM
+        ..ConsensusOptions::CALM
     };
 
     /// A storm: an acceptor restarts between its promise and the accept request, and old ballots
     /// arrive after new ones. Only these conditions reveal a Paxos promise that is not kept.
-    pub const STORM: Council = Council {
+    pub const STORM: ConsensusOptions = ConsensusOptions {
         detection_ms: 300,
         epoch_interval_ms: 100,
         late_one_in: 2,
@@ -169,16 +169,16 @@ impl Options {
         // Runs with and without a leaving node: when one of three leaves, replica sets shrink to
         // two nodes.
         let volatile = seed % 5 == 4;
-        let upheaval = (seed % 4 == 3).then(|| Upheaval::ALL[(seed / 4 % 6) as usize]);
+        let upheaval = (seed % 4 == 3).then(|| MembershipFault::ALL[(seed / 4 % 6) as usize]);
         // A volatile disk has no state to restore.
         let upheaval = upheaval.map(|upheaval| match upheaval {
-            Upheaval::OldDisk if volatile => Upheaval::Rejoin,
+            MembershipFault::OldDisk if volatile => MembershipFault::Rejoin,
             upheaval => upheaval,
         });
         let nodes = match upheaval {
             None => 3 + (seed / 4 % 2) as usize,
             // Three nodes remain; a replacement needs four members and a spare.
-            Some(Upheaval::Replace | Upheaval::ForceReplace) => 5,
+            Some(MembershipFault::Replace | MembershipFault::ForceReplace) => 5,
             Some(_) => 4,
         };
         let long_absence = seed % 8 == 4 && upheaval.is_none();
@@ -193,9 +193,9 @@ impl Options {
             partitions: 8,
             volatile,
             landing: match seed / 16 % 4 {
-                0 => Landing::Together,
-                1 => Landing::Synced,
-                _ => Landing::OneByOne,
+                0 => Batching::Together,
+                1 => Batching::Synced,
+                _ => Batching::OneByOne,
             },
             fault: Fault::None,
             group_fault: rkv_raft::Fault::None,
@@ -226,15 +226,17 @@ impl Options {
             long_absence,
             delete_grace_ms: match upheaval {
                 // In half of these runs the backup is recent enough to be merged.
-                Some(Upheaval::OldDisk) if (seed / 24).is_multiple_of(2) => 10 * DELETE_GRACE_MS,
+                Some(MembershipFault::OldDisk) if (seed / 24).is_multiple_of(2) => {
+                    10 * DELETE_GRACE_MS
+                }
                 _ => DELETE_GRACE_MS,
             },
             council: if stormy {
-                Council::STORM
+                ConsensusOptions::STORM
             } else if fidgets && nodes > 3 {
-                Council::DELAYED
+                ConsensusOptions::DELAYED
             } else {
-                Council::CALM
+                ConsensusOptions::CALM
             },
             trace: false,
         };
@@ -267,7 +269,7 @@ impl Options {
             lone_clock: false,
             disks_fail: false,
             long_absence: false,
-            council: Council::CALM,
+            council: ConsensusOptions::CALM,
             ..self
         }
     }
@@ -295,20 +297,20 @@ impl Options {
             counters: false,
             siblings: false,
             late_one_in: 200,
-            council: Council::CALM,
+            council: ConsensusOptions::CALM,
             ..Options::of_seed(seed)
         }
     }
 
     /// Returns the coordinator's limits. In half of the runs every get first reads only R owners.
-    pub fn bounds(&self) -> Bounds {
-        let usual = Bounds::default();
+    pub fn bounds(&self) -> NodeLimits {
+        let usual = NodeLimits::default();
         let sparing_from = if self.seed / 8 % 2 == 1 {
             0
         } else {
             usual.sparing_from
         };
-        Bounds {
+        NodeLimits {
             sparing_from,
             ..usual
         }
@@ -320,12 +322,12 @@ impl Options {
     pub fn may_show(&self, fault: Fault) -> bool {
         match fault {
             Fault::PromiseNotPersisted => self.is_stormy(),
-            Fault::DeadIdentityReused => self.upheaval == Some(Upheaval::OldDisk),
+            Fault::DeadIdentityReused => self.upheaval == Some(MembershipFault::OldDisk),
             Fault::ReapDespiteHints => self.long_absence,
             Fault::OwnClockAlone => self.lone_clock,
             Fault::ReadWithoutBarrier => self.strong && self.is_stormy(),
             Fault::VoteNotSynced | Fault::EntryNotSynced => {
-                self.strong && !self.volatile && self.landing != Landing::Synced
+                self.strong && !self.volatile && self.landing != Batching::Synced
             }
             Fault::PartsOutliveDelete => self.collections,
             Fault::NoStones | Fault::NumberReused | Fault::SessionForgotten => self.strong,
@@ -333,12 +335,12 @@ impl Options {
         }
     }
 
-    /// Returns whether ring consensus runs under [`Council::DELAYED`].
+    /// Returns whether ring consensus runs under [`ConsensusOptions::DELAYED`].
     pub fn is_delayed(&self) -> bool {
-        self.fidgets && self.council.late_one_in == Council::DELAYED.late_one_in
+        self.fidgets && self.council.late_one_in == ConsensusOptions::DELAYED.late_one_in
     }
 
-    /// Returns whether ring consensus runs under [`Council::STORM`].
+    /// Returns whether ring consensus runs under [`ConsensusOptions::STORM`].
     pub fn is_stormy(&self) -> bool {
         self.council.unrest
     }
@@ -346,7 +348,7 @@ impl Options {
 
 /// Returns whether the ring may be resized. It may not if a node joins later, because that node was
 /// bootstrapped with the initial number of partitions.
-fn may_resize(upheaval: Option<Upheaval>) -> bool {
-    use Upheaval::{ForceReplace, Rejoin, Replace};
+fn may_resize(upheaval: Option<MembershipFault>) -> bool {
+    use MembershipFault::{ForceReplace, Rejoin, Replace};
     !matches!(upheaval, Some(Replace | ForceReplace | Rejoin))
 }

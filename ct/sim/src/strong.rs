@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rkv_groups::{Event, Groups, Identity, View};
-use rkv_kv::Engine;
+use rkv_kv::NodeCore;
 use rkv_raft::{Fault, Options};
 use rkv_storage::{Error, Store};
 use rkv_types::Limits;
@@ -49,7 +49,7 @@ impl Strong {
 
     /// Passes the clock and the view to the groups when due or changed. Returns whether it passed
     /// either.
-    pub fn look(&mut self, engine: &Engine, now_ms: u64) -> bool {
+    pub fn look(&mut self, engine: &NodeCore, now_ms: u64) -> bool {
         let mut has_changed = false;
         if self.told_at_ms.is_none_or(|at| now_ms >= at + CLOCK_MS) {
             // The first reading is trusted, because there is no better one to start from.

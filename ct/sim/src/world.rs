@@ -14,7 +14,7 @@
 //!
 //! - `boot`: starting, stepping and crashing a node
 //! - `network`: message delivery and gossip
-//! - `landing`: the timing of disk writes
+//! - `batching`: the timing of disk writes
 //! - `nemesis`, `disks`, `outages`: random faults, disk faults and long faults
 //! - `operator`, `membership_faults`: joins and leaves; forced removals, replacements, restores
 //! - `client`, `collections`, `counters`, `siblings`, `keyspaces`: clients of quorum keyspaces
@@ -47,7 +47,7 @@ mod shards;
 mod siblings;
 mod strong;
 
-pub use fault_overlap::AMID;
+pub use fault_overlap::OVERLAPPING_FAULTS;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -58,7 +58,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use rkv_messages::message::{Envelope, Message};
 use rkv_ring::PartitionCount;
-use rkv_ring::cluster::{Event, Facts};
+use rkv_ring::cluster::{Event, GossipState};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::check::Observer;
@@ -66,15 +66,15 @@ use crate::check::available::Availability;
 use crate::check::collections::Fields;
 use crate::check::counters::Counts;
 use crate::check::full::FullStores;
-use crate::check::siblings::Carts;
+use crate::check::siblings::SiblingHistory;
 use crate::collections::Collections;
 use crate::commands::Commands;
+use crate::coverage::written_amid;
 use crate::disk::SimDisk;
 use crate::history::History;
 use crate::links::Links;
 use crate::node::SimNode;
-use crate::occurrence::written_amid;
-use crate::options::{Council, Options};
+use crate::options::{ConsensusOptions, Options};
 
 /// The result of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,7 +103,7 @@ enum SimEvent {
         from: usize,
         to: usize,
         /// The sender's incarnation and boot ID at the time of sending.
-        speaks_as: Option<Facts>,
+        speaks_as: Option<GossipState>,
         envelope: Envelope,
     },
     Tick {
@@ -271,7 +271,7 @@ pub struct World {
     /// The history of counters.
     counts: Arc<Mutex<Counts>>,
     /// The history of siblings.
-    carts: Arc<Mutex<Carts>>,
+    carts: Arc<Mutex<SiblingHistory>>,
     /// The number of hash reads before the final read.
     hash_reads_before: usize,
     /// The history of the strong keyspace.
@@ -601,11 +601,11 @@ impl World {
     }
 
     /// Returns the current conditions of ring consensus.
-    fn council(&self) -> Council {
+    fn council(&self) -> ConsensusOptions {
         if self.faults_are_active() {
             self.options.council
         } else {
-            Council::CALM
+            ConsensusOptions::CALM
         }
     }
 

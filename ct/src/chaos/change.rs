@@ -3,7 +3,7 @@
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
 
-use super::told::Told;
+use super::stats::Stats;
 
 /// Maximum growth beyond the initial number of members.
 const MAX_EXTRA_MEMBERS: usize = 2;
@@ -49,7 +49,7 @@ impl Change {
 
     /// Picks a random change that keeps the cluster near `usual` members. Favours changes that have
     /// been rare so far.
-    pub fn drawn(rng: &mut impl Rng, members: usize, usual: usize, told: &Told) -> Change {
+    pub fn drawn(rng: &mut impl Rng, members: usize, usual: usize, told: &Stats) -> Change {
         let any = &Change::ALL[3..];
         let least = any.iter().min_by_key(|it| told.how_often(&it.name()));
         let few = [Change::Join, Change::Join, Change::Replace];
@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn every_change_occurs_in_a_run() {
         for seed in 0..100 {
-            let (told, mut rng) = (Told::new(false), ChaCha8Rng::seed_from_u64(seed));
+            let (told, mut rng) = (Stats::new(false), ChaCha8Rng::seed_from_u64(seed));
             let mut members = 5;
             for _ in 0..60 {
                 let change = Change::drawn(&mut rng, members, 5, &told);

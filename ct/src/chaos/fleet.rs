@@ -9,7 +9,7 @@ use anyhow::{Result, anyhow};
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 
-use super::waiting::{NOW_AND_THEN, within};
+use super::waiting::{SLOW_POLL, within};
 use crate::processes::{Node, Processes};
 
 /// How long an admin command is retried after transient errors.
@@ -167,7 +167,7 @@ impl Fleet {
         let mut last = Value::Null;
         let mut asked = String::new();
         let mut at = 0..;
-        let answered = within(ADMIN_RETRY_TIMEOUT, NOW_AND_THEN, || {
+        let answered = within(ADMIN_RETRY_TIMEOUT, SLOW_POLL, || {
             let (at, calm) = (at.next().unwrap_or_default(), self.calm());
             if let Some(member) = calm.get(at % calm.len().max(1)) {
                 match ask_of(member, args) {

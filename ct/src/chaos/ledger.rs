@@ -6,7 +6,7 @@
 
 /// The content of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Held {
+pub enum Content {
     /// The value with this sequence number.
     Value(u64),
     /// No value: the key was deleted or never written.
@@ -19,16 +19,16 @@ pub struct Entry {
     /// The key.
     pub key: String,
     /// The last acknowledged write.
-    pub acknowledged: Held,
+    pub acknowledged: Content,
     /// The write whose outcome is unknown, if any.
-    pub unknown: Option<Held>,
+    pub unknown: Option<Content>,
     /// The sequence number of the latest write that was sent.
     pub number: u64,
 }
 
 /// A kind of violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Wrong {
+pub enum Violation {
     /// An acknowledged write is missing.
     Lost,
     /// A deleted value has reappeared.
@@ -44,26 +44,26 @@ impl Entry {
     pub fn new(key: String) -> Entry {
         Entry {
             key,
-            acknowledged: Held::Nothing,
+            acknowledged: Content::Nothing,
             unknown: None,
             number: 0,
         }
     }
 
     /// Checks a value that was read against the recorded writes.
-    pub fn judge(&self, read: Option<&[u8]>) -> Result<(), Wrong> {
+    pub fn judge(&self, read: Option<&[u8]>) -> Result<(), Violation> {
         let held = match read {
-            None => Held::Nothing,
-            Some(read) => Held::Value(self.number_of(read).ok_or(Wrong::Strange)?),
+            None => Content::Nothing,
+            Some(read) => Content::Value(self.number_of(read).ok_or(Violation::Strange)?),
         };
         if held == self.acknowledged || Some(held) == self.unknown {
             return Ok(());
         }
         Err(match (held, self.acknowledged) {
-            (Held::Nothing, _) => Wrong::Lost,
-            (Held::Value(read), Held::Value(last)) if read < last => Wrong::Lost,
-            (Held::Value(read), _) if self.is_before_the_last(read) => Wrong::Back,
-            _ => Wrong::Denied,
+            (Content::Nothing, _) => Violation::Lost,
+            (Content::Value(read), Content::Value(last)) if read < last => Violation::Lost,
+            (Content::Value(read), _) if self.is_before_the_last(read) => Violation::Back,
+            _ => Violation::Denied,
         })
     }
 
@@ -75,7 +75,7 @@ impl Entry {
     /// Returns whether `read` precedes the latest write. Deletes have sequence numbers too.
     fn is_before_the_last(&self, read: u64) -> bool {
         let unknown = match self.unknown {
-            Some(Held::Value(number)) => number,
+            Some(Content::Value(number)) => number,
             _ => u64::MAX,
         };
         read < self.number && read != unknown
@@ -104,7 +104,7 @@ pub fn value(key: &str, number: u64) -> String {
 mod tests {
     use super::*;
 
-    fn entry(number: u64, acknowledged: Held, unknown: Option<Held>) -> Entry {
+    fn entry(number: u64, acknowledged: Content, unknown: Option<Content>) -> Entry {
         Entry {
             number,
             acknowledged,
@@ -119,33 +119,33 @@ mod tests {
             let value = number.map(|number| value("k", number));
             entry.judge(value.as_deref().map(str::as_bytes))
         };
-        let third = entry(3, Held::Value(3), None);
+        let third = entry(3, Content::Value(3), None);
         assert_eq!(read(&third, Some(3)), Ok(()));
-        assert_eq!(read(&third, Some(2)), Err(Wrong::Lost));
-        assert_eq!(read(&third, None), Err(Wrong::Lost));
-        assert_eq!(third.judge(Some(b"3:k:")), Err(Wrong::Strange));
-        assert_eq!(read(&third, Some(4)), Err(Wrong::Strange));
+        assert_eq!(read(&third, Some(2)), Err(Violation::Lost));
+        assert_eq!(read(&third, None), Err(Violation::Lost));
+        assert_eq!(third.judge(Some(b"3:k:")), Err(Violation::Strange));
+        assert_eq!(read(&third, Some(4)), Err(Violation::Strange));
         // The fourth write was reported as not applied.
         assert_eq!(
-            read(&entry(4, Held::Value(3), None), Some(4)),
-            Err(Wrong::Denied)
+            read(&entry(4, Content::Value(3), None), Some(4)),
+            Err(Violation::Denied)
         );
 
-        let deleted = entry(4, Held::Nothing, None);
+        let deleted = entry(4, Content::Nothing, None);
         assert_eq!(read(&deleted, None), Ok(()));
-        assert_eq!(read(&deleted, Some(3)), Err(Wrong::Back));
+        assert_eq!(read(&deleted, Some(3)), Err(Violation::Back));
 
-        let unsure = entry(4, Held::Value(3), Some(Held::Value(4)));
+        let unsure = entry(4, Content::Value(3), Some(Content::Value(4)));
         assert_eq!(
             (read(&unsure, Some(3)), read(&unsure, Some(4))),
             (Ok(()), Ok(()))
         );
-        assert_eq!(read(&unsure, Some(2)), Err(Wrong::Lost));
-        let maybe_deleted = entry(4, Held::Value(3), Some(Held::Nothing));
+        assert_eq!(read(&unsure, Some(2)), Err(Violation::Lost));
+        let maybe_deleted = entry(4, Content::Value(3), Some(Content::Nothing));
         assert_eq!(read(&maybe_deleted, None), Ok(()));
 
-        let refused = entry(1, Held::Nothing, None);
-        assert_eq!(read(&refused, Some(1)), Err(Wrong::Denied));
+        let refused = entry(1, Content::Nothing, None);
+        assert_eq!(read(&refused, Some(1)), Err(Violation::Denied));
     }
 
     #[test]

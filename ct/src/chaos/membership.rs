@@ -11,11 +11,11 @@ use rand_chacha::ChaCha8Rng;
 use serde_json::Value;
 
 use super::change::Change;
-use super::disturb::start_again;
 use super::fleet::{Fleet, Member, ask_of, refusal};
-use super::refilled::Losses;
-use super::told::Told;
-use super::waiting::{AT_ONCE, NOW_AND_THEN, holds_within, rest, within};
+use super::nemesis::start_again;
+use super::rebuild::Losses;
+use super::stats::Stats;
+use super::waiting::{FAST_POLL, SLOW_POLL, holds_within, rest, within};
 
 /// How long to wait for the cluster to settle before making the next change anyway.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -37,7 +37,7 @@ pub struct Operator<'a> {
     /// Limits replica losses to one at a time.
     pub losses: &'a Losses,
     /// The run's statistics.
-    pub told: &'a Told,
+    pub told: &'a Stats,
     /// The initial number of members, which planned changes aim to maintain.
     pub usual: usize,
     /// Whether a killed node loses its replicas.
@@ -141,7 +141,7 @@ impl Operator<'_> {
         action: impl FnOnce(&Self) -> Result<()>,
     ) -> Result<bool> {
         let may_lose = || self.losses.may_lose(self.fleet);
-        if !holds_within(REBUILD_TIMEOUT, NOW_AND_THEN, may_lose) {
+        if !holds_within(REBUILD_TIMEOUT, SLOW_POLL, may_lose) {
             self.told.count("  postponed: replicas are not rebuilt yet");
             return Ok(false);
         }
@@ -186,7 +186,7 @@ impl Operator<'_> {
 
     fn join(&self, newcomer: &Member) -> Result<()> {
         let (mut last, mut turn) = (String::new(), 0);
-        let joined = within(JOIN_TIMEOUT, NOW_AND_THEN, || {
+        let joined = within(JOIN_TIMEOUT, SLOW_POLL, || {
             let mut calm = self.fleet.calm();
             // A node that has left cannot accept a join.
             calm.retain(|it| it.name != newcomer.name && !it.has_left());
@@ -256,7 +256,7 @@ impl Operator<'_> {
             Ok(()) => SETTLE_TIMEOUT,
             Err(_) => Duration::ZERO,
         };
-        if !holds_within(timeout, NOW_AND_THEN, || self.is_removed(lost)) {
+        if !holds_within(timeout, SLOW_POLL, || self.is_removed(lost)) {
             start_again(&mut lost.node.lock())?;
             return done;
         }
@@ -264,7 +264,7 @@ impl Operator<'_> {
             self.told
                 .count("member: a removed node restarts with its data");
             start_again(&mut lost.node.lock())?;
-            if !holds_within(EXIT_TIMEOUT, AT_ONCE, || lost.has_left()) {
+            if !holds_within(EXIT_TIMEOUT, FAST_POLL, || lost.has_left()) {
                 self.told
                     .count("stuck: a removed node that restarted does not exit");
             }
@@ -287,7 +287,7 @@ impl Operator<'_> {
             let told = ask_of(one, &["cluster", "members"]).unwrap_or_default();
             last.is_ok() || told["members"].as_array().is_some_and(|all| all.len() > 1)
         };
-        match holds_within(REJOIN_TIMEOUT, NOW_AND_THEN, is_back) {
+        match holds_within(REJOIN_TIMEOUT, SLOW_POLL, is_back) {
             true => Ok(()),
             false => {
                 self.told.count("stuck: a wiped node cannot rejoin");
@@ -299,7 +299,7 @@ impl Operator<'_> {
     fn down_and_back(&self, one: &Member) -> Result<()> {
         one.node.lock().kill()?;
         let mut marked = Ok(Value::Null);
-        holds_within(DETECTION_TIMEOUT, NOW_AND_THEN, || {
+        holds_within(DETECTION_TIMEOUT, SLOW_POLL, || {
             marked = self.fleet.ask(&["cluster", "down", &one.name]);
             let seems_up =
                 |why: &anyhow::Error| why.root_cause().to_string().contains("node_is_up");
@@ -310,7 +310,7 @@ impl Operator<'_> {
     }
 
     fn wait_until_settled(&self, stop: &AtomicBool) -> Result<()> {
-        let rests = within(SETTLE_TIMEOUT, NOW_AND_THEN, || {
+        let rests = within(SETTLE_TIMEOUT, SLOW_POLL, || {
             if let Err(error) = forget_who_left(self.fleet, self.told) {
                 return Some(Err(error));
             }
@@ -326,7 +326,7 @@ impl Operator<'_> {
 }
 
 /// Drops the members that have completed their handoff and exited.
-pub fn forget_who_left(fleet: &Fleet, told: &Told) -> Result<()> {
+pub fn forget_who_left(fleet: &Fleet, told: &Stats) -> Result<()> {
     for member in fleet.members() {
         if fleet.is_calm(&member) && member.has_left() {
             told.count("member: one has left");

@@ -6,30 +6,30 @@
 //! In reading order:
 //!
 //! - [`ledger`]: the expected value of each key
-//! - [`doors`]: the writers' connections
+//! - [`clients`]: the writers' connections
 //! - [`writers`]: clients of database 0
 //! - [`strong`]: clients of database 1
 //! - [`shards`]: splits and merges of database 1
 //! - [`fleet`]: the nodes of the run
-//! - [`disturb`]: fault injection
+//! - [`nemesis`]: fault injection
 //! - [`change`], [`membership`]: membership changes
-//! - [`refilled`]: decides when another node may lose its replicas
+//! - [`rebuild`]: decides when another node may lose its replicas
 //! - [`verify`]: the final check
-//! - [`told`]: counters and statistics
+//! - [`stats`]: counters and statistics
 //! - [`waiting`]: polling for conditions
 //! - [`progress`]: reports during long waits
 
 pub mod change;
-pub mod disturb;
-pub mod doors;
+pub mod clients;
 pub mod fleet;
 pub mod ledger;
 pub mod membership;
+pub mod nemesis;
 pub mod progress;
-pub mod refilled;
+pub mod rebuild;
 pub mod shards;
+pub mod stats;
 pub mod strong;
-pub mod told;
 pub mod verify;
 pub mod waiting;
 pub mod writers;
@@ -41,20 +41,20 @@ use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use rkv_client::Client;
 
-use crate::processes::{Processes, Shape};
+use crate::processes::{NodeOptions, Processes};
 use change::Change;
-use disturb::{Disturber, start_again};
-use doors::Door;
+use clients::Protocol;
 use fleet::Fleet;
-use ledger::{Entry, Held, value};
+use ledger::{Content, Entry, value};
 use membership::{Operator, forget_who_left};
+use nemesis::{Nemesis, start_again};
 use progress::{Progress, REPORT_INTERVAL};
-use refilled::Losses;
+use rebuild::Losses;
 use rkv_sim::commands::Commands;
+use stats::Stats;
 use strong::Caller;
-use told::Told;
 use verify::Findings;
-use waiting::{AT_ONCE, holds_within};
+use waiting::{FAST_POLL, holds_within};
 use writers::Writer;
 
 /// The parameters of a run.
@@ -87,8 +87,8 @@ pub fn most_taken(members: usize) -> usize {
 }
 
 /// Returns the faults and changes that never occurred. A run of several minutes should have none.
-pub fn never(told: &Told) -> Vec<String> {
-    let mut never = disturb::names();
+pub fn never(told: &Stats) -> Vec<String> {
+    let mut never = nemesis::names();
     never.extend(Change::ALL.map(Change::name));
     never.retain(|name| told.how_often(name) == 0);
     never
@@ -96,12 +96,12 @@ pub fn never(told: &Told) -> Vec<String> {
 
 impl Chaos {
     /// Runs the test. Returns the statistics, the violations and the number of keys verified.
-    pub fn run(&self) -> Result<(Told, Findings, usize)> {
+    pub fn run(&self) -> Result<(Stats, Findings, usize)> {
         let progress = Progress::start(REPORT_INTERVAL, |report| eprintln!("{report}"));
         let set = |name: &str, value: &str| (format!("RKV_{name}"), value.to_owned());
         let processes = Processes::start_shaped(
             self.nodes,
-            Shape {
+            NodeOptions {
                 backend: self.backend.clone(),
                 durability: "batch".to_owned(),
                 // Reap tombstones during the run, and make transfers take some time.
@@ -110,11 +110,11 @@ impl Chaos {
                     set("TRANSFERS__BYTES_PER_S", "1000000"),
                 ],
                 faults: true,
-                ..Shape::default()
+                ..NodeOptions::default()
             },
         )?;
         processes.join()?;
-        let told = Told::new(self.aloud);
+        let told = Stats::new(self.aloud);
         let fleet = Fleet::new(processes);
         progress.phase("preloading keys");
         let mut ledger = self.preload(&fleet)?;
@@ -146,7 +146,7 @@ impl Chaos {
         let mut ledger = Vec::new();
         for number in 0..self.preloaded {
             ledger.push(Entry {
-                acknowledged: Held::Value(1),
+                acknowledged: Content::Value(1),
                 number: 1,
                 ..Entry::new(format!("before-{number}"))
             });
@@ -162,7 +162,7 @@ impl Chaos {
     fn run_workload(
         &self,
         fleet: &Fleet,
-        told: &Told,
+        told: &Stats,
         progress: &Progress,
         ledger: &mut Vec<Entry>,
         history: &Mutex<Commands>,
@@ -179,7 +179,7 @@ impl Chaos {
         let client = runtime.block_on(Client::builder().seeds(seeds).build())?;
         let losses = Losses::default();
         let (stop, stop_faults) = (AtomicBool::new(false), AtomicBool::new(false));
-        let disturber = Disturber {
+        let disturber = Nemesis {
             fleet,
             losses: &losses,
             told,
@@ -197,8 +197,8 @@ impl Chaos {
             let writers: Vec<_> = (0..self.writers)
                 .map(|number| {
                     let door = match number % 2 {
-                        0 => Door::redis(),
-                        _ => Door::Client(runtime.handle().clone(), client.clone()),
+                        0 => Protocol::redis(),
+                        _ => Protocol::Client(runtime.handle().clone(), client.clone()),
                     };
                     let writer = Writer {
                         number,
@@ -229,7 +229,7 @@ impl Chaos {
                 progress.detail(format!("{} writes acknowledged", told.sum("acknowledged")));
                 nemeses.iter().any(|task| task.is_finished())
             };
-            holds_within(self.lasts, AT_ONCE, is_over);
+            holds_within(self.lasts, FAST_POLL, is_over);
             progress.phase("waiting for the last fault and membership change");
             stop_faults.store(true, Ordering::Relaxed);
             let nemeses = nemeses.map(|task| task.join().expect("a nemesis task panicked"));
@@ -251,7 +251,7 @@ fn check_no_panics(fleet: &Fleet) -> Result<()> {
 }
 
 /// Starts every node that the ring lists, drops the others, clears the plan and resumes handoff.
-fn heal(fleet: &Fleet, told: &Told) -> Result<()> {
+fn heal(fleet: &Fleet, told: &Stats) -> Result<()> {
     forget_who_left(fleet, told)?;
     fleet.ask(&["cluster", "clear"])?;
     fleet.ask(&["cluster", "handoff", "resume"])?;

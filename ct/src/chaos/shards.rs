@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::fleet::Fleet;
-use super::told::Told;
+use super::stats::Stats;
 use super::waiting::rest;
 
 /// Long enough for several consecutive splits or merges, including the pauses between them.
@@ -16,7 +16,7 @@ const MANY: [&str; 2] = ["shards=1..16", "keys_per_shard=100"];
 const ONE: [&str; 2] = ["shards=1", "keys_per_shard=default"];
 
 /// Alternates between many shards and one until `stop` is set.
-pub fn work(fleet: &Fleet, told: &Told, stop: &AtomicBool) -> Result<()> {
+pub fn work(fleet: &Fleet, told: &Stats, stop: &AtomicBool) -> Result<()> {
     for wanted in [MANY, ONE].into_iter().cycle() {
         if stop.load(Ordering::Relaxed) {
             break;

@@ -12,13 +12,13 @@ use parking_lot::Mutex;
 use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::doors::{Connections, Unheard, first_word};
+use super::clients::{Connections, SendError, first_word};
 use super::fleet::Fleet;
-use super::told::Told;
-use super::waiting::{NOW_AND_THEN, holds_within, rest};
+use super::stats::Stats;
+use super::waiting::{SLOW_POLL, holds_within, rest};
 use crate::processes::Reply;
-use rkv_sim::check::linear;
-use rkv_sim::commands::{Commands, Deed, Fate};
+use rkv_sim::check::linearizability;
+use rkv_sim::commands::{CommandOp, CommandOutcome, Commands};
 
 /// Number of counters; enough for several shards.
 const COUNTERS: u64 = 1_000;
@@ -34,7 +34,7 @@ pub struct Caller<'a> {
     /// The nodes.
     pub fleet: &'a Fleet,
     /// The run's statistics.
-    pub told: &'a Told,
+    pub told: &'a Stats,
     /// The history that all clients share.
     pub history: &'a Mutex<Commands>,
     /// Pause between two commands.
@@ -53,19 +53,25 @@ impl Caller<'_> {
             let turn = (asked / (4 * COMMANDS_PER_KEY)) as u64;
             let counter = rng.random_range(0..COUNTERS);
             let (kind, which, deed) = match rng.random_range(0..12) {
-                0..5 => ("counter", counter, Deed::Increment),
-                5 => ("counter", counter, Deed::Count),
-                6 | 7 => ("list", turn, Deed::Push(number)),
-                8 => ("list", turn, Deed::List),
-                9 => ("register", turn, Deed::Set(number)),
-                _ => ("register", turn, Deed::Get),
+                0..5 => ("counter", counter, CommandOp::Increment),
+                5 => ("counter", counter, CommandOp::Count),
+                6 | 7 => ("list", turn, CommandOp::Push(number)),
+                8 => ("list", turn, CommandOp::List),
+                9 => ("register", turn, CommandOp::Set(number)),
+                _ => ("register", turn, CommandOp::Get),
             };
             self.execute(&mut connections, at, &format!("{kind}-{which}"), deed);
             rest(self.pause, stop);
         }
     }
 
-    fn execute(&self, connections: &mut Connections, at: usize, key: &str, deed: Deed) -> bool {
+    fn execute(
+        &self,
+        connections: &mut Connections,
+        at: usize,
+        key: &str,
+        deed: CommandOp,
+    ) -> bool {
         let number = self.history.lock().note(key, deed);
         let line = deed.line(key);
         let words: Vec<&str> = line.split(' ').collect();
@@ -73,14 +79,14 @@ impl Caller<'_> {
         let mut history = self.history.lock();
         history.now_ms = self.told.now_ms();
         let (fate, why) = match &reply {
-            Err(Unheard::NeverLeft) => (Fate::Nothing, "no connection".to_owned()),
-            Err(Unheard::Lost) => (Fate::Unknown, "connection lost".to_owned()),
+            Err(SendError::NeverLeft) => (CommandOutcome::Nothing, "no connection".to_owned()),
+            Err(SendError::Lost) => (CommandOutcome::Unknown, "connection lost".to_owned()),
             Ok(Reply::Error(text)) => match first_word(text).as_str() {
                 // A joining node returns LOADING.
                 word @ ("CLUSTERDOWN" | "TRYAGAIN" | "LOADING" | "OOM") => {
-                    (Fate::Nothing, word.to_owned())
+                    (CommandOutcome::Nothing, word.to_owned())
                 }
-                "UNKNOWN" => (Fate::Unknown, "UNKNOWN".to_owned()),
+                "UNKNOWN" => (CommandOutcome::Unknown, "UNKNOWN".to_owned()),
                 _ => {
                     history.end_oddly(number, text);
                     return false;
@@ -88,7 +94,7 @@ impl Caller<'_> {
             },
             Ok(reply) => {
                 match numbers(reply) {
-                    Some(numbers) => history.end(number, Fate::Done(numbers)),
+                    Some(numbers) => history.end(number, CommandOutcome::Done(numbers)),
                     None => history.end_oddly(number, &format!("{reply:?}")),
                 }
                 self.told.count("strong: answered");
@@ -111,12 +117,12 @@ impl Caller<'_> {
         for at in 0..self.fleet.redis_ports().len() {
             for key in &keys {
                 let deed = match key.split('-').next() {
-                    Some("counter") => Deed::Count,
-                    Some("list") => Deed::List,
-                    _ => Deed::Get,
+                    Some("counter") => CommandOp::Count,
+                    Some("list") => CommandOp::List,
+                    _ => CommandOp::Get,
                 };
                 let answers = || self.execute(&mut connections, at, key, deed);
-                let is_answered = holds_within(REPLY_TIMEOUT, NOW_AND_THEN, answers);
+                let is_answered = holds_within(REPLY_TIMEOUT, SLOW_POLL, answers);
                 ensure!(is_answered, "no reply for {key} at node {at}");
             }
         }
@@ -125,7 +131,7 @@ impl Caller<'_> {
 }
 
 /// Reads all keys and checks the history. Returns the violation, or `None` if it is linearizable.
-pub fn verify(fleet: &Fleet, told: &Told, history: &Mutex<Commands>) -> Result<Option<String>> {
+pub fn verify(fleet: &Fleet, told: &Stats, history: &Mutex<Commands>) -> Result<Option<String>> {
     let reader = Caller {
         number: 0,
         fleet,
@@ -135,7 +141,7 @@ pub fn verify(fleet: &Fleet, told: &Told, history: &Mutex<Commands>) -> Result<O
     };
     reader.read_all()?;
     let history = history.lock();
-    let wrong = linear::all(&history).err();
+    let wrong = linearizability::all(&history).err();
     if wrong.is_some() && std::env::var_os("RKV_CT_KEEP").is_some() {
         let told = history.all.iter().map(|command| format!("{command:?}\n"));
         let path = std::env::temp_dir().join("rkv-history.txt");

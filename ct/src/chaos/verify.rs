@@ -7,12 +7,12 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
 use super::fleet::Fleet;
-use super::ledger::{Entry, Wrong};
+use super::ledger::{Entry, Violation};
 use super::membership::forget_who_left;
 use super::progress::Progress;
-use super::refilled::{compared_since, is_refilled, is_still, now_ms};
-use super::told::Told;
-use super::waiting::{NOW_AND_THEN, holds_within, within};
+use super::rebuild::{compared_since, is_refilled, is_still, now_ms};
+use super::stats::Stats;
+use super::waiting::{SLOW_POLL, holds_within, within};
 use crate::processes::{Redis, Reply};
 
 /// How long a healed cluster may remain unsettled without making progress.
@@ -33,7 +33,7 @@ const MAX_REPORTED: usize = 20;
 #[derive(Debug, Default)]
 pub struct Findings {
     /// Number of wrong reads, by kind of violation.
-    pub wrong: BTreeMap<Wrong, usize>,
+    pub wrong: BTreeMap<Violation, usize>,
     /// Number of keys whose replicas differ.
     pub unequal: usize,
     /// Why the history of database 1 is not linearizable, if it is not.
@@ -62,7 +62,7 @@ impl Findings {
 }
 
 /// Waits until the cluster has settled and no member is leaving.
-pub fn wait(fleet: &Fleet, told: &Told, progress: &Progress) -> Result<()> {
+pub fn wait(fleet: &Fleet, told: &Stats, progress: &Progress) -> Result<()> {
     // Use a short timeout: the queried node may be about to leave, and the command would wait for
     // it to return.
     let seconds = WAIT_TIMEOUT.as_secs().to_string();
@@ -94,7 +94,7 @@ fn poll_while_progressing<T>(
 ) -> Option<T> {
     let mut before = snapshot();
     for _ in 0..MAX_SETTLE_PERIODS {
-        let seen = within(SETTLE_TIMEOUT, NOW_AND_THEN, &mut poll);
+        let seen = within(SETTLE_TIMEOUT, SLOW_POLL, &mut poll);
         let now = snapshot();
         if seen.is_some() || now == before {
             return seen;
@@ -190,7 +190,7 @@ pub fn unequal(fleet: &Fleet, ledger: &[Entry], progress: &Progress) -> Result<V
         let position = format!("{} of {} keys", batch * BATCH, ledger.len());
         progress.detail(position.clone());
         let mut replicas = Ok(Vec::new());
-        let is_complete = holds_within(timeout, NOW_AND_THEN, || {
+        let is_complete = holds_within(timeout, SLOW_POLL, || {
             replicas = replicas_of_all(&mut redis, entries);
             let mut all = replicas.iter().flatten().flatten();
             let unreachable = all.find(|(_, state)| state == "unreachable");
@@ -227,7 +227,7 @@ fn read_all(redis: &mut Redis, entries: &[Entry]) -> Result<Vec<Option<Vec<u8>>>
     let get = |entry: &Entry| vec!["GET".to_owned(), entry.key.clone()];
     let commands: Vec<Vec<String>> = entries.iter().map(get).collect();
     let mut failed = None;
-    let read = within(READ_TIMEOUT, NOW_AND_THEN, || {
+    let read = within(READ_TIMEOUT, SLOW_POLL, || {
         let replies = match redis.pipeline(&commands) {
             Ok(replies) => replies,
             Err(error) => return Some(Err(error)),

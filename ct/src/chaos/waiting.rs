@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Polling interval for cheap checks.
-pub const AT_ONCE: Duration = Duration::from_millis(20);
+pub const FAST_POLL: Duration = Duration::from_millis(20);
 /// Polling interval for checks that run the command line, which starts a process.
-pub const NOW_AND_THEN: Duration = Duration::from_millis(250);
+pub const SLOW_POLL: Duration = Duration::from_millis(250);
 
 /// Polls, at least once, until there is a result. Returns `None` after `timeout`.
 pub fn within<T>(
@@ -38,5 +38,5 @@ pub fn holds_within(
 
 /// Sleeps for `timeout`, or until `stop` is set.
 pub fn rest(timeout: Duration, stop: &AtomicBool) {
-    holds_within(timeout, AT_ONCE, || stop.load(Ordering::Relaxed));
+    holds_within(timeout, FAST_POLL, || stop.load(Ordering::Relaxed));
 }

@@ -9,10 +9,10 @@ use std::time::Duration;
 use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::doors::{Door, Told};
+use super::clients::{Protocol, WriteOutcome};
 use super::fleet::Fleet;
-use super::ledger::{Entry, Held, value};
-use super::told;
+use super::ledger::{Content, Entry, value};
+use super::stats;
 use super::waiting::{rest, within};
 
 /// How long a write that was not applied is retried.
@@ -28,11 +28,11 @@ pub struct Writer<'a> {
     /// Its number.
     pub number: usize,
     /// Its connection to the cluster.
-    pub door: Door,
+    pub door: Protocol,
     /// The nodes.
     pub fleet: &'a Fleet,
     /// The run's statistics.
-    pub told: &'a told::Told,
+    pub told: &'a stats::Stats,
     /// Pause between two requests.
     pub pause: Duration,
 }
@@ -99,8 +99,8 @@ impl Work<'_> {
         entry.number += 1;
         let value = (!delete).then(|| value(&entry.key, entry.number));
         let held = match delete {
-            true => Held::Nothing,
-            false => Held::Value(entry.number),
+            true => Content::Nothing,
+            false => Content::Value(entry.number),
         };
         let told = self.writer.told;
         if within(RETRY_TIMEOUT, PAUSE, || {
@@ -113,27 +113,27 @@ impl Work<'_> {
     }
 
     /// Sends the write once. Returns `None` if it was certainly not applied.
-    fn try_once(&mut self, entry: &mut Entry, value: Option<&str>, held: Held) -> Option<()> {
+    fn try_once(&mut self, entry: &mut Entry, value: Option<&str>, held: Content) -> Option<()> {
         let at = self.rng.random_range(0..usize::MAX);
         let Writer {
             door, fleet, told, ..
         } = &mut self.writer;
         match door.write(fleet, at, &entry.key, value) {
-            Told::Done => {
+            WriteOutcome::Done => {
                 let kind = match held {
-                    Held::Nothing => "acknowledged deletes",
-                    Held::Value(_) => "acknowledged writes",
+                    Content::Nothing => "acknowledged deletes",
+                    Content::Value(_) => "acknowledged writes",
                 };
                 told.acknowledged(kind);
                 entry.acknowledged = held;
                 Some(())
             }
-            Told::Unknown(why) => {
+            WriteOutcome::Unknown(why) => {
                 told.count(&format!("unknown: {why}"));
                 entry.unknown = Some(held);
                 Some(())
             }
-            Told::NotApplied(why) => {
+            WriteOutcome::NotApplied(why) => {
                 told.count(&format!("rejected: {why}"));
                 None
             }

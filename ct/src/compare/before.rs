@@ -6,10 +6,10 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 
+use super::servers::{self, Tool};
 use super::spread::{Spread, spread};
-use super::stage::{self, Tool};
 use super::table::{Goal, Line};
-use super::{Extent, in_turns, latency, lines, one_node, replicated_write, strong, three_nodes};
+use super::{RunSize, in_turns, latency, lines, one_node, replicated_write, strong, three_nodes};
 use crate::processes::binary;
 
 /// Allows for the noise between two measurements of the same binary.
@@ -18,12 +18,12 @@ const GOAL: Goal = Goal::AtLeast(0.97);
 const COST_GOAL: Goal = Goal::AtMost(1.03);
 
 /// Runs one of the cases 1 to 5, 9 and 17 with [`binary`] and with `before`.
-pub fn run(case: u8, before: &Path, extent: Extent) -> Result<Vec<Line>> {
+pub fn run(case: u8, before: &Path, extent: RunSize) -> Result<Vec<Line>> {
     let wants: &[Tool] = match case {
         5 | 9 | 17 => &[],
         _ => &[Tool::Benchmark],
     };
-    if let Some(skipped) = stage::missing(case, wants) {
+    if let Some(skipped) = servers::missing(case, wants) {
         return Ok(skipped);
     }
     let storage = match case {
@@ -67,7 +67,7 @@ fn pairs<const N: usize, Round: FnMut() -> Result<[f64; N]>>(
     case: u8,
     figures: [&'static str; N],
     before: &Path,
-    extent: Extent,
+    extent: RunSize,
     start: impl Fn(&Path) -> Result<Round>,
 ) -> Result<Vec<Line>> {
     let (new, old) = (start(binary())?, start(before)?);

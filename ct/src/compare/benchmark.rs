@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use super::Extent;
+use super::RunSize;
 
 /// Throughput in operations per second.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -22,7 +22,7 @@ pub fn is_installed() -> bool {
 }
 
 /// Returns the number of requests per round for this pipeline depth.
-pub fn requests(extent: Extent, pipeline: usize) -> usize {
+pub fn requests(extent: RunSize, pipeline: usize) -> usize {
     match pipeline {
         1 => extent.of(200_000, 10_000),
         _ => extent.of(1_000_000, 50_000),
@@ -60,7 +60,7 @@ fn run_with(options: &[&str], port: u16, pipeline: usize, requests: usize) -> Re
 
 /// The parameters of [`command`].
 #[derive(Debug, Clone, Copy)]
-pub struct Asked {
+pub struct Workload {
     /// The database number.
     pub database: u8,
     /// The exclusive upper bound of `__rand_int__`.
@@ -72,7 +72,7 @@ pub struct Asked {
 }
 
 /// Returns the throughput of one command, in operations per second.
-pub fn command(port: u16, asked: Asked, words: &[&str]) -> Result<f64> {
+pub fn command(port: u16, asked: Workload, words: &[&str]) -> Result<f64> {
     let output = Command::new("redis-benchmark")
         .args(["-h", "127.0.0.1", "-p", &port.to_string()])
         .args(["--dbnum", &asked.database.to_string(), "--csv"])

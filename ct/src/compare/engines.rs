@@ -6,14 +6,14 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use super::stage;
+use super::servers;
 use super::table::{Goal, Line};
-use super::{Extent, lines};
+use super::{RunSize, lines};
 
 const GOAL: Goal = Goal::AtLeast(0.8);
 
-pub(super) fn beside_engines(extent: Extent) -> Result<Vec<Line>> {
-    let program = stage::build("engines")?;
+pub(super) fn beside_engines(extent: RunSize) -> Result<Vec<Line>> {
+    let program = servers::build("engines")?;
     let folder = tempfile::tempdir()?;
     let numbers = [
         extent.of(10_000_000, 50_000),

@@ -9,10 +9,10 @@ use rkv_client::Strong;
 use rkv_ring::Slot;
 use rkv_ring::slot::SLOTS;
 
-use super::benchmark::{self, Asked};
-use super::stage::{self, Tool};
+use super::benchmark::{self, Workload};
+use super::servers::{self, Tool};
 use super::table::{Goal, Line};
-use super::{Extent, in_turns, lines, three_nodes};
+use super::{RunSize, in_turns, lines, three_nodes};
 use crate::processes::{Processes, binary, eventually};
 
 /// Each of the three nodes leads 64 shards.
@@ -22,20 +22,20 @@ const IDLE_GROUPS: u16 = 1_000;
 /// Maximum time that a failover may delay a client.
 const FAILOVER_GOAL_MS: f64 = 2_000.0;
 
-pub(super) fn costs(extent: Extent) -> Result<Vec<Line>> {
+pub(super) fn costs(extent: RunSize) -> Result<Vec<Line>> {
     let mut all = against_eventual_writes(extent)?;
     all.extend(failover(extent)?);
     all.extend(idle_cpu(extent)?);
     Ok(all)
 }
 
-fn against_eventual_writes(extent: Extent) -> Result<Vec<Line>> {
-    if let Some(skipped) = stage::missing(12, &[Tool::Benchmark]) {
+fn against_eventual_writes(extent: RunSize) -> Result<Vec<Line>> {
+    if let Some(skipped) = servers::missing(12, &[Tool::Benchmark]) {
         return Ok(skipped);
     }
-    let nodes = stage::three_nodes_on_disk(binary())?;
+    let nodes = servers::three_nodes_on_disk(binary())?;
     let rate = |database| -> Result<[f64; 1]> {
-        let asked = Asked {
+        let asked = Workload {
             database,
             keys: 100_000,
             pipeline: 16,
@@ -57,7 +57,7 @@ fn against_eventual_writes(extent: Extent) -> Result<Vec<Line>> {
 
 /// Starts three nodes with `shards` Raft groups and waits until they have settled.
 fn with_groups(shards: u16) -> Result<Processes> {
-    let nodes = stage::three_nodes_on_disk(binary())?;
+    let nodes = servers::three_nodes_on_disk(binary())?;
     let wanted = format!("shards={shards}");
     let node = &nodes.nodes[0];
     node.cli(&["keyspace", "create", "groups", "rule=strong", &wanted])?;
@@ -79,7 +79,7 @@ fn with_groups(shards: u16) -> Result<Processes> {
     Ok(nodes)
 }
 
-fn failover(extent: Extent) -> Result<Vec<Line>> {
+fn failover(extent: RunSize) -> Result<Vec<Line>> {
     let mut nodes = with_groups(SHARDS)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -92,9 +92,9 @@ fn failover(extent: Extent) -> Result<Vec<Line>> {
         let stop = AtomicBool::new(false);
         let longest = std::thread::scope(|scope| -> Result<Duration> {
             let callers = scope.spawn(|| runtime.block_on(longest_wait(&keys, &stop)));
-            std::thread::sleep(stage::seconds(2.0));
+            std::thread::sleep(servers::seconds(2.0));
             nodes.nodes[victim].kill()?;
-            std::thread::sleep(stage::seconds(6.0));
+            std::thread::sleep(servers::seconds(6.0));
             stop.store(true, Ordering::Relaxed);
             callers.join().expect("callers do not panic")
         })?;
@@ -135,8 +135,8 @@ async fn longest_wait(keys: &Strong<String>, stop: &AtomicBool) -> Result<Durati
     each.into_iter().max().context("there are callers")
 }
 
-fn idle_cpu(extent: Extent) -> Result<Vec<Line>> {
-    let long = stage::seconds(extent.of(20, 2) as f64);
+fn idle_cpu(extent: RunSize) -> Result<Vec<Line>> {
+    let long = servers::seconds(extent.of(20, 2) as f64);
     let share = |nodes: &Processes| -> Result<f64> {
         let used = || -> Result<f64> {
             let each = nodes.nodes.iter().map(|node| node.processor_seconds());

@@ -8,10 +8,10 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::memory::fill;
+use super::servers;
 use super::spread::quantile;
-use super::stage;
 use super::table::{Goal, Line};
-use super::{Extent, lines};
+use super::{RunSize, lines};
 use crate::processes::{Node, Processes, Redis, Reply, binary};
 
 /// Total read rate, spread over `READERS` threads.
@@ -26,11 +26,11 @@ const HANDOFF_TIMEOUT: Duration = Duration::from_secs(600);
 /// The goal in keys per second.
 const GOAL_PER_S: f64 = 300_000.0;
 
-pub(super) fn keys_per_second(extent: Extent) -> Result<Vec<Line>> {
+pub(super) fn keys_per_second(extent: RunSize) -> Result<Vec<Line>> {
     let keys = extent.of(500_000, 20_000);
     let mut pairs = Vec::new();
     for _ in 0..extent.rounds {
-        let nodes = stage::single_nodes(3, binary())?;
+        let nodes = servers::single_nodes(3, binary())?;
         fill(nodes.nodes[0].redis, keys)?;
         let plan = staged(&nodes, 1..3)?;
         let took = commit_and_wait(&nodes.nodes[0], &plan, FAST_POLL)?;
@@ -45,13 +45,13 @@ pub(super) fn keys_per_second(extent: Extent) -> Result<Vec<Line>> {
     Ok(lines(8, [figure], &pairs))
 }
 
-pub(super) fn reads_meanwhile(extent: Extent) -> Result<Vec<Line>> {
+pub(super) fn reads_meanwhile(extent: RunSize) -> Result<Vec<Line>> {
     // A quarter of all replicas moves to the fourth node, which is three quarters of the keys.
     let keys = extent.of(400_000, 20_000);
-    let before_for = stage::seconds(extent.of(5_000, 1_000) as f64 / 1_000.0);
+    let before_for = servers::seconds(extent.of(5_000, 1_000) as f64 / 1_000.0);
     let mut pairs = Vec::new();
     for _ in 0..extent.rounds {
-        let nodes = stage::single_nodes(4, binary())?;
+        let nodes = servers::single_nodes(4, binary())?;
         let three = staged(&nodes, 1..3)?;
         commit_and_wait(&nodes.nodes[0], &three, FAST_POLL)?;
         nodes.settle()?;

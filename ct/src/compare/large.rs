@@ -5,11 +5,11 @@ use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
 
-use super::benchmark::{self, Asked};
+use super::benchmark::{self, Workload};
 use super::memory;
-use super::stage::{self, Tool};
+use super::servers::{self, Tool};
 use super::table::{Goal, Line};
-use super::{Extent, in_turns, lines};
+use super::{RunSize, in_turns, lines};
 use crate::processes::{Redis, Reply, binary};
 use crate::replies::server::RedisServer;
 
@@ -20,8 +20,8 @@ const PAGE: &str = "1000";
 /// Pipeline depth while a node is filled.
 const BATCH: usize = 500;
 
-pub(super) fn collections(extent: Extent) -> Result<Vec<Line>> {
-    if let Some(skipped) = stage::missing(11, &[Tool::Server, Tool::Benchmark]) {
+pub(super) fn collections(extent: RunSize) -> Result<Vec<Line>> {
+    if let Some(skipped) = servers::missing(11, &[Tool::Server, Tool::Benchmark]) {
         return Ok(skipped);
     }
     let mut all = large_hash(extent)?;
@@ -30,8 +30,8 @@ pub(super) fn collections(extent: Extent) -> Result<Vec<Line>> {
     Ok(all)
 }
 
-fn large_hash(extent: Extent) -> Result<Vec<Line>> {
-    let node = stage::one_node(binary(), "memory", "batch")?;
+fn large_hash(extent: RunSize) -> Result<Vec<Line>> {
+    let node = servers::one_node(binary(), "memory", "batch")?;
     let port = node.nodes[0].redis;
     let large = extent.of(LARGE, 20_000);
     for (hash, fields) in [("large", large), ("small", SMALL)] {
@@ -40,7 +40,7 @@ fn large_hash(extent: Extent) -> Result<Vec<Line>> {
         fill((port, 1), fields)?;
     }
     let rates = |hash: &str, fields| -> Result<[f64; 2]> {
-        let asked = Asked {
+        let asked = Workload {
             database: 1,
             keys: fields,
             pipeline: 1,
@@ -72,8 +72,8 @@ fn value(number: usize) -> String {
     format!("{number:08}")
 }
 
-fn scan(extent: Extent) -> Result<Vec<Line>> {
-    let node = stage::one_node(binary(), "memory", "batch")?;
+fn scan(extent: RunSize) -> Result<Vec<Line>> {
+    let node = servers::one_node(binary(), "memory", "batch")?;
     let redis = RedisServer::start_with(&[])?;
     let keys = extent.of(LARGE, 20_000);
     let sides = [(node.nodes[0].redis, 1), (redis.port, 0)];
@@ -114,7 +114,7 @@ fn scanned((port, database): (u16, u8), keys: usize) -> Result<f64> {
     Ok(seen as f64 / begun.elapsed().as_secs_f64())
 }
 
-fn small_hashes(extent: Extent) -> Result<Vec<Line>> {
+fn small_hashes(extent: RunSize) -> Result<Vec<Line>> {
     // Enough hashes to make the process's fixed overhead negligible.
     let hashes = extent.of(1_000_000, 10_000);
     let filled = |side, count: usize| {
@@ -128,7 +128,7 @@ fn small_hashes(extent: Extent) -> Result<Vec<Line>> {
     let pairs = in_turns(
         extent.rounds,
         || {
-            let rkv = stage::one_node(binary(), "memory", "batch")?;
+            let rkv = servers::one_node(binary(), "memory", "batch")?;
             let node = &rkv.nodes[0];
             let fill = |count| filled((node.redis, 1), count);
             Ok([memory::grown(hashes, fill, || node.resident_bytes())?])

@@ -6,9 +6,9 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 
-use super::stage::{self, Tool};
+use super::servers::{self, Tool};
 use super::table::{Goal, Line};
-use super::{Extent, in_turns, lines};
+use super::{RunSize, in_turns, lines};
 use crate::processes::{Redis, Reply, binary};
 use crate::replies::server::RedisServer;
 
@@ -18,8 +18,8 @@ pub(super) const FIGURES: [&str; 2] = [
     "p99.9 of GET, one connection",
 ];
 
-pub(super) fn one_connection(extent: Extent) -> Result<Vec<Line>> {
-    if let Some(skipped) = stage::missing(17, &[Tool::Server]) {
+pub(super) fn one_connection(extent: RunSize) -> Result<Vec<Line>> {
+    if let Some(skipped) = servers::missing(17, &[Tool::Server]) {
         return Ok(skipped);
     }
     let rkv = rkv(binary(), extent)?;
@@ -33,9 +33,9 @@ pub(super) fn one_connection(extent: Extent) -> Result<Vec<Line>> {
 /// Starts a node from `binary`. Returns a closure that measures one round.
 pub(super) fn rkv(
     binary: &Path,
-    extent: Extent,
+    extent: RunSize,
 ) -> Result<impl FnMut() -> Result<[f64; 2]> + use<>> {
-    let node = stage::one_node(binary, "memory", "batch")?;
+    let node = servers::one_node(binary, "memory", "batch")?;
     round(node.nodes[0].redis, extent)?;
     Ok(move || {
         // The closure owns the node and stops it when dropped.
@@ -44,7 +44,7 @@ pub(super) fn rkv(
     })
 }
 
-fn round(port: u16, extent: Extent) -> Result<[f64; 2]> {
+fn round(port: u16, extent: RunSize) -> Result<[f64; 2]> {
     let calls = extent.of(20_000, 1_000);
     let mut redis = Redis::connect(port)?;
     let set = tail_us(&mut redis, calls, "SET", &[&"v".repeat(100)])?;

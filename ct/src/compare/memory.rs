@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use super::asking::command;
-use super::stage::{self, Tool};
+use super::client::command;
+use super::servers::{self, Tool};
 use super::table::{Goal, Line};
-use super::{Extent, in_turns, lines};
-use crate::processes::{PATIENCE, binary};
+use super::{RunSize, in_turns, lines};
+use crate::processes::{DEFAULT_TIMEOUT, binary};
 use crate::replies::server::RedisServer;
 
 /// Pipeline depth while a node is filled.
@@ -20,15 +20,15 @@ const BATCH: usize = 500;
 const POLL_INTERVAL: Duration = Duration::from_millis(2_500);
 const MAX_RELATIVE_CHANGE: f64 = 0.002;
 
-pub(super) fn per_key(extent: Extent) -> Result<Vec<Line>> {
-    if let Some(skipped) = stage::missing(6, &[Tool::Server]) {
+pub(super) fn per_key(extent: RunSize) -> Result<Vec<Line>> {
+    if let Some(skipped) = servers::missing(6, &[Tool::Server]) {
         return Ok(skipped);
     }
     let keys = extent.of(1_000_000, 50_000);
     let pairs = in_turns(
         extent.rounds,
         || {
-            let rkv = stage::one_node(binary(), "memory", "batch")?;
+            let rkv = servers::one_node(binary(), "memory", "batch")?;
             let node = &rkv.nodes[0];
             let fill = |keys| fill(node.redis, keys);
             Ok([grown(keys, fill, || node.resident_bytes())?])
@@ -65,7 +65,7 @@ pub(super) fn grown(
 pub(super) fn fill(port: u16, keys: usize) -> Result<()> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
     let mut replies = Vec::new();
     for first in (0..keys).step_by(BATCH) {
         let batch = first..keys.min(first + BATCH);
@@ -95,7 +95,10 @@ fn stable_resident_bytes(resident: &impl Fn() -> Result<u64>) -> Result<u64> {
         if now.abs_diff(last) as f64 <= last as f64 * MAX_RELATIVE_CHANGE {
             return Ok(now);
         }
-        ensure!(begun.elapsed() < PATIENCE, "memory use does not stabilise");
+        ensure!(
+            begun.elapsed() < DEFAULT_TIMEOUT,
+            "memory use does not stabilise"
+        );
         last = now;
     }
 }

@@ -5,9 +5,9 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::stage;
+use super::servers;
 use super::table::{Goal, Line};
-use super::{Extent, lines};
+use super::{RunSize, lines};
 use crate::processes::{Processes, binary};
 
 /// Quorum calls per second, half of them puts.
@@ -15,8 +15,8 @@ const RATE: &str = "rate:4000";
 /// The goal.
 const GOAL_MS: f64 = 10.0;
 
-pub(super) fn one_of_three(extent: Extent) -> Result<Vec<Line>> {
-    let mut nodes = stage::three_nodes_as_usual(binary())?;
+pub(super) fn one_of_three(extent: RunSize) -> Result<Vec<Line>> {
+    let mut nodes = servers::three_nodes_as_usual(binary())?;
     let mut pairs = Vec::new();
     for round in 0..extent.rounds {
         let victim = round % nodes.nodes.len();
@@ -43,7 +43,7 @@ pub(super) fn one_of_three(extent: Extent) -> Result<Vec<Line>> {
 
 /// Returns the p99.9 latency of puts and of gets in milliseconds. The node is killed in the first
 /// third of the run and is back in the last.
-fn tail_latencies(nodes: &mut Processes, victim: usize, extent: Extent) -> Result<[f64; 2]> {
+fn tail_latencies(nodes: &mut Processes, victim: usize, extent: RunSize) -> Result<[f64; 2]> {
     let third = extent.of(10, 1) as f64;
     let folder = tempfile::tempdir()?;
     let peers = nodes
@@ -66,9 +66,9 @@ fn tail_latencies(nodes: &mut Processes, victim: usize, extent: Extent) -> Resul
         .arg(folder.path())
         .stdout(Stdio::null())
         .spawn()?;
-    std::thread::sleep(stage::seconds(1.0 + third / 2.0));
+    std::thread::sleep(servers::seconds(1.0 + third / 2.0));
     nodes.nodes[victim].kill()?;
-    std::thread::sleep(stage::seconds(third));
+    std::thread::sleep(servers::seconds(third));
     nodes.nodes[victim].start()?;
     ensure!(bench.wait()?.success(), "rkv bench failed");
     let summary = std::fs::read_to_string(folder.path().join("summary.json"))?;

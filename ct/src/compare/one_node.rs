@@ -5,9 +5,9 @@ use std::path::Path;
 use anyhow::Result;
 
 use super::benchmark::Rates;
-use super::stage::{self, Tool};
+use super::servers::{self, Tool};
 use super::table::{Goal, Line};
-use super::{Extent, benchmark, in_turns, lines, types};
+use super::{RunSize, benchmark, in_turns, lines, types};
 use crate::processes::binary;
 use crate::replies::server::RedisServer;
 
@@ -22,7 +22,7 @@ pub(super) const IN_MEMORY: (&str, &str) = ("memory", "batch");
 /// Engine and durability of case 2.
 pub(super) const DURABLE: (&str, &str) = ("fjall", "always");
 
-pub(super) fn in_memory(extent: Extent) -> Result<Vec<Line>> {
+pub(super) fn in_memory(extent: RunSize) -> Result<Vec<Line>> {
     let against = "redis-server, no log";
     let goals = [1.0, 1.2];
     let mut all = against_redis(1, extent, IN_MEMORY, &[], against, goals)?;
@@ -32,7 +32,7 @@ pub(super) fn in_memory(extent: Extent) -> Result<Vec<Line>> {
     Ok(all)
 }
 
-pub(super) fn durable(extent: Extent) -> Result<Vec<Line>> {
+pub(super) fn durable(extent: RunSize) -> Result<Vec<Line>> {
     let options = ["--appendonly", "yes", "--appendfsync", "always"];
     let against = "redis-server, appendfsync always";
     against_redis(2, extent, DURABLE, &options, against, [1.2; 2])
@@ -40,7 +40,7 @@ pub(super) fn durable(extent: Extent) -> Result<Vec<Line>> {
 
 /// Uses the typical settings of both: a crash loses nothing, and a power failure only the latest
 /// writes.
-pub(super) fn as_usual(extent: Extent) -> Result<Vec<Line>> {
+pub(super) fn as_usual(extent: RunSize) -> Result<Vec<Line>> {
     let options = ["--appendonly", "yes", "--appendfsync", "everysec"];
     let against = "redis-server, appendfsync everysec";
     let storage = ("fjall", "batch");
@@ -50,13 +50,13 @@ pub(super) fn as_usual(extent: Extent) -> Result<Vec<Line>> {
 /// The last argument holds the goals without and with pipelining.
 fn against_redis(
     case: u8,
-    extent: Extent,
+    extent: RunSize,
     storage: (&str, &str),
     options: &[&str],
     against: &'static str,
     [alone, piped]: [f64; 2],
 ) -> Result<Vec<Line>> {
-    if let Some(skipped) = stage::missing(case, &[Tool::Server, Tool::Benchmark]) {
+    if let Some(skipped) = servers::missing(case, &[Tool::Server, Tool::Benchmark]) {
         return Ok(skipped);
     }
     let rkv = rkv(binary(), storage, extent)?;
@@ -74,9 +74,9 @@ fn against_redis(
 pub(super) fn rkv(
     binary: &Path,
     (backend, durability): (&str, &str),
-    extent: Extent,
+    extent: RunSize,
 ) -> Result<impl FnMut() -> Result<[f64; 4]> + use<>> {
-    let node = stage::one_node(binary, backend, durability)?;
+    let node = servers::one_node(binary, backend, durability)?;
     fill(benchmark::run, node.nodes[0].redis, extent)?;
     Ok(move || {
         // The closure owns the node and its data directory.
@@ -89,13 +89,13 @@ pub(super) fn rkv(
 type Run = fn(u16, usize, usize) -> Result<Rates>;
 
 /// Warms up a server, so that GETs find their keys.
-pub(super) fn fill(run: Run, port: u16, extent: Extent) -> Result<()> {
+pub(super) fn fill(run: Run, port: u16, extent: RunSize) -> Result<()> {
     let requests = benchmark::requests(extent, PIPELINE);
     run(port, PIPELINE, requests).map(drop)
 }
 
 /// Measures the [`FIGURES`] of one round.
-pub(super) fn rates(run: Run, port: u16, extent: Extent) -> Result<[f64; 4]> {
+pub(super) fn rates(run: Run, port: u16, extent: RunSize) -> Result<[f64; 4]> {
     let plain = run(port, 1, benchmark::requests(extent, 1))?;
     let piped = run(port, PIPELINE, benchmark::requests(extent, PIPELINE))?;
     Ok([plain.set, plain.get, piped.set, piped.get])

@@ -14,10 +14,10 @@ use rkv_ring::Slot;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use super::asking::{Connection, command};
-use super::stage::{self, Tool};
+use super::client::{Connection, command};
+use super::servers::{self, Tool};
 use super::table::{Goal, Line};
-use super::{Extent, in_turns, lines};
+use super::{RunSize, in_turns, lines};
 use crate::processes::binary;
 
 const CONNECTIONS: usize = 50;
@@ -42,13 +42,13 @@ enum Wait {
 /// The metric of a round.
 pub(super) const FIGURE: &str = "SET on two copies, 50 connections";
 
-pub(super) fn against_redis_cluster(extent: Extent) -> Result<Vec<Line>> {
-    if let Some(skipped) = stage::missing(5, &[Tool::Server, Tool::Cli]) {
+pub(super) fn against_redis_cluster(extent: RunSize) -> Result<Vec<Line>> {
+    if let Some(skipped) = servers::missing(5, &[Tool::Server, Tool::Cli]) {
         return Ok(skipped);
     }
     let mut rkv = rkv(binary(), extent)?;
-    let peers = stage::redis_cluster()?;
-    let slots = stage::slots(peers[0].port)?;
+    let peers = servers::redis_cluster()?;
+    let slots = servers::slots(peers[0].port)?;
     let then = requests(&slots, Wait::Then)?;
     let together = requests(&slots, Wait::Together)?;
     let runtime = runtime()?;
@@ -79,10 +79,10 @@ pub(super) fn against_redis_cluster(extent: Extent) -> Result<Vec<Line>> {
 /// Starts three nodes from `binary`. Returns a closure that measures one round.
 pub(super) fn rkv(
     binary: &Path,
-    extent: Extent,
+    extent: RunSize,
 ) -> Result<impl FnMut() -> Result<[f64; 1]> + use<>> {
-    let nodes = stage::three_nodes(binary)?;
-    let requests = requests(&stage::slots(nodes.nodes[0].redis)?, Wait::Implied)?;
+    let nodes = servers::three_nodes(binary)?;
+    let requests = requests(&servers::slots(nodes.nodes[0].redis)?, Wait::Implied)?;
     let runtime = runtime()?;
     let long = long(extent);
     runtime.block_on(rate(&requests, Wait::Implied, long / 2))?;
@@ -101,8 +101,8 @@ fn runtime() -> std::io::Result<Runtime> {
         .build()
 }
 
-fn long(extent: Extent) -> Duration {
-    stage::seconds(extent.of(4_000, 500) as f64 / 1_000.0)
+fn long(extent: RunSize) -> Duration {
+    servers::seconds(extent.of(4_000, 500) as f64 / 1_000.0)
 }
 
 fn requests(slots: &[(u16, u16, u16)], wait: Wait) -> Result<Requests> {

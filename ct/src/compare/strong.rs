@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::task::JoinSet;
 
 use super::table::{Goal, Line};
-use super::{Extent, in_turns, lines, stage, three_nodes};
+use super::{RunSize, in_turns, lines, servers, three_nodes};
 use crate::processes::{binary, eventually, free_ports};
 
 /// Size of the key space.
@@ -32,17 +32,17 @@ pub(super) const ROUND: [(&str, usize, bool, f64); 6] = [
 ];
 
 /// Returns the duration of each measurement.
-fn long(extent: Extent) -> Duration {
+fn long(extent: RunSize) -> Duration {
     Duration::from_millis(extent.of(3_000, 500) as u64)
 }
 
-pub(super) fn against_etcd(extent: Extent) -> Result<Vec<Line>> {
+pub(super) fn against_etcd(extent: RunSize) -> Result<Vec<Line>> {
     let installed = Command::new("etcd").arg("--version").output();
     if !installed.is_ok_and(|output| output.status.success()) {
         let why = "etcd is not installed (apt-get install etcd-server)".to_owned();
         return Ok(vec![Line::Skipped { case: 9, why }]);
     }
-    let program = stage::build("etcd")?;
+    let program = servers::build("etcd")?;
     let long = long(extent);
     let mut rkv = rkv(binary(), extent)?;
     let etcd = Etcd::start()?;
@@ -61,10 +61,10 @@ pub(super) fn against_etcd(extent: Extent) -> Result<Vec<Line>> {
 /// Starts three nodes from `binary`. Returns a closure that measures one round.
 pub(super) fn rkv(
     binary: &Path,
-    extent: Extent,
+    extent: RunSize,
 ) -> Result<impl FnMut() -> Result<[f64; ROUND.len()]> + use<>> {
     let long = long(extent);
-    let nodes = stage::three_nodes_on_disk(binary)?;
+    let nodes = servers::three_nodes_on_disk(binary)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

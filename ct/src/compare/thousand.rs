@@ -6,12 +6,12 @@
 use anyhow::{Context, Result, ensure};
 
 use super::table::{Goal, Line};
-use super::{Extent, lines, stage};
+use super::{RunSize, lines, servers};
 
 /// The prefix of the simulators' result lines.
 const FIGURE: &str = "figure: ";
 
-pub(super) fn simulated(extent: Extent) -> Result<Vec<Line>> {
+pub(super) fn simulated(extent: RunSize) -> Result<Vec<Line>> {
     if extent.is_quick {
         let why = "it takes minutes, also in one round".to_owned();
         return Ok(vec![Line::Skipped { case: 18, why }]);
@@ -45,7 +45,7 @@ pub(super) fn simulated(extent: Extent) -> Result<Vec<Line>> {
 
 /// Runs an ignored test, built as for `cargo test --workspace`, and returns its standard error.
 fn simulate(test: &[&str]) -> Result<String> {
-    let output = stage::cargo()
+    let output = servers::cargo()
         .args(["test", "--quiet", "--locked", "--workspace"])
         .args(test)
         .args(["--", "--ignored", "--nocapture"])

@@ -13,9 +13,9 @@ use rkv_client::Client;
 use tokio::task::JoinSet;
 
 use super::benchmark::{self, Rates};
-use super::stage::{self, Tool};
+use super::servers::{self, Tool};
 use super::table::{Goal, Line};
-use super::{Extent, in_turns, lines};
+use super::{RunSize, in_turns, lines};
 use crate::processes::{self, Processes, binary};
 use crate::replies::server::RedisServer;
 
@@ -66,8 +66,8 @@ pub(super) const RATES: usize = 4;
 /// The goal for CPU time per call, in microseconds.
 const COST_US: f64 = 7.0;
 
-pub(super) fn plain(extent: Extent) -> Result<Vec<Line>> {
-    if let Some(skipped) = stage::missing(3, &[Tool::Server, Tool::Benchmark]) {
+pub(super) fn plain(extent: RunSize) -> Result<Vec<Line>> {
+    if let Some(skipped) = servers::missing(3, &[Tool::Server, Tool::Benchmark]) {
         return Ok(skipped);
     }
     let rkv = plain_rkv(binary(), extent)?;
@@ -86,9 +86,9 @@ pub(super) fn plain(extent: Extent) -> Result<Vec<Line>> {
 /// Starts three nodes from `binary`. Returns a closure that measures one round.
 pub(super) fn plain_rkv(
     binary: &Path,
-    extent: Extent,
+    extent: RunSize,
 ) -> Result<impl FnMut() -> Result<[f64; 2]> + use<>> {
-    let nodes = stage::three_nodes(binary)?;
+    let nodes = servers::three_nodes(binary)?;
     let requests = benchmark::requests(extent, 1);
     benchmark::run(nodes.nodes[0].redis, 1, requests)?;
     Ok(move || {
@@ -97,8 +97,8 @@ pub(super) fn plain_rkv(
     })
 }
 
-pub(super) fn many_at_once(extent: Extent) -> Result<Vec<Line>> {
-    if let Some(skipped) = stage::missing(4, &[Tool::Server, Tool::Benchmark]) {
+pub(super) fn many_at_once(extent: RunSize) -> Result<Vec<Line>> {
+    if let Some(skipped) = servers::missing(4, &[Tool::Server, Tool::Benchmark]) {
         return Ok(skipped);
     }
     let rkv = many_at_once_rkv(binary(), extent)?;
@@ -122,17 +122,17 @@ pub(super) fn many_at_once(extent: Extent) -> Result<Vec<Line>> {
 /// Starts three nodes from `binary`. Returns a closure that measures one round.
 pub(super) fn many_at_once_rkv(
     binary: &Path,
-    extent: Extent,
+    extent: RunSize,
 ) -> Result<impl FnMut() -> Result<[f64; 6]> + use<>> {
-    let nodes = stage::three_nodes(binary)?;
+    let nodes = servers::three_nodes(binary)?;
     // One thread, to leave the rest of the host to the nodes.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
-        .on_thread_park(rkv_client::let_others_go)
+        .on_thread_park(rkv_client::yield_before_park)
         .enable_all()
         .build()?;
     let client = runtime.block_on(client(&nodes))?;
-    let long = stage::seconds(extent.of(4_000, 500) as f64 / 1_000.0);
+    let long = servers::seconds(extent.of(4_000, 500) as f64 / 1_000.0);
     let requests = benchmark::requests(extent, 16);
     benchmark::run(nodes.nodes[0].redis, 16, requests)?;
     runtime.block_on(callers(&client, long, Operation::Put))?;

@@ -5,14 +5,14 @@ use std::fs;
 use anyhow::{Context, Result};
 
 use super::benchmark::{self, run_over_tls};
-use super::stage::{self, Tool};
+use super::servers::{self, Tool};
 use super::table::{Goal, Line};
-use super::{Extent, in_turns, lines, one_node};
+use super::{RunSize, in_turns, lines, one_node};
 use crate::processes::{binary, free_ports};
 use crate::replies::server::RedisServer;
 
-pub(super) fn over_tls(extent: Extent) -> Result<Vec<Line>> {
-    if let Some(skipped) = stage::missing(13, &[Tool::Server, Tool::Benchmark]) {
+pub(super) fn over_tls(extent: RunSize) -> Result<Vec<Line>> {
+    if let Some(skipped) = servers::missing(13, &[Tool::Server, Tool::Benchmark]) {
         return Ok(skipped);
     }
     let folder = tempfile::tempdir()?;
@@ -31,7 +31,7 @@ pub(super) fn over_tls(extent: Extent) -> Result<Vec<Line>> {
         ("RKV_TLS__REDIS", "optional"),
         ("RKV_TLS__HTTP", "off"),
     ];
-    let node = stage::one_node_with(binary(), "memory", "batch", &settings)?;
+    let node = servers::one_node_with(binary(), "memory", "batch", &settings)?;
     let [port, ..] = free_ports()?;
     let redis = RedisServer::start_with(&[
         "--tls-port",

@@ -2,10 +2,10 @@
 
 use anyhow::Result;
 
-use super::benchmark::{self, Asked};
-use super::stage::{self, Tool};
+use super::benchmark::{self, Workload};
+use super::servers::{self, Tool};
 use super::table::{Goal, Line};
-use super::{Extent, in_turns, lines};
+use super::{RunSize, in_turns, lines};
 use crate::processes::{Redis, binary};
 use crate::replies::server::RedisServer;
 
@@ -46,12 +46,12 @@ const ASKED: [Named; 9] = [
 ];
 const KEYS: usize = 100_000;
 
-pub(super) fn on_database_1(extent: Extent) -> Result<Vec<Line>> {
+pub(super) fn on_database_1(extent: RunSize) -> Result<Vec<Line>> {
     beside_redis(10, ASKED, [0.9, 0.7], extent)
 }
 
 /// Measures the commands that case 1 includes, with `goals` without and with pipelining.
-pub(super) fn counters_and_hashes(goals: [f64; 2], extent: Extent) -> Result<Vec<Line>> {
+pub(super) fn counters_and_hashes(goals: [f64; 2], extent: RunSize) -> Result<Vec<Line>> {
     let commands = [
         (
             "INCR on database 1",
@@ -71,12 +71,12 @@ fn beside_redis<const N: usize>(
     case: u8,
     commands: [Named; N],
     goals: [f64; 2],
-    extent: Extent,
+    extent: RunSize,
 ) -> Result<Vec<Line>> {
-    if let Some(skipped) = stage::missing(case, &[Tool::Server, Tool::Benchmark]) {
+    if let Some(skipped) = servers::missing(case, &[Tool::Server, Tool::Benchmark]) {
         return Ok(skipped);
     }
-    let node = stage::one_node(binary(), "memory", "batch")?;
+    let node = servers::one_node(binary(), "memory", "batch")?;
     let redis = RedisServer::start_with(&[])?;
     let (ours, theirs) = ((node.nodes[0].redis, 1), (redis.port, 0));
     let against = "redis-server, no log";
@@ -112,9 +112,9 @@ fn rate(
     (port, database): (u16, u8),
     words: &[&str],
     pipeline: usize,
-    extent: Extent,
+    extent: RunSize,
 ) -> Result<f64> {
-    let asked = Asked {
+    let asked = Workload {
         database,
         keys: KEYS,
         pipeline,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rkv_resp::Reply;
 use rkv_resp::acl::User;
 use rkv_ring::Slot;
-use rkv_types::{Context, Entry, Evaluation, Table, Unreadable, place};
+use rkv_types::{Context, Entry, Evaluation, ReadError, Table, key_layout};
 
 use super::generator::Generator;
 use super::grammar::Grammar;
@@ -30,16 +30,16 @@ impl Recorder {
 }
 
 impl Table for Recorder {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         self.read.borrow_mut().push(Bytes::copy_from_slice(key));
         Table::get(&self.entries, key)
     }
 
-    fn range(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, ReadError> {
         Ok(self.record(Table::range(&self.entries, from, to, most)?))
     }
 
-    fn range_back(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range_back(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, ReadError> {
         Ok(self.record(self.entries.range_back(from, to, most)?))
     }
 }
@@ -90,12 +90,12 @@ impl Checker {
         let mut touched = BTreeSet::new();
         for (entries, is_write) in [(read, false), (written, true)] {
             for entry in entries {
-                let (slot, is_head) = place::slot_of(entry);
+                let (slot, is_head) = key_layout::slot_of(entry);
                 if routed.is_some_and(|routed| routed != slot) {
                     violate("touches a slot that it was not routed to", slot.to_string());
                 }
                 if is_head {
-                    touched.insert((place::key_of(entry).0, is_write));
+                    touched.insert((key_layout::key_of(entry).0, is_write));
                 } else if !declared.iter().any(|key| Slot::of(key).0 == slot) {
                     violate(
                         "touches the elements of an undeclared key",

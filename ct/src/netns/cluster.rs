@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::network::{self, Network};
 use super::sandbox::{SECRET, Sandbox};
-use crate::processes::{Node, PATIENCE, Processes, Redis, Reply, Shape, eventually};
+use crate::processes::{DEFAULT_TIMEOUT, Node, NodeOptions, Processes, Redis, Reply, eventually};
 
 /// Replicas of each shard of database 1.
 const REPLICAS: usize = 3;
@@ -25,12 +25,12 @@ impl Cluster {
     /// Starts `members` nodes that form a cluster, and `spares` that stay outside.
     pub fn start(sandbox: &Sandbox, members: usize, spares: usize) -> Result<Cluster> {
         let network = Network::create(sandbox, members + spares)?;
-        let shape = Shape {
+        let shape = NodeOptions {
             backend: "fjall".to_owned(),
             durability: "batch".to_owned(),
             // The default, so that failure detection races with elections as in production.
             environment: vec![("RKV_CLUSTER__GOSSIP_INTERVAL_MS".into(), "100".into())],
-            ..Shape::default()
+            ..NodeOptions::default()
         };
         let mut processes = Processes::start_shaped(0, shape)?;
         let start = |index: usize| {
@@ -79,12 +79,12 @@ impl Cluster {
     pub fn retry(&self, node: usize, command: &[&str]) -> Result<Reply> {
         let mut last = Ok(Reply::Bulk(None));
         let succeeded = eventually(&format!("{} on n{node}", command[0]), || {
-            last =
-                self.connect(node, PATIENCE)
-                    .and_then(|mut redis| match redis.call(command)? {
-                        Reply::Error(error) => bail!(error),
-                        reply => Ok(reply),
-                    });
+            last = self.connect(node, DEFAULT_TIMEOUT).and_then(|mut redis| {
+                match redis.call(command)? {
+                    Reply::Error(error) => bail!(error),
+                    reply => Ok(reply),
+                }
+            });
             last.is_ok()
         });
         succeeded.with_context(|| format!("last attempt: {last:?}"))?;
@@ -113,7 +113,7 @@ impl Cluster {
     pub fn is_ready(&self, node: usize) -> Result<bool> {
         let node = &self.nodes[node];
         let url = format!("http://{}:{}/health/ready", node.host, node.http);
-        let config = ureq::Agent::config_builder().timeout_global(Some(PATIENCE));
+        let config = ureq::Agent::config_builder().timeout_global(Some(DEFAULT_TIMEOUT));
         let agent: ureq::Agent = config.http_status_as_error(false).build().into();
         Ok(agent.get(url).call()?.status().is_success())
     }

@@ -8,7 +8,7 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use super::client::Shared;
-use crate::chaos::waiting::{NOW_AND_THEN, holds_within, rest};
+use crate::chaos::waiting::{SLOW_POLL, holds_within, rest};
 use crate::processes::Node;
 
 /// How long a membership change is retried. Faults stop well before.
@@ -135,7 +135,7 @@ fn retry(
 ) -> Result<()> {
     shared.log(&format!("{change} starts"));
     let mut last = Ok(false);
-    let is_done = holds_within(CHANGE_TIMEOUT, NOW_AND_THEN, || {
+    let is_done = holds_within(CHANGE_TIMEOUT, SLOW_POLL, || {
         last = attempt();
         matches!(last, Ok(true))
     });

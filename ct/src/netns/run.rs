@@ -12,7 +12,7 @@ use super::history::{Anomaly, Op};
 use super::queue::Queue;
 use super::sandbox::Sandbox;
 use super::{append, lock, nemesis, queue, workloads};
-use crate::chaos::waiting::{NOW_AND_THEN, holds_within, within};
+use crate::chaos::waiting::{SLOW_POLL, holds_within, within};
 
 const FAULT_DURATION: Duration = Duration::from_secs(26);
 /// How long the healed cluster may take to serve a request, and consumers to drain the queues.
@@ -60,7 +60,7 @@ fn join_all<T>(tasks: Vec<Task<'_, Vec<T>>>) -> Result<Vec<T>> {
 
 /// Repeats an operation until it succeeds, and records every attempt.
 fn until_ok<T>(history: &mut Vec<Op<T>>, mut attempt: impl FnMut() -> Result<Op<T>>) -> Result<()> {
-    let succeeded = within(RECOVERY_TIMEOUT, NOW_AND_THEN, || match attempt() {
+    let succeeded = within(RECOVERY_TIMEOUT, SLOW_POLL, || match attempt() {
         Ok(op) => {
             let is_ok = op.is_ok();
             history.push(op);
@@ -100,7 +100,7 @@ fn record<'scope>(
     }
     let faults = scope.spawn(|| nemesis::inject_faults(shared));
     let changes = scope.spawn(|| nemesis::change_members(shared));
-    holds_within(FAULT_DURATION, NOW_AND_THEN, || faults.is_finished());
+    holds_within(FAULT_DURATION, SLOW_POLL, || faults.is_finished());
     shared.is_stopping.store(true, Ordering::Relaxed);
     join(faults)?;
     shared.log("healed");
@@ -120,7 +120,7 @@ fn record<'scope>(
         });
     }
     let mut drained = Ok(());
-    holds_within(RECOVERY_TIMEOUT, NOW_AND_THEN, || {
+    holds_within(RECOVERY_TIMEOUT, SLOW_POLL, || {
         drained = queues
             .iter_mut()
             .enumerate()

@@ -2,10 +2,10 @@
 
 use bytes::BytesMut;
 use rkv_resp::command::by_text;
-use rkv_resp::refusals::text_for;
+use rkv_resp::unsupported::text_for;
 use rkv_resp::{Reply, ReplyLimits, ReplyParser};
 
-use super::script::{How, Line};
+use super::script::{Comparison, Line};
 
 /// Maximum number of bytes of a reply in a report.
 const MAX_SHOWN_BYTES: usize = 600;
@@ -24,16 +24,16 @@ pub enum Verdict {
 /// Compares what redis-server and rkv replied, as raw bytes.
 pub fn compare(line: &Line, expected: &[u8], got: &[u8]) -> Verdict {
     let agree = match &line.how {
-        How::NotCompared => return Verdict::Skipped,
-        How::Differs if is_listed(line) => return Verdict::Skipped,
-        How::Differs => {
+        Comparison::NotCompared => return Verdict::Skipped,
+        Comparison::Differs if is_listed(line) => return Verdict::Skipped,
+        Comparison::Differs => {
             let why = "marked [differs], but the command table lists no difference";
             return Verdict::Differs(why.to_owned());
         }
-        How::Exact => expected == got,
-        How::Unordered => sorted(parsed(expected)) == sorted(parsed(got)),
-        How::Shape => shape(&parsed(expected)) == shape(&parsed(got)),
-        How::Fields(names) => {
+        Comparison::Exact => expected == got,
+        Comparison::Unordered => sorted(parsed(expected)) == sorted(parsed(got)),
+        Comparison::Shape => shape(&parsed(expected)) == shape(&parsed(got)),
+        Comparison::Fields(names) => {
             let has = |reply: &[u8]| {
                 let text = String::from_utf8_lossy(reply).into_owned();
                 let is_there = |name: &String| {

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use rkv_resp::reply::{write_bulk, write_length};
 
-use crate::processes::PATIENCE;
+use crate::processes::DEFAULT_TIMEOUT;
 
 /// The protocol version of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,8 +27,8 @@ impl Connection {
     pub fn open(port: u16, protocol: Protocol, password: Option<&str>) -> Result<Connection> {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
+        stream.set_write_timeout(Some(DEFAULT_TIMEOUT))?;
         let mut connection = Connection {
             reader: BufReader::new(stream),
         };

@@ -45,7 +45,7 @@ pub struct Line {
     /// The command and its arguments; empty for a raw line.
     pub words: Vec<Vec<u8>>,
     /// How replies are compared.
-    pub how: How,
+    pub how: Comparison,
     /// Whether `@fresh` precedes the line.
     pub is_on_a_new_connection: bool,
 }
@@ -56,7 +56,7 @@ pub struct Line {
     missing_docs,
     reason = "the module documentation describes each variant"
 )]
-pub enum How {
+pub enum Comparison {
     Exact,
     Unordered,
     Shape,
@@ -111,12 +111,12 @@ fn line(number: usize, text: &str, is_on_a_new_connection: bool) -> Result<Line>
         None => ("", text),
     };
     let how = match mark.split_once(' ').unwrap_or((mark, "")) {
-        ("" | "raw", "") => How::Exact,
-        ("unordered", "") => How::Unordered,
-        ("shape", "") => How::Shape,
-        ("fields", names) => How::Fields(names.split(',').map(str::to_owned).collect()),
-        ("differs", "") => How::Differs,
-        ("newer" | "quiet", "") => How::NotCompared,
+        ("" | "raw", "") => Comparison::Exact,
+        ("unordered", "") => Comparison::Unordered,
+        ("shape", "") => Comparison::Shape,
+        ("fields", names) => Comparison::Fields(names.split(',').map(str::to_owned).collect()),
+        ("differs", "") => Comparison::Differs,
+        ("newer" | "quiet", "") => Comparison::NotCompared,
         _ => bail!("unknown marker [{mark}]"),
     };
     let mut words = words(command)?;
@@ -200,13 +200,13 @@ mod tests {
             line.bytes,
             b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$4\r\n\0 b\r\r\n"
         );
-        assert_eq!((line.number, &line.how), (3, &How::Exact));
+        assert_eq!((line.number, &line.how), (3, &Comparison::Exact));
         assert!(!line.is_on_a_new_connection);
         let line = &script.lines[1];
-        assert_eq!(line.how, How::Shape);
+        assert_eq!(line.how, Comparison::Shape);
         assert!(line.is_on_a_new_connection);
         assert_eq!(script.lines[2].bytes, b"PING\r\n\r\n");
-        let fields = How::Fields(vec!["a".to_owned(), "b".to_owned()]);
+        let fields = Comparison::Fields(vec!["a".to_owned(), "b".to_owned()]);
         assert_eq!(script.lines[3].how, fields);
         assert!(Script::parse("t", "[nosuch] PING").is_err());
         assert!(Script::parse("t", "SET a \"b").is_err());

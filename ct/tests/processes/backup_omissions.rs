@@ -1,7 +1,7 @@
 //! What `rkv backup` reports about the data that it does not include.
 
 use anyhow::{Result, ensure};
-use rkv_ct::processes::{Processes, Shape};
+use rkv_ct::processes::{NodeOptions, Processes};
 use serde_json::{Value, json};
 
 fn omitted(document: &Value) -> Value {
@@ -13,11 +13,11 @@ fn omitted(document: &Value) -> Value {
 fn backup_check_and_restore_list_omitted_machines_and_services() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let backup = directory.path().to_string_lossy();
-    let shape = Shape {
+    let shape = NodeOptions {
         backend: "memory".to_owned(),
         durability: "batch".to_owned(),
         binary: Some(env!("CARGO_BIN_EXE_rkv-example-node").into()),
-        ..Shape::default()
+        ..NodeOptions::default()
     };
     let custom = Processes::start_shaped(1, shape)?;
     let plain = Processes::start(1, "memory", "batch")?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use rkv_ct::clock::WrongClock;
 use rkv_ct::processes::{
-    Processes, Redis, Reply, Shape, eventually, expect_all, expect_equal_copies,
+    NodeOptions, Processes, Redis, Reply, eventually, expect_all, expect_equal_copies,
 };
 
 const HOUR_MS: i64 = 3_600_000;
@@ -18,11 +18,11 @@ const SWEPT_WITHIN: Duration = Duration::from_secs(7);
 const BRIEF_WATCH: Duration = Duration::from_secs(1);
 
 fn start(clock: &WrongClock, nodes: usize) -> Result<Processes> {
-    let shape = Shape {
+    let shape = NodeOptions {
         backend: "fjall".to_owned(),
         durability: "batch".to_owned(),
         environment: clock.environment(),
-        ..Shape::default()
+        ..NodeOptions::default()
     };
     let cluster = Processes::start_shaped(nodes, shape)?;
     cluster.join()?;

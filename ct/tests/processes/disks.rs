@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use rkv_ct::disk::BadDisk;
-use rkv_ct::processes::{Node, PATIENCE, Processes, Redis, Reply, Shape, eventually};
+use rkv_ct::processes::{DEFAULT_TIMEOUT, Node, NodeOptions, Processes, Redis, Reply, eventually};
 
 const WRITERS: usize = 32;
 const VALUE_BYTES: usize = 16_000;
@@ -17,11 +17,11 @@ const MAX_RESIDENT_BYTES: u64 = 1 << 30;
 fn start(count: usize, backend: &str, disk: &BadDisk) -> Result<Processes> {
     Processes::start_shaped(
         count,
-        Shape {
+        NodeOptions {
             backend: backend.to_owned(),
             durability: "always".to_owned(),
             environment: disk.environment(),
-            ..Shape::default()
+            ..NodeOptions::default()
         },
     )
 }
@@ -113,7 +113,7 @@ fn write_to_a_slow_disk(slow_ms: u64, span: Duration) -> Result<u64> {
             .collect();
         // On a busy host it takes longer to write enough for the disk to fall behind.
         let is_behind = || logged(node, "the disk is slow").is_ok_and(|lines| lines > 0);
-        while begun.elapsed() < span || !is_behind() && begun.elapsed() < span + PATIENCE {
+        while begun.elapsed() < span || !is_behind() && begun.elapsed() < span + DEFAULT_TIMEOUT {
             peak = peak.max(node.resident_bytes()?);
             std::thread::park_timeout(Duration::from_millis(50));
         }
@@ -379,11 +379,11 @@ fn stalled_disk_times_writes_out_as_unknown() -> Result<()> {
     environment.push(("RKV_REQUEST__TIMEOUT_MS".into(), "500".into()));
     let cluster = Processes::start_shaped(
         1,
-        Shape {
+        NodeOptions {
             backend: "fjall".to_owned(),
             durability: "always".to_owned(),
             environment,
-            ..Shape::default()
+            ..NodeOptions::default()
         },
     )?;
     let mut redis = cluster.nodes[0].redis()?;

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{
-    Node, PATIENCE, Processes, Shape, eventually, expect_all, expect_equal_copies, set_all,
+    DEFAULT_TIMEOUT, Node, NodeOptions, Processes, eventually, expect_all, expect_equal_copies,
+    set_all,
 };
 use serde_json::json;
 
@@ -48,11 +49,11 @@ struct Scenario {
 
 impl Scenario {
     fn new(backend: &str) -> Result<Scenario> {
-        let shape = Shape {
+        let shape = NodeOptions {
             backend: backend.to_owned(),
             durability: "batch".to_owned(),
             faults: true,
-            ..Shape::default()
+            ..NodeOptions::default()
         };
         let cluster = Processes::start_shaped(5, shape)?;
         cluster.join()?;
@@ -209,7 +210,7 @@ fn run_scenario(backend: &str, change: Change, after: Option<Duration>) -> Resul
         "{backend} {change:?} {after:?}: settled {:?} after there was space",
         freed.elapsed()
     );
-    ensure!(freed.elapsed() < PATIENCE);
+    ensure!(freed.elapsed() < DEFAULT_TIMEOUT);
     let logged = lines(scenario.victim())? - before;
     ensure!(
         logged <= MAX_LOG_LINES,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use rkv_ct::netns::cluster::Cluster;
 use rkv_ct::netns::{run, sandbox};
-use rkv_ct::processes::{PATIENCE, Redis, Reply, eventually};
+use rkv_ct::processes::{DEFAULT_TIMEOUT, Redis, Reply, eventually};
 
 /// How long a cluster may take to work around a fault.
 const FAILOVER: Duration = Duration::from_secs(15);
@@ -83,7 +83,7 @@ fn strings(reply: &Reply) -> Vec<String> {
 #[ignore = "needs root"]
 fn isolated_leader_does_not_report_an_empty_queue() -> Result<()> {
     scenario(|cluster, [leader, follower, _]| {
-        let mut redis = cluster.connect(leader, PATIENCE)?;
+        let mut redis = cluster.connect(leader, DEFAULT_TIMEOUT)?;
         cluster.network.isolate(&[leader])?;
         // While it is paused, the old leader cannot notice that it has lost its majority.
         cluster.nodes[leader].pause()?;
@@ -92,7 +92,7 @@ fn isolated_leader_does_not_report_an_empty_queue() -> Result<()> {
         cluster.nodes[leader].resume()?;
         let first = redis.reply();
         let second = cluster
-            .connect(leader, PATIENCE)?
+            .connect(leader, DEFAULT_TIMEOUT)?
             .call(&["BLPOP", "q", "1"]);
         for reply in [first, second] {
             ensure!(
@@ -213,7 +213,7 @@ fn isolated_node_fails_fast_and_disconnects_waiting_clients() -> Result<()> {
         let start = Instant::now();
         for (name, mut client) in [("subscriber", subscriber), ("worker", worker)] {
             ensure!(
-                client.is_readable_within(PATIENCE)?,
+                client.is_readable_within(DEFAULT_TIMEOUT)?,
                 "the {name} still waits"
             );
             let reply = client.reply();

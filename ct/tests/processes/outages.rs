@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use rkv_ct::disk::BadDisk;
-use rkv_ct::processes::{Node, Processes, Redis, Shape, eventually};
+use rkv_ct::processes::{Node, NodeOptions, Processes, Redis, eventually};
 
 fn strong(node: &Node) -> Result<Redis> {
     let mut redis = node.redis()?;
@@ -55,11 +55,11 @@ fn full_memory_rejects_new_data_and_recovers_after_flush() -> Result<()> {
 #[test]
 fn full_disks_reject_new_data_and_serve_deletes() -> Result<()> {
     let disk = BadDisk::new()?;
-    let shape = Shape {
+    let shape = NodeOptions {
         backend: "fjall".to_owned(),
         durability: "batch".to_owned(),
         environment: disk.environment(),
-        ..Shape::default()
+        ..NodeOptions::default()
     };
     let cluster = Processes::start_shaped(3, shape)?;
     cluster.join()?;

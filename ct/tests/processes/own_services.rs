@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rkv_client::{Client, Cx, Machine};
-use rkv_ct::processes::{Node, Processes, Shape, binary, eventually};
+use rkv_ct::processes::{Node, NodeOptions, Processes, binary, eventually};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::runtime::Runtime;
@@ -25,11 +25,11 @@ fn limiters(count: usize) -> Result<Processes> {
 }
 
 fn programs(count: usize, backend: &str) -> Result<Processes> {
-    let shape = Shape {
+    let shape = NodeOptions {
         backend: backend.to_owned(),
         durability: "batch".to_owned(),
         binary: Some(env!("CARGO_BIN_EXE_rkv-example-node").into()),
-        ..Shape::default()
+        ..NodeOptions::default()
     };
     let cluster = Processes::start_shaped(count, shape)?;
     cluster.join()?;

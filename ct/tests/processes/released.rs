@@ -12,7 +12,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use rkv_client::Client;
-use rkv_ct::processes::{Node, Processes, Redis, Reply, Shape};
+use rkv_ct::processes::{Node, NodeOptions, Processes, Redis, Reply};
 use serde_json::{Value, json};
 
 use super::own_services::{Put, Store};
@@ -82,11 +82,11 @@ fn to_json(reply: &Reply) -> Value {
 }
 
 fn nodes(backend: &str) -> Result<Processes> {
-    let shape = Shape {
+    let shape = NodeOptions {
         backend: backend.to_owned(),
         // The data of a killed node is read on another host, which amounts to a power failure.
         durability: "always".to_owned(),
-        ..Shape::default()
+        ..NodeOptions::default()
     };
     Processes::start_shaped(0, shape)
 }

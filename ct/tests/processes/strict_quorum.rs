@@ -1,7 +1,7 @@
 //! The keyspace property `quorum=strict` on real nodes.
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, Processes, Reply, Shape, eventually, expect_all, set_all};
+use rkv_ct::processes::{Node, NodeOptions, Processes, Reply, eventually, expect_all, set_all};
 use serde_json::json;
 
 const KEYS: usize = 40;
@@ -17,11 +17,11 @@ fn unreachable(node: &Node) -> usize {
 
 #[test]
 fn default_keyspace_has_no_stale_reads_when_five_nodes_are_partitioned() -> Result<()> {
-    let shape = Shape {
+    let shape = NodeOptions {
         backend: "memory".to_owned(),
         durability: "batch".to_owned(),
         faults: true,
-        ..Shape::default()
+        ..NodeOptions::default()
     };
     let cluster = Processes::start_shaped(5, shape)?;
     cluster.join()?;

@@ -5,19 +5,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::clock::WrongClock;
-use rkv_ct::processes::{Node, Processes, Reply, Shape, binary, eventually, set_all};
+use rkv_ct::processes::{Node, NodeOptions, Processes, Reply, binary, eventually, set_all};
 use serde_json::{Value, json};
 
 /// How long log growth is measured during a fault.
 const LOG_WATCH_TIME: Duration = Duration::from_secs(6);
 
 fn start(count: usize, environment: Vec<(String, String)>) -> Result<Processes> {
-    let shape = Shape {
+    let shape = NodeOptions {
         backend: "fjall".to_owned(),
         durability: "batch".to_owned(),
         environment,
         faults: true,
-        ..Shape::default()
+        ..NodeOptions::default()
     };
     let cluster = Processes::start_shaped(count, shape)?;
     cluster.join()?;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Processes, Reply, Shape, binary, eventually, expect_equal_copies};
+use rkv_ct::processes::{NodeOptions, Processes, Reply, binary, eventually, expect_equal_copies};
 
 use super::rolling::clients::{Choice, Client, ClientStats, Endpoint, balance};
 use super::rolling::restart;
@@ -103,11 +103,11 @@ fn change(
 fn upgrade_and_rollback_under_load_lose_nothing() -> Result<()> {
     let old = std::env::var_os(OLD).context("RKV_OLD names an earlier program")?;
     let old = PathBuf::from(old);
-    let shape = Shape {
+    let shape = NodeOptions {
         backend: "fjall".to_owned(),
         durability: "batch".to_owned(),
         binary: Some(old.clone()),
-        ..Shape::default()
+        ..NodeOptions::default()
     };
     let mut cluster = Processes::start_shaped(3, shape)?;
     cluster.join()?;

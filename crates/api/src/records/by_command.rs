@@ -37,7 +37,7 @@ impl Kind {
 
 /// A cursor for reading one key in chunks.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Reading {
+pub struct KeyReader {
     kind: Kind,
     at: ReadState,
 }
@@ -63,7 +63,7 @@ enum ReadState {
 
 /// The reason why a reply yielded no chunk.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Stop {
+pub enum ReadError {
     /// The key was deleted or changed its type, and must be read again from the start.
     Changed,
     /// The server returned this error, or an unexpected reply.
@@ -111,10 +111,10 @@ fn exclusive_start(id: &Bytes) -> Bytes {
     [b"(", &id[..]].concat().into()
 }
 
-impl Reading {
+impl KeyReader {
     /// Creates a cursor at the start of a key. `has_positions` is true on an rkv strong keyspace,
     /// which supports `RKV.LIST`.
-    pub fn begin(kind: Kind, has_positions: bool) -> Reading {
+    pub fn begin(kind: Kind, has_positions: bool) -> KeyReader {
         let at = match kind {
             Kind::String => ReadState::String,
             Kind::Hash | Kind::Set | Kind::SortedSet => ReadState::Cursor(word("0")),
@@ -122,7 +122,7 @@ impl Reading {
             Kind::List => ReadState::Index(0),
             Kind::Stream => ReadState::Entries(word("-")),
         };
-        Reading { kind, at }
+        KeyReader { kind, at }
     }
 
     /// Returns the next command to send. Its reply will have about `count` elements.
@@ -163,11 +163,15 @@ impl Reading {
         }
     }
 
-    /// Consumes the reply to [`Reading::command`]. Returns the chunk and the advanced cursor, which
-    /// is `None` at the end of the key.
-    pub fn take(self, reply: &Reply, count: usize) -> Result<(Content, Option<Reading>), Stop> {
+    /// Consumes the reply to [`KeyReader::command`]. Returns the chunk and the advanced cursor,
+    /// which is `None` at the end of the key.
+    pub fn take(
+        self,
+        reply: &Reply,
+        count: usize,
+    ) -> Result<(Content, Option<KeyReader>), ReadError> {
         let kind = self.kind;
-        let on = |at: ReadState| Some(Reading { kind, at });
+        let on = |at: ReadState| Some(KeyReader { kind, at });
         if let Reply::Error(text) = reply {
             let is_other = |start: &str| text.starts_with(start);
             return match self.at {
@@ -179,19 +183,21 @@ impl Reading {
                     .into_iter()
                     .any(is_other) =>
                 {
-                    Err(Stop::Changed)
+                    Err(ReadError::Changed)
                 }
-                _ => Err(Stop::Refused(text.to_string())),
+                _ => Err(ReadError::Refused(text.to_string())),
             };
         }
         Ok(match self.at {
             ReadState::String => match text(reply) {
                 Some(value) => (Content::String(value), None),
-                None => return Err(Stop::Changed),
+                None => return Err(ReadError::Changed),
             },
             ReadState::Cursor(_) => {
                 let [cursor, page] = list(reply) else {
-                    return Err(Stop::Refused(format!("expected a page, got {reply:?}")));
+                    return Err(ReadError::Refused(format!(
+                        "expected a page, got {reply:?}"
+                    )));
                 };
                 let content = match kind {
                     Kind::Hash => Content::Hash(pairs(page).collect()),
@@ -211,7 +217,9 @@ impl Reading {
             }
             ReadState::Position(_) => {
                 let [position, elements] = list(reply) else {
-                    return Err(Stop::Refused(format!("expected a page, got {reply:?}")));
+                    return Err(ReadError::Refused(format!(
+                        "expected a page, got {reply:?}"
+                    )));
                 };
                 let elements = texts(elements);
                 let next = text(position).filter(|_| elements.len() >= count);
@@ -282,11 +290,11 @@ impl Reading {
     }
 }
 
-fn scored((member, score): (Bytes, Bytes)) -> Result<(Bytes, f64), Stop> {
+fn scored((member, score): (Bytes, Bytes)) -> Result<(Bytes, f64), ReadError> {
     let number = std::str::from_utf8(&score)
         .ok()
         .and_then(|it| it.parse().ok());
-    let number = number.ok_or_else(|| Stop::Refused(format!("invalid score {score:?}")))?;
+    let number = number.ok_or_else(|| ReadError::Refused(format!("invalid score {score:?}")))?;
     Ok((member, number))
 }
 
@@ -441,7 +449,7 @@ mod tests {
 
         fn read(&mut self, key: &str, count: usize, has_positions: bool) -> Vec<Record> {
             let kind = Kind::of(&self.command(&format!("type {key}"))).unwrap();
-            let mut reading = Some(Reading::begin(kind, has_positions));
+            let mut reading = Some(KeyReader::begin(kind, has_positions));
             let mut all: Vec<Record> = Vec::new();
             while let Some(now) = reading {
                 let reply = self.run(&now.command(&key.to_owned().into(), count));

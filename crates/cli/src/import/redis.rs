@@ -18,8 +18,8 @@ use rkv_tls::rustls::{CertificateError, ClientConnection, Error, StreamOwned};
 use super::super::export::Progress;
 use super::super::failure::{Failure, Kind};
 use super::sender::Sender;
-use rkv_api::records::by_command::{Kind as Type, Reading, Stop, text};
-use rkv_api::records::{Content, PIECE_BYTES, Record};
+use rkv_api::records::by_command::{KeyReader, Kind as Type, ReadError, text};
+use rkv_api::records::{Content, MAX_CHUNK_BYTES, Record};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for each read from and write to the server.
@@ -286,14 +286,14 @@ impl Redis {
         (key, kind, ends_ms): (&Bytes, Type, Option<u64>),
         first: &Reply,
         sender: &mut Sender,
-    ) -> Result<Result<(), Stop>, Failure> {
+    ) -> Result<Result<(), ReadError>, Failure> {
         let mut record = Record {
             key: key.clone(),
             content: Content::Nothing,
             ends_ms,
             continues: false,
         };
-        let (mut reading, mut reply) = (Reading::begin(kind, false), first.clone());
+        let (mut reading, mut reply) = (KeyReader::begin(kind, false), first.clone());
         loop {
             let (content, next) = match reading.take(&reply, ELEMENTS_PER_READ) {
                 Ok(piece) => piece,
@@ -304,7 +304,7 @@ impl Redis {
                 _ => record.content.append(content),
             }
             let is_last = next.is_none();
-            if is_last || record.content.bytes() >= PIECE_BYTES {
+            if is_last || record.content.bytes() >= MAX_CHUNK_BYTES {
                 let behind = Record {
                     key: key.clone(),
                     content: Content::Nothing,
@@ -397,13 +397,13 @@ fn read_keys(
         }
         let firsts = known
             .iter()
-            .map(|(key, kind, _)| Reading::begin(*kind, false).command(key, ELEMENTS_PER_READ));
+            .map(|(key, kind, _)| KeyReader::begin(*kind, false).command(key, ELEMENTS_PER_READ));
         let replies = redis.pipeline(&firsts.collect::<Vec<_>>())?;
         for ((key, kind, ends_ms), first) in known.into_iter().zip(replies) {
             match redis.send_key((&key, kind, ends_ms), &first, sender)? {
                 Ok(()) => {}
-                Err(Stop::Changed) => left.push(key),
-                Err(Stop::Refused(text)) => {
+                Err(ReadError::Changed) => left.push(key),
+                Err(ReadError::Refused(text)) => {
                     let text = format!(
                         "the Redis server at {} failed to read key '{}': {text}",
                         redis.host,

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rkv_kv::Engine;
+use rkv_kv::NodeCore;
 use rkv_kv::replica::KV;
-use rkv_messages::message::{CopyState, Report, TransferKind};
-use rkv_messages::trouble::Cause;
+use rkv_messages::alarm::AlarmKind;
+use rkv_messages::message::{ReplicaState, Report, TransferKind};
 use rkv_quorum::policy::majority;
 use rkv_ring::keyspace::group_number;
 use rkv_ring::{Partition, Status};
@@ -120,7 +120,7 @@ fn write_alarms(report: &Report, text: &mut Text) {
         "Whether this node has an alarm with this cause; `rkv status` shows the details and the \
          remedy.",
     );
-    for cause in Cause::ALL {
+    for cause in AlarmKind::ALL {
         let is_there = report.troubles.iter().any(|it| it.cause == cause);
         text.sample(&[("cause", cause.as_str())], f64::from(u8::from(is_there)));
     }
@@ -179,7 +179,7 @@ fn write_members(view: &View, text: &mut Text) {
 /// Counts the partitions that are healthy, degraded and without quorum, in that order.
 fn health(view: &View, report: &Report) -> [usize; 3] {
     let serves = |state| {
-        use CopyState::*;
+        use ReplicaState::*;
         matches!(state, Serving | Sending | Forwarding)
     };
     let copies = report.copies.iter();
@@ -212,7 +212,7 @@ fn health(view: &View, report: &Report) -> [usize; 3] {
 }
 
 /// Writes the metrics of hints, tombstones, transfers and vnode load.
-pub(super) fn write_transfers(engine: &Engine, report: &Report, text: &mut Text) {
+pub(super) fn write_transfers(engine: &NodeCore, report: &Report, text: &mut Text) {
     let figures = engine.host().figures();
     let hints: u64 = report.hints.iter().map(|hint| hint.keys).sum();
     text.one(
@@ -318,7 +318,7 @@ mod tests {
         let (view, own) = counted(&["node2", "node3"]);
         assert_eq!(health(&view, &own), [0, 0, 16]);
         let (view, mut own) = counted(&[]);
-        own.copies[4].state = CopyState::CatchingUp;
+        own.copies[4].state = ReplicaState::CatchingUp;
         own.hints.push(HintReport {
             copy: fixture::copy(9),
             keys: 1,

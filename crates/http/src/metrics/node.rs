@@ -1,15 +1,15 @@
 //! Metrics of this node's Redis listener, storage and process.
 
-use rkv_kv::Engine;
-use rkv_messages::message::{CopyState, Report};
+use rkv_kv::NodeCore;
+use rkv_messages::message::{ReplicaState, Report};
 use rkv_ring::DEFAULT_KEYSPACE;
 
 use super::text::{Kind, Text};
-use rkv_redis::RedisFigures;
+use rkv_redis::RedisMetrics;
 use rkv_server::process;
 
 /// Writes the metrics of the Redis listener.
-pub(super) fn write_redis(redis: &RedisFigures, text: &mut Text) {
+pub(super) fn write_redis(redis: &RedisMetrics, text: &mut Text) {
     let read = redis.read();
     text.one(
         "rkv_resp_connections",
@@ -54,7 +54,7 @@ pub(super) fn write_redis(redis: &RedisFigures, text: &mut Text) {
 }
 
 /// Writes the metrics of the storage engine and its replicas.
-pub(super) fn write_storage(engine: &Engine, backend: &str, report: &Report, text: &mut Text) {
+pub(super) fn write_storage(engine: &NodeCore, backend: &str, report: &Report, text: &mut Text) {
     let stats = engine.host().store().stats();
     let labels = [("backend", backend)];
     text.family(
@@ -80,14 +80,14 @@ pub(super) fn write_storage(engine: &Engine, backend: &str, report: &Report, tex
     write_copies(report, text);
 }
 
-const STATES: [(CopyState, &str); 7] = [
-    (CopyState::Serving, "serving"),
-    (CopyState::CatchingUp, "catching_up"),
-    (CopyState::Sending, "sending"),
-    (CopyState::Forwarding, "forwarding"),
-    (CopyState::Receiving, "receiving"),
-    (CopyState::Draining, "draining"),
-    (CopyState::Hinted, "hinted"),
+const STATES: [(ReplicaState, &str); 7] = [
+    (ReplicaState::Serving, "serving"),
+    (ReplicaState::CatchingUp, "catching_up"),
+    (ReplicaState::Sending, "sending"),
+    (ReplicaState::Forwarding, "forwarding"),
+    (ReplicaState::Receiving, "receiving"),
+    (ReplicaState::Draining, "draining"),
+    (ReplicaState::Hinted, "hinted"),
 ];
 
 fn write_copies(report: &Report, text: &mut Text) {
@@ -117,7 +117,7 @@ fn write_copies(report: &Report, text: &mut Text) {
 
 /// Writes the key counts of the local replicas. A sum over the cluster counts each key once per
 /// replica.
-pub(super) fn write_keyspaces(engine: &Engine, report: &Report, text: &mut Text) {
+pub(super) fn write_keyspaces(engine: &NodeCore, report: &Report, text: &mut Text) {
     let help = "Keys in this node's replicas, by keyspace.";
     text.family("rkv_copies_keys", Kind::Gauge, help);
     let all: u64 = report.copies.iter().map(|copy| copy.live).sum();

@@ -1,12 +1,12 @@
 //! Request metrics.
 
-use rkv_kv::Engine;
-use rkv_kv::figures::{BOUNDS_US, Durations, Figures, Op};
+use rkv_kv::NodeCore;
+use rkv_kv::metrics::{BOUNDS_US, HistogramSnapshot, Metrics, Op};
 
 use super::text::{Kind, Text};
 
 /// Writes the metrics of the requests that this node coordinated, over all protocols.
-pub(super) fn write(engine: &Engine, text: &mut Text) {
+pub(super) fn write(engine: &NodeCore, text: &mut Text) {
     let figures = engine.figures();
     write_results(&figures, text);
     write_durations(&figures, text);
@@ -45,7 +45,7 @@ pub(super) fn write(engine: &Engine, text: &mut Text) {
     );
 }
 
-fn write_results(figures: &Figures, text: &mut Text) {
+fn write_results(figures: &Metrics, text: &mut Text) {
     text.family(
         "rkv_requests_total",
         Kind::Counter,
@@ -73,7 +73,7 @@ fn write_results(figures: &Figures, text: &mut Text) {
     }
 }
 
-fn write_durations(figures: &Figures, text: &mut Text) {
+fn write_durations(figures: &Metrics, text: &mut Text) {
     text.family(
         "rkv_request_duration_seconds",
         Kind::Histogram,
@@ -85,7 +85,7 @@ fn write_durations(figures: &Figures, text: &mut Text) {
     }
 }
 
-fn write_histogram(labels: &[(&str, &str); 2], durations: &Durations, text: &mut Text) {
+fn write_histogram(labels: &[(&str, &str); 2], durations: &HistogramSnapshot, text: &mut Text) {
     let mut count = 0;
     let [op, result] = *labels;
     for (at, more) in durations.buckets.iter().enumerate() {
@@ -98,7 +98,7 @@ fn write_histogram(labels: &[(&str, &str); 2], durations: &Durations, text: &mut
     text.suffixed("_count", labels, count as f64);
 }
 
-fn write_peers(figures: &Figures, text: &mut Text) {
+fn write_peers(figures: &Metrics, text: &mut Text) {
     text.family(
         "rkv_peer_rtt_seconds",
         Kind::Summary,

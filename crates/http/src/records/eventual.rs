@@ -9,15 +9,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::try_join_all;
-use rkv_kv::parts::{Change, Changed, Held, Sibling, Wanted, What};
+use rkv_kv::collections::{Change, Changed, ElementSelection, KeyRead, KeyType, Sibling};
 use rkv_kv::scan::Page;
-use rkv_kv::{Ending, Engine, Keyspace, KvError, Strings, When, Write};
-use rkv_quorum::object::{Birth, Collection};
+use rkv_kv::{ExpiryChange, ExpiryCondition, Keyspace, KvError, NodeCore, StringMode, Write};
+use rkv_quorum::object::{Collection, CollectionVersion};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 
 use super::keyspace::{Piece, RecordError, Rest, await_callback};
-use rkv_api::records::{Content, PIECE_BYTES, Record};
-use rkv_kv::parts::{score_bytes, score_of};
+use rkv_api::records::{Content, MAX_CHUNK_BYTES, Record};
+use rkv_kv::collections::{score_bytes, score_of};
 
 /// Maximum attempts to read a key whose type keeps changing.
 const MAX_READ_ATTEMPTS: usize = 8;
@@ -28,13 +28,13 @@ const INITIAL_PAGE_ELEMENTS: u32 = 64;
 
 /// An eventual keyspace.
 pub(crate) struct Eventual {
-    pub(super) engine: Arc<Engine>,
+    pub(super) engine: Arc<NodeCore>,
     pub(super) keyspace: Arc<Keyspace>,
 }
 
 /// A cursor into a collection.
 pub(crate) struct Cursor {
-    birth: Birth,
+    birth: CollectionVersion,
     /// The hash of the next element's name.
     from: u64,
     most: u32,
@@ -72,7 +72,7 @@ impl Eventual {
             let Some(birth) = version.collection_at(wall_ms) else {
                 return Ok(None);
             };
-            let held = match self.parts(key, Wanted::All).await {
+            let held = match self.parts(key, ElementSelection::All).await {
                 Ok(held) => held,
                 Err(RecordError::Kv(KvError::Collection { .. })) => {
                     let next = Cursor {
@@ -88,12 +88,12 @@ impl Eventual {
                 Err(error) => return Err(error),
             };
             match held.what {
-                What::Nothing => return Ok(None),
-                What::Collection(of) => {
+                KeyType::Nothing => return Ok(None),
+                KeyType::Collection(of) => {
                     let (ends_ms, content) = (held.ends_ms(), content_of(of, held.parts));
                     return Ok(Some(piece(key, content, ends_ms, None)));
                 }
-                What::String => {}
+                KeyType::String => {}
             }
         }
         Err(RecordError::changes(key))
@@ -101,7 +101,7 @@ impl Eventual {
 
     /// Returns `value`, or all siblings of the key, oldest first, if it has several.
     async fn with_siblings(&self, key: &Bytes, value: Bytes) -> Result<Content, RecordError> {
-        if self.keyspace.strings != Strings::Siblings {
+        if self.keyspace.strings != StringMode::Siblings {
             return Ok(Content::String(value));
         }
         let options = GetOptions::default();
@@ -117,7 +117,7 @@ impl Eventual {
         })
     }
 
-    async fn parts(&self, key: &Bytes, wanted: Wanted) -> Result<Held, RecordError> {
+    async fn parts(&self, key: &Bytes, wanted: ElementSelection) -> Result<KeyRead, RecordError> {
         let read = |done| self.engine.parts(&self.keyspace, key, wanted, done);
         Ok(await_callback(read).await??)
     }
@@ -141,7 +141,9 @@ impl Eventual {
     async fn page_of(&self, key: &Bytes, next: Cursor) -> Result<Option<Piece>, RecordError> {
         let Cursor { birth, from, most } = next;
         let of = birth.of;
-        let held = self.parts(key, Wanted::Page { of, from, most }).await?;
+        let held = self
+            .parts(key, ElementSelection::Page { of, from, most })
+            .await?;
         let wall_ms = self.engine.wall_ms();
         let head = held.head.as_ref();
         if head.and_then(|head| head.version().collection_at(wall_ms)) != Some(birth) {
@@ -150,8 +152,8 @@ impl Eventual {
         let (ends_ms, from) = (held.ends_ms(), held.next);
         let content = content_of(of, held.parts);
         let most = match content.bytes() {
-            bytes if bytes > PIECE_BYTES => (most / 2).max(1),
-            bytes if bytes < PIECE_BYTES / 4 => (most * 2).min(4_096),
+            bytes if bytes > MAX_CHUNK_BYTES => (most / 2).max(1),
+            bytes if bytes < MAX_CHUNK_BYTES / 4 => (most * 2).min(4_096),
             _ => most,
         };
         let rest = from.map(|from| Rest::Eventual(Cursor { birth, from, most }));
@@ -206,7 +208,7 @@ impl Eventual {
         let (keyspace, options) = (&self.keyspace, PutOptions::default());
         for (at, body) in values.into_iter().enumerate() {
             let write = Write::Value { body, at_ms };
-            if at == 0 && !continues || keyspace.strings != Strings::Siblings {
+            if at == 0 && !continues || keyspace.strings != StringMode::Siblings {
                 self.put(key, write).await?;
                 continue;
             }
@@ -255,7 +257,7 @@ impl Eventual {
             }
         };
         let mut held = self.head(&key).await?;
-        if !continues && held.what != What::Nothing {
+        if !continues && held.what != KeyType::Nothing {
             self.put(&key, Write::Delete).await?;
             held = self.head(&key).await?;
         }
@@ -276,9 +278,9 @@ impl Eventual {
             return Err(RecordError::changes(&key));
         }
         if ends_ms.is_some() {
-            let ending = Ending {
+            let ending = ExpiryChange {
                 at_ms: ends_ms,
-                when: When::Always,
+                when: ExpiryCondition::Always,
             };
             await_callback(|done| engine.end(keyspace, &key, ending, &options, done)).await??;
         }
@@ -286,8 +288,8 @@ impl Eventual {
     }
 
     /// Reads the key's current type and metadata.
-    async fn head(&self, key: &Bytes) -> Result<Held, RecordError> {
-        self.parts(key, Wanted::Any).await
+    async fn head(&self, key: &Bytes) -> Result<KeyRead, RecordError> {
+        self.parts(key, ElementSelection::Any).await
     }
 }
 

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_groups::Failure;
 use rkv_kv::scan::Page;
-use rkv_kv::{Done, Engine, KvError};
+use rkv_kv::{Done, KvError, NodeCore};
 use rkv_ring::keyspace::Rule;
 use rkv_server::{Strong as Groups, plain_values};
 use tokio::sync::{mpsc, oneshot};
 
 use super::eventual::{self, Eventual};
 use super::strong::{self, Strong};
-use rkv_api::records::{Content, PIECE_BYTES, Record};
+use rkv_api::records::{Content, MAX_CHUNK_BYTES, Record};
 
 /// Keys requested per page of a listing.
 const KEYS_PER_PAGE: u32 = 2_000;
@@ -102,7 +102,7 @@ pub(crate) enum Keyspace {
 impl Keyspace {
     /// Looks up a keyspace. Fails if it does not exist or holds a state machine.
     pub(crate) fn named(
-        engine: &Arc<Engine>,
+        engine: &Arc<NodeCore>,
         groups: Option<&Arc<Groups>>,
         name: &str,
     ) -> Result<Keyspace, RecordError> {
@@ -213,7 +213,7 @@ impl Keyspace {
         } = first;
         loop {
             while let Some(next) = rest.take() {
-                if record.content.bytes() >= PIECE_BYTES {
+                if record.content.bytes() >= MAX_CHUNK_BYTES {
                     rest = Some(next);
                     break;
                 }

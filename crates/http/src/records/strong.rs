@@ -9,11 +9,11 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use rkv_groups::{Failure, Replies, Request};
 use rkv_kv::scan::Page;
-use rkv_kv::{Done, Engine};
+use rkv_kv::{Done, NodeCore};
 use rkv_resp::{Protocol, Reply, ReplyLimits, ReplyParser, integer};
 
 use super::keyspace::{Piece, RecordError, Rest, await_callback};
-use rkv_api::records::by_command::{Kind, Reading, Stop, failed, text, writes};
+use rkv_api::records::by_command::{KeyReader, Kind, ReadError, failed, text, writes};
 use rkv_api::records::{Content, Record};
 
 /// Maximum attempts to read a key whose type keeps changing.
@@ -25,14 +25,14 @@ const MIN_TIMEOUT_MS: u64 = 10_000;
 
 /// A strong keyspace.
 pub(crate) struct Strong {
-    pub(super) engine: Arc<Engine>,
+    pub(super) engine: Arc<NodeCore>,
     pub(super) groups: Arc<rkv_server::Strong>,
     pub(super) name: String,
 }
 
 /// A cursor into a collection.
 pub(crate) struct Cursor {
-    reading: Reading,
+    reading: KeyReader,
     /// The reply to `RKV.ID`, which changes when the collection is replaced.
     id: Reply,
     parts: usize,
@@ -155,7 +155,7 @@ impl Strong {
             }
         }
         let begin = |(at, kind): &(usize, Kind)| {
-            let reading = Reading::begin(*kind, true);
+            let reading = KeyReader::begin(*kind, true);
             page_of(&keys[*at], &reading, PAGE_ELEMENTS)
         };
         let of_keys: Vec<Commands> = collections.iter().map(begin).collect();
@@ -167,7 +167,7 @@ impl Strong {
         };
         for ((at, kind), replies) in collections.into_iter().zip(results) {
             let key = &keys[at];
-            let reading = Reading::begin(kind, true);
+            let reading = KeyReader::begin(kind, true);
             let first = match replies.is_empty() {
                 true => None,
                 false => parse_page(key, reading, PAGE_ELEMENTS, &replies).ok(),
@@ -188,7 +188,7 @@ impl Strong {
             let Some(kind) = results.first().and_then(Kind::of) else {
                 return Ok(None);
             };
-            let reading = Reading::begin(kind, true);
+            let reading = KeyReader::begin(kind, true);
             if let Some((piece, _)) = self.step(key, reading, PAGE_ELEMENTS).await? {
                 return Ok(Some(piece));
             }
@@ -216,7 +216,7 @@ impl Strong {
     async fn step(
         &self,
         key: &Bytes,
-        reading: Reading,
+        reading: KeyReader,
         mut parts: usize,
     ) -> Result<Option<(Piece, Reply)>, RecordError> {
         loop {
@@ -227,8 +227,8 @@ impl Strong {
                 Ok(replies) => {
                     return match parse_page(key, reading, parts, &replies) {
                         Ok(piece) => Ok(Some(piece)),
-                        Err(Stop::Changed) => Ok(None),
-                        Err(Stop::Refused(text)) => Err(RecordError::Refused(text)),
+                        Err(ReadError::Changed) => Ok(None),
+                        Err(ReadError::Refused(text)) => Err(RecordError::Refused(text)),
                     };
                 }
             }
@@ -249,19 +249,19 @@ impl Strong {
 }
 
 /// Returns the commands that read one piece, with the collection's ID and expiry time.
-fn page_of(key: &Bytes, reading: &Reading, parts: usize) -> Commands {
+fn page_of(key: &Bytes, reading: &KeyReader, parts: usize) -> Commands {
     let [id, ends] = ["RKV.ID", "PEXPIRETIME"].map(|name| command([name], key));
     vec![id, ends, reading.command(key, parts)]
 }
 
 fn parse_page(
     key: &Bytes,
-    reading: Reading,
+    reading: KeyReader,
     parts: usize,
     replies: &[Reply],
-) -> Result<(Piece, Reply), Stop> {
+) -> Result<(Piece, Reply), ReadError> {
     let [id, ends, page] = replies else {
-        return Err(Stop::Refused(
+        return Err(ReadError::Refused(
             "unexpected reply from the keyspace".to_owned(),
         ));
     };

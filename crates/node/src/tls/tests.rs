@@ -7,7 +7,7 @@ use super::*;
 use crate::made::listener_certificates;
 use rkv_cli::api::Node;
 use rkv_cli::failure::Failure;
-use rkv_http::{Patience, serve};
+use rkv_http::{Timeouts, serve};
 
 /// Fetches `url` with the HTTP client of the command line.
 async fn fetch(url: String, authorities: Option<std::path::PathBuf>) -> Result<String, Failure> {
@@ -26,7 +26,7 @@ async fn fetch(url: String, authorities: Option<std::path::PathBuf>) -> Result<S
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cli_verifies_the_node_certificate_and_explains_tls_failures() {
     let dir = tempfile::tempdir().unwrap();
-    for speaks in [Speaks::Required, Speaks::Optional] {
+    for speaks in [TlsMode::Required, TlsMode::Optional] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let router = Router::new().route("/", get(async || "hello"));
@@ -37,7 +37,7 @@ async fn cli_verifies_the_node_certificate_and_explains_tls_failures() {
             listener,
             gate(Some(&certificates), speaks),
             router,
-            Patience::default(),
+            Timeouts::default(),
             async { drop(stopped.await) },
         ));
 
@@ -61,7 +61,7 @@ async fn cli_verifies_the_node_certificate_and_explains_tls_failures() {
 
         let plain = fetch(format!("http://127.0.0.1:{port}"), None).await;
         match speaks {
-            Speaks::Optional => assert_eq!(plain.unwrap(), "hello"),
+            TlsMode::Optional => assert_eq!(plain.unwrap(), "hello"),
             _ => {
                 let message = plain.map_err(message_of).unwrap_err();
                 assert!(message.contains("write https://"), "{message}");

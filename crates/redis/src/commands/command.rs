@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rkv_resp::describe::{self, ListFilter};
-use rkv_resp::refusals::{self, Refused};
+use rkv_resp::unsupported::{self, UnsupportedCommand};
 use rkv_resp::{Arguments, CommandError, Reply, Request};
 
 use super::super::session::Session;
@@ -46,11 +46,11 @@ fn inspected_request(args: &mut Arguments) -> Request {
 /// COMMAND GETKEYS and COMMAND GETKEYSANDFLAGS.
 fn get_keys(request: &Request, with_flags: bool) -> Result<Reply, CommandError> {
     let args = &request.args[..];
-    let is_named = |row: &&Refused| {
+    let is_named = |row: &&UnsupportedCommand| {
         args.first()
             .is_some_and(|name| name.eq_ignore_ascii_case(row.name.as_bytes()))
     };
-    let Some(row) = refusals::all().iter().find(is_named) else {
+    let Some(row) = unsupported::all().iter().find(is_named) else {
         return match with_flags {
             true => describe::get_keys_and_flags(request),
             false => describe::get_keys(request),
@@ -70,7 +70,10 @@ fn get_keys(request: &Request, with_flags: bool) -> Result<Reply, CommandError> 
 }
 
 /// Returns the keys of a command that database 0 rejects.
-fn keys_of_refused<'a>(row: &Refused, args: &'a [Bytes]) -> Result<Vec<&'a Bytes>, CommandError> {
+fn keys_of_refused<'a>(
+    row: &UnsupportedCommand,
+    args: &'a [Bytes],
+) -> Result<Vec<&'a Bytes>, CommandError> {
     let [first, last, _] = row.keys.map(|index| index.unsigned_abs() as usize);
     let arity = row.arity.unsigned_abs() as usize;
     if first == 0 {
@@ -94,7 +97,7 @@ fn keys_of_refused<'a>(row: &Refused, args: &'a [Bytes]) -> Result<Vec<&'a Bytes
 }
 
 /// Returns the flags of the key with this index among the keys of the command.
-fn key_flags(row: &Refused, args: &[Bytes], index: usize) -> Reply {
+fn key_flags(row: &UnsupportedCommand, args: &[Bytes], index: usize) -> Reply {
     let is_command = |name: &str| match name.split_once('|') {
         Some((name, subcommand)) => {
             name == row.name && args[1].eq_ignore_ascii_case(subcommand.as_bytes())
@@ -124,7 +127,7 @@ mod tests {
 
     #[test]
     fn every_refused_command_with_keys_has_key_flags() {
-        for row in refusals::all().iter().filter(|row| row.keys[0] > 0) {
+        for row in unsupported::all().iter().filter(|row| row.keys[0] > 0) {
             let flags = key_flags(row, &[row.name.into(), "create".into()], 1);
             assert_ne!(flags, Reply::Set(Vec::new()), "{}", row.name);
         }

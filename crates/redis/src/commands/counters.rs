@@ -1,7 +1,7 @@
 //! INCR, DECR, INCRBY and DECRBY on keyspaces with CRDT counters.
 
-use rkv_kv::parts::Added;
-use rkv_kv::{KvError, Strings};
+use rkv_kv::collections::IncrementResult;
+use rkv_kv::{KvError, StringMode};
 use rkv_resp::{Arguments, CommandError, Reply};
 
 use super::super::key_order::Access;
@@ -39,7 +39,7 @@ fn add(
     by: fn(&Arguments) -> Result<i64, CommandError>,
 ) -> Result<Work, CommandError> {
     reject_if_siblings(server, args)?;
-    if server.keyspace.strings != Strings::Counted {
+    if server.keyspace.strings != StringMode::Counted {
         return Err(CommandError::NotCounted {
             what: args.name().spec().text.to_ascii_uppercase(),
             keyspace: server.keyspace.name.clone(),
@@ -47,12 +47,12 @@ fn add(
     }
     let by = by(args)?;
     let ask = KeyOp::run(Access::Write, move |server, key, handle| {
-        let done = Box::new(move |added: Result<Added, KvError>| {
+        let done = Box::new(move |added: Result<IncrementResult, KvError>| {
             handle.reply(match added {
-                Ok(Added::Number(number)) => Reply::Integer(number),
-                Ok(Added::OtherType) => Reply::error(WRONG_TYPE),
-                Ok(Added::NoNumber) => CommandError::NotInteger.into(),
-                Ok(Added::Overflow) => CommandError::Overflow.into(),
+                Ok(IncrementResult::Number(number)) => Reply::Integer(number),
+                Ok(IncrementResult::OtherType) => Reply::error(WRONG_TYPE),
+                Ok(IncrementResult::NoNumber) => CommandError::NotInteger.into(),
+                Ok(IncrementResult::Overflow) => CommandError::Overflow.into(),
                 Err(error) => failed(&error),
             });
         });

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use rkv_kv::KvError;
-use rkv_kv::parts::{Held, Wanted, What};
+use rkv_kv::collections::{ElementSelection, KeyRead, KeyType};
 use rkv_quorum::Object;
 use rkv_resp::{Arguments, CommandError, Reply, node};
 
@@ -66,8 +66,8 @@ const DOCTOR: &str = "See INFO memory for this node's memory use and 'rkv status
 /// Replies with `answer` if the key exists, whatever its type, and with null otherwise.
 fn about(args: &mut Arguments, answer: fn(&Found) -> Reply) -> Result<Work, CommandError> {
     Ok(read_any(args.take(2)?, move |found| match found.what {
-        What::Nothing => Reply::Null,
-        What::String | What::Collection(_) => answer(&found),
+        KeyType::Nothing => Reply::Null,
+        KeyType::String | KeyType::Collection(_) => answer(&found),
     }))
 }
 
@@ -79,7 +79,7 @@ fn idle_seconds(found: &Found) -> Reply {
 
 fn encoding(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     Ok(sample(args.take(2)?, |key, held| match held.what {
-        What::Collection(of) => collections::encoding(key, of, held),
+        KeyType::Collection(of) => collections::encoding(key, of, held),
         _ => Reply::bulk(node::encoding(
             held.head.as_ref().map_or(&[], |it| &it.body()[..]),
         )),
@@ -103,23 +103,23 @@ fn memory_usage(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
 
 /// Reads a key and, if it is a collection, its first [`SAMPLED_ELEMENTS`] elements. Replies with
 /// `answer` if the key exists, and with null otherwise.
-fn sample(key: Bytes, answer: fn(Bytes, Held) -> Reply) -> Work {
+fn sample(key: Bytes, answer: fn(Bytes, KeyRead) -> Reply) -> Work {
     let ask = KeyOp::run(Access::Read, move |scope, key, handle| {
         let (of_scope, name) = (scope.clone(), key.clone());
-        let reply = move |key, held: Result<Held, KvError>| match held {
-            Ok(held) if held.what == What::Nothing => Reply::Null,
+        let reply = move |key, held: Result<KeyRead, KvError>| match held {
+            Ok(held) if held.what == KeyType::Nothing => Reply::Null,
             Ok(held) => answer(key, held),
             Err(error) => failed(&error),
         };
-        let done = Box::new(move |held: Result<Held, KvError>| {
-            let Ok(Held {
-                what: What::Collection(of),
+        let done = Box::new(move |held: Result<KeyRead, KvError>| {
+            let Ok(KeyRead {
+                what: KeyType::Collection(of),
                 ..
             }) = held
             else {
                 return handle.reply(reply(name, held));
             };
-            let page = Wanted::Page {
+            let page = ElementSelection::Page {
                 of,
                 from: 0,
                 most: SAMPLED_ELEMENTS,
@@ -128,7 +128,9 @@ fn sample(key: Bytes, answer: fn(Bytes, Held) -> Reply) -> Work {
             let done = Box::new(move |held| handle.reply(reply(key, held)));
             of_scope.engine.parts(&of_scope.keyspace, &name, page, done);
         });
-        scope.engine.parts(&scope.keyspace, &key, Wanted::Any, done);
+        scope
+            .engine
+            .parts(&scope.keyspace, &key, ElementSelection::Any, done);
     });
     Work::Key(key, ask)
 }

@@ -1,14 +1,14 @@
 //! EXPIRE, TTL, PERSIST and related commands, and the expiry options of GETEX.
 //!
-//! These commands read the version and write only the expiry time ([`rkv_kv::deadline`]). The reply
+//! These commands read the version and write only the expiry time ([`rkv_kv::expire`]). The reply
 //! is 1 if a live value was read, the condition held, and W replicas stored the expiry time. The
 //! remaining TTL is computed with this node's clock.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_kv::parts::What;
-use rkv_kv::{Ended, Ending, KvError, When};
+use rkv_kv::collections::KeyType;
+use rkv_kv::{ExpiryChange, ExpiryCondition, ExpiryOutcome, KvError};
 use rkv_quorum::Object;
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_resp::expire::{At, ExpireIf, GetEx, Unit, condition};
@@ -67,9 +67,9 @@ pub(super) const COMMANDS: Family = &[
 const NO_KEY: i64 = -2;
 const NO_EXPIRY: i64 = -1;
 
-const PERSIST: Ending = Ending {
+const PERSIST: ExpiryChange = ExpiryChange {
     at_ms: None,
-    when: When::Set,
+    when: ExpiryCondition::Set,
 };
 
 fn expire(
@@ -89,22 +89,22 @@ fn expire(
     Ok(Work::Key(args.take(1)?, end(ending)))
 }
 
-fn ending(at: At, condition: ExpireIf, wall_ms: u64) -> Ending {
-    Ending {
+fn ending(at: At, condition: ExpireIf, wall_ms: u64) -> ExpiryChange {
+    ExpiryChange {
         at_ms: Some(at.unix_ms(wall_ms)),
         when: match condition {
-            ExpireIf::Always => When::Always,
-            ExpireIf::Unset => When::Unset,
-            ExpireIf::Set => When::Set,
-            ExpireIf::Later => When::Later,
-            ExpireIf::Sooner => When::Sooner,
-            ExpireIf::SetAndSooner => When::SetAndSooner,
+            ExpireIf::Always => ExpiryCondition::Always,
+            ExpireIf::Unset => ExpiryCondition::Unset,
+            ExpireIf::Set => ExpiryCondition::Set,
+            ExpireIf::Later => ExpiryCondition::Later,
+            ExpireIf::Sooner => ExpiryCondition::Sooner,
+            ExpireIf::SetAndSooner => ExpiryCondition::SetAndSooner,
         },
     }
 }
 
 /// EXPIRE and PERSIST. Replies whether the expiry time was changed.
-fn end(ending: Ending) -> KeyOp {
+fn end(ending: ExpiryChange) -> KeyOp {
     write(ending, |ended| {
         Answer::Reply(Reply::Integer(ended.put.is_some().into()))
     })
@@ -136,7 +136,7 @@ pub(super) fn getex(change: GetEx, wall_ms: u64) -> KeyOp {
     })
 }
 
-fn write(ending: Ending, answer: fn(Ended) -> Answer) -> KeyOp {
+fn write(ending: ExpiryChange, answer: fn(ExpiryOutcome) -> Answer) -> KeyOp {
     KeyOp::run(Access::Write, move |server, key, handle| {
         let done = done(handle, answer);
         let keyspace = &server.keyspace;
@@ -147,8 +147,8 @@ fn write(ending: Ending, answer: fn(Ended) -> Answer) -> KeyOp {
 
 fn done(
     handle: ReplyHandle,
-    answer: fn(Ended) -> Answer,
-) -> Box<dyn FnOnce(Result<Ended, KvError>) + Send> {
+    answer: fn(ExpiryOutcome) -> Answer,
+) -> Box<dyn FnOnce(Result<ExpiryOutcome, KvError>) + Send> {
     Box::new(move |ended| {
         handle.complete(match ended {
             Ok(ended) => answer(ended),
@@ -180,7 +180,7 @@ fn time(args: &mut Arguments, time: fn(u64, u64) -> u64) -> Result<Work, Command
 
 fn time_of(found: &Found, time: fn(u64, u64) -> u64) -> i64 {
     let object = found.object.as_ref();
-    let exists = found.what != What::Nothing;
+    let exists = found.what != KeyType::Nothing;
     match (exists, object.and_then(|it| it.version().ends_ms())) {
         (false, _) => NO_KEY,
         (true, None) => NO_EXPIRY,
@@ -195,7 +195,7 @@ fn seconds(ms: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use rkv_quorum::clock::Stamp;
+    use rkv_quorum::clock::Timestamp;
 
     use super::*;
 
@@ -205,14 +205,18 @@ mod tests {
             let is_live = object.is_some_and(|it| it.version().is_live(wall_ms));
             let found = Found {
                 object: object.cloned(),
-                what: if is_live { What::String } else { What::Nothing },
+                what: if is_live {
+                    KeyType::String
+                } else {
+                    KeyType::Nothing
+                },
                 wall_ms,
             };
             let left: fn(u64, u64) -> u64 = |ends_ms, now_ms| seconds(ends_ms - now_ms);
             [left, |ends_ms, _| seconds(ends_ms)].map(|time| time_of(&found, time))
         };
-        let ends = Object::value_until(Stamp::default(), Bytes::from_static(b"v"), 10_500);
-        let lasts = Object::value(Stamp::default(), Bytes::from_static(b"v"));
+        let ends = Object::value_until(Timestamp::default(), Bytes::from_static(b"v"), 10_500);
+        let lasts = Object::value(Timestamp::default(), Bytes::from_static(b"v"));
         assert_eq!(numbers(Some(&ends), 9_000), [2, 11]);
         assert_eq!(numbers(Some(&ends), 10_001), [0, 11]);
         assert_eq!(numbers(Some(&ends), 10_500), [NO_KEY; 2]);

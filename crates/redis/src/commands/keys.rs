@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rkv_kv::KvError;
-use rkv_kv::parts::What;
+use rkv_kv::collections::KeyType;
 use rkv_kv::scan::Page;
 use rkv_quorum::outcome::GetOutcome;
 use rkv_quorum::policy::GetOptions;
@@ -129,11 +129,11 @@ async fn page(server: &Arc<Scope>, position: u64, most: usize) -> Result<Page, K
 }
 
 /// Returns the type of a scanned key.
-async fn what(server: &Arc<Scope>, key: &Bytes) -> Result<What, KvError> {
+async fn what(server: &Arc<Scope>, key: &Bytes) -> Result<KeyType, KvError> {
     let (sender, receiver) = oneshot::channel();
     let (of, name) = (server.clone(), key.clone());
     let done = Box::new(move |got: Result<GetOutcome, KvError>| {
-        let done: Box<dyn FnOnce(Result<What, KvError>) + Send> = Box::new(move |what| {
+        let done: Box<dyn FnOnce(Result<KeyType, KvError>) + Send> = Box::new(move |what| {
             // The client may have disconnected.
             let _ = sender.send(what);
         });
@@ -147,7 +147,7 @@ async fn what(server: &Arc<Scope>, key: &Bytes) -> Result<What, KvError> {
     });
     let (engine, options) = (&server.engine, GetOptions::default());
     engine.get(&server.keyspace, key, &options, done);
-    receiver.await.unwrap_or(Ok(What::Nothing))
+    receiver.await.unwrap_or(Ok(KeyType::Nothing))
 }
 
 fn scan(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {

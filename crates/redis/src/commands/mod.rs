@@ -28,8 +28,8 @@ mod wait;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use rkv_kv::parts::What;
-use rkv_kv::{KvError, Strings};
+use rkv_kv::collections::KeyType;
+use rkv_kv::{KvError, StringMode};
 use rkv_quorum::Object;
 use rkv_quorum::outcome::GetOutcome;
 use rkv_quorum::policy::GetOptions;
@@ -116,7 +116,7 @@ pub(super) enum Work {
 /// The result of a read.
 struct Found {
     object: Option<Object>,
-    what: What,
+    what: KeyType,
     /// The wall-clock time against which expiry is checked.
     wall_ms: u64,
 }
@@ -131,8 +131,8 @@ impl Found {
 /// Reads a string key and replies with the result of `answer`.
 fn read(key: Bytes, answer: impl FnOnce(Found) -> Reply + Send + Sync + 'static) -> Work {
     read_any(key, |found| match found.what {
-        What::Collection(_) => Reply::error(WRONG_TYPE),
-        What::Nothing | What::String => answer(found),
+        KeyType::Collection(_) => Reply::error(WRONG_TYPE),
+        KeyType::Nothing | KeyType::String => answer(found),
     })
 }
 
@@ -146,7 +146,7 @@ fn read_any(key: Bytes, answer: impl FnOnce(Found) -> Reply + Send + Sync + 'sta
                 Err(error) => return handle.reply(failed(&error)),
             };
             let (held, wall_ms) = (object.clone(), of.engine.wall_ms());
-            let on_type = Box::new(move |what: Result<What, KvError>| {
+            let on_type = Box::new(move |what: Result<KeyType, KvError>| {
                 handle.reply(match what {
                     Ok(what) => answer(Found {
                         object,
@@ -167,7 +167,7 @@ fn read_any(key: Bytes, answer: impl FnOnce(Found) -> Reply + Send + Sync + 'sta
 
 /// Fails if the keyspace keeps siblings, because such a keyspace supports only plain values.
 fn reject_if_siblings(server: &Scope, args: &Arguments) -> Result<(), CommandError> {
-    if server.keyspace.strings != Strings::Siblings {
+    if server.keyspace.strings != StringMode::Siblings {
         return Ok(());
     }
     Err(CommandError::OnlyValues {

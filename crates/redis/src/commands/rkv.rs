@@ -5,12 +5,12 @@
 //! read.
 
 use bytes::Bytes;
-use rkv_kv::parts::{Seen, Sibling, Siblings};
-use rkv_kv::{KvError, ReplicaView, Strings, Write};
+use rkv_kv::collections::{CausalContext, Sibling, Siblings};
+use rkv_kv::{KvError, ReplicaView, StringMode, Write};
 use rkv_quorum::outcome::{GetOutcome, PutOutcome, Replicas};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_quorum::tally::Role;
-use rkv_resp::own::Options;
+use rkv_resp::rkv_options::Options;
 use rkv_resp::{Arguments, CommandError, Reply};
 use rkv_ring::{NodeName, Preflist, Slot};
 
@@ -76,7 +76,7 @@ fn put_options(options: &Options) -> PutOptions {
 /// RKV.PUT and RKV.DELETE. The reply lists the result of each replica.
 fn write_with(write: Write, context: Option<Bytes>, options: PutOptions) -> KeyOp {
     KeyOp::run(Access::Write, move |server, key, handle| {
-        let has_siblings = server.keyspace.strings == Strings::Siblings;
+        let has_siblings = server.keyspace.strings == StringMode::Siblings;
         let seen = match context.filter(|_| has_siblings).map(|it| seen_of(&it)) {
             Some(Err(error)) => return handle.reply(error),
             seen => seen.and_then(Result::ok),
@@ -96,7 +96,7 @@ fn write_with(write: Write, context: Option<Bytes>, options: PutOptions) -> KeyO
     })
 }
 
-fn seen_of(context: &[u8]) -> Result<Seen, Reply> {
+fn seen_of(context: &[u8]) -> Result<CausalContext, Reply> {
     let text = String::from_utf8_lossy(context);
     let none = |_| Reply::error("ERR invalid context: pass the context that RKV.GET returned");
     text.parse().map_err(none)
@@ -114,7 +114,7 @@ fn get(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
         timeout_ms: options.timeout_ms,
     };
     let ask = KeyOp::run(Access::Read, move |server, key, handle| {
-        if server.keyspace.strings == Strings::Siblings {
+        if server.keyspace.strings == StringMode::Siblings {
             let done = Box::new(move |read: Result<Siblings, KvError>| {
                 handle.reply(match read {
                     Ok(read) => Reply::Array(vec![
@@ -201,7 +201,7 @@ fn preflist(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> 
 /// An owner that is down is replaced by the next fallback, or omitted if there is none.
 fn preflist_reply(slot: Slot, preflist: &Preflist) -> Reply {
     let mut fallbacks = preflist.fallbacks.iter();
-    let place = |place: &rkv_ring::preflist::Place| {
+    let place = |place: &rkv_ring::preflist::ReplicaPosition| {
         let (name, role) = if place.up {
             (&place.node, Role::Owner)
         } else {
@@ -227,14 +227,14 @@ fn node(name: &NodeName) -> Reply {
 
 #[cfg(test)]
 mod tests {
-    use rkv_ring::preflist::Place;
+    use rkv_ring::preflist::ReplicaPosition;
     use rkv_ring::{ClusterId, Epoch, Partition, RingId};
 
     use super::*;
 
     #[test]
     fn preflist_replaces_down_owners_with_fallbacks() {
-        let place = |replica, name: &str, up| Place {
+        let place = |replica, name: &str, up| ReplicaPosition {
             replica,
             node: name.into(),
             up,

@@ -6,7 +6,7 @@ use bytes::{Buf, Bytes};
 use rkv_groups::serves;
 use rkv_kv::KvError;
 use rkv_resp::command::find;
-use rkv_resp::frame::{PEEKED_ARGS, detach};
+use rkv_resp::frame::{MAX_PEEKED_ARGS, detach};
 use rkv_resp::{Args, CommandError, Label, Name, Reply, Request};
 use smallvec::SmallVec;
 
@@ -41,7 +41,7 @@ impl Connection {
         if !is_free || self.queued.is_some() || !self.ahead.is_empty() {
             return false;
         }
-        let mut args = [&[][..]; PEEKED_ARGS];
+        let mut args = [&[][..]; MAX_PEEKED_ARGS];
         let Some((count, bytes)) = self.parser.peek(&self.input, &mut args) else {
             return false;
         };

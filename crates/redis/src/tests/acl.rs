@@ -30,7 +30,7 @@ async fn running() -> Running {
         databases: vec!["default".to_owned(), "orders".to_owned()],
         ..RedisConfig::default()
     };
-    start(BackendKind::Memory, config, Bounds::default()).await
+    start(BackendKind::Memory, config, NodeLimits::default()).await
 }
 
 const COMMAND: &str = "-NOPERM this user has no permissions to run the";

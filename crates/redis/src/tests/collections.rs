@@ -82,7 +82,7 @@ async fn replies_match_redis() {
         ("EXEC", "[1 1 '1']"),
     ];
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
-        let running = start(kind, RedisConfig::default(), Bounds::default()).await;
+        let running = start(kind, RedisConfig::default(), NodeLimits::default()).await;
         let mut client = running.client().await;
         for (line, expected) in table {
             let reply = client.say(line).await;
@@ -100,7 +100,7 @@ async fn scan_filters_by_type() {
     let running = start(
         BackendKind::Memory,
         RedisConfig::default(),
-        Bounds::default(),
+        NodeLimits::default(),
     )
     .await;
     let mut client = running.client().await;
@@ -127,7 +127,7 @@ async fn unmergeable_commands_suggest_database_1() {
     let running = start(
         BackendKind::Memory,
         RedisConfig::default(),
-        Bounds::default(),
+        NodeLimits::default(),
     )
     .await;
     let mut client = running.client().await;

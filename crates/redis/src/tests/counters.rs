@@ -61,7 +61,7 @@ async fn replies_match_redis() {
         ("EXEC", "[+OK 2 '2']"),
     ];
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
-        let running = start(kind, RedisConfig::default(), Bounds::default()).await;
+        let running = start(kind, RedisConfig::default(), NodeLimits::default()).await;
         let mut client = running.client().await;
         client.say("RKV.USE counts").await;
         for (line, expected) in table {

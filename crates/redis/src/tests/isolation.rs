@@ -24,7 +24,7 @@ async fn running() -> (Running, Client) {
         databases: vec!["default".to_owned(), "orders".to_owned()],
         ..RedisConfig::default()
     };
-    let running = start(BackendKind::Memory, config, Bounds::default()).await;
+    let running = start(BackendKind::Memory, config, NodeLimits::default()).await;
     let mut root = login(&running, "root").await;
     assert_eq!(root.say("SET hidden value").await, ["+OK"]);
     (running, root)

@@ -13,7 +13,7 @@ fn config() -> RedisConfig {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn databases_map_to_separate_keyspaces() {
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
-        let running = start(kind, config(), Bounds::default()).await;
+        let running = start(kind, config(), NodeLimits::default()).await;
         let mut client = running.client().await;
         let lines = "SET k 0\nSELECT 1\nGET k\nSET k 1\nSET only 1\nGET k\nSELECT 0\nGET k\nGET only\n\
                      RKV.USE orders\nMGET k only\nDBSIZE\nSELECT 2\nRKV.USE none\nSELECT 9\nGET k";
@@ -58,7 +58,7 @@ async fn user_starts_in_home_keyspace() {
         users: [("ann".to_owned(), ann), ("bob".to_owned(), "his".into())].into(),
         ..config()
     };
-    let running = start(BackendKind::Memory, config, Bounds::default()).await;
+    let running = start(BackendKind::Memory, config, NodeLimits::default()).await;
     let mut client = running.client().await;
     let lines = "AUTH ann hers\nSET k 1\nAUTH bob his\nGET k\nSELECT 1\nGET k\nAUTH ann hers\nGET k\nSELECT 0\nGET k";
     let expected = [

@@ -31,7 +31,7 @@ async fn connection_migrates_both_ways_without_losing_requests() {
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
         let runtime = threads();
         let pipelines = runtime.handle().clone();
-        let (config, bounds) = (RedisConfig::default(), Bounds::default());
+        let (config, bounds) = (RedisConfig::default(), NodeLimits::default());
         let running = start_on(vec![pipelines.clone()], kind, config, bounds).await;
         let (mut client, mut other) = (running.client().await, running.client().await);
         for _ in 0..2 {
@@ -64,7 +64,7 @@ async fn pipelining_client_moves_to_least_loaded_runtime() {
     let (kind, config, bounds) = (
         BackendKind::Memory,
         RedisConfig::default(),
-        Bounds::default(),
+        NodeLimits::default(),
     );
     let running = start_on(pipelines.to_vec(), kind, config, bounds).await;
     let (mut one, mut another) = (running.client().await, running.client().await);

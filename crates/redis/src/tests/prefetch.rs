@@ -5,7 +5,7 @@ use super::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prefetched_requests_execute_once_and_in_order() {
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
-        let running = start(kind, RedisConfig::default(), Bounds::default()).await;
+        let running = start(kind, RedisConfig::default(), NodeLimits::default()).await;
         let mut client = running.client().await;
         let (mut lines, mut expected) = (String::new(), Vec::new());
         let mut add = |line: &str, reply: &str| {

@@ -8,7 +8,7 @@ async fn diagnostics_after(lines: &str) -> String {
         users: [("root".to_owned(), "hunter2".into())].into(),
         ..RedisConfig::default()
     };
-    let running = start(BackendKind::Memory, config, Bounds::default()).await;
+    let running = start(BackendKind::Memory, config, NodeLimits::default()).await;
     let (mut client, mut observer) = (running.client().await, running.client().await);
     let setup = "AUTH root hunter2\nCONFIG SET slowlog-log-slower-than 0";
     assert_eq!(client.say(setup).await, ["+OK", "+OK"]);

@@ -6,7 +6,7 @@ use super::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn siblings_are_kept_until_a_context_covers_them() {
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
-        let running = start(kind, RedisConfig::default(), Bounds::default()).await;
+        let running = start(kind, RedisConfig::default(), NodeLimits::default()).await;
         let mut client = running.client().await;
         let lines = "RKV.USE carts\nGET k\nRKV.PUT k a\nRKV.PUT k b\nGET k\nTYPE k\nSTRLEN k\nEXISTS k\nDBSIZE";
         let replies = client.say(lines).await;

@@ -1,23 +1,23 @@
 //! Tests of slow clients.
 
-use super::super::slow_clients::Patience;
+use super::super::slow_clients::ClientTimeouts;
 use super::*;
 
 const SHORT: Duration = Duration::from_millis(300);
 /// A generous timeout, because the host may be busy and only the close matters.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
-async fn impatient(password: Option<&str>) -> (Running, super::super::RedisFigures) {
+async fn impatient(password: Option<&str>) -> (Running, super::super::RedisMetrics) {
     let config = RedisConfig {
         password: password.map(str::to_owned),
-        patience: Patience {
+        patience: ClientTimeouts {
             auth: SHORT,
             slow: SHORT,
         },
         ..RedisConfig::default()
     };
     let figures = config.figures.clone();
-    let running = start(BackendKind::Memory, config, Bounds::default()).await;
+    let running = start(BackendKind::Memory, config, NodeLimits::default()).await;
     (running, figures)
 }
 

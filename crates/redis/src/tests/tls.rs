@@ -19,7 +19,7 @@ async fn secure(dir: &std::path::Path, allows_plaintext: bool, pipelines: Handle
         vec![pipelines],
         BackendKind::Memory,
         config,
-        Bounds::default(),
+        NodeLimits::default(),
     )
     .await
 }

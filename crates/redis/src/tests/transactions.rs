@@ -5,7 +5,7 @@ use super::*;
 const ABORTED: &str = "-EXECABORT Transaction discarded because of previous errors.";
 
 async fn on(kind: BackendKind) -> Running {
-    start(kind, RedisConfig::default(), Bounds::default()).await
+    start(kind, RedisConfig::default(), NodeLimits::default()).await
 }
 
 /// The expected replies are those of redis-server 7.0.15.
@@ -220,7 +220,7 @@ async fn auth_and_hello_work_inside_transaction() {
         password: Some("secret".to_owned()),
         ..RedisConfig::default()
     };
-    let running = start(BackendKind::Memory, config, Bounds::default()).await;
+    let running = start(BackendKind::Memory, config, NodeLimits::default()).await;
     let mut client = running.client().await;
     let no = "-NOAUTH Authentication required.";
     let lines = "MULTI\nEXEC\nAUTH secret\nMULTI\nAUTH wrong\nGET a\nHELLO 3\nGET a\nEXEC\nGET a";

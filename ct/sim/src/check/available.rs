@@ -93,7 +93,7 @@ impl Availability {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::Deed;
+    use crate::commands::CommandOp;
     use crate::commands::testing::{NEVER, assert_caught, history};
 
     fn sample(majority_exists: bool, reaches_majority: bool, is_ready: bool) -> Sample {
@@ -109,7 +109,7 @@ mod tests {
         let mut availability = Availability::default();
         availability.sample(0, sample, 1_000)?;
         availability.disturb(disturbed_ms);
-        availability.failed(0, &history(&[(Deed::Get, 5_000, NEVER, &[])]).all[0])
+        availability.failed(0, &history(&[(CommandOp::Get, 5_000, NEVER, &[])]).all[0])
     }
 
     #[test]

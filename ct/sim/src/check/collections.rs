@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::collections::{Change, Collections, Deed, Fate, Look};
+use crate::collections::{Change, CollectionOp, CollectionOutcome, CollectionRead, Collections};
 use crate::history::FlushRecord;
 
 /// How long a write without a reply may still take effect: the timeouts of its read and its write,
@@ -43,13 +43,13 @@ impl Fields {
 fn judge(
     all: &Collections,
     flushes: &[FlushRecord],
-    (look, ended_ms, saw): (&Look, u64, &BTreeMap<u8, u64>),
+    (look, ended_ms, saw): (&CollectionRead, u64, &BTreeMap<u8, u64>),
     excused: bool,
 ) -> Result<(), String> {
     let of_key = || all.changes.iter().filter(|it| it.key == look.key);
     for (field, number) in saw {
         let written = all.changes.get(*number as usize);
-        let is_it = |it: &&Change| it.key == look.key && it.deed == Deed::Set(*field);
+        let is_it = |it: &&Change| it.key == look.key && it.deed == CollectionOp::Set(*field);
         let Some(written) = written.filter(is_it) else {
             return Err(format!("{look:?}: {number} was never written to {field}"));
         };
@@ -57,18 +57,19 @@ fn judge(
             return Err(format!("{look:?} sees {written:?}, which began later"));
         }
     }
-    let has_fallback = of_key().any(|it| it.fate == Fate::Done { fallback: true });
+    let has_fallback = of_key().any(|it| it.fate == CollectionOutcome::Done { fallback: true });
     if excused || has_fallback {
         return Ok(());
     }
     for (field, number) in saw {
         let written = &all.changes[*number as usize];
         let last_ms = match written.fate {
-            Fate::Unknown => written.began_ms + OPEN_MS,
+            CollectionOutcome::Unknown => written.began_ms + OPEN_MS,
             _ => written.ended_ms,
         };
         let replaces = |it: &&Change| {
-            let is_done = it.fate == Fate::Done { fallback: false } && it.ended_ms < look.began_ms;
+            let is_done = it.fate == CollectionOutcome::Done { fallback: false }
+                && it.ended_ms < look.began_ms;
             is_done && it.began_ms > last_ms && touches(it.deed, *field)
         };
         if let Some(later) = of_key().find(replaces) {
@@ -82,9 +83,9 @@ fn judge(
             return Err(format!("{look:?} sees {written:?} despite {flush:?}"));
         }
     }
-    let done = of_key().filter(|it| matches!(it.fate, Fate::Done { .. }));
+    let done = of_key().filter(|it| matches!(it.fate, CollectionOutcome::Done { .. }));
     for set in done.filter(|it| it.ended_ms < look.began_ms) {
-        let Deed::Set(field) = set.deed else {
+        let CollectionOp::Set(field) = set.deed else {
             continue;
         };
         if saw.contains_key(&field) {
@@ -92,12 +93,12 @@ fn judge(
         }
         // Find a delete that may have taken effect after the HSET began.
         let takes = |it: &&Change| {
-            let may = it.fate != Fate::Nothing && it.began_ms <= ended_ms;
+            let may = it.fate != CollectionOutcome::Nothing && it.began_ms <= ended_ms;
             let open_ms = match it.fate {
-                Fate::Unknown => it.began_ms + OPEN_MS,
+                CollectionOutcome::Unknown => it.began_ms + OPEN_MS,
                 _ => it.ended_ms,
             };
-            let is_killer = !matches!(it.deed, Deed::Set(_)) && touches(it.deed, field);
+            let is_killer = !matches!(it.deed, CollectionOp::Set(_)) && touches(it.deed, field);
             may && is_killer && open_ms >= set.began_ms
         };
         let flushed = |flush: &&FlushRecord| {
@@ -112,10 +113,10 @@ fn judge(
 }
 
 /// Returns whether an operation affects `field`.
-fn touches(deed: Deed, field: u8) -> bool {
+fn touches(deed: CollectionOp, field: u8) -> bool {
     match deed {
-        Deed::Set(of) | Deed::Remove(of) => of == field,
-        Deed::Delete => true,
+        CollectionOp::Set(of) | CollectionOp::Remove(of) => of == field,
+        CollectionOp::Delete => true,
     }
 }
 
@@ -124,12 +125,16 @@ mod tests {
     use super::*;
 
     /// Checks a read at 100 s against writes, each given with its start and end time.
-    fn seen(told: &[(Deed, u64, u64)], saw: &[(u8, u64)]) -> Result<(), String> {
+    fn seen(told: &[(CollectionOp, u64, u64)], saw: &[(u8, u64)]) -> Result<(), String> {
         let mut all = Collections::default();
         for (deed, began_ms, ended_ms) in told {
             let number = all.begins("h", *deed, *began_ms);
             if *ended_ms < u64::MAX {
-                all.ends(number, *ended_ms, Fate::Done { fallback: false });
+                all.ends(
+                    number,
+                    *ended_ms,
+                    CollectionOutcome::Done { fallback: false },
+                );
             }
         }
         let look = all.looks_begin("h", 100_000);
@@ -139,7 +144,7 @@ mod tests {
 
     #[test]
     fn lost_and_resurrected_fields_are_caught() {
-        use Deed::{Delete, Remove, Set};
+        use CollectionOp::{Delete, Remove, Set};
         let one = (Set(1), 1, 2);
         assert!(seen(&[one], &[(1, 0)]).is_ok());
         assert!(seen(&[one], &[]).is_err(), "lost");

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rkv_groups::{Glance, Groups};
+use rkv_groups::{Groups, ReplicaStatus};
 use rkv_messages::groups::GroupMessage;
 use rkv_raft::{CommandId, Content, Entry, GroupId, Message, Position, Proposal, ReplicaId};
 use rkv_ring::NodeName;
@@ -46,7 +46,7 @@ impl Committed {
     }
 
     /// Checks a replica's newly committed entries and its state after a step.
-    pub fn seen(&mut self, groups: &Groups, glance: &Glance) -> Result<(), String> {
+    pub fn seen(&mut self, groups: &Groups, glance: &ReplicaStatus) -> Result<(), String> {
         let (group, id) = (glance.group, &glance.id);
         let log = self.logs.entry(group).or_default();
         let known = self.known.entry((group, id.clone())).or_default();
@@ -67,7 +67,7 @@ impl Committed {
     }
 
     /// Fails if a reopened replica has lost a committed entry that it had acknowledged.
-    pub fn opened(&mut self, glance: &Glance) -> Result<(), String> {
+    pub fn opened(&mut self, glance: &ReplicaStatus) -> Result<(), String> {
         let known = self.known.get(&(glance.group, glance.id.clone()));
         let log = self.logs.get(&glance.group);
         let (Some(known), Some(log)) = (known, log) else {

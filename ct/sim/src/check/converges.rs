@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rkv_messages::message::CopyState;
+use rkv_messages::message::ReplicaState;
 use rkv_ring::{NodeName, Status};
 use rkv_storage::{Space, StoreKey};
 
@@ -48,7 +48,7 @@ pub fn settled(nodes: &[SimNode]) -> Result<(), String> {
         if let Some(copy) = report
             .copies
             .iter()
-            .find(|copy| copy.state != CopyState::Serving)
+            .find(|copy| copy.state != ReplicaState::Serving)
         {
             let (partition, state) = (copy.copy.partition, copy.state);
             return Err(format!("{}: partition {partition} is {state:?}", node.name));

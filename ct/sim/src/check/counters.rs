@@ -2,7 +2,7 @@
 //! convergence its value is at least the sum of the acknowledged increments, and at most that sum
 //! plus the increments with an unknown outcome.
 
-use crate::collections::Fate;
+use crate::collections::CollectionOutcome;
 use crate::history::FlushRecord;
 
 /// How long a delete without a reply may still take effect.
@@ -10,12 +10,12 @@ const OPEN_MS: u64 = 10_000;
 
 /// An operation on a counter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Deed {
+pub struct CounterOp {
     key: u32,
     /// The increment, or `None` for a delete.
     more: Option<u8>,
     began_ms: u64,
-    fate: Fate,
+    fate: CollectionOutcome,
     /// The completion time, or `None` while in flight.
     ended_ms: Option<u64>,
 }
@@ -23,7 +23,7 @@ pub struct Deed {
 /// All client operations on counters.
 #[derive(Debug, Default)]
 pub struct Counts {
-    deeds: Vec<Deed>,
+    deeds: Vec<CounterOp>,
     /// The number of reads in flight.
     pub reads: usize,
     /// The results of the final reads: key, node and value.
@@ -33,18 +33,18 @@ pub struct Counts {
 impl Counts {
     /// Records the start of an increment, or of a delete if `more` is `None`. Returns its index.
     pub fn begins(&mut self, key: u32, more: Option<u8>, began_ms: u64) -> usize {
-        self.deeds.push(Deed {
+        self.deeds.push(CounterOp {
             key,
             more,
             began_ms,
-            fate: Fate::Unknown,
+            fate: CollectionOutcome::Unknown,
             ended_ms: None,
         });
         self.deeds.len() - 1
     }
 
     /// Records the outcome of an operation.
-    pub fn ends(&mut self, number: usize, now_ms: u64, fate: Fate) {
+    pub fn ends(&mut self, number: usize, now_ms: u64, fate: CollectionOutcome) {
         let deed = &mut self.deeds[number];
         (deed.fate, deed.ended_ms) = (fate, Some(now_ms));
     }
@@ -53,23 +53,25 @@ impl Counts {
     fn bounds(&self, key: u32, flushes: &[FlushRecord]) -> (i64, i64) {
         let deeds = || self.deeds.iter().filter(move |deed| deed.key == key);
         // The time after which a new increment is certainly not removed by this delete.
-        let open_ms = |deed: &Deed| match deed.fate {
-            Fate::Nothing => 0,
-            Fate::Done { fallback: false } => deed.ended_ms.unwrap_or(u64::MAX),
+        let open_ms = |deed: &CounterOp| match deed.fate {
+            CollectionOutcome::Nothing => 0,
+            CollectionOutcome::Done { fallback: false } => deed.ended_ms.unwrap_or(u64::MAX),
             // A node that increments later may miss this delete.
-            Fate::Done { fallback: true } => u64::MAX,
-            Fate::Unknown => deed.began_ms + OPEN_MS,
+            CollectionOutcome::Done { fallback: true } => u64::MAX,
+            CollectionOutcome::Unknown => deed.began_ms + OPEN_MS,
         };
         let deleted = deeds().filter(|deed| deed.more.is_none()).map(open_ms);
         let flushed = flushes.iter();
         let flushed = flushed.map(|flush| flush.acknowledged.map_or(u64::MAX, |(at, _)| at));
         let safe_ms = deleted.chain(flushed).max().unwrap_or(0);
-        let sum = |is_counted: &dyn Fn(&Deed) -> bool| {
+        let sum = |is_counted: &dyn Fn(&CounterOp) -> bool| {
             let counted = deeds().filter(|deed| is_counted(deed));
             counted.filter_map(|deed| deed.more).map(i64::from).sum()
         };
-        let least = sum(&|deed| matches!(deed.fate, Fate::Done { .. }) && deed.began_ms > safe_ms);
-        (least, sum(&|deed| deed.fate != Fate::Nothing))
+        let least = sum(&|deed| {
+            matches!(deed.fate, CollectionOutcome::Done { .. }) && deed.began_ms > safe_ms
+        });
+        (least, sum(&|deed| deed.fate != CollectionOutcome::Nothing))
     }
 
     /// Checks the final reads. Lost increments are allowed if `excused` is set, because the run
@@ -93,8 +95,8 @@ mod tests {
 
     #[test]
     fn lost_and_duplicated_increments_are_caught() {
-        let done = Fate::Done { fallback: false };
-        let judged = |deeds: &[(Option<u8>, Fate)], number| {
+        let done = CollectionOutcome::Done { fallback: false };
+        let judged = |deeds: &[(Option<u8>, CollectionOutcome)], number| {
             let mut counts = Counts::default();
             for (at, (more, fate)) in (1..).zip(deeds) {
                 let deed = counts.begins(1, *more, at * 10);
@@ -105,8 +107,8 @@ mod tests {
         };
         let counted = [
             (Some(2), done),
-            (Some(3), Fate::Unknown),
-            (Some(4), Fate::Nothing),
+            (Some(3), CollectionOutcome::Unknown),
+            (Some(4), CollectionOutcome::Nothing),
         ];
         assert_eq!(
             [1, 2, 5, 6].map(|number| judged(&counted, number)),

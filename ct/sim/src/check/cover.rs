@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rkv_messages::message::{CopyId, ServiceId};
+use rkv_messages::message::{ServiceId, VnodeId};
 use rkv_quorum::Version;
 use rkv_ring::{Partition, PartitionCount};
 use rkv_storage::{Space, StoreKey};
@@ -41,7 +41,7 @@ impl Cover {
                 self.whole.retain(|(of, _), _| *of != at);
             }
             for partition in view.ring().partitions.partitions() {
-                let copy = CopyId {
+                let copy = VnodeId {
                     service: ServiceId(1),
                     partition,
                 };

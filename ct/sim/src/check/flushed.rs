@@ -4,17 +4,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rkv_messages::message::{CopyId, ServiceId};
+use rkv_messages::message::{ServiceId, VnodeId};
 use rkv_quorum::Version;
-use rkv_quorum::clock::Stamp;
+use rkv_quorum::clock::Timestamp;
 use rkv_ring::keyspace::DROPPED;
 use rkv_ring::{DEFAULT_KEYSPACE, NodeName, Ring, Status};
 use rkv_storage::StoreKey;
 use rkv_vnode::View;
 
-use crate::check::held::keyspace_of;
+use crate::check::no_lost_writes::keyspace_of;
 use crate::check::versions;
-use crate::history::{Got, History, Put};
+use crate::history::{GetResult, History, Put};
 use crate::node::SimNode;
 
 /// The interval between scans of all replicas, which are expensive.
@@ -73,7 +73,7 @@ impl Flushed {
     }
 
     /// Returns whether a flush has deleted, or will delete, a write of `key` at `stamp`.
-    pub fn may_be_dead(&self, key: &str, stamp: Stamp) -> bool {
+    pub fn may_be_dead(&self, key: &str, stamp: Timestamp) -> bool {
         let keyspace = keyspace_of(key);
         if keyspace != DEFAULT_KEYSPACE {
             return self.dropped.contains(&keyspace);
@@ -123,7 +123,7 @@ impl Flushed {
             };
             let view = running.engine.view();
             for partition in view.ring().partitions.partitions() {
-                let copy = CopyId {
+                let copy = VnodeId {
                     service: ServiceId(1),
                     partition,
                 };
@@ -177,7 +177,7 @@ impl Flushed {
                 continue;
             }
             self.gets.note(number);
-            if let Got::Version(Some(read)) = got {
+            if let GetResult::Version(Some(read)) = got {
                 get_keeps(&flushes, &get.key, get.began_ms, *read)?;
             }
         }
@@ -212,7 +212,7 @@ fn put_keeps(
     flushes: &[(u64, u64, u64)],
     key: &str,
     (began_ms, ended_ms): (u64, u64),
-    stamp: Stamp,
+    stamp: Timestamp,
 ) -> Result<(), String> {
     if brought_by(key).is_some() || keyspace_of(key) != DEFAULT_KEYSPACE {
         return Ok(());
@@ -238,7 +238,7 @@ fn get_keeps(
     flushes: &[(u64, u64, u64)],
     key: &str,
     began_ms: u64,
-    read: Stamp,
+    read: Timestamp,
 ) -> Result<(), String> {
     if keyspace_of(key) != DEFAULT_KEYSPACE {
         return Ok(());

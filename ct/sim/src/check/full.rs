@@ -1,11 +1,11 @@
 //! Invariant 24: full stores reject the commands that add data with `-OOM`, and no others.
 //!
-//! `linear` checks that a rejected command has no effect. `available` checks that all other
-//! commands are still served, because a full store does not count as a disturbance there.
+//! `linearizability` checks that a rejected command has no effect. `available` checks that all
+//! other commands are still served, because a full store does not count as a disturbance there.
 
 use std::collections::BTreeMap;
 
-use crate::commands::{Command, Deed, Pop};
+use crate::commands::{Command, CommandOp, Pop};
 
 /// The time allowed for the groups to learn that a store has filled up, or has space again.
 /// They announce it at once and repeat that every second.
@@ -34,7 +34,7 @@ impl FullStores {
     /// `disturbed_ms`.
     pub fn rejected(&self, command: &Command, disturbed_ms: u64) -> Result<(), String> {
         // Redis rejects BLMOVE too, although it only moves an element.
-        let is_move = matches!(command.deed, Deed::Dequeue { pop, .. } if pop == Pop::Blmove);
+        let is_move = matches!(command.deed, CommandOp::Dequeue { pop, .. } if pop == Pop::Blmove);
         let was_full =
             |freed_ms| command.began_ms <= disturbed_ms.max(freed_ms) + NOTICED_WITHIN_MS;
         if !adds_data(command.deed) && !is_move {
@@ -57,8 +57,8 @@ impl FullStores {
     }
 }
 
-fn adds_data(deed: Deed) -> bool {
-    use Deed::{Acquire, Append, Create, Enqueue, Increment, Push, Set};
+fn adds_data(deed: CommandOp) -> bool {
+    use CommandOp::{Acquire, Append, Create, Enqueue, Increment, Push, Set};
     matches!(
         deed,
         Increment | Push(_) | Set(_) | Enqueue(_) | Append(_) | Acquire { .. } | Create
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
     use crate::commands::testing::{assert_caught, blpop, history};
 
-    fn command(deed: Deed) -> Command {
+    fn command(deed: CommandOp) -> Command {
         history(&[(deed, 5_000, 5_010, &[])]).all.remove(0)
     }
 
@@ -78,13 +78,13 @@ mod tests {
     fn unjustified_rejection_is_caught() {
         let mut stores = FullStores::default();
         stores.set(0, true, 1_000);
-        assert_eq!(stores.rejected(&command(Deed::Set(1)), 0), Ok(()));
-        for deed in [Deed::Get, Deed::Delete, blpop(0)] {
+        assert_eq!(stores.rejected(&command(CommandOp::Set(1)), 0), Ok(()));
+        for deed in [CommandOp::Get, CommandOp::Delete, blpop(0)] {
             assert_caught(stores.rejected(&command(deed), 0), "adds no data");
         }
         stores.set(0, false, 2_000);
         assert_caught(
-            stores.rejected(&command(Deed::Set(1)), 0),
+            stores.rejected(&command(CommandOp::Set(1)), 0),
             "no store is full",
         );
     }
@@ -93,9 +93,12 @@ mod tests {
     fn write_accepted_by_full_stores_is_caught() {
         let mut stores = FullStores::default();
         stores.set(0, true, 1_000);
-        assert_eq!(stores.succeeded(&command(Deed::Set(1)), 2), Ok(()));
+        assert_eq!(stores.succeeded(&command(CommandOp::Set(1)), 2), Ok(()));
         stores.set(1, true, 1_000);
-        assert_eq!(stores.succeeded(&command(Deed::Delete), 2), Ok(()));
-        assert_caught(stores.succeeded(&command(Deed::Set(1)), 2), "all stores");
+        assert_eq!(stores.succeeded(&command(CommandOp::Delete), 2), Ok(()));
+        assert_caught(
+            stores.succeeded(&command(CommandOp::Set(1)), 2),
+            "all stores",
+        );
     }
 }

@@ -3,23 +3,23 @@
 //! | file | invariant |
 //! |---|---|
 //! | [`one_ring`] | 1: one ring is chosen per epoch, and its parent is the previous one |
-//! | [`one_answerer`] | 2: once a new owner has served a request, the old one serves none |
-//! | [`held`] | 3: an acknowledged write is in some replica, hint or handoff source |
+//! | [`single_owner`] | 2: once a new owner has served a request, the old one serves none |
+//! | [`no_lost_writes`] | 3: an acknowledged write is in some replica, hint or handoff source |
 //! | [`cover`] | 4: the entries of a dropped replica are synced at an owner |
-//! | [`quorum_meets`] | 5: a get sees every put acknowledged before it began |
+//! | [`quorum_intersection`] | 5: a get sees every put acknowledged before it began |
 //! | [`votes`] | 6: only valid replicas vote; a write reported as not applied is on no disk |
 //! | [`order`] | 7: a later put has a higher timestamp |
 //! | [`reaped`] | 8: a tombstone is reaped only when no older value can return |
-//! | [`deadlines`] | 9: an EXPIRE never undoes a SET, and an expired value never returns |
+//! | [`expiry`] | 9: an EXPIRE never undoes a SET, and an expired value never returns |
 //! | [`flushed`] | 9: a flush deletes all earlier writes and no later ones |
 //! | [`converges`] | 10: all replicas become equal and all transfers complete |
-//! | [`answered`] | 11: a get succeeds while R owners are healthy |
-//! | [`tried`] | 12: a fallback replaces only an owner that is suspected or has failed |
+//! | [`read_latency`] | 11: a get succeeds while R owners are healthy |
+//! | [`fallbacks`] | 12: a fallback replaces only an owner that is suspected or has failed |
 //! | [`clocks`] | 13: keys expire by true time, even at a node with a wrong clock |
-//! | [`linear`] | 14: the strong keyspace is linearizable |
+//! | [`linearizability`] | 14: the strong keyspace is linearizable |
 //! | [`one_leader`] | 15: a group has one leader per term, and no replica forgets its vote |
 //! | [`committed`] | 16: committed entries never change, and replicas apply them identically |
-//! | [`housed`] | 17: each group converges on the nodes that the ring specifies |
+//! | [`placement`] | 17: each group converges on the nodes that the ring specifies |
 //! | [`collections`] | 18: a hash returns the written fields, and none survives a delete |
 //! | [`counters`] | 19: no increment is lost or applied twice |
 //! | [`siblings`] | 20: a sibling is replaced only by a write that has seen it |
@@ -32,18 +32,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_groups::{Glance, Groups};
+use rkv_groups::{Groups, ReplicaStatus};
 use rkv_messages::groups::GroupMessage;
 use rkv_messages::message::Message;
-use rkv_quorum::clock::Stamp;
-use rkv_ring::cluster::{Facts, Stored};
+use rkv_quorum::clock::Timestamp;
+use rkv_ring::cluster::{GossipState, Stored};
 use rkv_ring::{NodeName, Ring};
 
 use crate::disk::Crash;
 use crate::history::History;
 use crate::node::SimNode;
 
-pub mod answered;
 pub mod available;
 pub mod clocks;
 pub mod collections;
@@ -51,21 +50,22 @@ pub mod committed;
 pub mod converges;
 pub mod counters;
 pub mod cover;
-pub mod deadlines;
+pub mod expiry;
+pub mod fallbacks;
 pub mod flushed;
 pub mod full;
-pub mod held;
-pub mod housed;
-pub mod linear;
-pub mod one_answerer;
+pub mod linearizability;
+pub mod no_lost_writes;
 pub mod one_leader;
 pub mod one_ring;
 pub mod order;
-pub mod quorum_meets;
+pub mod placement;
+pub mod quorum_intersection;
+pub mod read_latency;
 pub mod reaped;
 pub mod scans;
 pub mod siblings;
-pub mod tried;
+pub mod single_owner;
 pub mod unblocked;
 pub mod votes;
 
@@ -73,17 +73,17 @@ pub mod votes;
 #[derive(Default)]
 pub struct Observer {
     one_ring: one_ring::OneRing,
-    one_answerer: one_answerer::OneAnswerer,
-    held: held::Held,
+    one_answerer: single_owner::SingleOwner,
+    held: no_lost_writes::NoLostWrites,
     cover: cover::Cover,
-    quorum_meets: quorum_meets::QuorumMeets,
+    quorum_meets: quorum_intersection::QuorumIntersection,
     votes: votes::Votes,
     order: order::Order,
     reaped: reaped::Reaped,
-    deadlines: deadlines::Deadlines,
+    deadlines: expiry::ExpiryCheck,
     flushed: flushed::Flushed,
-    answered: answered::Answered,
-    tried: tried::Tried,
+    answered: read_latency::ReadLatency,
+    tried: fallbacks::Fallbacks,
     clocks: clocks::Clocks,
     one_leader: one_leader::OneLeader,
     committed: committed::Committed,
@@ -145,7 +145,7 @@ impl Observer {
         &mut self,
         nodes: &[SimNode],
         (from, to): (usize, usize),
-        speaks_as: Option<Facts>,
+        speaks_as: Option<GossipState>,
         message: &Message,
     ) {
         self.tried.message(nodes, from, to, message);
@@ -199,7 +199,7 @@ impl Observer {
     }
 
     /// Checks the Raft replicas that a node has reopened.
-    pub fn groups_opened(&mut self, replicas: &[Glance]) {
+    pub fn groups_opened(&mut self, replicas: &[ReplicaStatus]) {
         for glance in replicas {
             let kept = self.one_leader.opened(glance);
             self.keep("15 one leader", kept.err());
@@ -300,7 +300,7 @@ impl Observer {
         // Each request is checked once, in the step in which it completes.
         let has_ended = std::mem::replace(&mut self.ended, history.ended) != history.ended;
         if has_ended && !self.is_excused() {
-            let excused = |key: &str, stamp, read: Option<Stamp>| {
+            let excused = |key: &str, stamp, read: Option<Timestamp>| {
                 self.held.excuses(key)
                     || self.flushed.may_be_dead(key, stamp)
                     || (read.is_none()
@@ -338,7 +338,7 @@ impl Observer {
         flushed::swept(nodes)?;
         if !self.is_excused() {
             let gone = (&self.flushed, &self.reaped);
-            let held = held::everywhere(nodes, &self.held.newest_kept(history, gone));
+            let held = no_lost_writes::everywhere(nodes, &self.held.newest_kept(history, gone));
             self.keep("3 held", held.err());
             let (held, flushed) = (&self.held, &self.flushed);
             let reaped = &self.reaped;
@@ -368,7 +368,7 @@ impl Observer {
         }
         let newest = self.held.newest(history, &self.flushed);
         let may_be_gone = |key: &str, stamp| self.reaped.may_be_gone(key, stamp);
-        let read = quorum_meets::read_back(history, from, &newest, may_be_gone);
+        let read = quorum_intersection::read_back(history, from, &newest, may_be_gone);
         let read = read.map_err(|why| format!("5 quorum meets: {why}"))?;
         if read && last {
             let ended = self.deadlines.second_read(nodes, history, from);

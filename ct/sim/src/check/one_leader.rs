@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use rkv_groups::Glance;
-use rkv_messages::groups::{GroupMessage, Letter};
+use rkv_groups::ReplicaStatus;
+use rkv_messages::groups::{GroupMessage, RaftEnvelope};
 use rkv_raft::{GroupId, Message, ReplicaId};
 use rkv_ring::NodeName;
 
@@ -19,7 +19,7 @@ pub struct OneLeader {
 
 impl OneLeader {
     /// Checks a replica after a step. Fails if it is the second leader of its term.
-    pub fn seen(&mut self, glance: &Glance) -> Result<(), String> {
+    pub fn seen(&mut self, glance: &ReplicaStatus) -> Result<(), String> {
         if !glance.status.is_leader {
             return Ok(());
         }
@@ -33,7 +33,7 @@ impl OneLeader {
     }
 
     /// Fails if a reopened replica has a lower term than one that it has sent.
-    pub fn opened(&self, glance: &Glance) -> Result<(), String> {
+    pub fn opened(&self, glance: &ReplicaStatus) -> Result<(), String> {
         let said = self.terms.get(&(glance.group, glance.id.clone()));
         let (id, term) = (&glance.id, glance.status.term);
         match said.filter(|said| **said > term) {
@@ -52,7 +52,7 @@ impl OneLeader {
         }
     }
 
-    fn says(&mut self, letter: &Letter) -> Result<(), String> {
+    fn says(&mut self, letter: &RaftEnvelope) -> Result<(), String> {
         let (group, from) = (letter.group, &letter.from);
         let term = match &letter.message {
             Message::Vote { term, .. }

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use rkv_quorum::clock::Stamp;
+use rkv_quorum::clock::Timestamp;
 
 use crate::history::{History, Put};
 
 /// Tracks the timestamps of acknowledged puts.
 #[derive(Default)]
 pub struct Order {
-    seen: BTreeMap<Stamp, u64>,
+    seen: BTreeMap<Timestamp, u64>,
     checked: BTreeMap<u64, ()>,
     open: u64,
 }

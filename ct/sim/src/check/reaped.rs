@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::message::{CopyId, ServiceId};
+use rkv_messages::message::{ServiceId, VnodeId};
 use rkv_quorum::Version;
-use rkv_quorum::clock::Stamp;
+use rkv_quorum::clock::Timestamp;
 use rkv_quorum::object::Kind;
 use rkv_ring::{NodeName, Slot};
 use rkv_storage::{Space, StoreKey};
@@ -16,7 +16,7 @@ use rkv_vnode::{Host, Phase};
 
 use crate::check::eventual;
 use crate::check::flushed::Flushed;
-use crate::check::held::store_key;
+use crate::check::no_lost_writes::store_key;
 use crate::node::SimNode;
 
 /// The tombstones and expired-value markers on a disk.
@@ -29,7 +29,7 @@ pub struct Reaped {
     /// The boot count and the tombstones of each node at the last scan.
     tombstones: BTreeMap<NodeName, (u64, Tombstones)>,
     /// The highest reaped timestamp of each key.
-    dropped: BTreeMap<Bytes, Stamp>,
+    dropped: BTreeMap<Bytes, Timestamp>,
     count: u64,
 }
 
@@ -67,14 +67,14 @@ impl Reaped {
     }
 
     /// Returns whether a tombstone of `key` at `stamp` may have been reaped.
-    pub fn may_be_gone(&self, key: &str, stamp: Stamp) -> bool {
+    pub fn may_be_gone(&self, key: &str, stamp: Timestamp) -> bool {
         let dropped = self.dropped.get(&store_key(key));
         dropped.is_some_and(|dropped| stamp <= *dropped)
     }
 
     /// Returns whether a tombstone of `key` at or above `stamp` is being reaped: a node no longer
     /// exposes it, but it is still on disk.
-    pub fn is_going(&self, nodes: &[SimNode], key: &str, stamp: Stamp) -> bool {
+    pub fn is_going(&self, nodes: &[SimNode], key: &str, stamp: Timestamp) -> bool {
         let key = store_key(key);
         nodes.iter().any(|node| {
             let of_key = tombstones(node).remove(&key);
@@ -167,10 +167,10 @@ fn tombstones(node: &SimNode) -> Tombstones {
 }
 
 /// Returns the replica of `key` in the node's ring, and its vnode host.
-fn copy_of(node: &SimNode, key: &Bytes) -> Option<(CopyId, Arc<Host>)> {
+fn copy_of(node: &SimNode, key: &Bytes) -> Option<(VnodeId, Arc<Host>)> {
     let engine = &node.running.as_ref()?.engine;
     let slot = Slot(StoreKey::slot_of(key)?);
-    let copy = CopyId {
+    let copy = VnodeId {
         service: ServiceId(1),
         partition: engine.view().ring().partition_of(slot),
     };

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use rkv_quorum::clock::Stamp;
+use rkv_quorum::clock::Timestamp;
 
-use crate::commands::{Command, Commands, Deed, ITEM_PREFIX};
+use crate::commands::{Command, CommandOp, Commands, ITEM_PREFIX};
 use crate::history::{History, Put};
 
 /// A scan in progress.
@@ -42,10 +42,13 @@ impl Scan {
 /// Checks a scan of the strong keyspace that has just completed.
 pub fn strong(scan: &Scan, commands: &Commands) -> Result<(), String> {
     let is_earlier = |it: &&Command| it.reply().is_some() && it.ended < scan.began;
-    let creates = commands.all.iter().filter(|it| it.deed == Deed::Create);
+    let creates = commands
+        .all
+        .iter()
+        .filter(|it| it.deed == CommandOp::Create);
     let missing = creates.filter(|it| !scan.keys.contains(&it.key));
     for create in missing.filter(is_earlier) {
-        let may_follow = |it: &Command| it.deed == Deed::Delete && it.ended > create.began;
+        let may_follow = |it: &Command| it.deed == CommandOp::Delete && it.ended > create.began;
         if !commands.of(&create.key).any(may_follow) {
             return Err(format!("a scan of the strong keyspace misses {create:?}"));
         }
@@ -58,7 +61,7 @@ pub fn strong(scan: &Scan, commands: &Commands) -> Result<(), String> {
 pub fn quorum(
     scan: &Scan,
     history: &History,
-    may_be_lost: impl Fn(&str, Stamp) -> bool,
+    may_be_lost: impl Fn(&str, Timestamp) -> bool,
 ) -> Result<(), String> {
     let items = history.puts.iter();
     let items = items.filter(|put| put.key.starts_with(ITEM_PREFIX));
@@ -95,14 +98,14 @@ mod tests {
     #[test]
     fn strong_scan_that_misses_a_key_is_caught() {
         let (deleted, created) = (
-            (Deed::Delete, 1, 2, &[0][..]),
-            (Deed::Create, 3, 6, &[][..]),
+            (CommandOp::Delete, 1, 2, &[0][..]),
+            (CommandOp::Create, 3, 6, &[][..]),
         );
         let commands = history(&[deleted, created]);
         assert_eq!(strong(&scan(7, &["key"]), &commands), Ok(()));
         assert_eq!(strong(&scan(5, &[]), &commands), Ok(()));
         assert_caught(strong(&scan(7, &[]), &commands), "misses");
-        let commands = history(&[(Deed::Delete, 1, NEVER, &[]), created]);
+        let commands = history(&[(CommandOp::Delete, 1, NEVER, &[]), created]);
         assert_eq!(strong(&scan(7, &[]), &commands), Ok(()));
     }
 

@@ -1,7 +1,7 @@
 //! Invariant 20: in a keyspace with siblings, an acknowledged value is lost only if a client that
 //! had read it overwrote it.
 
-use crate::collections::Fate;
+use crate::collections::CollectionOutcome;
 
 /// One write. Its value is its index.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -9,12 +9,12 @@ struct Put {
     key: u32,
     /// The values that it replaces, known once its read has completed.
     over: Vec<usize>,
-    fate: Fate,
+    fate: CollectionOutcome,
 }
 
 /// All client operations on siblings.
 #[derive(Debug, Default)]
-pub struct Carts {
+pub struct SiblingHistory {
     puts: Vec<Put>,
     /// The number of reads in flight.
     pub reads: usize,
@@ -22,13 +22,13 @@ pub struct Carts {
     pub read: Vec<(u32, String, Vec<usize>)>,
 }
 
-impl Carts {
+impl SiblingHistory {
     /// Records the start of a write and returns its index.
     pub fn begins(&mut self, key: u32) -> usize {
         self.puts.push(Put {
             key,
             over: Vec::new(),
-            fate: Fate::Unknown,
+            fate: CollectionOutcome::Unknown,
         });
         self.puts.len() - 1
     }
@@ -39,7 +39,7 @@ impl Carts {
     }
 
     /// Records the outcome of a write.
-    pub fn ends(&mut self, number: usize, fate: Fate) {
+    pub fn ends(&mut self, number: usize, fate: CollectionOutcome) {
         self.puts[number].fate = fate;
     }
 
@@ -60,9 +60,11 @@ impl Carts {
             };
             let is_replaced = |number: usize| {
                 let mut all = of_key();
-                all.any(|(_, it)| it.fate != Fate::Nothing && it.over.contains(&number))
+                all.any(|(_, it)| {
+                    it.fate != CollectionOutcome::Nothing && it.over.contains(&number)
+                })
             };
-            let done = of_key().filter(|(_, it)| matches!(it.fate, Fate::Done { .. }));
+            let done = of_key().filter(|(_, it)| matches!(it.fate, CollectionOutcome::Done { .. }));
             let mut lost = done.filter(|(number, _)| !values.contains(number));
             if let Some((number, _)) = lost.find(|(number, _)| !is_replaced(*number))
                 && !excused
@@ -80,9 +82,9 @@ mod tests {
 
     #[test]
     fn sibling_lost_without_being_read_is_caught() {
-        let done = Fate::Done { fallback: false };
-        let judged = |fates: [Fate; 3], values: &[usize]| {
-            let mut carts = Carts::default();
+        let done = CollectionOutcome::Done { fallback: false };
+        let judged = |fates: [CollectionOutcome; 3], values: &[usize]| {
+            let mut carts = SiblingHistory::default();
             for fate in fates {
                 let number = carts.begins(1);
                 carts.ends(number, fate);
@@ -92,7 +94,10 @@ mod tests {
             carts.judge(false).is_ok()
         };
         assert!(judged([done; 3], &[1, 2]) && !judged([done; 3], &[2]));
-        assert!(judged([done, Fate::Unknown, done], &[2]));
-        assert!(!judged([done, done, Fate::Nothing], &[1]) && !judged([done; 3], &[1, 2, 3]));
+        assert!(judged([done, CollectionOutcome::Unknown, done], &[2]));
+        assert!(
+            !judged([done, done, CollectionOutcome::Nothing], &[1])
+                && !judged([done; 3], &[1, 2, 3])
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Invariant 23: a request does not stay blocked while its key has an element for it and its node
 //! reaches a majority.
 
-use crate::commands::{Command, Commands, Deed, Fate};
+use crate::commands::{Command, CommandOp, CommandOutcome, Commands};
 
 /// The time allowed for failure detection, an election and the coordinator's next retry.
 const UNBLOCKED_WITHIN_MS: u64 = 5_000;
@@ -27,17 +27,20 @@ pub fn has_element(commands: &Commands, blocked: &Command, by_ms: u64) -> bool {
     };
     let mut acknowledged = others().filter(|it| it.reply().is_some() && it.ended_ms <= by_ms);
     match blocked.deed {
-        Deed::Dequeue { .. } => {
-            let pushes = acknowledged.filter(|it| matches!(it.deed, Deed::Enqueue(_)));
-            let pops = others().filter(|it| matches!(it.deed, Deed::Dequeue { .. }));
-            pushes.count() > pops.filter(|it| it.fate != Fate::Done(vec![])).count()
+        CommandOp::Dequeue { .. } => {
+            let pushes = acknowledged.filter(|it| matches!(it.deed, CommandOp::Enqueue(_)));
+            let pops = others().filter(|it| matches!(it.deed, CommandOp::Dequeue { .. }));
+            pushes.count()
+                > pops
+                    .filter(|it| it.fate != CommandOutcome::Done(vec![]))
+                    .count()
         }
-        Deed::Follow { after, .. } => acknowledged.any(|it| {
+        CommandOp::Follow { after, .. } => acknowledged.any(|it| {
             let is_newer = match after {
                 Some(after) => it.reply().and_then(<[u64]>::first) > Some(&after),
                 None => blocked.resolved_by.is_some_and(|by| it.began > by),
             };
-            matches!(it.deed, Deed::Append(_)) && is_newer
+            matches!(it.deed, CommandOp::Append(_)) && is_newer
         }),
         _ => false,
     }
@@ -59,7 +62,7 @@ mod tests {
     #[test]
     fn pop_that_stays_blocked_beside_an_element_is_caught() {
         let blocked = (blpop(0), 1, NEVER, &[][..]);
-        let push = |at_ms| (Deed::Enqueue(7), at_ms, at_ms + 10, &[1][..]);
+        let push = |at_ms| (CommandOp::Enqueue(7), at_ms, at_ms + 10, &[1][..]);
         assert_caught(judge(&[blocked, push(1_000)], 0), "stays blocked");
         assert_eq!(judge(&[blocked], 0), Ok(()));
         assert_eq!(judge(&[blocked, push(8_000)], 0), Ok(()));
@@ -72,8 +75,8 @@ mod tests {
     fn xread_that_stays_blocked_beside_a_newer_entry_is_caught() {
         let blocked = |after, at_ms| {
             let timeout_ms = 0;
-            let read = (Deed::Follow { after, timeout_ms }, 1, NEVER, &[][..]);
-            judge(&[read, (Deed::Append(7), at_ms, at_ms + 10, &[1])], 0)
+            let read = (CommandOp::Follow { after, timeout_ms }, 1, NEVER, &[][..]);
+            judge(&[read, (CommandOp::Append(7), at_ms, at_ms + 10, &[1])], 0)
         };
         assert_caught(blocked(Some(0), 100), "stays blocked");
         assert_eq!(blocked(Some(1), 100), Ok(()));

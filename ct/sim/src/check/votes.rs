@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rkv_messages::message::{Answer, CopyId, Message, RequestId, Role, ServiceId};
-use rkv_ring::cluster::Facts;
+use rkv_messages::message::{Answer, Message, RequestId, Role, ServiceId, VnodeId};
+use rkv_ring::cluster::GossipState;
 use rkv_ring::{Incarnation, boot};
 use rkv_vnode::Phase;
 
-use crate::history::{Got, History, Put};
+use crate::history::{GetResult, History, Put};
 use crate::node::SimNode;
 
 /// Tracks requests to check which replicas vote on them.
@@ -18,7 +18,7 @@ pub struct Votes {
     gets_ended: u64,
     /// The sender's last incarnation and boot ID, by sender, receiver and the receiver's boot.
     heard: BTreeMap<(usize, usize, u64), (Incarnation, u64)>,
-    asked: BTreeMap<(usize, usize, RequestId), CopyId>,
+    asked: BTreeMap<(usize, usize, RequestId), VnodeId>,
     /// The requests of which an earlier duplicate reached a valid replica, whose reply may still
     /// arrive at any time.
     answerable: BTreeSet<(usize, usize, RequestId)>,
@@ -27,7 +27,13 @@ pub struct Votes {
 impl Votes {
     /// Records the sender's boot `speaks_as`. Returns whether `to`, in its current boot, has
     /// already received a message from a later boot of `from`.
-    fn is_outdated(&mut self, nodes: &[SimNode], from: usize, to: usize, speaks_as: Facts) -> bool {
+    fn is_outdated(
+        &mut self,
+        nodes: &[SimNode],
+        from: usize,
+        to: usize,
+        speaks_as: GossipState,
+    ) -> bool {
         let heard = self.heard.entry((from, to, nodes[to].boot));
         let start = (speaks_as.incarnation, speaks_as.boot);
         let (life, seen) = *heard.or_insert(start);
@@ -50,7 +56,7 @@ impl Votes {
         }
         let mut gets = history.gets.iter().enumerate();
         let too_few = gets.find_map(|(number, get)| match get.end {
-            Some((_, Got::TooFew(votes))) => Some((number, &get.key, votes)),
+            Some((_, GetResult::TooFew(votes))) => Some((number, &get.key, votes)),
             _ => None,
         });
         match too_few {
@@ -67,7 +73,7 @@ impl Votes {
         nodes: &[SimNode],
         from: usize,
         to: usize,
-        speaks_as: Option<Facts>,
+        speaks_as: Option<GossipState>,
         message: &Message,
     ) -> Result<(), String> {
         let speaks_as = speaks_as.filter(|_| nodes[to].running.is_some());
@@ -88,7 +94,7 @@ impl Votes {
                     return Ok(());
                 }
                 let partition = running.engine.view().ring().partition_of(*slot);
-                let copy = CopyId {
+                let copy = VnodeId {
                     service: ServiceId(1),
                     partition,
                 };

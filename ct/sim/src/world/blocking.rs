@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use rand::RngExt;
-use rkv_groups::{AskId, Event};
+use rkv_groups::{Event, RequestId};
 
 use super::World;
-use crate::commands::{Deed, Fate, Pop};
+use crate::commands::{CommandOp, CommandOutcome, Pop};
 
 /// The timeouts of blocking commands; 0 blocks indefinitely.
 const TIMEOUTS_MS: [u64; 6] = [50, 300, 1_000, 2_000, 6_000, 0];
@@ -46,33 +46,33 @@ impl World {
         let feed = format!("feed{}", self.rng.random_range(0..FEEDS));
         let lease = format!("lease{}", self.rng.random_range(0..2));
         let (key, deed) = match self.rng.random_range(0..32) {
-            0..3 => ("queue".to_owned(), Deed::Enqueue(number)),
+            0..3 => ("queue".to_owned(), CommandOp::Enqueue(number)),
             3..7 => {
                 let pop = [Pop::Lpop, Pop::Blpop, Pop::Blmpop, Pop::Blmove];
                 let pop = pop[self.rng.random_range(0..pop.len())];
-                ("queue".to_owned(), Deed::Dequeue { pop, timeout_ms })
+                ("queue".to_owned(), CommandOp::Dequeue { pop, timeout_ms })
             }
             7..11 => {
                 let worker = self.rng.random_range(0..self.nodes.len());
-                (self.workers.queue(worker), Deed::Enqueue(number))
+                (self.workers.queue(worker), CommandOp::Enqueue(number))
             }
-            11 | 12 => ("stream".to_owned(), Deed::Append(number)),
+            11 | 12 => ("stream".to_owned(), CommandOp::Append(number)),
             13 | 14 => {
                 let after = Some(self.last_position("stream"));
                 let after = after.filter(|_| self.rng.random_range(0..3) > 0);
-                ("stream".to_owned(), Deed::Follow { after, timeout_ms })
+                ("stream".to_owned(), CommandOp::Follow { after, timeout_ms })
             }
-            15 | 16 => (feed, Deed::Append(number)),
+            15 | 16 => (feed, CommandOp::Append(number)),
             17 | 18 => {
                 let (after, timeout_ms) = (None, timeout_ms * 4);
-                (feed, Deed::Follow { after, timeout_ms })
+                (feed, CommandOp::Follow { after, timeout_ms })
             }
             19..25 => {
                 let ttl_ms = TTLS_MS[self.rng.random_range(0..TTLS_MS.len())];
                 let holder = number;
-                (lease, Deed::Acquire { holder, ttl_ms })
+                (lease, CommandOp::Acquire { holder, ttl_ms })
             }
-            25..31 => (lease, Deed::Holder),
+            25..31 => (lease, CommandOp::Holder),
             _ => return self.disconnect_client(),
         };
         self.send_command(node, &key, deed);
@@ -81,7 +81,7 @@ impl World {
     /// Returns the position of the last acknowledged entry of a stream.
     fn last_position(&self, key: &str) -> u64 {
         let all = self.commands.of(key);
-        let appends = all.filter(|it| matches!(it.deed, Deed::Append(_)));
+        let appends = all.filter(|it| matches!(it.deed, CommandOp::Append(_)));
         let positions = appends.filter_map(|it| it.reply()?.first().copied());
         positions.max().unwrap_or(0)
     }
@@ -93,7 +93,7 @@ impl World {
             if self.pending.contains_key(&pop) {
                 return;
             }
-            worker.generation += u32::from(self.commands.all[pop].fate == Fate::Unknown);
+            worker.generation += u32::from(self.commands.all[pop].fate == CommandOutcome::Unknown);
             worker.pop = None;
         }
         if !self.takes_commands(node) || self.rng.random_range(0..2) == 0 {
@@ -103,7 +103,7 @@ impl World {
         let timeout_ms = if times_out { 1_500 } else { 0 };
         let pop = Pop::Blpop;
         let queue = self.workers.queue(node);
-        let pop = self.send_command(node, &queue, Deed::Dequeue { pop, timeout_ms });
+        let pop = self.send_command(node, &queue, CommandOp::Dequeue { pop, timeout_ms });
         self.workers.0.entry(node).or_default().pop = pop;
     }
 
@@ -113,7 +113,7 @@ impl World {
             return;
         }
         for worker in 0..self.nodes.len() {
-            let job = Deed::Enqueue(self.commands.all.len() as u64);
+            let job = CommandOp::Enqueue(self.commands.all.len() as u64);
             self.send_command(node, &self.workers.queue(worker), job);
         }
     }
@@ -132,17 +132,17 @@ impl World {
         self.log(|| format!("the client of command {number} disconnects"));
         self.count("blocked client disconnected");
         self.pending.remove(&number);
-        self.step_groups(node, Event::Forget(AskId(number as u64)));
+        self.step_groups(node, Event::Forget(RequestId(number as u64)));
     }
 
     /// Reads each queue and stream once more.
     pub(super) fn read_blocking_types_back(&mut self) {
         let reads = self.commands.all.iter().filter_map(|it| match it.deed {
-            Deed::Enqueue(_) => Some((it.key.clone(), Deed::Queue)),
-            Deed::Append(_) => Some((it.key.clone(), Deed::Range)),
+            CommandOp::Enqueue(_) => Some((it.key.clone(), CommandOp::Queue)),
+            CommandOp::Append(_) => Some((it.key.clone(), CommandOp::Range)),
             _ => None,
         });
-        let reads: BTreeMap<String, Deed> = reads.collect();
+        let reads: BTreeMap<String, CommandOp> = reads.collect();
         let nodes = (0..self.nodes.len()).filter(|node| self.is_reachable(*node));
         let nodes: Vec<usize> = nodes.collect();
         for ((key, deed), node) in reads.into_iter().zip(nodes.into_iter().cycle()) {

@@ -6,23 +6,25 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use rand::RngExt;
-use rkv_kv::{Engine, Keyspace, KvService};
+use rkv_kv::{Keyspace, KvService, NodeCore};
 use rkv_messages::message::Message;
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_quorum::policy::Defaults;
 use rkv_ring::cluster::{Cluster, Config, Event, Identity, Stored, Target};
-use rkv_ring::keeper::Keeper;
+use rkv_ring::driver::RingDriver;
 use rkv_ring::{
     Addresses, ClusterId, Incarnation, Member, NodeName, PartitionCount, Ring, Status, boot,
     cluster,
 };
 use rkv_vnode::ping::Ping;
-use rkv_vnode::{Beginning, Fault, Host, Service, Settings};
+use rkv_vnode::{BootKind, Fault, Host, Service, Settings};
 
 use super::{SimEvent, TICK_MS, World};
+use crate::coverage::death_before;
 use crate::disk::Crash;
-use crate::node::{Crashing, Mortal, NodeWorld, Running, SimRingFile, WALL_START_MS, Wish};
-use crate::occurrence::death_before;
+use crate::node::{
+    CrashPoint, Crashing, NodeEffect, NodeWorld, Running, SimRingFile, WALL_START_MS,
+};
 
 pub(super) const MAX_DRIFT_MS: u64 = 500;
 /// The delay before restarting a node that could not open its data directory.
@@ -53,19 +55,19 @@ impl World {
         let identity = self.identity(node);
         let saved = self.nodes[node].ring_file.lock().clone();
         let beginning = match (&saved, self.options.volatile) {
-            (None, _) => Beginning::Founded,
-            (Some(_), true) => Beginning::Lossy,
-            (Some(saved), _) if self.nodes[node].comes_back(&saved.ring) => Beginning::Lossy,
+            (None, _) => BootKind::Founded,
+            (Some(_), true) => BootKind::Lossy,
+            (Some(saved), _) if self.nodes[node].comes_back(&saved.ring) => BootKind::Lossy,
             (Some(_), false) => self.nodes[node].beginning(),
         };
         let stored = saved.unwrap_or_else(|| self.bootstrap(&identity));
         *self.nodes[node].ring_file.lock() = Some(stored.clone());
-        let wishes: Arc<Mutex<Vec<Wish>>> = Arc::default();
+        let wishes: Arc<Mutex<Vec<NodeEffect>>> = Arc::default();
         let holds_groups = Arc::new(AtomicBool::new(false));
         let around = (&wishes, &holds_groups);
         let engine = self.engine(node, &stored, beginning, around);
         let strong = self.open_strong(node, &stored, &holds_groups);
-        let mortal = Arc::new(Mortal::default());
+        let mortal = Arc::new(CrashPoint::default());
         let file = SimRingFile {
             disk: self.nodes[node].disk.clone(),
             saved: self.nodes[node].ring_file.clone(),
@@ -77,7 +79,7 @@ impl World {
         self.nodes[node].facts = Some(machine.facts());
         self.nodes[node].running = Some(Running {
             engine,
-            keeper: Keeper::new(machine, Box::new(file)),
+            keeper: RingDriver::new(machine, Box::new(file)),
             strong,
             wishes,
             mortal,
@@ -123,13 +125,13 @@ impl World {
         &self,
         node: usize,
         stored: &Stored,
-        beginning: Beginning,
-        (wishes, holds_groups): (&Arc<Mutex<Vec<Wish>>>, &Arc<AtomicBool>),
-    ) -> Arc<Engine> {
+        beginning: BootKind,
+        (wishes, holds_groups): (&Arc<Mutex<Vec<NodeEffect>>>, &Arc<AtomicBool>),
+    ) -> Arc<NodeCore> {
         let sim = &self.nodes[node];
         let jobs = wishes.clone();
         sim.disk
-            .wake(Arc::new(move || jobs.lock().push(Wish::DiskJob)));
+            .wake(Arc::new(move || jobs.lock().push(NodeEffect::DiskJob)));
         let world = Arc::new(NodeWorld {
             now_ms: self.now_ms.clone(),
             wall_offset_ms: sim.wall_offset_ms.clone(),
@@ -159,7 +161,7 @@ impl World {
             beginning,
         )
         .expect("failed to open a simulated disk");
-        Engine::start(
+        NodeCore::start(
             host,
             world,
             Arc::new(Clock::new(boot_id, MAX_DRIFT_MS)),
@@ -192,7 +194,7 @@ impl World {
     }
 
     /// Calls `act` on a node, if it runs, and executes the resulting effects.
-    pub(super) fn with(&mut self, node: usize, act: impl FnOnce(&Arc<Engine>)) {
+    pub(super) fn with(&mut self, node: usize, act: impl FnOnce(&Arc<NodeCore>)) {
         let Some(running) = &self.nodes[node].running else {
             return;
         };
@@ -206,14 +208,14 @@ impl World {
         }
     }
 
-    fn execute_effect(&mut self, node: usize, boot: u64, engine: &Arc<Engine>, wish: Wish) {
+    fn execute_effect(&mut self, node: usize, boot: u64, engine: &Arc<NodeCore>, wish: NodeEffect) {
         match wish {
-            Wish::Send(to, message) => {
+            NodeEffect::Send(to, message) => {
                 if let Some(to) = self.index(&to) {
                     self.send(node, to, engine.clock_reading(), message);
                 }
             }
-            Wish::SendCluster(target, message) => {
+            NodeEffect::SendCluster(target, message) => {
                 let to = match &target {
                     Target::Node(name) => self.index(name),
                     Target::Address(address) => {
@@ -225,18 +227,18 @@ impl World {
                     self.send(node, to, 0, Message::Cluster(Box::new(message)));
                 }
             }
-            Wish::Keeper(event) => self.push(0, SimEvent::Keeper { node, boot, event }),
-            Wish::Publish(facts) => {
+            NodeEffect::Keeper(event) => self.push(0, SimEvent::Keeper { node, boot, event }),
+            NodeEffect::Publish(facts) => {
                 self.nodes[node].facts = Some(facts);
                 self.gossip_round(node);
             }
-            Wish::DiskJob => self.queued(node, boot),
-            Wish::Written(by, result) => {
+            NodeEffect::DiskJob => self.queued(node, boot),
+            NodeEffect::Written(by, result) => {
                 self.step_groups(node, rkv_groups::Event::Written { by, result });
             }
-            Wish::NotSaved => self.count("ring not saved"),
-            Wish::Saved(stored) => self.observer.saved(&self.nodes[node].name, &stored),
-            Wish::Adopted(ring) => {
+            NodeEffect::NotSaved => self.count("ring not saved"),
+            NodeEffect::Saved(stored) => self.observer.saved(&self.nodes[node].name, &stored),
+            NodeEffect::Adopted(ring) => {
                 self.note(5, node);
                 let name = &self.nodes[node].name;
                 self.log(|| {
@@ -255,8 +257,8 @@ impl World {
                 let now_ms = self.now();
                 self.observer.adopted(&self.nodes[node].name, &ring, now_ms);
             }
-            Wish::Superseded => self.rejoin(node),
-            Wish::Left => {
+            NodeEffect::Superseded => self.rejoin(node),
+            NodeEffect::Left => {
                 self.count("left");
                 if self.is_removed_long_ago(node) {
                     self.observer
@@ -265,7 +267,9 @@ impl World {
                 self.nodes[node].left = true;
                 self.crash(node, Crash::Kill);
             }
-            Wish::Warn(text) => self.log(|| format!("{} warns: {text}", self.nodes[node].name)),
+            NodeEffect::Warn(text) => {
+                self.log(|| format!("{} warns: {text}", self.nodes[node].name))
+            }
         }
     }
 

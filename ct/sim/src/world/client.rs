@@ -5,14 +5,14 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use rand::RngExt;
-use rkv_kv::{Ended, Ending, Keyspace, KvError, When, Write};
+use rkv_kv::{ExpiryChange, ExpiryCondition, ExpiryOutcome, Keyspace, KvError, Write};
 use rkv_quorum::outcome::{FINISHED, GetOutcome, Replicas};
 use rkv_quorum::policy::{Defaults, GetOptions, PutOptions};
 
 use super::keyspaces::keyspace_with;
 use super::{SimEvent, World};
-use crate::check::held::keyspace_of;
-use crate::history::{Expired, Got, Put, Saw};
+use crate::check::no_lost_writes::keyspace_of;
+use crate::history::{Expired, GetResult, Put, ReadObject};
 use crate::node::WALL_START_MS;
 
 pub(super) const TIMEOUT_MS: u64 = 1_000;
@@ -179,10 +179,10 @@ impl World {
                 .as_ref()
                 .is_some_and(|it| it.view().floors().is_dropped(keyspace));
             let wall_ms = judge.map_or(WALL_START_MS + at, |judge| judge.wall_ms());
-            let saw = Saw::of(&result, wall_ms);
-            let got = match Got::of(result) {
+            let saw = ReadObject::of(&result, wall_ms);
+            let got = match GetResult::of(result) {
                 // The outcome for a dropped keyspace omits the votes.
-                Got::TooFew(_) if is_dropped => Got::Failed,
+                GetResult::TooFew(_) if is_dropped => GetResult::Failed,
                 got => got,
             };
             history.lock().get_ends(number, at, got, saw);
@@ -219,7 +219,7 @@ impl World {
         });
         let (history, clock) = (self.history.clone(), self.now_ms.clone());
         let trace = self.options.trace;
-        let done = Box::new(move |result: Result<Ended, KvError>| {
+        let done = Box::new(move |result: Result<ExpiryOutcome, KvError>| {
             let at = clock.load(Ordering::Relaxed);
             if trace {
                 println!("{at:>7} expire {number} ends {result:?}");
@@ -228,11 +228,11 @@ impl World {
             history.lock().expire_ends(number, at, how);
         });
         let when = if at_ms.is_none() {
-            When::Set
+            ExpiryCondition::Set
         } else {
-            When::Always
+            ExpiryCondition::Always
         };
-        let ending = Ending { at_ms, when };
+        let ending = ExpiryChange { at_ms, when };
         let options = PutOptions {
             timeout_ms: Some(TIMEOUT_MS),
             ..PutOptions::default()

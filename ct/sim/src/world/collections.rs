@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rand::RngExt;
-use rkv_kv::parts::{Change, Changed, Held, Wanted};
+use rkv_kv::collections::{Change, Changed, ElementSelection, KeyRead};
 use rkv_kv::{Done, KvError, Write};
 use rkv_quorum::object::Collection;
 use rkv_quorum::outcome::Replicas;
@@ -15,7 +15,7 @@ use rkv_quorum::tally::Role;
 use super::client::{AFTERWARDS_MS, TIMEOUT_MS};
 use super::keyspaces::keyspace_with;
 use super::{SimEvent, World};
-use crate::collections::{Deed, Fate};
+use crate::collections::{CollectionOp, CollectionOutcome};
 
 /// Few keys and fields, so that operations conflict.
 const HASHES: u32 = 4;
@@ -38,14 +38,14 @@ impl World {
         let key = format!("h{}", self.rng.random_range(0..HASHES));
         let field = self.rng.random_range(0..FIELDS);
         match self.rng.random_range(0..10) {
-            0..5 => self.change_collection(node, &key, Deed::Set(field)),
-            5 => self.change_collection(node, &key, Deed::Remove(field)),
-            6 => self.change_collection(node, &key, Deed::Delete),
+            0..5 => self.change_collection(node, &key, CollectionOp::Set(field)),
+            5 => self.change_collection(node, &key, CollectionOp::Remove(field)),
+            6 => self.change_collection(node, &key, CollectionOp::Delete),
             _ => self.read_collection(node, &key),
         }
     }
 
-    fn change_collection(&mut self, node: usize, key: &str, deed: Deed) {
+    fn change_collection(&mut self, node: usize, key: &str, deed: CollectionOp) {
         let number = self.collections.lock().begins(key, deed, self.now());
         self.log(|| {
             format!(
@@ -62,13 +62,13 @@ impl World {
             }
             let fate = match result {
                 Ok(written) if written.is_empty() && all.lock().may_skip_write(number) => {
-                    Fate::Nothing
+                    CollectionOutcome::Nothing
                 }
-                Ok(replicas) => Fate::Done {
+                Ok(replicas) => CollectionOutcome::Done {
                     fallback: replicas.iter().any(|it| it.role == Role::Fallback),
                 },
-                Err(error) if error.was_maybe_applied() => Fate::Unknown,
-                Err(_) => Fate::Nothing,
+                Err(error) if error.was_maybe_applied() => CollectionOutcome::Unknown,
+                Err(_) => CollectionOutcome::Nothing,
             };
             all.lock().ends(number, at, fate);
         };
@@ -78,9 +78,9 @@ impl World {
         };
         let (keyspace, key) = (keyspace_with(key), Bytes::copy_from_slice(key.as_bytes()));
         let value = match deed {
-            Deed::Set(_) => Some(Bytes::from(number.to_string())),
-            Deed::Remove(_) => None,
-            Deed::Delete => {
+            CollectionOp::Set(_) => Some(Bytes::from(number.to_string())),
+            CollectionOp::Remove(_) => None,
+            CollectionOp::Delete => {
                 let done = Box::new(move |put: Result<_, KvError>| {
                     ends(put.map(|put: rkv_quorum::PutOutcome| put.replicas));
                 });
@@ -89,7 +89,7 @@ impl World {
                 });
             }
         };
-        let (Deed::Set(field) | Deed::Remove(field)) = deed else {
+        let (CollectionOp::Set(field) | CollectionOp::Remove(field)) = deed else {
             return;
         };
         let name = Bytes::copy_from_slice(&[field]);
@@ -102,7 +102,7 @@ impl World {
                 Ok(Changed::OtherType) => ends(Ok(Replicas::new())),
                 Err(error) => ends(Err(error)),
             });
-            let read = Box::new(move |held: Result<Held, KvError>| match held {
+            let read = Box::new(move |held: Result<KeyRead, KvError>| match held {
                 Ok(held) => {
                     let change = (Change { of, parts }, held);
                     again.change_parts(&space, &name_of, change, &options, done);
@@ -118,7 +118,7 @@ impl World {
         self.log(|| format!("{} reads {key}, read {number}", self.nodes[node].name));
         let (all, clock) = (self.collections.clone(), self.now_ms.clone());
         let trace = self.options.trace;
-        let done = Box::new(move |held: Result<Held, KvError>| {
+        let done = Box::new(move |held: Result<KeyRead, KvError>| {
             let at = clock.load(Ordering::Relaxed);
             let number_of = |value: &Bytes| str::from_utf8(value).ok()?.parse::<u64>().ok();
             let saw = held.map(|held| {
@@ -135,7 +135,7 @@ impl World {
         });
         let keyspace = keyspace_with(key);
         self.with(node, |engine| {
-            engine.parts(&keyspace, key.as_bytes(), Wanted::All, done);
+            engine.parts(&keyspace, key.as_bytes(), ElementSelection::All, done);
         });
     }
 

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rand::RngExt;
-use rkv_kv::parts::Added;
-use rkv_kv::{Keyspace, KvError, Strings, Write};
+use rkv_kv::collections::IncrementResult;
+use rkv_kv::{Keyspace, KvError, StringMode, Write};
 use rkv_quorum::outcome::{GetOutcome, PutOutcome};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_quorum::tally::Role;
@@ -16,7 +16,7 @@ use rkv_ring::keyspace::Settings;
 
 use super::client::{AFTERWARDS_MS, TIMEOUT_MS};
 use super::{SimEvent, World};
-use crate::collections::Fate;
+use crate::collections::CollectionOutcome;
 
 /// Few counters, so that increments are concurrent.
 const COUNTERS: u32 = 3;
@@ -57,17 +57,17 @@ impl World {
                 println!("{at:>7} operation {number} ends {result:?}");
             }
             let fate = match result {
-                Ok(fallback) => Fate::Done { fallback },
-                Err(error) if error.was_maybe_applied() => Fate::Unknown,
-                Err(_) => Fate::Nothing,
+                Ok(fallback) => CollectionOutcome::Done { fallback },
+                Err(error) if error.was_maybe_applied() => CollectionOutcome::Unknown,
+                Err(_) => CollectionOutcome::Nothing,
             };
             counts.lock().ends(number, at, fate);
         };
         let name = format!("c{key}");
         match more {
             Some(more) => {
-                let done = Box::new(move |added: Result<Added, KvError>| match added {
-                    Ok(Added::Number(_)) => ends(Ok(false)),
+                let done = Box::new(move |added: Result<IncrementResult, KvError>| match added {
+                    Ok(IncrementResult::Number(_)) => ends(Ok(false)),
                     Ok(other) => panic!("unexpected result of an increment: {other:?}"),
                     Err(error) => ends(Err(error)),
                 });
@@ -96,7 +96,7 @@ impl World {
     fn counted(&self, node: usize) -> Option<Arc<Keyspace>> {
         let running = self.nodes[node].running.as_ref()?;
         let keyspace = running.engine.keyspace(None).ok()?;
-        (keyspace.strings == Strings::Counted).then_some(keyspace)
+        (keyspace.strings == StringMode::Counted).then_some(keyspace)
     }
 
     /// Starts the final read of every counter at every node.

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use rkv_messages::message::{CopyId, Message, RequestId, ServiceId};
+use rkv_messages::message::{Message, RequestId, ServiceId, VnodeId};
 use rkv_ring::Partition;
 use rkv_vnode::actor::Step;
 
 use super::World;
-use crate::occurrence::death_amid;
+use crate::coverage::death_amid;
 
 impl World {
     /// Returns the current transfer steps of the replica of `partition` at `node`.
     pub(super) fn steps(&self, node: usize, partition: Partition) -> Vec<Step> {
-        let copy = CopyId {
+        let copy = VnodeId {
             service: ServiceId(1),
             partition,
         };
@@ -48,7 +48,7 @@ impl World {
         }
     }
 
-    fn flow(&self, from: usize, copy: CopyId, id: RequestId) -> Option<&'static str> {
+    fn flow(&self, from: usize, copy: VnodeId, id: RequestId) -> Option<&'static str> {
         let running = self.nodes[from].running.as_ref()?;
         let host = running.engine.host();
         let step = host.inspect(copy, |_, actor| actor.step_of(id))??;

@@ -9,7 +9,7 @@ use rand::RngExt;
 use rkv_raft::GroupId;
 
 use super::World;
-use crate::commands::{Deed, Pop};
+use crate::commands::{CommandOp, Pop};
 
 /// Short, so that the pop times out before the deposed leader steps down.
 const POP_TIMEOUT_MS: u64 = 10;
@@ -20,7 +20,7 @@ pub(super) struct Deposed {
     /// The groups that each node led after its last step.
     led: BTreeMap<usize, BTreeSet<GroupId>>,
     /// The deposed leader and the read for it, by the number of the write.
-    reads: BTreeMap<usize, (usize, Deed)>,
+    reads: BTreeMap<usize, (usize, CommandOp)>,
 }
 
 impl World {
@@ -42,10 +42,10 @@ impl World {
         let number = self.commands.all.len();
         let (pop, timeout_ms) = (Pop::Blpop, POP_TIMEOUT_MS);
         let (write, read) = match self.rng.random_range(0..3) {
-            0 => (Deed::Set(number as u64), Deed::Get),
+            0 => (CommandOp::Set(number as u64), CommandOp::Get),
             _ => (
-                Deed::Enqueue(number as u64),
-                Deed::Dequeue { pop, timeout_ms },
+                CommandOp::Enqueue(number as u64),
+                CommandOp::Dequeue { pop, timeout_ms },
             ),
         };
         self.deposed.reads.insert(number, (deposed, read));

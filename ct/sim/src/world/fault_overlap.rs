@@ -32,7 +32,7 @@ const BROKEN_MOVE: &str = "an interrupted handoff";
 const BEGAN_LATER: &str = "a fault that began meanwhile";
 
 /// The names of all faults that a write can overlap.
-pub const AMID: [&str; 9] = [
+pub const OVERLAPPING_FAULTS: [&str; 9] = [
     DOWN,
     PAUSED,
     CUT,

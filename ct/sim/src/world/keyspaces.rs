@@ -7,7 +7,7 @@ use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::Settings;
 
 use super::World;
-use crate::check::held::keyspace_of;
+use crate::check::no_lost_writes::keyspace_of;
 
 /// The keyspace's name. Its ID changes each time that it is recreated.
 const SECOND: &str = "second";

@@ -3,7 +3,7 @@
 use rand::RngExt;
 
 use super::{SimEvent, World};
-use crate::landing::Landing;
+use crate::batching::Batching;
 
 /// The usual maximum time to apply a job or a batch, and to report a batch.
 const TAKES_MS: u64 = 4;
@@ -29,7 +29,7 @@ impl World {
     /// Applies the oldest job, or all queued jobs as a batch.
     pub(super) fn land(&mut self, node: usize, boot: u64) {
         let disk = self.nodes[node].disk.clone();
-        if self.options.landing == Landing::OneByOne {
+        if self.options.landing == Batching::OneByOne {
             if disk.refusal().is_some() || disk.is_full() {
                 self.observer.disk_failed(&self.nodes, node);
             }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rkv_ring::cluster::{AdminReply, AdminRequest};
-use rkv_ring::plan::Refusal;
+use rkv_ring::plan::AdminError;
 
 use super::{SimEvent, World};
 use crate::check::converges::settled;
@@ -87,7 +87,7 @@ impl World {
     fn ask(&mut self, node: usize, request: AdminRequest) -> Arc<AtomicBool> {
         let answered = Arc::new(AtomicBool::new(false));
         let tells = answered.clone();
-        let done = Box::new(move |_: Result<AdminReply, Refusal>| {
+        let done = Box::new(move |_: Result<AdminReply, AdminError>| {
             tells.store(true, Ordering::Relaxed);
         });
         self.with(node, |engine| engine.admin(request, done));

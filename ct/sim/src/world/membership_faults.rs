@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rand::RngExt;
-use rkv_ring::cluster::{AdminRequest, Comeback, Stored};
+use rkv_ring::cluster::{AdminRequest, Rejoin, Stored};
 use rkv_ring::{NodeName, Status};
 use rkv_vnode::Fault;
 
 use super::{SimEvent, World};
 use crate::disk::Crash;
 use crate::node::WALL_START_MS;
-use crate::options::Upheaval;
+use crate::options::MembershipFault;
 
 /// The earliest start, shortly after the cluster has formed.
 const FROM_MS: u64 = 5_000;
@@ -50,7 +50,7 @@ impl World {
     pub(super) fn spare(&self) -> Option<usize> {
         let replaces = matches!(
             self.options.upheaval,
-            Some(Upheaval::Replace | Upheaval::ForceReplace)
+            Some(MembershipFault::Replace | MembershipFault::ForceReplace)
         );
         replaces.then(|| self.nodes.len() - 1)
     }
@@ -87,7 +87,7 @@ impl World {
         }
     }
 
-    fn begin_membership_fault(&mut self, upheaval: Upheaval) {
+    fn begin_membership_fault(&mut self, upheaval: MembershipFault) {
         let may_begin = self.now() >= FROM_MS && self.all_run() && self.may_lose();
         if !may_begin {
             return;
@@ -98,18 +98,18 @@ impl World {
         self.upheaval = Stage::Begun(victim);
         let dead_ms = self.rng.random_range(DEAD_MS.0..DEAD_MS.1);
         match upheaval {
-            Upheaval::RemoveLive | Upheaval::Replace => {}
-            Upheaval::RemoveDead | Upheaval::ForceReplace => {
+            MembershipFault::RemoveLive | MembershipFault::Replace => {}
+            MembershipFault::RemoveDead | MembershipFault::ForceReplace => {
                 self.crash(victim, Crash::Kill);
                 self.push(dead_ms, SimEvent::Start { node: victim });
             }
-            Upheaval::Rejoin => {
+            MembershipFault::Rejoin => {
                 self.crash(victim, Crash::Wiped);
                 *self.nodes[victim].ring_file.lock() = None;
                 self.nodes[victim].life += 1;
                 self.push(dead_ms / 2, SimEvent::Start { node: victim });
             }
-            Upheaval::OldDisk => {
+            MembershipFault::OldDisk => {
                 self.backed_up_ms = WALL_START_MS + self.now();
                 let node = &self.nodes[victim];
                 self.backup = Some(Backup {
@@ -164,7 +164,7 @@ impl World {
         if self.nodes[node].comeback.is_none() {
             let from = self.identity(node).incarnation;
             let until_ms = self.backed_up_ms + grace_ms;
-            self.nodes[node].comeback = Some(Comeback { from, until_ms });
+            self.nodes[node].comeback = Some(Rejoin { from, until_ms });
             self.nodes[node].life += 1;
         }
         let until_ms = self.nodes[node].comeback.map_or(0, |it| it.until_ms);
@@ -198,7 +198,7 @@ impl World {
     /// Returns the next request, alternating between staging and committing the change.
     fn next_membership_request(
         &mut self,
-        upheaval: Upheaval,
+        upheaval: MembershipFault,
         victim: usize,
         step: usize,
     ) -> Option<(usize, AdminRequest)> {
@@ -213,31 +213,31 @@ impl World {
             world.nodes[spare].name.clone()
         };
         let joiner = match upheaval {
-            Upheaval::Rejoin => Some(victim),
-            Upheaval::OldDisk => None,
+            MembershipFault::Rejoin => Some(victim),
+            MembershipFault::OldDisk => None,
             _ => self.spare(),
         };
         match (step % 4, joiner) {
             (0, Some(joiner)) => Some((joiner, AdminRequest::Join { peer })),
-            (_, None) if upheaval == Upheaval::OldDisk => None,
+            (_, None) if upheaval == MembershipFault::OldDisk => None,
             (3, _) => Some((at, self.commit())),
             (_, _) => match upheaval {
-                Upheaval::RemoveLive | Upheaval::RemoveDead => {
+                MembershipFault::RemoveLive | MembershipFault::RemoveDead => {
                     Some((at, AdminRequest::Remove { node }))
                 }
                 // The spare's join was committed before the replacement was staged, so the victim
                 // is removed separately.
-                Upheaval::Replace if self.is_valid(at, &with(self)) => {
+                MembershipFault::Replace if self.is_valid(at, &with(self)) => {
                     Some((at, AdminRequest::Leave { node }))
                 }
-                Upheaval::ForceReplace if self.is_valid(at, &with(self)) => {
+                MembershipFault::ForceReplace if self.is_valid(at, &with(self)) => {
                     Some((at, AdminRequest::Remove { node }))
                 }
-                Upheaval::Replace | Upheaval::ForceReplace => {
-                    let (with, force) = (with(self), upheaval == Upheaval::ForceReplace);
+                MembershipFault::Replace | MembershipFault::ForceReplace => {
+                    let (with, force) = (with(self), upheaval == MembershipFault::ForceReplace);
                     Some((at, AdminRequest::Replace { node, with, force }))
                 }
-                Upheaval::Rejoin | Upheaval::OldDisk => None,
+                MembershipFault::Rejoin | MembershipFault::OldDisk => None,
             },
         }
     }
@@ -253,7 +253,7 @@ impl World {
     }
 
     /// Returns whether the latest ring shows that the change was committed.
-    fn is_over(&self, upheaval: Upheaval, victim: usize) -> bool {
+    fn is_over(&self, upheaval: MembershipFault, victim: usize) -> bool {
         let saved = self
             .nodes
             .iter()
@@ -264,15 +264,15 @@ impl World {
         };
         let member = latest.ring.members.get(&self.nodes[victim].name);
         match upheaval {
-            Upheaval::Replace => {
+            MembershipFault::Replace => {
                 member.is_none_or(|m| matches!(m.status, Status::Leaving | Status::Exiting))
             }
             // With this injected fault, the node is never notified.
-            Upheaval::OldDisk if self.options.fault == Fault::DeadIdentityReused => {
+            MembershipFault::OldDisk if self.options.fault == Fault::DeadIdentityReused => {
                 self.is_restored(victim) && self.nodes[victim].running.is_some()
             }
-            Upheaval::OldDisk if self.nodes[victim].life == 0 => false,
-            Upheaval::Rejoin | Upheaval::OldDisk => {
+            MembershipFault::OldDisk if self.nodes[victim].life == 0 => false,
+            MembershipFault::Rejoin | MembershipFault::OldDisk => {
                 member.is_some_and(|m| m.incarnation == self.identity(victim).incarnation)
             }
             _ => member.is_none(),

@@ -6,11 +6,11 @@
 
 use rand::RngExt;
 use rkv_groups::Event;
-use rkv_kv::Heard;
+use rkv_kv::SenderStatus;
 use rkv_messages::groups::GroupMessage;
 use rkv_messages::message::{Envelope, Message};
 use rkv_ring::NodeName;
-use rkv_ring::cluster::Facts;
+use rkv_ring::cluster::GossipState;
 
 use super::{GOSSIP_MS, SimEvent, World};
 use crate::links::Port;
@@ -92,16 +92,16 @@ impl World {
     pub(super) fn deliver(
         &mut self,
         (from, to): (usize, usize),
-        speaks_as: Option<Facts>,
+        speaks_as: Option<GossipState>,
         mut envelope: Envelope,
     ) {
         if let (Some(running), Some(facts)) = (&self.nodes[to].running, speaks_as) {
             let start = (facts.incarnation, facts.boot);
             let name = &self.nodes[from].name;
             match running.engine.hears(name, start, &envelope.message) {
-                Heard::Itself => {}
-                Heard::Stranger => envelope.clock = 0,
-                Heard::Not => {
+                SenderStatus::Itself => {}
+                SenderStatus::Stranger => envelope.clock = 0,
+                SenderStatus::Not => {
                     self.observer.hindered(from, to);
                     return self.count("message rejected");
                 }
@@ -172,7 +172,7 @@ impl World {
 
     /// Returns whether `at` accepts `facts` as those of `of`, and not of another incarnation or an
     /// older boot.
-    fn is_itself(&self, at: usize, of: &NodeName, facts: Facts) -> bool {
+    fn is_itself(&self, at: usize, of: &NodeName, facts: GossipState) -> bool {
         let running = self.nodes[at].running.as_ref();
         running.is_none_or(|it| it.engine.is_itself(of, facts.incarnation, facts.boot))
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rand::RngExt;
 use rkv_ring::cluster::{AdminReply, AdminRequest, Stored};
-use rkv_ring::plan::Refusal;
+use rkv_ring::plan::AdminError;
 use rkv_ring::{HandoffChange, PartitionCount};
 
 use super::membership_faults::Stage;
@@ -61,7 +61,7 @@ impl World {
         self.operator.asked_ms = self.now();
         let waiting = Arc::new(AtomicBool::new(true));
         self.operator.waiting = waiting.clone();
-        let done = Box::new(move |_: Result<AdminReply, Refusal>| {
+        let done = Box::new(move |_: Result<AdminReply, AdminError>| {
             waiting.store(false, Ordering::Relaxed);
         });
         self.with(at, |engine| engine.admin(request, done));

@@ -14,7 +14,7 @@ use rkv_quorum::policy::Defaults;
 use super::client::AFTERWARDS_MS;
 use super::{SimEvent, World};
 use crate::check::scans::{self, Scan};
-use crate::commands::{Deed, ITEM_PREFIX};
+use crate::commands::{CommandOp, ITEM_PREFIX};
 
 /// The longest time between two steps of the scanning clients.
 const STEP_MS: u64 = 300;
@@ -62,8 +62,8 @@ impl World {
         if self.options.strong && self.has_traffic(node) {
             let item = format!("{ITEM_PREFIX}{}", self.rng.random_range(0..STRONG_ITEMS));
             let deed = match self.rng.random_range(0..4) {
-                0 => Deed::Delete,
-                _ => Deed::Create,
+                0 => CommandOp::Delete,
+                _ => CommandOp::Create,
             };
             self.send_command(node, &item, deed);
         }
@@ -110,7 +110,7 @@ impl World {
             }
         }
         let cursor = self.scans.strong.as_ref().map_or(0, |scan| scan.cursor);
-        let number = self.send_command(node, "", Deed::Scan(cursor));
+        let number = self.send_command(node, "", CommandOp::Scan(cursor));
         self.scans.strong_page = number.map(|number| (number, now_ms));
         if let Some(number) = number {
             let began = self.commands.all[number].began;

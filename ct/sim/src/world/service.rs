@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use rkv_groups::{Failure, Glance};
+use rkv_groups::{Failure, ReplicaStatus};
 use rkv_raft::{GroupId, ReplicaId};
 use rkv_ring::Status;
 
@@ -12,7 +12,7 @@ use super::client::AFTERWARDS_MS;
 use super::{SimEvent, World};
 use crate::check::available::{RECOVERY_MS, Sample};
 use crate::check::unblocked;
-use crate::commands::{Deed, is_out_of_memory};
+use crate::commands::{CommandOp, is_out_of_memory};
 use crate::strong::groups_view;
 
 /// The interval at which connectivity, readiness and blocked requests are sampled.
@@ -82,7 +82,8 @@ impl World {
         let command = &self.commands.all[number];
         let checked = unblocked::check(&self.commands, command, connected_ms);
         let arrived_ms = command.began_ms.max(connected_ms + RECOVERY_MS) + ARRIVAL_MS;
-        if matches!(command.deed, Deed::Follow { after: None, .. }) && self.now() >= arrived_ms {
+        if matches!(command.deed, CommandOp::Follow { after: None, .. }) && self.now() >= arrived_ms
+        {
             self.commands.mark_resolved(number);
         }
         self.report_node("23 unblocked", node, checked);
@@ -117,9 +118,11 @@ impl World {
                 let checked = self.full_stores.succeeded(command, self.nodes.len());
                 let what = match (command.deed, command.reply()) {
                     (deed, Some([])) if deed.timeout_ms().is_some() => "blocking command timed out",
-                    (Deed::Dequeue { .. }, Some([_])) => "element popped",
-                    (Deed::Follow { .. }, _) if command.resolved_by.is_some() => "xread $ woken",
-                    (Deed::Acquire { .. }, Some([])) => "lease acquired",
+                    (CommandOp::Dequeue { .. }, Some([_])) => "element popped",
+                    (CommandOp::Follow { .. }, _) if command.resolved_by.is_some() => {
+                        "xread $ woken"
+                    }
+                    (CommandOp::Acquire { .. }, Some([])) => "lease acquired",
                     _ => "command done",
                 };
                 (what, "24 full", checked)
@@ -154,14 +157,14 @@ impl World {
     }
 
     /// Returns the replicas of the working nodes, each with its node.
-    fn working_replicas(&self) -> Vec<(usize, Glance)> {
+    fn working_replicas(&self) -> Vec<(usize, ReplicaStatus)> {
         let nodes = (0..self.nodes.len()).filter(|node| self.works(*node));
         let groups = nodes.filter_map(|node| Some((node, self.nodes[node].groups()?)));
         let replicas = groups.flat_map(|(node, groups)| groups.glances().map(move |it| (node, it)));
         replicas.collect()
     }
 
-    fn sample(&self, node: usize, replicas: &[(usize, Glance)]) -> Sample {
+    fn sample(&self, node: usize, replicas: &[(usize, ReplicaStatus)]) -> Sample {
         let running = self.nodes[node].running.as_ref();
         let Some(running) = running.filter(|_| self.works(node)) else {
             return Sample::default();
@@ -190,7 +193,12 @@ impl World {
 
     /// Returns whether a node exchanges peer traffic with a majority of a group's voters, in every
     /// configuration that a working replica has.
-    fn reaches_majority(&self, node: usize, group: GroupId, replicas: &[(usize, Glance)]) -> bool {
+    fn reaches_majority(
+        &self,
+        node: usize,
+        group: GroupId,
+        replicas: &[(usize, ReplicaStatus)],
+    ) -> bool {
         let of_group = || replicas.iter().filter(|(_, it)| it.group == group);
         let is_reached = |id: &ReplicaId| {
             of_group().any(|(at, it)| it.id == *id && self.links.connect(node, *at))

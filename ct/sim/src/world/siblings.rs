@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::RngExt;
-use rkv_kv::parts::{Over, Seen, Sibling, Siblings};
+use rkv_kv::collections::{CausalContext, Replaces, Sibling, Siblings};
 use rkv_kv::{Done, Keyspace, KvError};
 use rkv_quorum::outcome::PutOutcome;
 use rkv_quorum::policy::{GetOptions, PutOptions};
@@ -14,7 +14,7 @@ use rkv_ring::keyspace::Settings;
 
 use super::client::{AFTERWARDS_MS, TIMEOUT_MS};
 use super::{SimEvent, World};
-use crate::collections::Fate;
+use crate::collections::CollectionOutcome;
 
 /// The name of the keyspace with the rule `siblings`.
 const CARTS: &str = "carts";
@@ -59,19 +59,19 @@ impl World {
                 println!("        put {number} ends {put:?}");
             }
             let fate = match put {
-                Ok(_) => Fate::Done { fallback: false },
-                Err(error) if error.was_maybe_applied() => Fate::Unknown,
-                Err(_) => Fate::Nothing,
+                Ok(_) => CollectionOutcome::Done { fallback: false },
+                Err(error) if error.was_maybe_applied() => CollectionOutcome::Unknown,
+                Err(_) => CollectionOutcome::Nothing,
             };
             carts.lock().ends(number, fate);
         });
         let (carts, name) = (self.carts.clone(), format!("s{key}"));
         self.with(node, |engine| {
             let (again, space, name_of) = (engine.clone(), keyspace.clone(), name.clone());
-            let write = move |seen: Seen| {
+            let write = move |seen: CausalContext| {
                 let sibling = Sibling {
                     body: Some(Bytes::from(number.to_string())),
-                    over: Over::These(seen),
+                    over: Replaces::These(seen),
                     ends: None,
                 };
                 let options = PutOptions {
@@ -81,12 +81,12 @@ impl World {
                 again.put_sibling(&space, name_of.as_bytes(), sibling, &options, ends);
             };
             if !looks {
-                return write(Seen::default());
+                return write(CausalContext::default());
             }
             let looked = Box::new(move |read: Result<Siblings, KvError>| {
                 // If the read fails, write blindly.
                 let Ok(read) = read else {
-                    return write(Seen::default());
+                    return write(CausalContext::default());
                 };
                 carts.lock().is_over(number, numbers(&read));
                 write(read.seen);

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, mpsc};
 
 use rand::RngExt;
-use rkv_groups::{AskId, Effect, Event, Glance, Identity};
+use rkv_groups::{Effect, Event, Identity, ReplicaStatus, RequestId};
 use rkv_messages::message::Message;
 use rkv_raft::{GroupId, Options};
 use rkv_ring::cluster::{AdminRequest, Stored};
@@ -17,9 +17,9 @@ use super::client::AFTERWARDS_MS;
 use super::outages::SLEEP_AFTER_MS;
 use super::service::Pending;
 use super::{SimEvent, World};
-use crate::check::{housed, linear};
-use crate::commands::{Deed, Fate};
-use crate::node::Wish;
+use crate::check::{linearizability, placement};
+use crate::commands::{CommandOp, CommandOutcome};
+use crate::node::NodeEffect;
 use crate::strong::{self, Strong};
 
 /// The request timeouts from which a client picks one.
@@ -64,7 +64,7 @@ impl World {
     /// the view.
     pub(super) fn groups_start(&mut self, node: usize) {
         if let Some(strong) = self.strong(node) {
-            let opened: Vec<Glance> = strong.groups.glances().collect();
+            let opened: Vec<ReplicaStatus> = strong.groups.glances().collect();
             self.observer.groups_opened(&opened);
         }
         self.update_groups(node);
@@ -150,7 +150,8 @@ impl World {
         match effect {
             Effect::Write { by, batch, sync } => {
                 let wishes = running.wishes.clone();
-                let done = Box::new(move |result| wishes.lock().push(Wish::Written(by, result)));
+                let done =
+                    Box::new(move |result| wishes.lock().push(NodeEffect::Written(by, result)));
                 let batch = Arc::unwrap_or_clone(batch);
                 disk.submit(Job { batch, sync, done });
             }
@@ -173,7 +174,7 @@ impl World {
                 self.observer.groups_say(&message);
                 let message = Box::new(message);
                 let message = Message::Raft { message, body };
-                running.wishes.lock().push(Wish::Send(to, message));
+                running.wishes.lock().push(NodeEffect::Send(to, message));
             }
             Effect::Answer { ask, result } => self.answered(ask.0 as usize, &result),
             Effect::Shards { keyspace, change } => {
@@ -239,12 +240,12 @@ impl World {
         } else {
             let number = self.commands.all.len() as u64;
             let (key, deed) = match self.rng.random_range(0..12) {
-                0..3 => ("counter", Deed::Increment),
-                3 => ("counter", Deed::Count),
-                4 | 5 => ("list", Deed::Push(number)),
-                6 => ("list", Deed::List),
-                7 | 8 => ("register", Deed::Set(number)),
-                _ => ("register", Deed::Get),
+                0..3 => ("counter", CommandOp::Increment),
+                3 => ("counter", CommandOp::Count),
+                4 | 5 => ("list", CommandOp::Push(number)),
+                6 => ("list", CommandOp::List),
+                7 | 8 => ("register", CommandOp::Set(number)),
+                _ => ("register", CommandOp::Get),
             };
             let which = self.rng.random_range(0..2);
             self.send_command(node, &format!("{key}{which}"), deed);
@@ -258,7 +259,12 @@ impl World {
     }
 
     /// Sends a command to a node. Returns its number, or `None` if the node is down or paused.
-    pub(super) fn send_command(&mut self, node: usize, key: &str, deed: Deed) -> Option<usize> {
+    pub(super) fn send_command(
+        &mut self,
+        node: usize,
+        key: &str,
+        deed: CommandOp,
+    ) -> Option<usize> {
         if !self.is_reachable(node) {
             return None;
         }
@@ -278,7 +284,7 @@ impl World {
         };
         self.pending.insert(number, pending);
         let event = Event::Ask {
-            ask: AskId(number as u64),
+            ask: RequestId(number as u64),
             keyspace: STRONG_NAME.to_owned(),
             request: request.into(),
             until_ms,
@@ -308,7 +314,7 @@ impl World {
 
     /// Returns whether the acknowledged writes of all groups would survive the loss of a disk.
     fn groups_tolerate_disk_loss(&self) -> bool {
-        let mut groups: BTreeMap<GroupId, Vec<Glance>> = BTreeMap::new();
+        let mut groups: BTreeMap<GroupId, Vec<ReplicaStatus>> = BTreeMap::new();
         for (at, node) in self.nodes.iter().enumerate() {
             let running = node
                 .running
@@ -319,13 +325,13 @@ impl World {
                 groups.entry(glance.group).or_default().push(glance);
             }
         }
-        let bears = |replicas: &Vec<Glance>| {
-            let leads = |glance: &&Glance| glance.status.is_leader;
+        let bears = |replicas: &Vec<ReplicaStatus>| {
+            let leads = |glance: &&ReplicaStatus| glance.status.is_leader;
             let leader = replicas.iter().filter(leads);
             let leader = leader.max_by_key(|glance| glance.status.term);
             leader.is_some_and(|leader| {
                 let members = &leader.status.members;
-                let has_all = |glance: &&Glance| glance.status.last >= leader.status.commit;
+                let has_all = |glance: &&ReplicaStatus| glance.status.last >= leader.status.commit;
                 let whole = replicas.iter().filter(has_all);
                 let voters = whole.filter(|glance| members.voters.contains(&glance.id));
                 !members.is_joint() && members.voters.len() > 2 && voters.count() > 2
@@ -339,7 +345,7 @@ impl World {
     /// blocked request has an element waiting.
     pub(super) fn groups_have_settled(&self) -> Result<(), String> {
         match self.options.strong && !self.observer.groups_are_excused() {
-            true => housed::settled(&self.nodes).and_then(|()| self.blocked_are_served()),
+            true => placement::settled(&self.nodes).and_then(|()| self.blocked_are_served()),
             false => Ok(()),
         }
     }
@@ -352,9 +358,9 @@ impl World {
         self.commands_before = self.commands.all.len();
         for node in 0..self.nodes.len() {
             for which in 0..2 {
-                self.send_command(node, &format!("counter{which}"), Deed::Count);
-                self.send_command(node, &format!("list{which}"), Deed::List);
-                self.send_command(node, &format!("register{which}"), Deed::Get);
+                self.send_command(node, &format!("counter{which}"), CommandOp::Count);
+                self.send_command(node, &format!("list{which}"), CommandOp::List);
+                self.send_command(node, &format!("register{which}"), CommandOp::Get);
             }
         }
         self.read_blocking_types_back();
@@ -366,7 +372,7 @@ impl World {
             return Ok(true);
         }
         let last = &self.commands.all[self.commands_before..];
-        if let Some(lost) = last.iter().find(|it| it.fate == Fate::Nothing) {
+        if let Some(lost) = last.iter().find(|it| it.fate == CommandOutcome::Nothing) {
             return Err(format!(
                 "17 housed: no leader in a healthy cluster: {lost:?}"
             ));
@@ -378,7 +384,9 @@ impl World {
     pub(super) fn check_linearizability(&self) -> Result<(), String> {
         match self.observer.groups_are_excused() {
             true => Ok(()),
-            false => linear::all(&self.commands).map_err(|why| format!("14 linear: {why}")),
+            false => {
+                linearizability::all(&self.commands).map_err(|why| format!("14 linear: {why}"))
+            }
         }
     }
 }

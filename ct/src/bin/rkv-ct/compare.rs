@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use rkv_ct::compare::{self, CASES, Extent, table};
+use rkv_ct::compare::{self, CASES, RunSize, table};
 use serde_json::{Value, json};
 
 /// The cases that `--before` runs by default.
@@ -43,7 +43,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let started = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let out = options.out.clone();
     let out = out.unwrap_or_else(|| PathBuf::from(format!("tests/compare-{started}")));
-    let extent = Extent {
+    let extent = RunSize {
         rounds: if options.quick {
             1
         } else {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_kv::KvError;
-use rkv_kv::parts::{Changed, Held, Wanted, What};
+use rkv_kv::collections::{Changed, ElementSelection, KeyRead, KeyType};
 use rkv_quorum::object::Collection;
 use rkv_quorum::policy::PutOptions;
 use rkv_resp::frame::detach;
@@ -87,7 +87,7 @@ impl Command {
         }
     }
 
-    fn evaluate(&self, scope: &Scope, keys: &[(Bytes, Held)]) -> Evaluated {
+    fn evaluate(&self, scope: &Scope, keys: &[(Bytes, KeyRead)]) -> Evaluated {
         // Any value will do as the seed for random selection.
         let seed = scope.engine.clock_reading();
         evaluate(self.name, &self.args, keys, seed)
@@ -105,22 +105,27 @@ fn run(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
         let (of, name) = (scope.clone(), key.clone());
         let reads = read_set(command.name, &command.args);
         let type_of = type_of(command.name);
-        let done = Box::new(move |held: Result<Held, KvError>| match held {
+        let done = Box::new(move |held: Result<KeyRead, KvError>| match held {
             Ok(held) => answer(&of, name, (command, held), handle),
             Err(error) => handle.reply(failed(&error)),
         });
         let (engine, keyspace) = (&scope.engine, &scope.keyspace);
         match reads {
             ReadSet::Named(names) => engine.parts_named(keyspace, &key, (type_of, names), done),
-            ReadSet::Names => engine.parts(keyspace, &key, Wanted::Names, done),
-            ReadSet::All => engine.parts(keyspace, &key, Wanted::All, done),
+            ReadSet::Names => engine.parts(keyspace, &key, ElementSelection::Names, done),
+            ReadSet::All => engine.parts(keyspace, &key, ElementSelection::All, done),
         }
     });
     Ok(Work::Key(args.take(1)?, ask))
 }
 
 /// Evaluates a command, writes its changes and replies.
-fn answer(scope: &Arc<Scope>, key: Bytes, (command, held): (Command, Held), handle: ReplyHandle) {
+fn answer(
+    scope: &Arc<Scope>,
+    key: Bytes,
+    (command, held): (Command, KeyRead),
+    handle: ReplyHandle,
+) {
     let keys = [(key, held)];
     let Evaluated { reply, change } = command.evaluate(scope, &keys);
     let Some(change) = change else {
@@ -140,7 +145,7 @@ fn answer(scope: &Arc<Scope>, key: Bytes, (command, held): (Command, Held), hand
 }
 
 /// OBJECT ENCODING of a collection with these elements.
-pub(super) fn encoding(key: Bytes, of: Collection, held: Held) -> Reply {
+pub(super) fn encoding(key: Bytes, of: Collection, held: KeyRead) -> Reply {
     let args = ["OBJECT".into(), "ENCODING".into(), key.clone()];
     evaluate(of.as_str(), &args, &[(key, held)], 0).reply
 }
@@ -180,14 +185,14 @@ fn run_on_several(server: &Scope, args: &mut Arguments) -> Result<Work, CommandE
 fn read_each(
     scope: Arc<Scope>,
     command: Command,
-    (mut left, mut keys): (Vec<Bytes>, Vec<(Bytes, Held)>),
+    (mut left, mut keys): (Vec<Bytes>, Vec<(Bytes, KeyRead)>),
     handle: ReplyHandle,
 ) {
     let Some(key) = left.pop() else {
         return handle.reply(command.evaluate(&scope, &keys).reply);
     };
     let (of, name) = (scope.clone(), key.clone());
-    let done = Box::new(move |held: Result<Held, KvError>| match held {
+    let done = Box::new(move |held: Result<KeyRead, KvError>| match held {
         Ok(held) => {
             keys.push((name, held));
             read_each(of, command, (left, keys), handle);
@@ -195,7 +200,7 @@ fn read_each(
         Err(error) => handle.reply(failed(&error)),
     });
     let (engine, keyspace) = (&scope.engine, &scope.keyspace);
-    engine.parts(keyspace, &key, Wanted::Names, done);
+    engine.parts(keyspace, &key, ElementSelection::Names, done);
 }
 
 /// HSCAN, SSCAN and ZSCAN. The cursor is the hash of the next element's name.
@@ -209,14 +214,14 @@ fn scan(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     let ask = KeyOp::run(Access::Read, move |scope, key, handle| {
         let (of, name) = (scope.clone(), key.clone());
         let type_of = type_of(command.name);
-        let done = Box::new(move |held: Result<Held, KvError>| {
-            let wanted = Wanted::Page {
+        let done = Box::new(move |held: Result<KeyRead, KvError>| {
+            let wanted = ElementSelection::Page {
                 of: type_of,
                 from,
                 most: u32::try_from(most).unwrap_or(u32::MAX),
             };
             match held {
-                Ok(held) if held.what == What::Collection(type_of) => {
+                Ok(held) if held.what == KeyType::Collection(type_of) => {
                     let scope = of.clone();
                     let key = name.clone();
                     let done = Box::new(move |held| handle.reply(page(&scope, key, command, held)));
@@ -232,7 +237,7 @@ fn scan(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
 }
 
 /// Builds the reply for one page by running the command on a collection that holds only that page.
-fn page(scope: &Scope, key: Bytes, mut command: Command, held: Result<Held, KvError>) -> Reply {
+fn page(scope: &Scope, key: Bytes, mut command: Command, held: Result<KeyRead, KvError>) -> Reply {
     let mut held = match held {
         Ok(held) => held,
         Err(error) => return failed(&error),

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rkv_kv::parts::{Change, Held, What};
-use rkv_kv::parts::{score_bytes, score_of};
+use rkv_kv::collections::{Change, KeyRead, KeyType};
+use rkv_kv::collections::{score_bytes, score_of};
 use rkv_quorum::object::Collection;
 use rkv_resp::Reply;
 use rkv_types::{Context, Evaluation};
@@ -60,10 +60,15 @@ pub(super) struct Evaluated {
 }
 
 /// Evaluates a command on the elements read from its keys. `seed` is used for random selection.
-pub(super) fn evaluate(name: &str, args: &[Bytes], keys: &[(Bytes, Held)], seed: u64) -> Evaluated {
+pub(super) fn evaluate(
+    name: &str,
+    args: &[Bytes],
+    keys: &[(Bytes, KeyRead)],
+    seed: u64,
+) -> Evaluated {
     let of = type_of(name);
     if let ("hlen" | "scard" | "zcard", [(_, held)]) = (name, keys)
-        && held.what == What::Collection(of)
+        && held.what == KeyType::Collection(of)
     {
         let reply = Reply::Integer(i64::try_from(held.parts.len()).unwrap_or(i64::MAX));
         return Evaluated {
@@ -103,11 +108,11 @@ pub(super) fn evaluate(name: &str, args: &[Bytes], keys: &[(Bytes, Held)], seed:
 }
 
 /// Returns the commands that recreate a key in an empty keyspace.
-fn load_commands(key: &Bytes, held: &Held, wanted: Collection) -> Vec<Vec<Bytes>> {
+fn load_commands(key: &Bytes, held: &KeyRead, wanted: Collection) -> Vec<Vec<Bytes>> {
     let of = match held.what {
-        What::Nothing => return Vec::new(),
-        What::String => return vec![vec!["SET".into(), key.clone(), Bytes::new()]],
-        What::Collection(of) => of,
+        KeyType::Nothing => return Vec::new(),
+        KeyType::String => return vec![vec!["SET".into(), key.clone(), Bytes::new()]],
+        KeyType::Collection(of) => of,
     };
     let empty = (Bytes::new(), score_bytes(0.0));
     let is_other = of != wanted;
@@ -161,15 +166,15 @@ mod tests {
             .collect()
     }
 
-    fn eval(line: &str, what: What, parts: &[(&str, Bytes)]) -> Evaluated {
+    fn eval(line: &str, what: KeyType, parts: &[(&str, Bytes)]) -> Evaluated {
         let args = words(line);
         let parts = parts.iter();
         let parts =
             parts.map(|(name, value)| (Bytes::copy_from_slice(name.as_bytes()), value.clone()));
-        let held = Held {
+        let held = KeyRead {
             what,
             parts: parts.collect(),
-            ..Held::default()
+            ..KeyRead::default()
         };
         let name = line.split(' ').next().unwrap().to_ascii_lowercase();
         evaluate(&name, &args, &[(args[1].clone(), held)], 1)
@@ -177,7 +182,7 @@ mod tests {
 
     #[test]
     fn command_writes_named_elements_and_counts_new_ones() {
-        let hash = What::Collection(Collection::Hash);
+        let hash = KeyType::Collection(Collection::Hash);
         let set = eval("HSET h a 1 b 2 b 3", hash, &[("a", "0".into())]);
         assert_eq!(set.reply, Reply::Integer(1));
         let parts = [("a", "1"), ("b", "3")];
@@ -195,15 +200,15 @@ mod tests {
     #[test]
     fn wrong_type_is_rejected_without_writing() {
         for what in [
-            What::String,
-            What::Collection(Collection::Set),
-            What::Collection(Collection::SortedSet),
+            KeyType::String,
+            KeyType::Collection(Collection::Set),
+            KeyType::Collection(Collection::SortedSet),
         ] {
             let refused = eval("HSET h a 1", what, &[]);
             assert_eq!(refused.reply, Reply::error(WRONG_TYPE));
             assert_eq!(refused.change, None);
         }
-        assert_eq!(eval("HGET h a", What::Nothing, &[]).reply, Reply::Null);
+        assert_eq!(eval("HGET h a", KeyType::Nothing, &[]).reply, Reply::Null);
     }
 
     #[test]
@@ -227,7 +232,7 @@ mod tests {
                 .all(|(score, bytes)| score_of(bytes) == *score)
         );
         assert_eq!(score_bytes(-0.0), score_bytes(0.0));
-        let zset = What::Collection(Collection::SortedSet);
+        let zset = KeyType::Collection(Collection::SortedSet);
         let added = eval("ZADD z 0.1 a inf b", zset, &[("a", score_bytes(3.0))]);
         assert_eq!(added.reply, Reply::Integer(1));
         let parts = added.change.unwrap().parts;

@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The outcome of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Told {
+pub enum WriteOutcome {
     /// Acknowledged.
     Done,
     /// Not applied, so it may be retried. Holds a short reason.
@@ -27,34 +27,42 @@ pub enum Told {
 pub type Read = Result<Option<Vec<u8>>, String>;
 
 /// A client protocol.
-pub enum Door {
+pub enum Protocol {
     /// Redis protocol, with one connection per node. The caller picks the node.
     Redis(Connections),
     /// The Rust client, which routes by the ring.
     Client(Handle, Client),
 }
 
-impl Door {
+impl Protocol {
     /// Creates a Redis client without open connections.
-    pub fn redis() -> Door {
-        Door::Redis(Connections::default())
+    pub fn redis() -> Protocol {
+        Protocol::Redis(Connections::default())
     }
 
     /// Writes `value`, or deletes the key if it is `None`. A Redis client uses node number `at`.
-    pub fn write(&mut self, fleet: &Fleet, at: usize, key: &str, value: Option<&str>) -> Told {
+    pub fn write(
+        &mut self,
+        fleet: &Fleet,
+        at: usize,
+        key: &str,
+        value: Option<&str>,
+    ) -> WriteOutcome {
         match self {
-            Door::Redis(open) => {
+            Protocol::Redis(open) => {
                 let args: &[&str] = match &value {
                     Some(value) => &["SET", key, value],
                     None => &["DEL", key],
                 };
                 match open.call(fleet, at, args) {
-                    Err(Unheard::NeverLeft) => Told::NotApplied("no connection".to_owned()),
-                    Err(Unheard::Lost) => Told::Unknown("connection lost".to_owned()),
+                    Err(SendError::NeverLeft) => {
+                        WriteOutcome::NotApplied("no connection".to_owned())
+                    }
+                    Err(SendError::Lost) => WriteOutcome::Unknown("connection lost".to_owned()),
                     Ok(reply) => outcome_of(&reply),
                 }
             }
-            Door::Client(runtime, client) => {
+            Protocol::Client(runtime, client) => {
                 let done = runtime.block_on(async {
                     match value {
                         Some(value) => client.put(key, value.to_owned()).await,
@@ -62,9 +70,11 @@ impl Door {
                     }
                 });
                 match done {
-                    Ok(()) => Told::Done,
-                    Err(error) if error.is_retryable() => Told::NotApplied(error_label(&error)),
-                    Err(error) => Told::Unknown(error_label(&error)),
+                    Ok(()) => WriteOutcome::Done,
+                    Err(error) if error.is_retryable() => {
+                        WriteOutcome::NotApplied(error_label(&error))
+                    }
+                    Err(error) => WriteOutcome::Unknown(error_label(&error)),
                 }
             }
         }
@@ -73,12 +83,12 @@ impl Door {
     /// Reads a key. A Redis client uses node number `at`.
     pub fn read(&mut self, fleet: &Fleet, at: usize, key: &str) -> Read {
         match self {
-            Door::Redis(open) => match open.call(fleet, at, &["GET", key]) {
+            Protocol::Redis(open) => match open.call(fleet, at, &["GET", key]) {
                 Ok(Reply::Bulk(value)) => Ok(value),
                 Ok(reply) => Err(first_word(&reply.text())),
                 Err(_) => Err("connection lost".to_owned()),
             },
-            Door::Client(runtime, client) => {
+            Protocol::Client(runtime, client) => {
                 let got = runtime.block_on(client.get(key));
                 let got = got.map_err(|error| error_label(&error))?;
                 Ok(got.map(|value| value.to_vec()))
@@ -88,7 +98,7 @@ impl Door {
 }
 
 /// Why there is no reply.
-pub enum Unheard {
+pub enum SendError {
     /// The request was not sent.
     NeverLeft,
     /// The connection failed, and the request may have arrived.
@@ -113,16 +123,16 @@ impl Connections {
     }
 
     /// Sends a command to node number `at`.
-    pub fn call(&mut self, fleet: &Fleet, at: usize, args: &[&str]) -> Result<Reply, Unheard> {
+    pub fn call(&mut self, fleet: &Fleet, at: usize, args: &[&str]) -> Result<Reply, SendError> {
         let ports = fleet.redis_ports();
         let port = *ports
             .get(at % ports.len().max(1))
-            .ok_or(Unheard::NeverLeft)?;
+            .ok_or(SendError::NeverLeft)?;
         let mut redis = match self.open.remove(&port) {
             Some(redis) => redis,
-            None => self.connect(port).map_err(|_| Unheard::NeverLeft)?,
+            None => self.connect(port).map_err(|_| SendError::NeverLeft)?,
         };
-        let reply = redis.call(args).map_err(|_| Unheard::Lost)?;
+        let reply = redis.call(args).map_err(|_| SendError::Lost)?;
         self.open.insert(port, redis);
         Ok(reply)
     }
@@ -136,16 +146,18 @@ impl Connections {
     }
 }
 
-fn outcome_of(reply: &Reply) -> Told {
+fn outcome_of(reply: &Reply) -> WriteOutcome {
     let Reply::Error(text) = reply else {
-        return Told::Done;
+        return WriteOutcome::Done;
     };
     let word = first_word(text);
     match word.as_str() {
-        "TRYAGAIN" | "CLUSTERDOWN" | "NOREPLICAS" | "BUSY" | "OOM" => Told::NotApplied(word),
-        "UNKNOWN" => Told::Unknown(word),
+        "TRYAGAIN" | "CLUSTERDOWN" | "NOREPLICAS" | "BUSY" | "OOM" => {
+            WriteOutcome::NotApplied(word)
+        }
+        "UNKNOWN" => WriteOutcome::Unknown(word),
         // The writers send only valid requests, so report any other error in full.
-        _ => Told::Unknown(text.clone()),
+        _ => WriteOutcome::Unknown(text.clone()),
     }
 }
 

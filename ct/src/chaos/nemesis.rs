@@ -14,9 +14,9 @@ use rand_chacha::ChaCha8Rng;
 use serde_json::json;
 
 use super::fleet::{Fleet, Member};
-use super::refilled::Losses;
-use super::told::Told;
-use super::waiting::{AT_ONCE, holds_within, rest};
+use super::rebuild::Losses;
+use super::stats::Stats;
+use super::waiting::{FAST_POLL, holds_within, rest};
 use crate::processes::Node;
 
 /// Time for a node that has left the cluster to exit after it is started.
@@ -63,7 +63,7 @@ pub fn names() -> Vec<String> {
 
 impl Fault {
     /// Picks a random fault; occasionally the one that has been rarest so far.
-    fn drawn(rng: &mut impl Rng, told: &Told) -> Fault {
+    fn drawn(rng: &mut impl Rng, told: &Stats) -> Fault {
         let least = FAULT_WEIGHTS
             .iter()
             .min_by_key(|(_, it)| told.how_often(it.name()));
@@ -97,18 +97,18 @@ impl Fault {
 }
 
 /// The nemesis: the task that injects faults.
-pub struct Disturber<'a> {
+pub struct Nemesis<'a> {
     /// The nodes.
     pub fleet: &'a Fleet,
     /// Limits replica losses to one at a time.
     pub losses: &'a Losses,
     /// The run's statistics.
-    pub told: &'a Told,
+    pub told: &'a Stats,
     /// Whether a killed node loses its replicas.
     pub volatile: bool,
 }
 
-impl Disturber<'_> {
+impl Nemesis<'_> {
     /// Injects faults until `stop` is set. Leaves no fault active.
     pub fn work(&self, seed: u64, stop: &AtomicBool) -> Result<()> {
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0xd15);
@@ -202,7 +202,7 @@ impl Disturber<'_> {
                 let ended = victim.node.lock().ended();
                 ended.is_some_and(|status| status.success())
             };
-            if healed.is_err() && !holds_within(EXIT_TIMEOUT, AT_ONCE, exited_cleanly) {
+            if healed.is_err() && !holds_within(EXIT_TIMEOUT, FAST_POLL, exited_cleanly) {
                 return healed;
             }
         }
@@ -215,7 +215,7 @@ pub fn start_again(node: &mut Node) -> Result<()> {
     let started = node.start();
     if started.is_err() {
         let exited_cleanly = || node.ended().is_some_and(|status| status.success());
-        if holds_within(RESTART_EXIT_TIMEOUT, AT_ONCE, exited_cleanly) {
+        if holds_within(RESTART_EXIT_TIMEOUT, FAST_POLL, exited_cleanly) {
             return Ok(());
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::strong::groups_view;
-use rkv_groups::Glance;
+use rkv_groups::ReplicaStatus;
 use rkv_ring::NodeName;
 
 use crate::node::SimNode;
@@ -24,13 +24,13 @@ pub fn settled(nodes: &[SimNode]) -> Result<(), String> {
         if group.is_expected || group.wish.is_some() {
             return Err(format!("a split or merge is pending: {group:?}"));
         }
-        let of = |node: &&SimNode| -> Option<(Glance, Vec<_>)> {
+        let of = |node: &&SimNode| -> Option<(ReplicaStatus, Vec<_>)> {
             let groups = &node.running.as_ref()?.strong.as_ref()?.groups;
             let glance = groups.glances().find(|it| it.group == group.group)?;
             let (_, rows) = groups.content(group.group).ok()?;
             Some((glance, rows))
         };
-        let replicas: Vec<(&NodeName, Glance, Vec<_>)> = there
+        let replicas: Vec<(&NodeName, ReplicaStatus, Vec<_>)> = there
             .iter()
             .filter_map(|node| of(node).map(|(glance, rows)| (&node.name, glance, rows)))
             .collect();

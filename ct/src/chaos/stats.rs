@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 /// Named counters, and the longest interval without an acknowledged write.
-pub struct Told {
+pub struct Stats {
     begun: Instant,
     counts: Mutex<BTreeMap<String, u64>>,
     last_ms: AtomicU64,
@@ -17,10 +17,10 @@ pub struct Told {
     aloud: bool,
 }
 
-impl Told {
-    /// Creates empty statistics. With `aloud`, [`Told::say`] prints to stderr.
-    pub fn new(aloud: bool) -> Told {
-        Told {
+impl Stats {
+    /// Creates empty statistics. With `aloud`, [`Stats::say`] prints to stderr.
+    pub fn new(aloud: bool) -> Stats {
+        Stats {
             begun: Instant::now(),
             counts: Mutex::default(),
             last_ms: AtomicU64::new(0),
@@ -78,7 +78,7 @@ impl Told {
     }
 }
 
-impl fmt::Display for Told {
+impl fmt::Display for Stats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (name, count) in &*self.counts.lock() {
             writeln!(f, "  {count:8}  {name}")?;

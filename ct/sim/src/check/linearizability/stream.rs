@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::{Placed, empty_after, in_order};
-use crate::commands::{Command, Deed};
+use crate::commands::{Command, CommandOp};
 
 /// The XADD that wrote each known position.
 type Entries<'a> = BTreeMap<u64, &'a Command>;
@@ -21,8 +21,8 @@ pub(super) fn check(of: &[&Command]) -> Result<(), String> {
     let mut placed: Vec<Placed<'_>> = writes.collect();
     for command in of {
         let after = match command.deed {
-            Deed::Range => Some(0),
-            Deed::Follow { after, .. } => after,
+            CommandOp::Range => Some(0),
+            CommandOp::Follow { after, .. } => after,
             _ => continue,
         };
         let Some(reply) = command.reply() else {
@@ -54,11 +54,13 @@ fn entries<'a>(of: &[&'a Command]) -> Result<Entries<'a>, String> {
     for command in of {
         let seen: Vec<(u64, u64)> = match (command.deed, command.reply()) {
             (_, None) => continue,
-            (Deed::Append(value), Some(reply)) => reply.iter().map(|at| (*at, value)).collect(),
+            (CommandOp::Append(value), Some(reply)) => {
+                reply.iter().map(|at| (*at, value)).collect()
+            }
             (_, Some(reply)) => reply.chunks_exact(2).map(|it| (it[0], it[1])).collect(),
         };
         for (position, value) in seen {
-            let append = of.iter().find(|it| it.deed == Deed::Append(value));
+            let append = of.iter().find(|it| it.deed == CommandOp::Append(value));
             let Some(append) = append.filter(|it| it.began < command.ended) else {
                 return Err(format!("{command:?} returns {value}, which was not added"));
             };
@@ -110,14 +112,14 @@ fn starts_at_arrival(entries: &Entries<'_>, read: &Command, first: u64) -> Resul
 mod tests {
     use super::super::all;
     use super::super::tests::judge;
-    use crate::commands::Deed::{self, Append, Range};
+    use crate::commands::CommandOp::{self, Append, Range};
     use crate::commands::testing::{NEVER, Step, assert_caught, history};
 
     const SEVEN: Step<'_> = (Append(7), 10, 20, &[1]);
     const EIGHT: Step<'_> = (Append(8), 30, 40, &[2]);
 
-    fn follow(after: Option<u64>, timeout_ms: u64) -> Deed {
-        Deed::Follow { after, timeout_ms }
+    fn follow(after: Option<u64>, timeout_ms: u64) -> CommandOp {
+        CommandOp::Follow { after, timeout_ms }
     }
 
     #[test]

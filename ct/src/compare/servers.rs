@@ -10,7 +10,9 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::benchmark;
 use super::table::Line;
-use crate::processes::{PATIENCE, Processes, Redis, Reply, Shape, eventually, free_ports};
+use crate::processes::{
+    DEFAULT_TIMEOUT, NodeOptions, Processes, Redis, Reply, eventually, free_ports,
+};
 use crate::replies::server::RedisServer;
 
 /// The defaults of `rkv start` that `config/ct.toml` overrides.
@@ -71,12 +73,12 @@ fn start(
     environment: &[(&str, &str)],
 ) -> Result<Processes> {
     let own = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-    let shape = Shape {
+    let shape = NodeOptions {
         backend: backend.to_owned(),
         durability: durability.to_owned(),
         environment: environment.iter().map(own).collect(),
         binary: Some(binary.to_owned()),
-        ..Shape::default()
+        ..NodeOptions::default()
     };
     Processes::start_shaped(count, shape)
 }
@@ -221,5 +223,5 @@ pub fn slots(port: u16) -> Result<Vec<(u16, u16, u16)>> {
 
 /// Returns the duration of a warm-up or measurement, capped at the test timeout.
 pub fn seconds(seconds: f64) -> Duration {
-    Duration::from_secs_f64(seconds).min(PATIENCE)
+    Duration::from_secs_f64(seconds).min(DEFAULT_TIMEOUT)
 }

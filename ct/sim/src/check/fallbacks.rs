@@ -15,9 +15,9 @@ use crate::node::SimNode;
 
 /// The owners that each node has had a reason to replace since it started.
 #[derive(Default)]
-pub struct Tried(BTreeMap<usize, BTreeSet<NodeName>>);
+pub struct Fallbacks(BTreeMap<usize, BTreeSet<NodeName>>);
 
-impl Tried {
+impl Fallbacks {
     /// Clears the suspicions of a node that starts.
     pub fn started(&mut self, node: usize) {
         self.0.remove(&node);

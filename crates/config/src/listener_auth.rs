@@ -8,7 +8,7 @@ use super::{Config, User, keys};
 
 /// A listener configuration that prevents startup. The message names the key to set.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DoorError {
+pub enum ListenerError {
     /// The listener is reachable from other hosts, but has no secret.
     #[error(
         "{listen} = {address} is reachable from other hosts, so it needs a secret: set {needs}, or listen on 127.0.0.1"
@@ -39,7 +39,7 @@ pub enum DoorError {
 impl Config {
     /// Fails if a non-loopback listener has no secret, or a wildcard listener has no advertised
     /// address.
-    pub fn check_doors(&self) -> Result<(), DoorError> {
+    pub fn check_doors(&self) -> Result<(), ListenerError> {
         let (listen, advertise) = (&self.listen, &self.advertise);
         let redis = &self.redis;
         let is_open = redis.users.values().any(User::needs_no_password);
@@ -72,14 +72,14 @@ impl Config {
         ];
         for (key, address, has_secret, needs, (advertise, advertised)) in listeners {
             if !is_loopback(address) && !has_secret {
-                return Err(DoorError::Open {
+                return Err(ListenerError::Open {
                     listen: key,
                     address: address.clone(),
                     needs,
                 });
             }
             if is_unspecified(address) && advertised.is_none() {
-                return Err(DoorError::Anywhere {
+                return Err(ListenerError::Anywhere {
                     listen: key,
                     address: address.clone(),
                     advertise,

@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use rkv_messages::message::{CopyId, CopyState, ServiceId};
+use rkv_messages::message::{ReplicaState, ServiceId, VnodeId};
 use rkv_quorum::Version;
-use rkv_quorum::clock::Stamp;
+use rkv_quorum::clock::Timestamp;
 use rkv_ring::{DEFAULT_KEYSPACE, NodeName, Slot};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::Phase;
@@ -30,7 +30,7 @@ const REBUILT_MS: u64 = 6_000;
 
 /// Checks that acknowledged writes exist on some disk.
 #[derive(Default)]
-pub struct Held {
+pub struct NoLostWrites {
     checked_ms: u64,
     now_ms: u64,
     /// The time of each host's last power cut.
@@ -41,7 +41,7 @@ pub struct Held {
     excused_keys: BTreeSet<String>,
 }
 
-impl Held {
+impl NoLostWrites {
     /// Records a crash that may lose writes. Losses beyond the guarantees are excused: for the
     /// whole run if W replicas were lost at once, and for one key if the only node that had it lost
     /// it.
@@ -117,18 +117,22 @@ impl Held {
     }
 
     /// Returns the newest acknowledged version of each key whose loss is not excused.
-    pub fn newest<'h>(&self, history: &'h History, flushed: &Flushed) -> BTreeMap<&'h str, Stamp> {
+    pub fn newest<'h>(
+        &self,
+        history: &'h History,
+        flushed: &Flushed,
+    ) -> BTreeMap<&'h str, Timestamp> {
         let mut newest = history.newest_acknowledged();
         newest.retain(|key, stamp| !self.excuses(key) && !flushed.may_be_dead(key, *stamp));
         newest
     }
 
-    /// Like [`Held::newest`], but without the versions whose tombstones were reaped.
+    /// Like [`NoLostWrites::newest`], but without the versions whose tombstones were reaped.
     pub fn newest_kept<'h>(
         &self,
         history: &'h History,
         (flushed, reaped): (&Flushed, &Reaped),
-    ) -> BTreeMap<&'h str, Stamp> {
+    ) -> BTreeMap<&'h str, Timestamp> {
         let mut newest = self.newest(history, flushed);
         newest.retain(|key, stamp| !reaped.may_be_gone(key, *stamp));
         newest
@@ -149,7 +153,7 @@ impl Held {
             let report = member.map(|running| running.engine.host().report());
             report.is_some_and(|report| {
                 let mut copies = report.copies.iter();
-                copies.all(|copy| copy.state != CopyState::CatchingUp)
+                copies.all(|copy| copy.state != ReplicaState::CatchingUp)
             })
         };
         self.forgot
@@ -170,7 +174,7 @@ impl Held {
         }
         self.checked_ms = now_ms;
         let newest = self.newest_kept(history, gone);
-        let mut found: BTreeMap<Bytes, BTreeMap<&NodeName, Stamp>> = BTreeMap::new();
+        let mut found: BTreeMap<Bytes, BTreeMap<&NodeName, Timestamp>> = BTreeMap::new();
         for node in nodes.iter().filter(|node| !node.left) {
             let mut see = |key: Bytes, entry: &Bytes| {
                 let version = Version::peek(entry).ok();
@@ -222,7 +226,7 @@ fn is_leaving(node: &SimNode, key: &[u8]) -> bool {
         return false;
     };
     let slot = Slot(u16::from_be_bytes([*high, *low]));
-    let copy = CopyId {
+    let copy = VnodeId {
         service: ServiceId(1),
         partition: running.engine.view().ring().partition_of(slot),
     };
@@ -241,7 +245,7 @@ fn is_quorum_alone(node: &SimNode) -> bool {
 
 /// Fails unless every owner has the newest acknowledged version of every key. Called after
 /// convergence.
-pub fn everywhere(nodes: &[SimNode], newest: &BTreeMap<&str, Stamp>) -> Result<(), String> {
+pub fn everywhere(nodes: &[SimNode], newest: &BTreeMap<&str, Timestamp>) -> Result<(), String> {
     let Some(running) = nodes[0].running.as_ref() else {
         return Ok(());
     };

@@ -9,12 +9,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rkv_messages::message::{CopyId, ServiceId};
+use rkv_messages::message::{ServiceId, VnodeId};
 use rkv_quorum::get::HEDGE_MS;
 use rkv_ring::{Partition, RingId, Slot};
 use rkv_vnode::View;
 
-use crate::history::{Got, History, R};
+use crate::history::{GetResult, History, R};
 use crate::node::SimNode;
 
 /// The time limit: the hedge delay, the tick that detects its end, one round trip and a margin.
@@ -34,12 +34,12 @@ struct Awaited {
 
 /// Tracks the gets that must succeed, and their deadlines.
 #[derive(Default)]
-pub struct Answered {
+pub struct ReadLatency {
     awaited: Vec<Awaited>,
     hedged: u64,
 }
 
-impl Answered {
+impl ReadLatency {
     /// Starts tracking get `number` at node `by`. `linked` lists the nodes that are not paused and
     /// are connected to `by` in both directions.
     pub fn begins(
@@ -111,7 +111,9 @@ impl Answered {
             match &record.end {
                 None if now_ms < get.until_ms => self.awaited.push(get),
                 None => return Err(get.unanswered(nodes, history, "is overdue")),
-                Some((_, Got::Failed)) => return Err(get.unanswered(nodes, history, "failed")),
+                Some((_, GetResult::Failed)) => {
+                    return Err(get.unanswered(nodes, history, "failed"));
+                }
                 Some((at, _)) => self.hedged += u64::from(*at >= record.began_ms + HEDGE_MS),
             }
         }
@@ -159,7 +161,7 @@ fn answers(owner: &SimNode, ring: RingId, partition: Partition) -> bool {
     let Some(running) = &owner.running else {
         return false;
     };
-    let copy = CopyId {
+    let copy = VnodeId {
         service: ServiceId(1),
         partition,
     };

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::empty_after;
-use crate::commands::{Command, Deed, Fate};
+use crate::commands::{Command, CommandOp, CommandOutcome};
 
 /// The bounds that the history puts on the lifetime of an element.
 struct Element<'a> {
@@ -42,7 +42,9 @@ pub(super) fn check(of: &[&Command]) -> Result<(), String> {
     for command in of {
         match command.reply() {
             Some([]) => was_empty(of, &elements, command)?,
-            Some(values) if command.deed == Deed::Queue => is_ordered(&elements, command, values)?,
+            Some(values) if command.deed == CommandOp::Queue => {
+                is_ordered(&elements, command, values)?
+            }
             _ => {}
         }
     }
@@ -52,7 +54,7 @@ pub(super) fn check(of: &[&Command]) -> Result<(), String> {
 fn elements<'a>(of: &[&'a Command]) -> Result<Elements<'a>, String> {
     let mut elements = Elements::new();
     for push in of {
-        if let Deed::Enqueue(value) = push.deed {
+        if let CommandOp::Enqueue(value) = push.deed {
             let element = Element {
                 push,
                 pop: None,
@@ -62,7 +64,10 @@ fn elements<'a>(of: &[&'a Command]) -> Result<Elements<'a>, String> {
             elements.insert(value, element);
         }
     }
-    for read in of.iter().filter(|it| !matches!(it.deed, Deed::Enqueue(_))) {
+    for read in of
+        .iter()
+        .filter(|it| !matches!(it.deed, CommandOp::Enqueue(_)))
+    {
         for value in read.reply().unwrap_or_default() {
             let element = elements.get_mut(value);
             let Some(element) = element.filter(|it| it.push.began < read.ended) else {
@@ -70,7 +75,7 @@ fn elements<'a>(of: &[&'a Command]) -> Result<Elements<'a>, String> {
             };
             element.pushed_by = element.pushed_by.min(read.ended);
             element.present_until = element.present_until.max(read.began);
-            if read.deed != Deed::Queue
+            if read.deed != CommandOp::Queue
                 && let Some(other) = element.pop.replace(read)
             {
                 return Err(format!("{value} is popped twice: {other:?}, {read:?}"));
@@ -88,8 +93,8 @@ fn first_without<'a>(
 ) -> Option<&'a Command> {
     let pushed_by = elements[&value].pushed_by;
     let proves = |command: &&&Command| match (command.deed, command.reply()) {
-        (Deed::Enqueue(_), _) | (_, None) => false,
-        (Deed::Queue, Some(values)) => pushed_by < command.began && !values.contains(&value),
+        (CommandOp::Enqueue(_), _) | (_, None) => false,
+        (CommandOp::Queue, Some(values)) => pushed_by < command.began && !values.contains(&value),
         (_, Some([])) => pushed_by <= empty_after(of, command),
         (_, Some([popped, ..])) => *popped == value || pushed_by < elements[popped].push.began,
     };
@@ -100,9 +105,9 @@ fn first_without<'a>(
 /// began before the element was missed.
 fn explain(of: &[&Command], mut disappeared: Vec<(&Command, u64)>) -> Result<(), String> {
     disappeared.sort_by_key(|(witness, _)| witness.ended);
-    let is_pop = |it: &&&Command| matches!(it.deed, Deed::Dequeue { .. });
+    let is_pop = |it: &&&Command| matches!(it.deed, CommandOp::Dequeue { .. });
     let pops = of.iter().filter(is_pop);
-    let mut unknown = pops.filter(|it| it.fate == Fate::Unknown);
+    let mut unknown = pops.filter(|it| it.fate == CommandOutcome::Unknown);
     for (witness, value) in disappeared {
         if unknown.next().is_none_or(|pop| pop.began > witness.ended) {
             return Err(format!("{value} is lost, as {witness:?} shows"));
@@ -140,7 +145,7 @@ fn is_ordered(elements: &Elements<'_>, read: &Command, values: &[u64]) -> Result
 #[cfg(test)]
 mod tests {
     use super::super::tests::judge;
-    use crate::commands::Deed::{Enqueue, Queue};
+    use crate::commands::CommandOp::{Enqueue, Queue};
     use crate::commands::testing::{NEVER, Step, assert_caught, blpop};
 
     const SEVEN: Step<'_> = (Enqueue(7), 10, 20, &[1]);

@@ -4,7 +4,7 @@
 //! One leader may set the expiry time and another one enforce it, so the TTL may be off by the
 //! difference between their clocks. The check allows the skew that the run has had, and no more.
 
-use crate::commands::{Command, Deed};
+use crate::commands::{Command, CommandOp};
 
 /// How long a key may outlive its TTL beyond the clock skew. A leader that does not trust its wall
 /// clock continues from the time of the last entry, which it may have received late.
@@ -23,7 +23,7 @@ struct Lease<'a> {
 pub(super) fn check(of: &[&Command]) -> Result<(), String> {
     let mut leases = Vec::new();
     for acquire in of {
-        let Deed::Acquire { holder, ttl_ms } = acquire.deed else {
+        let CommandOp::Acquire { holder, ttl_ms } = acquire.deed else {
             continue;
         };
         let proofs = of.iter().filter(|it| holder_after(it) == Some(holder));
@@ -58,7 +58,7 @@ pub(super) fn check(of: &[&Command]) -> Result<(), String> {
 /// Returns the holder immediately after a command, or `None` if there is none or no reply.
 fn holder_after(command: &Command) -> Option<u64> {
     match (command.deed, command.reply()?) {
-        (Deed::Acquire { holder, .. }, []) => Some(holder),
+        (CommandOp::Acquire { holder, .. }, []) => Some(holder),
         (_, reply) => reply.first().copied(),
     }
 }
@@ -95,12 +95,12 @@ impl Lease<'_> {
 mod tests {
     use super::super::all;
     use super::super::tests::judge;
-    use crate::commands::Deed::{self, Holder};
+    use crate::commands::CommandOp::{self, Holder};
     use crate::commands::testing::{NEVER, Step, assert_caught, history};
 
-    const fn acquire(holder: u64) -> Deed {
+    const fn acquire(holder: u64) -> CommandOp {
         let ttl_ms = 2_000;
-        Deed::Acquire { holder, ttl_ms }
+        CommandOp::Acquire { holder, ttl_ms }
     }
 
     const FIRST: Step<'_> = (acquire(1), 100, 110, &[]);

@@ -14,7 +14,7 @@ mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::commands::{Command, Commands, Deed, Fate};
+use crate::commands::{Command, CommandOp, CommandOutcome, Commands};
 
 /// Fails if a reply was unexpected or the history of any key is not linearizable.
 pub fn all(commands: &Commands) -> Result<(), String> {
@@ -26,14 +26,18 @@ pub fn all(commands: &Commands) -> Result<(), String> {
         let of: Vec<&Command> = commands.of(key).collect();
         of.iter().try_for_each(|command| waited(command))?;
         match of.first().map(|command| command.deed) {
-            Some(Deed::Increment | Deed::Count) => counter(&of)?,
-            Some(Deed::Push(_) | Deed::List) => list(&of)?,
-            Some(Deed::Set(_) | Deed::Get) => register(&of)?,
-            Some(Deed::Enqueue(_) | Deed::Dequeue { .. } | Deed::Queue) => queue::check(&of)?,
-            Some(Deed::Append(_) | Deed::Range | Deed::Follow { .. }) => stream::check(&of)?,
-            Some(Deed::Acquire { .. } | Deed::Holder) => lease::check(&of)?,
+            Some(CommandOp::Increment | CommandOp::Count) => counter(&of)?,
+            Some(CommandOp::Push(_) | CommandOp::List) => list(&of)?,
+            Some(CommandOp::Set(_) | CommandOp::Get) => register(&of)?,
+            Some(CommandOp::Enqueue(_) | CommandOp::Dequeue { .. } | CommandOp::Queue) => {
+                queue::check(&of)?
+            }
+            Some(CommandOp::Append(_) | CommandOp::Range | CommandOp::Follow { .. }) => {
+                stream::check(&of)?
+            }
+            Some(CommandOp::Acquire { .. } | CommandOp::Holder) => lease::check(&of)?,
             // See `scans`.
-            Some(Deed::Create | Deed::Delete | Deed::Scan(_)) | None => {}
+            Some(CommandOp::Create | CommandOp::Delete | CommandOp::Scan(_)) | None => {}
         }
     }
     Ok(())
@@ -98,18 +102,18 @@ fn in_order(mut all: Vec<Placed<'_>>) -> Result<(), String> {
 
 fn counter(of: &[&Command]) -> Result<(), String> {
     let begun = |before: u64| {
-        let increments = of.iter().filter(|it| it.deed == Deed::Increment);
+        let increments = of.iter().filter(|it| it.deed == CommandOp::Increment);
         increments.filter(|it| it.began < before).count() as u64
     };
     let mut given = BTreeMap::new();
     let mut placed = Vec::new();
     for command in of {
-        let Fate::Done(reply) = &command.fate else {
+        let CommandOutcome::Done(reply) = &command.fate else {
             continue;
         };
         let (place, writes) = (
             reply.first().copied().unwrap_or(0),
-            command.deed == Deed::Increment,
+            command.deed == CommandOp::Increment,
         );
         if writes && let Some(other) = given.insert(place, command) {
             return Err(format!("{command:?} gets the reply of {other:?}"));
@@ -128,7 +132,7 @@ fn counter(of: &[&Command]) -> Result<(), String> {
 
 fn list(of: &[&Command]) -> Result<(), String> {
     let seen = of.iter().filter_map(|command| match &command.fate {
-        Fate::Done(reply) if command.deed == Deed::List => Some((command, reply)),
+        CommandOutcome::Done(reply) if command.deed == CommandOp::List => Some((command, reply)),
         _ => None,
     });
     let longest = seen.clone().max_by_key(|(_, reply)| reply.len());
@@ -146,11 +150,11 @@ fn list(of: &[&Command]) -> Result<(), String> {
     let mut unasked: BTreeSet<u64> = longest.iter().copied().collect();
     for command in of {
         let (place, writes) = match (command.deed, &command.fate) {
-            (Deed::Push(number), fate) => {
+            (CommandOp::Push(number), fate) => {
                 unasked.remove(&number);
                 let at = places.get(&number).copied();
                 let said = match fate {
-                    Fate::Done(reply) => reply.first().copied(),
+                    CommandOutcome::Done(reply) => reply.first().copied(),
                     _ => None,
                 };
                 let is_behind = at.is_none() && said > Some(longest.len() as u64);
@@ -164,7 +168,7 @@ fn list(of: &[&Command]) -> Result<(), String> {
                 };
                 (place, true)
             }
-            (_, Fate::Done(reply)) => (reply.len() as u64, false),
+            (_, CommandOutcome::Done(reply)) => (reply.len() as u64, false),
             _ => continue,
         };
         placed.push(Placed {
@@ -211,9 +215,9 @@ fn register(of: &[&Command]) -> Result<(), String> {
     let mut zones = BTreeMap::from([(None, nothing)]);
     let mut written = BTreeMap::new();
     for command in of {
-        if let Deed::Set(number) = command.deed {
+        if let CommandOp::Set(number) = command.deed {
             written.insert(number, command);
-            if command.fate != Fate::Unknown {
+            if command.fate != CommandOutcome::Unknown {
                 let value = Some(number);
                 let zone = Zone {
                     value,
@@ -224,8 +228,8 @@ fn register(of: &[&Command]) -> Result<(), String> {
             }
         }
     }
-    for command in of.iter().filter(|it| it.deed == Deed::Get) {
-        let Fate::Done(reply) = &command.fate else {
+    for command in of.iter().filter(|it| it.deed == CommandOp::Get) {
+        let CommandOutcome::Done(reply) = &command.fate else {
             continue;
         };
         let value = reply.first().copied();
@@ -275,7 +279,7 @@ mod tests {
 
     #[test]
     fn nonlinearizable_counter_is_caught() {
-        use Deed::{Count, Increment};
+        use CommandOp::{Count, Increment};
         let first = (Increment, 1, 2, &[1][..]);
         assert!(judge(&[first, (Increment, 3, 4, &[2]), (Count, 5, 6, &[2])]).is_ok());
         assert!(judge(&[first, (Increment, 3, 4, &[1])]).is_err());
@@ -287,7 +291,7 @@ mod tests {
 
     #[test]
     fn lost_and_reordered_list_elements_are_caught() {
-        use Deed::{List, Push};
+        use CommandOp::{List, Push};
         let (seven, eight) = ((Push(7), 1, 2, &[1][..]), (Push(8), 3, 4, &[2][..]));
         assert!(judge(&[seven, eight, (List, 5, 6, &[7, 8])]).is_ok());
         assert!(judge(&[seven, eight, (List, 5, 6, &[7])]).is_err());
@@ -301,7 +305,7 @@ mod tests {
 
     #[test]
     fn stale_register_read_is_caught() {
-        use Deed::{Get, Set};
+        use CommandOp::{Get, Set};
         let (one, two) = ((Set(1), 1, 2, &[][..]), (Set(2), 3, 4, &[][..]));
         assert!(judge(&[(Get, 0, 1, &[]), one, two, (Get, 5, 6, &[2])]).is_ok());
         assert!(judge(&[one, two, (Get, 5, 6, &[1])]).is_err());

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use rkv_vnode::actor::Step;
 
-use crate::world::AMID;
+use crate::world::OVERLAPPING_FAULTS;
 
 /// The number of seeds from which every listed event must have occurred.
 pub const ENOUGH_SEEDS: u64 = 2_000;
@@ -151,7 +151,7 @@ pub fn none_yet() -> BTreeMap<String, u64> {
     let named = named.chain(SERVICE);
     let deaths = Step::ALL.into_iter().map(death_amid);
     let keepers = RING_DRIVER_EFFECTS.into_iter().map(death_before);
-    let amid = AMID.into_iter().map(written_amid);
+    let amid = OVERLAPPING_FAULTS.into_iter().map(written_amid);
     let all = named.map(str::to_owned).chain(deaths);
     all.chain(keepers)
         .chain(amid)

@@ -4,23 +4,23 @@
 
 use std::collections::BTreeMap;
 
-use rkv_quorum::clock::Stamp;
+use rkv_quorum::clock::Timestamp;
 
-use crate::history::{Got, History, Put};
+use crate::history::{GetResult, History, Put};
 
 /// Checks each get against the writes acknowledged before it began.
 #[derive(Default)]
-pub struct QuorumMeets {
+pub struct QuorumIntersection {
     checked: BTreeMap<usize, ()>,
     open: usize,
 }
 
-impl QuorumMeets {
+impl QuorumIntersection {
     /// Checks the gets that have completed since the last call.
     pub fn step(
         &mut self,
         history: &History,
-        is_excused: impl Fn(&str, Stamp, Option<Stamp>) -> bool,
+        is_excused: impl Fn(&str, Timestamp, Option<Timestamp>) -> bool,
     ) -> Result<(), String> {
         let from = self.open;
         for (number, get) in history.gets.iter().enumerate().skip(from) {
@@ -30,7 +30,7 @@ impl QuorumMeets {
             if self.checked.insert(number, ()).is_some() {
                 continue;
             }
-            if let Got::Version(read) = got {
+            if let GetResult::Version(read) = got {
                 let floor = floor(history, &get.key, get.began_ms);
                 let is_excused = floor.is_some_and(|floor| is_excused(&get.key, floor, *read));
                 if *read < floor && !is_excused {
@@ -53,16 +53,16 @@ impl QuorumMeets {
 pub fn read_back(
     history: &History,
     from: usize,
-    newest: &BTreeMap<&str, Stamp>,
-    may_be_gone: impl Fn(&str, Stamp) -> bool,
+    newest: &BTreeMap<&str, Timestamp>,
+    may_be_gone: impl Fn(&str, Timestamp) -> bool,
 ) -> Result<bool, String> {
     let mut all = true;
     for get in &history.gets[from..] {
         let expected = newest.get(get.key.as_str()).copied();
         match &get.end {
             None => all = false,
-            Some((_, Got::Version(read))) if *read >= expected => {}
-            Some((_, Got::Version(None)))
+            Some((_, GetResult::Version(read))) if *read >= expected => {}
+            Some((_, GetResult::Version(None)))
                 if expected.is_some_and(|stamp| may_be_gone(&get.key, stamp)) => {}
             Some((_, got)) => {
                 return Err(format!(
@@ -76,7 +76,7 @@ pub fn read_back(
 }
 
 /// Returns the newest version of `key` that owners alone acknowledged before `began_ms`.
-fn floor(history: &History, key: &str, began_ms: u64) -> Option<Stamp> {
+fn floor(history: &History, key: &str, began_ms: u64) -> Option<Timestamp> {
     let of_key = history.puts.iter().filter(|put| put.key == key);
     of_key
         .filter_map(|put| match &put.end {

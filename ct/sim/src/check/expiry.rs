@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rkv_quorum::Version;
-use rkv_quorum::clock::Stamp;
+use rkv_quorum::clock::Timestamp;
 use rkv_quorum::object::Kind;
 use rkv_ring::{Epoch, Slot};
 
-use crate::check::held::store_key;
+use crate::check::no_lost_writes::store_key;
 use crate::check::versions;
 use crate::history::{Expire, GetRecord, History, Put, PutRecord};
 use crate::node::{SimNode, WALL_START_MS};
@@ -22,7 +22,7 @@ const DROPPED_WITHIN_MS: u64 = 40_000;
 
 /// Checks reads against the expiry times that were written.
 #[derive(Default)]
-pub struct Deadlines {
+pub struct ExpiryCheck {
     gets_seen: BTreeSet<usize>,
     open_get: usize,
     expires_seen: BTreeSet<usize>,
@@ -34,7 +34,7 @@ pub struct Deadlines {
     dead: BTreeSet<String>,
 }
 
-impl Deadlines {
+impl ExpiryCheck {
     /// Checks the requests that have completed since the last call.
     pub fn step(
         &mut self,
@@ -69,7 +69,7 @@ impl Deadlines {
         &mut self,
         nodes: &[SimNode],
         history: &History,
-        is_excused: impl Fn(&str, Stamp) -> bool,
+        is_excused: impl Fn(&str, Timestamp) -> bool,
     ) -> Result<(), String> {
         self.repairs = (!has_future_marker(nodes)).then(|| repairs(nodes));
         for (key, of, stamp) in acknowledged_anywhere(history) {
@@ -226,7 +226,7 @@ fn missed(history: &History, get: &GetRecord) -> Result<(), String> {
 /// Fails unless an expiry update has a higher timestamp than those acknowledged before it began.
 fn later_is_higher(
     expire: &Expire,
-    earlier: impl IntoIterator<Item = (Stamp, Stamp)>,
+    earlier: impl IntoIterator<Item = (Timestamp, Timestamp)>,
 ) -> Result<(), String> {
     let Some((_, Some((of, stamp)))) = expire.by_owners() else {
         return Ok(());
@@ -246,7 +246,7 @@ fn is_dead(get: &GetRecord) -> bool {
 }
 
 /// Returns the time and the timestamp of a put's acknowledgement, if only owners voted.
-fn by_owners(put: &PutRecord) -> Option<(u64, Stamp)> {
+fn by_owners(put: &PutRecord) -> Option<(u64, Timestamp)> {
     match &put.end {
         Some((
             at,
@@ -259,7 +259,7 @@ fn by_owners(put: &PutRecord) -> Option<(u64, Stamp)> {
     }
 }
 
-fn by_any_replicas(put: &PutRecord) -> Option<(u64, Stamp)> {
+fn by_any_replicas(put: &PutRecord) -> Option<(u64, Timestamp)> {
     match &put.end {
         Some((at, Put::Acknowledged { stamp, .. })) => Some((*at, *stamp)),
         _ => None,
@@ -272,7 +272,7 @@ fn acknowledged<'h>(
     history: &'h History,
     key: &'h str,
     before_ms: u64,
-) -> impl Iterator<Item = (Stamp, Stamp)> + 'h {
+) -> impl Iterator<Item = (Timestamp, Timestamp)> + 'h {
     let of_key = history.expires.iter().filter(move |e| e.key == key);
     of_key.filter_map(move |expire| {
         let (at, written) = expire.by_owners()?;
@@ -281,8 +281,8 @@ fn acknowledged<'h>(
 }
 
 /// Returns the newest acknowledged expiry update of each value, even if a fallback voted.
-fn acknowledged_anywhere(history: &History) -> impl Iterator<Item = (&str, Stamp, Stamp)> {
-    let mut newest: BTreeMap<(&str, Stamp), Stamp> = BTreeMap::new();
+fn acknowledged_anywhere(history: &History) -> impl Iterator<Item = (&str, Timestamp, Timestamp)> {
+    let mut newest: BTreeMap<(&str, Timestamp), Timestamp> = BTreeMap::new();
     for expire in &history.expires {
         if let Some((of, stamp)) = expire.written() {
             let known = newest.entry((&expire.key, of)).or_insert(stamp);

@@ -4,23 +4,23 @@
 //! time, which exposes every intermediate state. A batch is applied first and reported later, so
 //! the node may crash in between.
 
-use rkv_storage::{Awaited, Done, Ended, Error};
+use rkv_storage::{Done, Error, WriteResult, WriteTicket};
 
 /// How a disk applies its queued jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Landing {
+pub enum Batching {
     /// One job at a time, each reported as soon as it is applied.
     OneByOne,
     /// All queued jobs as one batch, which is synced if any job requests it and reported later.
     Together,
-    /// Like [`Landing::Together`], but every batch is synced.
+    /// Like [`Batching::Together`], but every batch is synced.
     Synced,
 }
 
 /// The receiver of a job's result.
 pub(crate) enum Completion {
     Done(Done),
-    Awaited(Awaited),
+    Awaited(WriteTicket),
 }
 
 impl Completion {
@@ -55,7 +55,7 @@ impl AppliedBatch {
     /// Delivers the result to all jobs in queue order. Consecutive awaited writes are reported in
     /// one call.
     pub(crate) fn tell(self) {
-        let mut together: Vec<Awaited> = Vec::new();
+        let mut together: Vec<WriteTicket> = Vec::new();
         for completion in self.completion {
             match completion {
                 Completion::Awaited(awaited) => together.push(awaited),
@@ -70,11 +70,11 @@ impl AppliedBatch {
 }
 
 /// Reports several writes in one call. They share a listener: the node that owns the disk.
-fn report_together(awaited: Vec<Awaited>, result: &Result<(), Error>) {
+fn report_together(awaited: Vec<WriteTicket>, result: &Result<(), Error>) {
     let listener = awaited.first().and_then(|first| first.by.upgrade());
-    let ended = awaited.into_iter().map(|Awaited { of, number, .. }| {
+    let ended = awaited.into_iter().map(|WriteTicket { of, number, .. }| {
         let result = result.clone();
-        Ended { of, number, result }
+        WriteResult { of, number, result }
     });
     if let Some(listener) = listener {
         listener.landed(ended.collect());

@@ -7,17 +7,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use rkv_messages::message::{Command, CopyId, Message, RequestId, Role, ServiceId};
-use rkv_ring::{Epoch, NodeName, Partition, Row, Slot};
+use rkv_messages::message::{Command, Message, RequestId, Role, ServiceId, VnodeId};
+use rkv_ring::{Epoch, NodeName, Partition, ReplicaSet, Slot};
 use rkv_vnode::Phase;
 
 use crate::node::SimNode;
 
 struct OwnerRequest {
     places: [Place; 2],
-    copy: CopyId,
+    copy: VnodeId,
     epoch: Epoch,
-    row: Row,
+    row: ReplicaSet,
     /// The nodes that the ring lists as force-removed.
     removed: BTreeSet<NodeName>,
 }
@@ -30,7 +30,7 @@ struct Answered {
 
 /// Tracks which node last served each partition, and under which epoch.
 #[derive(Default)]
-pub struct OneAnswerer {
+pub struct SingleOwner {
     asked: BTreeMap<(usize, RequestId), OwnerRequest>,
     last: BTreeMap<Place, Rc<Answered>>,
 }
@@ -42,7 +42,7 @@ enum Place {
     Slot(Slot),
 }
 
-impl OneAnswerer {
+impl SingleOwner {
     /// Checks a message that is about to be delivered.
     pub fn message(
         &mut self,
@@ -72,7 +72,7 @@ impl OneAnswerer {
                 let partitions = view.ring().partitions.get();
                 let asked = OwnerRequest {
                     places: [Place::Partition(partitions, partition), Place::Slot(*slot)],
-                    copy: CopyId {
+                    copy: VnodeId {
                         service: ServiceId(1),
                         partition,
                     },
