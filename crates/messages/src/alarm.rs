@@ -1,0 +1,173 @@
+//! The alarms that a node raises, in a form that other nodes can display.
+
+use serde::{Deserialize, Serialize};
+
+#[doc(hidden)]
+pub use crate::compat::alarm_names::*;
+
+/// The kind of an alarm. A node has at most one active alarm of each kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AlarmKind {
+    /// The disk has no space for more values.
+    DiskFull,
+    /// The disk fails or loses writes.
+    DiskFailing,
+    /// Disk latency is high enough to stall writes.
+    DiskSlow,
+    /// The `memory` backend has reached its capacity.
+    MemoryFull,
+    /// The node's clock differs from its peers' by more than `clock.max_drift_ms`.
+    ClockOff,
+    /// The ring could not be persisted, so the node does not vote on the next one.
+    RingNotSaved,
+    /// Another process runs on a clone of this node's data directory.
+    Cloned,
+    /// The cluster that the node is joining has a live member with the same name.
+    NameTaken,
+    /// The node has not heard from a majority of the cluster's members.
+    NoMajority,
+    /// A strong keyspace has no leader and is unavailable.
+    NoLeader,
+    /// A replica of a strong keyspace or state machine has stopped, because it cannot decode or
+    /// apply its data.
+    ReplicaStopped,
+    /// The node holds a replica of a state machine that its program does not have.
+    MachineMissing,
+    /// Another member runs one of the node's services under a different service number.
+    ServiceConflict,
+    /// The node cannot connect to some members that other nodes can reach.
+    CutLinks,
+    /// An address or host name does not lead to the expected node.
+    Address,
+    /// The node's TLS certificate has expired or expires soon, or its replacement is unusable.
+    Certificate,
+    /// A cause that was added in a newer version.
+    #[serde(other)]
+    Other,
+}
+
+impl AlarmKind {
+    /// All causes known to this version, most urgent first.
+    pub const ALL: [AlarmKind; 17] = [
+        AlarmKind::NoLeader,
+        AlarmKind::NoMajority,
+        AlarmKind::ReplicaStopped,
+        AlarmKind::MachineMissing,
+        AlarmKind::ServiceConflict,
+        AlarmKind::DiskFailing,
+        AlarmKind::DiskFull,
+        AlarmKind::MemoryFull,
+        AlarmKind::Cloned,
+        AlarmKind::NameTaken,
+        AlarmKind::ClockOff,
+        AlarmKind::RingNotSaved,
+        AlarmKind::CutLinks,
+        AlarmKind::DiskSlow,
+        AlarmKind::Address,
+        AlarmKind::Certificate,
+        AlarmKind::Other,
+    ];
+
+    /// Returns the name used in JSON output and metric labels.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            AlarmKind::DiskFull => "disk_full",
+            AlarmKind::DiskFailing => "disk_failing",
+            AlarmKind::DiskSlow => "disk_slow",
+            AlarmKind::MemoryFull => "memory_full",
+            AlarmKind::ClockOff => "clock_off",
+            AlarmKind::RingNotSaved => "ring_not_saved",
+            AlarmKind::Cloned => "cloned",
+            AlarmKind::NameTaken => "name_taken",
+            AlarmKind::NoMajority => "no_majority",
+            AlarmKind::NoLeader => "no_leader",
+            AlarmKind::ReplicaStopped => "replica_stopped",
+            AlarmKind::MachineMissing => "machine_missing",
+            AlarmKind::ServiceConflict => "service_conflict",
+            AlarmKind::CutLinks => "cut_links",
+            AlarmKind::Address => "address",
+            AlarmKind::Certificate => "certificate",
+            AlarmKind::Other => "other",
+        }
+    }
+
+    /// Returns whether this alarm makes writes to the node's replicas fail.
+    pub fn refuses_writes(self) -> bool {
+        matches!(
+            self,
+            AlarmKind::DiskFull | AlarmKind::DiskFailing | AlarmKind::MemoryFull
+        )
+    }
+}
+
+/// Formats a clock offset for display, for example "3600 s ahead of".
+pub fn apart(ahead_ms: i64) -> String {
+    let ms = ahead_ms.unsigned_abs();
+    let rounded = |unit_ms: u64| (ms + unit_ms / 2) / unit_ms;
+    let offset = match ms {
+        0..1_000 => format!("{ms} ms"),
+        1_000..10_000 => format!("{:.1} s", ms as f64 / 1_000.0),
+        10_000..7_200_000 => format!("{} s", rounded(1_000)),
+        7_200_000..172_800_000 => format!("{} hours", rounded(3_600_000)),
+        _ => format!("{} days", rounded(86_400_000)),
+    };
+    match ahead_ms < 0 {
+        true => format!("{offset} behind"),
+        false => format!("{offset} ahead of"),
+    }
+}
+
+/// An active alarm of a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Alarm {
+    /// The kind of alarm.
+    pub cause: AlarmKind,
+    /// A short description of the problem, without the node's name.
+    pub what: String,
+    /// The action that an operator should take.
+    pub remedy: String,
+    /// Unix time in milliseconds at which the alarm was raised, by the node's clock.
+    pub since_ms: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_cause_decodes_as_other() {
+        let later = rmp_serde::to_vec_named("moon_phase").expect("a string can be encoded");
+        assert_eq!(
+            rmp_serde::from_slice::<AlarmKind>(&later).ok(),
+            Some(AlarmKind::Other)
+        );
+        let known = rmp_serde::to_vec_named(&AlarmKind::DiskFull).expect("a string can be encoded");
+        assert_eq!(
+            rmp_serde::from_slice::<AlarmKind>(&known).ok(),
+            Some(AlarmKind::DiskFull)
+        );
+    }
+
+    #[test]
+    fn as_str_matches_the_serialized_name() {
+        for cause in AlarmKind::ALL {
+            let named = rmp_serde::to_vec_named(cause.as_str()).expect("a string can be encoded");
+            assert_eq!(rmp_serde::from_slice::<AlarmKind>(&named).ok(), Some(cause));
+        }
+    }
+
+    #[test]
+    fn clock_offset_is_formatted_in_readable_units() {
+        for (ahead_ms, expected) in [
+            (3_599_500, "3600 s ahead of"),
+            (-3_600_400, "3600 s behind"),
+            (-700, "700 ms behind"),
+            (2_500, "2.5 s ahead of"),
+            (18_000_000, "5 hours ahead of"),
+            (-31_536_000_000, "365 days behind"),
+        ] {
+            assert_eq!(apart(ahead_ms), expected);
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! The driver of the membership state machine.
+//!
+//! [`RingDriver`] feeds events to [`Cluster`] one at a time and performs the effects strictly in
+//! order. A ring or promise is synced to disk before any message that depends on it is sent. The
+//! driver makes no decisions.
+//!
+//! **If a save fails**, the state machine is ahead of the disk, so the driver stalls it. The save
+//! is retried until it succeeds. Then the remaining effects are performed and the buffered events
+//! are delivered. To peers, this looks like message delay. Operator requests fail immediately
+//! during the stall.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use crate::cluster::{
+    AdminReply, Cluster, ClusterMessage, Effect, Event, GossipState, Stored, Target,
+};
+use crate::plan::AdminError;
+use crate::{NodeName, Partition, Ring};
+
+#[doc(hidden)]
+pub use crate::compat::driver_names::*;
+
+/// Interval between retries of a failed save.
+pub const RETRY_MS: u64 = 500;
+
+/// Durable storage for the state machine. Once [`RingStore::save`] succeeds, the state must survive
+/// a power failure.
+pub trait RingStore: Send {
+    /// Replaces the stored state. After an error, either the old or the new state may be stored,
+    /// and the driver retries with the same state.
+    fn save(&mut self, stored: &Stored) -> Result<(), String>;
+}
+
+/// The driver's I/O interface. Implementations must not call back into the [`RingDriver`].
+pub trait RingIo {
+    /// Sends a message. Delivery is not guaranteed.
+    fn send(&self, to: Target, message: ClusterMessage);
+    /// Makes the node route by `ring` from now on.
+    fn adopt(&self, ring: Arc<Ring>);
+    /// Delivers the result of an operator request.
+    fn answer(&self, id: u64, result: Result<AdminReply, AdminError>);
+    /// Publishes this node's state by gossip.
+    fn publish(&self, facts: GossipState);
+    /// Reports that this node was removed from the cluster.
+    fn left(&self);
+    /// Reports that a process started from this node's data directory, or from a clone of it, has
+    /// taken over its identity. `may_return` is whether the node may rejoin with a new incarnation.
+    fn superseded(&self, may_return: bool) {
+        let _ = may_return;
+        self.left();
+    }
+    /// Logs a warning.
+    fn warn(&self, text: String);
+    /// Reports that saving the ring failed. Called after every failed attempt.
+    fn not_saved(&self, why: &str);
+    /// Reports that saving the ring succeeded after earlier failures.
+    fn saved_again(&self);
+}
+
+/// The driver of a [`Cluster`] state machine.
+pub struct RingDriver {
+    machine: Cluster,
+    store: Box<dyn RingStore>,
+    effects: Vec<Effect>,
+    stall: Option<Stall>,
+}
+
+/// A failed save and the work that is waiting for it.
+struct Stall {
+    why: String,
+    tried_ms: u64,
+    /// The effects not yet performed, starting with the save.
+    held: VecDeque<Effect>,
+    buffered: Buffered,
+}
+
+/// Events that arrived during a stall and will not be repeated.
+#[derive(Default)]
+struct Buffered {
+    suspicions: BTreeMap<NodeName, Event>,
+    facts: BTreeMap<NodeName, Event>,
+    addresses: BTreeMap<NodeName, Event>,
+    moves: BTreeMap<(Partition, u32), Event>,
+    others: Vec<Event>,
+}
+
+impl Buffered {
+    /// Keeps the latest event of each kind. Messages, ticks and drain reports are dropped, because
+    /// they are repeated anyway.
+    fn note(&mut self, event: Event) {
+        match &event {
+            Event::Up(node) | Event::Down(node) => {
+                self.suspicions.insert(node.clone(), event);
+            }
+            Event::Facts { node, .. } => {
+                self.facts.insert(node.clone(), event);
+            }
+            Event::Addresses { node, .. } => {
+                self.addresses.insert(node.clone(), event);
+            }
+            Event::MoveReady {
+                partition, attempt, ..
+            }
+            | Event::MoveBroken { partition, attempt } => {
+                self.moves.insert((*partition, *attempt), event);
+            }
+            Event::TurnedAway { .. } => self.others.push(event),
+            Event::Tick
+            | Event::Behind(_)
+            | Event::Message { .. }
+            | Event::Drained
+            | Event::Admin { .. } => {}
+        }
+    }
+
+    fn into_events(self) -> impl Iterator<Item = Event> {
+        let known = self
+            .suspicions
+            .into_values()
+            .chain(self.facts.into_values())
+            .chain(self.addresses.into_values());
+        known.chain(self.moves.into_values()).chain(self.others)
+    }
+}
+
+impl RingDriver {
+    /// Creates a driver for `machine` that persists to `store`.
+    pub fn new(machine: Cluster, store: Box<dyn RingStore>) -> RingDriver {
+        RingDriver {
+            machine,
+            store,
+            effects: Vec::new(),
+            stall: None,
+        }
+    }
+
+    /// Delivers one event and performs its effects.
+    pub fn step(&mut self, now_ms: u64, event: Event, world: &dyn RingIo) {
+        if self.stall.is_some() && !self.retry_save(now_ms, world) {
+            return self.buffer(event, world);
+        }
+        self.deliver(now_ms, event, world);
+    }
+
+    /// Returns whether the driver is stalled on a failed save.
+    pub fn is_stuck(&self) -> bool {
+        self.stall.is_some()
+    }
+
+    /// Returns the state machine.
+    pub fn machine(&self) -> &Cluster {
+        &self.machine
+    }
+
+    fn deliver(&mut self, now_ms: u64, event: Event, world: &dyn RingIo) {
+        let mut effects = std::mem::take(&mut self.effects);
+        self.machine.step(now_ms, event, &mut effects);
+        let mut left = effects.drain(..);
+        while let Some(effect) = left.next() {
+            if let Err(why) = save(&mut *self.store, &effect) {
+                world.not_saved(&why);
+                self.stall = Some(Stall {
+                    why,
+                    tried_ms: now_ms,
+                    held: std::iter::once(effect).chain(left).collect(),
+                    buffered: Buffered::default(),
+                });
+                return;
+            }
+            perform(effect, world);
+        }
+        drop(left);
+        self.effects = effects;
+    }
+
+    /// Retries the failed save if that is due, and on success performs the waiting effects and
+    /// delivers the buffered events. Returns whether the stall has ended.
+    fn retry_save(&mut self, now_ms: u64, world: &dyn RingIo) -> bool {
+        let Some(stall) = &mut self.stall else {
+            return true;
+        };
+        if now_ms < stall.tried_ms + RETRY_MS {
+            return false;
+        }
+        while let Some(effect) = stall.held.pop_front() {
+            if let Err(why) = save(&mut *self.store, &effect) {
+                world.not_saved(&why);
+                stall.held.push_front(effect);
+                (stall.why, stall.tried_ms) = (why, now_ms);
+                return false;
+            }
+            perform(effect, world);
+        }
+        world.saved_again();
+        let buffered = self.stall.take().map(|stall| stall.buffered);
+        for event in buffered.into_iter().flat_map(Buffered::into_events) {
+            match &mut self.stall {
+                None => self.deliver(now_ms, event, world),
+                Some(stall) => stall.buffered.note(event),
+            }
+        }
+        self.stall.is_none()
+    }
+
+    fn buffer(&mut self, event: Event, world: &dyn RingIo) {
+        let Some(stall) = &mut self.stall else {
+            return;
+        };
+        match event {
+            Event::Admin { id, .. } => {
+                let why = stall.why.clone();
+                world.answer(id, Err(AdminError::RingNotSaved { why }));
+            }
+            event => stall.buffered.note(event),
+        }
+    }
+}
+
+/// Saves the state if `effect` is [`Effect::Persist`].
+fn save(store: &mut dyn RingStore, effect: &Effect) -> Result<(), String> {
+    match effect {
+        Effect::Persist(stored) => store.save(stored),
+        _ => Ok(()),
+    }
+}
+
+fn perform(effect: Effect, world: &dyn RingIo) {
+    match effect {
+        Effect::Persist(_) => {}
+        Effect::Send { to, message } => world.send(to, message),
+        Effect::Adopt(ring) => world.adopt(ring),
+        Effect::Answer { id, result } => world.answer(id, result),
+        Effect::Publish(facts) => world.publish(facts),
+        Effect::Left => world.left(),
+        Effect::Superseded { may_return } => world.superseded(may_return),
+        Effect::Warn(text) => world.warn(text),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,639 @@
+//! A write-ahead log (WAL) and memtables in front of a disk engine.
+//!
+//! ```text
+//! apply --+--> WAL segment N (push, sync)       WAL segment N-1 --> retired, file reused
+//!         +--> active memtable ---- seal ---->  sealed memtable --> flushed to the engine
+//!
+//! get: active memtable, then sealed memtable, then engine
+//! ```
+//!
+//! A write goes to the current WAL segment (a "log" in the code) and to the active memtable. When
+//! the segment is full, its memtable is sealed and a new segment starts with an empty one. A
+//! background thread flushes the sealed memtable to the engine, writing each key once, in slot
+//! order. The segment is then retired and its file is reused. Writing directly to the engine's
+//! journal and memtable would cost several times as much, mostly for the insert among hundreds of
+//! thousands of entries.
+//!
+//! **Invariant:** every applied write is either synced in the engine or contained in a segment that
+//! is not retired. Segments are retired in order, and each is synced before the next one starts.
+//! Replaying the remaining segments after a crash therefore yields a prefix of the applied writes
+//! that includes all synced ones. If recovery finds otherwise, it first notifies the caller, which
+//! may accept the remaining data (see [`DataLossCallback`]).
+//!
+//! Every failure is permanent, because a file whose sync has failed may report success on the next
+//! attempt. Writes are rejected until the WAL is reopened and replayed.
+//!
+//! - `log`: the segment file format.
+//! - `number`: tracks which segments the engine contains.
+//! - `layers`: merges memtables and engine for range reads.
+
+mod layers;
+mod log;
+mod number;
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, RwLock};
+
+use crate::backend::{Backend, Batch, Scan, Stats, by_parts, covered, drop_by_pages, take_page};
+use crate::error::Error;
+use crate::memory::Memory;
+use crate::reopen;
+
+use layers::{MergedScan, Overlay, merge_page, value};
+use log::{Log, Name};
+
+#[doc(hidden)]
+pub use crate::compat::wal_names::*;
+
+/// The log target under which this module was released. Log filters refer to it.
+const LOG_TARGET: &str = "rkv_storage::logged";
+
+/// Size of a full WAL segment in bytes. Two segments are replayed in about a second.
+pub const SEGMENT_BYTES: u64 = 64 << 20;
+
+/// The second segment's file is preallocated once the first segment is 1/8 full, so that a store
+/// with few writes needs none.
+const PREPARE_FROM: u64 = 8;
+
+/// Approximate size in bytes of the batches in which a memtable is flushed to the engine.
+const DRAIN_BYTES: usize = 1 << 20;
+
+/// Maximum time that an inline write waits for a lock. Beyond it, the writer thread is faster.
+const MAX_LOCK_WAIT: Duration = Duration::from_micros(100);
+
+/// A callback that reports missing synced writes, before recovery destroys the evidence. Returning
+/// an error aborts the open.
+pub type DataLossCallback<'a> = &'a dyn Fn(&str) -> Result<(), Error>;
+
+/// A [`DataLossCallback`] that aborts the open.
+pub(crate) fn fail_on_missing(what: &str) -> Result<(), Error> {
+    Err(Error::Corrupt(what.to_owned()))
+}
+
+/// An engine behind a WAL.
+pub struct Wal<B: Backend> {
+    shared: Arc<Shared<B>>,
+    /// Whether preallocation of the second segment's file has been requested since opening.
+    file_requested: AtomicBool,
+    /// The current segment. Holding this lock excludes all other writes.
+    log: Mutex<Log>,
+    /// Held while records are written to the file without holding `log`. Lock it before `log`.
+    pushing: Mutex<()>,
+    /// Held during each sync, because of two concurrent syncs only one might see an I/O error. Lock
+    /// it before the other locks.
+    syncing: Mutex<()>,
+    drain: Option<JoinHandle<()>>,
+}
+
+/// State shared with the flush thread.
+struct Shared<B> {
+    engine: B,
+    dir: PathBuf,
+    log_bytes: u64,
+    /// Never wait for `log` or `flush` while holding this lock.
+    tables: RwLock<Tables>,
+    flush: Mutex<FlushState>,
+    flush_changed: Condvar,
+    /// Held while writing to the engine.
+    engine_write: Mutex<()>,
+    /// The error that made the WAL reject all further writes.
+    failed: Mutex<Option<Error>>,
+}
+
+/// Writes that may not be in the engine yet. Each key maps to a value or a tombstone, in the WAL's
+/// encoding.
+struct Tables {
+    active: Arc<Memory>,
+    /// The previous segment's memtable, while it is flushed to the engine.
+    sealed: Option<Arc<Memory>>,
+}
+
+#[derive(Default)]
+struct FlushState {
+    /// The segment whose memtable is sealed.
+    sealed: Option<Name>,
+    /// Whether a file should be preallocated for the next segment.
+    wants_file: bool,
+    is_closing: bool,
+}
+
+impl Tables {
+    /// Returns the value of `key`, `Some(None)` for a tombstone, or `None` if no memtable has it.
+    fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        let copy = |stored: &[u8]| log::value_of(stored).map(Bytes::copy_from_slice);
+        let sealed = || self.sealed.as_ref()?.seen(key, copy);
+        self.active.seen(key, copy).or_else(sealed)
+    }
+
+    /// Returns the memtables, oldest first.
+    fn oldest_first(&self) -> impl Iterator<Item = &Memory> {
+        self.sealed
+            .iter()
+            .chain([&self.active])
+            .map(|table| &**table)
+    }
+}
+
+impl<B: Backend> Shared<B> {
+    fn check(&self) -> Result<(), Error> {
+        self.failed.lock().clone().map_or(Ok(()), Err)
+    }
+
+    /// Rejects all further writes and returns the error that they will get.
+    fn fail(&self, error: &Error) -> Error {
+        let what = match error {
+            Error::Broken(what) => what.clone(),
+            error => error.to_string(),
+        };
+        let failed = self
+            .failed
+            .lock()
+            .get_or_insert(Error::Broken(what))
+            .clone();
+        // Take the lock so that a thread between its check and its wait cannot miss the
+        // notification.
+        let _flush = self.flush.lock();
+        self.flush_changed.notify_all();
+        failed
+    }
+
+    fn fail_io(&self, error: &io::Error) -> Error {
+        self.fail(&Error::from_io(error))
+    }
+
+    /// Flushes a memtable to the engine, syncs the engine and retires the segment.
+    fn flush_table(&self, table: &Memory, log: Name) -> Result<(), Error> {
+        let mut batch = Batch::default();
+        let apply = |batch: &mut Batch| {
+            let _guard = self.engine_write.lock();
+            let applied = self.engine.apply(batch);
+            batch.ops.clear();
+            applied
+        };
+        let (mut bytes, mut number) = (0, None);
+        for entries in table.by_slot() {
+            for (key, stored) in entries {
+                if key == number::KEY {
+                    number = value(&stored).map(|value| (key, value));
+                    continue;
+                }
+                bytes += key.len() + stored.len();
+                match value(&stored) {
+                    Some(value) => batch.put(key, value),
+                    None => batch.delete(key),
+                }
+            }
+            if bytes >= DRAIN_BYTES {
+                apply(&mut batch)?;
+                bytes = 0;
+            }
+        }
+        // Write the segment number last, so that its presence implies all other entries.
+        if let Some((key, value)) = number {
+            batch.put(key, value);
+        }
+        apply(&mut batch)?;
+        self.engine.sync()?;
+        log::retire(&self.dir, log).map_err(|error| Error::from_io(&error))
+    }
+
+    /// Preallocates the next segment's file, unless that would leave too little space for puts.
+    fn prepare(&self) {
+        let has_room = |(free, total)| free >= self.log_bytes + 2 * reopen::reserve(total);
+        if !reopen::space(&self.dir).is_some_and(has_room) {
+            return;
+        }
+        let should_continue = || {
+            let flush = self.flush.lock();
+            flush.sealed.is_none() && !flush.is_closing
+        };
+        if let Err(error) = log::prepare(&self.dir, self.log_bytes, should_continue) {
+            tracing::warn!(target: LOG_TARGET, %error, "failed to preallocate the next WAL segment; its syncs will be slower");
+        }
+    }
+
+    /// Flushes sealed memtables to the engine until shutdown or the first failure.
+    fn drain(&self) {
+        loop {
+            let sealed = {
+                let mut flush = self.flush.lock();
+                loop {
+                    let sealed = flush.sealed;
+                    if sealed.is_some() {
+                        break sealed;
+                    }
+                    if flush.is_closing {
+                        return;
+                    }
+                    if std::mem::take(&mut flush.wants_file) {
+                        break None;
+                    }
+                    self.flush_changed.wait(&mut flush);
+                }
+            };
+            let Some(name) = sealed else {
+                self.prepare();
+                continue;
+            };
+            let table = self.tables.read().sealed.clone();
+            let flush_table = || table.map_or(Ok(()), |table| self.flush_table(&table, name));
+            let flushed = catch_unwind(AssertUnwindSafe(flush_table))
+                .unwrap_or_else(|_| Err(Error::Broken("the engine panicked".to_owned())));
+            if let Err(error) = flushed {
+                tracing::error!(target: LOG_TARGET, %error, "failed to flush the memtable to the engine; rejecting writes");
+                self.fail(&error);
+                return;
+            }
+            let emptied = self.tables.write().sealed.take();
+            self.flush.lock().sealed = None;
+            self.flush_changed.notify_all();
+            drop(emptied);
+        }
+    }
+
+    /// Waits until the sealed memtable, if any, has been flushed.
+    fn wait_for_flush(&self) -> Result<(), Error> {
+        let mut flush = self.flush.lock();
+        while flush.sealed.is_some() {
+            self.check()?;
+            self.flush_changed.wait(&mut flush);
+        }
+        self.check()
+    }
+}
+
+impl<B: Backend> Wal<B> {
+    /// Opens the WAL in `dir` and replays it into `engine`. Fails if synced writes are missing.
+    pub fn open(engine: B, dir: &Path) -> Result<Wal<B>, Error> {
+        Wal::with_logs_of(SEGMENT_BYTES, engine, dir)
+    }
+
+    /// Like [`Wal::open`], with segments of `log_bytes` instead of [`SEGMENT_BYTES`].
+    pub fn with_logs_of(log_bytes: u64, engine: B, dir: &Path) -> Result<Wal<B>, Error> {
+        Wal::with_what_is_left(log_bytes, engine, dir, &fail_on_missing)
+    }
+
+    /// Like [`Wal::with_logs_of`], but reports missing writes to `missing` and, if that returns
+    /// `Ok`, recovers all readable data.
+    pub fn with_what_is_left(
+        log_bytes: u64,
+        engine: B,
+        dir: &Path,
+        missing: DataLossCallback<'_>,
+    ) -> Result<Wal<B>, Error> {
+        let from_io = |error: io::Error| Error::from_io(&error);
+        log::create_dir(dir).map_err(from_io)?;
+        log::remove_draft(dir);
+        let unretired = log::unretired(dir).map_err(from_io)?;
+        let proven = number::proven(dir, &unretired).map_err(from_io)?;
+        let mut stored = number::last_flushed(&engine)?;
+        let is_behind = stored < proven;
+        if is_behind {
+            missing(&format!(
+                "the engine had synced WAL segment {proven} but now contains only segments up to {stored}"
+            ))?;
+            stored = proven;
+        }
+        let damaged = log::replay(dir, &unretired, |mut batch| {
+            stored = stored.max(number::take(&mut batch).unwrap_or(0));
+            engine.apply(&batch)
+        })?;
+        for (log, valid_bytes) in &damaged {
+            missing(&format!(
+                "WAL segment {log} is corrupt after byte {valid_bytes}: synced writes cannot be read"
+            ))?;
+        }
+        if !unretired.is_empty() || is_behind {
+            if stored > 0 {
+                number::set_last_flushed(&engine, stored)?;
+            }
+            engine.sync()?;
+        }
+        for name in &unretired {
+            let done = match damaged.contains_key(&name.number) {
+                true => log::quarantine(dir, *name),
+                false => log::retire(dir, *name),
+            };
+            done.map_err(from_io)?;
+        }
+        // Also skip the numbers of segments whose files are gone.
+        let number = log::next_number(dir).map_err(from_io)?.max(stored + 1);
+        let mut log = Log::begin(dir, number).map_err(from_io)?;
+        log.before = stored;
+        let tables = Tables {
+            active: Arc::default(),
+            sealed: None,
+        };
+        let shared = Arc::new(Shared {
+            engine,
+            dir: dir.to_owned(),
+            log_bytes,
+            tables: RwLock::new(tables),
+            flush: Mutex::default(),
+            flush_changed: Condvar::new(),
+            engine_write: Mutex::new(()),
+            failed: Mutex::new(None),
+        });
+        let thread_shared = Arc::clone(&shared);
+        let drain = std::thread::Builder::new()
+            .name("rkv-drain".to_owned())
+            .spawn(move || thread_shared.drain())
+            .map_err(from_io)?;
+        Ok(Wal {
+            shared,
+            file_requested: AtomicBool::new(false),
+            log: Mutex::new(log),
+            pushing: Mutex::new(()),
+            syncing: Mutex::new(()),
+            drain: Some(drain),
+        })
+    }
+
+    fn is_full(&self, log: &Log, batch: &Batch) -> bool {
+        log.bytes() > 0 && log.bytes() + batch.bytes() as u64 > self.shared.log_bytes
+    }
+
+    /// Adds a batch to the segment and the active memtable.
+    fn add(&self, log: &mut Log, batch: &Batch) {
+        let table = Arc::clone(&self.shared.tables.read().active);
+        if batch.ops.len() > 1 {
+            // Prefetch the memtable positions of all keys before the first insert.
+            let keys: Vec<&[u8]> = batch.ops.iter().map(|op| &op.key()[..]).collect();
+            table.expect(&keys);
+        }
+        let hold = |key: &[u8], stored: &[u8]| table.put(key, stored);
+        if log.bytes() == 0 {
+            let first = number::begin(batch, log.name().number, log.before);
+            log.add(&first, hold);
+        } else {
+            log.add(batch, hold);
+        }
+        if !self.file_requested.load(Ordering::Relaxed) {
+            self.request_file(log);
+        }
+    }
+
+    /// Flushes all records to the operating system without blocking concurrent writes. The caller
+    /// must hold `pushing`.
+    fn write_out(&self) -> Result<(), Error> {
+        self.shared.check()?;
+        let unwritten = self.log.lock().take_unwritten();
+        if let Some(mut unwritten) = unwritten {
+            unwritten.fill_block();
+            let written = unwritten.write();
+            written.map_err(|error| self.shared.fail_io(&error))?;
+            self.log.lock().recycle(unwritten);
+        }
+        Ok(())
+    }
+
+    /// Requests a preallocated file once enough has been written, because the second segment has no
+    /// retired file to reuse.
+    fn request_file(&self, log: &Log) {
+        let is_due = log.bytes() > self.shared.log_bytes / PREPARE_FROM;
+        if is_due && !self.file_requested.swap(true, Ordering::Relaxed) {
+            self.shared.flush.lock().wants_file = true;
+            self.shared.flush_changed.notify_all();
+        }
+    }
+
+    /// Seals the active memtable and starts a new segment. First waits for the previous flush.
+    fn seal(&self, log: &mut Log) -> Result<(), Error> {
+        self.shared.wait_for_flush()?;
+        let name = log.name();
+        let begin = |log: &mut Log| -> io::Result<Log> {
+            log.push()?;
+            // Sync before writing to the next segment. Otherwise a crash could keep later writes
+            // and lose earlier ones.
+            log.file().sync_data()?;
+            log.next(&self.shared.dir)
+        };
+        *log = begin(log).map_err(|error| self.shared.fail_io(&error))?;
+        let mut tables = self.shared.tables.write();
+        tables.sealed = Some(std::mem::take(&mut tables.active));
+        drop(tables);
+        self.shared.flush.lock().sealed = Some(name);
+        self.shared.flush_changed.notify_all();
+        Ok(())
+    }
+
+    /// Flushes everything to the engine on a clean shutdown, leaving no WAL to replay.
+    fn finish(&self) -> Result<(), Error> {
+        self.sync()?;
+        self.shared.wait_for_flush()?;
+        let log = self.log.lock();
+        let table = Arc::clone(&self.shared.tables.read().active);
+        self.shared.flush_table(&table, log.name())
+    }
+}
+
+impl<B: Backend> Backend for Wal<B> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let stored = self.shared.tables.read().get(key);
+        match stored {
+            Some(value) => Ok(value),
+            None => self.shared.engine.get(key),
+        }
+    }
+
+    /// Prefetches from the active memtable only.
+    fn expect(&self, keys: &[&[u8]]) {
+        self.shared.tables.read().active.expect(keys);
+    }
+
+    fn apply(&self, batch: &Batch) -> Result<(), Error> {
+        self.shared.check()?;
+        let mut log = self.log.lock();
+        if self.is_full(&log, batch) {
+            drop(log);
+            // Wait without holding `log`: the previous flush may be slow and must not block
+            // readers.
+            self.shared.wait_for_flush()?;
+            let _guard = (self.syncing.lock(), self.pushing.lock());
+            log = self.log.lock();
+            if self.is_full(&log, batch) {
+                self.seal(&mut log)?;
+            }
+        }
+        self.add(&mut log, batch);
+        Ok(())
+    }
+
+    fn takes_at_once(&self) -> bool {
+        true
+    }
+
+    fn apply_at_once(&self, make: &mut dyn FnMut() -> Batch) -> Option<Result<(), Error>> {
+        self.shared.check().ok()?;
+        let mut log = self.log.try_lock_for(MAX_LOCK_WAIT)?;
+        // The first write of a segment and the rotation are left to the writer thread.
+        if log.bytes() == 0 || log.bytes() >= self.shared.log_bytes {
+            return None;
+        }
+        self.add(&mut log, &make());
+        Some(Ok(()))
+    }
+
+    fn push_at_once(&self) -> Option<Result<(), Error>> {
+        let _guard = self.pushing.try_lock_for(MAX_LOCK_WAIT)?;
+        Some(self.write_out())
+    }
+
+    fn push(&self) -> Result<(), Error> {
+        let _guard = self.pushing.lock();
+        self.write_out()
+    }
+
+    /// Does not block concurrent writes during the fsync.
+    fn sync(&self) -> Result<(), Error> {
+        let _guard = self.syncing.lock();
+        // Every earlier write is either in this file or in an already synced segment.
+        let (file, pushed) = {
+            let _guard = self.pushing.lock();
+            self.write_out()?;
+            let log = self.log.lock();
+            (log.file(), log.pushed())
+        };
+        let synced = file.sync_data();
+        synced.map_err(|error| self.shared.fail_io(&error))?;
+        // The segment cannot have rotated, because rotation needs `syncing`.
+        self.log.lock().synced(pushed);
+        Ok(())
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8]) -> Scan {
+        if start >= end {
+            return Box::new(std::iter::empty());
+        }
+        // Holding `log` excludes writes. The memtables shadow any entries that a flush in progress
+        // has already written to the engine.
+        let _log = self.log.lock();
+        let tables = self.shared.tables.read();
+        let mut overlay = Overlay::new();
+        for table in tables.oldest_first() {
+            overlay.extend(table.collect(start, end));
+        }
+        Box::new(MergedScan::new(
+            overlay,
+            self.shared.engine.scan(start, end),
+        ))
+    }
+
+    fn page(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        entries: usize,
+        bytes: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        let mut limit = entries;
+        let (from, to) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
+        let parts = by_parts(from, to, |from| {
+            let (part, upto) = self.part(from, end, limit, bytes)?;
+            if part.is_empty() {
+                // Tombstones may have shadowed the engine's entire page, so read more next time.
+                limit = limit.saturating_mul(2);
+            }
+            Ok((part, upto))
+        });
+        take_page(parts, entries, bytes)
+    }
+
+    fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {
+        let dropped = drop_by_pages(self, start, end)?;
+        // Also drop the corrupt entries, which pages skip.
+        let _guard = self.shared.engine_write.lock();
+        self.shared.engine.drop_range(start, end)?;
+        Ok(dropped)
+    }
+
+    fn tidy(&self, live: u64, prepare: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
+        // Recent deletes exist only in the memtables, so flush them before compacting.
+        let flush_all = || {
+            prepare()?;
+            self.shared.wait_for_flush()?;
+            let _guard = self.syncing.lock();
+            let pushing = self.pushing.lock();
+            let mut log = self.log.lock();
+            if log.bytes() > 0 {
+                self.seal(&mut log)?;
+            }
+            drop((log, pushing));
+            self.shared.wait_for_flush()
+        };
+        self.shared.engine.tidy(live, &flush_all)
+    }
+
+    fn take_damaged(&self) -> Vec<Bytes> {
+        self.shared.engine.take_damaged()
+    }
+
+    fn stats(&self) -> Stats {
+        let engine = self.shared.engine.stats();
+        let in_log = self.log.lock().bytes();
+        let tables = self.shared.tables.read();
+        let in_tables = || -> u64 {
+            tables
+                .oldest_first()
+                .filter_map(|t| t.stats().entries)
+                .sum()
+        };
+        Stats {
+            bytes: engine.bytes + in_log,
+            entries: engine.entries.map(|entries| entries + in_tables()),
+            ..engine
+        }
+    }
+}
+
+impl<B: Backend> Wal<B> {
+    /// Merges one page of each layer, starting at `from`. Returns the entries and the exclusive
+    /// upper bound that all of the pages cover.
+    fn part(
+        &self,
+        from: &Bytes,
+        end: &[u8],
+        entries: usize,
+        bytes: usize,
+    ) -> Result<(Vec<(Bytes, Bytes)>, Bytes), Error> {
+        // Hold the lock across all layers, so that an entry that is being flushed is seen in at
+        // least one of them.
+        let tables = self.shared.tables.read();
+        let mut page = self.shared.engine.page(from, end, entries, bytes)?;
+        let mut upto = covered(&page, end, entries, bytes);
+        let mut overlay = Overlay::new();
+        for table in tables.oldest_first() {
+            let stored = table.page(from, &upto, entries, bytes)?;
+            upto = covered(&stored, &upto, entries, bytes);
+            overlay.extend(stored);
+        }
+        drop(tables);
+        page.truncate(page.partition_point(|(key, _)| *key < upto));
+        overlay.split_off(&upto);
+        Ok((merge_page(page, overlay), upto))
+    }
+}
+
+impl<B: Backend> Drop for Wal<B> {
+    fn drop(&mut self) {
+        if let Err(error) = self.finish() {
+            tracing::error!(target: LOG_TARGET, %error, "failed to flush on close; the last writes remain in the WAL");
+        }
+        self.shared.flush.lock().is_closing = true;
+        self.shared.flush_changed.notify_all();
+        // The thread has already logged any failure.
+        let _ = self.drain.take().map(JoinHandle::join);
+    }
+}
+
+#[cfg(test)]
+#[path = "wal/tests.rs"]
+mod tests;

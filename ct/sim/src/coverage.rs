@@ -1,0 +1,160 @@
+//! Coverage counters: the events that must occur in a large set of runs.
+//!
+//! A check proves nothing about faults that never happened, so the simulator reports the count of
+//! every event, including counts of zero.
+
+use std::collections::BTreeMap;
+
+use rkv_vnode::actor::Step;
+
+use crate::world::OVERLAPPING_FAULTS;
+
+/// The number of seeds from which every listed event must have occurred.
+pub const ENOUGH_SEEDS: u64 = 2_000;
+
+/// Faults, membership changes and requests.
+const EVENTS: [&str; 56] = [
+    "asked Cancel",
+    "asked Clear",
+    "asked Commit",
+    "asked Down",
+    "asked Handoff",
+    "asked Join",
+    "asked Leave",
+    "asked Remove",
+    "asked Replace",
+    "asked Resize",
+    "asked Weight",
+    "asked for shards",
+    "asked to create a keyspace",
+    "asked to drop a keyspace",
+    "asked to merge",
+    "asked to split",
+    "clock drift",
+    "clock jump",
+    "command done",
+    "command unknown",
+    "command without leader",
+    "batch completed for several replicas",
+    "crash Kill",
+    "crash PowerCut",
+    "crash Wiped",
+    "cut both ways",
+    "cut one way",
+    "inbound links cut",
+    "crashed before reporting a batch",
+    "disk full",
+    "disk rejects writes",
+    "disk stalls",
+    "outbound links cut",
+    "false suspicion",
+    "get hedged",
+    "left",
+    "long absence",
+    "old disk",
+    "old disk merged",
+    "old disk quarantined",
+    "message late",
+    "message lost",
+    "message twice",
+    "partitions joined",
+    "partitions split",
+    "pause",
+    "reaped",
+    "ring not saved",
+    "shard split",
+    "shards merged",
+    "snapshot sent",
+    "sync failed",
+    "ForceReplace",
+    "OldDisk",
+    "Rejoin",
+    "Replace",
+];
+
+/// Forced removals of members.
+const REMOVALS: [&str; 2] = ["RemoveDead", "RemoveLive"];
+
+/// Partial and long faults, full stores, blocking commands and scans.
+const SERVICE: [&str; 25] = [
+    "all stores full",
+    "blocked client disconnected",
+    "blocking command timed out",
+    "command out of memory",
+    "cut both ports",
+    "cut gossip port",
+    "cut peer port",
+    "element popped",
+    "lease acquired",
+    "link throttled",
+    "long crash",
+    "long cut of one pair",
+    "long isolation",
+    "long pause",
+    "long throttle",
+    "message queued",
+    "node not ready",
+    "one store full",
+    "outage of a sleeping group",
+    "quorum scan completed",
+    "read at a deposed leader",
+    "scan page repeated",
+    "send queue overflowed",
+    "strong scan completed",
+    "xread $ woken",
+];
+
+/// The kinds of transfer.
+pub const TRANSFERS: [&str; 6] = [
+    "transfer ownership",
+    "transfer ownership resumed",
+    "transfer hinted",
+    "transfer repair",
+    "transfer catching up",
+    "transfer old replica",
+];
+
+/// The effects before which a ring driver must have crashed.
+const RING_DRIVER_EFFECTS: [&str; 12] = [
+    "Prepare",
+    "Promise",
+    "Accept",
+    "Accepted",
+    "Chosen",
+    "RingIs",
+    "Report",
+    "saving a promise",
+    "saving a proposal",
+    "saving a ring",
+    "saving a request to join",
+    "adopt",
+];
+
+/// Returns the counter name for acknowledged writes that overlapped the fault `what`.
+pub fn written_amid(what: &str) -> String {
+    format!("written during {what}")
+}
+
+/// Returns the counter name for crashes in this step of a transfer.
+pub fn death_amid(step: Step) -> String {
+    format!("crashed during {step:?}")
+}
+
+/// Returns the counter name for crashes of a ring driver before the effect `what`.
+pub fn death_before(what: &str) -> String {
+    format!("crashed before {what}")
+}
+
+/// Returns a counter at zero for every event that must occur.
+pub fn none_yet() -> BTreeMap<String, u64> {
+    let named = EVENTS.into_iter().chain(REMOVALS).chain(TRANSFERS);
+    let named = named.chain(SERVICE);
+    let deaths = Step::ALL.into_iter().map(death_amid);
+    let keepers = RING_DRIVER_EFFECTS.into_iter().map(death_before);
+    let amid = OVERLAPPING_FAULTS.into_iter().map(written_amid);
+    let all = named.map(str::to_owned).chain(deaths);
+    all.chain(keepers)
+        .chain(amid)
+        .map(|what| (what, 0))
+        .collect()
+}

@@ -1,0 +1,227 @@
+//! Starts the servers of a comparison.
+//!
+//! rkv runs with its own defaults, except where a case says otherwise.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::benchmark;
+use super::table::Line;
+use crate::processes::{
+    DEFAULT_TIMEOUT, NodeOptions, Processes, Redis, Reply, eventually, free_ports,
+};
+use crate::replies::server::RedisServer;
+
+/// The defaults of `rkv start` that `config/ct.toml` overrides.
+const DEFAULTS: [(&str, &str); 3] = [
+    ("RKV_RING__PARTITIONS", "64"),
+    ("RKV_CLUSTER__GOSSIP_INTERVAL_MS", "100"),
+    ("RKV_REQUEST__TIMEOUT_MS", "5000"),
+];
+
+/// Starts one node with n=1.
+pub fn one_node(binary: &Path, backend: &str, durability: &str) -> Result<Processes> {
+    one_node_with(binary, backend, durability, &[])
+}
+
+/// Like [`one_node`], with further settings as environment variables.
+pub fn one_node_with(
+    binary: &Path,
+    backend: &str,
+    durability: &str,
+    settings: &[(&str, &str)],
+) -> Result<Processes> {
+    let mut environment = DEFAULTS.to_vec();
+    environment.push(("RKV_DEFAULT__N", "1"));
+    environment.extend(settings);
+    start(1, binary, (backend, durability), &environment)
+}
+
+/// Starts unjoined in-memory nodes, which use n=3 and r=w=2 once joined.
+pub fn single_nodes(count: usize, binary: &Path) -> Result<Processes> {
+    start(count, binary, ("memory", "batch"), &DEFAULTS)
+}
+
+/// Starts three in-memory nodes, joins them and waits until they have settled.
+pub fn three_nodes(binary: &Path) -> Result<Processes> {
+    let nodes = single_nodes(3, binary)?;
+    nodes.join()?;
+    Ok(nodes)
+}
+
+/// Like [`three_nodes`], with the default storage settings: fjall and `batch`.
+pub fn three_nodes_as_usual(binary: &Path) -> Result<Processes> {
+    let nodes = start(3, binary, ("fjall", "batch"), &DEFAULTS)?;
+    nodes.join()?;
+    Ok(nodes)
+}
+
+/// Like [`three_nodes`], on fjall with every write synced.
+pub fn three_nodes_on_disk(binary: &Path) -> Result<Processes> {
+    let nodes = start(3, binary, ("fjall", "always"), &DEFAULTS)?;
+    nodes.join()?;
+    Ok(nodes)
+}
+
+fn start(
+    count: usize,
+    binary: &Path,
+    (backend, durability): (&str, &str),
+    environment: &[(&str, &str)],
+) -> Result<Processes> {
+    let own = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
+    let shape = NodeOptions {
+        backend: backend.to_owned(),
+        durability: durability.to_owned(),
+        environment: environment.iter().map(own).collect(),
+        binary: Some(binary.to_owned()),
+        ..NodeOptions::default()
+    };
+    Processes::start_shaped(count, shape)
+}
+
+/// Returns a Cargo command without the flags of release builds.
+pub(super) fn cargo() -> Command {
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo.env_remove("CARGO_ENCODED_RUSTFLAGS");
+    cargo
+}
+
+/// Builds the program in `ct/<folder>`, a separate workspace, and returns its path.
+pub fn build(folder: &str) -> Result<PathBuf> {
+    let ct = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let target = ct.join("../target").join(folder);
+    let output = cargo()
+        .args(["build", "--release", "--quiet", "--locked", "--target-dir"])
+        .arg(&target)
+        .current_dir(ct.join(folder))
+        .output()?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.success(),
+        "ct/{folder} does not build: {said}"
+    );
+    Ok(target.join(format!("release/rkv-ct-{folder}")))
+}
+
+/// Returns a [`Line::Skipped`] if a Redis tool that the case needs is not installed.
+pub fn missing(case: u8, wants: &[Tool]) -> Option<Vec<Line>> {
+    let absent = wants.iter().find(|tool| !tool.is_installed())?;
+    let why = format!(
+        "{} is not installed (apt-get install {})",
+        absent.name(),
+        absent.package()
+    );
+    Some(vec![Line::Skipped { case, why }])
+}
+
+/// A program of the Redis distribution.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "each is a program")]
+pub enum Tool {
+    Server,
+    Benchmark,
+    Cli,
+}
+
+impl Tool {
+    fn is_installed(self) -> bool {
+        match self {
+            Tool::Server => RedisServer::is_installed(),
+            Tool::Benchmark => benchmark::is_installed(),
+            Tool::Cli => {
+                let version = Command::new("redis-cli").arg("--version").output();
+                version.is_ok_and(|output| output.status.success())
+            }
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Tool::Server => "redis-server",
+            Tool::Benchmark => "redis-benchmark",
+            Tool::Cli => "redis-cli",
+        }
+    }
+
+    fn package(self) -> &'static str {
+        match self {
+            Tool::Server => "redis-server",
+            Tool::Benchmark | Tool::Cli => "redis-tools",
+        }
+    }
+}
+
+/// Starts a Redis Cluster of three masters with one replica each. Use [`slots`] to find the
+/// masters: they are not always the first three.
+pub fn redis_cluster() -> Result<Vec<RedisServer>> {
+    let mut servers = Vec::new();
+    let mut addresses = Vec::new();
+    for _ in 0..6 {
+        let [_, bus, _] = free_ports()?;
+        let bus_text = bus.to_string();
+        let options = ["--cluster-enabled", "yes", "--cluster-port", &bus_text];
+        let server = RedisServer::start_with(&options)?;
+        addresses.push(format!("127.0.0.1:{}@{bus}", server.port));
+        servers.push(server);
+    }
+    let output = Command::new("redis-cli")
+        .args(["--cluster", "create"])
+        .args(&addresses)
+        .args(["--cluster-replicas", "1", "--cluster-yes"])
+        .output()?;
+    ensure!(
+        output.status.success(),
+        "redis-cli --cluster create: {}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    );
+    for server in &servers {
+        let mut asking = Redis::connect(server.port)?;
+        eventually("all Redis Cluster nodes and replicas are healthy", || {
+            let ok = |reply: Result<Reply>, word: &str| {
+                reply.is_ok_and(|reply| reply.text().contains(word))
+            };
+            ok(asking.call(&["CLUSTER", "INFO"]), "cluster_state:ok")
+                && (ok(
+                    asking.call(&["INFO", "replication"]),
+                    "master_link_status:up",
+                ) || ok(asking.call(&["INFO", "replication"]), "connected_slaves:1"))
+        })?;
+    }
+    Ok(servers)
+}
+
+/// Returns the first slot, the last slot and the serving port of each slot range.
+pub fn slots(port: u16) -> Result<Vec<(u16, u16, u16)>> {
+    let Reply::Array(rows) = Redis::connect(port)?.call(&["CLUSTER", "SLOTS"])? else {
+        bail!("CLUSTER SLOTS answered no array");
+    };
+    let row = |row: Reply| -> Option<(u16, u16, u16)> {
+        let Reply::Array(row) = row else { return None };
+        let [
+            Reply::Integer(first),
+            Reply::Integer(last),
+            Reply::Array(node),
+            ..,
+        ] = &row[..]
+        else {
+            return None;
+        };
+        let Some(Reply::Integer(port)) = node.get(1) else {
+            return None;
+        };
+        let number = |number: &i64| u16::try_from(*number).ok();
+        Some((number(first)?, number(last)?, number(port)?))
+    };
+    let rows: Option<Vec<_>> = rows.into_iter().map(row).collect();
+    rows.context("CLUSTER SLOTS answered something else")
+}
+
+/// Returns the duration of a warm-up or measurement, capped at the test timeout.
+pub fn seconds(seconds: f64) -> Duration {
+    Duration::from_secs_f64(seconds).min(DEFAULT_TIMEOUT)
+}
