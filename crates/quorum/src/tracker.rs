@@ -83,6 +83,8 @@ pub(crate) struct ReplicaState<A> {
     pub(crate) sends: u32,
     /// Whether an earlier, superseded request may have been applied.
     pub(crate) unsure: bool,
+    /// For a fallback, the owner that it substitutes for.
+    substitutes: Option<NodeName>,
     ask: ReplicaRequestId,
     pauses: u32,
 }
@@ -96,6 +98,7 @@ impl<A> ReplicaState<A> {
             status: if up { Status::Idle } else { Status::Down },
             sends: 0,
             unsure: false,
+            substitutes: None,
             ask: ReplicaRequestId(0),
             pauses: 0,
         }
@@ -305,6 +308,8 @@ impl<A> ReplicaTracker<A> {
         let node = self.unused_fallback()?.clone();
         let mut state = ReplicaState::new(node.clone(), Role::Fallback, true);
         state.places.push(place);
+        let is_owner = |it: &&ReplicaState<A>| it.role == Role::Owner && it.places.contains(&place);
+        state.substitutes = self.states.iter().find(is_owner).map(|it| it.node.clone());
         self.states.push(state);
         Some(node)
     }
@@ -448,14 +453,18 @@ impl<A> ReplicaTracker<A> {
     }
 
     /// Counts the replicas that hold a position in the current ring and satisfy `good`.
+    ///
+    /// An owner that has recovered during the request and its fallback count once: the fallback
+    /// deletes its copy when it has delivered the hint, which leaves only the owner's.
     pub(crate) fn tally(&self, good: impl Fn(&ReplicaState<A>) -> bool) -> Tally {
+        let counted = || self.states.iter().filter(|it| it.counts() && good(it));
+        let is_counted_owner =
+            |node: &NodeName| counted().any(|it| it.role == Role::Owner && it.node == *node);
         let mut tally = Tally::default();
-        for state in self
-            .states
-            .iter()
-            .filter(|state| state.counts() && good(state))
-        {
-            tally.count(state.role, state.places.len());
+        for state in counted() {
+            if !state.substitutes.as_ref().is_some_and(is_counted_owner) {
+                tally.count(state.role, state.places.len());
+            }
         }
         tally
     }

@@ -438,6 +438,16 @@ fn newer_ring_reroutes_rejected_requests() {
     assert_eq!(t.stored("d"), "ok@100 [d1:ok a2:ok], end");
 }
 
+#[test]
+fn recovered_owner_and_its_fallback_count_once() {
+    let mut t = Script::of(policy(3, 2, 0), "abC", "x");
+    t.begin();
+    assert_eq!(t.stored("x"), "");
+    assert_eq!(t.step(Event::Preflist(preflist(2, "abc", "x"))), "c@100");
+    assert_eq!(t.stored("c"), "");
+    assert!(t.stored("a").starts_with("ok@100"));
+}
+
 /// Verifies that a put cannot be acknowledged below an earlier put stored at a gained position.
 #[test]
 fn owner_that_gains_positions_is_sent_the_write_again() {
