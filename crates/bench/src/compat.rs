@@ -1,14 +1,12 @@
 //! Deprecated names of released items.
 
 #[doc(hidden)]
-#[deprecated(note = "use `RunLength`")]
-pub type Extent = crate::RunLength;
+pub use crate::RunLength as Extent;
 
 /// Re-exported by `plan`.
 pub(crate) mod plan_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `RunLength`")]
-    pub type Extent = crate::plan::RunLength;
+    pub use crate::plan::RunLength as Extent;
 
     #[doc(hidden)]
     #[deprecated(note = "use `MAX_PIPELINE`")]

@@ -51,8 +51,7 @@ pub use crate::Environment as Surroundings;
 pub type Told = crate::GroupsStatus;
 
 #[doc(hidden)]
-#[deprecated(note = "use `ShardPlan`")]
-pub type Wished = crate::ShardPlan;
+pub use crate::ShardPlan as Wished;
 
 #[doc(hidden)]
 #[deprecated(note = "use `JobResult`")]
@@ -92,8 +91,7 @@ pub(crate) mod event_names {
     pub type Listed = crate::event::ListedGroup;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `ShardPlan`")]
-    pub type Wished = crate::event::ShardPlan;
+    pub use crate::event::ShardPlan as Wished;
 }
 
 /// Re-exported by `groups`.
@@ -117,8 +115,7 @@ pub(crate) mod job_names {
 /// Re-exported by `machine`.
 pub(crate) mod machine_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `MachineCall`")]
-    pub type Ask = crate::machine::MachineCall;
+    pub use crate::machine::MachineCall as Ask;
 
     #[doc(hidden)]
     #[deprecated(note = "use `SideEffect`")]

@@ -17,22 +17,19 @@ pub type Ending = crate::ExpiryChange;
 pub type Engine = crate::NodeCore;
 
 #[doc(hidden)]
-#[deprecated(note = "use `SenderStatus`")]
-pub type Heard = crate::SenderStatus;
+pub use crate::SenderStatus as Heard;
 
 #[doc(hidden)]
 pub use crate::PendingFlush as Landing;
 
 #[doc(hidden)]
-#[deprecated(note = "use `StringMode`")]
-pub type Strings = crate::StringMode;
+pub use crate::StringMode as Strings;
 
 #[doc(hidden)]
 pub use crate::Environment as Surroundings;
 
 #[doc(hidden)]
-#[deprecated(note = "use `ExpiryCondition`")]
-pub type When = crate::ExpiryCondition;
+pub use crate::ExpiryCondition as When;
 
 #[doc(hidden)]
 #[deprecated(note = "use `expire`")]
@@ -61,8 +58,7 @@ pub mod parts {
 /// Re-exported by `collections`.
 pub(crate) mod collections_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `IncrementResult`")]
-    pub type Added = crate::collections::IncrementResult;
+    pub use crate::collections::IncrementResult as Added;
 
     #[doc(hidden)]
     #[deprecated(note = "use `KeyRead`")]
@@ -73,19 +69,16 @@ pub(crate) mod collections_names {
     pub const MOST_SIBLINGS: usize = crate::collections::MAX_SIBLINGS;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `Replaces`")]
-    pub type Over = crate::collections::Replaces;
+    pub use crate::collections::Replaces as Over;
 
     #[doc(hidden)]
     pub use crate::collections::CausalContext as Seen;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `ElementSelection`")]
-    pub type Wanted = crate::collections::ElementSelection;
+    pub use crate::collections::ElementSelection as Wanted;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `KeyType`")]
-    pub type What = crate::collections::KeyType;
+    pub use crate::collections::KeyType as What;
 }
 
 /// Re-exported by `coordinate`.
@@ -122,8 +115,7 @@ pub(crate) mod expire_names {
     pub type Ending = crate::expire::ExpiryChange;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `ExpiryCondition`")]
-    pub type When = crate::expire::ExpiryCondition;
+    pub use crate::expire::ExpiryCondition as When;
 }
 
 /// Re-exported by `key_count`.
@@ -136,8 +128,7 @@ pub(crate) mod key_count_names {
 /// Re-exported by `keyspace`.
 pub(crate) mod keyspace_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `StringMode`")]
-    pub type Strings = crate::keyspace::StringMode;
+    pub use crate::keyspace::StringMode as Strings;
 }
 
 /// Re-exported by `metrics`.
@@ -147,8 +138,7 @@ pub(crate) mod metrics_names {
     pub type Durations = crate::metrics::HistogramSnapshot;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `RequestResult`")]
-    pub type End = crate::metrics::RequestResult;
+    pub use crate::metrics::RequestResult as End;
 
     #[doc(hidden)]
     #[deprecated(note = "use `Metrics`")]
@@ -166,8 +156,7 @@ pub(crate) mod node_core_names {
     pub type Engine = crate::node_core::NodeCore;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `SenderStatus`")]
-    pub type Heard = crate::node_core::SenderStatus;
+    pub use crate::node_core::SenderStatus as Heard;
 
     #[doc(hidden)]
     pub use crate::node_core::Environment as Surroundings;

@@ -20,8 +20,7 @@ pub mod trouble {
 /// Re-exported by `alarm`.
 pub(crate) mod alarm_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `AlarmKind`")]
-    pub type Cause = crate::alarm::AlarmKind;
+    pub use crate::alarm::AlarmKind as Cause;
 
     #[doc(hidden)]
     #[deprecated(note = "use `Alarm`")]
@@ -42,8 +41,7 @@ pub(crate) mod groups_names {
     pub type Elsewhere = crate::groups::SlotOwner;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `GroupReply`")]
-    pub type GroupAnswer = crate::groups::GroupReply;
+    pub use crate::groups::GroupReply as GroupAnswer;
 
     #[doc(hidden)]
     #[deprecated(note = "use `HostedReplica`")]
@@ -61,8 +59,7 @@ pub(crate) mod groups_names {
 /// Re-exported by `machine`.
 pub(crate) mod machine_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `MachineRequest`")]
-    pub type Ask<C, Q> = crate::machine::MachineRequest<C, Q>;
+    pub use crate::machine::MachineRequest as Ask;
 
     #[doc(hidden)]
     #[deprecated(note = "use `MAX_HEADER_COMMAND_BYTES`")]
@@ -80,8 +77,7 @@ pub(crate) mod message_names {
     pub type CopyReport = crate::message::ReplicaReport;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `ReplicaState`")]
-    pub type CopyState = crate::message::ReplicaState;
+    pub use crate::message::ReplicaState as CopyState;
 
     #[doc(hidden)]
     #[deprecated(note = "use `SpanHash`")]
@@ -110,8 +106,7 @@ pub(crate) mod siblings_names {
     pub type Asked = crate::siblings::SiblingsRequest;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `SiblingsOp`")]
-    pub type Deed = crate::siblings::SiblingsOp;
+    pub use crate::siblings::SiblingsOp as Deed;
 
     #[doc(hidden)]
     #[deprecated(note = "use `SiblingsReply`")]

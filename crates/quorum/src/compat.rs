@@ -12,28 +12,24 @@ pub type Birth = crate::CollectionVersion;
 pub type Deadline = crate::Expiry;
 
 #[doc(hidden)]
-#[deprecated(note = "use `WriteOp`")]
-pub type Draft = crate::WriteOp;
+pub use crate::WriteOp as Draft;
 
 #[doc(hidden)]
 #[deprecated(note = "use `ReplicaPosition`")]
 pub type Place = crate::ReplicaPosition;
 
 #[doc(hidden)]
-#[deprecated(note = "use `Rejection`")]
-pub type Refusal = crate::Rejection;
+pub use crate::Rejection as Refusal;
 
 #[doc(hidden)]
-#[deprecated(note = "use `ReplicaStatus`")]
-pub type ResultWord = crate::ReplicaStatus;
+pub use crate::ReplicaStatus as ResultWord;
 
 #[doc(hidden)]
 #[deprecated(note = "use `Timestamp`")]
 pub type Stamp = crate::Timestamp;
 
 #[doc(hidden)]
-#[deprecated(note = "use `WriteVersion`")]
-pub type Under = crate::WriteVersion;
+pub use crate::WriteVersion as Under;
 
 #[doc(hidden)]
 #[deprecated(note = "use `tracker`")]
@@ -62,22 +58,19 @@ pub(crate) mod object_names {
     pub type Deadline = crate::object::Expiry;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `WriteVersion`")]
-    pub type Under = crate::object::WriteVersion;
+    pub use crate::object::WriteVersion as Under;
 }
 
 /// Re-exported by `outcome`.
 pub(crate) mod outcome_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `ReplicaStatus`")]
-    pub type ResultWord = crate::outcome::ReplicaStatus;
+    pub use crate::outcome::ReplicaStatus as ResultWord;
 }
 
 /// Re-exported by `put`.
 pub(crate) mod put_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `WriteOp`")]
-    pub type Draft = crate::put::WriteOp;
+    pub use crate::put::WriteOp as Draft;
 }
 
 /// Re-exported by `tracker`.
@@ -90,6 +83,5 @@ pub(crate) mod tracker_names {
     pub type Awaited<'a> = crate::tracker::PendingRequests<'a>;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `Rejection`")]
-    pub type Refusal = crate::tracker::Rejection;
+    pub use crate::tracker::Rejection as Refusal;
 }

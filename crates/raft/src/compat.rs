@@ -5,8 +5,7 @@
 pub type Base = crate::SnapshotMeta;
 
 #[doc(hidden)]
-#[deprecated(note = "use `Rejection`")]
-pub type Refusal = crate::Rejection;
+pub use crate::Rejection as Refusal;
 
 #[doc(hidden)]
 #[deprecated(note = "use `PersistentState`")]
@@ -17,8 +16,7 @@ pub type Saved = crate::PersistentState;
 pub type Site = crate::StoreAddress;
 
 #[doc(hidden)]
-#[deprecated(note = "use `DedupResult`")]
-pub type Standing = crate::DedupResult;
+pub use crate::DedupResult as Standing;
 
 #[doc(hidden)]
 #[deprecated(note = "use `ReplicaTombstone`")]
@@ -33,8 +31,7 @@ pub mod stone {
 /// Re-exported by `event`.
 pub(crate) mod event_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `Rejection`")]
-    pub type Refusal = crate::event::Rejection;
+    pub use crate::event::Rejection as Refusal;
 }
 
 /// Re-exported by `id`.
@@ -58,8 +55,7 @@ pub(crate) mod record_names {
 /// Re-exported by `session`.
 pub(crate) mod session_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `DedupResult`")]
-    pub type Standing = crate::session::DedupResult;
+    pub use crate::session::DedupResult as Standing;
 }
 
 /// Re-exported by `tombstone`.

@@ -12,8 +12,7 @@ pub const MOST_TRANSFERS: u16 = crate::MAX_TRANSFERS;
 pub type Place = crate::ReplicaPosition;
 
 #[doc(hidden)]
-#[deprecated(note = "use `AdminError`")]
-pub type Refusal = crate::AdminError;
+pub use crate::AdminError as Refusal;
 
 #[doc(hidden)]
 #[deprecated(note = "use `ReplicaSet`")]
@@ -63,8 +62,7 @@ pub(crate) mod driver_names {
 /// Re-exported by `error`.
 pub(crate) mod error_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `AdminError`")]
-    pub type Refusal = crate::error::AdminError;
+    pub use crate::error::AdminError as Refusal;
 }
 
 /// Re-exported by `handoff`.
@@ -80,8 +78,7 @@ pub(crate) mod keyspace_names {
     pub use crate::keyspace::FlushWatermarks as Floors;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `ShardRequest`")]
-    pub type Wish = crate::keyspace::ShardRequest;
+    pub use crate::keyspace::ShardRequest as Wish;
 }
 
 /// Re-exported by `keyspace::floors`.
@@ -93,8 +90,7 @@ pub(crate) mod keyspace_floors_names {
 /// Re-exported by `keyspace::shards`.
 pub(crate) mod keyspace_shards_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `ShardRequest`")]
-    pub type Wish = crate::keyspace::shards::ShardRequest;
+    pub use crate::keyspace::shards::ShardRequest as Wish;
 }
 
 /// Re-exported by `member`.
@@ -111,8 +107,7 @@ pub(crate) mod plan_names {
     pub const MOST_REMOVED: usize = crate::plan::MAX_REMOVED;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `AdminError`")]
-    pub type Refusal = crate::plan::AdminError;
+    pub use crate::plan::AdminError as Refusal;
 }
 
 /// Re-exported by `preflist`.

@@ -1,8 +1,7 @@
 //! Deprecated names of released items.
 
 #[doc(hidden)]
-#[deprecated(note = "use `StopReason`")]
-pub type Ending = crate::StopReason;
+pub use crate::StopReason as Ending;
 
 #[doc(hidden)]
 #[deprecated(note = "use `FaultSwitches`")]
@@ -27,15 +26,13 @@ pub(crate) mod gossip_names {
     pub const SMALL: usize = crate::gossip::MAX_CHITCHAT_MEMBERS;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `Direction`")]
-    pub type Way = crate::gossip::Direction;
+    pub use crate::gossip::Direction as Way;
 }
 
 /// Re-exported by `node`.
 pub(crate) mod node_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `StopReason`")]
-    pub type Ending = crate::node::StopReason;
+    pub use crate::node::StopReason as Ending;
 }
 
 /// Re-exported by `settings`.

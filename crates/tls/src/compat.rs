@@ -7,6 +7,5 @@ pub type Unusable = crate::TlsFileError;
 /// Re-exported by `server`.
 pub(crate) mod server_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `Reload`")]
-    pub type Look = crate::server::Reload;
+    pub use crate::server::Reload as Look;
 }

@@ -1,16 +1,14 @@
 //! Deprecated names of released items.
 
 #[doc(hidden)]
-#[deprecated(note = "use `BootKind`")]
-pub type Beginning = crate::BootKind;
+pub use crate::BootKind as Beginning;
 
 #[doc(hidden)]
 #[deprecated(note = "use `FlushFilter`")]
 pub type Cut = crate::FlushFilter;
 
 #[doc(hidden)]
-#[deprecated(note = "use `ElementAction`")]
-pub type Fate = crate::ElementAction;
+pub use crate::ElementAction as Fate;
 
 #[doc(hidden)]
 #[deprecated(note = "use `WriteMeta`")]
@@ -91,8 +89,7 @@ pub(crate) mod actor_names {
 /// Re-exported by `anti_entropy`.
 pub(crate) mod anti_entropy_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `ExchangeMode`")]
-    pub type Aim = crate::anti_entropy::ExchangeMode;
+    pub use crate::anti_entropy::ExchangeMode as Aim;
 
     #[doc(hidden)]
     #[deprecated(note = "use `Exchange`")]
@@ -109,8 +106,7 @@ pub(crate) mod hint_names {
 /// Re-exported by `host`.
 pub(crate) mod host_names {
     #[doc(hidden)]
-    #[deprecated(note = "use `BootKind`")]
-    pub type Beginning = crate::host::BootKind;
+    pub use crate::host::BootKind as Beginning;
 
     #[doc(hidden)]
     pub use crate::host::HostEvents as Upward;
@@ -190,8 +186,7 @@ pub(crate) mod transfer_limits_names {
     pub const SMALL_BYTES: u64 = crate::transfer_limits::MAX_SMALL_BYTES;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `TransferClass`")]
-    pub type Turn = crate::transfer_limits::TransferClass;
+    pub use crate::transfer_limits::TransferClass as Turn;
 }
 
 /// Re-exported by `view`.
@@ -208,8 +203,7 @@ pub(crate) mod vnode_names {
     pub type Cut = crate::vnode::FlushFilter;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `ElementAction`")]
-    pub type Fate = crate::vnode::ElementAction;
+    pub use crate::vnode::ElementAction as Fate;
 
     #[doc(hidden)]
     #[deprecated(note = "use `EntryLookup`")]
