@@ -86,7 +86,7 @@ fn is_redis_command(words: &[&str]) -> bool {
     let mut words = words.iter().skip(1);
     while let Some(word) = words.next() {
         match *word {
-            "-p" | "-h" | "-a" | "--cacert" => {
+            "-p" | "-h" | "-a" | "-n" | "--cacert" => {
                 words.next();
             }
             "--cluster" | "--scan" => return true,
