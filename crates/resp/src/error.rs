@@ -178,6 +178,9 @@ pub enum CommandError {
     /// A negative timeout.
     #[error("ERR timeout is negative")]
     NegativeTimeout,
+    /// A timeout that would end after the highest time.
+    #[error("ERR timeout is out of range")]
+    LongTimeout,
     /// FUNCTION FLUSH with an option other than SYNC or ASYNC.
     #[error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")]
     FunctionFlush,

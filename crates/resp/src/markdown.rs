@@ -181,8 +181,9 @@ rules on this page apply only to database 0. On database 1:
 - When no majority of the replicas has free space, a command, transaction or script that adds data
   fails as a whole with `OOM`. Reads, deletes, pops, list moves and expiry keep working.
 - `maxmemory` and its policy belong to the connection's database; see
-  [eviction](../../config/README.md#limit-a-keyspace-or-use-it-as-a-cache). In MULTI, `OOM` is
-  reported only by EXEC, which then applies nothing.
+  [eviction](../../config/README.md#limit-a-keyspace-or-use-it-as-a-cache). In MULTI, a
+  command that adds data gets `OOM` when it is queued if the node has already seen that the
+  database is full. Otherwise EXEC reports it. Either way, nothing is applied.
 - The first request creates the keyspace, once all members run a version that supports it. Older
   versions cannot rejoin afterwards. That request takes up to three seconds longer, because it waits
   for a second replica.
@@ -194,14 +195,14 @@ Apart from the entries in the tables below, these are the differences from Redis
 
 | subject | on database 1 |
 |---|---|
-| order | Large hashes and sets, KEYS and SCAN come in a different order. So do geo searches without ASC, DESC or COUNT, and equal distances or ALPHA weights. A small set is sorted whenever it has only integers, even if it once had other members. |
+| order | Large hashes and sets, KEYS and SCAN come in a different order. So do equal distances or ALPHA weights. A small set is sorted whenever it has only integers, even if it once had other members. |
 | choice | SPOP, RANDOMKEY, the RAND commands and ANY choose different elements. |
 | cursors | Scans use different cursors and page sizes. |
 | clock | Relative TTLs, idle times and automatic stream IDs follow the leader's clock. A blocking XREADGROUP that finds nothing updates its consumer's `idle` time at most once a second. |
 | representation | OBJECT describes the current value, regardless of its history. MEMORY USAGE and the bytes of a HyperLogLog can differ. A score always has the fewest digits that identify it; Redis occasionally prints more. |
-| numbers | INCRBYFLOAT and HINCRBYFLOAT add exactly in decimal, to 17 places. A score of `-0` is stored as `0`. Hexadecimal floats are rejected. |
-| approximate trimming | `~` removes batches of 100 entries, or all entries. Redis removes nodes, which can hold fewer. |
-| lexicographic ranges | Where the scores differ, the result is unspecified, as in Redis, and may differ. |
+| numbers | INCRBYFLOAT and HINCRBYFLOAT add exactly in decimal, to 17 places. A score of `-0` is stored as `0`. These two commands reject hexadecimal floats. |
+| approximate trimming | `~` removes batches of 100 entries, or all entries. Redis removes nodes, which hold fewer if the entries are large or XDEL has removed some. |
+| lexicographic ranges | Where the names do not ascend with the scores, the result is unspecified, as in Redis, and may differ. |
 | error texts | A value that is too long names `limits.value_bytes`. Quoted arguments that are not UTF-8 are altered. |
 | overflow | The counters of streams and `#` offsets of BITFIELD do not wrap around at 2^63. |
 | DBSIZE | An expired key counts until a write or the background sweep removes it. A read does not. |
@@ -222,7 +223,7 @@ them. These points differ from Redis:
 - A small hash keeps its insertion order. Redis orders the fields with a TTL by expiry time.
 - The leader deletes expired fields in batches of a few hundred, and publishes `hexpired` for each
   batch. Until then, HLEN and HRANDFIELD read one entry for each expired field.
-- INFO has no `subexpiry` and no `expired_subkeys`.
+- `expired_subkeys` of INFO counts a field when it is deleted, which a read does not do.
 
 ## Scripts
 
@@ -258,7 +259,7 @@ The Lua API and the `#!lua` flags are those of Redis 7.4, with these differences
 | `redis.log` | Logs at level `debug` with the target `rkv_scripts`, whatever its own level. |
 | `os.clock` | Measures elapsed time instead of CPU time. |
 | `cjson` | Options last for one call. Nesting is limited to 1,000 levels. |
-| statistics | INFO does not count the commands and errors inside a script. |
+| statistics | The leader, not the client's node, counts the commands and errors inside a script. Their time counts only for the script. |
 
 ## Functions
 
@@ -272,7 +273,8 @@ on every node and in every strong keyspace. A function runs like a script, with 
   It therefore takes one more read than EVALSHA, shared by pipelined calls, and needs a majority
   of that keyspace's replicas too.
 - A library may take `limits.value_bytes`, and all together 32 MiB or half of
-  `limits.request_bytes`, whichever is less. They do not count towards a database's `maxmemory`.
+  `limits.request_bytes`, whichever is less. They do not count towards a database's `maxmemory`,
+  but FUNCTION LOAD and RESTORE fail with `OOM` while the connection's database is full.
 - Each thread that runs functions loads a library on its first call, and may unload it at any time.
   Do not keep state in a library's local variables.
 - In a transaction, FCALL must not follow a command that changes the libraries.
@@ -297,7 +299,6 @@ writes.
   sweep. The sweep checks 1,000 keys a second, or 10,000 when many have expired.
 - `keymiss` is published for read-only commands, GETEX, GETDEL and GETSET, but not for the source
   keys of other writes.
-- SMOVE reports `sadd` even if the destination already had the member.
 
 ## Transactions
 
@@ -334,10 +335,32 @@ parameters or none. Unless noted, it changes only the node that receives it, unt
 |---|---|
 | `notify-keyspace-events` | takes effect on all nodes |
 | `busy-reply-threshold`, `slowlog-log-slower-than`, `slowlog-max-len`, `timeout` | takes effect |
-| encoding thresholds: `hash-max-*`, `list-max-*`, `set-max-*`, `zset-max-*`, `stream-node-max-*`, `list-compress-depth`, `hll-sparse-max-bytes` | is remembered and has no effect: rkv has its own encodings |
+| `stream-node-max-entries` | a value below 100 sets the batch size of approximate trimming, in the shards that this node leads |
+| encoding thresholds: `hash-max-*`, `list-max-*`, `set-max-*`, `zset-max-*`, `stream-node-max-bytes`, `list-compress-depth`, `hll-sparse-max-bytes` | is remembered and has no effect: rkv has its own encodings |
 | `save`, `rdbcompression`, `stop-writes-on-bgsave-error` | is remembered and has no effect: rkv writes no RDB snapshots |
 | `hz`, `dynamic-hz`, `lazyfree-*`, `active-expire-effort`, `activedefrag`, `activerehashing`, `sanitize-dump-payload`, `repl-backlog-size`, `replica-read-only`, `replica-serve-stale-data` | is remembered and has no effect |
 | the others that `CONFIG GET *` lists, such as `appendonly`, `databases` and `proto-max-bulk-len` | accepts only the current value, which follows from rkv's configuration |
+
+## The test suites of Redis and redis-py
+
+In standalone mode, rkv is tested with redis-py's suite and with these files of Redis 7.4's Tcl
+suite, in its external-server mode: the data types, `keyspace`, `expire`, `scan`, `multi`,
+`scripting`, `functions`, `pubsub`, `dump`, `tracking`, `sort`, `geo`, `bitops` and `introspection`.
+The tests that Redis passes and rkv does not have these causes:
+
+| cause | suite | the tests need |
+|---|---|---|
+| Raft replaces Redis's replication | both | SYNC to read the replication stream, REPLICAOF, or `min-replicas-to-write` |
+| each database is a separate Raft group | both | MOVE, SWAPDB, or COPY with DB. Some later tests fail on the WATCH or the blocked client that such a test leaves behind. |
+| no transfer to another server is atomic | Tcl | MIGRATE |
+| rkv has its own encodings | Tcl | a hash with large values in insertion order after raising `hash-max-listpack-value` |
+| rkv accounts for memory differently | Tcl | jemalloc, `used_memory_vm_functions`, `mem_not_counted_for_evict`, or a bitmap whose zeros take space |
+| parameters of Redis's process | Tcl | CONFIG SET `port`, `rdb-key-save-delay` or `key-load-delay` |
+| connections are served concurrently | Tcl | an unanswered command to run before a later one on another connection. These fail only sometimes. |
+
+Tests that need DEBUG are not run on either server. Redis excludes `hash-field-expire` from the
+external-server mode; its tests that rkv fails observe expired fields before they are deleted
+([Field TTLs](#field-ttls)), or expect the key counts of INFO to be current.
 
 ## Client libraries
 

@@ -26,11 +26,18 @@ pub fn slow_log_entries(args: &[Bytes]) -> Result<Option<usize>, CommandError> {
     }
 }
 
+/// Redis rejects a timeout that ends after `i64::MAX` ms. Parsing has no clock, so this assumes the
+/// year 2004.
+pub const MAX_TIMEOUT_MS: i64 = i64::MAX - (1 << 40);
+
 /// Parses the arguments of WAIT. Returns the number of replicas and the timeout in milliseconds,
 /// where 0 means the request timeout.
 pub fn wait(nodes: &[u8], timeout_ms: &[u8]) -> Result<(i64, u64), CommandError> {
     let nodes = integer::parse(nodes).ok_or(CommandError::NotInteger)?;
     let timeout_ms = integer::parse(timeout_ms).ok_or(CommandError::NotTimeout)?;
+    if timeout_ms >= MAX_TIMEOUT_MS {
+        return Err(CommandError::LongTimeout);
+    }
     let timeout_ms = u64::try_from(timeout_ms).map_err(|_| CommandError::NegativeTimeout)?;
     Ok((nodes, timeout_ms))
 }

@@ -13,6 +13,17 @@ const TIME_TOLERANCE_MS: i64 = 120_000;
 /// Absolute expiry times are generated above this Unix time, and are compared exactly.
 const FIXED_EXPIRY_MS: i64 = 4_000_000_000_000;
 
+/// The fields that Redis 8 has added to XINFO STREAM.
+const LATER_STREAM_FIELDS: &[&str] = &[
+    "idmp-duration",
+    "idmp-maxsize",
+    "pids-tracked",
+    "iids-tracked",
+    "iids-added",
+    "iids-duplicates",
+    "nacked-count",
+];
+
 /// A difference that the section "Differences from Redis on database 1" of COMMANDS.md lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Listed {
@@ -92,8 +103,10 @@ pub(super) fn explain(peer: Peer, args: &[Bytes], redis: &Value, rkv: &Value) ->
             };
             equal_after(&sort).then_some(Listed::Order)
         }
-        _ if name.starts_with("georadius") || name == "geosearch" => {
-            choice().filter(|_| has("ANY"))
+        _ if name.starts_with("geo") && has("ANY") => choice(),
+        // Redis 8 prints coordinates with the fewest digits.
+        _ if name.starts_with("geo") && peer.redis > (7, 4) => {
+            equal_after(&|it| it.walk(&mut round_to_17_places)).then_some(Listed::Version)
         }
         "ttl" | "pttl" | "expiretime" | "pexpiretime" => {
             let unit_ms = if name.starts_with('p') { 1 } else { 1_000 };
@@ -111,6 +124,9 @@ pub(super) fn explain(peer: Peer, args: &[Bytes], redis: &Value, rkv: &Value) ->
                 for reply in [&mut redis, &mut rkv] {
                     reply.walk(&mut |it| remove_fields(it, &["lag", "entries-read"]));
                 }
+            }
+            if peer.redis > (7, 4) {
+                redis.walk(&mut |it| remove_fields(it, LATER_STREAM_FIELDS));
             }
             let (a, b) = (take_times(&mut redis), take_times(&mut rkv));
             let is_close = |(a, b): (&i64, &i64)| (a - b).abs() <= TIME_TOLERANCE_MS;
@@ -146,7 +162,9 @@ fn is_version_difference(peer: Peer, args: &[Bytes], redis: &Value, rkv: &Value)
         "getex" | "scan" | "sort" | "sort_ro" if is_later => redis.is_error(),
         // Redis 7.0 looks at the key before it parses the range.
         "bitcount" | "bitpos" => is_7_0 && rkv.is_error() && !starts(rkv, "WRONGTYPE"),
-        "scan" | "hscan" | "sscan" | "zscan" => is_7_0 && starts(rkv, "ERR invalid cursor"),
+        "scan" | "hscan" | "sscan" | "zscan" => {
+            is_7_0 && starts(redis, "ERR invalid cursor") != starts(rkv, "ERR invalid cursor")
+        }
         "xsetid" => is_7_0 && rkv.text.ends_with(b"current max_deleted_entry_id"),
         "xread" | "xreadgroup" => is_7_0 && starts(redis, "ERR Unbalanced") && rkv.is_error(),
         _ => false,
@@ -200,6 +218,12 @@ fn erase_content(value: &mut Value) {
             it.text.clear();
         }
     });
+}
+
+fn round_to_17_places(value: &mut Value) {
+    if let Some(number) = value.number::<f64>().filter(|_| value.text.contains(&b'.')) {
+        value.text = format!("{number:.17}").into();
+    }
 }
 
 fn erase_sign_of_zero(value: &mut Value) {

@@ -47,6 +47,8 @@ fn transactions_and_functions_follow_the_state_of_the_node() -> Result<()> {
     expect(app, "WATCH a; SELECT 2; MULTI; INCR n; EXEC", elsewhere)?;
     expect(app, "WATCH a; SELECT 1; WATCH b; MULTI; EXEC", elsewhere)?;
     expect(app, "WATCH a; SELECT 2; SELECT 1; MULTI; ECHO a; EXEC", "a")?;
+    expect(app, "MULTI; SHUTDOWN", "ERR Command not allowed inside")?;
+    expect(app, "EXEC", "EXECABORT")?;
     expect(app, "MOVE a b", "ERR value is not an integer")?;
     expect(app, "SWAPDB 0 b", "ERR invalid second DB index")
 }

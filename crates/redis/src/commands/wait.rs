@@ -48,12 +48,12 @@ pub(super) fn wait_aof(server: &Scope, args: &mut Arguments) -> Result<Work, Com
             text: "counts synced logs, which requires a strong keyspace: use SELECT 1",
         });
     }
-    let (local, nodes) = (args.integer(1)?, args.integer(2)?);
+    let (local, nodes) = (args.integer(1)?, args.integer(2));
     let is_volatile = server.engine.host().store().is_volatile();
     let error = |text: &'static str| Ok(Work::Reply(Reply::error(text)));
     if !(0..=1).contains(&local) {
         return error("ERR value is out of range, value must between 0 and 1");
-    } else if nodes < 0 {
+    } else if !matches!(nodes, Ok(0..)) {
         return error("ERR value is out of range, must be positive");
     }
     node::wait(&args.take(2)?, &args.take(3)?)?;

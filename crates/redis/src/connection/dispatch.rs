@@ -131,6 +131,9 @@ impl Connection {
             login.check(spec)?;
         }
         self.check_acl(spec, args)?;
+        if self.transaction.is_some() && spec.has_flag("no_multi") {
+            return Err(Reply::error("ERR Command not allowed inside a transaction"));
+        }
         spec.check_served(is_raft)
             .map_err(|rejection| unserved(spec, args, rejection))?;
         if self.admitted.server.config.is_standalone && spec.group == "cluster" {

@@ -81,9 +81,6 @@ impl Connection {
     /// execute the command regardless of the stored data. As in Redis, other errors are reported at
     /// EXEC.
     pub(super) fn queue(&mut self, spec: &Spec, request: &Request) -> Result<Reply, Reply> {
-        if spec.flags.contains(&"no_multi") {
-            return Err(Reply::error("ERR Command not allowed inside a transaction"));
-        }
         if spec.name == Name::CLIENT_REPLY {
             return Err(CommandError::NotInMulti("CLIENT REPLY").into());
         }

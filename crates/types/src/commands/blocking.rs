@@ -2,6 +2,7 @@
 //! finds no data, the group's leader parks the client until data arrives.
 
 use bytes::Bytes;
+use rkv_resp::node::MAX_TIMEOUT_MS;
 use rkv_resp::{CommandError, Reply};
 
 use super::first_of;
@@ -105,7 +106,7 @@ fn timeout_ms(argument: &[u8]) -> Result<u64> {
         0.0 if score::number(argument).is_none() => Ok(1),
         0.0 => Ok(u64::MAX),
         ..0.0 => reject("ERR timeout is negative"),
-        ms if ms >= i64::MAX as f64 => reject("ERR timeout is out of range"),
+        ms if ms >= MAX_TIMEOUT_MS as f64 => Err(CommandError::LongTimeout.into()),
         ms => Ok(ms as u64),
     }
 }

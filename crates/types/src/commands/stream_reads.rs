@@ -1,6 +1,7 @@
 //! XREAD and XREADGROUP.
 
 use bytes::Bytes;
+use rkv_resp::node::MAX_TIMEOUT_MS;
 use rkv_resp::{CommandError, Reply, integer};
 
 use super::number;
@@ -13,10 +14,6 @@ use crate::stream::{Id, Stream};
 /// The age of a consumer's seen time from which a blocking read that finds nothing updates it. The
 /// update costs a log entry, which a busy consumer should not pay each time it blocks.
 const SEEN_INTERVAL_MS: u64 = 1_000;
-
-/// Redis rejects a timeout that ends after `i64::MAX` ms. Parsing has no clock, so this assumes the
-/// year 2004.
-const MAX_TIMEOUT_MS: i64 = i64::MAX - (1 << 40);
 
 /// The parsed options, keys and IDs.
 struct Read<'a> {
@@ -57,7 +54,7 @@ impl Read<'_> {
                     read.waits_ms = match integer::parse(value) {
                         None => return reject("ERR timeout is not an integer or out of range"),
                         Some(..0) => return reject("ERR timeout is negative"),
-                        Some(MAX_TIMEOUT_MS..) => return reject("ERR timeout is out of range"),
+                        Some(MAX_TIMEOUT_MS..) => return Err(CommandError::LongTimeout.into()),
                         Some(0) => Some(u64::MAX),
                         Some(ms) => Some(ms.unsigned_abs()),
                     };
