@@ -228,6 +228,10 @@ impl Connection {
         self.join_pause();
         while !self.admitted.client.is_killed() {
             let turn = self.turn();
+            // The turn may have revoked the user, whose waiting requests must not be sent.
+            if self.admitted.client.is_killed() {
+                break;
+            }
             self.pipeline.send_strong(self.output.len());
             let may_send = self.pipeline.flush_writes(&mut self.output);
             if may_send && self.flush(stream).is_err() {
@@ -364,6 +368,7 @@ impl Connection {
     /// Starts buffered requests as capacity allows, and appends ready replies and messages to the
     /// output.
     fn turn(&mut self) -> Turn {
+        self.follow_user();
         self.take_notices();
         // Messages that were sent before the requests arrived precede their replies.
         self.deliver_messages();
