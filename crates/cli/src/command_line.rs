@@ -180,35 +180,34 @@ Examples:
         #[command(flatten)]
         args: backup::RestoreArgs,
     },
-    /// Export all keys of a keyspace as JSON lines
+    /// Export all keys of a keyspace as JSON lines, or the Redis databases as an RDB file
     #[command(after_help = "\
 Examples:
   rkv export keys.jsonl
-  rkv export --keyspace orders orders.jsonl")]
+  rkv export --keyspace orders orders.jsonl
+  rkv export --rdb dump.rdb")]
     Export {
         /// Output file, or `-` for stdout
         #[arg(default_value = "-")]
         file: PathBuf,
-        /// Keyspace to export
-        #[arg(long, value_name = "K", default_value = "default")]
-        keyspace: String,
+        #[command(flatten)]
+        args: export::rdb::RdbExportArgs,
+        /// Keyspace to export [default: `default`; with --rdb, those of all databases]
+        #[arg(long, value_name = "K")]
+        keyspace: Option<String>,
     },
-    /// Import keys from JSON lines or from a running Redis server
-    #[command(after_help = "\
-Imported keys overwrite existing keys. Lists and streams require a strong keyspace.
-
-Examples:
-  rkv import keys.jsonl
-  echo '{\"key\":\"greeting\",\"value\":\"hello\",\"expires_at_ms\":1900000000000}' | rkv import -
-  rkv import --redis redis://10.0.0.5:6379/0 --redis-password-file secret --keyspace strong")]
+    /// Import keys from JSON lines, an RDB file or a running Redis server
+    #[command(after_help = import::HELP)]
     Import {
         #[command(flatten)]
         from: import::ImportSource,
         #[command(flatten)]
         access: import::RedisAccess,
-        /// Keyspace to import into
-        #[arg(long, value_name = "K", default_value = "default")]
-        keyspace: String,
+        #[command(flatten)]
+        options: import::ImportOptions,
+        /// Keyspace to import into [default: `default`; for Redis data, that of each database]
+        #[arg(long, value_name = "K")]
+        keyspace: Option<String>,
     },
     /// Measure the throughput and latency of rkv nodes or a Redis server
     #[command(after_help = bench::EXAMPLES)]
@@ -545,12 +544,20 @@ fn run(cli: Cli, run_node: RunNode) -> Result<Outcome, Failure> {
         Command::Raft(command) => raft::run(global, command),
         Command::Backup { args } => backup::backup(global, &args),
         Command::Restore { args } => backup::restore(global, &args),
-        Command::Export { file, keyspace } => export::export(global, &keyspace, &file),
+        Command::Export {
+            file,
+            args,
+            keyspace,
+        } => match args.rdb {
+            Some(path) => export::rdb::export(global, keyspace, &path, args.server),
+            None => export::export(global, keyspace.as_deref().unwrap_or("default"), &file),
+        },
         Command::Import {
             from,
             access,
+            options,
             keyspace,
-        } => import::import(global, &keyspace, from, access),
+        } => import::import(global, keyspace, from, access, options),
         Command::Bench { args } => bench::bench(global, *args),
         Command::Configuration(Configuration::Check { layers }) => {
             configuration::check(global, &layers.sources())
@@ -687,7 +694,9 @@ mod tests {
             "restore f --keyspace k --as l --overwrite",
             "export",
             "export --keyspace k f",
+            "export --rdb f --for Valkey",
             "import --keyspace k -",
+            "import --rdb - --check --skip-unsupported --overwrite --database 2 --keyspace k",
             "import --redis redis://u:p@h:1/2",
             "import --redis rediss://h --redis-ca-file a --redis-cert-file c --redis-key-file k",
             "bench --driver redis --target 127.0.0.1:6379 --mode rate:500 --duration 1s --workload b",
@@ -710,7 +719,12 @@ mod tests {
             "demo --backend dets",
             "put k",
             "backup",
+            "export f --rdb g",
+            "export --for redis",
             "import",
+            "import f --rdb g",
+            "import f --check",
+            "import --rdb f --redis-password-file p",
             "import f --redis redis://h",
             "import f --redis-ca-file a",
             "import --redis rediss://h --redis-cert-file c",
