@@ -9,7 +9,7 @@ use clap::Parser as _;
 use crate::command_line::Cli;
 use crate::repair;
 
-const PAGES: [&str; 20] = [
+const PAGES: [&str; 21] = [
     "README.md",
     "config/README.md",
     "crates/CONSISTENCY.md",
@@ -24,6 +24,7 @@ const PAGES: [&str; 20] = [
     "ct/MEASURED.md",
     "ct/README.md",
     "ct/sim/README.md",
+    "rel/LIVE-MIGRATION.md",
     "rel/MIGRATION.md",
     "rel/OPERATING.md",
     "rel/PACKAGES.md",
