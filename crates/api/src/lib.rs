@@ -3,6 +3,7 @@
 //! - [`documents`]: JSON requests and responses
 //! - [`databases`]: those that describe Redis databases and function libraries
 //! - [`maintenance`]: those of format upgrades and compactions
+//! - [`live_import`]: those that mirror a running Redis server
 //! - [`raft`]: those that inspect and control Raft groups
 //! - [`records`]: keys as export, import, backup and restore transfer them
 //!
@@ -10,6 +11,7 @@
 
 pub mod databases;
 pub mod documents;
+pub mod live_import;
 pub mod maintenance;
 pub mod raft;
 pub mod records;

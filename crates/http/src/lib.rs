@@ -18,6 +18,7 @@
 //!   document each
 //! - `change`: membership changes
 //! - `handoff`, `ping`, `kv`, `keyspaces`, `raft`, `faults`: the routes of those names
+//! - `live_import`: the replication stream of a Redis server
 //! - `upgrade`, `compact`: the data format, and compaction of the members' stores
 //! - `databases`: the keyspaces of the Redis databases, and the function libraries
 //! - `export`, `import`: all keys of a keyspace, read and written through `records`
@@ -46,6 +47,7 @@ mod input;
 mod keyspaces;
 mod kv;
 mod listener;
+mod live_import;
 mod members;
 mod metrics;
 mod ping;
@@ -183,6 +185,9 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/kv/get", post(kv::get))
         .route("/kv/put", post(kv::put))
         .route("/kv/delete", post(kv::delete))
+        .route("/functions/delete", post(databases::delete_libraries))
+        .route("/import/position", get(live_import::position))
+        .route("/import/step", post(live_import::step))
         .route("/databases", get(databases::show))
         .route(
             "/functions",
