@@ -6,6 +6,7 @@
 //! - [`live_import`]: those that mirror a running Redis server
 //! - [`raft`]: those that inspect and control Raft groups
 //! - [`records`]: keys as export, import, backup and restore transfer them
+//! - [`snapshot`]: the point in time of a backup
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
@@ -15,3 +16,4 @@ pub mod live_import;
 pub mod maintenance;
 pub mod raft;
 pub mod records;
+pub mod snapshot;

@@ -10,6 +10,7 @@
 //! - `output`: JSON or text output; `table` and `status` render text
 //! - `failure`: errors and the exit codes that scripts rely on
 //! - `databases`, `libraries`: the Redis databases and functions that imports and exports transfer
+//! - `snapshot`: reads several keyspaces at one point in time
 //! - one module per group of commands: `cluster`, `show` (read-only commands), `top`, `repair`,
 //!   `kv`, `keyspace`, `configuration`, `export`, `import`, `backup`, `bench`, `completions`,
 //!   `demo`, `maintenance`, `raft`
@@ -41,6 +42,7 @@ mod port;
 mod raft;
 mod repair;
 mod show;
+mod snapshot;
 mod status;
 mod table;
 mod time_format;

@@ -49,6 +49,10 @@ impl SlotSpan {
             Some(KeyspaceCommand::ImportStep | KeyspaceCommand::ImportPosition) => {
                 return SlotSpan::Slots(0, 0);
             }
+            Some(KeyspaceCommand::Snapshot(_)) => {
+                let slot = crate::frozen::slot_in(args);
+                return SlotSpan::Slots(slot, slot);
+            }
             Some(KeyspaceCommand::Watched) => return SlotSpan::of_keys(args.iter().skip(3)),
             Some(KeyspaceCommand::Machine(crate::keyspace_commands::MachineOp::Export)) => {
                 let cursor = args.get(3).map_or(&[][..], |cursor| cursor);

@@ -194,6 +194,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
             get(databases::libraries).post(databases::load_library),
         )
         .route("/export", get(export::show))
+        .route("/snapshot", get(export::snapshot))
         .route("/import", post(import::import))
         .route(
             "/faults",

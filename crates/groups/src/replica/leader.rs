@@ -69,6 +69,8 @@ pub(super) struct LeaderState {
     pub(super) is_importing: bool,
     /// State machine commands are deferred until this time, so that all pending ones get applied.
     pub(super) holds_until: u64,
+    /// Whether all writes are deferred for a [snapshot](crate::frozen).
+    pub(super) is_held: bool,
 }
 
 impl LeaderState {
@@ -98,12 +100,13 @@ impl LeaderState {
             has_machine: false,
             is_importing: false,
             holds_until: 0,
+            is_held: false,
         }
     }
 
     /// Returns whether background writes, such as expiry, may be appended.
     pub(super) fn may_write(&self) -> bool {
-        !self.background.is_busy() && self.shard.sealed.is_none()
+        !self.background.is_busy() && self.shard.sealed.is_none() && !self.is_held
     }
 
     /// Records an appended merge. Watched keys may have changed in the absorbed shard.
@@ -380,6 +383,9 @@ impl Replica {
         if let Some(poll) = reads.commands.first().and_then(|args| Poll::decode(args)) {
             return self.accept_poll(asked, poll, env);
         }
+        if let Some(wanted) = reads.snapshot() {
+            return self.serve_snapshot(asked, wanted, env);
+        }
         match reads.machine() {
             Some(wanted) => self.answer_about_machine(asked, wanted, env),
             None => self.read(asked, env),
@@ -438,6 +444,9 @@ impl Replica {
         }
         if let Some((reply, body)) = self.session_reply(&asked, env) {
             return asked.answer(reply, body, env);
+        }
+        if self.is_held() {
+            return asked.answer(GroupReply::Busy, Bytes::new(), env);
         }
         let shard = self
             .leader_state

@@ -7,10 +7,12 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use rkv_groups::{Failure, Replies, Request};
+use rkv_groups::frozen::Position;
+use rkv_groups::{EncodedRequest, Failure, Replies};
 use rkv_kv::scan::Page;
 use rkv_kv::{Done, NodeCore};
 use rkv_resp::{Protocol, Reply, ReplyLimits, ReplyParser, integer};
+use rkv_ring::Slot;
 
 use super::keyspace::{Piece, RecordError, Rest, await_callback};
 use rkv_api::records::by_command::{KeyReader, Kind, ReadError, failed, text, writes};
@@ -22,14 +24,20 @@ const MAX_READ_ATTEMPTS: usize = 8;
 const PAGE_ELEMENTS: usize = 2_048;
 /// Maximum number of keys in one request.
 const MAX_BATCH_KEYS: usize = 4_096;
+/// Limits of one MSET, which is not divided if it is rejected.
+const MAX_MSET_KEYS: usize = 128;
+const MAX_MSET_VALUE_BYTES: usize = 4 << 10;
 /// Minimum request timeout. Elections can take seconds on a busy host.
 const MIN_TIMEOUT_MS: u64 = 10_000;
 
 /// A strong keyspace.
+#[derive(Clone)]
 pub(crate) struct Strong {
     pub(super) engine: Arc<NodeCore>,
     pub(super) groups: Arc<rkv_server::Strong>,
     pub(super) name: String,
+    /// The shard's snapshot that commands read; `None` for the current state.
+    pub(super) snapshot: Option<Position>,
 }
 
 /// A cursor into a collection.
@@ -64,20 +72,46 @@ fn replies_per_key(of_keys: &[Commands], replies: Vec<Reply>) -> impl Iterator<I
 }
 
 impl Strong {
+    /// Returns whether the ring lists the keyspace. Otherwise a request would create it.
+    pub(super) fn exists(&self) -> bool {
+        let view = self.engine.view();
+        view.ring().keyspaces.named(&self.name).is_some()
+    }
+
+    /// Starts a request, whose timeout is at least `timeout_ms`.
+    pub(super) fn start(
+        &self,
+        request: EncodedRequest,
+        timeout_ms: u64,
+        done: Done<Result<Bytes, Failure>>,
+    ) {
+        let default_ms = self.engine.default_keyspace().defaults.timeout_ms;
+        let until_ms = self.engine.now_ms() + timeout_ms.max(default_ms).max(MIN_TIMEOUT_MS);
+        self.groups.ask(&self.name, request, until_ms, done);
+    }
+
+    pub(super) async fn send_within(
+        &self,
+        request: EncodedRequest,
+        timeout_ms: u64,
+    ) -> Result<Bytes, Failure> {
+        let reply = await_callback(|done| self.start(request, timeout_ms, done)).await;
+        reply.map_err(|_| Failure::Unknown)?
+    }
+
+    pub(super) async fn send(&self, request: EncodedRequest) -> Result<Bytes, Failure> {
+        self.send_within(request, 0).await
+    }
+
     async fn execute(&self, commands: Commands) -> Result<Vec<Reply>, Failure> {
-        let request = Request {
-            protocol: Protocol::Resp2,
-            commands,
-            waits_ms: None,
+        let request = match &self.snapshot {
+            Some(position) => position.read(&commands),
+            // A backup must not make every key look recently used.
+            None => {
+                EncodedRequest::of(Protocol::Resp2, None, commands.iter()).without_touching(true)
+            }
         };
-        // A backup must not make every key look recently used.
-        let request = rkv_groups::EncodedRequest::from(request).without_touching(true);
-        let timeout_ms = self.engine.default_keyspace().defaults.timeout_ms;
-        let until_ms = self.engine.now_ms() + timeout_ms.max(MIN_TIMEOUT_MS);
-        let ask = |done: Done<Result<Bytes, Failure>>| {
-            self.groups.ask(&self.name, request, until_ms, done);
-        };
-        let replies = await_callback(ask).await.map_err(|_| Failure::Unknown)??;
+        let replies = self.send(request).await?;
         let replies = Replies::decode(replies).unwrap_or_default().0;
         let read = |reply: Bytes| {
             let mut parser = ReplyParser::new(ReplyLimits::default());
@@ -111,9 +145,7 @@ impl Strong {
 
     /// Lists a page of keys starting at `position`.
     pub(super) async fn page(&self, position: u64, most: u32) -> Result<Page, RecordError> {
-        let view = self.engine.view();
-        if view.ring().keyspaces.named(&self.name).is_none() {
-            // Sending a request would create the keyspace.
+        if !self.exists() {
             return Ok(Page::default());
         }
         let words = ["SCAN", &position.to_string(), "COUNT"];
@@ -291,15 +323,48 @@ impl Strong {
     /// Writes records in order. An error has the index of the first failed record.
     pub(super) async fn write(&self, mut records: Vec<Record>) -> Result<(), (usize, RecordError)> {
         records.iter_mut().for_each(|it| self.downgrade(it));
-        let of_keys: Vec<Commands> = records.iter().map(writes).collect();
+        let (starts, of_keys) = write_commands(&records);
         let results = self.execute_per_key(&of_keys).await;
-        let results = results.map_err(|(at, failure)| (at, failure.into()))?;
+        let results = results.map_err(|(at, failure)| (starts[at], failure.into()))?;
         let mut refused = results.iter().enumerate().filter_map(|(at, replies)| {
             let text = replies.iter().find_map(failed)?;
-            Some((at, RecordError::Refused(text)))
+            Some((starts[at], RecordError::Refused(text)))
         });
         refused.next().map_or(Ok(()), Err)
     }
+}
+
+/// Returns the commands that write runs of records, and the index at which each run starts. Strings
+/// of one slot without a TTL, which are adjacent in a backup, share an MSET.
+fn write_commands(records: &[Record]) -> (Vec<usize>, Vec<Commands>) {
+    let (mut starts, mut runs) = (Vec::new(), Vec::<Commands>::new());
+    // The slot of the last run, if that is an MSET.
+    let mut open = None;
+    for (at, record) in records.iter().enumerate() {
+        let is_plain = record.ends_ms.is_none() && !record.continues;
+        let value = match &record.content {
+            Content::String(value) if is_plain && value.len() <= MAX_MSET_VALUE_BYTES => value,
+            _ => {
+                open = None;
+                starts.push(at);
+                runs.push(writes(record));
+                continue;
+            }
+        };
+        let slot = Some(Slot::of(&record.key));
+        let is_open = std::mem::replace(&mut open, slot) == slot;
+        let mset = runs.last_mut().and_then(|run| run.first_mut());
+        let pair = [record.key.clone(), value.clone()];
+        match mset.filter(|args| is_open && args.len() < 2 * MAX_MSET_KEYS) {
+            Some(args) => args.extend(pair),
+            None => {
+                let name = Bytes::from_static(b"MSET");
+                starts.push(at);
+                runs.push(vec![[name].into_iter().chain(pair).collect()]);
+            }
+        }
+    }
+    (starts, runs)
 }
 
 /// Returns the commands that read one piece, with the collection's ID, its expiry time and the
@@ -332,6 +397,26 @@ fn piece(key: &Bytes, content: Content, ends_ms: Option<u64>) -> Piece {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn adjacent_strings_of_one_slot_share_a_command() {
+        let string = |(key, ends_ms): (&'static str, _)| {
+            piece(&key.into(), Content::String("v".into()), ends_ms).record
+        };
+        let keys = ["{a}1", "{a}2", "b", "b", "b"].into_iter();
+        let records = keys.zip([None, None, None, Some(5), None]).map(string);
+        let (starts, runs) = write_commands(&Vec::from_iter(records));
+        let lines = runs.concat().into_iter().map(|args| args.join(&b' '));
+        let lines = Vec::from_iter(lines.map(|line| String::from_utf8(line).unwrap()));
+        let expected = [
+            "MSET {a}1 v {a}2 v",
+            "MSET b v",
+            "SET b v PXAT 5",
+            "MSET b v",
+        ];
+        assert_eq!(lines, expected);
+        assert_eq!(starts, [0, 2, 3, 4]);
+    }
 
     #[test]
     fn replies_per_key_take_memory_in_proportion_to_their_number() {
