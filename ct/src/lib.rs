@@ -5,6 +5,7 @@
 //! - [`processes`]: starts and stops nodes
 //! - [`redis`]: connects to them
 //! - [`sentinel`]: nodes in standalone mode, and their master
+//! - [`prometheus`]: a server that scrapes them
 //! - [`clock`], [`disk`]: nodes with a wrong clock or a faulty disk
 //! - [`chaos`]: failures and membership changes under load
 //! - [`netns`]: database 1 on a network that drops packets silently
@@ -24,6 +25,7 @@ pub mod differential;
 pub mod disk;
 pub mod netns;
 pub mod processes;
+pub mod prometheus;
 pub mod redis;
 pub mod replies;
 pub mod sentinel;

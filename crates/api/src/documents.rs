@@ -574,6 +574,9 @@ pub struct Shard {
 /// A key that receives many commands.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HotKey {
+    /// Its keyspace. Empty in the list of a shard.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub keyspace: String,
     /// The start of the key, with bytes other than printable ASCII escaped.
     pub key: String,
     /// The rate, estimated from samples.
@@ -842,6 +845,9 @@ pub struct Status {
     /// The partitions with the highest request rates.
     #[serde(default)]
     pub busiest: Vec<BusyPartition>,
+    /// The hot keys of quorum keyspaces.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hot_keys: Vec<HotKey>,
     /// The responding node.
     #[serde(default)]
     pub node: Option<String>,

@@ -18,7 +18,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, PoisonError, TryLockError, Weak};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rkv_messages::groups::{GroupMessage, GroupReport};
@@ -32,6 +32,7 @@ use crate::event::{Effect, Event, Failure, RequestId, View, Writer};
 use crate::groups::{Groups, Leaderless, Leaders, ReplicaCounts};
 use crate::job;
 use crate::machine::SideEffect;
+use crate::raft_metrics::RaftMetrics;
 use crate::request::EncodedRequest;
 
 mod inbox;
@@ -126,6 +127,8 @@ struct Shared {
 pub struct GroupsStatus {
     /// Replica counts.
     pub figures: ReplicaCounts,
+    /// Elections and commit latency.
+    pub metrics: RaftMetrics,
     /// A report for each replica.
     pub reports: Vec<GroupReport>,
     /// Shards without a reachable leader.
@@ -169,6 +172,7 @@ impl Driver {
                 work: driver.clone(),
                 tasks: tasks.clone(),
                 asked_for_keys: Vec::new(),
+                started: Instant::now(),
                 counted_at: 0,
                 is_counted: false,
                 news_at: 0,
@@ -408,6 +412,11 @@ impl Driver {
         lock(&self.shared.told).clone()
     }
 
+    /// Returns [`GroupsStatus::metrics`].
+    pub fn metrics(&self) -> RaftMetrics {
+        lock(&self.shared.told).metrics
+    }
+
     /// Returns the longest turn of the last one to two minutes. All groups of the node wait during
     /// a turn. `now_ms` is the time of [`Environment::now_ms`].
     pub fn longest_turn(&self, now_ms: u64) -> Duration {
@@ -580,6 +589,7 @@ struct EventLoop<S> {
     tasks: Arc<Tasks>,
     /// Pending queries for the keyspaces with keys, with their deadlines.
     asked_for_keys: Vec<(u64, Keys)>,
+    started: Instant,
     /// When the status was last refreshed.
     counted_at: u64,
     /// Whether nothing has happened since that refresh.
@@ -595,6 +605,7 @@ impl<S: Environment> EventLoop<S> {
         let orders = self.inbox.take(MAX_EVENTS_PER_TURN);
         // Read after the orders, so that no request is evaluated at a time before it was sent.
         let now = self.env.now_ms();
+        self.groups.recorder.now_us = self.started.elapsed().as_micros() as u64;
         let mut asked = 0;
         let is_news =
             |order: &Order| !matches!(order, Order::Event(Event::Clock(_)) | Order::ClockOffset(_));
@@ -633,6 +644,7 @@ impl<S: Environment> EventLoop<S> {
             (self.counted_at, self.is_counted) = (now, true);
             *lock(&shared.told) = GroupsStatus {
                 figures: groups.figures(),
+                metrics: groups.recorder.metrics,
                 reports: groups.reports(),
                 leaderless: groups.leaderless(now),
                 stopped: groups.stopped(),

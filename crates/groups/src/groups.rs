@@ -57,6 +57,7 @@ use crate::machine::Machines;
 use crate::opening;
 use crate::outbox::Outbox;
 use crate::prefixes::Prefixes;
+use crate::raft_metrics::RaftRecorder;
 use crate::replica::{
     DiskLoad, NodeEviction, NodeExpiry, Opening, Replica, ReplicaContext, ReplicaRecord,
     ReplicaStatus,
@@ -171,6 +172,7 @@ pub struct Groups {
     eviction: NodeEviction,
     /// The number of key changes that this node has logged as a leader.
     pub(crate) key_changes: u64,
+    pub(crate) recorder: RaftRecorder,
     machines: Machines,
     out: Outbox,
     disk_load: DiskLoad,
@@ -255,6 +257,7 @@ impl Groups {
             expiry: NodeExpiry::default(),
             eviction: NodeEviction::default(),
             key_changes: 0,
+            recorder: RaftRecorder::default(),
             machines,
             out: Outbox::default(),
             disk_load: DiskLoad::default(),
@@ -561,6 +564,7 @@ impl Groups {
             expiry: &mut self.expiry,
             eviction: &mut self.eviction,
             key_changes: &mut self.key_changes,
+            recorder: &mut self.recorder,
             listed: self.view.as_ref().map_or(&[], |view| &view.groups),
             hellos: &self.hellos,
             fault: self.options.fault,

@@ -1,6 +1,6 @@
-//! Estimates which keys of a shard receive the most commands.
+//! Estimates which keys receive the most commands, in a shard or at a node's Redis front end.
 //!
-//! The leader samples commands, ever more sparsely within each window, so the cost hardly grows
+//! Commands are sampled, ever more sparsely within each window, so the cost hardly grows
 //! with the load. The samples go into a Space-Saving summary (Metwally et al., 2005), which finds
 //! every key that has more than one in [`COUNTERS`] of them.
 
@@ -27,6 +27,7 @@ const MAX_KEY_BYTES: usize = 128;
 
 #[derive(Debug)]
 struct Counter {
+    keyspace: u32,
     hash: [u8; HASH_BYTES],
     key: Vec<u8>,
     /// The estimated commands, including those of the keys that the counter had before.
@@ -38,51 +39,53 @@ struct Counter {
 
 /// The samples of the current window, and the result of the previous one.
 #[derive(Debug, Default)]
-pub(crate) struct HotKeys {
+pub struct HotKeys {
     started_at: u64,
     counters: Vec<Counter>,
     samples: u64,
     /// The number of commands before the next sample.
     skip: usize,
     random: u64,
-    previous: Vec<HotKey>,
+    previous: Vec<(u32, HotKey)>,
 }
 
 impl HotKeys {
-    /// Records the commands of a request.
+    /// Records the commands of a request to a shard, which has only one keyspace.
     #[inline]
     pub(crate) fn record(&mut self, now: u64, commands: &[Vec<Bytes>]) {
         while let Some(args) = commands.get(self.skip) {
-            self.skip += self.sample(now, args);
+            self.skip += self.sample(now, 0, args);
         }
         self.skip -= commands.len();
     }
 
-    /// Samples a command, and returns the distance to the next sample.
-    fn sample(&mut self, now: u64, args: &[Bytes]) -> usize {
+    /// Samples a command, and returns the distance to the next sample, which is at least 1.
+    pub fn sample(&mut self, now: u64, keyspace: u32, args: &[Bytes]) -> usize {
         if now >= self.started_at + WINDOW_MS {
-            self.previous = self.hottest(now);
+            self.previous = self.hottest_with_keyspaces(now);
             self.counters.clear();
             (self.started_at, self.samples) = (now, 0);
         }
         let stride = FIRST_STRIDE << (self.samples / SAMPLES_PER_STRIDE).min(16);
         self.samples += 1;
         let keys = keys_of(args).unwrap_or_default().into_iter();
-        (keys.take(MAX_KEYS_PER_COMMAND)).for_each(|key| self.count(key, stride));
+        (keys.take(MAX_KEYS_PER_COMMAND)).for_each(|key| self.count(keyspace, key, stride));
         // A fixed distance could keep hitting the same command of a repeating sequence.
         self.random = (self.random.wrapping_mul(6_364_136_223_846_793_005)).wrapping_add(1);
         (1 + (self.random >> 32) % (2 * stride - 1)) as usize
     }
 
-    fn count(&mut self, key: &[u8], commands: u64) {
+    fn count(&mut self, keyspace: u32, key: &[u8], commands: u64) {
         let hash = hash(key);
-        if let Some(counter) = self.counters.iter_mut().find(|it| it.hash == hash) {
+        let is_same = |it: &&mut Counter| it.hash == hash && it.keyspace == keyspace;
+        if let Some(counter) = self.counters.iter_mut().find(is_same) {
             counter.total += commands;
             counter.commands += commands;
             counter.samples += 1;
             return;
         }
         let counter = |inherited: u64| Counter {
+            keyspace,
             hash,
             key: key[..key.len().min(MAX_KEY_BYTES)].to_vec(),
             total: inherited + commands,
@@ -98,6 +101,13 @@ impl HotKeys {
 
     /// Returns the hottest keys of the last complete window, in descending order.
     pub(crate) fn hottest(&self, now: u64) -> Vec<HotKey> {
+        let keys = self.hottest_with_keyspaces(now).into_iter();
+        keys.map(|(_, key)| key).collect()
+    }
+
+    /// Returns the hottest keys of the last complete window in descending order, each with the
+    /// number of its keyspace.
+    pub fn hottest_with_keyspaces(&self, now: u64) -> Vec<(u32, HotKey)> {
         match now.saturating_sub(self.started_at) / WINDOW_MS {
             0 => return self.previous.clone(),
             1 => {}
@@ -109,7 +119,8 @@ impl HotKeys {
             key: counter.key.escape_ascii().to_string(),
             commands_per_s: counter.commands * 1_000 / WINDOW_MS,
         };
-        hot.into_iter().take(MAX_REPORTED).map(report).collect()
+        let hottest = hot.into_iter().take(MAX_REPORTED);
+        hottest.map(|it| (it.keyspace, report(it))).collect()
     }
 }
 

@@ -30,6 +30,7 @@
 //! - `expiry_index`: finds expired keys.
 //! - `eviction` and `memory_status`: enforce and report `maxmemory`.
 //! - `hot_keys`: finds the keys with the most commands.
+//! - `raft_metrics`: elections and commit latency.
 //! - `space`: full stores.
 //! - `raft_options`: a keyspace's timeouts, and those that depend on them.
 //! - `outbox`: collects effects and batches messages.
@@ -65,6 +66,7 @@ mod outcome;
 mod overlay;
 mod prefix_map;
 mod prefixes;
+mod raft_metrics;
 mod raft_options;
 mod read_view;
 mod replica;
@@ -96,10 +98,12 @@ pub use evaluate::ScriptNode;
 pub use event::{Effect, Event, Failure, ListedGroup, RequestId, ShardPlan, View, Writer};
 pub use from_ring::listed;
 pub use groups::{Groups, Identity, Leaderless, Leaders, MAX_MERGE_BYTES, ReplicaCounts};
+pub use hot_keys::HotKeys;
 pub use job::{Job, JobResult};
 pub use keyspace_commands::limited;
 pub use machine::{Machine, Machines};
 pub use memory_status::{MemoryStatus, OUT_OF_MEMORY};
+pub use raft_metrics::{COMMIT_BOUNDS_US, RaftMetrics};
 pub use replica::{Comparison, ReplicaStatus, Stop};
 pub use request::{EncodedPipeline, EncodedRequest, Published, Replies, Request, serves};
 pub use request_slots::{CROSSES_SLOTS, crosses_slots, is_about_all, keys_of, slot_of};

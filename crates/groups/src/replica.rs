@@ -86,6 +86,7 @@ use crate::machine::Machines;
 use crate::outbox::Outbox;
 use crate::prefix_map::{PrefixMap, PrefixRange};
 use crate::prefixes::Prefixes;
+use crate::raft_metrics::{RaftRecorder, ReplicaObserver};
 use crate::shard::Shard;
 use crate::space::Space;
 use crate::state::{State, corrupt, to_msgpack};
@@ -125,6 +126,7 @@ pub(crate) struct ReplicaContext<'a> {
     pub(crate) eviction: &'a mut NodeEviction,
     /// The number of key changes that this node has logged as a leader.
     pub(crate) key_changes: &'a mut u64,
+    pub(crate) recorder: &'a mut RaftRecorder,
     /// The groups that the ring lists.
     pub(crate) listed: &'a [crate::event::ListedGroup],
     /// The latest hello from each node.
@@ -188,6 +190,7 @@ pub(crate) struct Replica {
     leaderless_since: Option<u64>,
     /// See [`Replica::take_new_leader`].
     new_leader: Option<NodeName>,
+    observer: ReplicaObserver,
     space: Space,
     memory: eviction::ReplicaMemory,
     /// After bootstrapping the group, it defers requests until this time or until there is a second
@@ -273,6 +276,7 @@ impl Replica {
             outgoing: BTreeMap::new(),
             leaderless_since: Some(now),
             new_leader: None,
+            observer: ReplicaObserver::default(),
             space: Space::default(),
             memory: eviction::ReplicaMemory::default(),
             waits_until: 0,
@@ -557,6 +561,7 @@ impl Replica {
         while !self.has_ended {
             let mut effects = std::mem::take(&mut self.effects);
             self.group.settle(env.now, &mut effects);
+            self.observe_log(env);
             if effects.is_empty() {
                 break;
             }
@@ -629,6 +634,7 @@ impl Replica {
             Role::Follower { leader } => leader.as_ref().map(|id| id.site.node.clone()),
         };
         self.hosting.leader = self.new_leader.clone();
+        self.observe_role(role, env);
         if *role == Role::Leader {
             tracing::info!(group = self.of.number, "became the leader of a Raft group");
         }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use rkv_messages::alarm::{Alarm, AlarmKind};
+use rkv_messages::message::NodeHealth;
 use rkv_ring::{NodeName, Status};
 use serde::Serialize;
 
@@ -33,7 +34,23 @@ impl fmt::Display for NodeAlarm {
     }
 }
 
-/// Returns all alarms, ordered by severity and then oldest first.
+/// Returns whether an alarm only announces a future problem, because the node's certificate is
+/// still valid. Such an alarm does not affect the cluster's health.
+fn is_warning(cluster_report: &ClusterReport, node: &NodeName, alarm: &Alarm) -> bool {
+    let is_valid = |it: &NodeHealth| it.certificate_expiry_s > Some(it.wall_ms / 1_000);
+    alarm.cause == AlarmKind::Certificate && cluster_report.vitals(node).is_some_and(is_valid)
+}
+
+/// Returns the alarms that [`alarms`] omits, as warnings with their remedies.
+pub(crate) fn warnings(cluster_report: &ClusterReport) -> impl Iterator<Item = String> {
+    cluster_report.reports.keys().flat_map(move |node| {
+        let alarms = cluster_report.alarms_of(node);
+        let warnings = alarms.filter(move |it| is_warning(cluster_report, node, it));
+        warnings.map(move |it| format!("{node}: {}; {}", it.what, it.remedy))
+    })
+}
+
+/// Returns all alarms except [`warnings`], ordered by severity and then oldest first.
 pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<NodeAlarm> {
     let members = cluster_report.ring().members.iter();
     let members = members.filter(|(_, member)| member.status != Status::Joining);
@@ -42,6 +59,7 @@ pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<NodeAlarm> {
         match cluster_report.reports.contains_key(node) {
             true => {
                 let alarm = cluster_report.alarms_of(node);
+                let alarm = alarm.filter(|it| !is_warning(cluster_report, node, it));
                 all.extend(alarm.map(|trouble| {
                     (
                         severity_rank(trouble.cause),
@@ -183,6 +201,20 @@ mod tests {
                 {"node": "node2", "cause": "disk_slow", "what": "it has disk_slow", "remedy": "fix it", "since_ms": 10_000},
             ])
         );
+    }
+
+    #[test]
+    fn certificate_alarm_is_a_warning_until_the_certificate_expires() {
+        // An earlier version reports no expiry time.
+        for (expiry_s, expected) in [(Some(61), (0, 1)), (Some(59), (1, 0)), (None, (1, 0))] {
+            let report = with_report(healthy_report(cluster(3), &[]), "node2", |report| {
+                let vitals = report.vitals.get_or_insert_default();
+                (vitals.wall_ms, vitals.certificate_expiry_s) = (60_000, expiry_s);
+            });
+            let report = with_alarm(report, "node2", AlarmKind::Certificate);
+            let counts = (alarms(&report).len(), warnings(&report).count());
+            assert_eq!(counts, expected, "{expiry_s:?}");
+        }
     }
 
     #[test]

@@ -11,8 +11,8 @@
 //! - `hosts`, `auth`: the `Host` check and authentication
 //! - `input`, `error`: request parsing and the error format
 //! - `awaited`: waits for the node core's callbacks
-//! - `cluster_report`: collects the members' reports; `strong`, `alarms` and `busiest` derive shard
-//!   status, alarms and request rates from them
+//! - `cluster_report`: collects the members' reports; `strong`, `alarms`, `busiest` and `hot_keys`
+//!   derive shard status, alarms and request rates from them
 //! - `health`, `readiness`: the health checks
 //! - `status`, `members`, `settled`, `plan`, `ring`, `transfers`, `can_stop`, `repair`: one
 //!   document each
@@ -39,6 +39,7 @@ mod faults;
 mod handoff;
 mod health;
 mod hosts;
+mod hot_keys;
 mod import;
 mod input;
 mod keyspaces;

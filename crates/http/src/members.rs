@@ -129,6 +129,7 @@ mod tests {
                 disk: Some((1, 4)),
                 clock_ahead_ms: -2,
                 missing_ms: [("node3".into(), 3_000)].into(),
+                certificate_expiry_s: None,
             });
             report.store.get_or_insert_default().backend = Some("log".to_owned());
         });

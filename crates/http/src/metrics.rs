@@ -58,21 +58,10 @@ fn render(http: &Http) -> String {
     node::write_keyspaces(engine, &report, &mut text);
     raft::write(&view, &report, &mut text);
     if let Some(strong) = &http.watched.strong {
-        text.one(
-            "rkv_strong_longest_turn_seconds",
-            text::Kind::Gauge,
-            "Longest turn of the thread that drives this node's Raft groups, over the last one to \
-             two minutes. Heartbeats and all groups wait during a turn.",
-            strong.longest_turn(engine).as_secs_f64(),
-        );
-        text.one(
-            "rkv_strong_evicted_keys_total",
-            text::Kind::Counter,
-            "Keys that this node has evicted as a leader, because of a keyspace's maxmemory.",
-            strong.figures().evicted_keys as f64,
-        );
+        raft::write_totals(engine, strong, &mut text);
     }
     memory::write(http, &mut text);
+    node::write_times(&report, &mut text);
     node::write_process(&mut text);
     text.finish()
 }

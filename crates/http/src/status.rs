@@ -117,6 +117,9 @@ pub(crate) struct Overview {
     transfers: Vec<Transfer>,
     /// The partitions with the highest request rates.
     busiest: Vec<PartitionRate>,
+    /// The keys of quorum keyspaces with the most Redis commands.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    hot_keys: Vec<super::hot_keys::QuorumHotKey>,
     /// The peer through which this node has requested to join another cluster. An operator must
     /// commit the join there.
     joining: Option<String>,
@@ -151,6 +154,7 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
         members: members(cluster_report),
         transfers: transfers(cluster_report),
         busiest: Vec::new(),
+        hot_keys: super::hot_keys::hottest(cluster_report),
         warnings: cluster_report
             .reports
             .iter()
@@ -158,6 +162,7 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
                 let alarm = report.warnings.iter();
                 alarm.map(move |warning| format!("{node}: {warning}"))
             })
+            .chain(super::alarms::warnings(cluster_report))
             .chain(super::redis_settings::disagreement(cluster_report))
             .collect(),
     }

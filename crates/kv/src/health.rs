@@ -122,6 +122,7 @@ impl HealthMonitor {
             wall_ms: 0,
             up_ms: now_ms.saturating_sub(self.began_ms.unwrap_or(now_ms)),
             disk: None,
+            certificate_expiry_s: None,
             clock_ahead_ms: clocks.ahead_ms,
             missing_ms: missing
                 .map(|(node, since_ms)| (node.clone(), now_ms.saturating_sub(*since_ms)))

@@ -19,7 +19,7 @@ use rkv_ring::{ClusterId, NodeName, Partition, RingId, Slot};
 use serde::{Deserialize, Serialize};
 
 use crate::alarm::Alarm;
-use crate::groups::{GroupMessage, GroupReport};
+use crate::groups::{GroupMessage, GroupReport, HotKey};
 use crate::redis::RedisMessage;
 use crate::request::{Reply, Request};
 
@@ -714,6 +714,10 @@ pub struct Report {
     /// Its replicas of strong keyspaces.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<GroupReport>,
+    /// The hot keys among the Redis commands that it receives for quorum keyspaces, each with the
+    /// number of its keyspace.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hot_keys: Vec<(u32, HotKey)>,
     /// The maintenance of its store. `None` if its version does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreReport>,
@@ -765,6 +769,9 @@ pub struct NodeHealth {
     /// The members that it cannot reach, and for how many milliseconds.
     #[serde(default)]
     pub missing_ms: BTreeMap<NodeName, u64>,
+    /// The expiry time of its TLS certificate in Unix seconds, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate_expiry_s: Option<u64>,
 }
 
 /// The status of one replica, in a [`Report`].

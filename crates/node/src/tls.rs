@@ -63,6 +63,9 @@ pub(crate) async fn renew(certificates: Arc<Certificates>, engine: Weak<NodeCore
         let Some(engine) = engine.upgrade() else {
             return;
         };
+        engine
+            .host()
+            .set_certificate_expiry(certificates.expiry_s());
         let trouble = match look {
             Reload::Refused(why) => Some((
                 format!("{why}; the previous certificate stays in use"),

@@ -10,6 +10,8 @@ use rkv_kv::PerThread;
 use rkv_resp::{Name, table};
 use smallvec::SmallVec;
 
+use super::latency_stats::{LatencyStats, TurnLatencies};
+
 /// Maximum number of error codes that are counted separately.
 const MAX_ERROR_CODES: usize = 128;
 /// Maximum length of an error code.
@@ -22,6 +24,7 @@ const OTHER_CODES: &str = "OTHER";
 pub(crate) struct CommandStats {
     commands: PerThread<PerCommand>,
     errors: Mutex<BTreeMap<String, u64>>,
+    pub(crate) latency: LatencyStats,
 }
 
 /// Totals indexed by [`Name`].
@@ -47,6 +50,7 @@ pub(crate) struct TurnCommandStats {
     /// Searched from the end, because most calls repeat the previous command.
     commands: SmallVec<[Calls; 2]>,
     errors: Vec<(String, u64)>,
+    latencies: TurnLatencies,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -65,6 +69,7 @@ impl TurnCommandStats {
         calls.calls += 1;
         calls.us += us;
         calls.failed += u64::from(failed);
+        self.latencies.record(name, us);
     }
 
     /// Counts the failure of a command whose call has been counted.
@@ -117,6 +122,7 @@ impl std::fmt::Debug for CommandStats {
 impl CommandStats {
     /// Drains a connection's counts into the totals.
     pub(crate) fn add(&self, called: &mut TurnCommandStats) {
+        self.latency.add(&mut called.latencies);
         for calls in called.commands.drain(..) {
             let Some(totals) = self.commands.mine().0.get(calls.name.index()) else {
                 continue;
@@ -186,6 +192,7 @@ impl CommandStats {
             }
         }
         self.errors.lock().clear();
+        self.latency.reset();
     }
 }
 

@@ -47,6 +47,7 @@ impl FrontEnd {
             peers.listen(Arc::downgrade(&server));
         }
         super::script_node::attach(&server);
+        super::hot_keys::attach(&server);
         let events = server.start_events();
         let tunnels = Tunnels::start(server.clone());
         let tasks = [

@@ -31,7 +31,7 @@ const SECTIONS: [Section; 16] = [
     ("Modules", |_| Vec::new()),
     ("Commandstats", |server| server.stats.by_command.commands()),
     ("Errorstats", |server| server.stats.by_command.errors()),
-    ("Latencystats", |_| Vec::new()),
+    ("Latencystats", |it| it.stats.by_command.latency.info()),
     ("Cluster", cluster_fields),
     ("Keyspace", keyspace_fields),
     ("Ring", ring_fields),

@@ -30,9 +30,9 @@
 //!   requests to both, and `mailbox` carries their messages to other connections
 //! - `pause` and `unblock` implement CLIENT PAUSE and CLIENT UNBLOCK
 //!
-//! `server` holds the state that connections share: `client`, `stats`, `command_stats`, `slow_log`
-//! and `acl_log`, without the secrets that `redact` removes. `info`, `settings` and `metrics`
-//! report on it.
+//! `server` holds the state that connections share: `client`, `stats`, `command_stats`,
+//! `latency_stats`, `hot_keys`, `slow_log` and `acl_log`, without the secrets that `redact`
+//! removes. `info`, `settings` and `metrics` report on it.
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
@@ -49,10 +49,12 @@ mod events;
 mod flush_all;
 mod front_end;
 mod functions;
+mod hot_keys;
 mod inbox;
 mod info;
 mod isolation;
 mod key_order;
+mod latency_stats;
 mod listener;
 #[cfg(test)]
 #[path = "../../tls/tests/made/mod.rs"]

@@ -330,6 +330,11 @@ impl Strong {
         self.driver.told().figures
     }
 
+    /// Returns the elections and the commit latency of the replicas on this node.
+    pub fn raft_metrics(&self) -> rkv_groups::RaftMetrics {
+        self.driver.metrics()
+    }
+
     /// Returns the longest recent time for which all groups on this node had to wait.
     pub fn longest_turn(&self, engine: &NodeCore) -> std::time::Duration {
         self.driver.longest_turn(engine.now_ms())

@@ -94,6 +94,19 @@ pub struct Stats {
     pub entries: Option<u64>,
     /// Number of corrupt values encountered, and treated as missing, since the store was opened.
     pub damaged: u64,
+    /// `None` unless the engine is an LSM tree.
+    pub compaction: Option<CompactionStats>,
+}
+
+/// The compactions of an LSM tree since it was opened.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CompactionStats {
+    /// Number of completed compactions. A full compaction may count once per level.
+    pub completed: u64,
+    /// Their total duration.
+    pub duration: std::time::Duration,
+    /// Number of runs in level 0 that await compaction.
+    pub level0_runs: usize,
 }
 
 /// A storage engine. Calls block, keys are opaque bytes in lexicographic order, and ranges are

@@ -32,7 +32,7 @@ use fjall::{
 };
 use parking_lot::Mutex;
 
-use crate::backend::{Backend, Batch, Op, Scan, Stats};
+use crate::backend::{Backend, Batch, CompactionStats, Op, Scan, Stats};
 use crate::discard::Amount;
 use crate::error::Error;
 use crate::layout::Compacted;
@@ -425,6 +425,11 @@ impl Backend for Fjall {
             bytes: self.database.disk_space().unwrap_or(0),
             entries: Some(self.approximate_len()),
             damaged: 0,
+            compaction: Some(CompactionStats {
+                completed: self.database.compactions_completed() as u64,
+                duration: self.database.time_compacting(),
+                level0_runs: self.entries.tree.l0_run_count(),
+            }),
         }
     }
 }

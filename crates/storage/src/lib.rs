@@ -70,7 +70,7 @@ pub mod store;
 mod upgrade;
 pub mod wal;
 
-pub use backend::{Backend, BackendKind, Batch, Op, Scan, Stats};
+pub use backend::{Backend, BackendKind, Batch, CompactionStats, Op, Scan, Stats};
 pub use backoff::Backoff;
 #[doc(hidden)]
 pub use compat::*;

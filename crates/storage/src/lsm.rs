@@ -470,6 +470,7 @@ impl Backend for Lsm {
             bytes: self.shared.tree.disk_space(),
             entries: Some(self.shared.tree.approximate_len() as u64),
             damaged: 0,
+            compaction: Some(self.shared.compaction_stats()),
         }
     }
 }

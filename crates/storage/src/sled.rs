@@ -230,6 +230,7 @@ impl Backend for Sled {
             bytes: self.database.size_on_disk().unwrap_or(0),
             entries: None,
             damaged: 0,
+            compaction: None,
         }
     }
 }

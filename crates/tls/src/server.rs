@@ -135,6 +135,11 @@ impl Certificates {
         }
     }
 
+    /// Returns the expiry time of the certificate in use, in Unix seconds.
+    pub fn expiry_s(&self) -> Option<u64> {
+        self.active.load().expiry.map(|expiry| expiry.as_secs())
+    }
+
     /// Returns a warning if the certificate in use has expired or expires within 14 days.
     pub fn ends_soon(&self) -> Option<TlsFileError> {
         self.expiry_warning_at(now())

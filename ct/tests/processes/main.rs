@@ -27,6 +27,7 @@ mod joining;
 mod keyspaces;
 mod membership;
 mod messages;
+mod monitoring;
 mod namesakes;
 mod nemesis;
 mod netns;

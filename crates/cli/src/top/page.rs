@@ -497,7 +497,8 @@ fn keyspaces(snapshot: &Snapshot, width: usize) -> Section {
 
 /// Renders the keys of strong keyspaces with the highest command rates.
 fn hot_keys(snapshot: &Snapshot, width: usize) -> Section {
-    let mut all = Vec::new();
+    let quorum = snapshot.status.hot_keys.iter();
+    let mut all = Vec::from_iter(quorum.map(|key| (key, &key.keyspace)));
     for keyspace in &snapshot.keyspaces {
         let keys = keyspace.shards.iter().flat_map(|shard| &shard.hot_keys);
         all.extend(keys.map(|key| (key, &keyspace.name)));

@@ -1,12 +1,12 @@
-//! Exposes a replica's status and contents to reports and checks.
+//! Exposes a replica's status and contents to reports, metrics and checks.
 
 use bytes::Bytes;
-use rkv_raft::{GroupId, ReplicaId, Status};
+use rkv_raft::{GroupId, ReplicaId, Role, Status};
 use rkv_storage::Error;
 use rkv_types::Limits;
 use rkv_types::key_layout::replot;
 
-use super::Replica;
+use super::{Replica, ReplicaContext};
 use crate::diverged_export::ReplicaData;
 use crate::evaluate::EvalContext;
 use crate::layout;
@@ -34,6 +34,21 @@ impl Replica {
             status: self.group.status(),
             shown: self.shown.0,
         })
+    }
+
+    /// Updates the metrics after a change of role.
+    pub(super) fn observe_role(&mut self, role: &Role, env: &mut ReplicaContext<'_>) {
+        let Status { term, last, .. } = self.group.status();
+        match role {
+            Role::Leader => self.observer.lead(term, last, env.recorder),
+            Role::Follower { leader } => self.observer.follow(term, leader.is_some(), env.recorder),
+        }
+    }
+
+    /// Updates the metrics after entries were appended or committed.
+    pub(super) fn observe_log(&mut self, env: &mut ReplicaContext<'_>) {
+        let (last, commit) = (self.group.last(), self.group.commit());
+        self.observer.advance(last, commit, env.recorder);
     }
 
     /// Returns the log's current time.

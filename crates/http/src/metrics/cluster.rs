@@ -114,6 +114,15 @@ fn write_strong(view: &View, report: &Report, text: &mut Text) {
         text.sample(&[("keyspace", &listed.name)], bytes as f64);
     }
     text.family(
+        "rkv_strong_maxmemory_policy",
+        Kind::Gauge,
+        "Always 1, labelled with the eviction policy of each keyspace that has a limit.",
+    );
+    for (_, listed) in limited.clone() {
+        let policy = listed.policy.eviction.policy.as_str();
+        text.sample(&[("keyspace", &listed.name), ("policy", policy)], 1.0);
+    }
+    text.family(
         "rkv_strong_used_bytes",
         Kind::Gauge,
         "Bytes that count towards maxmemory in the shards that this node leads, by keyspace.",

@@ -1,8 +1,11 @@
 //! Metrics of this node's Redis listener, storage and process.
 
+use std::sync::OnceLock;
+
 use rkv_kv::NodeCore;
 use rkv_messages::message::{ReplicaState, Report};
 use rkv_ring::DEFAULT_KEYSPACE;
+use rkv_storage::CompactionStats;
 
 use super::text::{Kind, Text};
 use rkv_redis::RedisMetrics;
@@ -77,7 +80,31 @@ pub(super) fn write_storage(engine: &NodeCore, backend: &str, report: &Report, t
         "Values with a checksum mismatch. They are treated as missing and repaired.",
         stats.damaged as f64,
     );
+    if let Some(compaction) = stats.compaction {
+        write_compaction(compaction, text);
+    }
     write_copies(report, text);
+}
+
+fn write_compaction(stats: CompactionStats, text: &mut Text) {
+    text.one(
+        "rkv_storage_compactions_total",
+        Kind::Counter,
+        "Compactions that the storage engine has completed.",
+        stats.completed as f64,
+    );
+    text.one(
+        "rkv_storage_compaction_seconds_total",
+        Kind::Counter,
+        "Total duration of the completed compactions.",
+        stats.duration.as_secs_f64(),
+    );
+    text.one(
+        "rkv_storage_level0_runs",
+        Kind::Gauge,
+        "Runs in level 0 of the LSM tree that await compaction. A long backlog stalls writes.",
+        stats.level0_runs as f64,
+    );
 }
 
 const STATES: [(ReplicaState, &str); 7] = [
@@ -130,6 +157,30 @@ pub(super) fn write_keyspaces(engine: &NodeCore, report: &Report, text: &mut Tex
             _ => own.map(|keys| keys.live).sum(),
         };
         text.sample(&[("keyspace", &keyspace.name)], keys as f64);
+    }
+}
+
+/// Writes the start time of the process and the expiry time of its certificate.
+pub(super) fn write_times(report: &Report, text: &mut Text) {
+    // Computed once, because queries take any change of the value for a restart.
+    static STARTED_S: OnceLock<u64> = OnceLock::new();
+    let Some(vitals) = &report.vitals else {
+        return;
+    };
+    let started_s = || vitals.wall_ms.saturating_sub(vitals.up_ms) / 1_000;
+    text.one(
+        "process_start_time_seconds",
+        Kind::Gauge,
+        "Start time of the process in Unix seconds.",
+        *STARTED_S.get_or_init(started_s) as f64,
+    );
+    if let Some(expiry_s) = vitals.certificate_expiry_s {
+        text.one(
+            "rkv_tls_certificate_expiry_timestamp_seconds",
+            Kind::Gauge,
+            "Expiry time of the TLS certificate in use, in Unix seconds.",
+            expiry_s as f64,
+        );
     }
 }
 

@@ -1,10 +1,13 @@
-//! Metrics of this node's Raft replicas, labelled with the keyspace and the shard's first slot.
+//! Metrics of this node's Raft replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rkv_groups::COMMIT_BOUNDS_US;
+use rkv_kv::NodeCore;
 use rkv_messages::groups::RaftReport;
 use rkv_messages::message::Report;
 use rkv_messages::raft_status::ReplicaRole;
+use rkv_server::Strong;
 use rkv_vnode::View;
 
 use super::text::{Kind, Text};
@@ -40,6 +43,50 @@ const GAUGES: [Gauge; 5] = [
     ),
 ];
 
+/// Writes the totals over all replicas.
+pub(super) fn write_totals(engine: &NodeCore, strong: &Strong, text: &mut Text) {
+    let (counts, metrics) = (strong.figures(), strong.raft_metrics());
+    text.one(
+        "rkv_strong_longest_turn_seconds",
+        Kind::Gauge,
+        "Longest turn of the thread that drives this node's Raft groups, over the last one to two \
+         minutes. Heartbeats and all groups wait during a turn.",
+        strong.longest_turn(engine).as_secs_f64(),
+    );
+    for (name, help, value) in [
+        (
+            "rkv_strong_evicted_keys_total",
+            "Keys that this node has evicted as a leader, because of a keyspace's maxmemory.",
+            counts.evicted_keys,
+        ),
+        (
+            "rkv_strong_expired_keys_total",
+            "Keys that this node has expired as a leader, in data format 2.",
+            counts.expired_keys,
+        ),
+        (
+            "rkv_raft_elections_won_total",
+            "Elections that this node's replicas have won, including leadership transfers.",
+            metrics.elections_won,
+        ),
+        (
+            "rkv_raft_leader_changes_total",
+            "Terms in which one of this node's replicas learned of a leader.",
+            metrics.leader_changes,
+        ),
+    ] {
+        text.one(name, Kind::Counter, help, value as f64);
+    }
+    text.family(
+        "rkv_raft_commit_duration_seconds",
+        Kind::Histogram,
+        "Time from appending a log entry until it is committed, measured by the leader.",
+    );
+    let (buckets, sum_us) = (&metrics.commit_buckets, metrics.commit_sum_us);
+    text.histogram(&[], &COMMIT_BOUNDS_US, buckets, sum_us);
+}
+
+/// Writes the metrics of each replica, labelled with the keyspace and the shard's first slot.
 pub(super) fn write(view: &View, report: &Report, text: &mut Text) {
     let keyspaces = &view.ring().keyspaces.0;
     let replicas = report.groups.iter().filter_map(|replica| {

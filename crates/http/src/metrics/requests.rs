@@ -1,9 +1,9 @@
 //! Request metrics.
 
 use rkv_kv::NodeCore;
-use rkv_kv::metrics::{BOUNDS_US, HistogramSnapshot, Metrics, Op};
+use rkv_kv::metrics::{BOUNDS_US, Metrics, Op};
 
-use super::text::{Kind, Text};
+use super::text::{Kind, Text, seconds};
 
 /// Writes the metrics of the requests that this node coordinated, over all protocols.
 pub(super) fn write(engine: &NodeCore, text: &mut Text) {
@@ -81,21 +81,9 @@ fn write_durations(figures: &Metrics, text: &mut Text) {
     );
     for ((op, is_ok), durations) in &figures.durations {
         let result = if *is_ok { "ok" } else { "error" };
-        write_histogram(&[("op", op.as_str()), ("result", result)], durations, text);
+        let labels = [("op", op.as_str()), ("result", result)];
+        text.histogram(&labels, &BOUNDS_US, &durations.buckets, durations.sum_us);
     }
-}
-
-fn write_histogram(labels: &[(&str, &str); 2], durations: &HistogramSnapshot, text: &mut Text) {
-    let mut count = 0;
-    let [op, result] = *labels;
-    for (at, more) in durations.buckets.iter().enumerate() {
-        count += more;
-        let bound = BOUNDS_US.get(at);
-        let le = bound.map_or("+Inf".to_owned(), |us| seconds(*us).to_string());
-        text.suffixed("_bucket", &[op, result, ("le", &le)], count as f64);
-    }
-    text.suffixed("_sum", labels, seconds(durations.sum_us));
-    text.suffixed("_count", labels, count as f64);
 }
 
 fn write_peers(figures: &Metrics, text: &mut Text) {
@@ -110,8 +98,4 @@ fn write_peers(figures: &Metrics, text: &mut Text) {
         text.suffixed("_sum", &labels, seconds(trips.sum_us));
         text.suffixed("_count", &labels, trips.count as f64);
     }
-}
-
-fn seconds(us: u64) -> f64 {
-    us as f64 / 1e6
 }

@@ -72,10 +72,36 @@ impl Text {
         let _ = writeln!(self.out, "{after} {value}");
     }
 
+    /// Writes the samples of a histogram of durations. `buckets` is not cumulative, and has one
+    /// more element than `bounds_us`.
+    pub(super) fn histogram(
+        &mut self,
+        labels: Labels<'_>,
+        bounds_us: &[u64],
+        buckets: &[u64],
+        sum_us: u64,
+    ) {
+        let mut count = 0;
+        for (at, more) in buckets.iter().enumerate() {
+            count += more;
+            let bound = bounds_us.get(at);
+            let le = bound.map_or("+Inf".to_owned(), |us| seconds(*us).to_string());
+            let labels = [labels, &[("le", &le)]].concat();
+            self.suffixed("_bucket", &labels, count as f64);
+        }
+        self.suffixed("_sum", labels, seconds(sum_us));
+        self.suffixed("_count", labels, count as f64);
+    }
+
     /// Returns the encoded text.
     pub(super) fn finish(self) -> String {
         self.out
     }
+}
+
+/// Converts microseconds to seconds.
+pub(super) fn seconds(us: u64) -> f64 {
+    us as f64 / 1e6
 }
 
 fn escaped(text: &str) -> String {

@@ -130,7 +130,7 @@ impl Group {
 
     /// Returns the highest index that is committed and on the local disk. The core counts a
     /// leader's own entries before they are written.
-    pub(super) fn commit(&self) -> u64 {
+    pub fn commit(&self) -> u64 {
         let commit = self.core.commit().min(self.commit_limit());
         commit.min(self.written_index())
     }

@@ -18,6 +18,7 @@ mod expiry;
 mod extensions;
 mod functions;
 mod keys;
+mod latency;
 mod persistence;
 mod pubsub;
 mod rkv;

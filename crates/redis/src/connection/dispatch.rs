@@ -62,7 +62,10 @@ impl Connection {
         }
         match raft_keyspace {
             Some(keyspace) => self.execute_on_raft(reply_options, &keyspace, spec, request),
-            None => self.execute(reply_options, spec.name, request, located),
+            None => {
+                crate::hot_keys::record(self.session.scope(), &request.args);
+                self.execute(reply_options, spec.name, request, located);
+            }
         }
     }
 

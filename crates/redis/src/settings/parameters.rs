@@ -7,7 +7,7 @@ use rkv_ring::keyspace::{Eviction, EvictionPolicy};
 use rkv_types::EventClasses;
 
 use super::super::scope::Scope;
-use super::super::{listener, slow_log};
+use super::super::{latency_stats, listener, slow_log};
 use super::syntax::{self, Syntax};
 use super::{Binding, Parameter};
 
@@ -21,6 +21,12 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     live("busy-reply-threshold", COUNT,
         |scope| scope.busy_threshold.get_ms().to_string(),
         |scope, value| scope.busy_threshold.set_ms(number(value))).alias("lua-time-limit"),
+    live("latency-tracking", Syntax::Bool,
+        |scope| yes_or_no(scope.stats.by_command.latency.is_enabled()),
+        |scope, value| scope.stats.by_command.latency.set_enabled(value == "yes")),
+    live("latency-tracking-info-percentiles", Syntax::Custom(latency_stats::normalize_percentiles),
+        |scope| scope.stats.by_command.latency.percentiles_text(),
+        |scope, value| scope.stats.by_command.latency.set_percentiles(value)),
     live("notify-keyspace-events", Syntax::Custom(syntax::event_classes),
         |scope| scope.event_classes().to_string(),
         |scope, value| scope.set_event_classes(EventClasses::parse(value.as_bytes()).unwrap_or_default())),

@@ -688,7 +688,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "info" -1 [loading stale] [slow dangerous] node(server::info_command)
         docs("1.0.0", "[section [section ...]]", "Returns statistics about this node.")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .differs("Adds the sections Ring, Quorum and Handoff. Latencystats is empty: `/metrics` has the histograms. Key counts cover the whole cluster, like DBSIZE, and may be slightly stale. `rdb_changes_since_last_save` counts the key changes that this node logged as a leader. `evicted_keys` and `expired_keys` count for all nodes. The latter and `avg_ttl` cover only strong keyspaces in data format 2. On a strong keyspace, `maxmemory` is its own limit, and with a limit `used_memory` is its usage. Otherwise `maxmemory` is `limits.memory_bytes` with the memory backend, else 0. Hits and misses count GET and MGET on database 0, and GET on unsharded strong keyspaces.");
+        .differs("Adds the sections Ring, Quorum and Handoff. Key counts cover the whole cluster, like DBSIZE, and may be slightly stale. `rdb_changes_since_last_save` counts the key changes that this node logged as a leader. `evicted_keys` and `expired_keys` count for all nodes. The latter and `avg_ttl` cover only strong keyspaces in data format 2. On a strong keyspace, `maxmemory` is its own limit, and with a limit `used_memory` is its usage. Otherwise `maxmemory` is `limits.memory_bytes` with the memory backend, else 0. Hits and misses count GET and MGET on database 0, and GET on unsharded strong keyspaces.");
     "time" 1 [loading stale fast] [fast] session(server::time) raft_group(Time)
         docs("2.6.0", "", "Returns this node's clock: seconds and microseconds.")
         .tips(&["nondeterministic_output"]);
@@ -778,11 +778,15 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "latency|latest" 2 [admin noscript loading stale] [admin slow dangerous] session(diagnostics::latency_latest)
         docs("2.8.13", "", "Returns the latest spike of each event.")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .differs("Always empty: no events are monitored. `/metrics` has latency histograms.");
+        .differs("Always empty: no events are monitored. See LATENCY HISTOGRAM.");
     "latency|history" 3 [admin noscript loading stale] [admin slow dangerous] session(diagnostics::latency_latest)
         docs("2.8.13", "event", "Returns the spikes of an event.")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
         .differs("Always empty.");
+    "latency|histogram" -2 [admin noscript loading stale] [admin slow dangerous] session(latency::histogram)
+        docs("7.0.0", "[command [command ...]]", "Returns the cumulative latency distribution of commands.")
+        .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
+        .differs("Latency runs from reading a command until its reply is ready, so it includes replication. Blocking commands, and commands within a transaction on a strong keyspace, count as 1 microsecond. Bucket bounds are exact powers of two. Commands are listed once each, in the order of this table.");
     "latency|reset" -2 [admin noscript loading stale] [admin slow dangerous] session(diagnostics::latency_reset)
         docs("2.8.13", "[event [event ...]]", "Clears the spikes of events and returns the number of events reset.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])

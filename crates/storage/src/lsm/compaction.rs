@@ -22,6 +22,7 @@ use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{Shared, convert, filter};
+use crate::backend::CompactionStats;
 use crate::discard::Discard;
 use crate::error::Error;
 use crate::fjall::{MAX_L0_RUNS, POLL_INTERVAL, STALL_TIMEOUT};
@@ -46,6 +47,7 @@ pub(super) struct Compactions {
     full: Mutex<()>,
     /// Held while level 0 or 1 may be compacted. True if a full compaction owns all lower levels.
     upper: Mutex<bool>,
+    stats: Mutex<CompactionStats>,
 }
 
 #[derive(Default)]
@@ -126,6 +128,13 @@ pub(super) fn spawn(
 }
 
 impl Shared {
+    pub(super) fn compaction_stats(&self) -> CompactionStats {
+        CompactionStats {
+            level0_runs: self.tree.l0_run_count(),
+            ..*self.compactions.stats.lock()
+        }
+    }
+
     /// Applies backpressure: blocks while level 0 has too many runs.
     pub(super) fn throttle(&self) -> Result<(), Error> {
         let progress = || self.filters.progress.load(Ordering::Relaxed);
@@ -151,9 +160,16 @@ impl Shared {
         self.check()?;
         // The last reference to a version deletes its replaced files. Keep one, so that this does
         // not happen under the lock that reads need.
-        let _replaced = self.tree.current_version();
+        let replaced = self.tree.current_version();
+        let began = Instant::now();
         let compact = || {
             self.tree.compact(Arc::new(strategy), self.watermark())?;
+            // Most strategies find nothing to do, and then keep the version.
+            if self.tree.current_version().id() != replaced.id() {
+                let mut stats = self.compactions.stats.lock();
+                stats.completed += 1;
+                stats.duration += began.elapsed();
+            }
             let _writing = self.writing.lock();
             self.release_versions()
         };

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use parking_lot::Mutex;
 use rkv_messages::alarm::{Alarm, AlarmKind};
-use rkv_messages::groups::GroupReport;
+use rkv_messages::groups::{GroupReport, HotKey};
 use rkv_messages::message::{NodeHealth, StoreReport};
 use rkv_messages::redis::RedisReport;
 
@@ -18,13 +18,18 @@ type DiskSpace = Box<dyn Fn() -> Option<(u64, u64)> + Send + Sync>;
 /// Returns this node's Raft replicas.
 type Replicas = Box<dyn Fn() -> Vec<GroupReport> + Send + Sync>;
 
+/// Returns the hot keys of quorum keyspaces, each with the number of its keyspace.
+type HotKeys = Box<dyn Fn() -> Vec<(u32, HotKey)> + Send + Sync>;
+
 /// The active alarms, one per cause, and the sources of other health data.
 #[derive(Default)]
 pub(super) struct Alarms {
     now: Mutex<BTreeMap<AlarmKind, ActiveAlarm>>,
     vitals: Mutex<Option<NodeHealth>>,
     disk: OnceLock<DiskSpace>,
+    certificate_expiry_s: Mutex<Option<u64>>,
     groups: OnceLock<Replicas>,
+    hot_keys: OnceLock<HotKeys>,
     store: Mutex<Option<StoreReport>>,
     redis: OnceLock<RedisReport>,
 }
@@ -82,9 +87,24 @@ impl Host {
         self.troubles.disk.get_or_init(|| space);
     }
 
+    /// Sets the expiry time of the TLS certificate for reports, in Unix seconds.
+    pub fn set_certificate_expiry(&self, unix_s: Option<u64>) {
+        *self.troubles.certificate_expiry_s.lock() = unix_s;
+    }
+
     /// Registers the source of Raft replica reports. Only the first call has an effect.
     pub fn knows_groups(&self, replicas: Replicas) {
         self.troubles.groups.get_or_init(|| replicas);
+    }
+
+    /// Registers the source of hot keys for reports. Only the first call has an effect.
+    pub fn set_hot_keys_source(&self, source: HotKeys) {
+        self.troubles.hot_keys.get_or_init(|| source);
+    }
+
+    pub(super) fn hot_keys(&self) -> Vec<(u32, HotKey)> {
+        let source = self.troubles.hot_keys.get();
+        source.map_or(Vec::new(), |source| source())
     }
 
     /// Updates the part of this node's reports that describes the maintenance of its store.
@@ -119,6 +139,7 @@ impl Host {
         let disk = self.troubles.disk.get().and_then(|space| space());
         Some(NodeHealth {
             disk,
+            certificate_expiry_s: *self.troubles.certificate_expiry_s.lock(),
             wall_ms: self.world.wall_ms(),
             ..vitals
         })

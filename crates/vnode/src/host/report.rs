@@ -25,6 +25,7 @@ impl Host {
             vitals: self.vitals(),
             reaping_waits_for: self.reaping_waits_for(),
             groups: self.groups(),
+            hot_keys: self.hot_keys(),
             store: self.store_report(),
             redis: self.redis_report(),
             ..Report::default()

@@ -473,7 +473,9 @@ fn report(copy: VnodeId, totals: Totals) -> Report {
             disk: Some((1, 2)),
             clock_ahead_ms: -3,
             missing_ms: [("node3".into(), 5)].into(),
+            certificate_expiry_s: None,
         }),
+        hot_keys: Vec::new(),
         traces: 3,
         reaping_waits_for: Some("node3, which is away".to_owned()),
     }

@@ -1,0 +1,39 @@
+//! LATENCY HISTOGRAM.
+
+use std::collections::BTreeSet;
+
+use rkv_resp::{Arguments, CommandError, Reply, table};
+
+use super::super::latency_stats::Histogram;
+use super::super::session::Session;
+use super::count;
+
+/// Replies with the histograms of the named commands and their subcommands, or of all commands.
+pub(super) fn histogram(
+    session: &mut Session,
+    args: &mut Arguments,
+) -> Result<Reply, CommandError> {
+    let names = args.from(2);
+    let known = names.iter().filter_map(|name| table::get(name));
+    let named = BTreeSet::from_iter(known.map(|spec| spec.text));
+    let is_requested = |text: &str| {
+        let container = text.split_once('|').map_or(text, |it| it.0);
+        names.is_empty() || named.contains(text) || named.contains(container)
+    };
+    let stats = &session.server.stats.by_command.latency;
+    let requested = table::all().filter(|spec| is_requested(spec.text));
+    let replies = requested.filter_map(|spec| {
+        let histogram = stats.histogram(spec.name)?;
+        Some((Reply::bulk(spec.text), to_reply(&histogram)))
+    });
+    Ok(Reply::Map(replies.collect()))
+}
+
+fn to_reply(histogram: &Histogram) -> Reply {
+    let buckets = histogram.by_power_of_two();
+    let buckets = buckets.map(|(us, calls)| (count(us), count(calls)));
+    Reply::Map(vec![
+        (Reply::bulk("calls"), count(histogram.calls())),
+        (Reply::bulk("histogram_usec"), Reply::Map(buckets.collect())),
+    ])
+}
