@@ -333,7 +333,7 @@ parameters or none. Unless noted, it changes only the node that receives it, unt
 | parameters | CONFIG SET |
 |---|---|
 | `notify-keyspace-events` | takes effect on all nodes |
-| `busy-reply-threshold`, `slowlog-log-slower-than`, `slowlog-max-len`, `timeout` | takes effect |
+| `busy-reply-threshold`, `latency-tracking`, `latency-tracking-info-percentiles`, `slowlog-log-slower-than`, `slowlog-max-len`, `timeout` | takes effect |
 | encoding thresholds: `hash-max-*`, `list-max-*`, `set-max-*`, `zset-max-*`, `stream-node-max-*`, `list-compress-depth`, `hll-sparse-max-bytes` | is remembered and has no effect: rkv has its own encodings |
 | `save`, `rdbcompression`, `stop-writes-on-bgsave-error` | is remembered and has no effect: rkv writes no RDB snapshots |
 | `hz`, `dynamic-hz`, `lazyfree-*`, `active-expire-effort`, `activedefrag`, `activerehashing`, `sanitize-dump-payload`, `repl-backlog-size`, `replica-read-only`, `replica-serve-stale-data` | is remembered and has no effect |

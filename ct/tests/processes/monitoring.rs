@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, NodeOptions, Processes, Redis, eventually};
+use rkv_ct::processes::{Node, NodeOptions, Processes, Redis, Reply, eventually};
 use rkv_ct::replies::server::RedisServer;
 use tempfile::TempDir;
 
-use super::messages::{strong, texts};
+use super::messages::strong;
 
 const DAY_S: u64 = 86_400;
 
@@ -86,7 +86,14 @@ fn start(certificate: &Certificate, mut environment: Vec<(String, String)>) -> R
 /// Runs a command on database 1, and returns the words of its reply.
 fn call(node: &Node, line: &str) -> Result<String> {
     let reply = strong(node.redis)?.call(&Vec::from_iter(line.split(' ')))?;
-    Ok(texts(&reply).join(" "))
+    Ok(words(&reply))
+}
+
+fn words(reply: &Reply) -> String {
+    match reply {
+        Reply::Array(all) => Vec::from_iter(all.iter().map(words)).join(" "),
+        one => one.text(),
+    }
 }
 
 /// Returns the value of an unlabelled metric.
@@ -167,17 +174,19 @@ fn counts_commits_elections_and_compactions(cluster: &Processes) -> Result<()> {
 }
 
 fn reports_command_latency(node: &Node) -> Result<()> {
-    call(node, "STRLEN first")?;
-    node.redis()?.call(&["STRLEN", "first"])?;
-    node.redis()?.call(&["CLIENT", "ID"])?;
-    eventually("LATENCY HISTOGRAM counts both kinds of keyspace", || {
-        call(node, "LATENCY HISTOGRAM STRLEN nosuch client").is_ok_and(|it| {
-            it.contains("strlen calls 2 histogram_usec ")
+    let mut redis = node.redis()?;
+    redis.call(&["CLIENT", "ID"])?;
+    redis.call(&["TTL", "first"])?;
+    eventually("LATENCY HISTOGRAM covers both kinds of keyspace", || {
+        drop(call(node, "STRLEN first"));
+        call(node, "LATENCY HISTOGRAM STRLEN ttl nosuch client").is_ok_and(|it| {
+            it.contains("strlen calls ")
+                && it.contains("ttl calls 1 histogram_usec ")
                 && it.contains("client|id calls 1 histogram_usec ")
                 && !it.contains("select")
         })
     })?;
-    let info = call(node, "INFO latencystats")?;
+    let info = redis.call(&["INFO", "latencystats"])?.text();
     ensure!(
         info.contains("latency_percentiles_usec_strlen:p50="),
         "{info}"
@@ -254,9 +263,10 @@ fn only_warns_of_the_certificate(node: &Node, expiry_s: u64) -> Result<()> {
     eventually("the metric has the renewed certificate", || {
         metric(node, "rkv_tls_certificate_expiry_timestamp_seconds") == Some(expiry_s as f64)
     })?;
-    eventually("the cluster is healthy, with a warning", || {
+    eventually("the status has a warning and no certificate alarm", || {
         node.cli(&["status"]).is_ok_and(|status| {
-            status["health"] == "ok" && status["warnings"].to_string().contains("expires on")
+            let has = |list: &str| status[list].to_string().contains("expires on");
+            has("warnings") && !has("troubles")
         })
     })
 }

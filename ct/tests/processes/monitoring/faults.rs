@@ -234,7 +234,10 @@ fn renew_for_five_days(scenario: &mut Scenario) -> Result<()> {
     scenario.await_series(r#"min_over_time(rkv_trouble{cause="certificate"}[3s]) == 1"#)?;
     let active = scenario.await_alerts(|active| !active.is_empty())?;
     ensure!(active.len() == 1, "expected only a warning: {active:?}");
-    Ok(())
+    eventually("the cluster is healthy", || {
+        let status = scenario.cluster.nodes[0].cli(&["status"]);
+        status.is_ok_and(|status| status["health"] == "ok")
+    })
 }
 
 fn let_certificate_expire(scenario: &mut Scenario) -> Result<()> {
