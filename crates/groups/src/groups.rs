@@ -58,6 +58,7 @@ use crate::machine::Machines;
 use crate::opening;
 use crate::outbox::Outbox;
 use crate::prefixes::Prefixes;
+use crate::raft_metrics::RaftRecorder;
 use crate::replica::{
     DiskLoad, NodeEviction, NodeExpiry, Opening, Replica, ReplicaContext, ReplicaRecord,
     ReplicaStatus,
@@ -174,6 +175,7 @@ pub struct Groups {
     expiry: NodeExpiry,
     eviction: NodeEviction,
     pub(crate) stats: Arc<crate::LeaderStats>,
+    pub(crate) recorder: RaftRecorder,
     machines: Machines,
     out: Outbox,
     disk_load: DiskLoad,
@@ -259,6 +261,7 @@ impl Groups {
             expiry: NodeExpiry::default(),
             eviction: NodeEviction::default(),
             stats: Arc::default(),
+            recorder: RaftRecorder::default(),
             machines,
             out: Outbox::default(),
             disk_load: DiskLoad::default(),
@@ -568,6 +571,7 @@ impl Groups {
             expiry: &mut self.expiry,
             eviction: &mut self.eviction,
             stats: &self.stats,
+            recorder: &mut self.recorder,
             listed: self.view.as_ref().map_or(&[], |view| &view.groups),
             hellos: &self.hellos,
             fault: self.options.fault,

@@ -48,6 +48,7 @@ impl FrontEnd {
         }
         server.config.handle.attach(&server);
         super::script_node::attach(&server);
+        super::hot_keys::attach(&server);
         let events = server.start_events();
         let tunnels = Tunnels::start(server.clone());
         let tasks = [

@@ -335,7 +335,7 @@ parameters or none. Unless noted, it changes only the node that receives it, unt
 | parameters | CONFIG SET |
 |---|---|
 | `notify-keyspace-events` | takes effect on all nodes |
-| `busy-reply-threshold`, `slowlog-log-slower-than`, `slowlog-max-len`, `timeout` | takes effect |
+| `busy-reply-threshold`, `latency-tracking`, `latency-tracking-info-percentiles`, `slowlog-log-slower-than`, `slowlog-max-len`, `timeout` | takes effect |
 | `requirepass` | takes effect, but only a user without restrictions may set it; CONFIG GET always shows an empty value |
 | `stream-node-max-entries` | a value below 100 sets the batch size of approximate trimming, in the shards that this node leads |
 | encoding thresholds: `hash-max-*`, `list-max-*`, `set-max-*`, `zset-max-*`, `stream-node-max-bytes`, `list-compress-depth`, `hll-sparse-max-bytes` | is remembered and has no effect: rkv has its own encodings |

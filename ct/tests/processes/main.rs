@@ -29,6 +29,7 @@ mod live_migration;
 mod membership;
 mod messages;
 mod migration;
+mod monitoring;
 mod namesakes;
 mod nemesis;
 mod netns;

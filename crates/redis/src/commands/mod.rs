@@ -19,6 +19,7 @@ mod expiry;
 mod extensions;
 mod functions;
 mod keys;
+mod latency;
 mod persistence;
 mod pubsub;
 mod rkv;
