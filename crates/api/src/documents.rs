@@ -380,6 +380,12 @@ pub struct PlannedTransfer {
     /// Their size in bytes.
     #[serde(default)]
     pub bytes: u64,
+    /// Whether `keys` is known.
+    #[serde(default = "yes")]
+    pub keys_known: bool,
+    /// Whether `bytes` is known.
+    #[serde(default = "yes")]
+    pub bytes_known: bool,
 }
 
 /// `GET /v1/cluster/plan`. With nothing staged `plan` is null and the lists are empty.
@@ -535,11 +541,30 @@ pub struct Keyspace {
     pub machine: Option<String>,
     /// The properties that are set explicitly.
     pub properties: BTreeMap<String, serde_json::Value>,
-    /// The number of keys.
+    /// The number of keys. Only an estimate unless `keys_known`.
     pub keys: u64,
+    /// Whether every partition or shard has reported its keys.
+    #[serde(default = "yes")]
+    pub keys_known: bool,
     /// The shards, if it is a strong keyspace.
     #[serde(default)]
     pub shards: Vec<Shard>,
+}
+
+impl Keyspace {
+    /// Returns the number of keys, or `None` if it is unknown.
+    pub fn known_keys(&self) -> Option<u64> {
+        // Older nodes do not send `keys_known`.
+        let has_leaders = self.shards.iter().all(|shard| shard.leader.is_some());
+        (self.keys_known && has_leaders).then_some(self.keys)
+    }
+}
+
+impl Shard {
+    /// Returns the number of keys, or `None` if it is unknown.
+    pub fn known_keys(&self) -> Option<u64> {
+        self.leader.as_ref().map(|_| self.keys)
+    }
 }
 
 /// A shard of a strong keyspace: one Raft group that serves a range of slots.
@@ -553,7 +578,7 @@ pub struct Shard {
     pub leader: Option<String>,
     /// The voting members.
     pub nodes: Vec<String>,
-    /// The number of keys.
+    /// The number of keys. Only an estimate without a leader.
     pub keys: u64,
     /// The size in bytes, if it is tracked.
     pub bytes: Option<u64>,

@@ -222,18 +222,26 @@ fn rebuilds(refills: &[PlannedTransfer]) -> String {
 
 /// Renders the planned transfers, summed by source and target.
 fn planned(transfers: &[PlannedTransfer]) -> String {
-    let mut sums: BTreeMap<(&str, &str), (u64, u64, u64)> = BTreeMap::new();
+    let mut routes: BTreeMap<(&str, &str), Vec<&PlannedTransfer>> = BTreeMap::new();
     for transfer in transfers {
-        let sum = sums.entry((&transfer.from, &transfer.to)).or_default();
-        *sum = (sum.0 + 1, sum.1 + transfer.keys, sum.2 + transfer.bytes);
+        let route = (&*transfer.from, &*transfer.to);
+        routes.entry(route).or_default().push(transfer);
     }
     let mut text = String::new();
-    for ((from, to), (count, keys, size)) in sums {
+    for ((from, to), all) in routes {
+        let count = all.len();
+        let keys: u64 = all.iter().map(|it| it.keys).sum();
+        let size = bytes(all.iter().map(|it| it.bytes).sum());
+        let amount = match (all.iter().all(|it| it.keys_known), keys) {
+            (false, 0) => "size unknown".to_owned(),
+            (false, _) => format!("at least {keys} keys, {size}"),
+            _ if all.iter().all(|it| it.bytes_known) => format!("{keys} keys, {size}"),
+            _ => format!("{keys} keys, at least {size}"),
+        };
         let many = if count == 1 { "" } else { "s" };
         let _ = writeln!(
             text,
-            "  {count} transfer{many} from {from} to {to}: {keys} keys, {}",
-            bytes(size)
+            "  {count} transfer{many} from {from} to {to}: {amount}"
         );
     }
     text
@@ -253,7 +261,10 @@ pub(crate) fn transfers(transfers: &[Transfer]) -> String {
     text += &rule();
     for it in transfers {
         let route = format!("{} -> {}", it.from, it.to);
-        let keys = format!("{}/{}", it.keys_done, it.keys_total);
+        let keys = match it.keys_total {
+            0 => "--".to_owned(),
+            total => format!("{}/{total}", it.keys_done),
+        };
         let done = match it.keys_total {
             0 => "--".to_owned(),
             total => format!("{}%", 100 * it.keys_done.min(total) / total),
@@ -320,6 +331,11 @@ pub(crate) fn handoff(setting: &HandoffSetting) -> String {
     text
 }
 
+/// Renders a number of keys that may be unknown.
+pub(crate) fn key_count(keys: Option<u64>) -> String {
+    keys.map_or("unknown".to_owned(), |keys| keys.to_string())
+}
+
 /// Renders one line per keyspace.
 pub(crate) fn keyspaces(all: &[Keyspace]) -> String {
     let longest = all.iter().map(|keyspace| keyspace.name.len()).max();
@@ -335,9 +351,8 @@ pub(crate) fn keyspaces(all: &[Keyspace]) -> String {
         let properties: Vec<_> = properties
             .map(|(name, it)| format!("{name}={it}"))
             .collect();
-        let Keyspace {
-            name, rule, keys, ..
-        } = keyspace;
+        let Keyspace { name, rule, .. } = keyspace;
+        let keys = key_count(keyspace.known_keys());
         let shards = match keyspace.shards.len() {
             0 => "-".to_owned(),
             count => count.to_string(),
@@ -365,7 +380,7 @@ pub(crate) fn shards(all: &[Shard]) -> String {
         let line = format!(
             "{:<14}{:>12}{:>12}{:>8}  {:<12}{}",
             format!("{}-{}", shard.first_slot, shard.last_slot),
-            shard.keys,
+            key_count(shard.known_keys()),
             number(shard.bytes),
             number(shard.load),
             shard.leader.as_deref().unwrap_or("none"),
@@ -565,6 +580,24 @@ abca|bcab|cabc|abca|
         };
         assert_eq!(ring(&large).lines().count(), 5);
         assert!(ring(&large).lines().all(|line| line.len() <= WIDTH));
+    }
+
+    #[test]
+    fn unknown_key_counts_are_not_shown_as_zero() {
+        let shard = json!({"first_slot": 0, "last_slot": 16383, "nodes": [], "keys": 0});
+        let all: Vec<Keyspace> = serde_json::from_value(json!([
+            {"name": "a", "rule": "lww", "properties": {}, "keys": 0, "keys_known": false},
+            {"name": "b", "rule": "strong", "properties": {}, "keys": 0, "shards": [shard]},
+            {"name": "c", "rule": "lww", "properties": {}, "keys": 0},
+        ]))
+        .unwrap();
+        let shown = keyspaces(&all);
+        let counts = shown.lines().skip(2).map(|line| line.rsplit(' ').next());
+        assert!(counts.eq(["unknown", "unknown", "0"].map(Some)), "{shown}");
+        assert!(shards(&all[1].shards).contains("unknown"));
+        let transfer = json!({"kind": "ownership", "partition": 0, "from": "a", "to": "b", "keys_known": false});
+        let shown = planned(&[serde_json::from_value(transfer).unwrap()]);
+        assert_eq!(shown, "  1 transfer from a to b: size unknown\n");
     }
 
     #[test]

@@ -12,6 +12,7 @@ use axum::extract::{Path, State};
 use axum::http::Uri;
 use rkv_api::documents::Custom;
 use rkv_groups::MAX_MERGE_BYTES;
+use rkv_kv::key_count::KeyCounts;
 use rkv_kv::{KvError, NodeCore};
 use rkv_messages::groups::HotKey;
 use rkv_ring::cluster::AdminRequest;
@@ -21,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::Http;
-use super::awaited::{await_callback, change};
+use super::awaited::change;
 use super::cluster_report::ClusterReport;
 use super::error::ApiError;
 use super::input::Body;
@@ -43,7 +44,10 @@ pub(crate) struct KeyspaceInfo {
     machine: Option<String>,
     /// The properties that are set. The others come from each node's `default.*` settings.
     properties: BTreeMap<String, Value>,
+    /// Only an estimate unless `keys_known`. Never null, which released programs cannot parse.
     keys: u64,
+    /// Whether a replica of every partition, or the leader of every shard, has reported.
+    keys_known: bool,
     /// The shards of a strong keyspace, once it has been used.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     shards: Vec<Shard>,
@@ -60,6 +64,8 @@ pub(crate) struct Shard {
     /// The nodes with a voting replica.
     nodes: BTreeSet<NodeName>,
     keys: u64,
+    /// Whether the leader has reported `keys`.
+    keys_known: bool,
     /// The size at the last measurement; null if the keyspace never splits.
     bytes: Option<u64>,
     /// Commands per second.
@@ -84,7 +90,8 @@ fn shard(strong: &ShardStatus<'_>) -> Shard {
         last_slot: strong.slots.1 - 1,
         leader: strong.leader.map(|(node, ..)| node.clone()),
         nodes: led.map_or_else(BTreeSet::new, |led| led.voters.clone()),
-        keys: strong.leader.map_or(0, |(_, report, _)| report.keys),
+        keys: strong.keys,
+        keys_known: strong.leader.is_some(),
         bytes: usage.map(|usage| usage.size()),
         load: usage.map(|usage| usage.load),
         state: strong.wish.map(|wish| match wish {
@@ -99,26 +106,32 @@ fn shard(strong: &ShardStatus<'_>) -> Shard {
     }
 }
 
-async fn shown(http: &Http, number: u32, listed: &Keyspace) -> Result<KeyspaceInfo, ApiError> {
+/// Describes all keyspaces of the report's ring.
+pub(crate) fn documents(report: &ClusterReport) -> Vec<KeyspaceInfo> {
+    let counts = KeyCounts::of(&report.view, &report.reports, 0);
+    let all = report.ring().keyspaces.all();
+    all.map(|(number, listed)| document(report, &counts, number, listed))
+        .collect()
+}
+
+fn document(
+    report: &ClusterReport,
+    counts: &KeyCounts,
+    number: u32,
+    listed: &Keyspace,
+) -> KeyspaceInfo {
     let set = match listed.rule {
         Rule::Strong | Rule::Machine => listed.policy.set(),
         Rule::Lww | Rule::Siblings => listed.properties.set(),
     };
-    let (keys, shards) = if listed.rule.is_eventual() {
-        let engine = &http.engine;
-        let keyspace = engine.keyspace(Some(&listed.name))?;
-        let keys = await_callback(|done| engine.size(&keyspace, done)).await?;
-        (keys, Vec::new())
+    let (keys, keys_known, shards) = if listed.rule.is_eventual() {
+        (counts.total(number).0, counts.is_complete(), Vec::new())
     } else {
-        let cluster_report = ClusterReport::take(http).await?;
-        let shards: Vec<_> = cluster_report
-            .shards_of(number, listed)
-            .iter()
-            .map(shard)
-            .collect();
-        (shards.iter().map(|shard| shard.keys).sum(), shards)
+        let shards: Vec<_> = report.shards_of(number, listed).iter().map(shard).collect();
+        let keys = shards.iter().map(|shard| shard.keys).sum();
+        (keys, shards.iter().all(|shard| shard.keys_known), shards)
     };
-    Ok(KeyspaceInfo {
+    KeyspaceInfo {
         name: listed.name.clone(),
         number,
         rule: Rule::as_str(listed.rule),
@@ -129,8 +142,9 @@ async fn shown(http: &Http, number: u32, listed: &Keyspace) -> Result<KeyspaceIn
             .map(|(name, value)| (name, typed(value)))
             .collect(),
         keys,
+        keys_known,
         shards,
-    })
+    }
 }
 
 /// Converts a property to a JSON number or boolean where possible, and otherwise to a string.
@@ -148,12 +162,7 @@ pub(crate) struct KeyspaceList {
 /// `GET /v1/keyspaces`
 pub(crate) async fn list(State(http): State<Arc<Http>>) -> Result<Json<KeyspaceList>, ApiError> {
     http.engine.check_joined()?;
-    let ring = http.engine.view().ring().clone();
-    let mut keyspaces = Vec::new();
-    for (number, listed) in ring.keyspaces.all() {
-        // Skip a keyspace that is being dropped concurrently.
-        keyspaces.extend(shown(&http, number, listed).await.ok());
-    }
+    let keyspaces = documents(&ClusterReport::take(&http).await?);
     let (machines, services) = rkv_server::custom_names(&http.engine.view());
     let exportable = crate::records::user_state::exportable(&http.engine);
     let custom = Custom {
@@ -183,11 +192,12 @@ pub(crate) async fn show_reserved_name(
 
 async fn one(http: &Http, name: &str) -> Result<KeyspaceInfo, ApiError> {
     http.engine.check_joined()?;
-    let ring = http.engine.view().ring().clone();
-    let Some((number, listed)) = ring.keyspaces.named(name) else {
+    let report = ClusterReport::take(http).await?;
+    let Some((number, listed)) = report.ring().keyspaces.named(name) else {
         return Err(KvError::Keyspace(name.to_owned()).into());
     };
-    shown(http, number, listed).await
+    let counts = KeyCounts::of(&report.view, &report.reports, 0);
+    Ok(document(&report, &counts, number, listed))
 }
 
 /// The body of a create or set request. Properties are numbers, booleans or strings; null resets
@@ -337,4 +347,20 @@ pub(crate) async fn apply_change(
     // Slow members adopt the change later, so a timeout is not an error.
     let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, propagated).await;
     Ok(epoch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::cluster_report::fixture::{cluster, healthy_report, json};
+    use super::*;
+
+    #[test]
+    fn key_count_is_unknown_if_a_partition_has_no_reachable_replica() {
+        let shown = |down: &[&str]| json(&documents(&healthy_report(cluster(5), down)))[0].clone();
+        let one_down = shown(&["node2"]);
+        assert_eq!(one_down["keys"], 160);
+        assert_eq!(one_down["keys_known"], true);
+        let alone = shown(&["node2", "node3", "node4", "node5"]);
+        assert_eq!(alone["keys_known"], false);
+    }
 }

@@ -20,6 +20,8 @@
 //! - `handoff`, `ping`, `kv`, `keyspaces`, `raft`, `faults`: the routes of those names
 //! - `upgrade`, `compact`: the data format, and compaction of the members' stores
 //! - `export`, `import`: all keys of a keyspace, read and written through `records`
+//! - `history`, `slow_log`: the last hour and the slow commands of all members, which `telemetry`
+//!   records and exchanges
 //! - `metrics`, `dashboard`: Prometheus metrics and the web page
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
@@ -38,6 +40,7 @@ mod export;
 mod faults;
 mod handoff;
 mod health;
+mod history;
 mod hosts;
 mod import;
 mod input;
@@ -55,9 +58,11 @@ mod redis_settings;
 mod repair;
 mod ring;
 mod settled;
+mod slow_log;
 mod status;
 mod stream;
 mod strong;
+mod telemetry;
 #[cfg(test)]
 mod tests;
 mod transfers;
@@ -75,6 +80,7 @@ pub use health::NodeState;
 pub use hosts::AllowedHosts;
 pub use listener::{Timeouts, serve};
 pub use metrics::NodeParts;
+pub use telemetry::run_telemetry;
 
 use error::ApiError;
 use records::admission::Admission;
@@ -97,6 +103,7 @@ pub struct Http {
     exports: Admission,
     readiness: readiness::ReadinessCache,
     busiest: busiest::Busiest,
+    telemetry: telemetry::Telemetry,
 }
 
 impl Http {
@@ -120,6 +127,7 @@ impl Http {
             patience,
             report_permits: Semaphore::new(MAX_CONCURRENT_REPORTS),
             busiest: busiest::Busiest::default(),
+            telemetry: telemetry::Telemetry::default(),
             readiness: readiness::ReadinessCache::default(),
         })
     }
@@ -135,6 +143,8 @@ impl Http {
 pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
     let v1 = Router::new()
         .route("/status", get(status::show))
+        .route("/history", get(history::show))
+        .route("/slowlog", get(slow_log::show))
         .route("/cluster/members", get(members::show))
         .route("/cluster/status", get(settled::show))
         .route("/cluster/plan", get(plan::show))
@@ -203,6 +213,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .with_state(http.clone());
     Router::new()
         .route("/", get(dashboard::show))
+        .route("/dashboard/{file}", get(dashboard::asset))
         .route("/health/live", get(health::live))
         .route("/health/ready", get(health::ready))
         .route("/health/cluster", get(health::cluster))

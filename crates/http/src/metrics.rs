@@ -36,6 +36,8 @@ pub struct NodeParts {
     pub strong: Option<Arc<Strong>>,
     /// Starts compactions.
     pub compactor: Option<Arc<rkv_server::Compactor>>,
+    /// The channel to the other members' history and slow logs.
+    pub telemetry: Option<Arc<rkv_server::TelemetryPeers>>,
     /// `limits.memory_budget_bytes` and its parts.
     pub memory: MemoryBudget,
 }

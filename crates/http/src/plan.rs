@@ -46,6 +46,10 @@ pub(crate) struct PlannedTransfer {
     /// The current number of keys at the source; 0 if it has not reported.
     keys: u64,
     bytes: u64,
+    /// Whether the source has reported `keys`.
+    keys_known: bool,
+    /// The same for `bytes`, which strong keyspaces do not report.
+    bytes_known: bool,
 }
 
 fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> PlanDocument {
@@ -70,8 +74,11 @@ fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> PlanDocument 
             TransferKind::Repair => cluster_report.others_totals(&transfer.from, whole),
             _ => cluster_report.serving_totals(&transfer.from, whole),
         };
+        let is_known = totals.is_some();
         let totals = totals.unwrap_or_default();
         PlannedTransfer {
+            keys_known: is_known,
+            bytes_known: is_known,
             kind,
             keyspace: None,
             partition: transfer.partition,
@@ -108,6 +115,8 @@ fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> PlanDocument 
             to: transfer.to.clone(),
             keys: strong.leader.map_or(0, |(_, report, _)| report.keys),
             bytes: 0,
+            keys_known: strong.leader.is_some(),
+            bytes_known: false,
         })
     });
     let strong: Vec<PlannedTransfer> = strong.collect();

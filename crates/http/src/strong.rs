@@ -31,6 +31,8 @@ pub(crate) struct ShardStatus<'a> {
     pub(crate) leader: Option<(&'a NodeName, &'a GroupReport, &'a LeaderReport)>,
     /// The nodes whose replicas have stopped.
     pub(crate) stopped: BTreeSet<&'a NodeName>,
+    /// The leader's key count or, without a leader, the highest that a replica reports.
+    pub(crate) keys: u64,
     /// The number of replicas that members have reported.
     replicas: usize,
     keyspace: &'a Keyspace,
@@ -80,6 +82,7 @@ impl ClusterReport {
             let mut of_this = all.filter(|(_, it)| (it.group.number, it.group.generation) == id);
             let stopped = of_this.clone().filter(|(_, report)| report.is_stopped);
             let (first, end) = (shard.first, shard.end);
+            let counts = of_this.clone().map(|(_, it)| (it.led.is_some(), it.keys));
             ShardStatus {
                 name: &listed.name,
                 what: shard_name(&listed.name, (first, end)),
@@ -89,6 +92,7 @@ impl ClusterReport {
                 home: self.ring().partition_of(shard.home),
                 home_slot: shard.home,
                 stopped: stopped.map(|(node, _)| node).collect(),
+                keys: counts.max().map_or(0, |(_, keys)| keys),
                 replicas: of_this.clone().count(),
                 keyspace: listed,
                 leader: of_this.find_map(|(node, it)| Some((node, it, it.led.as_ref()?))),
@@ -181,6 +185,7 @@ mod tests {
 
     use super::super::can_stop;
     use super::super::cluster_report::fixture::*;
+    use super::super::keyspaces;
     use super::super::settled;
     use super::*;
 
@@ -313,6 +318,19 @@ mod tests {
         assert_eq!(needed, [true, true, false]);
         assert!(shard.waits_for().unwrap().contains("replica on node3"));
         assert!(!shard.is_halted());
+    }
+
+    #[test]
+    fn key_count_of_a_leaderless_keyspace_is_unknown() {
+        let shown = |led| json(&keyspaces::documents(&used(&[], led)))[1].clone();
+        let (led, leaderless) = (shown(Some(LeaderReport::default())), shown(None));
+        assert_eq!(
+            (&led["keys"], &led["keys_known"]),
+            (&5.into(), &true.into())
+        );
+        assert_eq!(leaderless["keys_known"], false);
+        assert_eq!(leaderless["shards"][0]["keys_known"], false);
+        assert_eq!(leaderless["keys"], 5, "a follower's count is the estimate");
     }
 
     #[test]

@@ -238,7 +238,7 @@ impl NodeCore {
     }
 
     /// Returns how far this node's wall clock is ahead of its peers'. Negative if it is behind.
-    pub(crate) fn clock_ahead_ms(&self) -> i64 {
+    pub fn clock_ahead_ms(&self) -> i64 {
         -self.clock_behind_ms()
     }
 

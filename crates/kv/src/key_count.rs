@@ -39,7 +39,7 @@ pub const MAX_KEYS: u32 = 100_000;
 
 /// The live key counts of each partition, taken from its first live replica.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct KeyCounts {
+pub struct KeyCounts {
     at_ms: u64,
     partitions: Vec<Vec<KeyCount>>,
     /// For each Raft group number, its key count and how many of those keys have a TTL.
@@ -67,7 +67,8 @@ pub(crate) struct KeyCountCache {
 }
 
 impl KeyCounts {
-    fn of(view: &View, reports: &BTreeMap<NodeName, Report>, at_ms: u64) -> KeyCounts {
+    /// Counts the keys in the members' `reports`, which were collected at `at_ms`.
+    pub fn of(view: &View, reports: &BTreeMap<NodeName, Report>, at_ms: u64) -> KeyCounts {
         let of_copy = |node: &NodeName, partition: Partition| {
             let mut copies = reports.get(node)?.copies.iter();
             let copy = copies.find(|c| (c.copy.service, c.copy.partition) == (KV, partition))?;
@@ -104,8 +105,13 @@ impl KeyCounts {
         }
     }
 
+    /// Returns whether a replica of every partition has reported. If not, totals are too low.
+    pub fn is_complete(&self) -> bool {
+        self.partitions.iter().all(|counts| !counts.is_empty())
+    }
+
     /// Returns the number of live keys in a keyspace, and how many of them have a TTL.
-    fn total(&self, keyspace: u32) -> (u64, u64) {
+    pub fn total(&self, keyspace: u32) -> (u64, u64) {
         let counts = self.partitions.iter().flatten();
         let counts = counts.filter(|keys| keys.keyspace == keyspace);
         counts.fold((0, 0), |(live, ending), keys| {

@@ -621,6 +621,12 @@ pub enum Message {
         /// The compaction's number. Ignored unless it exceeds [`CompactionReport::number`].
         number: u64,
     },
+    /// History and slow logs for the dashboard. Sent only to members that support it.
+    Telemetry {
+        /// A request or a reply, which `rkv-http` defines.
+        #[serde(skip)]
+        body: Bytes,
+    },
 
     // ---- Strong keyspaces ----
     /// A [`GroupMessage`]. Sent only once the ring lists a strong keyspace, which implies that all
@@ -894,6 +900,7 @@ impl Message {
             | Message::Compare { body, .. }
             | Message::Compared { body, .. }
             | Message::Fill { body, .. }
+            | Message::Telemetry { body }
             | Message::Raft { body, .. }
             | Message::Redis { body, .. }
             | Message::Request { body, .. }
@@ -912,6 +919,7 @@ impl Message {
             | Message::Compare { body, .. }
             | Message::Compared { body, .. }
             | Message::Fill { body, .. }
+            | Message::Telemetry { body }
             | Message::Raft { body, .. }
             | Message::Redis { body, .. }
             | Message::Request { body, .. }
@@ -935,6 +943,7 @@ impl Message {
             | Message::Fill { .. }
             | Message::RepairIs { .. }
             | Message::ReportIs { .. } => Lane::Bulk,
+            Message::Telemetry { body } if body.len() > 16 << 10 => Lane::Bulk,
             Message::Raft { message, body } => message.lane_for(body.len()),
             _ => Lane::Requests,
         }

@@ -29,6 +29,7 @@ pub(crate) fn serve(
         strong: Some(node.strong().clone()),
         memory: config.memory_budget(),
         compactor: Some(node.compactor().clone()),
+        telemetry: Some(node.telemetry_peers().clone()),
     };
     let http = Http::new(
         node.engine().clone(),
@@ -38,6 +39,10 @@ pub(crate) fn serve(
         parts,
         Timeouts::default(),
     );
+    tasks.spawn(rkv_http::run_telemetry(
+        http.clone(),
+        context.stopped.clone(),
+    ));
     let hosts = config.http_hosts();
     let router = rkv_http::router(http, hosts.map_or(AllowedHosts::Any, AllowedHosts::Only));
     let mut stopped = context.stopped.clone();

@@ -103,4 +103,5 @@ pub use rkv_types::EventClasses;
 pub use sentinel::{Sentinel, SentinelConfig};
 pub use server::RedisConfig;
 pub use slow_clients::ClientTimeouts;
+pub use slow_log::SlowCommand;
 pub use threads::Runtimes;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::slow_log::{SlowCommand, SlowLog};
 use super::stats::Stats;
 
 /// A handle to the counters of one listener. It is valid before the listener starts and after it
@@ -10,6 +11,7 @@ use super::stats::Stats;
 #[derive(Clone, Debug, Default)]
 pub struct RedisMetrics {
     pub(crate) stats: Arc<Stats>,
+    pub(crate) slow_log: Arc<SlowLog>,
 }
 
 /// A snapshot of the counters.
@@ -35,6 +37,11 @@ impl RedisMetrics {
     /// Returns the bytes that connections buffer beyond the first 64 KiB of each.
     pub fn buffer_bytes(&self) -> usize {
         self.stats.buffered.load(Relaxed)
+    }
+
+    /// Returns the newest `count` entries of the slow log, newest first.
+    pub fn slow_commands(&self, count: usize) -> Vec<SlowCommand> {
+        self.slow_log.newest(count)
     }
 
     /// Returns whether the listener rejects connections because the node has no majority.

@@ -144,7 +144,7 @@ pub(crate) struct Server {
     pub(crate) saves: Mutex<Saves>,
     /// The parameter `timeout` in seconds; 0 if idle clients stay connected.
     idle_timeout_s: AtomicU64,
-    pub(crate) slow_log: SlowLog,
+    pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) acl_log: AclLog,
     /// The ring as reported to cluster clients.
     pub(crate) snapshots: Snapshots,
@@ -179,6 +179,7 @@ impl Server {
             idle_timeout_s: AtomicU64::new(0),
             engine,
             stats: config.figures.stats.clone(),
+            slow_log: config.figures.slow_log.clone(),
             messages: PubSub::default(),
             events: events::Setting::default(),
             tracking: Tracking::new(xxhash_rust::xxh3::xxh3_64(&id)),
@@ -196,7 +197,6 @@ impl Server {
             started: Instant::now(),
             remembered: RememberedValues::default(),
             removed_baseline: Default::default(),
-            slow_log: SlowLog::default(),
             acl_log: AclLog::default(),
             snapshots: Snapshots::default(),
             clients: Mutex::new(BTreeMap::new()),

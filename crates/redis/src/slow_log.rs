@@ -28,22 +28,31 @@ pub(crate) const MAX_ARGS: usize = 32;
 const MAX_ARG_BYTES: usize = 128;
 
 /// The most recent slow commands.
+#[derive(Debug)]
 pub(crate) struct SlowLog {
     /// A negative value disables the log.
     slower_than_us: AtomicI64,
     max_len: AtomicUsize,
     next_id: AtomicU64,
     /// Newest first.
-    entries: Mutex<VecDeque<Entry>>,
+    entries: Mutex<VecDeque<SlowCommand>>,
 }
 
-struct Entry {
-    id: u64,
-    at_s: u64,
-    us: u64,
-    args: Vec<Bytes>,
-    addr: SocketAddr,
-    name: Bytes,
+/// An entry of the slow log.
+#[derive(Debug, Clone)]
+pub struct SlowCommand {
+    /// The sequence number since the node started.
+    pub id: u64,
+    /// When the command completed, in Unix seconds.
+    pub at_s: u64,
+    /// Its latency in microseconds.
+    pub us: u64,
+    /// Its name and arguments, truncated and redacted.
+    pub args: Vec<Bytes>,
+    /// The client's address.
+    pub addr: SocketAddr,
+    /// The client's name. Empty if it has none.
+    pub name: Bytes,
 }
 
 impl Default for SlowLog {
@@ -94,7 +103,7 @@ impl SlowLog {
     /// Logs a slow command, given the first `args` out of `count`.
     pub(crate) fn add(&self, us: u64, args: &[Bytes], count: usize, addr: SocketAddr, name: Bytes) {
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
-        let entry = Entry {
+        let entry = SlowCommand {
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             at_s: since.map_or(0, |since| since.as_secs()),
             us,
@@ -111,7 +120,12 @@ impl SlowLog {
     pub(crate) fn get(&self, count: Option<usize>) -> Reply {
         let entries = self.entries.lock();
         let count = count.unwrap_or(usize::MAX);
-        Reply::Array(entries.iter().take(count).map(Entry::reply).collect())
+        Reply::Array(entries.iter().take(count).map(SlowCommand::reply).collect())
+    }
+
+    /// Returns the newest `count` entries, newest first.
+    pub(crate) fn newest(&self, count: usize) -> Vec<SlowCommand> {
+        self.entries.lock().iter().take(count).cloned().collect()
     }
 
     /// SLOWLOG LEN
@@ -125,7 +139,7 @@ impl SlowLog {
     }
 }
 
-impl Entry {
+impl SlowCommand {
     fn reply(&self) -> Reply {
         let number = |number: u64| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
         Reply::Array(vec![

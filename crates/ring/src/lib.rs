@@ -61,6 +61,7 @@ pub use moves::Transfer;
 pub use plan::{MemberShare, Plan};
 pub use preflist::{Preflist, ReplicaPosition, preflist};
 pub use ring::WITH_SENTINEL;
+pub use ring::WITH_TELEMETRY;
 pub use ring::{
     ClusterId, Epoch, Move, RING_VERSION, ReplicaSet, Ring, RingDigest, RingId,
     WITH_CLIENT_CONTROL, WITH_COLLECTIONS, WITH_COUNTERS, WITH_DELTAS, WITH_EVENTS, WITH_FORMAT_2,

@@ -56,6 +56,8 @@ pub const WITH_STRICT_QUORUMS: u16 = 8;
 pub const WITH_FORMAT_2: u16 = 9;
 /// The first version that can run Redis functions.
 pub const WITH_FUNCTIONS: u16 = 9;
+/// The first version that can decode the messages that carry history and slow logs.
+pub const WITH_TELEMETRY: u16 = 9;
 /// The first version that supports CLIENT PAUSE, CLIENT UNBLOCK and traces of scripts.
 pub const WITH_CLIENT_CONTROL: u16 = 9;
 /// The first version that supports a keyspace's Raft options and chosen members.

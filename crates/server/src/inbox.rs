@@ -14,6 +14,7 @@ use crate::clients::Clients;
 use crate::compaction::Compactor;
 use crate::redis_peers::RedisPeers;
 use crate::strong::Strong;
+use crate::telemetry::TelemetryPeers;
 use crate::world::RealWorld;
 
 /// Returns the store key of a get or put command.
@@ -35,6 +36,7 @@ pub(crate) struct Inbox {
     pub(crate) world: Arc<RealWorld>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) compactor: Arc<Compactor>,
+    pub(crate) telemetry: Arc<TelemetryPeers>,
 }
 
 impl Inbox {
@@ -63,6 +65,7 @@ impl Inbox {
             }
             Message::Redis { message, body } => self.redis.hear(from, message, body),
             Message::Compact { number } => self.compactor.start(number),
+            Message::Telemetry { body } => self.telemetry.receive(from, body),
             _ => engine.take_in(from, envelope),
         }
     }

@@ -33,6 +33,7 @@
 //! - `membership`: confirms that the cluster still recognises this node.
 //! - `seeds`: chooses the seed to join.
 //! - `join_gate`: rejects strong requests until the node has joined.
+//! - `telemetry`: carries the dashboard's history and slow logs between members.
 //! - [`convergence`]: decides whether the cluster has settled.
 //! - `local_roles`: lists the roles of this node's Raft replicas.
 //! - `address_book`: maps node names to addresses.
@@ -115,6 +116,7 @@ mod startup;
 mod stopped_replicas;
 mod strong;
 mod strong_request;
+mod telemetry;
 mod ticker;
 pub mod users;
 mod vnodes_request;
@@ -133,3 +135,4 @@ pub use settings::{FaultSwitches, Settings};
 pub use shard_placement::ShardPlacement;
 pub use startup::InvalidProgram;
 pub use strong::{Strong, seen_by_groups};
+pub use telemetry::TelemetryPeers;

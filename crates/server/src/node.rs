@@ -24,6 +24,7 @@ use crate::seeds::join_seeds;
 use crate::settings::{FaultSwitches, Settings};
 use crate::startup::{Components, open};
 use crate::strong::Strong;
+use crate::telemetry::TelemetryPeers;
 use crate::ticker::{TICK, resume_transfers, tick};
 
 #[doc(hidden)]
@@ -66,6 +67,7 @@ pub struct Node {
     clients: Arc<Clients>,
     redis: Arc<RedisPeers>,
     compactor: Arc<Compactor>,
+    telemetry: Arc<TelemetryPeers>,
     ticker: JoinHandle<()>,
     transfer_task: JoinHandle<()>,
     join_task: JoinHandle<()>,
@@ -93,7 +95,9 @@ impl Node {
         let engine = Arc::downgrade(&components.engine);
         let redis = Arc::new(RedisPeers::new(components.world.clone(), engine));
         let compactor = Arc::new(Compactor::new(&components.engine, &components.world));
+        let telemetry = Arc::new(TelemetryPeers::new(&components.world));
         let inbox = Inbox {
+            telemetry: telemetry.clone(),
             compactor: compactor.clone(),
             redis: redis.clone(),
             engine: Arc::downgrade(&components.engine),
@@ -132,6 +136,7 @@ impl Node {
             clients,
             redis,
             compactor,
+            telemetry,
             ticker,
             transfer_task,
             join_task,
@@ -159,6 +164,11 @@ impl Node {
     /// Returns the handle that starts compactions on the cluster's members.
     pub fn compactor(&self) -> &Arc<Compactor> {
         &self.compactor
+    }
+
+    /// Returns the channel to the HTTP listeners of other nodes.
+    pub fn telemetry_peers(&self) -> &Arc<TelemetryPeers> {
+        &self.telemetry
     }
 
     /// Returns the strong keyspaces.

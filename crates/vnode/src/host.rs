@@ -430,6 +430,7 @@ impl Host {
             }
             Message::Cluster(_)
             | Message::Compact { .. }
+            | Message::Telemetry { .. }
             | Message::RepairIs { .. }
             | Message::ReportIs { .. }
             | Message::Request { .. }

@@ -12,6 +12,7 @@ use super::super::table::bytes;
 use super::super::time_format::span;
 use super::Snapshot;
 use super::metrics::MemberStats;
+use crate::table::key_count;
 use rkv_api::documents::{Member, Status, Transfer};
 
 /// Minimum terminal width for the two-column layout.
@@ -266,6 +267,10 @@ fn head(snapshot: &Snapshot, width: usize) -> Vec<Cell> {
             .iter()
             .map(|note| Cell::of(Colour::Red, note.clone())),
     );
+    if snapshot.stats.is_empty() {
+        lines.push(Cell::plain("request rates unknown".to_owned()));
+        return lines;
+    }
     let all = MemberStats::of_all(snapshot.stats.values());
     let p99 = |of: Option<f64>| of.map_or(String::new(), |of| format!(" (p99 {})", duration(of)));
     lines.push(Cell::plain(format!(
@@ -374,14 +379,17 @@ fn members(snapshot: &Snapshot, order: Order, width: usize) -> Section {
             (true, _) => (None, "up".to_owned()),
         };
         let stat = |render: fn(&MemberStats) -> String| of(member).map_or("--".to_owned(), render);
+        // A node without `/proc` exports neither its memory nor its CPU time.
+        let measured = of(member).filter(|it| it.memory_bytes > 0.0);
+        let process = |render: fn(&MemberStats) -> String| measured.map_or("--".to_owned(), render);
         let cells = vec![
             member.name.clone(),
             state,
             stat(|it| rate(it.reads_per_s)),
             stat(|it| rate(it.writes_per_s)),
             stat(|it| slowest(it).map_or("--".to_owned(), duration)),
-            stat(|it| format!("{:.0} %", it.processor_percent)),
-            stat(|it| bytes(it.memory_bytes as u64)),
+            process(|it| format!("{:.0} %", it.processor_percent)),
+            process(|it| bytes(it.memory_bytes as u64)),
             member.disk_free_bytes.map_or("--".to_owned(), bytes),
             format!("{:.1} %", member.ring_percent),
             stat(|it| rate(it.commands_per_s)),
@@ -454,10 +462,8 @@ fn keyspaces(snapshot: &Snapshot, width: usize) -> Section {
     for keyspace in &snapshot.keyspaces {
         let shards = &keyspace.shards;
         let load = |load: Option<u64>| load.map_or("--".to_owned(), |load| load.to_string());
-        let all = shards
-            .iter()
-            .filter_map(|it| it.load)
-            .reduce(|sum, it| sum + it);
+        let all: Option<u64> = shards.iter().map(|it| it.load).sum();
+        let all = all.filter(|_| !shards.is_empty());
         let leader =
             |it: &rkv_api::documents::Shard| it.leader.clone().unwrap_or("no leader".to_owned());
         let lacks_leader = shards.iter().any(|it| it.leader.is_none());
@@ -472,7 +478,7 @@ fn keyspaces(snapshot: &Snapshot, width: usize) -> Section {
                 keyspace.name.clone(),
                 keyspace.rule.clone(),
                 leads,
-                keyspace.keys.to_string(),
+                key_count(keyspace.known_keys()),
                 load(all),
             ],
         ));
@@ -483,7 +489,13 @@ fn keyspaces(snapshot: &Snapshot, width: usize) -> Section {
             let colour = it.leader.is_none().then_some(Colour::Red);
             (
                 colour,
-                vec![slots, state, leader(it), it.keys.to_string(), load(it.load)],
+                vec![
+                    slots,
+                    state,
+                    leader(it),
+                    key_count(it.known_keys()),
+                    load(it.load),
+                ],
             )
         }));
     }

@@ -1,0 +1,131 @@
+// Shows the cluster's health, its totals and its alarms.
+
+/** @import { Field, Status } from './api.js' */
+/** @import { Child } from './dom.js' */
+/** @import { State } from './main.js' */
+import { find, html, unknown, update } from './dom.js'
+import { bytes, count, duration, plural, rate } from './format.js'
+import { currentValue } from './history.js'
+
+/** Further alarms are folded. */
+const MAX_VISIBLE_ALARMS = 3
+
+/**
+ * Renders a message from the node, with `backticked` commands as code.
+ * @param {string} text
+ */
+const prose = text => text.split('`').map((part, index) => (index % 2 ? html('code', {}, part) : part))
+
+/**
+ * Returns the colour, title and explanation of the cluster's state.
+ * @param {State} state
+ */
+function healthOf({ status, errors, statusAt }) {
+  if (errors.status) {
+    const age = status ? `The values below are ${duration(Date.now() - statusAt)} old.` : errors.status
+    return ['is-bad', `${status?.node ?? 'The node'} is not responding`, age]
+  }
+  if (!status) return ['is-plain', 'Loading…', '']
+  const { partitions, shards } = status
+  const problems = [
+    partitions.no_quorum > 0 && `${plural(partitions.no_quorum, 'partition')} without a quorum`,
+    shards.without_leader > 0 && `${plural(shards.without_leader, 'Raft group')} without a leader`,
+  ].filter(Boolean).join(', ')
+  if (status.health === 'no-quorum') return ['is-bad', 'No quorum', problems || 'A node cannot reach a leader']
+  if (problems) return ['is-warn', 'Degraded', problems]
+  if (status.health !== 'ok') return ['is-warn', 'Degraded', 'Every partition still has a quorum']
+  return ['is-ok', 'Healthy', 'All replicas are serving']
+}
+
+/**
+ * @param {string} title
+ * @param {Child[]} value
+ */
+const fact = (title, ...value) => html('div', {}, html('dt', {}, title), html('dd', {}, value))
+
+/**
+ * @param {number} part
+ * @param {number} all
+ */
+const share = (part, all) => [html('span', { class: part < all && 'bad' }, count(part)), html('small', {}, ` / ${count(all)}`)]
+
+/**
+ * Formats a sum that lacks the values of `missing` nodes as a lower bound.
+ * @param {number} sum
+ * @param {number} missing
+ * @param {(value: number) => string} format
+ */
+function atLeast(sum, missing, format) {
+  if (missing === 0) return format(sum)
+  const title = `${plural(missing, 'node')} did not report`
+  return sum === 0 ? unknown(title) : html('span', { title }, html('small', {}, '≥ '), format(sum))
+}
+
+/**
+ * @param {State} state
+ * @param {Status} status
+ */
+function facts({ history }, { members, partitions, shards, hints }) {
+  /** @type {(fields: Field[], format: (value: number) => string) => Child} */
+  const total = (fields, format) => {
+    const values = members.flatMap(member => currentValue(history, member, fields) ?? [])
+    return atLeast(values.reduce((sum, value) => sum + value, 0), members.length - values.length, format)
+  }
+  const responding = members.filter(member => member.version !== null).length
+  return [
+    fact('Nodes up', ...share(responding, members.length)),
+    fact('Partitions ok', ...share(partitions.ok, partitions.ok + partitions.degraded + partitions.no_quorum)),
+    fact('Raft leaders', ...share(shards.all - shards.without_leader, shards.all)),
+    fact('Requests/s', total(['reads_per_s', 'writes_per_s'], rate)),
+    fact('Data size', total(['data_bytes'], bytes)),
+    fact('Hints', atLeast(hints, members.length - responding, count)),
+  ]
+}
+
+/**
+ * @param {string} colour
+ * @param {string} text
+ * @param {string} [remedy]
+ */
+const alarm = (colour, text, remedy) =>
+  html('div', { class: `alarm ${colour}` }, prose(text), remedy && html('div', { class: 'small dim' }, prose(remedy)))
+
+/** @param {Status} status */
+function alarms(status) {
+  const joining = status.members.filter(member => member.status === 'joining').map(member => member.name)
+  const all = [
+    ...status.troubles.map(({ node, what, remedy, since_ms }) =>
+      alarm('is-bad', `${node}: ${what}${since_ms ? `, for ${duration(status.now_ms - since_ms)}` : ''}`, remedy)),
+    joining.length > 0 && alarm('is-info', `${joining.join(', ')} requested to join`,
+      'review the change with `rkv cluster plan`, then run `rkv cluster commit`'),
+    status.joining && alarm('is-info', `This node has requested to join ${status.joining}`,
+      'commit the join there with `rkv cluster commit`'),
+    status.handoff_paused && alarm('is-warn', 'Transfers are paused', 'resume them with `rkv cluster handoff resume`'),
+    ...status.warnings.map(text => alarm('is-warn', text)),
+  ].filter(Boolean)
+  const folded = all.splice(MAX_VISIBLE_ALARMS)
+  return [...all, folded.length > 0 && html('details', {}, html('summary', {}, `${folded.length} more`), folded)]
+}
+
+/** @param {Status} status */
+function otherDashboards({ members, node }) {
+  const others = members.filter(member => member.http && member.name !== node)
+  const links = others.flatMap(member => [html('a', { href: `//${member.http}/` }, member.name), ' '])
+  return others.length > 0 && html('div', { class: 'alarm is-bad' }, 'Open the dashboard of another member: ', links)
+}
+
+/** @param {State} state */
+export function renderOverview(state) {
+  const { status, errors } = state
+  const [colour, title, explanation] = healthOf(state)
+  for (const name of ['is-ok', 'is-warn', 'is-bad']) find('#overview').classList.toggle(name, name === colour)
+  document.body.classList.toggle('stale', Boolean(errors.status))
+  update(find('#health'), html('strong', {}, title), html('span', { class: 'dim' }, explanation))
+  if (!status) return
+  document.title = `${colour === 'is-ok' ? '' : `⚠ ${title} – `}${status.cluster} dashboard`
+  update(find('#name'), status.cluster)
+  const source = errors.status ? `no response from ${status.node}` : `live from ${status.node}`
+  update(find('#source'), html('span', { class: `dot ${errors.status ? 'is-bad' : 'is-ok'}` }, source))
+  update(find('#facts'), facts(state, status))
+  update(find('#alarms'), errors.status ? otherDashboards(status) : alarms(status))
+}
