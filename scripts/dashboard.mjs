@@ -1,64 +1,200 @@
-// The browser test that scripts/dashboard runs: node dashboard.mjs CHROMIUM REL_DIR OUT_DIR
+// The browser test that scripts/dashboard runs: node dashboard.mjs CHROMIUM SOURCE_DIR DATA_DIR OUT_DIR
 import assert from 'node:assert/strict'
-import { execFileSync } from 'node:child_process'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { chromium } from 'playwright-core'
+import { TOKEN, startCluster } from './dashboard-cluster.mjs'
 
-const [executablePath, rel, out] = process.argv.slice(2)
-const SOON = 2000
-const SCREENS = [
-  { name: 'wide', viewport: { width: 1600, height: 1000 }, colorScheme: 'light' },
-  { name: 'phone', viewport: { width: 390, height: 844 }, colorScheme: 'dark' },
-]
+const [executablePath, source, directory, out] = process.argv.slice(2)
+const { RKV_OLD_BIN, FROM_SOURCE, WARM_UP_S = '20' } = process.env
+const SCREENS = [{ width: 390, height: 844 }, { width: 1600, height: 1000 }]
+const MARKUP = '<img src=x onerror=alert(1)>'
 
+const nodes = await startCluster(directory)
+const [first, second] = nodes
 const args = ['--disable-background-networking', '--disable-component-update', '--disable-sync', '--no-first-run']
 const browser = await chromium.launch({ executablePath, args })
-const mistakes = []
-const pages = []
-for (const { name, ...screen } of SCREENS) {
-  const page = await (await browser.newContext(screen)).newPage()
-  page.on('pageerror', error => mistakes.push(`${name}: ${error.stack}`))
-  page.on('console', message => message.type() === 'error' && mistakes.push(`${name}: ${message.text()}`))
-  await page.goto('http://127.0.0.1:8198/')
-  await page.waitForSelector('#members .ok')
-  pages.push([name, page])
+const page = await browser.newPage({ viewport: SCREENS[1] })
+page.setDefaultTimeout(60_000)
+
+/** @type {string[]} */
+const errors = []
+page.on('pageerror', error => errors.push(String(error.stack)))
+page.on('console', message => {
+  if (message.type() === 'error' && !message.text().includes('401')) errors.push(message.text())
+})
+page.on('request', request => request.url().startsWith(first.url) || errors.push(`requested ${request.url()}`))
+if (FROM_SOURCE) {
+  await page.route('**/dashboard/*', route => route.fulfill({ path: `${source}/${route.request().url().split('/').pop()}` }))
+  await page.route(`${first.url}/`, async route => route.fulfill({ response: await route.fetch(), path: `${source}/index.html` }))
 }
 
-const operate = (script, node) => execFileSync(`${rel}/${script}`, [node], { stdio: 'inherit' })
-const unreachable = number => document.querySelectorAll('#members .bad').length === number
-
-// Waits until every page shows `number` unreachable members.
-async function shows(number, what) {
-  const begun = Date.now()
-  await Promise.all(pages.map(([, page]) => page.waitForFunction(unreachable, number, { timeout: SOON })))
-  console.log(`${what}: shown after ${Date.now() - begun} ms`)
+/**
+ * Waits until an element that matches `selector` contains `text`.
+ * @param {string} selector
+ * @param {string | RegExp} text
+ */
+async function shows(selector, text) {
+  const startedAt = Date.now()
+  await page.locator(selector).filter({ hasText: text }).first().waitFor()
+  console.log(`${selector} shows ${text} after ${Date.now() - startedAt} ms`)
 }
 
-async function picture(when) {
-  for (const [name, page] of pages) {
-    const overhang = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth)
-    assert.equal(overhang, 0, `${name}: the page is wider than the screen`)
-    await page.screenshot({ path: `${out}/dashboard-${name}-${when}.png`, fullPage: true })
+/**
+ * Takes screenshots in all sizes and colour schemes, and checks that nothing overflows.
+ * @param {string} name
+ */
+async function screenshots(name) {
+  for (const screen of SCREENS) {
+    await page.setViewportSize(screen)
+    for (const colorScheme of /** @type {const} */ (['dark', 'light'])) {
+      await page.emulateMedia({ colorScheme })
+      await page.evaluate(() => new Promise(resolve => requestAnimationFrame(() => requestAnimationFrame(resolve))))
+      await page.screenshot({ path: `${out}/dashboard-${name}-${screen.width}-${colorScheme}.png`, fullPage: true })
+    }
+    const overflowing = await page.$$eval('html, section', all => all.filter(it => it.scrollWidth > it.clientWidth).map(it => it.id || it.tagName))
+    assert.deepEqual(overflowing, [], `${name} at ${screen.width} pixels`)
   }
 }
 
-try {
-  await shows(0, 'three members')
-  await picture('whole')
-  operate('kill', '3')
-  await shows(1, 'node3 killed')
-  await picture('killed')
-} finally {
-  operate('start', '3')
-}
-await shows(0, 'node3 back')
+/** @param {string} node */
+const row = node => `#nodes [data-node=${node}]`
 
-// Select the first member with the keyboard. A refresh must preserve the focus and the selection.
-const [, page] = pages[0]
-await page.focus('#members button')
-await page.keyboard.press('Enter')
-await page.waitForTimeout(SOON)
-assert.equal(await page.evaluate(() => document.activeElement.getAttribute('aria-pressed')), 'true')
-await picture('back')
+/**
+ * Returns the number of separate parts of a node's line in the CPU chart.
+ * @param {string} node
+ */
+async function lineParts(node) {
+  const path = await page.getAttribute(`[data-chart=cpu] [data-line=${node}]`, 'd')
+  return path?.match(/M/g)?.length ?? 0
+}
+
+async function logIn() {
+  await page.goto(first.url)
+  await page.fill('[name=token]', 'wrong')
+  await page.keyboard.press('Enter')
+  await shows('#refused', 'Wrong token')
+  await page.fill('[name=token]', TOKEN)
+  await page.keyboard.press('Enter')
+  await page.click('#ranges [value="5"]')
+}
+
+async function healthy() {
+  await shows('#health', 'Healthy')
+  await shows(`${row('node2')} [data-label=CPU]`, '%')
+  await shows('#events li', 'node2 joined the cluster')
+  await shows('#events li', 'became the leader of')
+  await shows('[data-keyspace=accounts]', /node\d/)
+  assert.ok(await lineParts('node2'), 'the history precedes the page')
+  assert.ok(await page.locator('[data-chart=cpu] .time').count() >= 2, 'the chart has a time axis')
+  if (RKV_OLD_BIN) {
+    await shows(`${row(`node${nodes.length}`)} [data-label=CPU]`, 'unknown')
+    await shows('#slowlog .note', `Unknown for node${nodes.length}`)
+  }
+  await screenshots('healthy')
+}
+
+async function slowLogIsText() {
+  const threshold = ['CONFIG', 'SET', 'slowlog-log-slower-than']
+  const commands = [['CLIENT', 'SETNAME', '<b>name</b>'], ['ECHO', MARKUP], ['CONFIG', 'SET', 'masterauth', 'hunter2']]
+  await second.send([...threshold, '0'], ...commands, [...threshold, '-1'])
+  await page.click(row('node2'))
+  await shows('#slowlog code', MARKUP)
+  await shows('#slowlog code', 'masterauth (redacted)')
+  assert.equal(await page.locator('#slowlog img, #slowlog .client b').count(), 0)
+  assert.ok(!(await page.content()).includes('hunter2'))
+  await second.send([...threshold, '10000'])
+  await screenshots('selected')
+  await page.click(row('node2'))
+}
+
+async function keyboardSurvivesRefresh() {
+  await page.focus('#nodes button')
+  await page.keyboard.press('Enter')
+  await page.waitForResponse('**/v1/history*')
+  await page.waitForResponse('**/v1/status')
+  assert.equal(await page.evaluate(() => document.activeElement?.getAttribute('aria-pressed')), 'true')
+  await page.keyboard.press('Enter')
+  await page.focus('[data-chart=cpu] svg')
+  await page.keyboard.press('ArrowLeft')
+  await shows('[data-chart=memory] .note', /\d\d:\d\d:\d\d/)
+  await page.fill('#ring input', 'some key')
+  await page.keyboard.press('Enter')
+  await shows('#ring-text', /Partition \d+, slot \d+/)
+  await page.fill('#ring input', '')
+  await page.evaluate(() => scrollTo(0, 0))
+}
+
+async function killedNodeKeepsItsHistory() {
+  second.signal('SIGKILL')
+  await shows(row('node2'), 'unreachable')
+  await shows(`${row('node2')} [data-label=Memory]`, 'unknown')
+  await shows('#events li', 'node2 became unreachable')
+  await shows('[data-chart=cpu] .legend, [data-chart=requests] .note', /unknown|of \d+ nodes/)
+  await screenshots('killed')
+  await page.reload()
+  await shows('#events li', 'node2 became unreachable')
+  const parts = await lineParts('node2')
+  assert.ok(parts > 0, 'the history of a dead node survives a reload')
+  await second.start()
+  await shows(`${row('node2')} [data-label=CPU]`, '%')
+  assert.ok(await lineParts('node2') > parts, 'the outage is a gap')
+  await shows('#health', 'Healthy')
+}
+
+async function frozenNodeDelaysNothing() {
+  second.signal('SIGSTOP')
+  // The page's timeout is 5 s.
+  const paths = ['status', 'keyspaces', 'history', 'slowlog']
+  await Promise.all(paths.map(async path => {
+    const startedAt = Date.now()
+    const response = await fetch(`${first.url}/v1/${path}`, { headers: { authorization: `Bearer ${TOKEN}` }, signal: AbortSignal.timeout(4000) })
+    assert.ok(response.ok, path)
+    console.log(`/v1/${path} took ${Date.now() - startedAt} ms`)
+  }))
+  await shows(row('node2'), /not responding|unreachable/)
+  await shows('#slowlog .note', 'node2')
+  await shows('#source', 'live')
+  await screenshots('frozen')
+  second.signal('SIGCONT')
+  await shows('#health', 'Healthy')
+}
+
+async function frozenServerIsAnnounced() {
+  first.signal('SIGSTOP')
+  await shows('#health', 'node1 is not responding')
+  await shows('#alarms a', 'node2')
+  await screenshots('silent')
+  first.signal('SIGCONT')
+  await shows('#health', 'Healthy')
+}
+
+async function lostMajorityMakesCountsUnknown() {
+  for (const node of nodes.slice(1)) node.signal('SIGKILL')
+  await shows('#health', 'No quorum')
+  await shows('[data-keyspace=accounts]', /no leader.*unknown/)
+  assert.match(await first.cli('keyspace', 'list'), /accounts .* unknown/)
+  await shows('#events li', 'alarm')
+  await screenshots('no-majority')
+  await page.reload()
+  await page.click('#ranges [value="60"]')
+  await shows('[data-keyspace=accounts]', /no leader.*unknown/)
+  await shows('#events li', 'node2 joined the cluster')
+  await screenshots('reloaded')
+}
+
+await sleep(1000 * Number(WARM_UP_S))
+const steps = [
+  logIn, healthy, slowLogIsText, keyboardSurvivesRefresh, killedNodeKeepsItsHistory, frozenNodeDelaysNothing,
+  frozenServerIsAnnounced, lostMajorityMakesCountsUnknown,
+]
+for (const step of steps) {
+  console.log(`== ${step.name}`)
+  await step().catch(async error => {
+    await page.screenshot({ path: `${out}/dashboard-failure.png`, fullPage: true })
+    throw error
+  })
+  assert.deepEqual(errors, [])
+}
 await browser.close()
-assert.deepEqual(mistakes, [])
 console.log(`screenshots are in ${out}`)
+process.exit(0)

@@ -23,6 +23,7 @@ mod formats;
 mod full_disk;
 mod functions;
 mod handoff;
+mod history;
 mod joining;
 mod keyspaces;
 mod membership;

@@ -1,0 +1,127 @@
+// The cluster and the load for the browser test in dashboard.mjs.
+import { execFile, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { connect, createServer } from 'node:net'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { promisify } from 'node:util'
+
+export const TOKEN = 'dashboard-test-token'
+const KEYSPACES = [['sessions', 'ttl_ms=3600000'], ['orders', 'rule=strong', 'shards=4..8'], ['accounts', 'rule=strong']]
+
+/** Returns three free ports. */
+async function freePorts() {
+  const servers = [0, 1, 2].map(() => createServer().listen(0, '127.0.0.1'))
+  await Promise.all(servers.map(server => once(server, 'listening')))
+  const ports = servers.map(server => /** @type {import('node:net').AddressInfo} */ (server.address()).port)
+  await Promise.all(servers.map(server => once(server.close(), 'close')))
+  return ports
+}
+
+/** @param {string[]} args */
+const encode = args => `*${args.length}\r\n${args.map(arg => `$${Buffer.byteLength(arg)}\r\n${arg}\r\n`).join('')}`
+
+export class Node {
+  /** @type {import('node:child_process').ChildProcess | null} */
+  #process = null
+
+  /**
+   * @param {string} name
+   * @param {string} program
+   * @param {string} directory
+   * @param {number[]} ports
+   */
+  constructor(name, program, directory, [redis, peer, http]) {
+    this.name = name
+    this.program = program
+    this.redisPort = redis
+    this.peer = `127.0.0.1:${peer}`
+    this.url = `http://127.0.0.1:${http}`
+    this.environment = { ...process.env, RKV_HTTP__TOKEN: TOKEN, RKV_TOKEN: TOKEN, RKV_NODE: this.url }
+    this.settings = [
+      `node.name=${name}`, `node.data_dir=${directory}/${name}`, 'ring.partitions=64',
+      `listen.redis=127.0.0.1:${redis}`, `listen.peer=${this.peer}`, `listen.http=127.0.0.1:${http}`,
+    ]
+  }
+
+  /** Starts the process and waits for its first line. */
+  async start() {
+    const args = ['start', ...this.settings.flatMap(setting => ['--set', setting])]
+    const child = spawn(this.program, args, { env: this.environment, stdio: ['ignore', 'pipe', 'ignore'] })
+    this.#process = child
+    await once(child.stdout, 'data', { signal: AbortSignal.timeout(60_000) })
+  }
+
+  /** @param {NodeJS.Signals} signal */
+  signal(signal) {
+    this.#process?.kill(signal)
+  }
+
+  /** @param {string[]} args */
+  async cli(...args) {
+    return (await promisify(execFile)(this.program, args, { env: this.environment, timeout: 300_000 })).stdout
+  }
+
+  /**
+   * Sends Redis commands on a new connection, and waits until the node has answered them.
+   * @param {string[][]} commands
+   */
+  async send(...commands) {
+    const socket = connect(this.redisPort, '127.0.0.1').resume()
+    socket.write([...commands, ['QUIT']].map(encode).join(''))
+    await once(socket, 'close', { signal: AbortSignal.timeout(60_000) })
+  }
+
+  /**
+   * Reads and writes a keyspace at a varying rate, for as long as the test runs.
+   * @param {string} keyspace
+   */
+  async load(keyspace) {
+    for (const phase = Math.random() * 6; ; await sleep(1000, null, { ref: false })) {
+      const socket = connect(this.redisPort, '127.0.0.1').unref()
+      try {
+        socket.write(encode(['RKV.USE', keyspace]))
+        for await (const reply of socket) {
+          const pauseMs = String(reply).startsWith('-') ? 500 : 70 + 40 * Math.sin(phase + Date.now() / 20_000)
+          await sleep(pauseMs, null, { ref: false })
+          const key = `key:${Math.floor(Math.random() * 5000)}`
+          socket.write(encode(Math.random() < 0.3 ? ['SET', key, 'x'.repeat(200)] : ['GET', key]))
+        }
+      } catch {
+        // The node is down.
+      }
+    }
+  }
+}
+
+/**
+ * Starts a cluster as the environment variables of scripts/dashboard describe it.
+ * @param {string} directory
+ */
+export async function startCluster(directory) {
+  const { RKV_BIN = 'rkv', RKV_OLD_BIN, NODES = '3', KEYSPACES: keyspaceCount = '5' } = process.env
+  /** @type {Node[]} */
+  const nodes = []
+  process.on('exit', () => nodes.forEach(node => node.signal('SIGKILL')))
+  for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1))
+  for (let number = 1; number <= Number(NODES); number++) {
+    const program = (number === Number(NODES) && RKV_OLD_BIN) || RKV_BIN
+    const node = new Node(`node${number}`, program, directory, await freePorts())
+    if (RKV_OLD_BIN && program === RKV_BIN) node.settings.push('ring.format=1')
+    nodes.push(node)
+    await node.start()
+    if (number > 1) await node.cli('cluster', 'join', nodes[0].peer)
+  }
+  const [first] = nodes
+  const { plan } = JSON.parse(await first.cli('--json', 'cluster', 'plan'))
+  await first.cli('cluster', 'commit', '--plan', plan)
+  await first.cli('cluster', 'wait', '--timeout', '280s')
+  // `default` and `strong` always exist.
+  for (let index = 0; index < Number(keyspaceCount) - 2; index++) {
+    const [name, ...properties] = KEYSPACES[index] ?? [`tenant-${index}`, index % 3 ? 'rule=strong' : 'rule=siblings']
+    await first.cli('keyspace', 'create', name, ...properties)
+    await first.send(['RKV.USE', name], ['SET', 'key', 'value'])
+  }
+  const loaded = ['default', 'strong', ...KEYSPACES.map(([name]) => name)]
+  nodes.forEach((node, index) => [0, 1].forEach(offset => node.load(loaded[(2 * index + offset) % loaded.length])))
+  return nodes
+}
