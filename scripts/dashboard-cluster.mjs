@@ -6,6 +6,14 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 
 export const TOKEN = 'dashboard-test-token'
+const AUTH = ['AUTH', 'dashboard-test-password']
+const SECRETS = {
+  RKV_TOKEN: TOKEN,
+  RKV_HTTP__TOKEN: TOKEN,
+  RKV_REDIS__PASSWORD: AUTH[1],
+  RKV_CLUSTER__SECRET: 'dashboard-test-cluster-secret',
+  RKV_CLUSTER__CLIENT_SECRET: 'dashboard-test-client-secret',
+}
 const KEYSPACES = [['sessions', 'ttl_ms=3600000'], ['orders', 'rule=strong', 'shards=4..8'], ['accounts', 'rule=strong']]
 
 /** Returns three free ports. */
@@ -36,7 +44,7 @@ export class Node {
     this.redisPort = redis
     this.peer = `127.0.0.1:${peer}`
     this.url = `http://127.0.0.1:${http}`
-    this.environment = { ...process.env, RKV_HTTP__TOKEN: TOKEN, RKV_TOKEN: TOKEN, RKV_NODE: this.url }
+    this.environment = { ...process.env, ...SECRETS, RKV_NODE: this.url }
     this.settings = [
       `node.name=${name}`, `node.data_dir=${directory}/${name}`, 'ring.partitions=64',
       `listen.redis=127.0.0.1:${redis}`, `listen.peer=${this.peer}`, `listen.http=127.0.0.1:${http}`,
@@ -67,7 +75,7 @@ export class Node {
    */
   async send(...commands) {
     const socket = connect(this.redisPort, '127.0.0.1').resume()
-    socket.write([...commands, ['QUIT']].map(encode).join(''))
+    socket.write([AUTH, ...commands, ['QUIT']].map(encode).join(''))
     await once(socket, 'close', { signal: AbortSignal.timeout(60_000) })
   }
 
@@ -79,12 +87,12 @@ export class Node {
     for (const phase = Math.random() * 6; ; await sleep(1000, null, { ref: false })) {
       const socket = connect(this.redisPort, '127.0.0.1').unref()
       try {
-        socket.write(encode(['RKV.USE', keyspace]))
+        socket.write(encode(AUTH) + encode(['RKV.USE', keyspace]))
         for await (const reply of socket) {
           const pauseMs = String(reply).startsWith('-') ? 500 : 70 + 40 * Math.sin(phase + Date.now() / 20_000)
           await sleep(pauseMs, null, { ref: false })
-          const key = `key:${Math.floor(Math.random() * 5000)}`
-          socket.write(encode(Math.random() < 0.3 ? ['SET', key, 'x'.repeat(200)] : ['GET', key]))
+          const key = `user:${Math.floor(Math.random() * 5000)}`
+          socket.write(encode(Math.random() < 0.3 ? ['SET', key, new Date().toISOString()] : ['GET', key]))
         }
       } catch {
         // The node is down.

@@ -5,6 +5,7 @@
 //! requests the same records again.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,7 +21,7 @@ use super::error::ApiError;
 use super::history::archive::{Archive, Records};
 use super::history::events::Detector;
 use super::history::fetch_plan::plan;
-use super::history::observe::{cluster_time_ms, observation, reading};
+use super::history::observe::{Meter, cluster_time_ms, observation};
 use super::history::sample::{INTERVAL_MS, Reading, Sample};
 use super::slow_log::{self, Entry};
 
@@ -73,12 +74,13 @@ pub async fn run_telemetry(http: Arc<Http>, mut stopped: watch::Receiver<bool>) 
     }
     let mut recorder = Recorder::new(&http);
     let mut next_tick = Instant::now();
+    let mut stop = pin!(async move { drop(stopped.wait_for(|stop| *stop).await) });
     loop {
         tokio::select! {
-            _ = stopped.wait_for(|stop| *stop) => return,
+            () = &mut stop => return,
             Some((from, body)) = inbox.recv() => recorder.receive(&from, &body),
             () = sleep_until(next_tick) => {
-                recorder.tick();
+                recorder.tick().await;
                 let wait_ms = TICK_MS - cluster_time_ms(&http) % TICK_MS + TICK_OFFSET_MS;
                 next_tick = Instant::now() + Duration::from_millis(wait_ms);
             }
@@ -89,6 +91,7 @@ pub async fn run_telemetry(http: Arc<Http>, mut stopped: watch::Receiver<bool>) 
 struct Recorder<'a> {
     http: &'a Http,
     detector: Detector,
+    meter: Meter,
     /// The time of the last sample, and the reading behind it.
     last_sample: Option<(u64, Reading)>,
     is_fetch_due: bool,
@@ -102,6 +105,7 @@ impl Recorder<'_> {
         Recorder {
             http,
             detector: Detector::new(http.engine.me().clone()),
+            meter: Meter::default(),
             last_sample: None,
             is_fetch_due: false,
             round: 0,
@@ -109,7 +113,7 @@ impl Recorder<'_> {
         }
     }
 
-    fn tick(&mut self) {
+    async fn tick(&mut self) {
         let now_ms = cluster_time_ms(self.http);
         // One tick after the sample, so that the peers have taken theirs.
         if std::mem::take(&mut self.is_fetch_due) {
@@ -117,20 +121,20 @@ impl Recorder<'_> {
         }
         let records = Records {
             events: self.detector.step(now_ms, observation(self.http)),
-            samples: Vec::from_iter(self.sample(now_ms)),
+            samples: Vec::from_iter(self.sample(now_ms).await),
         };
         let mut archive = self.http.telemetry.archive.lock();
         archive.merge(now_ms, self.http.engine.me(), records);
     }
 
     /// Takes a sample if a new interval has begun.
-    fn sample(&mut self, now_ms: u64) -> Option<Sample> {
+    async fn sample(&mut self, now_ms: u64) -> Option<Sample> {
         let at_ms = now_ms - now_ms % INTERVAL_MS;
         let before = self.last_sample.as_ref();
         if before.is_some_and(|(last_ms, _)| *last_ms == at_ms) {
             return None;
         }
-        let now = reading(self.http);
+        let now = self.meter.read(self.http).await;
         let sample = Sample::between(at_ms, before.map(|(_, reading)| reading), &now);
         (self.last_sample, self.is_fetch_due) = (Some((at_ms, now)), true);
         Some(sample)

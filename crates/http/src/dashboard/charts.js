@@ -54,10 +54,10 @@ const CHARTS = {
   connections: { title: 'Redis connections', format: count, minTop: 4, perNode: ['connections'] },
   data: { title: 'Data size', format: bytes, minTop: 1000, perNode: ['data_bytes'] },
 }
-const MARGIN = { left: 50, right: 4, top: 8, bottom: 22 }
+const MARGIN = { left: 50, right: 15, top: 8, bottom: 22 }
 /** A legend of nodes lists only those with the highest values. */
 const MAX_LEGEND_NODES = 3
-const MIN_TICK_DISTANCE = 52
+const MIN_TICK_DISTANCE = 48
 const TICK_MINUTES = [1, 2, 5, 10, 15, 30]
 /** The events that are marked on the time axis. Later ones cover earlier ones. */
 const MARKED_EVENTS = ['election', 'alarm', 'node_down']
@@ -160,7 +160,7 @@ function pathsOf(points, isPartial) {
     const style = point && before ? Number(isPartial(offset) || isPartial(offset - 1)) : -1
     if (style >= 0) paths[style] += `${style === previousStyle ? '' : `M${before}`}L${point}`
     // A value between two gaps is a dot.
-    else if (point && !points[offset + 1]) paths[0] += `M${point}h.1`
+    else if (point && !points[offset + 1]) paths[0] += `M${point}m-.8 0a.8 .8 0 1 0 0-.01`
     previousStyle = style
   })
   return paths
@@ -186,8 +186,7 @@ function drawPlot({ plot, chart, lines }, { history, times, coverage }) {
   const tickMs = 60_000 * (TICK_MINUTES.find(minutes => x(start + minutes * 60_000) - left >= MIN_TICK_DISTANCE) ?? 60)
   for (let ms = Math.ceil(start / tickMs) * tickMs; ms <= end; ms += tickMs) {
     parts.push(svg('path', { class: 'grid', d: `M${x(ms)} ${MARGIN.top}V${bottom}` }))
-    const position = { x: Math.min(x(ms), right - 12), y: bottom + 17, 'text-anchor': 'middle' }
-    parts.push(svg('text', { class: 'time', ...position }, clock(ms).slice(0, 5)))
+    parts.push(svg('text', { class: 'time', x: x(ms), y: bottom + 17, 'text-anchor': 'middle' }, clock(ms).slice(0, 5)))
   }
   for (const kind of MARKED_EVENTS) {
     const events = history.events.filter(event => event.kind === kind && event.at_ms >= start && event.at_ms <= end)
@@ -226,7 +225,7 @@ function drawReadings() {
     update(section.children[1], listed.map(({ name, colour, values }) => {
       const value = values[offset]
       const reading = value !== null ? chart.format(value) : chart.isLatency && reporting ? 'none' : unknown()
-      return html('span', { class: `dot ${colour}` }, html('span', { class: 'name' }, name), html('b', {}, reading))
+      return html('span', { class: `dot ${colour}` }, `${name} `, html('b', {}, reading))
     }))
     plot.children[1].setAttribute('d', cursor === null ? '' : cursors[index])
   })

@@ -73,16 +73,17 @@ export function valueAt(series, fields, index) {
 
 /**
  * Returns the member's current sum of `fields`. Returns null if it is unknown, which includes the
- * last value of a member that has stopped responding.
+ * last value of a member that has since restarted or stopped responding.
  * @param {History | null} history
  * @param {Member} member
  * @param {Field[]} fields
  */
 export function currentValue(history, member, fields) {
   const series = seriesOf(history, member.name)
-  if (!series || member.version === null) return null
+  if (!history || !series || member.version === null) return null
   const last = series[fields[0]].length - 1
-  for (let index = last; index > last - CURRENT_INTERVALS; index--) {
+  const startedAt = ((member.up_since_ms ?? 0) - history.start_ms) / history.interval_ms
+  for (let index = last; index > Math.max(last - CURRENT_INTERVALS, startedAt); index--) {
     const value = valueAt(series, fields, index)
     if (value !== null) return value
   }

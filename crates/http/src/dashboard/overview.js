@@ -46,8 +46,9 @@ const fact = (title, ...value) => html('div', {}, html('dt', {}, title), html('d
 /**
  * @param {number} part
  * @param {number} all
+ * @param {string} colour The colour of a part that is less than all.
  */
-const share = (part, all) => [html('span', { class: part < all && 'bad' }, count(part)), html('small', {}, ` / ${count(all)}`)]
+const share = (part, all, colour = 'bad') => [html('span', { class: part < all && colour }, count(part)), html('small', {}, ` / ${count(all)}`)]
 
 /**
  * Formats a sum that lacks the values of `missing` nodes as a lower bound.
@@ -74,7 +75,8 @@ function facts({ history }, { members, partitions, shards, hints }) {
   const responding = members.filter(member => member.version !== null).length
   return [
     fact('Nodes up', ...share(responding, members.length)),
-    fact('Partitions ok', ...share(partitions.ok, partitions.ok + partitions.degraded + partitions.no_quorum)),
+    fact('Partitions ok', ...share(partitions.ok, partitions.ok + partitions.degraded + partitions.no_quorum,
+      partitions.no_quorum > 0 ? 'bad' : 'warn')),
     fact('Raft leaders', ...share(shards.all - shards.without_leader, shards.all)),
     fact('Requests/s', total(['reads_per_s', 'writes_per_s'], rate)),
     fact('Data size', total(['data_bytes'], bytes)),
@@ -90,6 +92,24 @@ function facts({ history }, { members, partitions, shards, hints }) {
 const alarm = (colour, text, remedy) =>
   html('div', { class: `alarm ${colour}` }, prose(text), remedy && html('div', { class: 'small dim' }, prose(remedy)))
 
+/**
+ * Combines the warnings that several members have in common.
+ * @param {Status} status
+ */
+function groupWarnings({ warnings, members }) {
+  /** @type {Map<string, string[]>} */
+  const nodesByText = new Map()
+  for (const warning of warnings) {
+    const node = members.find(member => warning.startsWith(`${member.name}: `))?.name
+    const text = node ? warning.slice(node.length + 2) : warning
+    nodesByText.set(text, [...(nodesByText.get(text) ?? []), ...(node ? [node] : [])])
+  }
+  return [...nodesByText].map(([text, nodes]) => {
+    const subject = nodes.length > 1 && nodes.length === members.length ? 'All nodes' : nodes.join(', ')
+    return subject ? `${subject}: ${text}` : text
+  })
+}
+
 /** @param {Status} status */
 function alarms(status) {
   const joining = status.members.filter(member => member.status === 'joining').map(member => member.name)
@@ -101,7 +121,7 @@ function alarms(status) {
     status.joining && alarm('is-info', `This node has requested to join ${status.joining}`,
       'commit the join there with `rkv cluster commit`'),
     status.handoff_paused && alarm('is-warn', 'Transfers are paused', 'resume them with `rkv cluster handoff resume`'),
-    ...status.warnings.map(text => alarm('is-warn', text)),
+    ...groupWarnings(status).map(text => alarm('is-warn', text)),
   ].filter(Boolean)
   const folded = all.splice(MAX_VISIBLE_ALARMS)
   return [...all, folded.length > 0 && html('details', {}, html('summary', {}, `${folded.length} more`), folded)]

@@ -85,7 +85,7 @@ export function renderRing({ ring, status, selectedNode, keyLocation, errors }) 
   draw(ring, replicas, ({ owner, partition }) =>
     keyLocation ? partition === keyLocation.partition : selectedNode === null || owner === selectedNode)
   const subject = keyLocation ? describe(keyLocation)
-    : selectedNode ? `The replicas on ${selectedNode}` : `${plural(ring.partitions, 'partition')} with ${plural(ring.replicas, 'replica')} each`
+    : selectedNode ? `The replicas on ${selectedNode}` : `${plural(ring.partitions, 'partition')} × ${plural(ring.replicas, 'replica')}`
   update(find('#ring .note'), `epoch ${ring.epoch}`)
   update(find('#ring-text'), errors.key ?? subject, Object.entries(STATES).map(([state, colour]) =>
     replicas[state].length > 0 && html('span', { class: `dot is-${colour}` }, `${count(replicas[state].length)} ${state}`)))

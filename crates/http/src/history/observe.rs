@@ -2,14 +2,20 @@
 //! sends no message and does not wake an idle Raft group.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use rkv_ring::keyspace::group_number;
 use rkv_server::process;
 use rkv_vnode::View;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
 
 use super::events::{Leadership, Observation};
 use super::sample::Reading;
 use crate::Http;
+
+/// Timeout for the store's size.
+const SIZE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns how far this node's clock must be advanced to agree with its peers'.
 pub(crate) fn clock_correction_ms(http: &Http) -> i64 {
@@ -23,14 +29,36 @@ pub(crate) fn cluster_time_ms(http: &Http) -> u64 {
 }
 
 /// Reads the counters and gauges.
-pub(crate) fn reading(http: &Http) -> Reading {
-    Reading {
-        now_ms: http.engine.now_ms(),
-        requests: http.engine.figures(),
-        cpu_seconds: process::cpu_seconds().map(|(user, system)| user + system),
-        memory_bytes: process::resident_bytes(),
-        connections: http.watched.redis.read().open,
-        data_bytes: http.engine.host().store().stats().bytes,
+#[derive(Default)]
+pub(crate) struct Meter {
+    /// The query for the store's size. It waits for the disk, so it runs on a thread of its own,
+    /// and no other starts before it has ended.
+    size_query: Option<JoinHandle<Option<u64>>>,
+}
+
+impl Meter {
+    pub(crate) async fn read(&mut self, http: &Http) -> Reading {
+        Reading {
+            now_ms: http.engine.now_ms(),
+            requests: http.engine.figures(),
+            cpu_seconds: process::cpu_seconds().map(|(user, system)| user + system),
+            memory_bytes: process::resident_bytes(),
+            connections: http.watched.redis.read().open,
+            data_bytes: self.data_bytes(http).await,
+        }
+    }
+
+    async fn data_bytes(&mut self, http: &Http) -> Option<u64> {
+        if self.size_query.as_ref().is_some_and(|it| !it.is_finished()) {
+            return None;
+        }
+        let store = http.engine.host().store().clone();
+        let query = self.size_query.insert(spawn_blocking(move || {
+            let stats = store.stats();
+            // A custom engine that does not know its size reports 0 bytes and no entries.
+            (stats.bytes > 0 || stats.entries.is_some()).then_some(stats.bytes)
+        }));
+        timeout(SIZE_TIMEOUT, query).await.ok()?.ok()?
     }
 }
 

@@ -17,7 +17,7 @@ pub(crate) struct Reading {
     pub(crate) cpu_seconds: Option<f64>,
     pub(crate) memory_bytes: Option<u64>,
     pub(crate) connections: u64,
-    pub(crate) data_bytes: u64,
+    pub(crate) data_bytes: Option<u64>,
 }
 
 /// A node's activity during one interval. `None` means unknown.
@@ -49,7 +49,7 @@ impl Sample {
             at_ms,
             memory_bytes: now.memory_bytes,
             connections: u32::try_from(now.connections).ok(),
-            data_bytes: Some(now.data_bytes),
+            data_bytes: now.data_bytes,
             ..Sample::default()
         };
         let elapsed_ms = |before: &Reading| now.now_ms.saturating_sub(before.now_ms);
