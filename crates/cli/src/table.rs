@@ -666,7 +666,7 @@ Kind      Part.  From -> To               State                Keys  Done   Left
 -------------------------------------------------------------------------------
 ownership     3  node1 -> node2           active             60/120   50%     2s
                  4.5 kB of 9.0 kB, 30 keys/s
-hinted        4  node1 -> node3           waiting               0/0    --     --
+hinted        4  node1 -> node3           waiting                --    --     --
                  waits for node3 to come back
                  last error: connection refused
 -------------------------------------------------------------------------------

@@ -627,9 +627,9 @@ rkv: degraded, 16 partitions degraded, 160 hints          seen by node1, epoch 7
 node2: unreachable (for 2 min)
   -> start it, or fix its network
 Member  State          Reads/s  Writes/s     p99  CPU  Memory  Disk free    Ring
-node1   up                  10         0  1.2 ms  0 %     0 B    12.3 GB  33.3 %
+node1   up                  10         0  1.2 ms   --      --    12.3 GB  33.3 %
 node2   offline 2 min       --        --      --   --      --    12.3 GB  33.3 %
-node3   up                2000         0  1.2 ms  0 %     0 B    12.3 GB  33.3 %
+node3   up                2000         0  1.2 ms   --      --    12.3 GB  33.3 %
 Transfers       Kind    State                                    Partitions
 node1 -> node2  hinted  waits for node2, which is not reachable          16
 Keyspace  Rule    Leader  Keys  Commands/s
