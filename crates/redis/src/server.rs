@@ -150,7 +150,7 @@ pub(crate) struct Server {
     pub(crate) saves: Mutex<Saves>,
     /// The parameter `timeout` in seconds; 0 if idle clients stay connected.
     idle_timeout_s: AtomicU64,
-    pub(crate) slow_log: SlowLog,
+    pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) users: Users,
     pub(crate) acl_log: AclLog,
     /// The ring as reported to cluster clients.
@@ -190,6 +190,7 @@ impl Server {
             engine,
             stats: config.figures.stats.clone(),
             hot_keys: Mutex::default(),
+            slow_log: config.figures.slow_log.clone(),
             messages: PubSub::default(),
             events: events::Setting::default(),
             tracking: Tracking::new(xxhash_rust::xxh3::xxh3_64(&id)),
@@ -208,7 +209,6 @@ impl Server {
             remembered: RememberedValues::default(),
             activity_baseline: Default::default(),
             full_keyspaces: Default::default(),
-            slow_log: SlowLog::default(),
             acl_log: AclLog::default(),
             snapshots: Snapshots::default(),
             clients: Mutex::new(BTreeMap::new()),
