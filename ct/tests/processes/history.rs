@@ -47,7 +47,7 @@ fn history_of_a_node_outlives_its_crash() -> Result<()> {
     eventually("the slow log of node3", || {
         let log = get(first, "slowlog");
         let of_third = || items(&log["entries"]).filter(|entry| entry["node"] == "node3");
-        let is_listed = |args| of_third().any(|entry| entry["args"] == *args);
+        let is_listed = |args: &Value| of_third().any(|entry| entry["args"] == *args);
         expected.iter().all(is_listed)
     })?;
 
