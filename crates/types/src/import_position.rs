@@ -34,4 +34,66 @@ impl Context {
     pub(crate) fn expiry_clock_ms(&self) -> u64 {
         if self.is_importer { 0 } else { self.now_ms }
     }
+
+    /// Returns the time until an expiry. For an importer, that may have passed.
+    #[inline]
+    pub(crate) fn ttl_ms(&self, expires_at_ms: u64) -> u64 {
+        expires_at_ms.saturating_sub(self.now_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_resp::Reply;
+
+    use super::*;
+    use crate::{EmptyTable, Format};
+
+    /// Returns the reply to the last of the commands, which an importer sends at 5,000 ms.
+    fn import(commands: &str) -> Reply {
+        let context = Context {
+            now_ms: 5_000,
+            format: Format::V2,
+            is_importer: true,
+            ..Context::default()
+        };
+        let mut evaluation = Evaluation::new(&EmptyTable, context);
+        let words = |line: &str| Vec::from_iter(line.split(' ').map(|it| it.to_owned().into()));
+        let replies = commands
+            .split("; ")
+            .map(|line| evaluation.run(&words(line)).unwrap());
+        replies.fold(Reply::Null, |_, reply| reply)
+    }
+
+    #[test]
+    fn relative_ttls_of_an_importer_start_now() {
+        for command in [
+            "hpexpire h 100 fields 1 f",
+            "hgetex h px 100 fields 1 f",
+            "hsetex h px 100 fields 1 f v",
+        ] {
+            let reply = import(&format!("hset h f v; {command}; hpexpiretime h fields 1 f"));
+            assert_eq!(
+                reply,
+                Reply::Array(vec![Reply::Integer(5_100)]),
+                "{command}"
+            );
+        }
+        assert_eq!(
+            import("set k v px 100; pexpiretime k"),
+            Reply::Integer(5_100)
+        );
+    }
+
+    #[test]
+    fn importer_sees_no_time_left_after_an_expiry() {
+        for command in ["ttl", "pttl"] {
+            let of_key = import(&format!("set k v pxat 10; {command} k"));
+            assert_eq!(of_key, Reply::Integer(0));
+            let of_field = import(&format!(
+                "hsetex h pxat 10 fields 1 f v; h{command} h fields 1 f"
+            ));
+            assert_eq!(of_field, Reply::Array(vec![Reply::Integer(0)]));
+        }
+    }
 }

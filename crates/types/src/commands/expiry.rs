@@ -25,11 +25,11 @@ pub(super) fn pexpireat(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply
 }
 
 pub(super) fn ttl(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    time(on, args, |expires_at, now| seconds(expires_at - now))
+    time(on, args, |_, ttl_ms| seconds(ttl_ms))
 }
 
 pub(super) fn pttl(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    time(on, args, |expires_at, now| expires_at - now)
+    time(on, args, |_, ttl_ms| ttl_ms)
 }
 
 pub(super) fn expiretime(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -92,6 +92,7 @@ fn set_expiry(on: &mut Evaluation<'_>, key: &Bytes, head: Head, expires_at_ms: O
     }
 }
 
+/// Replies with the result of `of` for the key's expiry time and remaining TTL.
 fn time(on: &mut Evaluation<'_>, args: &[Bytes], of: fn(u64, u64) -> u64) -> Result<Reply> {
     let time = match on.head(&args[1])? {
         None => -2,
@@ -102,7 +103,7 @@ fn time(on: &mut Evaluation<'_>, args: &[Bytes], of: fn(u64, u64) -> u64) -> Res
         Some(Head {
             expires_at_ms: Some(expires_at),
             ..
-        }) => i64::try_from(of(expires_at, on.context.now_ms)).unwrap_or(i64::MAX),
+        }) => i64::try_from(of(expires_at, on.context.ttl_ms(expires_at))).unwrap_or(i64::MAX),
     };
     Ok(Reply::Integer(time))
 }

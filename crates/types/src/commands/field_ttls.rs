@@ -27,7 +27,7 @@ pub(super) fn expire(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         ttl,
         condition,
         fields,
-    } = Expire::parse(args, on.context.expiry_clock_ms())?;
+    } = Expire::parse(args, &on.context)?;
     ttl.check(on)?;
     let mut replies = Vec::with_capacity(fields.len());
     for field in fields {
@@ -50,11 +50,11 @@ pub(super) fn expire(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 }
 
 pub(super) fn httl(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    times(on, args, |at_ms, now_ms| (at_ms - now_ms).div_ceil(1_000))
+    times(on, args, |_, ttl_ms| ttl_ms.div_ceil(1_000))
 }
 
 pub(super) fn hpttl(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    times(on, args, |at_ms, now_ms| at_ms - now_ms)
+    times(on, args, |_, ttl_ms| ttl_ms)
 }
 
 pub(super) fn hexpiretime(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -65,13 +65,13 @@ pub(super) fn hpexpiretime(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Re
     times(on, args, |at_ms, _| at_ms)
 }
 
-/// Replies with the result of `convert` for each field's expiry time and the current time.
+/// Replies with the result of `convert` for each field's expiry time and remaining TTL.
 fn times(on: &mut Evaluation<'_>, args: &[Bytes], convert: fn(u64, u64) -> u64) -> Result<Reply> {
     let hash = open(on, args)?;
     let reply = |field: &Bytes| {
         Ok(match hash.expiry(on, field)? {
             Some(ms) if on.has_passed(ms) => NO_FIELD,
-            Some(ms) => count(convert(ms, on.context.now_ms)),
+            Some(ms) => count(convert(ms, on.context.ttl_ms(ms))),
             None => hash.get(on, field)?.map_or(NO_FIELD, |_| NO_TTL),
         })
     };
@@ -108,7 +108,7 @@ pub(super) fn hgetdel(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> 
 
 pub(super) fn hgetex(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let mut hash = open(on, args)?;
-    let options = Options::of_hgetex(args, on.context.expiry_clock_ms())?;
+    let options = Options::of_hgetex(args, &on.context)?;
     options.ttl.check(on)?;
     let mut values = Vec::with_capacity(options.fields.len());
     for field in options.fields {
@@ -127,7 +127,7 @@ pub(super) fn hgetex(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 }
 
 pub(super) fn hsetex(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let options = Options::of_hsetex(args, on.context.expiry_clock_ms())?;
+    let options = Options::of_hsetex(args, &on.context)?;
     let mut hash = open(on, args)?;
     options.ttl.check(on)?;
     let (pairs, _) = options.fields.as_chunks::<2>();
@@ -157,13 +157,12 @@ pub(crate) fn events(
     name: &str,
     args: &[Bytes],
 ) -> Option<&'static [&'static str]> {
-    let now_ms = on.context.expiry_clock_ms();
     let ttl = match name {
         "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" => {
-            Expire::parse(args, now_ms).ok()?.ttl
+            Expire::parse(args, &on.context).ok()?.ttl
         }
-        "hgetex" => Options::of_hgetex(args, now_ms).ok()?.ttl,
-        "hsetex" => Options::of_hsetex(args, now_ms).ok()?.ttl,
+        "hgetex" => Options::of_hgetex(args, &on.context).ok()?.ttl,
+        "hsetex" => Options::of_hsetex(args, &on.context).ok()?.ttl,
         _ => return None,
     };
     Some(match (name == "hsetex", ttl) {

@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use rkv_resp::integer;
 
-use crate::Evaluation;
 use crate::commands::number;
 use crate::error::{Result, reject};
 use crate::field_ttls::MAX_FIELD_EXPIRY_MS;
+use crate::{Context, Evaluation};
 
 /// What a command does to the TTLs of its fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,18 +22,22 @@ pub(super) enum NewTtl {
 
 impl NewTtl {
     /// Parses a time in the unit of one of the options `ex`, `px`, `exat` and `pxat`.
-    fn parse(command: &[u8], unit: &[u8], time: &[u8], now_ms: u64) -> Result<NewTtl> {
+    fn parse(command: &[u8], unit: &[u8], time: &[u8], context: &Context) -> Result<NewTtl> {
         let Ok(time) = u64::try_from(number(time)?) else {
             return reject("ERR invalid expire time, must be >= 0");
         };
         let scale = if unit.starts_with(b"p") { 1 } else { 1_000 };
-        let base_ms = if unit.ends_with(b"at") { 0 } else { now_ms };
+        let base_ms = if unit.ends_with(b"at") {
+            0
+        } else {
+            context.now_ms
+        };
         match time.saturating_mul(scale).saturating_add(base_ms) {
             ms if ms > MAX_FIELD_EXPIRY_MS => {
                 let command = String::from_utf8_lossy(command).to_ascii_lowercase();
                 reject(format!("ERR invalid expire time in '{command}' command"))
             }
-            ms if ms <= now_ms => Ok(NewTtl::Past(ms)),
+            ms if ms <= context.expiry_clock_ms() => Ok(NewTtl::Past(ms)),
             ms => Ok(NewTtl::At(ms)),
         }
     }
@@ -83,10 +87,10 @@ pub(super) struct Expire<'a> {
 }
 
 impl Expire<'_> {
-    pub(super) fn parse(args: &[Bytes], now_ms: u64) -> Result<Expire<'_>> {
+    pub(super) fn parse<'a>(args: &'a [Bytes], context: &Context) -> Result<Expire<'a>> {
         // Without its `h`, the name starts and ends like the option with the same unit.
         let unit = args[0][1..].to_ascii_lowercase();
-        let ttl = NewTtl::parse(&args[0], &unit, &args[2], now_ms)?;
+        let ttl = NewTtl::parse(&args[0], &unit, &args[2], context)?;
         let condition: Option<Condition> = match &args[3].to_ascii_lowercase()[..] {
             b"nx" => Some(|current, _| current.is_none()),
             b"xx" => Some(|current, _| current.is_some()),
@@ -112,16 +116,16 @@ pub(super) struct Options<'a> {
     pub(super) fields: &'a [Bytes],
 }
 
-impl Options<'_> {
-    pub(super) fn of_hgetex(args: &[Bytes], now_ms: u64) -> Result<Options<'_>> {
-        Options::parse(args, false, now_ms)
+impl<'a> Options<'a> {
+    pub(super) fn of_hgetex(args: &'a [Bytes], context: &Context) -> Result<Options<'a>> {
+        Options::parse(args, false, context)
     }
 
-    pub(super) fn of_hsetex(args: &[Bytes], now_ms: u64) -> Result<Options<'_>> {
-        Options::parse(args, true, now_ms)
+    pub(super) fn of_hsetex(args: &'a [Bytes], context: &Context) -> Result<Options<'a>> {
+        Options::parse(args, true, context)
     }
 
-    fn parse(args: &[Bytes], has_values: bool, now_ms: u64) -> Result<Options<'_>> {
+    fn parse(args: &'a [Bytes], has_values: bool, context: &Context) -> Result<Options<'a>> {
         let (default, other, other_name) = match has_values {
             true => (NewTtl::Remove, NewTtl::Keep, "KEEPTTL"),
             false => (NewTtl::Keep, NewTtl::Remove, "PERSIST"),
@@ -159,7 +163,7 @@ impl Options<'_> {
                 }
                 _ if is_other => ttl = Some(other),
                 unit if has_time => match rest.split_off_first() {
-                    Some(time) => ttl = Some(NewTtl::parse(&args[0], unit, time, now_ms)?),
+                    Some(time) => ttl = Some(NewTtl::parse(&args[0], unit, time, context)?),
                     None => return reject("ERR missing expire time"),
                 },
                 _ => {
