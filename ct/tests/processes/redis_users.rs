@@ -87,6 +87,46 @@ fn bound_user_receives_only_events_of_its_keyspaces() -> Result<()> {
 }
 
 #[test]
+fn bound_user_tracks_only_keys_of_its_keyspaces() -> Result<()> {
+    let users = format!("{BOUND_USERS}\nlater:pw");
+    let cluster = start(&users, &[("RKV_REDIS__MODE", "standalone")])?;
+    let (mut hidden, mut shown) = (login(&cluster, "root")?, login(&cluster, "root")?);
+    expect(&mut shown, "SELECT 1", "OK")?;
+    for user in ["later", "inside"] {
+        expect(&mut shown, "SET shown 1", "OK")?;
+        let (mut tracker, mut receiver) = (login(&cluster, user)?, login(&cluster, user)?);
+        let id = receiver.call(&["CLIENT", "ID"])?.text();
+        receiver.call(&["SUBSCRIBE", "__redis__:invalidate"])?;
+        let track = format!("CLIENT TRACKING ON BCAST REDIRECT {id}");
+        expect(&mut tracker, &track, "OK")?;
+        expect(&mut hidden, "ACL SETUSER later keyspace=strong", "OK")?;
+        // The connection is still on database 0.
+        expect(&mut tracker, "GET hidden", "NOPERM")?;
+        // The databases notify independently, so one round could miss a leak.
+        let mut rounds = 0;
+        for _ in 0..100 {
+            expect(&mut hidden, "SET hidden 1", "OK")?;
+            expect(&mut shown, "SET shown 1", "OK")?;
+            // Any other message invalidates all keys.
+            if let Reply::Array(message) = receiver.reply()?
+                && let keys @ Reply::Array(_) = &message[2]
+            {
+                ensure!(
+                    texts(keys).iter().all(|it| it == "shown"),
+                    "{user}: {keys:?}"
+                );
+                rounds += 1;
+            }
+            if rounds == 5 {
+                break;
+            }
+        }
+        ensure!(rounds == 5, "{user} was told of {rounds} writes");
+    }
+    Ok(())
+}
+
+#[test]
 fn bound_user_sees_only_its_keyspaces_in_info() -> Result<()> {
     let cluster = start(BOUND_USERS, &[])?;
     let mut root = login(&cluster, "root")?;

@@ -66,8 +66,11 @@ impl ClientTracking {
         self.show();
     }
 
-    /// Follows the keyspace that the connection has selected, as a user with these rules.
+    /// Follows the keyspace that the connection has selected, if a user with these rules may access
+    /// it. A connection can be on any other one after its login or a change of its rules.
     pub(crate) fn follow(&mut self, keyspace: Option<&Arc<str>>, rules: Option<&Arc<Rules>>) {
+        let keyspace =
+            keyspace.filter(|name| rules.is_none_or(|it| it.check_keyspace(name).is_ok()));
         if self.options.mode == Mode::Broadcast && self.rules.as_deref() != rules.map(|it| &**it) {
             // The new user may have access to other keyspaces.
             self.server.remove_recipient(self.id);
