@@ -297,7 +297,8 @@ writes.
 - CONFIG SET applies to all nodes and lasts as long as one of them keeps running. A node that starts
   learns the setting within seconds. `redis.notify_keyspace_events` sets it at startup.
 - `expired` is published when the key is deleted, either by the next write to it or by the leader's
-  sweep. The sweep checks 1,000 keys a second, or 10,000 when many have expired.
+  sweep. In data format 2, the sweep follows an index of expiry times and runs up to ten times a
+  second. In format 1, it checks 1,000 keys a second, or 10,000 when many have expired.
 - `keymiss` is published for read-only commands, GETEX, GETDEL and GETSET, but not for the source
   keys of other writes.
 
@@ -335,7 +336,8 @@ parameters or none. Unless noted, it changes only the node that receives it, unt
 | parameters | CONFIG SET |
 |---|---|
 | `notify-keyspace-events` | takes effect on all nodes |
-| `busy-reply-threshold`, `latency-tracking`, `latency-tracking-info-percentiles`, `slowlog-log-slower-than`, `slowlog-max-len`, `timeout` | takes effect |
+| `maxmemory`, `maxmemory-policy`, `maxmemory-samples` | changes the connection's strong database on all nodes, and is stored |
+| `busy-reply-threshold`, `latency-tracking`, `latency-tracking-info-percentiles`, `slowlog-log-slower-than`, `slowlog-max-len`, `timeout`, `tracking-table-max-keys` | takes effect |
 | `requirepass` | takes effect, but only a user without restrictions may set it; CONFIG GET always shows an empty value |
 | `stream-node-max-entries` | a value below 100 sets the batch size of approximate trimming, in the shards that this node leads |
 | encoding thresholds: `hash-max-*`, `list-max-*`, `set-max-*`, `zset-max-*`, `stream-node-max-bytes`, `list-compress-depth`, `hll-sparse-max-bytes` | is remembered and has no effect: rkv has its own encodings |
@@ -408,6 +410,28 @@ const KEY_GROUPS: [&str; 12] = [
     "scripting",
 ];
 
+/// The start of the last section, up to the rows of its table.
+const UNSUPPORTED: &str = "
+## Unsupported commands
+
+rkv has no modules, and therefore no JSON or search commands. The tables above give the reasons for
+rejecting MOVE, MIGRATE, DEBUG, CONFIG REWRITE and the CLUSTER commands that change the topology.
+These subcommands are unknown:
+
+| subcommand | reason |
+|---|---|
+| `ACL LOAD`, `ACL SAVE` | Users are read when a node starts, and rkv never rewrites its configuration. |
+| `LATENCY DOCTOR`, `LATENCY GRAPH` | No latency events are monitored. |
+| `MEMORY PURGE` | It is specific to jemalloc. |
+| `MODULE LOAD`, `MODULE LOADEX`, `MODULE UNLOAD` | There are no modules. |
+| `SCRIPT DEBUG` | A script runs on the leader, where a debugger would hold up all writes. |
+
+These commands are rejected:
+
+| command | error text after the command name |
+|---|---|
+";
+
 /// Returns the contents of `COMMANDS.md`.
 pub fn markdown() -> String {
     let mut text = HEAD.to_owned();
@@ -465,11 +489,9 @@ fn as_redis(differences: &'static str) -> &'static str {
 
 /// Appends the table of unsupported commands outside `KEY_GROUPS`.
 fn unsupported(text: &mut String) {
-    text.push_str(
-        "\n## Unsupported commands\n\n| command | error text after the command name |\n|---|---|\n",
-    );
+    text.push_str(UNSUPPORTED);
     for spec in commands().filter(|it| !KEY_GROUPS.contains(&it.group)) {
-        if let Some(reason) = spec.rejection {
+        if let Some(reason) = spec.rejection.filter(|_| !spec.is_served()) {
             let name = spec.text.to_ascii_uppercase();
             let _ = writeln!(text, "| `{name}` | {} |", cell(reason));
         }

@@ -3,7 +3,7 @@
 
 const NAMES: &str = "
     acl|load acl|save
-    latency|doctor latency|graph latency|histogram
+    latency|doctor latency|graph
     memory|purge
     module|load module|loadex module|unload
     script|debug";

@@ -846,7 +846,8 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "swapdb" 3 [write fast] [keyspace write fast dangerous] rejected(ACROSS_KEYSPACES)
         docs("4.0.0", "index1 index2", "");
     "restore-asking" -4 [write denyoom asking] [keyspace write slow dangerous] keys(First(1), [OW update]) rejected(SERIALIZATION) raft(dump::restore)
-        docs("3.0.0", "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]", "RESTORE, as sent by the MIGRATE of a Redis Cluster node.");
+        docs("3.0.0", "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]", "RESTORE, as sent by the MIGRATE of a Redis Cluster node.")
+        .differs("Strong keyspaces only.");
     "monitor" 1 [admin noscript loading stale] [admin slow dangerous] session(client_control::monitor)
         docs("1.0.0", "", "Streams the commands of this node's clients.")
         .differs("See [CONNECTIONS.md](CONNECTIONS.md#monitor).");
@@ -913,8 +914,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "reset" 1 [noscript loading stale fast no_auth allow_busy] [fast connection] session(connection::reset)
         docs("6.2.0", "", "Resets the connection's state.");
     "client" -2 [] [slow]
-        docs("2.4.0", "", "A container for connection commands.")
-        .differs("PAUSE, TRACKING, UNBLOCK and related subcommands are not supported.");
+        docs("2.4.0", "", "A container for connection commands.");
     "client|id" 2 [noscript loading stale] [slow connection] session(connection::client_id)
         docs("5.0.0", "", "Returns the connection's ID.");
     "client|info" 2 [noscript loading stale] [slow connection] session(connection::client_info_command)
