@@ -45,6 +45,8 @@ pub enum Listed {
     Rounding,
     /// The digits of a score, which denote the same number.
     Digits,
+    /// A script's result above the largest integer, which Redis converts with undefined behaviour.
+    Overflow,
     /// A reply that changed between the peer's version and Redis 7.4.
     Version,
 }
@@ -119,8 +121,9 @@ pub(super) fn explain(peer: Peer, args: &[Bytes], redis: &Value, rkv: &Value) ->
             if peer.redis < (7, 2) {
                 rkv.walk(&mut |it| remove_fields(it, &["inactive", "active-time"]));
             }
-            if peer.redis < (7, 4) {
-                // Redis 7.4 has corrected these after trimming and deletions.
+            if peer.redis != (7, 4) {
+                // Redis 7.4 has corrected these after trimming and deletions, and Redis 8 limits
+                // ENTRIESREAD to the number of added entries.
                 for reply in [&mut redis, &mut rkv] {
                     reply.walk(&mut |it| remove_fields(it, &["lag", "entries-read"]));
                 }
@@ -135,6 +138,10 @@ pub(super) fn explain(peer: Peer, args: &[Bytes], redis: &Value, rkv: &Value) ->
                 false => Listed::Clock,
             };
             (redis == rkv && a.iter().zip(&b).all(is_close)).then_some(listed)
+        }
+        "fcall" => {
+            let numbers = [redis, rkv].map(Value::number::<i64>);
+            (numbers == [Some(i64::MIN), Some(i64::MAX)]).then_some(Listed::Overflow)
         }
         "object" | "memory" => equal_after(&erase_content).then_some(Listed::Representation),
         "incrbyfloat" | "hincrbyfloat" => {
@@ -160,6 +167,10 @@ fn is_version_difference(peer: Peer, args: &[Bytes], redis: &Value, rkv: &Value)
         // Later versions word and order their errors differently, and check more arguments.
         _ if is_later && redis.is_error() && rkv.is_error() => true,
         "getex" | "scan" | "sort" | "sort_ro" if is_later => redis.is_error(),
+        // Valkey rejects a leading space in a score range.
+        _ if peer.valkey.is_some() && starts(redis, "ERR min or max is not a float") => {
+            args.iter().any(|it| it.starts_with(b" "))
+        }
         // Redis 7.0 looks at the key before it parses the range.
         "bitcount" | "bitpos" => is_7_0 && rkv.is_error() && !starts(rkv, "WRONGTYPE"),
         "scan" | "hscan" | "sscan" | "zscan" => {
