@@ -1,5 +1,7 @@
 //! How Redis clients find the right node: through Sentinel, a proxy, or the slot map.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, Result, bail, ensure};
 use rkv_ct::processes::{Node, Processes, Redis, Reply, eventually};
 use rkv_ct::sentinel::{MASTER_NAME, SentinelCluster};
@@ -67,10 +69,23 @@ fn master_moves_on_request_on_partition_and_before_a_stop() -> Result<()> {
         listed.and_then(items).is_ok_and(|it| it.len() == 2)
     })?;
 
+    let mut before_switch = Instant::now();
     let mut subscriber = subscribe(&cluster, follower)?;
-    let reply = sentinel.call(&["SENTINEL", "FAILOVER", MASTER_NAME])?;
-    ensure!(reply.text() == "OK", "{reply:?}");
+    sentinel.send(&["SENTINEL", "FAILOVER", MASTER_NAME])?;
+    eventually("another master", || {
+        let now = Instant::now();
+        let is_unchanged = cluster.master_according_to(follower) == Some(master);
+        if is_unchanged {
+            before_switch = now;
+        }
+        !is_unchanged
+    })?;
     ensure!(expect_switch(&cluster, &mut subscriber, master)? != master);
+    // Waiting clients must have their answers before the event. Load only lengthens the delay.
+    let delay = before_switch.elapsed();
+    ensure!(delay >= Duration::from_millis(250), "{delay:?}");
+    let reply = sentinel.reply()?;
+    ensure!(reply.text() == "OK", "{reply:?}");
 
     let master = cluster.leading_master(0)?;
     let node = &cluster.processes.nodes[master];

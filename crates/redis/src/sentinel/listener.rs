@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::Sentinel;
+use super::replies::SWITCH_MASTER;
 use super::session::Session;
 use crate::listener::{ACCEPT_RETRY_DELAY, reject, set_socket_options};
 use crate::server::Server;
@@ -27,6 +28,9 @@ const LIMITS: Limits = Limits {
 const OUTPUT_BYTES: usize = 16 << 10;
 /// The size of a read.
 const READ_BYTES: usize = 1024;
+/// How long `+switch-master` is held back. Questions that have waited for a master are answered when
+/// it is known, and ioredis stops reconnecting for good if the event arrives during its questions.
+const SWITCH_DELAY: Duration = Duration::from_millis(250);
 
 /// Serves the Sentinel's listener, if it has one, until the future is dropped.
 ///
@@ -130,7 +134,17 @@ impl Connection {
                 Ok(()) = user_changes.changed() => {}
                 // A client that has missed events must reconnect and ask for the master.
                 event = events.recv() => {
-                    self.session.deliver(event.map_err(io::Error::other)?, &mut output);
+                    let event = event.map_err(io::Error::other)?;
+                    let is_switch = event.0 == SWITCH_MASTER;
+                    self.session.deliver(event, &mut output);
+                    if is_switch && !output.is_empty() {
+                        sleep(SWITCH_DELAY).await;
+                        // The events for the master's other names have waited just as long.
+                        for _ in 0..events.len() {
+                            let event = events.recv().await.map_err(io::Error::other)?;
+                            self.session.deliver(event, &mut output);
+                        }
+                    }
                 }
                 read = stream.read_buf(&mut input) => if read? == 0 {
                     return Ok(());

@@ -137,6 +137,9 @@ pub(super) fn info(
     Reply::Verbatim(sections.join("\r\n").into())
 }
 
+/// The channel that announces a new master.
+pub(super) const SWITCH_MASTER: &str = "+switch-master";
+
 /// Returns the events for a change of the master. `+sdown` is sent even for a planned change,
 /// because node-redis does not subscribe to `+switch-master`.
 pub(super) fn switch_events(names: &[String], from: &str, to: &str) -> Vec<Message> {
@@ -144,7 +147,7 @@ pub(super) fn switch_events(names: &[String], from: &str, to: &str) -> Vec<Messa
     let events = names.iter().flat_map(|name| {
         [
             ("+sdown", format!("master {name} {from}").into()),
-            ("+switch-master", format!("{name} {from} {to}").into()),
+            (SWITCH_MASTER, format!("{name} {from} {to}").into()),
         ]
     });
     events.collect()
