@@ -205,7 +205,7 @@ Apart from the entries in the tables below, these are the differences from Redis
 | approximate trimming | `~` removes batches of 100 entries, or all entries. Redis removes nodes, which hold fewer if the entries are large or XDEL has removed some. |
 | lexicographic ranges | Where the names do not ascend with the scores, the result is unspecified, as in Redis, and may differ. |
 | error texts | A value that is too long names `limits.value_bytes`. Quoted arguments that are not UTF-8 are altered. |
-| overflow | The counters of streams and `#` offsets of BITFIELD do not wrap around at 2^63. |
+| overflow | The counters of streams and `#` offsets of BITFIELD do not wrap around at 2^63. A script's result of 2^63 or more becomes the largest integer; in Redis it depends on the processor. |
 | DBSIZE | An expired key counts until a write or the background sweep removes it. A read does not. |
 | Redis bugs | Geo searches find members at the highest longitude and latitude. MEMORY USAGE of an expired key is null. SORT does not fail because of an earlier number out of range. |
 | SORT | With several shards, a BY or GET pattern needs the key's hashtag before its `*`. |
