@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use rkv_api::documents::Keyspaces;
 use rkv_api::snapshot::{ShardPosition, SnapshotHeader};
+use rkv_ring::keyspace::is_created_on_first_use;
 
 use super::Global;
 use super::api::Node;
@@ -132,8 +133,9 @@ pub(crate) fn read<T>(
 ) -> Result<T, Failure> {
     let listed: Keyspaces = node.get_json("/v1/keyspaces")?;
     let is_raft = |name: &&str| {
-        let mut all = listed.keyspaces.iter();
-        all.any(|it| it.name == *name && has_snapshots(&it.rule))
+        let found = listed.keyspaces.iter().find(|it| it.name == *name);
+        // A database may get its first key before the snapshot is opened.
+        found.map_or(is_created_on_first_use(name), |it| has_snapshots(&it.rule))
     };
     let mut retries = Retries::default();
     loop {

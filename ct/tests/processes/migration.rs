@@ -1,9 +1,11 @@
 //! Imports and exports of whole Redis servers: RDB files, and SCAN.
 
+use std::io::Read;
 use std::path::Path;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, Processes, Redis, Reply};
+use rkv_ct::processes::{Node, Processes, Redis, Reply, binary};
 use rkv_ct::replies::server::RedisServer;
 use serde_json::Value;
 
@@ -63,6 +65,38 @@ fn expect_rejection(node: &Node, args: &[&str], code: i32, words: &str) -> Resul
         "{args:?} exited with {status:?}: {error}"
     );
     Ok(error)
+}
+
+/// Changes the databases and the libraries of `from` while it is exported, and checks that `to`
+/// receives none of the changes. `from` must have a fixture's data, and `to` must be empty.
+fn check_export_is_one_point_in_time(from: &Node, to: &Node, path: &Path) -> Result<()> {
+    let mut redis = from.redis()?;
+    // This exceeds a pipe's buffer, so the export waits in database 0.
+    call(&mut redis, "SETRANGE padding 300000 x")?;
+    let expected = contents(&mut redis)?;
+    let url = format!("http://127.0.0.1:{}", from.http);
+    let mut export = Command::new(binary())
+        .args(["--node", &url, "--quiet", "export", "--rdb", "-"])
+        .args(["--for", "redis"])
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let (mut pipe, mut file) = (export.stdout.take().context("no pipe")?, vec![0]);
+    pipe.read_exact(&mut file)?;
+    let changes = "RPUSH list late;SELECT 1;SET expiring late;SELECT 7;SET late 1;SELECT 15;\
+        DEL expiring;FUNCTION FLUSH";
+    for line in changes.split(';') {
+        call(&mut redis, line)?;
+    }
+    pipe.read_to_end(&mut file)?;
+    ensure!(export.wait()?.success());
+    std::fs::write(path, file)?;
+    let imported = to.cli(&["import", "--rdb", text(path)?])?;
+    ensure!(contents(&mut to.redis()?)? == expected);
+    ensure!(
+        imported["keys"] == 37 && imported["libraries"] == 1,
+        "{imported}"
+    );
+    Ok(())
 }
 
 #[test]
@@ -145,7 +179,10 @@ fn redis_data_moves_in_and_out_completely() -> Result<()> {
         "--skip-unsupported",
     )?;
     ensure!(error["omitted_databases"][0] == 15, "{error}");
-    Ok(())
+
+    call(&mut copy, "FLUSHALL")?;
+    call(&mut copy, "FUNCTION FLUSH")?;
+    check_export_is_one_point_in_time(&one, &other, &path)
 }
 
 #[test]

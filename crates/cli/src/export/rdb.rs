@@ -10,6 +10,7 @@ use rkv_api::documents::Keyspaces;
 use rkv_api::records::{Content, Record, place};
 use rkv_rdb::{Dialect, FileWriter};
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
+use rkv_ring::keyspace::is_created_on_first_use;
 use rkv_server::permissions;
 use serde_json::json;
 use tempfile::NamedTempFile;
@@ -19,6 +20,7 @@ use super::{ExportItem, ExportStream, Progress};
 use crate::api::Node;
 use crate::failure::{Failure, Kind};
 use crate::import::shown;
+use crate::snapshot::{self, Source};
 use crate::{Global, Outcome, databases, libraries};
 
 /// The arguments of `rkv export --rdb`.
@@ -47,14 +49,22 @@ pub(crate) enum Server {
     Valkey,
 }
 
-/// The contents and the destination of a file.
+/// The selection and the destination of an export.
 struct Export<'a> {
     global: &'a Global,
+    node: &'a Node,
     path: &'a Path,
     dialect: Dialect,
     /// The number and the keyspace of each database.
     databases: Vec<(u64, String)>,
-    libraries: Vec<Vec<u8>>,
+    has_libraries: bool,
+}
+
+/// The contents of a finished file.
+struct Totals {
+    /// The number of keys in each of the export's databases.
+    keys: Vec<u64>,
+    libraries: usize,
 }
 
 /// `rkv export --rdb FILE`; `-` is standard output. `keyspace` is exported alone, as database 0.
@@ -66,28 +76,29 @@ pub(crate) fn export(
 ) -> Result<Outcome, Failure> {
     let node = global.node()?;
     node.check_reachable()?;
-    let (databases, libraries) = match keyspace {
-        Some(name) => (vec![(0, name)], Vec::new()),
-        None => (existing_databases(global, &node)?, libraries::fetch(&node)?),
-    };
     let export = Export {
         global,
+        node: &node,
         path,
         dialect: match server {
             None => Dialect::Common,
             Some(Server::Redis) => Dialect::Redis,
             Some(Server::Valkey) => Dialect::Valkey,
         },
-        databases,
-        libraries,
+        has_libraries: keyspace.is_none(),
+        databases: match keyspace {
+            Some(name) => vec![(0, name)],
+            None => all_databases(global, &node)?,
+        },
     };
-    let counts = export.write(&node)?;
-    export.report(&counts)?;
+    let names = Vec::from_iter(export.databases.iter().map(|(_, name)| name.as_str()));
+    let totals = snapshot::read(global, &node, &names, |source| export.write(source))?;
+    export.report(&totals)?;
     Ok(Outcome::Done)
 }
 
-/// Returns the databases whose keyspaces exist, and warns about the other keyspaces with keys.
-fn existing_databases(global: &Global, node: &Node) -> Result<Vec<(u64, String)>, Failure> {
+/// Returns the databases that can have keys, and warns about the other keyspaces with keys.
+fn all_databases(global: &Global, node: &Node) -> Result<Vec<(u64, String)>, Failure> {
     let names = databases::fetch(node)?.keyspaces;
     let mut listed = node.get_json::<Keyspaces>("/v1/keyspaces")?.keyspaces;
     listed.retain(|it| it.rule != "machine" && it.name != FUNCTIONS_KEYSPACE);
@@ -100,8 +111,17 @@ fn existing_databases(global: &Global, node: &Node) -> Result<Vec<(u64, String)>
             other.name
         ));
     }
-    let exists = |(_, name): &(u64, String)| listed.iter().any(|it| it.name == *name);
-    Ok((0..).zip(names).filter(exists).collect())
+    let mut databases = Vec::<(u64, String)>::new();
+    for (number, name) in (0..).zip(names) {
+        if let Some((first, _)) = databases.iter().find(|it| it.1 == name) {
+            global.output().warn(&format!(
+                "databases {first} and {number} share keyspace {name}: it is exported as {first}"
+            ));
+        } else if is_created_on_first_use(&name) || listed.iter().any(|it| it.name == name) {
+            databases.push((number, name));
+        }
+    }
+    Ok(databases)
 }
 
 impl Export<'_> {
@@ -118,25 +138,45 @@ impl Export<'_> {
         Failure::new(Kind::Internal, "output", text)
     }
 
-    /// Writes the whole file. Returns the number of keys of each database.
-    fn write(&self, node: &Node) -> Result<Vec<u64>, Failure> {
-        let cannot = |why: io::Error| self.unwritable(&why);
-        let (out, replacement) = create(self.path).map_err(cannot)?;
-        let mut file = FileWriter::start(BufWriter::new(out), self.dialect).map_err(cannot)?;
-        for source in &self.libraries {
-            file.function(source).map_err(cannot)?;
+    /// Opens the snapshot, and returns the function libraries as they are at that time.
+    fn open(&self, source: &mut Source<'_>) -> Result<Vec<Vec<u8>>, Failure> {
+        if !self.has_libraries {
+            return source.open().map(|_| Vec::new());
         }
-        let mut counts = Vec::new();
-        for (number, name) in &self.databases {
-            let stream = &mut ExportStream::from(node, name, 0);
-            counts.push(self.write_database(*number, stream, &mut file)?);
+        let before = libraries::fetch(self.node)?;
+        if source.open()? && libraries::fetch(self.node)? != before {
+            let text = "the function libraries changed while the snapshot was taken";
+            return Err(Failure::new(Kind::Busy, "snapshot_lost", text));
+        }
+        Ok(before)
+    }
+
+    /// Writes the whole file.
+    fn write(&self, source: &mut Source<'_>) -> Result<Totals, Failure> {
+        let cannot = |why: io::Error| self.unwritable(&why);
+        let libraries = self.open(source)?;
+        let (out, replacement) = create(self.path).map_err(cannot)?;
+        if replacement.is_none() {
+            source.forbid_restart();
+        }
+        let mut file = FileWriter::start(BufWriter::new(out), self.dialect).map_err(cannot)?;
+        for code in &libraries {
+            file.function(code).map_err(cannot)?;
+        }
+        // The snapshot is read first, because the nodes keep old data until it is released.
+        let mut order = Vec::from_iter(self.databases.iter().enumerate());
+        order.sort_by_cached_key(|(_, (_, name))| source.positions(name).is_none());
+        let mut keys = vec![0; order.len()];
+        for (at, (number, name)) in order {
+            keys[at] = self.write_database(*number, source.stream(name)?, &mut file)?;
         }
         file.finish().map_err(cannot)?;
         replacement
             .map(Replacement::commit)
             .transpose()
             .map_err(cannot)?;
-        Ok(counts)
+        let libraries = libraries.len();
+        Ok(Totals { keys, libraries })
     }
 
     /// Returns the number of keys.
@@ -182,7 +222,8 @@ impl Export<'_> {
         Ok(())
     }
 
-    fn report(&self, counts: &[u64]) -> Result<(), Failure> {
+    fn report(&self, totals: &Totals) -> Result<(), Failure> {
+        let counts = &totals.keys;
         let used = self
             .databases
             .iter()
@@ -192,7 +233,7 @@ impl Export<'_> {
             |((number, name), keys)| json!({"database": number, "keyspace": name, "keys": keys}),
         );
         let (used, keys) = (Vec::from_iter(used), counts.iter().sum::<u64>());
-        let (count, libraries) = (used.len(), self.libraries.len());
+        let (count, libraries) = (used.len(), totals.libraries);
         let text = format!(
             "exported {keys} keys from {count} databases, and {libraries} function libraries"
         );
