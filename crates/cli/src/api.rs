@@ -161,7 +161,12 @@ impl Node {
     /// Fails if the node cannot be reached or does not reply. A command that retries calls this
     /// first, so that it waits only for a node that was running when the command started.
     pub(crate) fn check_reachable(&self) -> Result<(), Failure> {
-        match self.get_within("/health/live", PROBE_TIMEOUT) {
+        self.check_within(PROBE_TIMEOUT)
+    }
+
+    /// Like [`Node::check_reachable`], with the given timeout.
+    pub(crate) fn check_within(&self, timeout: Duration) -> Result<(), Failure> {
+        match self.get_within("/health/live", timeout) {
             Err(failure) if matches!(failure.kind, Kind::Unreachable | Kind::Timeout) => {
                 Err(failure)
             }

@@ -15,7 +15,12 @@ const PATH: &str = "/v1/functions";
 
 /// Returns the source of each library.
 pub(crate) fn fetch(node: &Node) -> Result<Vec<Vec<u8>>, Failure> {
-    let listed: Libraries = retry(|| node.get_json(PATH))?;
+    retry(|| fetch_once(node, RESPONSE_TIMEOUT))
+}
+
+/// Like [`fetch`], without retries.
+pub(crate) fn fetch_once(node: &Node, timeout: Duration) -> Result<Vec<Vec<u8>>, Failure> {
+    let listed: Libraries = node.get_within(PATH, timeout)?.read()?;
     let sources = listed.libraries_base64.iter().map(|it| STANDARD.decode(it));
     let sources: Result<_, _> = sources.collect();
     sources.map_err(|why| Failure::internal(format!("the node sent an invalid library: {why}")))
@@ -48,11 +53,15 @@ pub(crate) fn obstacle(
 
 /// Stores libraries, replacing those of the same names.
 pub(crate) fn load(node: &Node, sources: &[Bytes]) -> Result<(), Failure> {
-    for source in sources {
-        let stored = retry(|| node.write(PATH, &[("replace", "true")], source, RESPONSE_TIMEOUT));
-        stored.map_err(|it| it.about(&format!("library '{}'", name_of(source)), None))?;
-    }
-    Ok(())
+    (sources.iter()).try_for_each(|it| retry(|| load_once(node, it, RESPONSE_TIMEOUT)))
+}
+
+/// Like [`load`], for one library and without retries.
+pub(crate) fn load_once(node: &Node, source: &[u8], timeout: Duration) -> Result<(), Failure> {
+    let stored = node.write(PATH, &[("replace", "true")], source, timeout);
+    stored
+        .map(drop)
+        .map_err(|it| it.about(&format!("library '{}'", name_of(source)), None))
 }
 
 /// Deletes the library with this name if it exists, or all libraries.

@@ -10,8 +10,9 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use rkv_ct::processes::{Processes, Redis, binary, eventually};
+use rkv_ct::processes::{DEFAULT_TIMEOUT, Processes, Redis, binary, eventually};
 use rkv_ct::replies::server::RedisServer;
+use rkv_ring::keyspace::STANDALONE_DATABASES;
 use serde_json::Value;
 
 use queue::{Queue, dataset, run};
@@ -29,6 +30,10 @@ const CUT_OVER: [&str; 5] = [
 struct Importer(Child);
 
 impl Importer {
+    fn signal(&self, signal: Signal) -> Result<()> {
+        Ok(kill(Pid::from_raw(self.0.id().try_into()?), signal)?)
+    }
+
     fn exit_code(&mut self) -> Result<Option<i32>> {
         eventually("the importer exits", || {
             !matches!(self.0.try_wait(), Ok(None))
@@ -44,7 +49,7 @@ impl Drop for Importer {
     }
 }
 
-/// A source and three nodes in standalone mode.
+/// A source and a cluster in standalone mode.
 struct Migration {
     cluster: Processes,
     server: RedisServer,
@@ -54,7 +59,7 @@ struct Migration {
 }
 
 impl Migration {
-    fn start() -> Result<Option<Migration>> {
+    fn start(nodes: usize, settings: &[(&str, &str)]) -> Result<Option<Migration>> {
         let program = std::env::var_os("RKV_SOURCE").map(PathBuf::from);
         if program.is_none() && !RedisServer::is_installed() {
             eprintln!("skipped: redis-server is not installed");
@@ -68,9 +73,15 @@ impl Migration {
         ];
         let server =
             RedisServer::start_program(&program.unwrap_or("redis-server".into()), &options)?;
-        let mode = [("RKV_REDIS__MODE", "standalone")];
-        let cluster = Processes::start_with(3, "fjall", "batch", &mode)?;
-        cluster.join()?;
+        // The default Sentinel port is not reserved for this test.
+        let mode = [
+            ("RKV_REDIS__MODE", "standalone"),
+            ("RKV_LISTEN__SENTINEL", "off"),
+        ];
+        let cluster = Processes::start_with(nodes, "fjall", "batch", &[&mode, settings].concat())?;
+        if nodes > 1 {
+            cluster.join()?;
+        }
         let source = Redis::connect(server.port)?;
         Ok(Some(Migration {
             cluster,
@@ -109,15 +120,24 @@ impl Migration {
         ))
     }
 
-    /// Runs commands on the target until a connection survives them, and returns the last reply.
+    /// Repeats commands on the target until it has a leader for them, and returns the last reply.
     fn on_target(&self, lines: &str) -> Result<String> {
         let mut reply = None;
         eventually("the target replies", || {
             let redis = self.cluster.nodes[self.node].redis();
             reply = redis.and_then(|mut it| run(&mut it, lines)).ok();
-            reply.as_ref().is_some_and(|it| !it.starts_with("LOADING"))
+            let is_transient = |it: &str| it.starts_with("LOADING") || it.starts_with("TRYAGAIN");
+            reply.as_deref().is_some_and(|it| !is_transient(it))
         })?;
         reply.context("no reply")
+    }
+
+    /// Waits until the target has applied everything that the source has executed so far.
+    fn await_replication(&mut self) -> Result<()> {
+        let wanted = run(&mut self.source, "INCR marker")?;
+        eventually("the target gets the marker", || {
+            self.on_target("GET marker").is_ok_and(|it| it == wanted)
+        })
     }
 
     fn info(&mut self, field: &str) -> Result<u64> {
@@ -197,7 +217,7 @@ impl Migration {
 
 #[test]
 fn job_queue_is_migrated_although_the_importer_is_killed() -> Result<()> {
-    let Some(mut migration) = Migration::start()? else {
+    let Some(mut migration) = Migration::start(3, &[])? else {
         return Ok(());
     };
     migration.load_library("old")?;
@@ -228,6 +248,8 @@ fn job_queue_is_migrated_although_the_importer_is_killed() -> Result<()> {
     eventually("the source accepts writes", || queue.added() > added + 1)?;
 
     migration.cut_over(queue)?;
+    let repeated = migration.import("", &CUT_OVER, 11)?;
+    ensure!(repeated["error"]["reason"] == "cut_over", "{repeated}");
     ensure!(migration.info("sync_full")? == snapshots);
     ensure!(migration.on_target("FCALL new 0")? == "7");
     ensure!(migration.on_target("FCALL old 0")?.contains("not found"));
@@ -235,21 +257,92 @@ fn job_queue_is_migrated_although_the_importer_is_killed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "takes up to a minute"]
+fn failed_command_leaves_a_running_import_intact() -> Result<()> {
+    let limits = [
+        ("RKV_LIMITS__VALUE_BYTES", "64KiB"),
+        ("RKV_LIMITS__REQUEST_BYTES", "1MiB"),
+    ];
+    let Some(mut migration) = Migration::start(1, &limits)? else {
+        return Ok(());
+    };
+    let _importer = migration.spawn(&["--follow"])?;
+    migration.await_replication()?;
+
+    // This user may replicate, but not fence the source.
+    let user = "ACL SETUSER limited on >secret ~* +@all -config";
+    run(&mut migration.source, user)?;
+    let error = &migration.import("limited:secret@", &CUT_OVER, 4)?["error"];
+    ensure!(error["written"] == false, "{error}");
+    migration.await_replication()?;
+
+    // This transaction does not fit in one request.
+    let script = "for i = 1, 30 do redis.call('set', i, string.rep('x', 60000)) end";
+    migration.source.call(&["EVAL", script, "0"])?;
+    migration.await_replication()?;
+    ensure!(migration.on_target("DBSIZE")? == "31");
+
+    // A takeover stops at a position that it cannot decode, after it has reached database 0.
+    let (port, keyspace) = (migration.cluster.nodes[0].http, STANDALONE_DATABASES[9]);
+    let route = format!("http://127.0.0.1:{port}/v1/import");
+    eventually("database 9 has a position", || {
+        let step = format!("{route}/step?keyspace={keyspace}&expected=&next=foreign");
+        let agent = ureq::Agent::config_builder().timeout_global(Some(DEFAULT_TIMEOUT));
+        let agent: ureq::Agent = agent.build().into();
+        agent.post(&step).send_empty().is_ok()
+    })?;
+    let error = &migration.import("", &["--follow"], 1)?["error"];
+    ensure!(migration.on_target("SET a 1")?.starts_with("READONLY"));
+    ensure!(error["written"] == true, "{error}");
+    Ok(())
+}
+
+#[test]
+fn abandoned_importer_claims_no_further_database() -> Result<()> {
+    let Some(mut migration) = Migration::start(1, &[])? else {
+        return Ok(());
+    };
+    let mut importer = migration.spawn(&["--follow"])?;
+    // The first marker may come from the snapshot.
+    migration.await_replication()?;
+    migration.await_replication()?;
+    importer.signal(Signal::SIGSTOP)?;
+    migration.import("", &["--abandon"], 0)?;
+    run(&mut migration.source, "SELECT 5;SET late 1")?;
+    importer.signal(Signal::SIGCONT)?;
+    ensure!(importer.exit_code()? == Some(0));
+    let reply = migration.on_target("SELECT 5;DEL late")?;
+    ensure!(reply == "0", "{reply}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "takes about a minute"]
 fn migration_survives_faults_of_either_side() -> Result<()> {
-    let Some(mut migration) = Migration::start()? else {
+    let Some(mut migration) = Migration::start(3, &[])? else {
         return Ok(());
     };
     let queue = Queue::start(Redis::connect(migration.server.port)?)?;
+    let delay = "CONFIG SET repl-diskless-sync-delay 2";
+    run(&mut migration.source, delay)?;
     let mut importer = migration.spawn(&["--follow"])?;
-    migration.await_progress(&queue)?;
+    eventually("the importer requests a snapshot", || {
+        migration.info("sync_full").is_ok_and(|it| it == 1)
+    })?;
 
-    // Every leader is killed once, and so is the node that the importer contacts.
+    // Every leader is killed once, and so is the node that the importer contacts: at first while it
+    // waits for the snapshot.
     for at in 0..3 {
         migration.cluster.nodes[at].kill()?;
         migration.node = (at + 1) % 3;
         migration.await_progress(&queue)?;
         migration.cluster.nodes[at].start()?;
+        migration.cluster.settle()?;
+    }
+    for at in 0..3 {
+        migration.cluster.nodes[at].pause()?;
+        migration.node = (at + 1) % 3;
+        migration.await_progress(&queue)?;
+        migration.cluster.nodes[at].resume()?;
         migration.cluster.settle()?;
     }
     run(&mut migration.source, "CLIENT KILL TYPE replica")?;

@@ -189,8 +189,15 @@ impl Follower<'_> {
 
     fn run_session(&mut self) -> Result<Summary, Failure> {
         let is_first = self.streamed_at.is_none();
-        // A mistake in the URL or the password must not stop an importer that is running.
-        let connected = Source::connect(&self.endpoint).and_then(|mut it| it.info("everything"));
+        // A mistake in the URL, the password or the user's permissions must not stop an importer
+        // that is running.
+        let connected = Source::connect(&self.endpoint).and_then(|mut source| {
+            let info = source.info("everything")?;
+            if self.args.cut_over && info.obstacle().is_none() {
+                source.unfenced_settings()?;
+            }
+            Ok(info)
+        });
         if let Some(obstacle) = connected.as_ref().ok().and_then(info::Info::obstacle) {
             let text = format!("the Redis server at {} {obstacle}", self.endpoint.host());
             return Err(Failure::new(Kind::Unsupported, "source", text));
@@ -204,8 +211,10 @@ impl Follower<'_> {
                 _ => return Err(failure),
             }
         }
-        self.target.take_over(is_first)?;
+        let taken_over = self.target.take_over(is_first);
+        // The databases that it has reached hold data even if the takeover fails.
         self.has_written |= !self.target.positions.is_empty();
+        taken_over?;
         if let Some(Position {
             fence: Some(fence),
             is_final,
@@ -219,17 +228,12 @@ impl Follower<'_> {
             self.target.update(COORDINATOR, &[], |it| it.fence = None)?;
         }
         // The offset must be read after the takeover, or a position could be ahead of it.
-        let mut source = Source::connect(&self.endpoint)?;
-        let info = source.info("everything")?;
+        let info = Source::connect(&self.endpoint)?.info("everything")?;
         if is_first {
-            if self.args.cut_over {
-                source.unfenced_settings()?;
-            }
             self.warn(&info);
         }
-        drop(source);
         if self.coordinator().is_none() {
-            self.begin(&info)?;
+            self.begin(&info).map_err(|it| self.explain_refusal(it))?;
         }
         let mut session = self.start_session(&info)?;
         let result = match self.args.cut_over {
@@ -254,6 +258,17 @@ impl Follower<'_> {
             .into_iter()
             .chain(info.key_counts().into_keys());
         databases.try_for_each(|it| self.target.claim(it, None))
+    }
+
+    /// Replaces the advice to empty the target if its data seems to come from a complete cut-over.
+    fn explain_refusal(&self, failure: Failure) -> Failure {
+        let is_fenced = || Source::connect(&self.endpoint).and_then(|mut it| it.is_fenced());
+        if failure.kind != Kind::NotEmpty || is_fenced() != Ok(true) {
+            return failure;
+        }
+        let text = "the target is not empty and the source is fenced, so an earlier cut-over \
+                    seems to be complete: move the clients to rkv";
+        Failure::new(Kind::NotEmpty, "cut_over", text)
     }
 
     fn warn(&self, info: &info::Info) {

@@ -37,11 +37,8 @@ pub(super) fn import(
     let mut expired = plan.expired;
     if !is_dry_run {
         let mut progress = Progress::of(global, "imported".to_owned());
-        let mut report = |loaded: Loaded| {
-            progress.at(loaded.keys, loaded.bytes);
-            Ok(())
-        };
-        expired += load(&node, &file, &plan, &[], &mut report)?.expired;
+        let mut report = |loaded: Loaded| progress.at(loaded.keys, loaded.bytes);
+        expired += load(&node, &file, &plan, &mut report)?.expired;
     }
     let keys: u64 = plan.databases.values().map(|it| it.keys).sum();
     let databases = plan.databases.iter().map(|(number, target)| {

@@ -72,7 +72,11 @@ impl Queue {
                 if let Some(lines) = OCCASIONAL.get(round % 20) {
                     run(&mut redis, &lines.replace('#', &round.to_string()))?;
                 }
-                std::thread::park_timeout(Duration::from_millis(10));
+                // On a loaded machine, the queue slows down instead of outrunning the importer.
+                if round % 8 == 0 {
+                    run(&mut redis, "WAIT 1 400")?;
+                }
+                std::thread::park_timeout(Duration::from_millis(5));
             }
             Ok(())
         });

@@ -14,6 +14,7 @@ use super::source::{DISCONNECTED, words};
 use super::stream::Commands;
 use super::translate::{FunctionChange, Transfer};
 use super::{Follower, sample};
+use crate::api::Node;
 use crate::failure::{Failure, Kind};
 use crate::import::rdb::{self, RdbFile};
 use crate::table;
@@ -112,7 +113,9 @@ impl Follower<'_> {
             skip_unsupported: true,
             ..rdb::Options::default()
         };
-        let plan = rdb::examine(self.global, self.target.node(), file, &options)?;
+        let global = self.global;
+        let examine = |node: &Node, _| rdb::examine(global, node, file, &options);
+        let plan = self.target.retry(examine)?;
         if plan.problems.count > 0 {
             let text = format!(
                 "{} keys or libraries cannot be imported: delete them from the source first",

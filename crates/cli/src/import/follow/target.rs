@@ -26,10 +26,14 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long requests are retried while no node can serve them.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long a node may take to show that it is running, before a request is sent to it instead.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum attempts to replace a position that another process keeps changing.
 const MAX_ATTEMPTS: usize = 1_000;
 /// The `reason` of the failure that another process has changed a database's position.
 pub(super) const CONFLICT: &str = "import_conflict";
+/// The `reason` of each failure with which a node may reject a step for its size.
+const TOO_LARGE: [&str; 2] = ["refused_command", "bad_body"];
 
 fn conflict() -> Failure {
     let text = "another process has taken over or ended the import";
@@ -74,7 +78,7 @@ impl Target {
     }
 
     /// Returns the node that last responded.
-    pub(super) fn node(&self) -> &Node {
+    fn node(&self) -> &Node {
         &self.nodes[0]
     }
 
@@ -86,7 +90,7 @@ impl Target {
     }
 
     /// Sends a request that can be repeated, to one node after the other until it gets a result.
-    fn retry<T>(
+    pub(super) fn retry<T>(
         &mut self,
         request: impl Fn(&Node, Duration) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
@@ -97,10 +101,22 @@ impl Target {
             let left = deadline.saturating_duration_since(Instant::now());
             match request(self.node(), left.clamp(RETRY_DELAY, REQUEST_TIMEOUT)) {
                 Err(failure) if is_transient(&failure) && Instant::now() < deadline => {
-                    self.nodes.rotate_left(1);
                     std::thread::sleep(RETRY_DELAY);
+                    self.switch_node(deadline);
                 }
                 result => return result,
+            }
+        }
+    }
+
+    /// Moves on to the next node that responds. A request to a frozen one would take its whole
+    /// timeout.
+    fn switch_node(&mut self, deadline: Instant) {
+        // If none responds, this ends one node further.
+        for _ in 0..=self.nodes.len() {
+            self.nodes.rotate_left(1);
+            if Instant::now() >= deadline || self.node().check_within(PROBE_TIMEOUT).is_ok() {
+                return;
             }
         }
     }
@@ -254,6 +270,9 @@ impl Target {
     pub(super) fn claim(&mut self, database: u64, point: Option<Point>) -> Result<(), Failure> {
         if self.positions.contains_key(&database) {
             return Ok(());
+        } else if database != COORDINATOR {
+            // An unclaimed database has no position that would stop a superseded importer.
+            self.check_owner()?;
         }
         let (keyspace, text) = (self.keyspace(database)?, self.fetch(database)?);
         if let Some(other) = self
@@ -281,8 +300,7 @@ impl Target {
         match self.update(database, &commands, |it| {
             (it.history, it.point) = (history, point)
         }) {
-            // Together they exceed a limit of the node.
-            Err(failure) if failure.has_reason("refused_command") => match writes {
+            Err(failure) if TOO_LARGE.iter().any(|it| failure.has_reason(it)) => match writes {
                 [] => Err(failure),
                 [(command, _)] => {
                     let text = format!(
@@ -336,7 +354,7 @@ impl Target {
     }
 
     pub(super) fn has_libraries(&mut self) -> Result<bool, Failure> {
-        Ok(self.databases.functions && !libraries::fetch(self.node())?.is_empty())
+        Ok(self.databases.functions && !self.retry(libraries::fetch_once)?.is_empty())
     }
 
     pub(super) fn change_functions(&mut self, change: &FunctionChange) -> Result<(), Failure> {
@@ -353,6 +371,7 @@ impl Target {
                 added
             }
         };
-        self.retry(|node, _| libraries::load(node, added))
+        (added.iter())
+            .try_for_each(|it| self.retry(|node, timeout| libraries::load_once(node, it, timeout)))
     }
 }

@@ -79,10 +79,6 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn keeps_expired(&self) -> bool {
-        self.now_ms.is_none()
-    }
-
     fn has_passed(&self, at_ms: Option<u64>) -> bool {
         at_ms.zip(self.now_ms).is_some_and(|(at, now)| at <= now)
     }

@@ -22,17 +22,13 @@ pub(crate) struct Loaded {
     pub(crate) bytes: u64,
 }
 
-/// Writes the libraries and then the keys. `query` is added to each request for keys. `progress` is
-/// called after each record, and its error stops the load.
+/// Writes the libraries and then the keys. `progress` is called after each record.
 pub(crate) fn load(
     node: &Node,
     file: &RdbFile,
     plan: &Plan,
-    query: &[(&str, &str)],
-    progress: &mut dyn FnMut(Loaded) -> Result<(), Failure>,
+    progress: &mut dyn FnMut(Loaded),
 ) -> Result<Loaded, Failure> {
-    let mut query = query.to_vec();
-    query.extend(plan.keeps_expired().then_some(("keep_expired", "true")));
     let mut write = || {
         libraries::load(node, &plan.libraries)?;
         let (mut loaded, mut current) = (Loaded::default(), None::<(u64, Sender<'_>)>);
@@ -41,14 +37,14 @@ pub(crate) fn load(
                 loaded.expired += earlier.finish()?.ended;
             }
             let (_, sender) = current.get_or_insert_with(|| {
-                let mut sender = Sender::to(node, keyspace).within(plan.value_bytes);
-                sender.query = &query;
+                let sender = Sender::to(node, keyspace).within(plan.value_bytes);
                 (database, sender)
             });
             sender.push_record(record)?;
             loaded.keys += u64::from(!record.continues);
             loaded.bytes = offset;
-            progress(loaded)
+            progress(loaded);
+            Ok(())
         })?;
         if let Some((_, last)) = current {
             loaded.expired += last.finish()?.ended;
