@@ -316,7 +316,7 @@ fn abandoned_importer_claims_no_further_database() -> Result<()> {
 }
 
 #[test]
-#[ignore = "takes about a minute"]
+#[ignore = "takes minutes"]
 fn migration_survives_faults_of_either_side() -> Result<()> {
     let Some(mut migration) = Migration::start(3, &[])? else {
         return Ok(());
