@@ -674,6 +674,9 @@ pub struct Imported {
     pub written: u64,
     /// The number of lines skipped because the key had expired.
     pub ended: u64,
+    /// The Unix time in milliseconds at which a continuation found no key in a strong keyspace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_at_ms: Option<u64>,
 }
 
 /// The response to `clear`.

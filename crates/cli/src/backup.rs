@@ -367,16 +367,13 @@ pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Fa
             user_state::restore_policy(&node, &to, stored)?;
         }
         text.push_str(&format!(
-            "{to}: {} keys as of {} UTC",
+            "{to}: {} keys as of {} UTC{}\n",
             sent.keys,
-            time_format::timestamp(taken_at_ms)
+            time_format::timestamp(taken_at_ms),
+            sent.losses()
         ));
-        if sent.ended > 0 {
-            text.push_str(&format!("; skipped {} expired", sent.ended));
-        }
-        text.push('\n');
         results.push(
-            json!({"name": to, "keys": sent.keys, "ended": sent.ended, "taken_at_ms": taken_at_ms}),
+            json!({"name": to, "keys": sent.keys, "ended": sent.ended, "evicted": sent.evicted, "taken_at_ms": taken_at_ms}),
         );
     }
     let omitted = dir.omitted(args.keyspace.as_ref());

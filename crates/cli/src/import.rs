@@ -1,12 +1,14 @@
 //! The command `rkv import`.
 //!
 //! - [`sender`]: sends records to a node in batches
+//! - [`chunked_key`]: notices that a key was lost between two of its chunks
 //! - [`file_type`]: recognises the type of an input file
 //! - [`follow`]: replicates from a running Redis server, and cuts over
 //! - [`clamp`]: adjusts numbers that only other servers accept
 //! - [`rdb`]: imports an RDB file
 //! - [`scan`]: imports the databases of a running Redis server, whose keys [`redis`] reads
 
+mod chunked_key;
 pub(crate) mod clamp;
 mod file_type;
 mod follow;
@@ -204,6 +206,7 @@ fn import_lines(global: &Global, keyspace: &str, file: &Path) -> Result<Outcome,
     let sent = sender.finish()?;
     let document = json!({
         "ok": true, "keyspace": keyspace, "keys": sent.keys, "ended": sent.ended, "skipped": 0,
+        "evicted": sent.evicted,
     });
     let text = || describe(keyspace, sent);
     global.output().result(&document.to_string(), text)?;
@@ -212,11 +215,8 @@ fn import_lines(global: &Global, keyspace: &str, file: &Path) -> Result<Outcome,
 
 /// Returns the line that reports an import into one keyspace.
 fn describe(keyspace: &str, sent: ImportTotals) -> String {
-    let mut text = format!("imported {} keys into keyspace {keyspace}", sent.keys);
-    if sent.ended > 0 {
-        text.push_str(&format!("; skipped {} expired", sent.ended));
-    }
-    text + "\n"
+    let (keys, losses) = (sent.keys, sent.losses());
+    format!("imported {keys} keys into keyspace {keyspace}{losses}\n")
 }
 
 /// Returns the start of a key as printable text.

@@ -43,6 +43,9 @@ pub(crate) struct Imported {
     written: usize,
     /// The number of lines skipped because their key had expired.
     ended: usize,
+    /// See [`rkv_api::documents::Imported::missing_at_ms`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missing_at_ms: Option<u64>,
 }
 
 /// `POST /v1/import?keyspace=K`
@@ -96,7 +99,7 @@ pub(crate) async fn import(
     }
     let written = if params.check { 0 } else { records.len() };
     let done = match target {
-        Dataset::Keyspace(_) if params.check => Ok(()),
+        Dataset::Keyspace(_) if params.check => Ok(None),
         Dataset::Keyspace(keyspace) => keyspace.write(records).await,
         Dataset::UserState(target) => {
             let checked = tokio::task::spawn_blocking(|| (target.check(records), target)).await;
@@ -107,17 +110,18 @@ pub(crate) async fn import(
                     {
                         apply_change(&http.engine, change).await?;
                     }
-                    target.write(states).await
+                    target.write(states).await.map(|()| None)
                 }
-                (checked, _) => checked.map(drop),
+                (checked, _) => checked.map(|_| None),
             }
         }
     };
-    done.map_err(|(at, error)| ApiError::from(error).at_line(lines[at]))?;
+    let missing_at_ms = done.map_err(|(at, error)| ApiError::from(error).at_line(lines[at]))?;
     Ok(Json(Imported {
         ok: true,
         written,
         ended,
+        missing_at_ms,
     }))
 }
 

@@ -8,6 +8,7 @@ mod alone;
 mod backup;
 mod backup_omissions;
 mod chaos;
+mod chunked_import;
 mod client_users;
 mod clocks;
 mod clones;

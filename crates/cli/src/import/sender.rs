@@ -2,7 +2,8 @@
 //!
 //! Writing a record twice is harmless, so a failed batch is retried for a limited time.
 //! Continuation chunks are the exception, because appending to a list or stream is not idempotent.
-//! Each is sent alone, and is retried only if it is known not to have been applied.
+//! Each is sent alone, and is retried only if it is known not to have been applied. A key that
+//! disappears between two chunks is left out, so that it is never truncated.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -12,9 +13,11 @@ use serde::Deserialize;
 
 use super::super::api::Node;
 use super::super::export::is_transient;
-use super::super::failure::Failure;
+use super::super::failure::{Failure, Kind};
+use super::chunked_key::{ChunkedKey, Loss};
+use super::{now_ms, shown};
 use rkv_api::documents::Imported;
-use rkv_api::records::{Record, WITH_STREAM_DETAILS, json};
+use rkv_api::records::{Content, Record, WITH_STREAM_DETAILS, json};
 
 /// Maximum size of a batch. A single line may exceed it.
 const MAX_BATCH_BYTES: usize = 1 << 20;
@@ -29,8 +32,20 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub(crate) struct ImportTotals {
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
-    /// Lines that the node skipped because the key had expired.
+    /// Keys that were skipped because they had expired.
     pub(crate) ended: u64,
+    /// Keys that were left out because they were evicted or deleted between two chunks.
+    pub(crate) evicted: u64,
+}
+
+impl ImportTotals {
+    /// Returns the end of a summary line, which counts the keys that were not written.
+    pub(crate) fn losses(&self) -> String {
+        let evicted = "evicted or deleted while being written";
+        let counts = [(self.ended, "expired"), (self.evicted, evicted)].into_iter();
+        let counts = counts.filter(|(count, _)| *count > 0);
+        String::from_iter(counts.map(|(count, why)| format!("; skipped {count} {why}")))
+    }
 }
 
 /// Batches lines and sends them to a keyspace.
@@ -48,6 +63,8 @@ pub(crate) struct Sender<'a> {
     /// The line number in the input file, if any, of each line in `body`.
     numbers: Vec<Option<u64>>,
     sent: ImportTotals,
+    /// The key of the last line, if that was a continuation of the line before it.
+    chunked: Option<ChunkedKey>,
     /// The cluster's ring version, once it has been requested.
     ring_version: Option<u16>,
 }
@@ -75,6 +92,7 @@ impl<'a> Sender<'a> {
             body: Vec::new(),
             numbers: Vec::new(),
             sent: ImportTotals::default(),
+            chunked: None,
             ring_version: None,
         }
     }
@@ -115,18 +133,82 @@ impl<'a> Sender<'a> {
     /// Adds a line to the batch, flushing as needed. `number` is its line number in the input file.
     pub(crate) fn push(&mut self, number: Option<u64>, line: &[u8]) -> Result<(), Failure> {
         let line = line.trim_ascii_end();
-        let is_continuation = may_continue(line);
-        if is_continuation || self.body.len() + line.len() > self.max_batch_bytes {
-            self.flush(false)?;
+        if let Some(chunk) = continuation(line) {
+            return self.push_continuation(number, line, &chunk);
         }
+        if self.body.len() + line.len() > self.max_batch_bytes {
+            self.flush()?;
+        }
+        self.append(number, line);
+        self.sent.keys += 1;
+        self.chunked = None;
+        Ok(())
+    }
+
+    fn append(&mut self, number: Option<u64>, line: &[u8]) {
         self.body.extend_from_slice(line);
         self.body.push(b'\n');
         self.numbers.push(number);
-        self.sent.keys += u64::from(!json::continues(line));
-        match is_continuation {
-            true => self.flush(true),
-            false => Ok(()),
+    }
+
+    /// Sends a continuation alone. Deletes its key if the earlier chunks are gone.
+    fn push_continuation(
+        &mut self,
+        number: Option<u64>,
+        line: &[u8],
+        chunk: &Record,
+    ) -> Result<(), Failure> {
+        self.send_first_chunk()?;
+        self.chunked.take_if(|it| it.key != chunk.key);
+        if self.chunked.as_ref().is_some_and(|it| it.is_skipped) {
+            return Ok(());
         }
+        self.append(number, line);
+        let response = self.send(true)?;
+        let loss = match &mut self.chunked {
+            Some(chunked) => chunked.add(chunk, &response, now_ms()),
+            None if response.missing_at_ms.is_none() => None,
+            None => {
+                self.delete(number, chunk)?;
+                return Err(orphaned(number, chunk));
+            }
+        };
+        match loss {
+            None => return Ok(()),
+            // The node's count has been added already.
+            Some(Loss::Expired) => self.sent.ended += u64::from(response.ended == 0),
+            Some(Loss::Removed) => self.sent.evicted += 1,
+        }
+        self.delete(number, chunk)
+    }
+
+    /// Sends the batch, and its last line separately, so that the response is about that line.
+    fn send_first_chunk(&mut self) -> Result<(), Failure> {
+        let Some(number) = self.numbers.pop() else {
+            return Ok(());
+        };
+        self.body.pop();
+        let start = memchr::memrchr(b'\n', &self.body).map_or(0, |at| at + 1);
+        let line = self.body.split_off(start);
+        self.flush()?;
+        self.append(number, &line);
+        let response = self.send(false)?;
+        let first = Record::read_line(&line).ok();
+        self.chunked = first.map(|first| ChunkedKey::new(&first, &response));
+        Ok(())
+    }
+
+    /// Deletes the key of `chunk`.
+    fn delete(&mut self, number: Option<u64>, chunk: &Record) -> Result<(), Failure> {
+        let deletion = Record {
+            key: chunk.key.clone(),
+            content: Content::Nothing,
+            ends_ms: None,
+            continues: false,
+        };
+        deletion.write_line(&mut self.body);
+        self.numbers.push(number);
+        self.flush()
     }
 
     /// Adds a record to the batch, flushing as needed.
@@ -138,16 +220,24 @@ impl<'a> Sender<'a> {
 
     /// Sends the last batch and returns the totals.
     pub(crate) fn finish(mut self) -> Result<ImportTotals, Failure> {
-        self.flush(false)?;
+        self.flush()?;
         Ok(self.sent)
     }
 
-    fn flush(&mut self, is_continuation: bool) -> Result<(), Failure> {
+    fn flush(&mut self) -> Result<(), Failure> {
+        match self.numbers.is_empty() {
+            true => Ok(()),
+            false => self.send(false).map(drop),
+        }
+    }
+
+    /// Sends the batch, and returns the node's response.
+    fn send(&mut self, is_continuation: bool) -> Result<Imported, Failure> {
         let (mut query, begun) = (vec![("keyspace", self.keyspace)], Instant::now());
         query.extend(self.is_check.then_some(("check", "true")));
         query.extend(self.machine.map(|machine| ("machine", machine)));
         query.extend(self.query);
-        while !self.numbers.is_empty() {
+        loop {
             let answer = self
                 .node
                 .write("/v1/import", &query, &self.body, BATCH_TIMEOUT);
@@ -158,6 +248,7 @@ impl<'a> Sender<'a> {
                     self.sent.bytes += self.body.len() as u64;
                     self.body.clear();
                     self.numbers.clear();
+                    return Ok(imported);
                 }
                 Err(failure) => {
                     let may_repeat = !(is_continuation && failure.maybe_applied);
@@ -168,7 +259,6 @@ impl<'a> Sender<'a> {
                 }
             }
         }
-        Ok(())
     }
 
     /// Returns `failure` annotated with the input line or key that caused it, if known.
@@ -191,10 +281,24 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// Returns whether a line may have the field `continued`, in any position.
-fn may_continue(line: &[u8]) -> bool {
+/// Returns the record of a line if it is a valid continuation. The field may be in any position.
+fn continuation(line: &[u8]) -> Option<Record> {
     static FIELD: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(br#""continued""#));
-    FIELD.find(line).is_some()
+    FIELD.find(line)?;
+    Record::read_line(line).ok().filter(|it| it.continues)
+}
+
+/// Returns the failure for a continuation that neither follows a line of its key nor finds the key.
+fn orphaned(number: Option<u64>, chunk: &Record) -> Failure {
+    let text = format!(
+        "cannot continue key '{}', which does not exist: import all its lines together and in order",
+        shown(&chunk.key)
+    );
+    let failure = Failure::new(Kind::Usage, "bad_line", text);
+    match number {
+        Some(line) => failure.about(&format!("line {line}"), number),
+        None => failure,
+    }
 }
 
 #[cfg(test)]

@@ -157,10 +157,14 @@ impl Keyspace {
     }
 
     /// Writes records, preserving their order per key. An error has the index of the first failed
-    /// record; earlier records and some later ones may have been written.
-    pub(crate) async fn write(&self, records: Vec<Record>) -> Result<(), (usize, RecordError)> {
+    /// record; earlier records and some later ones may have been written. See [`Strong::write`] for
+    /// the result.
+    pub(crate) async fn write(
+        &self,
+        records: Vec<Record>,
+    ) -> Result<Option<u64>, (usize, RecordError)> {
         match self {
-            Keyspace::Eventual(of) => of.write(records).await,
+            Keyspace::Eventual(of) => of.write(records).await.map(|()| None),
             Keyspace::Strong(of) => of.write(records).await,
         }
     }

@@ -320,22 +320,36 @@ impl Strong {
         }
     }
 
-    /// Writes records in order. An error has the index of the first failed record.
-    pub(super) async fn write(&self, mut records: Vec<Record>) -> Result<(), (usize, RecordError)> {
+    /// Writes records in order. Returns the leader's time when a continuation first found no key, if
+    /// one did. An error has the index of the first failed record.
+    pub(super) async fn write(
+        &self,
+        mut records: Vec<Record>,
+    ) -> Result<Option<u64>, (usize, RecordError)> {
         records.iter_mut().for_each(|it| self.downgrade(it));
         let (starts, of_keys) = write_commands(&records);
         let results = self.execute_per_key(&of_keys).await;
         let results = results.map_err(|(at, failure)| (starts[at], failure.into()))?;
-        let mut refused = results.iter().enumerate().filter_map(|(at, replies)| {
-            let text = replies.iter().find_map(failed)?;
-            Some((starts[at], RecordError::Refused(text)))
-        });
-        refused.next().map_or(Ok(()), Err)
+        let mut missing_at_ms = None;
+        for (at, replies) in starts.into_iter().zip(results) {
+            if let (true, [Reply::Integer(0), time, ..]) = (records[at].continues, &replies[..]) {
+                missing_at_ms.get_or_insert(time_ms(time).unwrap_or_else(|| self.engine.wall_ms()));
+                // The commands that set a stream's metadata fail without its key.
+                if matches!(&records[at].content, Content::Stream(it) if it.entries.is_empty()) {
+                    continue;
+                }
+            }
+            if let Some(text) = replies.iter().find_map(failed) {
+                return Err((at, RecordError::Refused(text)));
+            }
+        }
+        Ok(missing_at_ms)
     }
 }
 
 /// Returns the commands that write runs of records, and the index at which each run starts. Strings
-/// of one slot without a TTL, which are adjacent in a backup, share an MSET.
+/// of one slot without a TTL, which are adjacent in a backup, share an MSET. The run of a continuation
+/// starts with EXISTS and TIME.
 fn write_commands(records: &[Record]) -> (Vec<usize>, Vec<Commands>) {
     let (mut starts, mut runs) = (Vec::new(), Vec::<Commands>::new());
     // The slot of the last run, if that is an MSET.
@@ -347,7 +361,12 @@ fn write_commands(records: &[Record]) -> (Vec<usize>, Vec<Commands>) {
             _ => {
                 open = None;
                 starts.push(at);
-                runs.push(writes(record));
+                let mut run = writes(record);
+                if record.continues {
+                    let time = vec![Bytes::from_static(b"TIME")];
+                    run.splice(..0, [command(["EXISTS"], &record.key), time]);
+                }
+                runs.push(run);
                 continue;
             }
         };
