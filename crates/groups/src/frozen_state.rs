@@ -86,9 +86,14 @@ impl FrozenStates {
     /// Saves the preimages of writes that are about to be submitted to the state at `location`.
     pub(crate) fn before_writing(&self, location: &PrefixMap, writes: &[Write]) {
         for state in self.open() {
-            if state.save(location, writes) > 0 && self.usage().1 > self.max_bytes {
+            // Each round gives up one state.
+            while !state.save(
+                location,
+                writes,
+                self.max_bytes.saturating_sub(self.usage().1),
+            ) {
                 let largest = self.open().max_by_key(|it| it.lock().bytes);
-                largest.unwrap_or(state).lose(format!(
+                largest.as_ref().unwrap_or(&state).lose(format!(
                     "more than {} bytes were overwritten before they were read; raise \
                      limits.memory_budget_bytes or read faster",
                     self.max_bytes
@@ -221,9 +226,11 @@ impl FrozenState {
         slot < first_slot && (is_head || !self.has_displaced)
     }
 
-    /// Saves the missing preimages of writes, and returns their number.
-    fn save(&self, location: &PrefixMap, writes: &[Write]) -> usize {
+    /// Saves the missing preimages of writes. Stops and returns `false` once they exceed
+    /// `free_bytes`: a small entry can delete many large values.
+    fn save(&self, location: &PrefixMap, writes: &[Write], free_bytes: usize) -> bool {
         let (mut preimages, mut saved) = (self.lock(), 0);
+        let max_bytes = preimages.bytes.saturating_add(free_bytes);
         for (key, _) in writes {
             // ID 0 has indexes and markers, on which no value depends.
             let is_data = collection_id(key).is_none_or(|id| (1..=self.last_id).contains(&id));
@@ -247,15 +254,18 @@ impl FrozenState {
                         (preimages.bytes + size(key, value.as_ref()), saved + 1);
                     let value = value.as_ref().map(detached);
                     preimages.values.insert(detached(key), value);
+                    if preimages.bytes > max_bytes {
+                        return false;
+                    }
                 }
                 Err(reason) => {
                     drop(preimages);
                     self.lose(reason);
-                    return 0;
+                    break;
                 }
             }
         }
-        saved
+        true
     }
 
     /// Releases the slots below `slot`.

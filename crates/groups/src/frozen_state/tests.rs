@@ -89,3 +89,20 @@ fn only_changes_ahead_of_the_reader_count_against_the_limit() {
     assert!(frozen.page(slot_cursor(4)).is_err());
     assert_eq!(all.usage(), (1, 0));
 }
+
+#[test]
+fn one_entry_cannot_exceed_the_limit_by_more_than_one_value() {
+    let of_size = |slot, kib| Vec::from_iter((0..50).map(|hash| write((slot, hash, kib))));
+    let (state, mut all) = (empty_state(), FrozenStates::new(100 << 10));
+    (0..2).for_each(|slot| store(&state, &of_size(slot, Some(10))));
+    let first = all.freeze(&state).unwrap();
+    assert!(!first.save(&state.prefix_map, &of_size(0, None), all.max_bytes));
+    assert!(all.usage().1 < 111 << 10);
+
+    // The larger state is given up, and the other one still saves all its preimages.
+    let second = all.freeze(&state).unwrap();
+    all.states.reverse();
+    all.before_writing(&state.prefix_map, &of_size(1, None)[..5]);
+    assert!(first.loss().is_some() && second.loss().is_none());
+    assert_eq!(second.lock().values.len(), 5);
+}
