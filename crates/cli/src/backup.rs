@@ -30,14 +30,16 @@ use rkv_ring::keyspace::STRONG_NAME;
 use serde_json::{Value, json};
 
 use super::api::{Node, RESPONSE_TIMEOUT};
-use super::export::{ExportItem, ExportStream, Progress};
+use super::export::{ExportItem, ExportStream, Progress, retry};
 use super::failure::{Failure, Kind};
 use super::import::sender::{ImportTotals, Sender};
+use super::snapshot::is_too_old;
 use super::{Global, Outcome, table, time_format};
 use directory::{BackupDir, KeyspaceBackup};
 use layers::Layers;
 use omitted::Omission;
 use rkv_api::documents::{Keyspace, KeyspaceRequest, Keyspaces};
+use rkv_api::live_import::ImportPosition;
 use user_state::{KeyOrder, is_user_state};
 use writer::{BackupWriter, CheckpointInterval};
 
@@ -165,9 +167,6 @@ pub(crate) fn backup(global: &Global, args: &BackupArgs) -> Result<Outcome, Fail
     }
     let mut dir = BackupDir::open_for_writing(&args.dir)?;
     if args.keyspace.is_none() {
-        // Remove dropped keyspaces from the backup.
-        let exists = |name: &String| keyspaces.iter().any(|(it, _)| it == name);
-        dir.manifest.keyspaces.retain(|name, _| exists(name));
         dir.manifest.omitted.clone_from(&omitted);
     }
     let mut from_snapshot = match args.no_snapshot {
@@ -184,9 +183,18 @@ pub(crate) fn backup(global: &Global, args: &BackupArgs) -> Result<Outcome, Fail
             done.push((name, written));
         }
     }
-    let (mut results, mut text) = (Vec::new(), String::new());
     // The snapshot may include keyspaces that were created after the listing.
-    for (name, (keys, written, taken_at_ms)) in done.into_iter().chain(from_snapshot) {
+    done.extend(from_snapshot);
+    if args.keyspace.is_none() {
+        // Dropped keyspaces are removed last, so that a failed backup loses nothing.
+        dir.atomically(|dir| {
+            let exists = |name: &String| done.iter().any(|(it, _)| it == name);
+            dir.manifest.keyspaces.retain(|name, _| exists(name));
+            Ok(())
+        })?;
+    }
+    let (mut results, mut text) = (Vec::new(), String::new());
+    for (name, (keys, written, taken_at_ms)) in done {
         let stored = dir.manifest.keyspaces.get(&name);
         let is_point_in_time = stored.is_some_and(KeyspaceBackup::is_point_in_time);
         text.push_str(&format!(
@@ -344,6 +352,9 @@ pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Fa
     }
     let to = |name: &String| args.name.clone().unwrap_or_else(|| name.clone());
     let listed: Keyspaces = node.get_json("/v1/keyspaces")?;
+    for (name, _) in &keyspaces {
+        ensure_not_importing(&node, &listed, &to(name))?;
+    }
     // Nothing is created before all user state has passed its checks.
     for (name, stored) in keyspaces.iter().filter(|(_, it)| is_user_state(it)) {
         let to = to(name);
@@ -404,6 +415,26 @@ fn prepare(
         true => Ok(()),
         false => ensure_empty(node, name),
     }
+}
+
+/// Fails if a live migration is writing the keyspace, which would reject the restore midway.
+fn ensure_not_importing(node: &Node, listed: &Keyspaces, name: &str) -> Result<(), Failure> {
+    let is_target = |it: &Keyspace| it.name == name && it.rule == "strong";
+    if !listed.keyspaces.iter().any(is_target) {
+        return Ok(());
+    }
+    let position = match retry(|| node.get("/v1/import/position", &[("keyspace", name)])) {
+        Err(failure) if is_too_old(&failure) => return Ok(()),
+        response => response?.read::<ImportPosition>()?.position,
+    };
+    if position.is_empty() {
+        return Ok(());
+    }
+    let text = format!(
+        "keyspace {name} is being imported from another server: run `rkv import --cut-over` or \
+         `rkv import --abandon` first"
+    );
+    Err(Failure::new(Kind::Refused, "importing", text).nothing_written())
 }
 
 fn ensure_empty(node: &Node, name: &str) -> Result<(), Failure> {

@@ -94,10 +94,9 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Returns whether the node or another member has no snapshots.
-fn is_too_old(failure: &Failure) -> bool {
-    let has = |reason| (failure.document()).contains(&format!(r#""reason":"{reason}""#));
-    has("too_old") || has("unknown_path")
+/// Returns whether a request failed because the node or another member lacks the feature.
+pub(crate) fn is_too_old(failure: &Failure) -> bool {
+    failure.has_reason("too_old") || failure.has_reason("unknown_path")
 }
 
 /// Decides whether a read starts again.

@@ -80,7 +80,7 @@ fn evicted_key_stays_absent(node: &Node, redis: &mut Redis) -> Result<()> {
         }
         _ => json!({"key": "k", "last_id": "9-0", "continued": true}),
     };
-    let cases: [(_, fn(usize) -> Value); 2] = [("LLEN k", list), ("XLEN k", stream)];
+    let cases = [("LLEN k", list as fn(usize) -> Value), ("XLEN k", stream)];
     for (length, chunk) in cases {
         let evict = || {
             await_reply(redis, length, "2")?;

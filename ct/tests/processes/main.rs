@@ -6,6 +6,7 @@
 mod addresses;
 mod alone;
 mod backup;
+mod backup_failures;
 mod backup_omissions;
 mod chaos;
 mod chunked_import;

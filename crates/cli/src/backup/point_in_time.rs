@@ -38,7 +38,7 @@ pub(super) fn backup(
 }
 
 fn with_remedy(failure: Failure) -> Failure {
-    if !failure.document().contains(r#""reason":"snapshot_lost""#) {
+    if !failure.has_reason("snapshot_lost") {
         return failure;
     }
     let text = format!(

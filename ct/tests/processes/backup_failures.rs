@@ -1,0 +1,74 @@
+//! A backup or a restore that cannot succeed changes nothing.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use rkv_ct::processes::{Node, Processes, Reply, eventually};
+
+use super::messages::strong;
+
+/// Moves the import position of the keyspace `strong`, after running inline commands.
+fn import_step(node: &Node, expected: &str, next: &str, commands: &str) -> Result<()> {
+    let url = format!(
+        "http://{}:{}/v1/import/step?keyspace=strong&expected={expected}&next={next}",
+        node.host, node.http
+    );
+    // A new keyspace rejects steps until it has switched to data format 2.
+    eventually("the step is accepted", || {
+        ureq::post(&url).send(commands).is_ok()
+    })
+}
+
+#[test]
+fn restore_rejects_an_importing_keyspace_and_backup_omits_its_position() -> Result<()> {
+    let cluster = Processes::start(1, "memory", "batch")?;
+    let (node, directory) = (&cluster.nodes[0], tempfile::tempdir()?);
+    let backup = directory.path().to_string_lossy();
+    import_step(node, "", "one", "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n")?;
+    let (mut quorum, mut raft) = (node.redis()?, strong(node.redis)?);
+    quorum.call(&["SET", "b", "1"])?;
+    node.cli(&["backup", &backup])?;
+    quorum.call(&["DEL", "b"])?;
+
+    let (code, report) = node.cli_raw(&["restore", &backup, "--overwrite"])?;
+    ensure!(
+        code == Some(4) && report["error"]["reason"] == "importing",
+        "{report}"
+    );
+    ensure!(quorum.call(&["GET", "b"])? == Reply::Bulk(None));
+
+    import_step(node, "one", "", "*1\r\n$7\r\nFLUSHDB\r\n")?;
+    node.cli(&["restore", &backup])?;
+    ensure!(raft.call(&["INCR", "a"])? == Reply::Integer(2));
+    ensure!(raft.call(&["DBSIZE"])? == Reply::Integer(1));
+    Ok(())
+}
+
+#[test]
+fn failed_backup_keeps_a_keyspace_that_was_dropped() -> Result<()> {
+    let cluster = Processes::start(1, "memory", "batch")?;
+    let (node, directory) = (&cluster.nodes[0], tempfile::tempdir()?);
+    let backup = directory.path().to_string_lossy();
+    node.cli(&["keyspace", "create", "dropped", "rule=strong"])?;
+    let mut redis = strong(node.redis)?;
+    for line in ["SET a 1", "RKV.USE dropped", "SET b 1"] {
+        ensure!(redis.call(&Vec::from_iter(line.split(' ')))?.text() == "OK");
+    }
+    node.cli(&["backup", &backup])?;
+    node.cli(&["keyspace", "drop", "dropped", "--yes"])?;
+    let check = ["backup", &backup, "--check", "--keyspace", "dropped"];
+
+    // An incremental backup fails if it cannot read the previous one.
+    let mut files = std::fs::read_dir(directory.path())?.flatten();
+    let file = files.find(|it| it.file_name().to_string_lossy().starts_with("strong."));
+    let file = file.context("no file")?.path();
+    let hidden = Path::new(&*backup).join("hidden");
+    std::fs::rename(&file, &hidden)?;
+    ensure!(node.cli_raw(&["backup", &backup])?.0 != Some(0));
+    node.cli(&check)?;
+
+    std::fs::rename(&hidden, &file)?;
+    node.cli(&["backup", &backup])?;
+    ensure!(node.cli_raw(&check)?.1["error"]["reason"] == "no_such_keyspace");
+    Ok(())
+}
