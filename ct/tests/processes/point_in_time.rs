@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
-use rkv_ct::processes::{Node, Processes, Redis, Reply, eventually};
+use rkv_ct::processes::{Node, Processes, Redis, Reply, eventually, set_all};
 
-/// A keyspace with one shard, and one that is split.
+/// A keyspace with one shard, and one that is split and has leader leases.
 const KEYSPACES: [&str; 2] = ["strong", "orders"];
 const WRITERS: usize = 2;
 const ACCOUNTS: usize = 40;
@@ -154,7 +154,9 @@ fn check(state: &State, writer: usize, min_writes: usize) -> Result<()> {
 
 /// Restores a backup into empty keyspaces, and checks it.
 fn restore_and_check(node: &Node, backup: &str, acknowledged: [usize; WRITERS]) -> Result<()> {
-    node.cli(&["restore", backup])?;
+    for keyspace in KEYSPACES {
+        node.cli(&["restore", backup, "--keyspace", keyspace])?;
+    }
     for (writer, min_writes) in acknowledged.into_iter().enumerate() {
         let mut state = State::new();
         eventually("the restored keys are read", || {
@@ -171,12 +173,36 @@ fn restore_and_check(node: &Node, backup: &str, acknowledged: [usize; WRITERS]) 
     Ok(())
 }
 
+/// Fills a keyspace that a backup reads first. With a rate limit, the others are then read only after
+/// the election and the split.
+fn add_ballast(node: &Node, mib: usize) -> Result<()> {
+    if mib == 0 {
+        return Ok(());
+    }
+    node.cli(&["keyspace", "create", "ballast", "rule=strong"])?;
+    let keys = (0..mib << 10).map(|key| (key.to_string(), "x".repeat(1 << 10)));
+    set_all(&mut connect(node.redis, "ballast")?, keys)
+}
+
 /// Takes and checks incremental backups, each during an election and a split.
-fn back_up_under_load(backend: &str, rounds: usize, options: &[&str]) -> Result<()> {
+fn back_up_under_load(
+    backend: &str,
+    rounds: usize,
+    ballast_mib: usize,
+    options: &[&str],
+) -> Result<()> {
     let cluster = Processes::start(3, backend, "batch")?;
     cluster.join()?;
     let (nodes, target) = (&cluster.nodes, cluster.another("target")?);
-    nodes[0].cli(&["keyspace", "create", "orders", "rule=strong", "shards=2"])?;
+    nodes[0].cli(&[
+        "keyspace",
+        "create",
+        "orders",
+        "rule=strong",
+        "shards=2",
+        "lease_ms=100",
+    ])?;
+    add_ballast(&nodes[0], ballast_mib)?;
     let directory = tempfile::tempdir()?;
     let backup = directory.path().join("backup").display().to_string();
     let acknowledged = [const { AtomicUsize::new(0) }; WRITERS];
@@ -221,19 +247,19 @@ fn back_up_under_load(backend: &str, rounds: usize, options: &[&str]) -> Result<
 
 #[test]
 fn backups_under_load_restore_to_a_state_that_existed() -> Result<()> {
-    back_up_under_load("memory", 3, &[])
+    back_up_under_load("memory", 3, 0, &[])
 }
 
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "takes two minutes"]
 fn twenty_backups_under_load_restore_to_a_state_that_existed() -> Result<()> {
-    back_up_under_load("fjall", 20, &[])
+    back_up_under_load("fjall", 20, 32, &["--rate", "16M"])
 }
 
 #[test]
 #[ignore = "checks the test itself, and depends on timing"]
 fn backups_without_a_snapshot_are_found_to_be_inconsistent() {
-    let error = back_up_under_load("memory", 20, &["--no-snapshot"]).unwrap_err();
+    let error = back_up_under_load("memory", 20, 0, &["--no-snapshot"]).unwrap_err();
     println!("{error:#}");
     assert!(format!("{error:#}").contains("never existed"));
 }
