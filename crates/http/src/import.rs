@@ -30,9 +30,6 @@ pub(crate) struct ImportParams {
     /// Whether to validate the lines without writing them.
     #[serde(default)]
     check: bool,
-    /// Whether to pass on the keys that have expired, instead of skipping them.
-    #[serde(default)]
-    keep_expired: bool,
 }
 
 /// The response to a successful import.
@@ -90,7 +87,7 @@ pub(crate) async fn import(
             })
             .map_err(|error| error.at_line(at + 1))?;
         match record.ends_ms {
-            Some(ends_ms) if ends_ms <= now_ms && !params.keep_expired => ended += 1,
+            Some(ends_ms) if ends_ms <= now_ms => ended += 1,
             _ => {
                 records.push(record);
                 lines.push(at + 1);

@@ -34,27 +34,29 @@ pub(super) fn import(
     let node = global.node()?;
     let file = RdbFile::open(path).map_err(Failure::nothing_written)?;
     let plan = check(global, &node, &file, options)?;
-    let mut expired = plan.expired;
+    let mut loaded = Loaded::default();
     if !is_dry_run {
         let mut progress = Progress::of(global, "imported".to_owned());
         let mut report = |loaded: Loaded| progress.at(loaded.keys, loaded.bytes);
-        expired += load(&node, &file, &plan, &mut report)?.expired;
+        loaded = load(&node, &file, &plan, &mut report)?;
     }
+    loaded.expired += plan.expired;
     let keys: u64 = plan.databases.values().map(|it| it.keys).sum();
     let databases = plan.databases.iter().map(|(number, target)| {
         json!({"database": number, "keyspace": target.keyspace, "keys": target.keys})
     });
     let document = json!({
-        "ok": true, "written": !is_dry_run, "keys": keys, "ended": expired,
+        "ok": true, "written": !is_dry_run, "keys": keys, "ended": loaded.expired,
+        "evicted": loaded.evicted,
         "databases": Vec::from_iter(databases), "libraries": plan.libraries.len(),
         "skipped": plan.problems.count, "unsupported": plan.problems.first,
     });
-    let text = || summary(&plan, keys, expired, is_dry_run);
+    let text = || summary(&plan, keys, loaded, is_dry_run);
     global.output().result(&document.to_string(), text)?;
     Ok(Outcome::Done)
 }
 
-fn summary(plan: &Plan, keys: u64, expired: u64, is_dry_run: bool) -> String {
+fn summary(plan: &Plan, keys: u64, loaded: Loaded, is_dry_run: bool) -> String {
     let mut text = String::new();
     for (number, target) in &plan.databases {
         let (keys, name) = (target.keys, &target.keyspace);
@@ -67,7 +69,12 @@ fn summary(plan: &Plan, keys: u64, expired: u64, is_dry_run: bool) -> String {
     text += &format!("{import} {keys} keys");
     for (before, count, after) in [
         (" and", plan.libraries.len() as u64, "function libraries"),
-        (skip, expired, "expired"),
+        (skip, loaded.expired, "expired"),
+        (
+            skip,
+            loaded.evicted,
+            "evicted or deleted while being written",
+        ),
         (skip, plan.problems.count, "unsupported"),
     ] {
         text.extend((count > 0).then(|| format!("{before} {count} {after}")));

@@ -239,6 +239,7 @@ impl<'a> Import<'a> {
             redis::read(&mut self.source, &mut to, &mut progress).map_err(partly)?;
             let sent = to.sender.finish().map_err(partly)?;
             (total.keys, total.ended) = (total.keys + sent.keys, total.ended + sent.ended);
+            total.evicted += sent.evicted;
             (skipped, reduced) = (skipped + to.skipped, reduced + to.reduced);
             text += &describe(keyspace, sent);
             results.push(json!({"database": number, "keyspace": keyspace, "keys": sent.keys}));
@@ -257,7 +258,8 @@ impl<'a> Import<'a> {
         let document = json!({
             "ok": true, "keyspace": self.routes.imported.first().map(|it| &it.1),
             "keys": total.keys, "ended": total.ended, "skipped": skipped, "incomplete": reduced,
-            "databases": results, "omitted_databases": self.routes.omitted,
+            "evicted": total.evicted, "databases": results,
+            "omitted_databases": self.routes.omitted,
             "libraries": self.libraries.len(), "omitted_libraries": self.omitted_libraries,
         });
         self.global

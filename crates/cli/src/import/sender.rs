@@ -56,8 +56,6 @@ pub(crate) struct Sender<'a> {
     is_check: bool,
     /// The machine that the keyspace must belong to.
     pub(crate) machine: Option<&'a str>,
-    /// Further query parameters of each request.
-    pub(crate) query: &'a [(&'a str, &'a str)],
     max_batch_bytes: usize,
     body: Vec<u8>,
     /// The line number in the input file, if any, of each line in `body`.
@@ -87,7 +85,6 @@ impl<'a> Sender<'a> {
             keyspace,
             is_check: false,
             machine: None,
-            query: &[],
             max_batch_bytes: MAX_BATCH_BYTES,
             body: Vec::new(),
             numbers: Vec::new(),
@@ -236,7 +233,6 @@ impl<'a> Sender<'a> {
         let (mut query, begun) = (vec![("keyspace", self.keyspace)], Instant::now());
         query.extend(self.is_check.then_some(("check", "true")));
         query.extend(self.machine.map(|machine| ("machine", machine)));
-        query.extend(self.query);
         loop {
             let answer = self
                 .node

@@ -16,10 +16,22 @@ use crate::libraries;
 pub(crate) struct Loaded {
     /// The keys that have been read.
     pub(crate) keys: u64,
-    /// The records that the node has skipped, because their key has expired since the first pass.
+    /// The keys that have expired since the first pass.
     pub(crate) expired: u64,
+    /// The keys that were left out because they were evicted or deleted between two chunks.
+    pub(crate) evicted: u64,
     /// The offset in the file.
     pub(crate) bytes: u64,
+}
+
+impl Loaded {
+    /// Sends the last records of a database, and counts its keys that were left out.
+    fn finish(&mut self, sender: Sender<'_>) -> Result<(), Failure> {
+        let sent = sender.finish()?;
+        self.expired += sent.ended;
+        self.evicted += sent.evicted;
+        Ok(())
+    }
 }
 
 /// Writes the libraries and then the keys. `progress` is called after each record.
@@ -34,7 +46,7 @@ pub(crate) fn load(
         let (mut loaded, mut current) = (Loaded::default(), None::<(u64, Sender<'_>)>);
         for_each_record(file, plan, &mut |database, keyspace, record, offset| {
             if let Some((_, earlier)) = current.take_if(|it| it.0 != database) {
-                loaded.expired += earlier.finish()?.ended;
+                loaded.finish(earlier)?;
             }
             let (_, sender) = current.get_or_insert_with(|| {
                 let sender = Sender::to(node, keyspace).within(plan.value_bytes);
@@ -47,7 +59,7 @@ pub(crate) fn load(
             Ok(())
         })?;
         if let Some((_, last)) = current {
-            loaded.expired += last.finish()?.ended;
+            loaded.finish(last)?;
         }
         Ok(loaded)
     };
