@@ -360,18 +360,22 @@ impl Node {
     /// Replaces its set of faults (`POST /v1/faults`).
     pub fn set_faults(&self, set: &Value) -> Result<()> {
         let url = format!("http://127.0.0.1:{}/v1/faults", self.http);
-        let agent = ureq::Agent::config_builder().timeout_global(Some(HTTP_TIMEOUT));
-        let agent: ureq::Agent = agent.build().into();
-        agent.post(&url).send_json(set)?;
+        http_agent(HTTP_TIMEOUT).post(&url).send_json(set)?;
         Ok(())
     }
 
     /// Returns the node's Prometheus metrics.
     pub fn metrics(&self) -> Result<String> {
         let url = format!("http://127.0.0.1:{}/metrics", self.http);
-        let agent = ureq::Agent::config_builder().timeout_global(Some(HTTP_TIMEOUT));
-        let agent: ureq::Agent = agent.build().into();
-        Ok(agent.get(&url).call()?.body_mut().read_to_string()?)
+        let mut response = http_agent(HTTP_TIMEOUT).get(&url).call()?;
+        Ok(response.body_mut().read_to_string()?)
+    }
+
+    /// Returns the document at `/v1/PATH`.
+    pub fn document(&self, path: &str) -> Result<Value> {
+        let url = format!("http://127.0.0.1:{}/v1/{path}", self.http);
+        let mut response = http_agent(DEFAULT_TIMEOUT).get(&url).call()?;
+        Ok(response.body_mut().read_json()?)
     }
 
     /// Pauses the process with SIGSTOP. The kernel still accepts data on its sockets.
@@ -448,6 +452,12 @@ impl CliTarget {
             .with_context(|| format!("rkv {args:?} printed {text:?}"))?;
         Ok((output.status.code(), document))
     }
+}
+
+/// Returns an HTTP client whose requests fail after `timeout`.
+pub(crate) fn http_agent(timeout: Duration) -> ureq::Agent {
+    let config = ureq::Agent::config_builder().timeout_global(Some(timeout));
+    config.build().into()
 }
 
 /// Runs `command` and collects its output. Kills it and fails if it runs longer than `timeout`.

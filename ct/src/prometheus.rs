@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::processes::{Node, eventually, free_ports};
+use crate::processes::{Node, eventually, free_ports, http_agent};
 
 const API_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -74,10 +74,11 @@ impl Prometheus {
     }
 
     fn get(&self, path: &str, (name, value): (&str, &str)) -> Result<Value> {
-        let agent = ureq::Agent::config_builder().timeout_global(Some(API_TIMEOUT));
-        let agent: ureq::Agent = agent.build().into();
         let url = format!("http://127.0.0.1:{}/api/v1/{path}", self.port);
-        let mut response = agent.get(&url).query(name, value).call()?;
+        let mut response = http_agent(API_TIMEOUT)
+            .get(&url)
+            .query(name, value)
+            .call()?;
         Ok(response.body_mut().read_json::<Value>()?["data"].take())
     }
 }

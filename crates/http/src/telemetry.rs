@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Http;
 use super::error::ApiError;
-use super::history::archive::{Archive, Records};
+use super::history::archive::{Archive, Coverage, Records};
 use super::history::events::Detector;
 use super::history::fetch_plan::plan;
 use super::history::observe::{Meter, cluster_time_ms, observation};
@@ -29,6 +29,9 @@ use super::slow_log::{self, Entry};
 const TICK_MS: u64 = 1_000;
 /// The delay of a tick after the full second, so that an early timer does not miss an interval.
 const TICK_OFFSET_MS: u64 = 20;
+/// The number of rounds after a start that follow each other at every tick. In a rolling restart,
+/// the peers that hold the history are about to stop.
+const FAST_ROUNDS: usize = 10;
 /// Maximum number of received messages that wait for the task.
 const MAX_QUEUED_MESSAGES: usize = 256;
 /// Timeout for the peers' slow logs.
@@ -37,10 +40,10 @@ const SLOW_LOG_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum PeerMessage {
-    /// Requests the records of `node` from `after_ms` on.
+    /// Requests the records of `node` that the sender's copy lacks.
     GetHistory {
         node: NodeName,
-        after_ms: u64,
+        copy: Coverage,
     },
     History {
         node: NodeName,
@@ -95,9 +98,8 @@ struct Recorder<'a> {
     /// The time of the last sample, and the reading behind it.
     last_sample: Option<(u64, Reading)>,
     is_fetch_due: bool,
+    /// The number of fetches that had a peer to ask.
     round: usize,
-    /// Whether a peer has returned its copy of this node's history from before the start.
-    has_own_history: bool,
 }
 
 impl Recorder<'_> {
@@ -109,14 +111,13 @@ impl Recorder<'_> {
             last_sample: None,
             is_fetch_due: false,
             round: 0,
-            has_own_history: false,
         }
     }
 
     async fn tick(&mut self) {
         let now_ms = cluster_time_ms(self.http);
         // One tick after the sample, so that the peers have taken theirs.
-        if std::mem::take(&mut self.is_fetch_due) {
+        if std::mem::take(&mut self.is_fetch_due) || self.round < FAST_ROUNDS {
             self.fetch(now_ms);
         }
         let records = Records {
@@ -140,35 +141,28 @@ impl Recorder<'_> {
         Some(sample)
     }
 
-    /// Requests the records that this node lacks.
+    /// Requests the records that this node lacks, including its own from before it started.
     fn fetch(&mut self, now_ms: u64) {
         let view = self.http.engine.view();
         let (me, members) = (view.me(), &view.ring().members);
         let sources = reachable_peers(self.http);
-        let is_wanted = |node: &&NodeName| match *node == me {
-            true => !self.has_own_history,
-            false => sources.contains(node) || !view.is_up(node),
-        };
+        let is_wanted =
+            |node: &&NodeName| *node == me || sources.contains(node) || !view.is_up(node);
         let nodes = Vec::from_iter(members.keys().filter(is_wanted));
         let mut archive = self.http.telemetry.archive.lock();
         archive.expire(now_ms, |node| node == me || members.contains_key(node));
         for fetch in plan(self.round, &nodes, &Vec::from_iter(&sources)) {
-            let node = fetch.node.clone();
-            let after_ms = if node == *me {
-                0
-            } else {
-                archive.newest_ms(&node)
-            };
+            let (node, copy) = (fetch.node.clone(), archive.coverage(fetch.node));
             send(
                 self.http,
                 fetch.source,
-                &PeerMessage::GetHistory { node, after_ms },
+                &PeerMessage::GetHistory { node, copy },
             );
         }
-        self.round = self.round.wrapping_add(1);
+        self.round = self.round.saturating_add(usize::from(!sources.is_empty()));
     }
 
-    fn receive(&mut self, from: &NodeName, body: &[u8]) {
+    fn receive(&self, from: &NodeName, body: &[u8]) {
         let (http, telemetry) = (self.http, &self.http.telemetry);
         if !http.engine.view().ring().members.contains_key(from) {
             return;
@@ -178,14 +172,13 @@ impl Recorder<'_> {
             return;
         };
         match message {
-            PeerMessage::GetHistory { node, after_ms } => {
-                let records = telemetry.archive.lock().records_after(&node, after_ms);
+            PeerMessage::GetHistory { node, copy } => {
+                let records = telemetry.archive.lock().records_outside(&node, copy);
                 if records != Records::default() {
                     send(http, from, &PeerMessage::History { node, records });
                 }
             }
             PeerMessage::History { node, records } => {
-                self.has_own_history |= node == *http.engine.me();
                 let now_ms = cluster_time_ms(http);
                 telemetry.archive.lock().merge(now_ms, &node, records);
             }

@@ -1,16 +1,14 @@
 //! The history and the slow log that nodes exchange for the dashboard.
 
 use anyhow::{Result, ensure};
-use rkv_ct::processes::{DEFAULT_TIMEOUT, Node, Processes, eventually};
+use rkv_ct::processes::{Node, Processes, eventually};
 use serde_json::{Value, json};
+
+use super::messages::strong;
 
 /// Returns the document at `/v1/PATH`, or null if the request fails.
 fn get(node: &Node, path: &str) -> Value {
-    let agent = ureq::Agent::config_builder().timeout_global(Some(DEFAULT_TIMEOUT));
-    let agent: ureq::Agent = agent.build().into();
-    let response = agent.get(format!("http://127.0.0.1:{}/v1/{path}", node.http));
-    let document = response.call().and_then(|mut it| it.body_mut().read_json());
-    document.unwrap_or_default()
+    node.document(path).unwrap_or_default()
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
@@ -31,9 +29,10 @@ fn history_of_a_node_outlives_its_crash() -> Result<()> {
     let [first, second, third] = &mut cluster.nodes[..] else {
         unreachable!("the cluster has three nodes");
     };
-    first.cli(&["keyspace", "create", "orders", "rule=strong"])?;
     eventually("the election of node3", || {
-        first.cli(&["raft", "elect", "orders", "node3"]).is_ok() && events(first, "election") > 0
+        // The first request creates the Raft group.
+        drop(strong(first.redis).and_then(|mut it| it.call(&["SET", "key", "value"])));
+        first.cli(&["raft", "elect", "strong", "node3"]).is_ok() && events(first, "election") > 0
     })?;
 
     let mut redis = third.redis()?;
@@ -61,8 +60,13 @@ fn history_of_a_node_outlives_its_crash() -> Result<()> {
     ensure!(has_samples(first));
     ensure!(get(first, "slowlog")["missing"] == json!(["node2", "node3"]));
 
+    // The restarted nodes first copy each other's new, short histories.
+    first.pause()?;
+    second.start()?;
     third.start()?;
+    eventually("the restart of node3", || events(second, "started") == 1)?;
+    first.resume()?;
     eventually("the earlier history of node3", || {
-        events(third, "started") == 2
+        events(third, "started") == 2 && events(second, "started") == 2
     })
 }

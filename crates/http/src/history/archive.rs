@@ -28,6 +28,16 @@ pub(crate) struct Records {
     pub(crate) events: Vec<Event>,
 }
 
+/// The range of a node's records that a copy holds. The default is the empty range.
+///
+/// A copy can lack old records as well as new ones, because its source may have just restarted.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Coverage {
+    oldest_sample_ms: u64,
+    oldest_event_ms: u64,
+    newest_sample_ms: u64,
+}
+
 #[derive(Debug, Default)]
 struct NodeHistory {
     /// In order of time, with at most one sample per interval.
@@ -83,19 +93,27 @@ impl Archive {
         });
     }
 
-    /// Returns the time of the newest sample of `node`, or 0. A copy is complete up to that time.
-    pub(crate) fn newest_ms(&self, node: &NodeName) -> u64 {
-        let newest = self.0.get(node).and_then(|history| history.samples.back());
-        newest.map_or(0, |sample| sample.at_ms)
+    /// Returns the range of the records of `node` that this archive holds.
+    pub(crate) fn coverage(&self, node: &NodeName) -> Coverage {
+        self.0
+            .get(node)
+            .map_or_else(Coverage::default, |history| Coverage {
+                oldest_sample_ms: history.samples.front().map_or(0, |it| it.at_ms),
+                oldest_event_ms: history.events.first().map_or(u64::MAX, |it| it.at_ms),
+                newest_sample_ms: history.samples.back().map_or(0, |it| it.at_ms),
+            })
     }
 
-    /// Returns the records that are missing from a copy that is complete up to `after_ms`.
-    pub(crate) fn records_after(&self, node: &NodeName, after_ms: u64) -> Records {
+    /// Returns the records of `node` that a copy with this coverage may lack.
+    pub(crate) fn records_outside(&self, node: &NodeName, copy: Coverage) -> Records {
         self.0.get(node).map_or_else(Records::default, |history| {
-            let first = history.samples.partition_point(|it| it.at_ms <= after_ms);
-            let events = history.events.iter().filter(|it| it.at_ms >= after_ms);
+            let has_samples = copy.oldest_sample_ms..=copy.newest_sample_ms;
+            let has_events = copy.oldest_event_ms..copy.newest_sample_ms;
+            let (samples, events) = (history.samples.iter(), history.events.iter());
+            let samples = samples.filter(|it| !has_samples.contains(&it.at_ms));
+            let events = events.filter(|it| !has_events.contains(&it.at_ms));
             Records {
-                samples: history.samples.range(first..).copied().collect(),
+                samples: samples.copied().collect(),
                 events: events.cloned().collect(),
             }
         })
@@ -139,13 +157,17 @@ pub(crate) mod tests {
         Records { samples, events }
     }
 
+    fn all(archive: &Archive, node: &NodeName) -> Records {
+        archive.records_outside(node, Coverage::default())
+    }
+
     #[test]
     fn memory_is_bounded_however_long_a_node_runs() {
         let (mut archive, node) = (Archive::default(), NodeName::from("a"));
         for seconds in (0..=8_000).step_by(5) {
             archive.merge(seconds * 1_000, &node, records([seconds]));
         }
-        let kept = archive.records_after(&node, 0);
+        let kept = all(&archive, &node);
         assert_eq!((kept.samples.len(), kept.events.len()), (721, MAX_EVENTS));
         assert_eq!(kept.events[MAX_EVENTS - 1].text, "8000");
         for number in 0..2 * MAX_NODES {
@@ -154,7 +176,7 @@ pub(crate) mod tests {
         assert_eq!(archive.samples().count(), MAX_NODES);
         archive.expire(12_000_000, |member| *member == node);
         assert_eq!(archive.samples().count(), 1);
-        assert_eq!(archive.newest_ms(&node), 0);
+        assert_eq!(all(&archive, &node).samples, []);
     }
 
     #[test]
@@ -163,17 +185,25 @@ pub(crate) mod tests {
         for times_s in [[20, 25], [5, 10], [10, 20]] {
             archive.merge(30_000, &node, records(times_s));
         }
-        assert_eq!(archive.records_after(&node, 0), records([5, 10, 20, 25]));
-        assert_eq!(
-            archive.records_after(&node, 20_000).samples,
-            records([25]).samples
-        );
+        assert_eq!(all(&archive, &node), records([5, 10, 20, 25]));
+    }
+
+    #[test]
+    fn copy_receives_the_older_and_the_newer_records_that_it_lacks() {
+        let node = NodeName::from("a");
+        let (mut source, mut copy) = (Archive::default(), Archive::default());
+        source.merge(30_000, &node, records([5, 10, 15, 20, 25]));
+        copy.merge(30_000, &node, records([10, 15, 20]));
+        let missing = source.records_outside(&node, copy.coverage(&node));
+        assert_eq!(missing.samples, records([5, 25]).samples);
+        // Another event may have followed at the time of the newest sample.
+        assert_eq!(missing.events, records([5, 20, 25]).events);
     }
 
     #[test]
     fn sample_from_the_future_does_not_block_later_copies() {
         let (mut archive, node) = (Archive::default(), NodeName::from("a"));
         archive.merge(30_000, &node, records([25, 9_000]));
-        assert_eq!(archive.newest_ms(&node), 25_000);
+        assert_eq!(archive.coverage(&node).newest_sample_ms, 25_000);
     }
 }
