@@ -203,7 +203,7 @@ fn hang_leaders(scenario: &mut Scenario) -> Result<()> {
             .position(|it| status["groups"][0]["leader"] == it.name)
     };
     let mut leader = 0;
-    for _ in 0..12 {
+    for elections in 1..=10 {
         let hung = leader;
         nodes[hung].pause()?;
         eventually("another node leads", || {
@@ -214,6 +214,8 @@ fn hang_leaders(scenario: &mut Scenario) -> Result<()> {
         eventually("the resumed node serves", || {
             call(&nodes[hung], "SET key value").is_ok_and(|reply| reply == "OK")
         })?;
+        // Elections between two scrapes count as one.
+        scenario.await_series(&format!("changes(rkv_raft_term[15m]) >= {elections}"))?;
     }
     Ok(())
 }
@@ -292,8 +294,11 @@ fn every_rule_is_loaded_and_every_panel_has_data() -> Result<()> {
 #[test]
 #[ignore = "needs prometheus and takes minutes; run scripts/alerts --faults"]
 fn every_fault_triggers_its_alerts() {
+    let only = std::env::var("RKV_ALERT").ok();
+    let is_selected = |fault: &Fault| only.as_deref().is_none_or(|it| fault.1.contains(&it));
+    assert!(FAULTS.iter().any(is_selected), "no alert is named {only:?}");
     let mut failed = Vec::new();
-    for fault in FAULTS {
+    for fault in FAULTS.into_iter().filter(is_selected) {
         match trigger(fault) {
             Ok(active) => println!("{}: {active:?}", fault.0),
             Err(error) => {
