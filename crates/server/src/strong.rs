@@ -479,7 +479,7 @@ fn report_leaderless(engine: &NodeCore, all: &[Leaderless]) {
     let names: BTreeSet<&str> = all.iter().map(|it| it.keyspace.as_str()).collect();
     let which = match names.len() {
         1 => format!("keyspace {}", first.keyspace),
-        count => format!("{} and {} more keyspaces", first.keyspace, count - 1),
+        count => format!("keyspace {} (and {} more)", first.keyspace, count - 1),
     };
     let (missing, lost) = (nodes.join(", "), nodes.join(" "));
     let (what, remedy) = if first.is_lost {

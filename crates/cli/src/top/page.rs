@@ -507,7 +507,7 @@ fn keyspaces(snapshot: &Snapshot, width: usize) -> Section {
     )
 }
 
-/// Renders the keys of strong keyspaces with the highest command rates.
+/// Renders the keys with the highest command rates.
 fn hot_keys(snapshot: &Snapshot, width: usize) -> Section {
     let quorum = snapshot.status.hot_keys.iter();
     let mut all = Vec::from_iter(quorum.map(|key| (key, &key.keyspace)));
