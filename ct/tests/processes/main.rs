@@ -6,8 +6,10 @@
 mod addresses;
 mod alone;
 mod backup;
+mod backup_failures;
 mod backup_omissions;
 mod chaos;
+mod chunked_import;
 mod client_users;
 mod clocks;
 mod clones;
