@@ -3,44 +3,46 @@
 //! The driver takes all queued events and then settles the groups once, so that the entries of many
 //! commands share one write and one message.
 //!
-//! It normally runs on a dedicated thread. On a single node the caller may run it inline instead
-//! ([`InlineGuard`]), which saves context switches. With an in-memory store nothing blocks, so the
-//! caller does all the work. With a disk it only processes requests.
+//! It normally runs on a dedicated thread. Waking that thread takes longer than most small events,
+//! so the thread that delivers one runs the driver inline instead ([`InlineGuard`]). On a single
+//! node with an in-memory store nothing blocks, and the caller does all the work.
 //!
+//! - `event_loop`: one turn of the driver.
 //! - `inbox`: the queue of pending work.
-//! - `inline`: execution on the caller's thread.
+//! - `inline`: execution on the caller's thread, and the events that qualify for it.
 //! - `tasks`: user code and large reads, and the watchdog that keeps them from blocking the driver.
 //! - `longest_turn`: a metric.
 //! - `workers`: the threads for long requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, PoisonError, TryLockError, Weak};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use rkv_messages::groups::{GroupMessage, GroupReport};
 use rkv_raft::{GroupId, StoreId};
 use rkv_ring::NodeName;
 use rkv_ring::keyspace::ShardChange;
-use rkv_storage::{Job, Store};
+use rkv_storage::Store;
 use rkv_types::{EventClasses, KeyEvent};
 
-use crate::event::{Effect, Event, Failure, RequestId, View, Writer};
+use crate::event::{Event, Failure, RequestId, View};
 use crate::groups::{Groups, Leaderless, Leaders, ReplicaCounts};
-use crate::job;
 use crate::machine::SideEffect;
 use crate::raft_metrics::RaftMetrics;
 use crate::request::EncodedRequest;
 
+mod event_loop;
 mod inbox;
 mod inline;
 mod longest_turn;
 mod tasks;
 mod workers;
 
+use event_loop::EventLoop;
 use inbox::Inbox;
 pub use inline::InlineGuard;
 use inline::{GuardFlags, Work};
@@ -54,24 +56,6 @@ pub use crate::compat::driver_names::*;
 /// Maximum number of events that are taken before the groups are settled.
 const MAX_EVENTS_PER_TURN: usize = 512;
 
-/// An in-memory write is applied inline, and its effects are processed before other events. This is
-/// the maximum number of such rounds before other events get a turn.
-const MAX_INLINE_WRITE_ROUNDS: usize = 8;
-
-/// Maximum number of commands in a request that its caller may run inline with a disk store. Larger
-/// requests gain from being evaluated while others are written.
-const MAX_INLINE_COMMANDS: usize = 4;
-
-/// How long to wait for replicas to know whether they hold keys.
-const KEYS_TIMEOUT_MS: u64 = 2_000;
-/// Polling interval during that wait.
-const KEYS_POLL_MS: u64 = 10;
-
-/// Interval at which the status is refreshed.
-const STATUS_INTERVAL_MS: u64 = 250;
-/// The same interval while the groups are idle.
-const IDLE_STATUS_INTERVAL_MS: u64 = 5_000;
-
 /// The services that the driver needs from its node.
 pub trait Environment: Send + 'static {
     /// Returns the monotonic time in milliseconds.
@@ -80,11 +64,11 @@ pub trait Environment: Send + 'static {
     fn send(&self, to: &NodeName, message: GroupMessage, body: Bytes);
     /// Runs a background task until it completes or the node stops.
     fn run(&self, later: SideEffect);
-    /// Executes [`Effect::Notify`]; never blocks.
+    /// Executes [`Effect::Notify`](crate::Effect::Notify); never blocks.
     fn notify(&self, keyspace: &str, events: &[KeyEvent]);
-    /// Executes [`Effect::Begin`].
+    /// Executes [`Effect::Begin`](crate::Effect::Begin).
     fn begin(&self, keyspace: String, group: u32, over: Option<u32>, store: StoreId);
-    /// Executes [`Effect::Shards`].
+    /// Executes [`Effect::Shards`](crate::Effect::Shards).
     fn shards(&self, keyspace: String, change: ShardChange);
 }
 
@@ -115,8 +99,10 @@ struct Shared {
     told: Mutex<GroupsStatus>,
     /// Whether any caller may run the driver inline.
     allows_inline: AtomicBool,
-    /// Whether callers with small requests may run it inline.
+    /// Whether callers with small events may run it inline.
     allows_small_inline: AtomicBool,
+    /// The number of batches that the store has yet to complete.
+    pending_writes: AtomicUsize,
     /// The time at which the driver thread wakes up next.
     sleeps_until: AtomicU64,
     longest_turn: Mutex<LongestTurn>,
@@ -166,21 +152,8 @@ impl Driver {
         let completed = inbox.clone();
         let tasks = Arc::new(Tasks::new(move |event| completed.send(Order::Event(event))));
         let driver = Arc::new_cyclic(|driver: &Weak<DriverState<_>>| {
-            let run = EventLoop {
-                groups,
-                store,
-                env,
-                inbox: inbox.clone(),
-                shared: shared.clone(),
-                work: driver.clone(),
-                tasks: tasks.clone(),
-                asked_for_keys: Vec::new(),
-                started: Instant::now(),
-                counted_at: 0,
-                is_counted: false,
-                news_at: 0,
-                is_over: false,
-            };
+            let parts = (inbox.clone(), shared.clone(), tasks.clone());
+            let run = EventLoop::new(groups, store, env, parts, driver.clone());
             DriverState {
                 run: Mutex::new(Some(run)),
                 inbox: inbox.clone(),
@@ -216,6 +189,31 @@ impl Driver {
             message,
             body,
         });
+    }
+
+    /// Like [`Driver::heard`], for callers that can run the driver inline soon. See
+    /// [`Driver::ask_and_help`].
+    pub fn deliver_inline(
+        &self,
+        from: NodeName,
+        message: GroupMessage,
+        body: Bytes,
+    ) -> Option<InlineGuard> {
+        self.queue_inline(Order::Event(Event::Heard {
+            from,
+            message,
+            body,
+        }))
+    }
+
+    /// Queues an order for the holder of a guard if it qualifies, and otherwise for the thread.
+    fn queue_inline(&self, order: Order) -> Option<InlineGuard> {
+        if !self.shared.may_run_inline(&order) {
+            self.inbox.send(order);
+            return None;
+        }
+        self.inbox.leave(order);
+        InlineGuard::new(&self.work)
     }
 
     /// Reports a change of the ring or of node liveness.
@@ -294,16 +292,10 @@ impl Driver {
         until_ms: u64,
         done: Done,
     ) -> (RequestId, Option<InlineGuard>) {
-        let is_short = request.commands <= MAX_INLINE_COMMANDS && !request.is_long;
-        let may_help = self.shared.allows_inline.load(Ordering::Relaxed)
-            || is_short && self.shared.allows_small_inline.load(Ordering::Relaxed);
-        if !may_help {
-            return (self.ask(keyspace, request, until_ms, done), None);
-        }
         let (ask, order) = self.pending(keyspace, request, until_ms, done);
-        self.inbox.leave(order);
+        let guard = self.queue_inline(order);
         self.give_up_if_over();
-        (ask, InlineGuard::new(&self.work))
+        (ask, guard)
     }
 
     fn pending(
@@ -472,6 +464,12 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 impl Shared {
+    fn may_run_inline(&self, order: &Order) -> bool {
+        self.allows_inline.load(Ordering::Relaxed)
+            || self.allows_small_inline.load(Ordering::Relaxed)
+                && matches!(order, Order::Event(event) if inline::is_small(event))
+    }
+
     fn give_up(&self) {
         let all = std::mem::take(&mut *lock(&self.done));
         for (_, done) in all {
@@ -521,7 +519,7 @@ impl<S: Environment> DriverState<S> {
             let Some(run) = driver.as_mut() else {
                 return;
             };
-            rkv_yielding::came(run.turn());
+            rkv_yielding::came(run.turn(self.inbox.take(MAX_EVENTS_PER_TURN)));
             if run.is_over {
                 *driver = None;
                 return;
@@ -560,11 +558,11 @@ impl<S: Environment> Work for DriverState<S> {
             let Some(run) = driver.as_mut() else {
                 return;
             };
-            if !run.can_run_inline() {
+            let Some(orders) = run.take_inline_orders() else {
                 drop(driver);
                 return self.call();
-            }
-            run.turn();
+            };
+            run.turn(orders);
             let wakes_at = run.wakes_at(run.env.now_ms());
             let is_due = wakes_at < self.shared.sleeps_until.load(Ordering::Relaxed);
             // User code may block, so it never runs on a caller's thread.
@@ -583,220 +581,6 @@ impl<S: Environment> Work for DriverState<S> {
 
     fn hands(&self) -> &GuardFlags {
         &self.hands
-    }
-}
-
-struct EventLoop<S> {
-    groups: Groups,
-    store: Arc<dyn Store>,
-    env: S,
-    inbox: Arc<Inbox<Order>>,
-    shared: Arc<Shared>,
-    /// A reference to the enclosing driver state.
-    work: Weak<dyn Work>,
-    tasks: Arc<Tasks>,
-    /// Pending queries for the keyspaces with keys, with their deadlines.
-    asked_for_keys: Vec<(u64, Keys)>,
-    started: Instant,
-    /// When the status was last refreshed.
-    counted_at: u64,
-    /// Whether nothing has happened since that refresh.
-    is_counted: bool,
-    /// When the last event other than a clock reading arrived.
-    news_at: u64,
-    is_over: bool,
-}
-
-impl<S: Environment> EventLoop<S> {
-    /// Processes queued orders and executes their effects. Returns the number of requests.
-    fn turn(&mut self) -> usize {
-        let orders = self.inbox.take(MAX_EVENTS_PER_TURN);
-        // Read after the orders, so that no request is evaluated at a time before it was sent.
-        let now = self.env.now_ms();
-        self.groups.recorder.now_us = self.started.elapsed().as_micros() as u64;
-        let mut asked = 0;
-        let is_news =
-            |order: &Order| !matches!(order, Order::Event(Event::Clock(_)) | Order::ClockOffset(_));
-        if orders.iter().any(is_news) {
-            self.news_at = now;
-        }
-        self.is_counted &= orders.is_empty();
-        for order in orders {
-            match order {
-                Order::Event(event) => {
-                    asked += usize::from(matches!(event, Event::Ask { .. }));
-                    self.groups.take(now, event);
-                }
-                Order::ClockOffset(ms) => self.groups.take(now, Event::Clock(Some(now + ms))),
-                Order::Keys(done) => self.asked_for_keys.push((now + KEYS_TIMEOUT_MS, done)),
-                Order::End => self.is_over = true,
-            }
-        }
-        self.settle(now);
-        self.report_keys(now);
-        let (groups, shared) = (&self.groups, &self.shared);
-        shared.may_go.store(groups.may_go(), Ordering::Release);
-        let may_stop = groups.may_stop(now);
-        shared.may_stop.store(may_stop, Ordering::Release);
-        shared.keys.store(groups.keys(), Ordering::Relaxed);
-        let (is_alone, is_volatile) = (groups.is_alone(), self.store.is_volatile());
-        let (allows_inline, allows_small_inline) =
-            (is_alone && is_volatile, is_alone && !is_volatile);
-        shared.allows_inline.store(allows_inline, Ordering::Relaxed);
-        shared
-            .allows_small_inline
-            .store(allows_small_inline, Ordering::Relaxed);
-        if !self.is_counted && now >= self.counts_at() {
-            (self.counted_at, self.is_counted) = (now, true);
-            *lock(&shared.told) = GroupsStatus {
-                figures: groups.figures(),
-                metrics: groups.recorder.metrics,
-                reports: groups.reports(),
-                leaderless: groups.leaderless(now),
-                stopped: groups.stopped(),
-                comparisons: groups.comparisons(),
-                leaders: groups.leaders(),
-            };
-        }
-        let ended_at = self.env.now_ms();
-        if ended_at > now {
-            lock(&shared.longest_turn).record(ended_at, ended_at - now);
-        }
-        asked
-    }
-
-    /// Returns whether the pending work is short enough to run inline. Timers and ring changes may
-    /// read a lot from disk.
-    fn can_run_inline(&self) -> bool {
-        let is_of_requests = |order: &Order| {
-            matches!(
-                order,
-                Order::Event(Event::Ask { .. } | Event::Written { .. })
-            )
-        };
-        self.store.is_volatile()
-            || self.groups.due() > self.env.now_ms() && self.inbox.has_only(is_of_requests)
-    }
-
-    /// Returns when the status is next due for a refresh.
-    fn counts_at(&self) -> u64 {
-        let has_rested = self.groups.rest() && self.counted_at > self.news_at + STATUS_INTERVAL_MS;
-        let pause = if has_rested {
-            IDLE_STATUS_INTERVAL_MS
-        } else {
-            STATUS_INTERVAL_MS
-        };
-        self.counted_at + pause
-    }
-
-    /// Returns when the driver must wake up even if no order arrives.
-    fn wakes_at(&self, now: u64) -> u64 {
-        let counts_at = (!self.is_counted).then(|| self.counts_at());
-        let has_asked = !self.asked_for_keys.is_empty();
-        let asks_at = has_asked.then_some(now + KEYS_POLL_MS);
-        let due = self.groups.due();
-        counts_at.into_iter().chain(asks_at).fold(due, u64::min)
-    }
-
-    /// Settles the groups and executes their effects.
-    fn settle(&mut self, now: u64) {
-        let mut effects = Vec::new();
-        for left in (0..MAX_INLINE_WRITE_ROUNDS).rev() {
-            self.groups.settle(now, &mut effects);
-            let mut has_written = false;
-            for effect in effects.drain(..) {
-                match effect {
-                    Effect::Write { by, batch, .. } if left > 0 && self.store.is_volatile() => {
-                        let result = self.store.apply(&batch);
-                        self.groups.take(now, Event::Written { by, result });
-                        has_written = true;
-                    }
-                    effect => self.execute(effect),
-                }
-            }
-            if !has_written {
-                return;
-            }
-        }
-    }
-
-    fn evaluate(&mut self, by: Writer, job: Box<job::Job>) {
-        let (inbox, work) = (self.inbox.clone(), self.work.clone());
-        let shared = self.shared.clone();
-        let done = move |event| {
-            let order = Order::Event(event);
-            match work.upgrade() {
-                Some(work) if shared.allows_inline.load(Ordering::Relaxed) => {
-                    inbox.leave(order);
-                    work.help();
-                }
-                _ => inbox.send(order),
-            }
-        };
-        if let Err(job) = self.shared.workers.submit((by, job), done) {
-            let (number, requests) = job.size();
-            let worked = Box::new(job::Job::failed(number, requests));
-            let event = Event::Worked { by, worked };
-            self.inbox.send(Order::Event(event));
-        }
-    }
-
-    fn report_keys(&mut self, now: u64) {
-        if self.asked_for_keys.is_empty() {
-            return;
-        }
-        let known = self.groups.keyspaces_with_keys();
-        let is_over = |(until, _): &mut (u64, Keys)| known.is_some() || now >= *until;
-        for (_, done) in self.asked_for_keys.extract_if(.., is_over) {
-            let unknown = || vec!["unknown: this node does not lead all its groups".to_owned()];
-            done(known.clone().unwrap_or_else(unknown));
-        }
-    }
-
-    fn execute(&mut self, effect: Effect) {
-        match effect {
-            Effect::Evaluate { by, job } => self.evaluate(by, job),
-            Effect::Write { by, batch, sync } => {
-                let inbox = self.inbox.clone();
-                let done = Box::new(move |result| {
-                    inbox.send(Order::Event(Event::Written { by, result }));
-                });
-                let batch = Arc::unwrap_or_clone(batch);
-                match sync {
-                    true => self.store.submit(Job { batch, sync, done }),
-                    // The write can be repeated from the Raft log.
-                    false => self.store.submit_repeatable(batch, done),
-                }
-            }
-            Effect::Snapshot { by, to, range } => {
-                let inbox = self.inbox.clone();
-                let done = Box::new(move |entries| {
-                    inbox.send(Order::Event(Event::Opened { by, to, entries }));
-                });
-                self.store.snapshot(range.0, range.1, done);
-            }
-            Effect::DropRange(from, to) => {
-                // Anything left over is dropped at the next boot.
-                self.store.drop_range(from, to, Box::new(|_| {}));
-            }
-            Effect::Notify { keyspace, events } => self.env.notify(&keyspace, &events),
-            Effect::Task(task) => self.tasks.submit(task),
-            Effect::Run(later) => self.env.run(later),
-            Effect::Send { to, message, body } => self.env.send(&to, message, body),
-            Effect::Answer { ask, result } => {
-                let done = lock(&self.shared.done).remove(&ask);
-                if let Some(done) = done {
-                    done(result);
-                }
-            }
-            Effect::Begin {
-                keyspace,
-                group,
-                over,
-                store,
-            } => self.env.begin(keyspace, group, over, store),
-            Effect::Shards { keyspace, change } => self.env.shards(keyspace, change),
-        }
     }
 }
 

@@ -590,6 +590,11 @@ impl Replica {
         self.note_applied();
         self.begin_sending(env);
         let (store, may_use_reserve) = (&self.state.store, self.may_use_reserve());
+        // Entries in the apply queue may be waiting for these writes.
+        let may_defer = !store.is_volatile() && self.apply_queue.effects.is_empty();
+        if self.write_queue.defer(env.now, may_defer) {
+            return;
+        }
         let is_congested = || store.is_congested();
         let submitted = (self.write_queue).submit(env.now, may_use_reserve, is_congested);
         if let Some((batch, sync)) = submitted {

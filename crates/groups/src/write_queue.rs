@@ -7,6 +7,9 @@
 //! All replicas of a node share the store's writer, so no single batch may occupy it for long. The
 //! bulk of a large write goes ahead of its batch in parts, each synced separately. While the store
 //! is congested, large batches wait here, which leaves its remaining capacity to small ones.
+//!
+//! A few applied writes wait briefly for the next log entry, and are written with it. Otherwise each
+//! command of a single client would take two trips to the store's thread.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,6 +27,10 @@ const RETRY_MS: u64 = 200;
 const MAX_URGENT_BYTES: usize = 16 << 10;
 /// Interval at which a larger batch checks whether the congestion has ended.
 const CONGESTION_POLL_MS: u64 = 5;
+/// Maximum time for which applied writes wait for a batch that needs a sync.
+const MAX_DEFERRAL_MS: u64 = 5;
+/// Maximum size of the writes that wait. Larger ones would delay that batch.
+const MAX_DEFERRED_BYTES: usize = 2 << 10;
 
 /// Returns whether these writes should be decoded from their log entry even if a copy is at hand.
 /// The WAL does not write a large value again if it is a slice of the entry.
@@ -74,6 +81,16 @@ impl QueuedBatch {
     fn is_empty(&self) -> bool {
         self.parts.is_empty() && self.ops.is_empty() && self.after.is_empty() && !self.sync
     }
+
+    /// Returns whether the batch is small and only stores applied entries, which no client awaits.
+    fn may_wait(&self) -> bool {
+        let is_applied = |after: &After| matches!(after, After::Applied { .. });
+        !self.sync
+            && self.parts.is_empty()
+            && !self.after.is_empty()
+            && self.after.iter().all(is_applied)
+            && self.ops.iter().map(Op::bytes).sum::<usize>() <= MAX_DEFERRED_BYTES
+    }
 }
 
 /// A submitted batch.
@@ -121,6 +138,8 @@ pub(crate) struct WriteQueue {
     in_flight: Option<InFlight>,
     /// When to submit the in-flight batch, if it has failed or had to wait.
     again_at: Option<u64>,
+    /// When to submit `next` at the latest, if it waits for a log entry.
+    deferred_until: Option<u64>,
 }
 
 impl WriteQueue {
@@ -175,6 +194,14 @@ impl WriteQueue {
         self.in_flight.is_none() && self.next.is_empty()
     }
 
+    /// Returns whether the next batch should wait for a log entry instead of being submitted now.
+    pub(crate) fn defer(&mut self, now: u64, is_allowed: bool) -> bool {
+        let until = self.deferred_until.unwrap_or(now + MAX_DEFERRAL_MS);
+        let waits = is_allowed && self.in_flight.is_none() && now < until && self.next.may_wait();
+        self.deferred_until = waits.then_some(until);
+        waits
+    }
+
     /// Returns the next batch to submit, and whether it must be synced. With `may_use_reserve`, a
     /// full store accepts the batch.
     pub(crate) fn submit(
@@ -203,9 +230,9 @@ impl WriteQueue {
         Some((batch.clone(), sync))
     }
 
-    /// Returns when the in-flight batch is to be submitted again.
+    /// Returns when a failed or waiting batch is to be submitted.
     pub(crate) fn due(&self) -> Option<u64> {
-        self.again_at
+        self.again_at.or(self.deferred_until)
     }
 
     /// Handles the result of the in-flight batch. `None` if it failed or was only a part.
@@ -279,6 +306,32 @@ mod tests {
         assert_eq!(queue.submit(0, false, || true), None);
         assert_eq!(queue.due(), Some(CONGESTION_POLL_MS));
         assert!(queue.submit(CONGESTION_POLL_MS, false, || false).is_some());
+    }
+
+    #[test]
+    fn applied_writes_wait_briefly_for_the_next_log_entry() {
+        let mut queue = WriteQueue::default();
+        let apply = |queue: &mut WriteQueue, index| {
+            queue.write([put(1)], true);
+            let prefix_map = Arc::new(PrefixMap::new(0..1, 1));
+            queue.then(After::Applied { index, prefix_map });
+        };
+        apply(&mut queue, 1);
+        assert!(queue.defer(0, true));
+        queue.write([put(2)], true);
+        queue.sync();
+        assert!(!queue.defer(1, true));
+        let (batch, sync) = queue.submit(1, false, || false).unwrap();
+        assert_eq!((&batch.ops[..], sync), (&[put(1), put(2)][..], true));
+        queue.ended(2, &Ok(()));
+
+        apply(&mut queue, 2);
+        assert!(queue.defer(10, true));
+        apply(&mut queue, 3);
+        assert!(queue.defer(11, true));
+        assert_eq!(queue.due(), Some(10 + MAX_DEFERRAL_MS));
+        assert!(!queue.defer(10 + MAX_DEFERRAL_MS, true));
+        assert_eq!(queue.due(), None);
     }
 
     #[test]

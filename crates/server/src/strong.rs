@@ -55,6 +55,16 @@ pub struct Strong {
     pub(crate) join_gate: JoinGate,
 }
 
+/// Runs the driver on the current runtime, after its other tasks have added their events.
+fn run_inline(guard: Option<rkv_groups::InlineGuard>) {
+    if let Some(guard) = guard {
+        tokio::spawn(async {
+            tokio::task::yield_now().await;
+            guard.help();
+        });
+    }
+}
+
 /// The environment of the thread that drives the groups.
 struct GroupsEnvironment {
     world: Weak<RealWorld>,
@@ -157,7 +167,10 @@ impl Strong {
 
     /// Handles a Raft group message from another node.
     pub(crate) fn heard(&self, from: &NodeName, message: GroupMessage, body: Bytes) {
-        self.driver.heard(from.clone(), message, body);
+        match tokio::runtime::Handle::try_current() {
+            Ok(_) => run_inline(self.driver.deliver_inline(from.clone(), message, body)),
+            Err(_) => self.driver.heard(from.clone(), message, body),
+        }
     }
 
     /// Submits a request to a strong keyspace, with a deadline on the node core's clock. `done` is
@@ -176,15 +189,8 @@ impl Strong {
         if tokio::runtime::Handle::try_current().is_err() {
             return self.driver.ask(keyspace, request, until_ms, done);
         }
-        let (ask, hand) = self.driver.ask_and_help(keyspace, request, until_ms, done);
-        if let Some(hand) = hand {
-            tokio::spawn(async {
-                // Yield first, so that other tasks on this thread can add their requests to the
-                // batch.
-                tokio::task::yield_now().await;
-                hand.help();
-            });
-        }
+        let (ask, guard) = self.driver.ask_and_help(keyspace, request, until_ms, done);
+        run_inline(guard);
         ask
     }
 

@@ -69,16 +69,19 @@ impl<T> Inbox<T> {
         self.lock().orders.is_empty()
     }
 
-    /// Returns whether all queued orders satisfy the predicate.
-    pub(super) fn has_only(&self, is: impl Fn(&T) -> bool) -> bool {
-        self.lock().orders.iter().all(is)
-    }
-
     /// Removes and returns up to `max` of the oldest orders.
     pub(super) fn take(&self, max: usize) -> VecDeque<T> {
+        self.take_if_all(max, |_| true).unwrap_or_default()
+    }
+
+    /// Like [`Inbox::take`], but takes nothing and returns `None` unless all of those orders satisfy
+    /// the predicate.
+    pub(super) fn take_if_all(&self, max: usize, is: impl Fn(&T) -> bool) -> Option<VecDeque<T>> {
         let orders = &mut self.lock().orders;
-        let behind = orders.split_off(orders.len().min(max));
-        std::mem::replace(orders, behind)
+        orders.iter().take(max).all(is).then(|| {
+            let behind = orders.split_off(orders.len().min(max));
+            std::mem::replace(orders, behind)
+        })
     }
 
     /// Sleeps until an order is sent, the thread is called, or `max` has elapsed.

@@ -1,7 +1,56 @@
-//! Lets a caller run the driver inline when the work cannot block.
+//! Lets the thread that delivers a small event run the driver inline.
+//!
+//! That thread serves sockets or the store, which wait meanwhile. A small event can still cause a
+//! long turn, for example by a read from a slow disk. All events then go to the driver thread for a
+//! while.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use rkv_messages::groups::GroupMessage;
+use rkv_raft::Message;
+
+use crate::event::Event;
+
+/// Maximum number of commands in a small request. Larger requests gain from being evaluated while
+/// others are written.
+const MAX_COMMANDS: usize = 4;
+/// Maximum size in bytes of a small message body or batch.
+pub(super) const MAX_BYTES: usize = 4 << 10;
+/// A turn that takes at least this long suspends inline execution for [`SUSPENSION_MS`].
+const LONG_TURN_MS: u64 = 3;
+const SUSPENSION_MS: u64 = 100;
+
+/// Returns whether the event is a step of a small request.
+pub(super) fn is_small(event: &Event) -> bool {
+    let is_replication = |it: &Message| matches!(it, Message::Append(_) | Message::Appended { .. });
+    match event {
+        Event::Ask { request, .. } => request.commands <= MAX_COMMANDS && !request.is_long,
+        Event::Written { .. } => true,
+        Event::Heard { message, body, .. } if body.len() <= MAX_BYTES => match message {
+            GroupMessage::Ask { .. } | GroupMessage::Answer { .. } => true,
+            GroupMessage::Letters(all) => all.iter().all(|it| is_replication(&it.message)),
+            _ => false,
+        },
+        _ => false,
+    }
+}
+
+/// Suspends the inline execution of small events after a long turn.
+#[derive(Debug, Default)]
+pub(super) struct Suspension {
+    until_ms: u64,
+}
+
+impl Suspension {
+    /// Records a turn on any thread. Returns whether inline execution is suspended.
+    pub(super) fn after_turn(&mut self, started_ms: u64, ended_ms: u64) -> bool {
+        if ended_ms >= started_ms + LONG_TURN_MS {
+            self.until_ms = ended_ms + SUSPENSION_MS;
+        }
+        ended_ms < self.until_ms
+    }
+}
 
 /// Number of threads that can each hold a guard. Further threads share an index and wait for each
 /// other.
@@ -61,5 +110,19 @@ impl Drop for InlineGuard {
         if let Some(work) = self.begin() {
             work.call();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_turn_suspends_inline_execution_for_a_while() {
+        let mut suspension = Suspension::default();
+        assert!(!suspension.after_turn(10, 11));
+        assert!(suspension.after_turn(20, 30));
+        assert!(suspension.after_turn(129, 129));
+        assert!(!suspension.after_turn(130, 130));
     }
 }
