@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, RequestId, Role};
 use rkv_quorum::object::{Object, Version};
+use rkv_quorum::outcome::{ReplicaResult, ReplicaStatus, Replicas};
 use rkv_quorum::policy::{GetOptions, GetPolicy, PutOptions, PutPolicy};
 use rkv_ring::{NodeName, Preflist, Slot};
 use rkv_storage::Error;
@@ -194,6 +195,47 @@ impl NodeCore {
             self.record_inline(Op::Put, RequestResult::Ok, began_us);
         }
         is_stored
+    }
+
+    /// Writes objects to one slot inline and persists them. Returns the replicas that stored them.
+    ///
+    /// After `None`, any of the objects may have been written but not persisted. The caller must
+    /// then write them all with a quorum, under new timestamps.
+    pub(crate) fn put_all_inline(
+        &self,
+        slot: Slot,
+        objects: impl Iterator<Item = Option<(Bytes, Object)>>,
+        policy: &PutPolicy,
+    ) -> Option<Replicas> {
+        let (host, view) = (self.host(), self.view());
+        let preflist = view.preflist(view.ring().partition_of(slot));
+        if !holds_all_replicas(&view, preflist, policy.n) || !host.store().takes_at_once() {
+            return None;
+        }
+        let pending = self.landing();
+        let persist = || pending.map_or(Some(()), |it| self.land_at_once(it)?.ok());
+        // Find out before writing whether the store can persist without a wait.
+        persist()?;
+        let mut count = 0;
+        for object in objects {
+            let (key, object) = object.filter(|it| it.1.body().len() <= MAX_INLINE_VALUE_BYTES)?;
+            let route = self.inline_route(slot, preflist, policy.timeout_ms);
+            let hint_for = Vec::new();
+            let (command, body) = (Command::Put { key, hint_for }, object.encode().into());
+            let (answer, _) = host.ask_at_once(preflist.partition, route, command, body)?;
+            matches!(answer, Answer::Stored).then_some(())?;
+            count += 1;
+        }
+        persist()?;
+        (0..count).for_each(|_| self.record_inline(Op::Put, RequestResult::Ok, None));
+        let replica = |replica| ReplicaResult {
+            node: view.me().clone(),
+            partition: preflist.partition,
+            replica,
+            role: rkv_quorum::Role::Owner,
+            result: ReplicaStatus::Ok,
+        };
+        Some((0..policy.n).map(replica).collect())
     }
 
     fn inline_route(&self, slot: Slot, preflist: &Preflist, timeout_ms: u64) -> Route {

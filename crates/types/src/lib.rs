@@ -106,5 +106,6 @@ pub use format::Format;
 pub use import_position::import_position;
 pub use index::WriteIndex;
 pub use key_layout::KeyPrefix;
+pub use score::number as parse_score;
 pub use sweep::{ended, notes, sweep};
 pub use table::{EmptyTable, Entry, ReadError, Table};

@@ -30,7 +30,7 @@ pub(crate) fn parse(text: &[u8]) -> Result<f64> {
 }
 
 /// Parses a decimal or hexadecimal number. `None` if it is NaN, or too large or too small for an `f64`.
-pub(crate) fn number(text: &[u8]) -> Option<f64> {
+pub fn number(text: &[u8]) -> Option<f64> {
     let number = saturating(text)?;
     let has_nonzero_digit = || {
         let is_hexadecimal = text.iter().any(|byte| byte.eq_ignore_ascii_case(&b'x'));

@@ -15,7 +15,7 @@ use rkv_quorum::policy::{PutOptions, PutPolicy};
 use rkv_quorum::put::WriteOp;
 use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::keyspace::Settings;
-use rkv_ring::{AdminError, KeyspaceChange};
+use rkv_ring::{AdminError, KeyspaceChange, Slot};
 
 use super::fan_out::fan_out;
 use super::{KeyRead, KeyType, place_of, place_of_key};
@@ -27,6 +27,8 @@ use crate::node_core::{Done, NodeCore};
 
 /// Maximum number of retries when the collection is deleted during a write.
 const MAX_RETRIES: u8 = 4;
+/// Maximum number of elements in a change that takes the local fast path.
+const MAX_INLINE_ELEMENTS: usize = 1_024;
 
 /// A set of element writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -218,6 +220,19 @@ impl NodeCore {
         let (space, key) = (writing.keyspace.clone(), writing.key.clone());
         let (policy, of) = (writing.policy_now(self), writing.change.of);
         let as_of = writing.as_of;
+        let objects = writing.change.parts.iter().map(|(name, body)| {
+            let stamp = self.stamp_of_part(birth, as_of).ok()?;
+            let object = Object::part(birth, stamp, body.clone());
+            writing.has_begun = true;
+            Some((place_of(&space, &key, of, name).key, object))
+        });
+        // A failed attempt repeats all elements, so it is worth it only for a few.
+        if writing.change.parts.len() <= MAX_INLINE_ELEMENTS
+            && let Some(replicas) = self.put_all_inline(Slot::of(&key), objects, &policy)
+        {
+            writing.replicas.extend(replicas);
+            return self.written(writing);
+        }
         let put = move |engine: &Arc<NodeCore>, (name, body): (Bytes, Option<Bytes>), done| {
             let stamp = match engine.stamp_of_part(birth, as_of) {
                 Ok(stamp) => stamp,

@@ -13,7 +13,8 @@ use rkv_kv::collections::{Changed, KeyRead};
 use rkv_quorum::policy::PutOptions;
 use rkv_resp::Reply;
 
-use super::state::{ReadSet, evaluate_all, read_set, type_of};
+use super::changes::evaluate_writes;
+use super::state::{ReadSet, read_set, type_of};
 use super::{Command, WRONG_TYPE};
 use crate::commands::failed;
 use crate::inbox::ReplyHandle;
@@ -94,8 +95,8 @@ impl WriteBatch {
     fn write(self, scope: &Scope, read: KeyRead) {
         let name = self.writes[0].command.name;
         let commands = self.writes.iter().map(|write| &write.command.args[..]);
-        let keys = [(self.key, read)];
-        let (replies, change) = evaluate_all(name, commands, &keys, 0);
+        let key = (self.key, read);
+        let (replies, change) = evaluate_writes(name, commands, &key);
         let replies = self.handles.into_iter().zip(replies);
         let Some(change) = change else {
             return replies.for_each(|(handle, reply)| handle.reply(reply));
@@ -109,7 +110,7 @@ impl WriteBatch {
                 });
             }
         });
-        let [(key, read)] = keys;
+        let (key, read) = key;
         let (node, options) = (&scope.engine, PutOptions::default());
         node.change_parts(&scope.keyspace, &key, (change, read), &options, done);
     }

@@ -1,13 +1,16 @@
 //! Hash, set and sorted set commands on eventual keyspaces.
 //!
 //! All commands follow the same steps: read the elements that the command needs, each with a
-//! quorum; compute the reply and the changes in `state`; then write each changed element
+//! quorum; compute the reply and the changes; then write each changed element
 //! separately.
 //!
+//! - `state`: the replies of reads, and all errors.
+//! - `changes`: the replies and changes of writes.
 //! - `batch`: writes, several at a time.
 //! - `summary`: reads that stream a whole collection.
 
 mod batch;
+mod changes;
 mod state;
 mod summary;
 
@@ -29,7 +32,7 @@ use super::{Work, failed, reject_if_siblings};
 
 pub(crate) use batch::{ElementWrite, WriteBatch};
 pub(crate) use state::WRONG_TYPE;
-use state::{Evaluated, ReadSet, evaluate, read_set, type_of};
+use state::{ReadSet, evaluate, read_set, type_of};
 use summary::Summary;
 
 /// A command in progress.
@@ -47,7 +50,7 @@ impl Command {
         }
     }
 
-    fn evaluate(&self, scope: &Scope, keys: &[(Bytes, KeyRead)]) -> Evaluated {
+    fn evaluate(&self, scope: &Scope, keys: &[(Bytes, KeyRead)]) -> Reply {
         // Any value will do as the seed for random selection.
         let seed = scope.engine.clock_reading();
         evaluate(self.name, &self.args, keys, seed)
@@ -82,7 +85,7 @@ fn read(scope: &Arc<Scope>, key: Bytes, command: Command, handle: ReplyHandle) {
     let done = Box::new(move |read: Result<KeyRead, KvError>| match read {
         Ok(read) => match summary(&command, &read) {
             Some(summary) => summary.run(&own_scope, own_key, command, handle),
-            None => handle.reply(command.evaluate(&own_scope, &[(own_key, read)]).reply),
+            None => handle.reply(command.evaluate(&own_scope, &[(own_key, read)])),
         },
         Err(error) => handle.reply(failed(&error)),
     });
@@ -98,7 +101,7 @@ fn read(scope: &Arc<Scope>, key: Bytes, command: Command, handle: ReplyHandle) {
 /// OBJECT ENCODING of a collection with these elements.
 pub(super) fn encoding(key: Bytes, of: Collection, held: KeyRead) -> Reply {
     let args = ["OBJECT".into(), "ENCODING".into(), key.clone()];
-    evaluate(of.as_str(), &args, &[(key, held)], 0).reply
+    evaluate(of.as_str(), &args, &[(key, held)], 0)
 }
 
 /// ZADD. Rejects the options, because their result requires consensus among the replicas.
@@ -140,7 +143,7 @@ fn read_each(
     handle: ReplyHandle,
 ) {
     let Some(key) = left.pop() else {
-        return handle.reply(command.evaluate(&scope, &keys).reply);
+        return handle.reply(command.evaluate(&scope, &keys));
     };
     let (of, name) = (scope.clone(), key.clone());
     let done = Box::new(move |held: Result<KeyRead, KvError>| match held {
@@ -203,7 +206,7 @@ fn page(scope: &Scope, key: Bytes, mut command: Command, held: Result<KeyRead, K
     command.args[2] = Bytes::from_static(b"0");
     command.args.push(Bytes::from_static(b"COUNT"));
     command.args.push((held.parts.len() + 1).to_string().into());
-    match command.evaluate(scope, &[(key, held)]).reply {
+    match command.evaluate(scope, &[(key, held)]) {
         Reply::Array(mut parts) if parts.len() == 2 => {
             parts[0] = Reply::bulk(next.to_string());
             Reply::Array(parts)

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rkv_kv::collections::{Change, KeyRead, KeyType};
+use rkv_kv::collections::{KeyRead, KeyType};
 use rkv_kv::collections::{score_bytes, score_of};
 use rkv_quorum::object::Collection;
 use rkv_resp::Reply;
@@ -57,28 +57,30 @@ pub(super) fn read_set(name: &str, args: &[Bytes]) -> ReadSet {
     }
 }
 
-/// The result of evaluating a command.
-#[derive(Debug, PartialEq)]
-pub(super) struct Evaluated {
-    pub(super) reply: Reply,
-    /// The elements to write, if any.
-    pub(super) change: Option<Change>,
-}
-
-/// Evaluates a command on the elements read from its keys. `seed` is used for random selection.
-pub(super) fn evaluate(
-    name: &str,
-    args: &[Bytes],
-    keys: &[(Bytes, KeyRead)],
-    seed: u64,
-) -> Evaluated {
+/// Returns the reply of a command, given the elements read from its keys. Its writes are discarded.
+/// `seed` is used for random selection.
+pub(super) fn evaluate(name: &str, args: &[Bytes], keys: &[(Bytes, KeyRead)], seed: u64) -> Reply {
     if let Some(reply) = list_large(name, keys) {
-        let change = None;
-        return Evaluated { reply, change };
+        return reply;
     }
-    let (mut replies, change) = evaluate_all(name, [args].into_iter(), keys, seed);
-    let reply = replies.swap_remove(0);
-    Evaluated { reply, change }
+    let table = BTreeMap::new();
+    let context = Context {
+        now_ms: 1,
+        seed,
+        ..Context::default()
+    };
+    let mut evaluation = Evaluation::new(&table, context);
+    let mut run = |command: &[Bytes]| match evaluation.run(command) {
+        Ok(reply) => reply,
+        // Not expected: reads from memory do not fail.
+        Err(error) => Reply::error(format!("ERR {error}")),
+    };
+    for (key, read) in keys {
+        for command in load_commands(key, read, type_of(name)) {
+            run(&command);
+        }
+    }
+    run(args)
 }
 
 /// Answers a command that lists a large collection, without loading it into a keyspace first.
@@ -96,50 +98,6 @@ fn list_large(name: &str, keys: &[(Bytes, KeyRead)]) -> Option<Reply> {
         "smembers" => Some(Reply::Set(parts.map(|(name, _)| name).collect())),
         _ => None,
     }
-}
-
-/// Evaluates several commands called `name` in order. Returns their replies and their combined
-/// change.
-pub(super) fn evaluate_all<'a>(
-    name: &str,
-    commands: impl Iterator<Item = &'a [Bytes]>,
-    keys: &[(Bytes, KeyRead)],
-    seed: u64,
-) -> (Vec<Reply>, Option<Change>) {
-    let of = type_of(name);
-    let table = BTreeMap::new();
-    let context = Context {
-        now_ms: 1,
-        seed,
-        ..Context::default()
-    };
-    let mut evaluation = Evaluation::new(&table, context);
-    let mut run = |command: &[Bytes]| match evaluation.run(command) {
-        Ok(reply) => reply,
-        // Not expected: reads from memory do not fail.
-        Err(error) => Reply::error(format!("ERR {error}")),
-    };
-    for (key, held) in keys {
-        load_commands(key, held, of)
-            .iter()
-            .for_each(|command| drop(run(command)));
-    }
-    // If an element is written several times, the last value wins.
-    let (mut replies, mut parts) = (Vec::new(), BTreeMap::new());
-    for args in commands {
-        let reply = run(args);
-        if !matches!(reply, Reply::Error(_)) {
-            parts.extend(written(name, args, |member| {
-                match run(&["ZSCORE".into(), args[1].clone(), member.clone()]) {
-                    Reply::Double(score) => score,
-                    _ => 0.0,
-                }
-            }));
-        }
-        replies.push(reply);
-    }
-    let parts = Vec::from_iter(parts);
-    (replies, (!parts.is_empty()).then_some(Change { of, parts }))
 }
 
 /// Returns the commands that recreate a key in an empty keyspace.
@@ -166,29 +124,6 @@ fn load_commands(key: &Bytes, held: &KeyRead, wanted: Collection) -> Vec<Vec<Byt
     parts.map(command).collect()
 }
 
-/// Returns the elements that a command writes. `score` returns a member's score after ZADD.
-fn written(
-    name: &str,
-    args: &[Bytes],
-    mut score: impl FnMut(&Bytes) -> f64,
-) -> Vec<(Bytes, Option<Bytes>)> {
-    let rest = || args.iter().skip(2);
-    match name {
-        "hset" | "hmset" => {
-            let values = args.iter().skip(3).step_by(2).cloned().map(Some);
-            rest().step_by(2).cloned().zip(values).collect()
-        }
-        "sadd" => rest().map(|it| (it.clone(), Some(Bytes::new()))).collect(),
-        "zadd" => {
-            let members = args.iter().skip(3).step_by(2);
-            let part = |member: &Bytes| (member.clone(), Some(score_bytes(score(member))));
-            members.map(part).collect()
-        }
-        "hdel" | "srem" | "zrem" => rest().map(|it| (it.clone(), None)).collect(),
-        _ => Vec::new(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -200,7 +135,7 @@ mod tests {
             .collect()
     }
 
-    fn eval(line: &str, what: KeyType, parts: &[(&str, Bytes)]) -> Evaluated {
+    fn eval(line: &str, what: KeyType, parts: &[(&str, Bytes)]) -> Reply {
         let args = words(line);
         let parts = parts.iter();
         let parts =
@@ -215,34 +150,16 @@ mod tests {
     }
 
     #[test]
-    fn command_writes_named_elements_and_counts_new_ones() {
-        let hash = KeyType::Collection(Collection::Hash);
-        let set = eval("HSET h a 1 b 2 b 3", hash, &[("a", "0".into())]);
-        assert_eq!(set.reply, Reply::Integer(1));
-        let parts = [("a", "1"), ("b", "3")];
-        let parts = parts.map(|(name, value)| (Bytes::from(name), Some(Bytes::from(value))));
-        assert_eq!(set.change.unwrap().parts, parts);
-        let gone = eval("HDEL h a b", hash, &[("a", "0".into())]);
-        assert_eq!(
-            (gone.reply, gone.change.unwrap().parts.len()),
-            (Reply::Integer(1), 2)
-        );
-        let odd = eval("HSET h a 1 b", hash, &[]);
-        assert!(matches!(odd.reply, Reply::Error(_)) && odd.change.is_none());
-    }
-
-    #[test]
-    fn wrong_type_is_rejected_without_writing() {
+    fn wrong_type_is_rejected() {
         for what in [
             KeyType::String,
             KeyType::Collection(Collection::Set),
             KeyType::Collection(Collection::SortedSet),
         ] {
             let refused = eval("HSET h a 1", what, &[]);
-            assert_eq!(refused.reply, Reply::error(WRONG_TYPE));
-            assert_eq!(refused.change, None);
+            assert_eq!(refused, Reply::error(WRONG_TYPE));
         }
-        assert_eq!(eval("HGET h a", KeyType::Nothing, &[]).reply, Reply::Null);
+        assert_eq!(eval("HGET h a", KeyType::Nothing, &[]), Reply::Null);
     }
 
     #[test]
@@ -267,19 +184,11 @@ mod tests {
         );
         assert_eq!(score_bytes(-0.0), score_bytes(0.0));
         let zset = KeyType::Collection(Collection::SortedSet);
-        let added = eval("ZADD z 0.1 a inf b", zset, &[("a", score_bytes(3.0))]);
-        assert_eq!(added.reply, Reply::Integer(1));
-        let parts = added.change.unwrap().parts;
-        let expected = [("a", 0.1), ("b", f64::INFINITY)];
-        assert_eq!(
-            parts,
-            expected.map(|(name, score)| (name.into(), Some(score_bytes(score))))
-        );
         let first = eval(
             "ZRANGE z 0 0",
             zset,
             &[("a", score_bytes(3.0)), ("b", score_bytes(-1.0))],
         );
-        assert_eq!(first.reply, Reply::bulks(["b"]));
+        assert_eq!(first, Reply::bulks(["b"]));
     }
 }

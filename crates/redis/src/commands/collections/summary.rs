@@ -123,7 +123,7 @@ impl Summary {
                 parts,
                 ..KeyRead::default()
             };
-            handle.reply(command.evaluate(&own_scope, &[(own_key, read)]).reply);
+            handle.reply(command.evaluate(&own_scope, &[(own_key, read)]));
         });
         let node = &scope.engine;
         node.fold_parts(&scope.keyspace, &key, (of, self), done);
