@@ -45,7 +45,7 @@ use filter::Filters;
 use garbage::Usage;
 
 /// Values of at least this many bytes are stored in blob files.
-const BLOB_BYTES: u32 = 16 << 10;
+const BLOB_BYTES: u32 = 8 << 10;
 
 /// A blob file is rewritten once this fraction of it is garbage.
 const BLOB_STALENESS: f32 = 0.25;
