@@ -12,7 +12,7 @@
 //! - [`benchmark`]: runs redis-benchmark
 //! - [`client`]: an asynchronous Redis connection
 //! - `load` and `peers`: a load generator, and the startup of Valkey and Kvrocks
-//! - the cases: `one_node` (1, 2, 14), `three_nodes` (3, 4), `replicated_write` (5), `memory` (6),
+//! - the cases: `one_node` (1, 2), `three_nodes` (4), `replicated_write` (5), `memory` (6),
 //!   `handoff` (7, 8), `strong` (9), `types` (10), `large` (11), `groups` (12), `tls` (13),
 //!   `engines` (15), `node_failure` (16), `latency` (17), `thousand` (18), `ageing` (19),
 //!   `on_disk` (20 to 22), `scale_out` (23)
@@ -70,7 +70,6 @@ pub fn run(case: u8, extent: RunSize) -> Result<Vec<Line>> {
     match case {
         1 => one_node::in_memory(extent),
         2 => one_node::durable(extent),
-        3 => three_nodes::plain(extent),
         4 => three_nodes::many_at_once(extent),
         5 => replicated_write::against_redis_cluster(extent),
         6 => memory::per_key(extent),
@@ -81,7 +80,6 @@ pub fn run(case: u8, extent: RunSize) -> Result<Vec<Line>> {
         11 => large::collections(extent),
         12 => groups::costs(extent),
         13 => tls::over_tls(extent),
-        14 => one_node::as_usual(extent),
         15 => engines::beside_engines(extent),
         16 => node_failure::one_of_three(extent),
         17 => latency::one_connection(extent),
@@ -91,12 +89,28 @@ pub fn run(case: u8, extent: RunSize) -> Result<Vec<Line>> {
         21 => on_disk::compare(case, Deployment::Synced, extent),
         22 => on_disk::compare(case, Deployment::Replicated, extent),
         23 => scale_out::busiest_node(case, extent),
-        _ => anyhow::bail!("there is no case {case}: name one of 1 to {}", CASES.len()),
+        _ => anyhow::bail!("there is no case {case}"),
     }
 }
 
-/// The cases, in their order.
-pub const CASES: [Case; 23] = [
+/// The cases, in the order in which they run. The first three make up the main table.
+pub const CASES: [Case; 21] = [
+    Case {
+        number: 20,
+        what: "one node, database 0, against Valkey and Kvrocks without syncs",
+    },
+    Case {
+        number: 21,
+        what: "one node, database 1, against Valkey and Kvrocks with every write synced",
+    },
+    Case {
+        number: 22,
+        what: "three nodes, database 1, against Valkey and Kvrocks with two replicas",
+    },
+    Case {
+        number: 23,
+        what: "CPU per request of the busiest of 3, 6 and 12 nodes, on disk",
+    },
     Case {
         number: 1,
         what: "one node, memory, against redis-server without a log",
@@ -104,10 +118,6 @@ pub const CASES: [Case; 23] = [
     Case {
         number: 2,
         what: "one node, fjall, always synced, against appendfsync always",
-    },
-    Case {
-        number: 3,
-        what: "three nodes, n=3 r=w=2, memory",
     },
     Case {
         number: 4,
@@ -150,10 +160,6 @@ pub const CASES: [Case; 23] = [
         what: "one node, memory, over TLS, against redis-server over TLS",
     },
     Case {
-        number: 14,
-        what: "one node as it is set up, against redis-server with appendfsync everysec",
-    },
-    Case {
         number: 15,
         what: "ten million keys on disk, against fjall and RocksDB used directly",
     },
@@ -172,22 +178,6 @@ pub const CASES: [Case; 23] = [
     Case {
         number: 19,
         what: "CPU per command on database 1 as data ages and grows, three nodes, on disk",
-    },
-    Case {
-        number: 20,
-        what: "one node, database 0, against Valkey and Kvrocks without syncs",
-    },
-    Case {
-        number: 21,
-        what: "one node, database 1, against Valkey and Kvrocks with every write synced",
-    },
-    Case {
-        number: 22,
-        what: "three nodes, database 1, against Valkey and Kvrocks with two replicas",
-    },
-    Case {
-        number: 23,
-        what: "CPU per request of the busiest of 3, 6 and 12 nodes, on disk",
     },
 ];
 

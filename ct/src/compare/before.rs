@@ -12,7 +12,7 @@ use super::table::Line;
 use super::{RunSize, in_turns, latency, lines, one_node, replicated_write, strong, three_nodes};
 use crate::processes::binary;
 
-/// Runs one of the cases 1 to 5, 9 and 17 with [`binary`] and with `before`.
+/// Runs one of the cases 1, 2, 4, 5, 9 and 17 with [`binary`] and with `before`.
 pub fn run(case: u8, before: &Path, extent: RunSize) -> Result<Vec<Line>> {
     let wants: &[Tool] = match case {
         5 | 9 | 17 => &[],
@@ -28,9 +28,6 @@ pub fn run(case: u8, before: &Path, extent: RunSize) -> Result<Vec<Line>> {
     match case {
         1 | 2 => pairs(case, one_node::FIGURES, before, extent, |program| {
             one_node::rkv(program, storage, extent)
-        }),
-        3 => pairs(case, three_nodes::PLAIN, before, extent, |program| {
-            three_nodes::plain_rkv(program, extent)
         }),
         4 => pairs(case, three_nodes::MANY_AT_ONCE, before, extent, |program| {
             three_nodes::many_at_once_rkv(program, extent)
@@ -53,7 +50,7 @@ pub fn run(case: u8, before: &Path, extent: RunSize) -> Result<Vec<Line>> {
             latency::rkv(program, extent)
         }),
         _ => {
-            bail!("case {case} does not support --before: choose 1 to 5, 9 or 17")
+            bail!("case {case} does not support --before: choose 1, 2, 4, 5, 9 or 17")
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Cases 1, 2 and 14: one node against one redis-server.
+//! Cases 1 and 2: one node against one redis-server.
 
 use std::path::Path;
 
@@ -35,15 +35,6 @@ pub(super) fn durable(extent: RunSize) -> Result<Vec<Line>> {
     let options = ["--appendonly", "yes", "--appendfsync", "always"];
     let against = "redis-server, appendfsync always";
     against_redis(2, extent, DURABLE, &options, against)
-}
-
-/// Uses the typical settings of both: a crash loses nothing, and a power failure only the latest
-/// writes.
-pub(super) fn as_usual(extent: RunSize) -> Result<Vec<Line>> {
-    let options = ["--appendonly", "yes", "--appendfsync", "everysec"];
-    let against = "redis-server, appendfsync everysec";
-    let storage = ("fjall", "batch");
-    against_redis(14, extent, storage, &options, against)
 }
 
 fn against_redis(

@@ -1,4 +1,4 @@
-//! Cases 3 and 4: quorum operations on three nodes.
+//! Case 4: quorum operations on three nodes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,9 +21,6 @@ const KEYS: usize = 100_000;
 /// Timeout of one operation.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The metrics of case 3.
-pub(super) const PLAIN: [&str; 2] = ["SET through one node", "GET through one node"];
-
 /// The metrics of case 4: rates, then the CPU time per call over all processes.
 pub(super) const MANY_AT_ONCE: [&str; 6] = [
     "SET through one node, pipeline 16",
@@ -35,29 +32,6 @@ pub(super) const MANY_AT_ONCE: [&str; 6] = [
 ];
 /// Number of leading metrics that are rates.
 pub(super) const RATES: usize = 4;
-
-pub(super) fn plain(extent: RunSize) -> Result<Vec<Line>> {
-    if let Some(skipped) = servers::missing(3, &[Tool::Benchmark]) {
-        return Ok(skipped);
-    }
-    let mut round = plain_rkv(binary(), extent)?;
-    let rounds: Result<Vec<_>> = (0..extent.rounds).map(|_| round()).collect();
-    Ok(absolute_lines(3, PLAIN.map(|what| (what, "/s")), &rounds?))
-}
-
-/// Starts three nodes from `binary`. Returns a closure that measures one round.
-pub(super) fn plain_rkv(
-    binary: &Path,
-    extent: RunSize,
-) -> Result<impl FnMut() -> Result<[f64; 2]> + use<>> {
-    let nodes = servers::three_nodes(binary)?;
-    let requests = benchmark::requests(extent, 1);
-    benchmark::run(nodes.nodes[0].redis, 1, requests)?;
-    Ok(move || {
-        let rkv = benchmark::run(nodes.nodes[0].redis, 1, requests)?;
-        Ok([rkv.set, rkv.get])
-    })
-}
 
 pub(super) fn many_at_once(extent: RunSize) -> Result<Vec<Line>> {
     if let Some(skipped) = servers::missing(4, &[Tool::Benchmark]) {

@@ -20,15 +20,22 @@ pub(crate) struct Options {
     #[arg(long)]
     quick: bool,
     /// Run only this case; may be repeated
-    #[arg(long = "case", value_name = "N", value_parser = clap::value_parser!(u8).range(1..=CASES.len() as i64))]
+    #[arg(long = "case", value_name = "N", value_parser = parse_case)]
     cases: Vec<u8>,
-    /// Compare with this rkv binary instead of other systems; runs cases 1 to 5, or 9 and 17 if
-    /// named
+    /// Compare with this rkv binary instead of other systems; runs cases 1, 2, 4 and 5, or 9 and
+    /// 17 if named
     #[arg(long, value_name = "BINARY")]
     before: Option<PathBuf>,
     /// Directory for results.json and table.md
     #[arg(long, value_name = "FOLDER", overrides_with = "out")]
     out: Option<PathBuf>,
+}
+
+fn parse_case(text: &str) -> Result<u8, String> {
+    let mut numbers = CASES.map(|case| case.number);
+    numbers.sort_unstable();
+    let number = text.parse().ok().filter(|it| numbers.contains(it));
+    number.ok_or_else(|| format!("the cases are {numbers:?}"))
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
