@@ -202,10 +202,15 @@ impl RaftControl {
 
     fn no_leader(&self) -> ControlError {
         let name = &self.keyspace;
-        let text = format!(
-            "keyspace '{name}' has no leader: start a majority of the members that `rkv raft \
-             status {name}` lists"
-        );
+        let view = self.engine.view();
+        let listed = view.ring().keyspaces.named(name);
+        let text = match listed.is_some_and(|(_, it)| it.group.is_some()) {
+            true => format!(
+                "keyspace '{name}' has no leader: start a majority of the members that `rkv raft \
+                 status {name}` lists"
+            ),
+            false => format!("keyspace '{name}' has no leader yet: send it a request first"),
+        };
         error(Remedy::Again, "refused", "no_leader", text)
     }
 }

@@ -245,9 +245,13 @@ pub fn slots(port: u16) -> Result<Vec<(u16, u16, u16)>> {
 pub fn create_sharded(nodes: &Processes, keyspace: &str, shards: usize) -> Result<()> {
     let (node, shards) = (&nodes.nodes[0], format!("shards={shards}"));
     node.cli(&["keyspace", "create", keyspace, "rule=strong", &shards])?;
-    let mut redis = node.redis()?;
-    redis.call(&["RKV.USE", keyspace])?;
-    redis.call(&["SET", "first", "x"]).map(drop)
+    let write = || {
+        let mut redis = node.redis()?;
+        redis.call(&["RKV.USE", keyspace])?;
+        redis.call(&["SET", "first", "x"])
+    };
+    // On a busy host the first write can time out while the shards are created.
+    eventually("the first write succeeds", || write().is_ok())
 }
 
 /// Like [`slots`], for the shards of a strong keyspace. Fails if one has no leader.

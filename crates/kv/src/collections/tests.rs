@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use bytes::Bytes;
 use rkv_quorum::object::Collection;
 use rkv_quorum::policy::PutOptions;
-use rkv_ring::KeyspaceChange;
 use rkv_ring::keyspace::Settings;
+use rkv_ring::{KeyspaceChange, Ring};
+use rkv_storage::{BackendKind, Durability, Faults};
 
 use super::{Change, Changed, ElementSelection, KeyRead, KeyType};
 use crate::node_core::NodeCore;
@@ -16,13 +18,17 @@ use crate::{ExpiryChange, ExpiryCondition, KvError, Write, test_node};
 
 /// Returns a node with collections enabled in the keyspace `default`.
 fn engine() -> Arc<NodeCore> {
+    test_node::engine(&ring())
+}
+
+fn ring() -> Ring {
     let mut ring = test_node::ring();
     let change = KeyspaceChange::Set {
         name: "default".to_owned(),
         settings: Settings::of(&[("collections", "true")]),
     };
     ring.keyspaces = ring.keyspaces.after(&change, 3).unwrap();
-    test_node::engine(&ring)
+    ring
 }
 
 fn named(engine: &Arc<NodeCore>, key: &str, of: Collection, names: &[&str]) -> KeyRead {
@@ -229,4 +235,25 @@ fn key_type_is_read_without_element_query_when_collections_are_disabled() {
     assert_eq!(all(&engine, "k"), (KeyType::String, BTreeMap::new()));
     delete(&engine, "k");
     assert_eq!(all(&engine, "k"), (KeyType::Nothing, BTreeMap::new()));
+}
+
+#[test]
+fn change_is_complete_whether_or_not_the_fast_path_takes_all_of_it() {
+    for durability in Durability::ALL {
+        let dir = tempfile::tempdir().unwrap();
+        let opened = rkv_storage::open(BackendKind::Fjall, dir.path()).unwrap();
+        let (interval, faults) = (Duration::from_secs(1), Faults::default());
+        let store = rkv_storage::start(opened.backend, durability, interval, faults).unwrap();
+        let engine = test_node::engine_with_store(&ring(), store);
+        // The fast path declines the large value after it has written the first element.
+        let large = "v".repeat(100_000);
+        for value in ["2", &large] {
+            let parts = [("a", Some("1")), ("b", Some(value)), ("c", None)];
+            let changed = change(&engine, "h", Collection::Hash, &parts);
+            assert!(matches!(changed, Changed::Written { replicas } if !replicas.is_empty()));
+            let expected = [("a", "1"), ("b", value)];
+            let expected = expected.map(|(name, value)| (name.into(), value.to_owned().into()));
+            assert_eq!(all(&engine, "h").1, BTreeMap::from(expected));
+        }
+    }
 }
