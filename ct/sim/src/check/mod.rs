@@ -346,6 +346,9 @@ impl Observer {
         converges::settled(nodes)?;
         flushed::swept(nodes)?;
         if !self.is_excused() {
+            // A tombstone may have been reaped since the last periodic scan.
+            let reaped = (self.reaped).step(nodes, (true, history.gets_ended), &self.flushed);
+            self.keep("8 reap is safe", reaped.err());
             let gone = (&self.flushed, &self.reaped);
             let held = no_lost_writes::everywhere(nodes, &self.held.newest_kept(history, gone));
             self.keep("3 held", held.err());
