@@ -92,7 +92,10 @@ fn has_all_of_strong(fleet: &Fleet) -> bool {
     let strong = strong.unwrap_or_default();
     let is_fully_replicated = |shard: &Value| {
         let replicas = shard["nodes"].as_array().map_or(0, Vec::len);
-        shard["leader"].is_string() && replicas >= REPLICAS && shard["waits_for"].is_null()
+        // A shard that the keyspace's limit keeps from splitting stays as it is.
+        let is_final = |why: &str| why.ends_with("as many shards as `shards` allows");
+        let is_stable = shard["waits_for"].as_str().is_none_or(is_final);
+        shard["leader"].is_string() && replicas >= REPLICAS && is_stable
     };
     let shards = strong["shards"].as_array();
     shards.is_some_and(|shards| shards.iter().all(is_fully_replicated))
