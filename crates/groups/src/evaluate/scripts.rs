@@ -133,7 +133,7 @@ struct ScriptHost<'a> {
     unreadable: Option<ReadError>,
 }
 
-/// What executes a command of a script.
+/// The executor of a command in a script.
 enum Executor {
     Keys,
     Keyspace(KeyspaceCommand),

@@ -125,7 +125,7 @@ impl Snapshot {
         let located = try_join_all(all.map(|at| self.locate(at))).await?.concat();
         let holds = located.len() > 1;
         let opened = located.iter().map(|shard| self.open_shard(shard, holds));
-        // All replies are awaited, so that every hold can be ended at once after a failure.
+        // All replies are awaited, so that every hold can be released immediately after a failure.
         let shards = join_all(opened).await.into_iter();
         let shards = shards.collect::<Result<Vec<_>, _>>()?;
         if holds {

@@ -12,7 +12,7 @@ use crate::{Evaluation, Spec};
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::writes("rkv.xdelex", -5, First(1), delete)];
 
-/// What happens to an entry that a consumer group still refers to.
+/// The policy for an entry that a consumer group still refers to.
 #[derive(Clone, Copy, PartialEq)]
 enum References {
     /// The entry is deleted, and stays pending.
