@@ -14,6 +14,7 @@ use rkv_messages::message::{Envelope, Message};
 use rkv_quorum::clock::Clock;
 use rkv_ring::cluster::{ClusterMessage, Event, GossipState, Target};
 use rkv_ring::{AdminError, ClusterId, NodeName, Ring};
+use rkv_storage::DeferredWakeup;
 use rkv_vnode::World;
 use rkv_wire::handshake::PeerInfo;
 use rkv_wire::tcp::TcpTransport;
@@ -284,6 +285,18 @@ impl World for RealWorld {
     fn send(&self, to: &NodeName, message: Message) {
         if let Some(peer) = self.peers.load().get(to) {
             self.transport.send(peer, self.envelope(message));
+        }
+    }
+
+    fn wake_writer_soon(&self, wakeup: DeferredWakeup) {
+        // Outside of a task, nothing says that the thread's runtime is running.
+        if tokio::task::try_id().is_some()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(async {
+                tokio::task::yield_now().await;
+                drop(wakeup);
+            });
         }
     }
 }

@@ -10,7 +10,8 @@
 //! dominates the commit time, the writer briefly waits for the callers that it has just answered to
 //! submit again (see `commit_wait`).
 
-use std::collections::VecDeque;
+mod queue;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::sync::{Arc, Weak};
@@ -18,10 +19,10 @@ use std::thread::{JoinHandle, ThreadId};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 use crate::backend::{Backend, Batch, Scan, Stats};
-use crate::commit_wait::{CommitWait, Wait};
+use crate::commit_wait::CommitWait;
 use crate::discard::Discard;
 use crate::disk_latency::DiskLatency;
 use crate::error::Error;
@@ -30,6 +31,9 @@ use crate::layout::{Compacted, Layout};
 use crate::memory_limits::MemoryUse;
 use crate::problem::Problem;
 use crate::store::{Done, Durability, Job, Listener, Snapshot, Store, WriteResult, WriteTicket};
+
+use queue::JobQueue;
+pub use queue::{DeferredWakeup, defer_wakeup};
 
 #[doc(hidden)]
 pub use crate::compat::commit_names::*;
@@ -103,109 +107,6 @@ impl Work {
 
 fn empty_scan() -> Scan {
     Box::new(std::iter::empty())
-}
-
-#[derive(Default)]
-struct Queue {
-    work: VecDeque<(usize, Work)>,
-    bytes: usize,
-    /// Replaces [`MAX_QUEUE_BYTES`].
-    max_bytes: Option<usize>,
-    is_closed: bool,
-    /// Queue length at which to wake the writer; 0 if it is not waiting.
-    wake_at: usize,
-}
-
-impl Queue {
-    /// Returns whether the queue holds at least `jobs` jobs or enough bytes to fill a group.
-    fn has(&self, jobs: usize) -> bool {
-        self.work.len() >= jobs || self.bytes >= MAX_GROUP_BYTES
-    }
-}
-
-#[derive(Default)]
-struct JobQueue {
-    queue: Mutex<Queue>,
-    arrived: Condvar,
-}
-
-impl JobQueue {
-    fn push(&self, work: Work) {
-        let bytes = work.bytes();
-        let refusal = {
-            let mut queue = self.queue.lock();
-            let max_bytes = queue.max_bytes.unwrap_or(MAX_QUEUE_BYTES);
-            // A large job must neither starve behind small ones nor lock them out. Its memory is
-            // shared with the request or log entry that it came from.
-            let bytes = bytes.min(max_bytes / 2);
-            let is_full = queue.work.len() >= MAX_QUEUE_JOBS
-                || (!queue.work.is_empty() && queue.bytes + bytes > max_bytes);
-            if queue.is_closed {
-                Error::Closed
-            } else if is_full {
-                Error::Busy
-            } else {
-                queue.bytes += bytes;
-                queue.work.push_back((bytes, work));
-                if queue.wake_at > 0 && queue.has(queue.wake_at) {
-                    queue.wake_at = 0;
-                    self.arrived.notify_one();
-                }
-                return;
-            }
-        };
-        work.reject(refusal);
-    }
-
-    /// Returns the number of queued jobs.
-    fn len(&self) -> usize {
-        self.queue.lock().work.len()
-    }
-
-    /// Waits for work until `deadline`, then for more jobs as `wait` specifies, and returns the
-    /// next group. The group is empty on timeout. `None` if the queue is closed and drained.
-    fn take(&self, deadline: Option<Instant>, wait: Option<Wait>) -> Option<Vec<Work>> {
-        let mut queue = self.queue.lock();
-        while queue.work.is_empty() {
-            if queue.is_closed {
-                return None;
-            }
-            queue.wake_at = 1;
-            match deadline {
-                None => self.arrived.wait(&mut queue),
-                Some(deadline) => {
-                    if self.arrived.wait_until(&mut queue, deadline).timed_out() {
-                        break;
-                    }
-                }
-            }
-        }
-        if let Some(Wait { jobs, until }) = wait {
-            while !queue.has(jobs) && !queue.is_closed {
-                queue.wake_at = jobs;
-                if self.arrived.wait_until(&mut queue, until).timed_out() {
-                    break;
-                }
-            }
-        }
-        queue.wake_at = 0;
-        let mut group = Vec::with_capacity(queue.work.len().min(MAX_GROUP_JOBS));
-        let mut taken = 0;
-        while group.len() < MAX_GROUP_JOBS && taken < MAX_GROUP_BYTES {
-            let Some((bytes, work)) = queue.work.pop_front() else {
-                break;
-            };
-            queue.bytes -= bytes;
-            taken += bytes;
-            group.push(work);
-        }
-        Some(group)
-    }
-
-    fn close(&self) {
-        self.queue.lock().is_closed = true;
-        self.arrived.notify_one();
-    }
 }
 
 /// The store for a disk engine. Reads go directly to the engine, and jobs to the writer thread.
@@ -289,7 +190,7 @@ impl Writer {
 
     /// Sets the limit on the total size of queued jobs in bytes.
     pub(crate) fn limit_queue(&self, bytes: usize) {
-        self.job_queue.queue.lock().max_bytes = Some(bytes);
+        self.job_queue.limit(bytes);
     }
 
     /// Submits a job and blocks until it completes. Fails with [`Error::Busy`] on the writer
@@ -445,7 +346,7 @@ impl Store for Writer {
     }
 
     fn memory_use(&self) -> MemoryUse {
-        let commit_queue_bytes = self.job_queue.queue.lock().bytes as u64;
+        let commit_queue_bytes = self.job_queue.bytes() as u64;
         MemoryUse {
             commit_queue_bytes,
             ..self.backend.memory_use()
@@ -503,7 +404,7 @@ impl Store for Writer {
     }
 
     fn has_ended(&self) -> bool {
-        self.job_queue.queue.lock().is_closed
+        self.job_queue.is_closed()
     }
 
     fn close(&self) -> Result<(), Error> {
@@ -845,14 +746,6 @@ impl Committer {
 impl Drop for Committer {
     /// Fails all queued jobs, so that none waits forever after the writer exits or panics.
     fn drop(&mut self) {
-        let left = {
-            let mut queue = self.job_queue.queue.lock();
-            queue.is_closed = true;
-            queue.bytes = 0;
-            std::mem::take(&mut queue.work)
-        };
-        for (_, work) in left {
-            work.reject(Error::Closed);
-        }
+        self.job_queue.abort();
     }
 }

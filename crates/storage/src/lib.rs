@@ -72,6 +72,7 @@ pub mod wal;
 
 pub use backend::{Backend, BackendKind, Batch, CompactionStats, Op, Scan, Stats};
 pub use backoff::Backoff;
+pub use commit::{DeferredWakeup, defer_wakeup};
 #[doc(hidden)]
 pub use compat::*;
 pub use custom::{CustomBackend, Engine};

@@ -5,6 +5,7 @@
 
 use rkv_messages::message::Message;
 use rkv_ring::NodeName;
+use rkv_storage::DeferredWakeup;
 
 /// The clocks and network of one node.
 pub trait World: Send + Sync + 'static {
@@ -24,4 +25,10 @@ pub trait World: Send + Sync + 'static {
     /// delayed, duplicated or lost. Messages to one node in one traffic class are sent in call
     /// order.
     fn send(&self, to: &NodeName, message: Message);
+
+    /// Drops `wakeup` once this thread has handled its other ready requests, so that their writes
+    /// share a commit. The default drops it immediately.
+    fn wake_writer_soon(&self, wakeup: DeferredWakeup) {
+        drop(wakeup);
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use rkv_storage::{Batch, Job, Store};
+use rkv_storage::{Batch, DeferredWakeup, Job, Store, defer_wakeup};
 
 use super::inbox::Inbox;
 use super::inline::{self, Suspension, Work};
@@ -61,6 +61,8 @@ pub(super) struct EventLoop<S> {
     /// When the last event other than a clock reading arrived.
     news_at: u64,
     suspension: Suspension,
+    /// Held until all effects are executed, so that the writes of all groups share one sync.
+    writer_wakeups: Vec<DeferredWakeup>,
     pub(super) is_over: bool,
 }
 
@@ -86,6 +88,7 @@ impl<S: Environment> EventLoop<S> {
             is_counted: false,
             news_at: 0,
             suspension: Suspension::default(),
+            writer_wakeups: Vec::new(),
             is_over: false,
         }
     }
@@ -190,6 +193,7 @@ impl<S: Environment> EventLoop<S> {
                     effect => self.execute(effect),
                 }
             }
+            self.writer_wakeups.clear();
             if !has_written {
                 return;
             }
@@ -224,11 +228,12 @@ impl<S: Environment> EventLoop<S> {
             let is_inline = is_small && is_last && shared.may_run_inline(&order);
             complete(&inbox, work.upgrade().filter(|_| is_inline), order);
         });
-        match sync {
+        let wakeup = defer_wakeup(|| match sync {
             true => self.store.submit(Job { batch, sync, done }),
             // The write can be repeated from the Raft log.
             false => self.store.submit_repeatable(batch, done),
-        }
+        });
+        self.writer_wakeups.extend(wakeup);
     }
 
     fn report_keys(&mut self, now: u64) {

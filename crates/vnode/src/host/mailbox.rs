@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rkv_messages::message::{Answer, Command, Message, RequestId, Role, ServiceId, VnodeId};
 use rkv_ring::{NodeName, Partition, PartitionCount, RingId};
-use rkv_storage::{Error, Job, Listener, WriteResult, WriteTicket};
+use rkv_storage::{Error, Job, Listener, WriteResult, WriteTicket, defer_wakeup};
 use smallvec::SmallVec;
 
 use super::{Host, HostEvents};
@@ -488,14 +488,16 @@ impl Host {
                 token,
                 batch,
                 sync: false,
-            } => self.store.submit_awaited(
-                batch,
-                WriteTicket {
+            } => {
+                let ticket = WriteTicket {
                     by: self.this.clone(),
                     of: number_of(copy),
                     number: token,
-                },
-            ),
+                };
+                if let Some(wakeup) = defer_wakeup(|| self.store.submit_awaited(batch, ticket)) {
+                    self.world.wake_writer_soon(wakeup);
+                }
+            }
             Effect::Write { token, batch, sync } => {
                 let done = self.when_landed(copy, token);
                 self.store.submit(Job { batch, sync, done });
