@@ -1,15 +1,16 @@
 //! Balances leaders: a node that leads more than its share of groups transfers some to the nodes
-//! that the ring prefers.
+//! that are preferred for them.
 //!
-//! The first node of a group's preference list is preferred. Groups have different home slots, so
-//! preferences are spread evenly. A node keeps the groups within its share, so that leadership does
-//! not flap with a failing node. A leader that a client has chosen is pinned for a while and does
-//! not count towards its node's share.
+//! Every node computes the same preferences from the ring, by assigning each group to the least
+//! loaded node of its preference list. A node keeps the groups within its share, so that leadership
+//! does not flap with a failing node. A leader that a client has chosen is pinned for a while and
+//! does not count towards its node's share.
 
 use std::collections::BTreeMap;
 
 use rkv_raft::GroupId;
 use rkv_ring::NodeName;
+use rkv_types::Format;
 
 use super::Groups;
 use crate::event::View;
@@ -19,6 +20,9 @@ use crate::replica::Replica;
 const MIN_UPTIME_MS: u64 = 10_000;
 /// Maximum number of leadership transfers per round.
 const MAX_TRANSFERS: usize = 16;
+/// How often each group is assigned. Later passes correct choices that were made before the loads
+/// were known.
+const PASSES: usize = 3;
 
 /// Since when each of the others has been up.
 #[derive(Debug, Default)]
@@ -39,6 +43,43 @@ impl Balance {
             .is_some_and(|since| now >= since + MIN_UPTIME_MS)
     }
 
+    /// Returns the preferred leader of each group that has a steady node.
+    fn preferred<'a>(
+        &self,
+        now: u64,
+        view: &'a View,
+        me: &'a NodeName,
+    ) -> Vec<(GroupId, &'a NodeName)> {
+        let steady = view.others.keys().filter(|node| self.is_steady(now, node));
+        let mut nodes = Vec::from_iter(steady.chain([me]));
+        nodes.sort_unstable();
+        // Earlier versions prefer the first node, and would transfer other choices back.
+        let choices = match view.format {
+            Format::V1 => 1,
+            _ => usize::MAX,
+        };
+        let candidates = |row: &[NodeName]| {
+            let indexes = row.iter().filter_map(|it| nodes.binary_search(&it).ok());
+            Vec::from_iter(indexes.take(choices))
+        };
+        let listed = view.groups.iter().filter(|listed| !listed.is_expected);
+        let mut groups = Vec::from_iter(listed.map(|it| (it.group, candidates(&it.row), None)));
+        let mut loads = vec![0_usize; nodes.len()];
+        for _ in 0..PASSES {
+            for (_, candidates, chosen) in &mut groups {
+                if let Some(node) = *chosen {
+                    loads[node] -= 1;
+                }
+                *chosen = candidates.iter().copied().min_by_key(|node| loads[*node]);
+                if let Some(node) = *chosen {
+                    loads[node] += 1;
+                }
+            }
+        }
+        let groups = groups.into_iter();
+        Vec::from_iter(groups.filter_map(|(group, _, chosen)| Some((group, nodes[chosen?]))))
+    }
+
     /// Returns the locally led groups to transfer, each with its target node.
     fn excess(
         &self,
@@ -47,20 +88,13 @@ impl Balance {
         me: &NodeName,
         leads: impl Fn(GroupId) -> bool,
     ) -> Vec<(GroupId, NodeName)> {
-        let preferred = |row: &[NodeName]| {
-            let mut row = row.iter();
-            row.find(|node| *node == me || self.is_steady(now, node))
-                .cloned()
-        };
-        let listed = view.groups.iter().filter(|listed| !listed.is_expected);
-        let all = listed.filter_map(|listed| Some((listed.group, preferred(&listed.row)?)));
         let (mut share, mut led, mut others) = (0, 0, Vec::new());
-        for (group, node) in all {
-            let (is_mine, leads) = (node == *me, leads(group));
+        for (group, node) in self.preferred(now, view, me) {
+            let (is_mine, leads) = (node == me, leads(group));
             share += usize::from(is_mine);
             led += usize::from(leads);
             if leads && !is_mine {
-                others.push((group, node));
+                others.push((group, node.clone()));
             }
         }
         others.truncate(led.saturating_sub(share + 1).min(MAX_TRANSFERS));
@@ -130,5 +164,51 @@ mod tests {
         view.others.insert("b".into(), false);
         balance.look(MIN_UPTIME_MS, &view);
         assert!(!balance.is_steady(MIN_UPTIME_MS, &"b".into()));
+    }
+
+    /// Returns the most groups that a node leads once no node transfers any more. There are 12
+    /// nodes and 48 groups, and a third of the nodes head all preference lists.
+    fn most_leaders(format: Format) -> usize {
+        let group = |number: u16| GroupId {
+            cluster: ClusterId(1),
+            number: number.into(),
+            generation: 1,
+        };
+        let nodes = Vec::from_iter((0..12).map(|at| NodeName::from(&*format!("node{at}"))));
+        let mut view = view_of(&Vec::from_iter((0..48).map(|at| (at, at + 1, group(at)))));
+        view.format = format;
+        for (at, listed) in view.groups.iter_mut().enumerate() {
+            listed.row = [at % 4, 4 + at / 2 % 4, 8 + at / 3 % 4]
+                .map(|node| nodes[node].clone())
+                .to_vec();
+        }
+        let first = view.groups.iter().map(|it| (it.group, it.row[0].clone()));
+        let mut leaders = BTreeMap::from_iter(first);
+        for _ in 0..10 {
+            let before = leaders.clone();
+            for me in &nodes {
+                let others = nodes.iter().filter(|node| *node != me);
+                view.others = others.map(|node| (node.clone(), true)).collect();
+                let mut balance = Balance::default();
+                balance.look(0, &view);
+                let excess = balance.excess(MIN_UPTIME_MS, &view, me, |of| leaders[&of] == *me);
+                leaders.extend(excess);
+            }
+            if leaders == before {
+                let led = |node| leaders.values().filter(|it| *it == node).count();
+                return nodes.iter().map(led).max().unwrap();
+            }
+        }
+        panic!("leadership keeps moving");
+    }
+
+    #[test]
+    fn leaders_spread_evenly_when_first_replicas_do_not() {
+        assert_eq!(most_leaders(Format::V2), 48 / 12 + 1);
+    }
+
+    #[test]
+    fn first_replica_is_preferred_while_older_nodes_may_be_members() {
+        assert_eq!(most_leaders(Format::V1), 48 / 4);
     }
 }
