@@ -25,7 +25,7 @@ use crate::settings::{FaultSwitches, Settings};
 use crate::startup::{Components, open};
 use crate::strong::Strong;
 use crate::telemetry::TelemetryPeers;
-use crate::ticker::{TICK, resume_transfers, tick};
+use crate::ticker::{TICK, tick};
 
 #[doc(hidden)]
 pub use crate::compat::node_names::*;
@@ -69,7 +69,6 @@ pub struct Node {
     compactor: Arc<Compactor>,
     telemetry: Arc<TelemetryPeers>,
     ticker: JoinHandle<()>,
-    transfer_task: JoinHandle<()>,
     join_task: JoinHandle<()>,
     probe_task: JoinHandle<()>,
     membership_task: JoinHandle<()>,
@@ -109,7 +108,6 @@ impl Node {
             Arc::downgrade(&components.strong),
             components.watchdog.clone(),
         ));
-        let transfer_task = tokio::spawn(resume_transfers(Arc::downgrade(&components.engine)));
         let seeds = settings.seeds.clone();
         let (has_chosen, chosen) = oneshot::channel();
         let join_task = tokio::spawn(join_seeds(
@@ -136,7 +134,6 @@ impl Node {
             compactor,
             telemetry,
             ticker,
-            transfer_task,
             join_task,
             probe_task,
             membership_task,
@@ -219,7 +216,6 @@ impl Node {
             let components = &self.components;
             let signs = [
                 ("the tick task", self.ticker.is_finished()),
-                ("the transfer task", self.transfer_task.is_finished()),
                 ("the ring driver", components.ring_driver.is_finished()),
                 ("gossip", components.gossip.has_ended()),
                 ("the strong keyspaces", components.strong.has_ended()),
@@ -273,7 +269,6 @@ impl Node {
     /// shutdown.
     pub async fn close(self) -> anyhow::Result<()> {
         self.ticker.abort();
-        self.transfer_task.abort();
         self.join_task.abort();
         self.probe_task.abort();
         self.membership_task.abort();
@@ -312,7 +307,6 @@ impl Node {
     /// the addresses and the data directory are free, so tests can restart the node.
     pub async fn kill(self) -> anyhow::Result<()> {
         self.ticker.abort();
-        self.transfer_task.abort();
         self.join_task.abort();
         self.probe_task.abort();
         self.membership_task.abort();

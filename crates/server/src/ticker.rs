@@ -1,4 +1,4 @@
-//! A node's periodic work: the tasks that tick its state machines, and the ring driver's thread.
+//! A node's periodic work: the task that ticks its state machines, and the ring driver's thread.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
@@ -77,15 +77,25 @@ pub(crate) fn spawn_ring_driver(
     thread.spawn(run).context("failed to start the ring driver")
 }
 
+/// Ticks the state machines, and resumes transfers that yielded to requests.
 pub(crate) async fn tick(engine: Weak<NodeCore>, strong: Weak<Strong>, watchdog: DriverWatchdog) {
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut last_broadcast = Instant::now();
+    let mut has_resumed = false;
     loop {
-        interval.tick().await;
+        let is_tick = tokio::select! {
+            biased;
+            _ = interval.tick() => true,
+            () = tokio::time::sleep(RESUME_INTERVAL), if has_resumed => false,
+        };
         let Some(engine) = engine.upgrade() else {
             return;
         };
+        has_resumed = engine.go_on();
+        if !is_tick {
+            continue;
+        }
         engine.tick();
         if let Some(strong) = strong.upgrade() {
             strong.refresh(&engine);
@@ -95,21 +105,5 @@ pub(crate) async fn tick(engine: Weak<NodeCore>, strong: Weak<Strong>, watchdog:
             engine.tell_clock();
         }
         watchdog.check(&engine);
-    }
-}
-
-/// Resumes transfers that yielded to requests.
-pub(crate) async fn resume_transfers(engine: Weak<NodeCore>) {
-    loop {
-        let Some(engine) = engine.upgrade() else {
-            return;
-        };
-        let pause = if engine.go_on() {
-            RESUME_INTERVAL
-        } else {
-            TICK
-        };
-        drop(engine);
-        tokio::time::sleep(pause).await;
     }
 }
