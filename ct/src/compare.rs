@@ -15,13 +15,14 @@
 //! - the cases: `one_node` (1, 2), `three_nodes` (4), `replicated_write` (5), `memory` (6),
 //!   `handoff` (7, 8), `strong` (9), `types` (10), `large` (11), `groups` (12), `tls` (13),
 //!   `engines` (15), `node_failure` (16), `latency` (17), `thousand` (18), `ageing` (19),
-//!   `on_disk` (20 to 22), `scale_out` (23)
+//!   `on_disk` (20 to 22), `scale_out` (23), `distant` (24)
 //! - [`before`]: compares with an older rkv binary instead
 
 mod ageing;
 pub mod before;
 pub mod benchmark;
 pub mod client;
+mod distant;
 mod engines;
 mod groups;
 mod handoff;
@@ -89,12 +90,13 @@ pub fn run(case: u8, extent: RunSize) -> Result<Vec<Line>> {
         21 => on_disk::compare(case, Deployment::Synced, extent),
         22 => on_disk::compare(case, Deployment::Replicated, extent),
         23 => scale_out::busiest_node(case, extent),
+        24 => distant::reads_against_writes(case, extent),
         _ => anyhow::bail!("there is no case {case}"),
     }
 }
 
 /// The cases, in the order in which they run. The first three make up the main table.
-pub const CASES: [Case; 21] = [
+pub const CASES: [Case; 22] = [
     Case {
         number: 20,
         what: "one node, database 0, against Valkey and Kvrocks without syncs",
@@ -110,6 +112,10 @@ pub const CASES: [Case; 21] = [
     Case {
         number: 23,
         what: "CPU per request of the busiest of 3, 6 and 12 nodes, on disk",
+    },
+    Case {
+        number: 24,
+        what: "strong reads against strong writes, three nodes with a 20 ms round trip",
     },
     Case {
         number: 1,

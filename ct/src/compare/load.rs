@@ -59,7 +59,9 @@ impl Pipeline {
         let windows = bytes.windows(NUMBER.len()).enumerate();
         let matches = windows.filter(|(_, it)| *it == NUMBER.as_bytes());
         let offsets = matches.map(|(offset, _)| offset).collect();
-        bytes.extend(load.epilogue.map(command).unwrap_or_default());
+        if !load.sends_epilogue_separately() {
+            bytes.extend(load.epilogue.map(command).unwrap_or_default());
+        }
         Pipeline { bytes, offsets }
     }
 
@@ -76,6 +78,12 @@ impl Pipeline {
 }
 
 impl Load<'_> {
+    /// Returns whether the epilogue waits for the pipeline's replies. A lone client that pipelines
+    /// WAITAOF with its write completes only a few writes per second on Valkey 9.1.
+    fn sends_epilogue_separately(&self) -> bool {
+        self.connections == 1
+    }
+
     /// Loads all targets concurrently. Fails at the first error reply.
     pub(super) fn run(&self, targets: &[Target]) -> Result<Completed> {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -96,18 +104,22 @@ impl Load<'_> {
             }
         }
         let (template, duration) = (Pipeline::new(self), self.duration);
-        let replies = self.pipeline + usize::from(self.epilogue.is_some());
+        let separate = self.epilogue.filter(|_| self.sends_epilogue_separately());
+        let replies = self.pipeline + usize::from(self.epilogue.is_some() && separate.is_none());
         // Repeating the previous run's keys would only measure caches.
         let first_seed = UNIX_EPOCH.elapsed()?.as_micros() as u64;
         let (started, mut tasks) = (Instant::now(), JoinSet::new());
         for (seed, (mut connection, numbers)) in (first_seed..).zip(connections) {
-            let mut pipeline = template.clone();
+            let (mut pipeline, separate) = (template.clone(), separate.map(command));
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
             tasks.spawn(async move {
                 let mut sent = 0;
                 while started.elapsed() < duration {
                     let bytes = pipeline.fill(|| numbers[rng.random_range(0..numbers.len())]);
-                    let last = connection.ask(bytes, replies).await?;
+                    let mut last = connection.ask(bytes, replies).await?;
+                    if let Some(epilogue) = &separate {
+                        last = connection.ask(epilogue, 1).await?;
+                    }
                     let has_timed_out =
                         matches!(&last, Reply::Array(it) if it.contains(&Reply::Integer(0)));
                     ensure!(!has_timed_out, "WAITAOF timed out");
@@ -136,7 +148,7 @@ mod tests {
         let key = format!("key:{NUMBER}");
         let mut pipeline = Pipeline::new(&Load {
             command: &["GET", &key],
-            connections: 1,
+            connections: 2,
             pipeline: 2,
             epilogue: Some(&["PING"]),
             duration: Duration::ZERO,

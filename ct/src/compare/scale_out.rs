@@ -3,8 +3,11 @@
 //! With a host for each node, the busiest one would bound the cluster's throughput. Measuring its
 //! share of the work needs no more cores. As with a cluster client, each node gets the keys that it
 //! coordinates or leads, and the same number of connections.
+//!
+//! More nodes on one host each serve fewer requests, so their timers and gossip weigh more than
+//! they would on separate hosts. The result is therefore also given without the idle load.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use rkv_ring::Slot;
@@ -36,7 +39,8 @@ pub(super) fn busiest_node(case: u8, size: RunSize) -> Result<Vec<Line>> {
     let mut results = Vec::new();
     for count in NODE_COUNTS {
         let nodes = start(count)?;
-        let rows = ROWS.iter().map(|row| measure(&nodes, *row, size));
+        let idle = idle_load(&nodes, size)?;
+        let rows = ROWS.iter().map(|row| measure(&nodes, *row, idle, size));
         results.push(rows.collect::<Result<Vec<_>>>()?);
     }
     let mut all = Vec::new();
@@ -44,8 +48,8 @@ pub(super) fn busiest_node(case: u8, size: RunSize) -> Result<Vec<Line>> {
     for (row, (keyspace, command, pipeline)) in ROWS.into_iter().enumerate() {
         for (count, larger) in NODE_COUNTS.iter().zip(&results).skip(1) {
             let name = format!("{command} in {keyspace}, pipeline {pipeline}, {count} nodes");
-            let (busiest, mean) = (format!("{name}: busiest"), format!("{name}: mean"));
-            let figures = [(&*busiest, &*against, "µs"), (&*mean, &*against, "µs")];
+            let names = ["busiest", "busiest, less idle", "mean"].map(|it| format!("{name}: {it}"));
+            let figures = names.each_ref().map(|it| (&**it, &*against, "µs"));
             let pairs = larger[row]
                 .iter()
                 .copied()
@@ -72,13 +76,27 @@ fn start(count: usize) -> Result<Processes> {
     Ok(nodes)
 }
 
-/// Returns, for each round, the highest and the mean CPU time of a node per request of the whole
-/// cluster, in microseconds.
+fn cpu_seconds(nodes: &Processes) -> Result<Vec<f64>> {
+    let each = nodes.nodes.iter().map(|node| node.processor_seconds());
+    each.collect()
+}
+
+/// Returns the CPU seconds per second that a node uses without requests, on average.
+fn idle_load(nodes: &Processes, size: RunSize) -> Result<f64> {
+    let total = || cpu_seconds(nodes).map(|each| each.iter().sum::<f64>());
+    let (started, before) = (Instant::now(), total()?);
+    std::thread::sleep(Duration::from_millis(size.of(5_000, 500) as u64));
+    Ok((total()? - before) / started.elapsed().as_secs_f64() / nodes.nodes.len() as f64)
+}
+
+/// Returns, for each round, CPU times per request of the whole cluster, in microseconds: that of
+/// the busiest node, the same without the `idle` load, and that of the mean node.
 fn measure(
     nodes: &Processes,
     (keyspace, command, pipeline): (&str, &str, usize),
+    idle: f64,
     size: RunSize,
-) -> Result<Vec<[f64; 2]>> {
+) -> Result<Vec<[f64; 3]>> {
     let (key, value) = (format!("key:{NUMBER}"), "v".repeat(100));
     let words = [command, &key, &value];
     let load = Load {
@@ -89,20 +107,21 @@ fn measure(
         duration: Duration::from_millis(size.of(3_000, 500) as u64),
     };
     let targets = targets(nodes, keyspace)?;
-    let cpu_seconds = || -> Result<Vec<f64>> {
-        let each = nodes.nodes.iter().map(|node| node.processor_seconds());
-        each.collect()
-    };
     let round = |_| {
-        let before = cpu_seconds()?;
-        let requests = load.run(&targets)?.requests;
-        let after = cpu_seconds()?;
+        let before = cpu_seconds(nodes)?;
+        let completed = load.run(&targets)?;
+        let after = cpu_seconds(nodes)?;
         let used = after
             .iter()
             .zip(&before)
             .map(|(after, before)| after - before);
         let (max, sum) = (used.clone().fold(0.0, f64::max), used.sum::<f64>());
-        Ok([max, sum / after.len() as f64].map(|seconds| 1e6 * seconds / requests))
+        let times = [
+            max,
+            max - idle * completed.seconds,
+            sum / after.len() as f64,
+        ];
+        Ok(times.map(|seconds| 1e6 * seconds / completed.requests))
     };
     load.run(&targets)?;
     (0..size.rounds).map(round).collect()

@@ -86,21 +86,39 @@ pub fn three_nodes_on_disk(binary: &Path) -> Result<Processes> {
     Ok(nodes)
 }
 
+/// Like [`three_nodes_as_usual`], with fault injection enabled.
+pub(super) fn three_nodes_with_faults() -> Result<Processes> {
+    let options = NodeOptions {
+        faults: true,
+        ..options(crate::processes::binary(), ("fjall", "batch"), &DEFAULTS)
+    };
+    let nodes = Processes::start_shaped(3, options)?;
+    nodes.join()?;
+    Ok(nodes)
+}
+
 fn start(
     count: usize,
     binary: &Path,
-    (backend, durability): (&str, &str),
+    storage: (&str, &str),
     environment: &[(&str, &str)],
 ) -> Result<Processes> {
+    Processes::start_shaped(count, options(binary, storage, environment))
+}
+
+fn options(
+    binary: &Path,
+    (backend, durability): (&str, &str),
+    environment: &[(&str, &str)],
+) -> NodeOptions {
     let own = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-    let shape = NodeOptions {
+    NodeOptions {
         backend: backend.to_owned(),
         durability: durability.to_owned(),
         environment: environment.iter().map(own).collect(),
         binary: Some(binary.to_owned()),
         ..NodeOptions::default()
-    };
-    Processes::start_shaped(count, shape)
+    }
 }
 
 /// Returns a Cargo command without the flags of release builds.
