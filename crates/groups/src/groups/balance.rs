@@ -1,10 +1,10 @@
 //! Balances leaders: a node that leads more than its share of groups transfers some to the nodes
 //! that are preferred for them.
 //!
-//! Every node computes the same preferences from the ring, by assigning each group to the least
-//! loaded node of its preference list. A node keeps the groups within its share, so that leadership
-//! does not flap with a failing node. A leader that a client has chosen is pinned for a while and
-//! does not count towards its node's share.
+//! Each group is assigned to the least loaded node of its preference list. Nodes with the same ring
+//! and the same view of liveness compute the same assignment. A node keeps the groups within its
+//! share, so that leadership does not flap with a failing node. A leader that a client has chosen
+//! is pinned for a while and does not count towards its node's share.
 
 use std::collections::BTreeMap;
 
