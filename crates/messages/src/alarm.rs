@@ -15,6 +15,8 @@ pub enum AlarmKind {
     DiskFailing,
     /// Disk latency is high enough to stall writes.
     DiskSlow,
+    /// Stored data was corrupt or lost, and the affected replicas have not been rebuilt yet.
+    DataCorrupt,
     /// The `memory` backend has reached its capacity.
     MemoryFull,
     /// The node's clock differs from its peers' by more than `clock.max_drift_ms`.
@@ -51,13 +53,14 @@ pub enum AlarmKind {
 
 impl AlarmKind {
     /// All causes known to this version, most urgent first.
-    pub const ALL: [AlarmKind; 18] = [
+    pub const ALL: [AlarmKind; 19] = [
         AlarmKind::NoLeader,
         AlarmKind::NoMajority,
         AlarmKind::ReplicaStopped,
         AlarmKind::MachineMissing,
         AlarmKind::StateDiverged,
         AlarmKind::ServiceConflict,
+        AlarmKind::DataCorrupt,
         AlarmKind::DiskFailing,
         AlarmKind::DiskFull,
         AlarmKind::MemoryFull,
@@ -78,6 +81,7 @@ impl AlarmKind {
             AlarmKind::DiskFull => "disk_full",
             AlarmKind::DiskFailing => "disk_failing",
             AlarmKind::DiskSlow => "disk_slow",
+            AlarmKind::DataCorrupt => "data_corrupt",
             AlarmKind::MemoryFull => "memory_full",
             AlarmKind::ClockOff => "clock_off",
             AlarmKind::RingNotSaved => "ring_not_saved",

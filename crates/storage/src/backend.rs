@@ -11,8 +11,10 @@ use crate::discard::Discard;
 use crate::error::Error;
 use crate::key_encoding::after;
 use crate::layout::{Compacted, Layout};
+use crate::loss::Losses;
 use crate::memory_limits::MemoryUse;
 use crate::problem::Problem;
+use crate::scrub::ScrubStep;
 
 /// An iterator over entries in key order.
 pub type Scan = Box<dyn Iterator<Item = Result<(Bytes, Bytes), Error>> + Send>;
@@ -247,6 +249,19 @@ pub trait Backend: Send + Sync + 'static {
     /// there are very many, some are omitted.
     fn take_damaged(&self) -> Vec<Bytes> {
         Vec::new()
+    }
+
+    /// Returns the record of lost data, or `None` if this engine cannot lose any. It is the same for
+    /// as long as the store is open.
+    fn losses(&self) -> Option<Arc<Losses>> {
+        None
+    }
+
+    /// Verifies about `max_bytes` of stored data from `cursor` onwards, bypassing the caches. An
+    /// empty cursor starts a pass. Blocks, and runs concurrently with reads and writes.
+    fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
+        let _ = (cursor, max_bytes);
+        Ok(ScrubStep::default())
     }
 
     /// Compacts the engine if deleted and overwritten data takes more space than the `live` bytes

@@ -28,8 +28,10 @@ use crate::disk_latency::DiskLatency;
 use crate::error::Error;
 use crate::faults::Faults;
 use crate::layout::{Compacted, Layout};
+use crate::loss::Losses;
 use crate::memory_limits::MemoryUse;
 use crate::problem::Problem;
+use crate::scrub::ScrubStep;
 use crate::store::{Done, Durability, Job, Listener, Snapshot, Store, WriteResult, WriteTicket};
 
 use queue::JobQueue;
@@ -343,6 +345,14 @@ impl Store for Writer {
 
     fn take_damaged(&self) -> Vec<Bytes> {
         self.backend.take_damaged()
+    }
+
+    fn losses(&self) -> Option<Arc<Losses>> {
+        self.backend.losses()
+    }
+
+    fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
+        self.backend.scrub(cursor, max_bytes)
     }
 
     fn memory_use(&self) -> MemoryUse {

@@ -16,6 +16,7 @@
 //! - [`discard`]: removal of unused key prefixes.
 //! - [`cached`]: a cache of recently used entries.
 //! - [`checksum`]: value checksums.
+//! - [`loss`]: data that was lost to corruption. `scrub` has the steps that search for it.
 //! - [`wal`]: the WAL and memtables in front of an engine.
 //! - [`reopen`]: handling of full disks, and reopening of failed engines.
 //! - [`open`](mod@open): opens a data directory and assembles these layers.
@@ -55,6 +56,7 @@ pub mod key_encoding;
 pub mod layout;
 #[cfg(feature = "fjall")]
 mod lsm;
+pub mod loss;
 pub mod memory;
 mod memory_limits;
 pub mod open;
@@ -63,6 +65,7 @@ pub mod prefetch;
 mod preimage;
 pub mod problem;
 pub mod reopen;
+mod scrub;
 #[cfg(feature = "sled")]
 pub mod sled;
 pub mod store;
@@ -81,12 +84,14 @@ pub use error::{Error, OpenError};
 pub use faults::{DiskFault, Faults};
 pub use key_encoding::{Space, StoreKey};
 pub use layout::{Compacted, Layout};
+pub use loss::{Loss, LossExtent, Losses, Owner};
 pub use memory_limits::{MemoryLimits, MemoryUse};
 pub use open::{
     Opened, Sizes, folders_set_aside, loss_is_known, open, open_backend, open_sized, open_within,
 };
 pub use page::Direction;
 pub use problem::{Problem, ProblemKind};
+pub use scrub::ScrubStep;
 pub use store::{
     Done, Durability, Job, Listener, Snapshot, Store, WriteResult, WriteTicket, start, start_within,
 };

@@ -18,8 +18,10 @@ use crate::discard::Discard;
 use crate::error::Error;
 use crate::faults::Faults;
 use crate::layout::{Compacted, Layout};
+use crate::loss::Losses;
 use crate::memory_limits::{MemoryLimits, MemoryUse};
 use crate::problem::Problem;
+use crate::scrub::ScrubStep;
 
 #[doc(hidden)]
 pub use crate::compat::store_names::*;
@@ -200,6 +202,17 @@ pub trait Store: Send + Sync + 'static {
     /// See [`Backend::take_damaged`].
     fn take_damaged(&self) -> Vec<Bytes> {
         Vec::new()
+    }
+
+    /// See [`Backend::losses`].
+    fn losses(&self) -> Option<Arc<Losses>> {
+        None
+    }
+
+    /// See [`Backend::scrub`].
+    fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
+        let _ = (cursor, max_bytes);
+        Ok(ScrubStep::default())
     }
 
     /// Returns the engine's statistics.

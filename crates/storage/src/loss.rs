@@ -1,0 +1,283 @@
+//! The data that a store has lost while it was open, and the fence that hides the gap.
+//!
+//! ```text
+//! store:   finds corruption -> removes it -> records the loss      ... reads of the range fail ...
+//! owners:                                    mark their replicas for a rebuild -> acknowledge
+//! ```
+//!
+//! **Invariant:** a read never takes lost data for absent data. It fails until every owner has
+//! durably recorded that its replicas in the range are incomplete.
+//!
+//! This module does no I/O, so the simulator's disk uses it too.
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::error::Error;
+use crate::key_encoding::Space;
+
+/// The key ranges that describe replicas instead of holding their data: node metadata, the records
+/// that follow the last slot of the Raft states, and everything from the Raft logs onwards.
+pub const METADATA_RANGES: [Range<&[u8]>; 3] = [
+    &[]..&[Space::Data as u8],
+    &[Space::Data as u8, 2, 0xff, 0xff]..&[Space::Data as u8, 3],
+    &[Space::Log as u8]..&[0xff, 0xff],
+];
+
+/// A component of a node that keeps replicas in the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Owner {
+    /// The vnodes of quorum keyspaces and services.
+    Vnodes,
+    /// The Raft groups.
+    Groups,
+}
+
+/// What a store has lost.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LossExtent {
+    /// Any entry in this key range may be missing. None has reverted to an older value.
+    Range(Range<Bytes>),
+    /// The writes since the last successful sync may be missing, although they were visible. State
+    /// in memory no longer matches the store, so the node must restart.
+    Unsynced,
+    /// The store cannot be repaired in place. Intact entries can still be read, and the next open
+    /// replaces or rejects the store.
+    Store,
+}
+
+impl LossExtent {
+    /// Returns the extent of a loss in `range`: the whole store if the range has metadata.
+    pub fn of_range(range: Range<Bytes>) -> LossExtent {
+        let mut metadata = METADATA_RANGES.iter();
+        match metadata.any(|it| overlaps(&range, it.start, it.end)) {
+            true => LossExtent::Store,
+            false => LossExtent::Range(range),
+        }
+    }
+}
+
+fn overlaps(range: &Range<Bytes>, start: &[u8], end: &[u8]) -> bool {
+    *start < range.end[..] && range.start[..] < *end
+}
+
+/// One loss.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Loss {
+    /// Identifies the loss until the store is closed.
+    pub id: u64,
+    /// What is lost.
+    pub extent: LossExtent,
+    /// Names the file and the fault.
+    pub cause: String,
+}
+
+impl Loss {
+    /// Returns whether entries of `start..end` may be missing because of a lost range.
+    pub fn overlaps(&self, start: &[u8], end: &[u8]) -> bool {
+        matches!(&self.extent, LossExtent::Range(range) if overlaps(range, start, end))
+    }
+}
+
+/// The unresolved losses of one store.
+#[derive(Debug, Default)]
+pub struct Losses {
+    state: Mutex<State>,
+    /// Whether there are any, so that reads of a healthy store take no lock.
+    is_any: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    last_id: u64,
+    /// Each loss, and the owners that have not acknowledged it.
+    unresolved: Vec<(Loss, Vec<Owner>)>,
+    is_repairable: bool,
+    restarts_on_unsynced: bool,
+}
+
+impl Losses {
+    /// Sets whether other nodes have replicas of all data in the store. While they do not, which is
+    /// the initial state, no loss is offered to the owners and lost ranges stay unreadable.
+    pub fn set_repairable(&self, is_repairable: bool) {
+        self.state.lock().is_repairable = is_repairable;
+    }
+
+    /// See [`Losses::set_repairable`].
+    pub fn is_repairable(&self) -> bool {
+        self.state.lock().is_repairable
+    }
+
+    /// Declares that the store's user reopens it after [`LossExtent::Unsynced`]. All reads and
+    /// writes then fail from such a loss onwards. Without this call, those losses are ignored.
+    pub fn restart_on_unsynced(&self) {
+        self.state.lock().restarts_on_unsynced = true;
+    }
+
+    /// Records a loss, unless the same extent is already unresolved and unacknowledged. The store
+    /// must call this before any read can miss the data.
+    pub fn record(&self, extent: LossExtent, cause: String) {
+        let state = &mut *self.state.lock();
+        let owners = vec![Owner::Vnodes, Owner::Groups];
+        let is_known = |it: &(Loss, Vec<Owner>)| it.0.extent == extent && it.1 == owners;
+        if state.unresolved.iter().any(is_known)
+            || extent == LossExtent::Unsynced && !state.restarts_on_unsynced
+        {
+            return;
+        }
+        state.last_id += 1;
+        let id = state.last_id;
+        state.unresolved.push((Loss { id, extent, cause }, owners));
+        self.is_any.store(true, Ordering::SeqCst);
+    }
+
+    /// Returns whether no loss is unresolved. Takes no lock.
+    pub fn is_empty(&self) -> bool {
+        !self.is_any.load(Ordering::SeqCst)
+    }
+
+    /// Returns all unresolved losses.
+    pub fn unresolved(&self) -> Vec<Loss> {
+        let state = self.state.lock();
+        state.unresolved.iter().map(|it| it.0.clone()).collect()
+    }
+
+    /// Returns the lost ranges that `owner` has yet to acknowledge.
+    pub fn pending(&self, owner: Owner) -> Vec<Loss> {
+        if self.is_empty() {
+            return Vec::new();
+        }
+        let state = self.state.lock();
+        let pending = state.unresolved.iter().filter(|(loss, owners)| {
+            state.is_repairable
+                && matches!(loss.extent, LossExtent::Range(_))
+                && owners.contains(&owner)
+        });
+        pending.map(|it| it.0.clone()).collect()
+    }
+
+    /// Records that `owner` has durably marked its replicas in a lost range as incomplete. The
+    /// range is readable again once all owners have.
+    pub fn acknowledge(&self, owner: Owner, id: u64) {
+        let unresolved = &mut self.state.lock().unresolved;
+        if let Some((_, owners)) = unresolved.iter_mut().find(|it| it.0.id == id) {
+            owners.retain(|it| *it != owner);
+        }
+        unresolved.retain(|(_, owners)| !owners.is_empty());
+        self.is_any.store(!unresolved.is_empty(), Ordering::SeqCst);
+    }
+
+    /// Returns the loss because of which the node must restart, if there is one.
+    pub fn needs_restart(&self) -> Option<Loss> {
+        if self.is_empty() {
+            return None;
+        }
+        let state = self.state.lock();
+        let mut losses = state.unresolved.iter().map(|it| &it.0);
+        let loss = losses.find(|loss| match loss.extent {
+            LossExtent::Range(_) => false,
+            LossExtent::Unsynced => true,
+            LossExtent::Store => state.is_repairable,
+        });
+        loss.cloned()
+    }
+
+    /// Fails if a read that has covered `start..end` may have missed entries. Call it after the
+    /// read, because a loss may be recorded meanwhile.
+    pub fn check_range(&self, start: &[u8], end: &[u8]) -> Result<(), Error> {
+        self.check(|loss| loss.overlaps(start, end))
+    }
+
+    /// Like [`Losses::check_range`], for one key.
+    pub fn check_key(&self, key: &[u8]) -> Result<(), Error> {
+        self.check(|loss| match &loss.extent {
+            LossExtent::Range(range) => range.start[..] <= *key && *key < range.end[..],
+            LossExtent::Unsynced | LossExtent::Store => false,
+        })
+    }
+
+    /// Fails if a write could follow lost ones, and so leave a gap in the order of writes.
+    pub fn check_write(&self) -> Result<(), Error> {
+        self.check(|_| false)
+    }
+
+    fn check(&self, is_affected_by: impl Fn(&Loss) -> bool) -> Result<(), Error> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        for (loss, _) in &self.state.lock().unresolved {
+            if loss.extent == LossExtent::Unsynced {
+                return Err(Error::Broken(loss.cause.clone()));
+            } else if is_affected_by(loss) {
+                return Err(Error::Corrupt(loss.cause.clone()));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(start: &'static [u8], end: &'static [u8]) -> Range<Bytes> {
+        Bytes::from_static(start)..Bytes::from_static(end)
+    }
+
+    fn with_lost_range() -> Losses {
+        let losses = Losses::default();
+        let extent = LossExtent::of_range(range(&[1, 1, 5], &[1, 1, 7]));
+        losses.record(extent, "table 4".to_owned());
+        losses
+    }
+
+    #[test]
+    fn lost_range_is_unreadable_until_all_owners_acknowledge() {
+        let losses = with_lost_range();
+        losses.set_repairable(true);
+        assert!(losses.check_key(&[1, 1, 7]).is_ok());
+        assert!(losses.check_range(&[1], &[1, 1, 5]).is_ok());
+        assert!(losses.check_write().is_ok());
+        for owner in [Owner::Groups, Owner::Vnodes] {
+            let corrupt = Err(Error::Corrupt("table 4".to_owned()));
+            assert_eq!(losses.check_key(&[1, 1, 5]), corrupt);
+            assert_eq!(losses.check_range(&[1], &[2]), corrupt);
+            losses.acknowledge(owner, losses.pending(owner)[0].id);
+            assert!(losses.pending(owner).is_empty());
+        }
+        assert!(losses.is_empty() && losses.check_key(&[1, 1, 5]).is_ok());
+    }
+
+    #[test]
+    fn sole_copy_is_neither_repaired_nor_replaced() {
+        let losses = with_lost_range();
+        losses.record(LossExtent::Store, "manifest".to_owned());
+        assert!(losses.pending(Owner::Vnodes).is_empty());
+        assert_eq!(losses.needs_restart(), None);
+        losses.set_repairable(true);
+        assert_eq!(losses.needs_restart().unwrap().extent, LossExtent::Store);
+    }
+
+    #[test]
+    fn lost_metadata_is_a_loss_of_the_store() {
+        let of = |start, end| LossExtent::of_range(range(start, end));
+        assert_eq!(of(&[0, 9], &[1, 1]), LossExtent::Store);
+        assert_eq!(of(&[1, 2, 0x3f], &[2]), LossExtent::Store);
+        assert_eq!(of(&[2, 1], &[4, 1]), LossExtent::Store);
+        assert!(matches!(of(&[1, 1], &[1, 2, 0x40]), LossExtent::Range(_)));
+    }
+
+    #[test]
+    fn unsynced_loss_fences_a_store_whose_user_restarts() {
+        let losses = Losses::default();
+        losses.record(LossExtent::Unsynced, "sync failed".to_owned());
+        assert!(losses.is_empty());
+        losses.restart_on_unsynced();
+        losses.record(LossExtent::Unsynced, "sync failed".to_owned());
+        assert!(losses.check_write().is_err() && losses.check_key(b"k").is_err());
+        assert!(losses.needs_restart().is_some());
+    }
+}
