@@ -68,7 +68,7 @@ use rkv_storage::{Error, Store};
 use crate::catch_up::CatchUp;
 use crate::handoff_in::HandoffIn;
 use crate::phase::Phase;
-use crate::replica_store::{Contents, ReplicaStore};
+use crate::replica_store::{Contents, CountLimit, ReplicaStore};
 use crate::transfer_limits::TransferPermit;
 use crate::view::View;
 use crate::vnode::Vnode;
@@ -202,19 +202,35 @@ impl Actor {
         self.holding.count(store, &*self.vnode)
     }
 
+    /// Like [`Actor::load`], but reads no more entries than `limit` and stops at corrupt data. The
+    /// host finishes the count with [`Actor::count_step`].
+    pub(crate) fn begin_load(&mut self, store: &dyn Store, limit: CountLimit) -> Result<(), Error> {
+        self.holding.begin_count();
+        match self.holding.count_step(store, &*self.vnode, limit) {
+            Err(Error::Corrupt(_)) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Counts the next entries, if the first count has not finished.
+    pub(crate) fn count_step(&mut self, store: &dyn Store) -> Result<(), Error> {
+        self.holding
+            .count_step(store, &*self.vnode, CountLimit::STEP)
+    }
+
     /// Sets the initial flush watermarks. Call before [`Actor::load`].
     pub(crate) fn open_under(&mut self, floors: &FlushWatermarks) {
         self.holding.rename_floors(floors);
     }
 
     /// Returns whether the replica has every write that it ever acknowledged, and acknowledges
-    /// writes without a handoff target.
+    /// writes without a handoff target. That is unknown until it has been counted.
     pub(crate) fn is_whole(&self) -> bool {
         let lost_nothing = matches!(
             self.phase,
             Phase::Serving | Phase::CatchingUp { lost: false, .. }
         );
-        lost_nothing && !self.importing
+        lost_nothing && !self.importing && self.holding.is_counted()
     }
 
     /// Returns whether this replica lacks writes of a partition that `view` assigns to it. That
@@ -269,6 +285,7 @@ impl Actor {
     pub fn is_restless(&self) -> bool {
         !matches!(self.phase, Phase::Serving | Phase::Absent)
             || self.importing
+            || !self.holding.is_counted()
             || self.is_left_over()
             || self.holding.is_masked()
             || self.holding.hints() > 0

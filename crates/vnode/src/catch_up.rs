@@ -65,7 +65,7 @@ impl CatchUp {
         let mut others = view.others_of(copy);
         self.comparison
             .take_if(|c| !view.is_up(&c.with) || !others.contains(&c.with));
-        if self.comparison.is_some() || self.has_exchanged(view, copy) {
+        if self.comparison.is_some() || self.has_exchanged(view, copy) || !holding.is_counted() {
             return;
         }
         others.retain(|node| view.is_up(node) && !self.exchanged.contains(node));

@@ -16,6 +16,7 @@
 //! - `mailbox`: an actor's mailbox, and the execution of its effects.
 //! - `fence`: commands routed by a different ring.
 //! - `opening`: the phase in which a replica starts.
+//! - `counting`: counts the replicas' entries in the background.
 //! - `peer_hints`: which peers hold hints for a replica that is catching up.
 //! - `gc_barrier`: whether tombstones may be reaped.
 //! - `report`: the data for `rkv status`.
@@ -25,6 +26,7 @@
 //! - `resize`: changes of the partition count.
 
 mod alarms;
+mod counting;
 mod fence;
 mod gc_barrier;
 mod mailbox;
@@ -106,6 +108,7 @@ pub struct Host {
     /// This node's active alarms.
     troubles: alarms::Alarms,
     store_watch: store_watch::StoreWatch,
+    count_retries: counting::CountRetries,
     next_id: Mutex<u64>,
     is_broken: AtomicBool,
 }
@@ -196,6 +199,7 @@ impl Host {
             resize_state: ResizeState::default(),
             troubles: alarms::Alarms::default(),
             store_watch: store_watch::StoreWatch::default(),
+            count_retries: counting::CountRetries::default(),
         }))
     }
 
@@ -485,6 +489,7 @@ impl Host {
     /// Runs timers and background work. Call about twenty times per second.
     pub fn tick(&self) {
         self.renumber();
+        self.advance_counts();
         self.recount_next_estimate();
         self.watch_store();
         self.rebuild_corrupt();
@@ -557,7 +562,7 @@ impl Host {
     /// Returns whether this node has no replicas and no hints left to hand off.
     pub fn is_drained(&self) -> bool {
         let is_empty =
-            |actor: &Actor| matches!(actor.phase, Phase::Absent) && actor.holding.hints() == 0;
+            |actor: &Actor| matches!(actor.phase, Phase::Absent) && !actor.holding.may_have_hints();
         self.mailboxes().all(|mailbox| self.look(mailbox, is_empty))
     }
 

@@ -79,7 +79,7 @@ impl MerkleDiff {
     ) -> MerkleDiff {
         let whole = holding.span();
         // An empty replica has nothing to send in a one-way exchange.
-        let is_needed = both_ways || holding.sum(whole).entries > 0;
+        let is_needed = both_ways || !holding.is_exact() || holding.sum(whole).entries > 0;
         MerkleDiff {
             copy,
             with,
@@ -284,10 +284,12 @@ fn split(span: Span) -> impl Iterator<Item = Span> {
 pub fn answer(holding: &ReplicaStore, asked: &[SpanHash]) -> Vec<SpanHash> {
     let asked = asked.iter().take(MAX_SPANS);
     let held = asked.map(|theirs| {
-        let ours = SpanHash {
+        let mut ours = SpanHash {
             span: theirs.span,
             sum: holding.sum(theirs.span),
         };
+        // The initiator fetches nothing from a span that is reported as empty.
+        ours.sum.entries = ours.sum.entries.max(u64::from(!holding.is_exact()));
         (theirs, ours)
     });
     let differ = held.filter(|(theirs, ours)| theirs.sum != ours.sum || !holding.is_exact());

@@ -9,6 +9,7 @@
 //! Submodules:
 //!
 //! - `count`: the totals.
+//! - `initial_count`: the first count, which proceeds in steps.
 //! - `tree`: the Merkle tree, which gives the totals of any slot range.
 //! - `watermarks`: entries deleted by a flush.
 //! - `collections`: collections and their elements.
@@ -17,6 +18,7 @@
 mod collections;
 mod count;
 mod inherit;
+mod initial_count;
 mod tree;
 mod watermarks;
 
@@ -35,6 +37,9 @@ use crate::mask::Mask;
 use crate::vnode::{EntryMeta, FlushFilter, SizedMeta, Vnode, WriteMeta};
 
 use count::{Tally, earlier, newest_of_hint, note_newest};
+use initial_count::InitialCount;
+
+pub(crate) use initial_count::CountLimit;
 
 #[doc(hidden)]
 pub use crate::compat::replica_store_names::*;
@@ -147,6 +152,8 @@ pub struct ReplicaStore {
     miscounted: bool,
     /// Whether some totals were estimated during a split and have not been recounted since.
     is_estimate: bool,
+    /// `None` once the replica has been counted.
+    initial_count: Option<InitialCount>,
 }
 
 impl ReplicaStore {
@@ -172,6 +179,7 @@ impl ReplicaStore {
             drops: BTreeSet::new(),
             miscounted: false,
             is_estimate: false,
+            initial_count: None,
         }
     }
 
@@ -253,10 +261,10 @@ impl ReplicaStore {
         StoreKey::range(Space::Data, self.id.service.0, span.first..=span.last)
     }
 
-    /// Returns whether the totals and range hashes are reliable. They are not between a failed
-    /// write and the next recount.
+    /// Returns whether the totals and range hashes are reliable. They are not before the first
+    /// count has finished, nor between a failed write and the next recount.
     pub fn is_exact(&self) -> bool {
-        !self.miscounted
+        !self.miscounted && self.is_counted()
     }
 
     /// Returns a lower bound on the expiry times of all entries. `None` if no entry expires.
@@ -513,7 +521,8 @@ impl ReplicaStore {
             look().is_ok_and(|seen| seen == held) || look().is_err(),
             "the vnode supplied wrong entry metadata"
         );
-        if let Some(held) = held {
+        let is_covered = self.covers(key);
+        if let Some(held) = held.filter(|_| is_covered) {
             self.tally.remove(key, &held);
         }
         if let Some(value) = &write.value {
@@ -530,7 +539,9 @@ impl ReplicaStore {
             if StoreKey::is_part(key) && nature.trace_ms.is_none() {
                 self.queue_purge_if_deleted(store, vnode, (key, value));
             }
-            self.tally.add(key, &SizedMeta { bytes, nature });
+            if is_covered {
+                self.tally.add(key, &SizedMeta { bytes, nature });
+            }
             self.note(key, &nature);
         }
     }
@@ -610,8 +621,12 @@ impl ReplicaStore {
     }
 
     fn recount_if_needed(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
-        if self.miscounted && self.in_flight == 0 && self.count(store, vnode).is_err() {
-            self.miscounted = true;
+        if !self.miscounted || self.in_flight > 0 {
+            return;
+        }
+        match self.is_counted() {
+            true => self.miscounted = self.count(store, vnode).is_err(),
+            false => self.begin_count(),
         }
     }
 
@@ -633,6 +648,7 @@ impl ReplicaStore {
             Space::Data => {
                 self.tally = self.empty_tally();
                 self.purge_queue.clear();
+                self.skip_count();
             }
             Space::Hint => self.hints = HintCounts::default(),
             Space::Meta | Space::Foreign | Space::Log => {}

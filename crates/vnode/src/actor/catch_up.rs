@@ -27,10 +27,10 @@ impl Actor {
                 && c.has_settled(cx.now_ms, cx.view)
                 && cx.hints_clear_since >= Some(c.since_ms())
         });
-        if !done {
+        if !done || self.holding.count_error().is_some() {
             return;
         }
-        if lost && self.holding.totals().entries == 0 {
+        if lost && !self.holding.may_have_entries() {
             effects.push(Effect::Warn(format!(
                 "partition {} is empty after its rebuild: no owner had any entries",
                 self.id.partition

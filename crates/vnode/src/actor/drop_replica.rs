@@ -87,7 +87,7 @@ impl Actor {
         if cx.settings.fault == Fault::DeleteSourceEarly {
             return self.drop_copy(cx, effects);
         }
-        if self.holding.in_flight() > 0 || self.leaving.dropping {
+        if self.holding.in_flight() > 0 || self.leaving.dropping || !self.holding.is_counted() {
             return;
         }
         if self.leaving.proofs.is_empty() && !self.leaving.proven {
@@ -148,7 +148,7 @@ impl Actor {
 
     /// Returns whether entries remain because the deletion of a dropped replica failed.
     pub(crate) fn is_left_over(&self) -> bool {
-        self.phase == Phase::Absent && self.holding.totals().entries > 0
+        self.phase == Phase::Absent && self.holding.may_have_entries()
     }
 
     /// Retries a failed deletion. The entries waste space, and a restart would send them to the
@@ -173,7 +173,7 @@ impl Actor {
     /// to dropped data.
     fn hints_with_entries(&self, cx: &Cx<'_>) -> Result<Vec<Write>, Error> {
         let mut writes = Vec::new();
-        if self.holding.hints() == 0 {
+        if !self.holding.may_have_hints() {
             return Ok(writes);
         }
         let (from, to) = self.holding.range(Space::Hint);

@@ -160,6 +160,8 @@ impl Actor {
     ) {
         let refused = if !self.is_comparable(cx, &to) {
             Some(Answer::NotOwner(cx.view.id()))
+        } else if !self.holding.is_counted() {
+            Some(Answer::Busy)
         } else if !both_ways && !self.may_cover() {
             Some(fallback_rejection())
         } else {

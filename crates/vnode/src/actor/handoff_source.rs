@@ -139,6 +139,7 @@ impl Actor {
 
     fn begin_session(&mut self, cx: &Cx<'_>, listed: &Move, effects: &mut Vec<Effect>) {
         let startable = self.phase == Phase::Serving
+            && self.holding.is_counted()
             && self.outgoing.backoff.is_over(cx.now_ms)
             && cx.view.is_up(&listed.to)
             && !cx.is_paused();

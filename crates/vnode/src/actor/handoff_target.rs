@@ -197,7 +197,9 @@ impl Actor {
         let Some(listed) = listed.filter(is_it) else {
             return Err("it has not adopted the ring that lists this handoff".to_owned());
         };
-        if self.phase == Phase::Serving {
+        if !self.holding.is_counted() {
+            Err("it is still counting the entries of its replica".to_owned())
+        } else if self.phase == Phase::Serving {
             Ok(listed.since)
         } else if self.leaving.dropping || self.holding.in_flight() > 0 {
             Err("it is still deleting an old replica of the partition".to_owned())

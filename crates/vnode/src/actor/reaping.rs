@@ -93,7 +93,7 @@ impl Actor {
         let can_run = self.phase == Phase::Serving
             && cx.has_entries
             && self.outgoing.out.is_none()
-            && (self.holding.hints() == 0 || cx.settings.fault == Fault::ReapDespiteHints)
+            && (!self.holding.may_have_hints() || cx.settings.fault == Fault::ReapDespiteHints)
             && cx.clock_fits
             && cx.view.owns(self.id.partition)
             && (self.reaping.is_in_progress() || self.wants_to_reap(cx));

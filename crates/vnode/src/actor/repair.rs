@@ -119,6 +119,7 @@ impl Actor {
     pub(super) fn run_repair(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         if !self.may_be_repaired(cx)
             || self.repair.exchange.is_some()
+            || !self.holding.is_counted()
             || cx.is_paused()
             || cx.now_ms < self.repair.not_before_ms
         {

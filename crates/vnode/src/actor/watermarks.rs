@@ -73,7 +73,8 @@ impl Actor {
 
     /// Deletes the next page of flushed entries.
     pub(super) fn run_sweep(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if !self.holding.is_masked() {
+        // The count finds out whether there is anything to sweep.
+        if !self.holding.is_masked() || !self.holding.is_counted() {
             self.sweep = Sweep::default();
             return;
         }

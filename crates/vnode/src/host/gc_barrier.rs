@@ -55,7 +55,7 @@ impl Host {
         let is_unsettled = |actor: &Actor| {
             let is_plain =
                 matches!(actor.phase, Phase::Serving | Phase::Absent) && !actor.is_left_over();
-            let has_hints = actor.holding.hints() > 0;
+            let has_hints = actor.holding.may_have_hints();
             !is_plain || (has_hints && !ignores_hints) || actor.is_moving()
         };
         let is_unsettled = |copy: &VnodeId| {

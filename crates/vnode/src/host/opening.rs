@@ -11,10 +11,17 @@ use super::mailbox::Running;
 use crate::actor::{Actor, ImportOptions, phase_key};
 use crate::fault::Fault;
 use crate::phase::{Phase, Record};
+use crate::replica_store::CountLimit;
 use crate::resize::{self, Records};
 use crate::settings::Settings;
 use crate::view::View;
 use crate::vnode::Service;
+
+/// Counts a whole replica.
+const COUNT_ALL: CountLimit = CountLimit {
+    entries: usize::MAX,
+    bytes: usize::MAX,
+};
 
 /// The inputs for opening replicas.
 pub(super) struct Opening<'a> {
@@ -129,7 +136,10 @@ impl Opening<'_> {
         if !foreign && self.settings.fault != Fault::FloorNotAppliedAtOpening {
             actor.open_under(floors);
         }
-        actor.load(self.store)?;
+        match foreign {
+            true => actor.load(self.store)?,
+            false => actor.begin_load(self.store, COUNT_ALL)?,
+        }
         if foreign && !founded && actor.holding.totals().entries > 0 {
             actor.turn_to_hints(self.store, &self.lift(is_foreign))?;
         }

@@ -38,7 +38,8 @@ impl Host {
         let copies = self.active_replicas();
         let holds = |copy: &VnodeId| {
             let mailbox = self.mailbox(*copy);
-            mailbox.is_some_and(|mailbox| self.look(mailbox, |actor| actor.holding.hints() > 0))
+            mailbox
+                .is_some_and(|mailbox| self.look(mailbox, |actor| actor.holding.may_have_hints()))
         };
         let not_owned = copies.into_iter().filter(|c| !view.owns(c.partition));
         not_owned.filter(holds).collect()

@@ -112,7 +112,8 @@ impl Host {
             watched.compacted_ms = now_ms;
         }
         drop(watched);
-        if should_compact {
+        // The live size of a partly counted replica would make its other entries look like garbage.
+        if should_compact && self.is_counted() {
             self.store.tidy(self.live_bytes());
         }
         lines.into_iter().for_each(|line| self.upward().warn(line));

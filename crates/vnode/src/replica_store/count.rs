@@ -55,6 +55,7 @@ impl ReplicaStore {
         self.mask.set(has_dead);
         self.miscounted = false;
         self.is_estimate = false;
+        self.initial_count = None;
         Ok(())
     }
 

@@ -37,7 +37,10 @@ impl ReplicaStore {
             self.mask.set_floors(part.mask.floors().clone());
         }
         self.mask.set(parts.iter().any(|part| part.mask.is_on()));
-        let counted = if self.miscounted
+        let counted = if !parts.iter().all(|part| part.is_counted()) {
+            self.begin_count();
+            Ok(())
+        } else if self.miscounted
             || (self.is_estimate && self.tally.totals.entries <= MAX_INLINE_RECOUNT)
         {
             self.count(store, vnode)

@@ -25,6 +25,13 @@ impl ReplicaStore {
     pub fn keep_to(&mut self, floors: &FlushWatermarks, store: &dyn Store, vnode: &dyn Vnode) {
         self.mask.set_floors(floors.clone());
         self.mask.set(true);
+        if !self.is_counted() {
+            match self.drops.is_empty() {
+                true => self.begin_count(),
+                false => self.miscounted = true,
+            }
+            return;
+        }
         let mut newest = self.newest.iter();
         let all_dead = newest.all(|(keyspace, newest)| *newest <= floors.of(*keyspace));
         let counted = if all_dead && !self.has_unstamped {

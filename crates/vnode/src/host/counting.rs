@@ -1,0 +1,82 @@
+//! Finishes the counts that replicas began when they were opened.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use rkv_messages::message::VnodeId;
+use rkv_storage::Error;
+
+use super::Host;
+use super::mailbox::Mailbox;
+
+/// The time for which one tick counts, and the most steps that it takes.
+const TICK_BUDGET_US: u64 = 10_000;
+const MAX_TICK_STEPS: usize = 32;
+
+/// The delay after a failed step.
+const RETRY_DELAY_MS: u64 = 1_000;
+
+/// The earliest time of the next step of each replica whose last step failed.
+#[derive(Debug, Default)]
+pub(super) struct CountRetries(Mutex<BTreeMap<VnodeId, u64>>);
+
+impl CountRetries {
+    fn is_due(&self, copy: VnodeId, now_ms: u64) -> bool {
+        let mut retries = self.0.lock();
+        retries.retain(|_, at_ms| *at_ms > now_ms);
+        !retries.contains_key(&copy)
+    }
+
+    fn defer(&self, copy: VnodeId, now_ms: u64) {
+        self.0.lock().insert(copy, now_ms + RETRY_DELAY_MS);
+    }
+}
+
+impl Host {
+    /// Counts replicas, one after another, for one tick's budget.
+    pub(super) fn advance_counts(&self) {
+        let (mut steps, mut began_us) = (0, None);
+        for (copy, mailbox) in self.uncounted() {
+            let now_ms = self.world.now_ms();
+            while self.count_retries.is_due(copy, now_ms) {
+                let now_us = self.world.now_us();
+                let spent_us = now_us.saturating_sub(*began_us.get_or_insert(now_us));
+                if steps == MAX_TICK_STEPS || spent_us >= TICK_BUDGET_US {
+                    return;
+                }
+                steps += 1;
+                match self.count_step(mailbox) {
+                    Ok(true) => break,
+                    Ok(false) => {}
+                    Err(error) => {
+                        self.count_retries.defer(copy, now_ms);
+                        let line = format!("failed to count a replica; will retry: {error}");
+                        if self.is_due(&line) {
+                            self.upward().warn(line);
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns whether every replica has been counted since it was opened. Until then, the key
+    /// counts in [`Host::report`] are too low.
+    pub fn is_counted(&self) -> bool {
+        self.uncounted().next().is_none()
+    }
+
+    fn uncounted(&self) -> impl Iterator<Item = (VnodeId, &Mailbox)> {
+        let copies = self.active_replicas().into_iter();
+        let mailboxes = copies.filter_map(|copy| Some((copy, self.mailbox(copy)?)));
+        mailboxes.filter(|(_, mailbox)| !self.look(mailbox, |actor| actor.holding.is_counted()))
+    }
+
+    /// Takes one step. Returns whether the count has finished.
+    fn count_step(&self, mailbox: &Mailbox) -> Result<bool, Error> {
+        let result = mailbox.actor.lock().count_step(&*self.store);
+        // Also handles the events that were queued in the meantime.
+        let is_counted = self.look(mailbox, |actor| actor.holding.is_counted());
+        result.map(|()| is_counted)
+    }
+}
