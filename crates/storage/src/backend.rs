@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use crate::corruption::CorruptionLog;
 use crate::discard::Discard;
 use crate::error::Error;
 use crate::key_encoding::after;
@@ -94,7 +95,7 @@ pub struct Stats {
     pub bytes: u64,
     /// Approximate number of entries. `None` if counting would require a full scan.
     pub entries: Option<u64>,
-    /// Number of corrupt values encountered, and treated as missing, since the store was opened.
+    /// Number of times that corrupt data was encountered since the store was opened.
     pub damaged: u64,
     /// `None` unless the engine is an LSM tree.
     pub compaction: Option<CompactionStats>,
@@ -112,7 +113,7 @@ pub struct CompactionStats {
 }
 
 /// A storage engine. Calls block, keys are opaque bytes in lexicographic order, and ranges are
-/// half-open.
+/// half-open. A read that meets corrupt data fails with [`Error::Corrupt`]; it never skips it.
 ///
 /// Any number of threads may read. A disk engine has a single writer thread, except for
 /// [`Backend::apply_at_once`]; the memory engine accepts concurrent writers.
@@ -262,6 +263,19 @@ pub trait Backend: Send + Sync + 'static {
     fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
         let _ = (cursor, max_bytes);
         Ok(ScrubStep::default())
+    }
+
+    /// Returns whether the engine scrubs and repairs its own files. Otherwise, an
+    /// [`Error::Corrupt`] from it is a loss of the whole store.
+    #[doc(hidden)]
+    fn repairs_in_place(&self) -> bool {
+        false
+    }
+
+    /// Gives the engine the record in which to report what it loses in a repair.
+    #[doc(hidden)]
+    fn report_to(&self, corruption: &Arc<CorruptionLog>) {
+        let _ = corruption;
     }
 
     /// Compacts the engine if deleted and overwritten data takes more space than the `live` bytes

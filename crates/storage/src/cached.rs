@@ -3,9 +3,10 @@
 //! Every write first reads the current value, which takes a disk engine several microseconds even
 //! if its blocks are in memory. An entry's checksum is verified when the engine returns it, not on
 //! cache hits. The cache is dropped with its engine, because a reopened engine may have lost writes
-//! that its predecessor accepted.
+//! that its predecessor accepted. It is emptied after damaged data was removed from the engine.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,10 +14,12 @@ use quick_cache::Weighter;
 use quick_cache::sync::{Cache, GuardResult};
 
 use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
+use crate::corruption::CorruptionLog;
 use crate::discard::Discard;
 use crate::error::Error;
 use crate::layout::{Compacted, Layout};
 use crate::memory_limits::{CACHE_BYTES, MemoryUse};
+use crate::scrub::ScrubStep;
 
 /// Estimated overhead per entry, in bytes.
 const ENTRY_COST: usize = 128;
@@ -38,8 +41,11 @@ impl Weighter<Bytes, Bytes> for Cost {
 
 /// An engine with a cache of recently used entries.
 pub struct Cached<B> {
-    pub(crate) engine: B,
+    engine: B,
     entries: Cache<Bytes, Bytes, Cost>,
+    corruption: Arc<CorruptionLog>,
+    /// The value of [`CorruptionLog::removals`] when the cache was last emptied.
+    purged_removals: AtomicU64,
 }
 
 impl<B: Backend> Cached<B> {
@@ -53,12 +59,20 @@ impl<B: Backend> Cached<B> {
         Cached {
             engine,
             entries: Cache::with_weighter(EXPECTED_ENTRIES, bytes, Cost),
+            corruption: Arc::default(),
+            purged_removals: AtomicU64::new(0),
         }
+    }
+
+    /// Makes the cache forget the entries that are lost in the removals of `corruption`.
+    pub(crate) fn following(self, corruption: &Arc<CorruptionLog>) -> Cached<B> {
+        let corruption = Arc::clone(corruption);
+        Cached { corruption, ..self }
     }
 
     /// Reads from the engine and caches the value. A concurrent write invalidates the placeholder,
     /// so a stale value is never cached.
-    fn fetch(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+    fn fetch(&self, key: &[u8], removals: u64) -> Result<Option<Bytes>, Error> {
         let owned = Bytes::copy_from_slice(key);
         let no_wait = Some(Duration::ZERO);
         let placeholder = match self.entries.get_value_or_guard(&owned, no_wait) {
@@ -72,6 +86,9 @@ impl<B: Backend> Cached<B> {
         {
             // Copy the value: the engine's may be a slice that keeps a whole block alive.
             let _ = placeholder.insert(Bytes::copy_from_slice(value));
+            if self.corruption.removals() != removals {
+                self.entries.remove(key);
+            }
         }
         Ok(value)
     }
@@ -83,9 +100,14 @@ fn is_cacheable(key: &[u8], value: &[u8]) -> bool {
 
 impl<B: Backend> Backend for Cached<B> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let removals = self.corruption.removals();
+        if self.purged_removals.load(Ordering::Acquire) < removals {
+            self.entries.retain(|_, _| false);
+            self.purged_removals.fetch_max(removals, Ordering::Release);
+        }
         match self.entries.get(key) {
             Some(value) => Ok(Some(value)),
-            None => self.fetch(key),
+            None => self.fetch(key, removals),
         }
     }
 
@@ -154,10 +176,12 @@ impl<B: Backend> Backend for Cached<B> {
     }
 
     fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {
-        // Delete page by page to evict the cached entries. Then let the engine drop the corrupt
-        // entries, which pages skip.
-        let dropped = drop_by_pages(self, start, end)?;
-        Ok(dropped + self.engine.drop_range(start, end)?)
+        // Delete page by page to evict the cached entries.
+        drop_by_pages(self, start, end)
+    }
+
+    fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
+        self.engine.scrub(cursor, max_bytes)
     }
 
     fn tidy(&self, live: u64, prepare: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {

@@ -1,38 +1,39 @@
 //! Checksums of stored values, so that corruption is detected and repaired.
 //!
 //! Each value is prefixed with a format byte and a CRC32C of its key and itself, which is verified
-//! on read. A corrupt value is treated as missing, so that it is repaired from the other replicas.
-//! Corruption is counted, logged at a limited rate, and reported once per key. The memory backend
+//! on read. A read that covers a corrupt value fails with [`Error::Corrupt`]. The memory backend
 //! has no checksums.
 //!
 //! This layer also shortens keys that are too long for the engine: fjall allows 65,535 bytes, but
 //! the longest client key yields a store key of 65,550. Such a key is stored as its first 65,518
 //! bytes plus a hash of the rest, and the rest is stored with the value. Keys that share those
 //! first bytes are ordered by the hash.
+//!
+//! - `values`: removes corrupt values, and records their loss.
+//! - `scrub`: verifies all values.
 
-use std::collections::BTreeSet;
+mod scrub;
+mod values;
+
+use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::backend::{
-    Backend, Batch, Op, Scan, Stats, by_parts, covered, drop_by_pages, take_page,
-};
+use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
 use crate::discard::Discard;
 use crate::error::Error;
 use crate::layout::{Compacted, Layout};
 use crate::memory_limits::MemoryUse;
-use crate::page::PageLimit;
+use crate::page::{Direction, Page, PageLimit};
+use crate::scrub::ScrubStep;
+
+use values::{Values, read_failure};
 
 #[doc(hidden)]
 pub use crate::compat::checksum_names::*;
-
-/// The log target under which this module was released. Log filters refer to it.
-const LOG_TARGET: &str = "rkv_storage::checked";
+pub use crate::corruption::CorruptionLog;
 
 /// Maximum length of an engine key. Leaves one byte for the range bound just after it.
 const ENGINE_KEY_BYTES: usize = u16::MAX as usize - 1;
@@ -47,57 +48,9 @@ const FORMAT_LONG: u8 = 2;
 
 const ENVELOPE_BYTES: usize = 1 + 4;
 
-/// Maximum number of corrupt keys to remember. Further ones are counted but not reported.
-const MAX_KNOWN_KEYS: usize = 4_096;
-
-const WARN_EVERY: Duration = Duration::from_secs(10);
-
 /// An engine that checksums its values.
 pub struct Checksummed<B> {
-    engine: B,
-    damage: Arc<CorruptionLog>,
-}
-
-/// A record of the corrupt values encountered. It is kept when the engine is reopened.
-#[derive(Default)]
-pub struct CorruptionLog {
-    count: AtomicU64,
-    warned: Mutex<Option<Instant>>,
-    keys: Mutex<CorruptKeys>,
-}
-
-/// The keys of corrupt values.
-#[derive(Default)]
-struct CorruptKeys {
-    known: BTreeSet<Bytes>,
-    /// Keys that have not been reported yet.
-    unreported: Vec<Bytes>,
-}
-
-impl CorruptionLog {
-    fn record(&self, key: &[u8]) {
-        let count = self.count.fetch_add(1, Ordering::Relaxed) + 1;
-        let keys = &mut *self.keys.lock();
-        if keys.known.len() < MAX_KNOWN_KEYS && !keys.known.contains(key) {
-            let key = Bytes::copy_from_slice(key);
-            keys.known.insert(key.clone());
-            keys.unreported.push(key);
-        }
-        let mut warned = self.warned.lock();
-        if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
-            *warned = Some(Instant::now());
-            let key = key[..key.len().min(64)].escape_ascii();
-            tracing::warn!(target: LOG_TARGET, %key, count, "stored value is corrupt; treating it as missing");
-        }
-    }
-
-    fn decode(&self, engine_key: &Bytes, encoded: &Bytes) -> Option<(Bytes, Bytes)> {
-        let entry = decode(engine_key, encoded);
-        if entry.is_none() {
-            self.record(engine_key);
-        }
-        entry
-    }
+    values: Arc<Values<B>>,
 }
 
 /// Returns the engine key for a long `key` and the suffix that does not fit into it. `None` if
@@ -175,46 +128,101 @@ fn bounds(start: &[u8], end: &[u8]) -> (Bytes, Bytes) {
     (head(start), end)
 }
 
+/// Returns a range of store keys that contains all entries of a range of engine keys.
+pub(crate) fn store_range(range: &Range<Bytes>) -> Range<Bytes> {
+    let head = |key: &Bytes| key.slice(..key.len().min(HEAD_BYTES));
+    if range.end.len() <= HEAD_BYTES {
+        return head(&range.start)..range.end.clone();
+    }
+    // Long keys with the same head are in no particular order, so include all of them.
+    let mut end = head(&range.end).to_vec();
+    while end.pop_if(|byte| *byte == u8::MAX).is_some() {}
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
+    head(&range.start)..end.into()
+}
+
 impl<B: Backend> Checksummed<B> {
-    /// Wraps `engine` with checksums.
+    /// Wraps `engine` with checksums. Reads of a corrupt value fail until it is overwritten.
     pub fn new(engine: B) -> Checksummed<B> {
         Checksummed::noting(engine, Arc::default())
     }
 
     /// Like [`Checksummed::new`], but records corruption in `damage`.
     pub fn noting(engine: B, damage: Arc<CorruptionLog>) -> Checksummed<B> {
-        Checksummed { engine, damage }
+        engine.report_to(&damage);
+        Checksummed {
+            values: Values::new(engine, damage),
+        }
+    }
+
+    /// Handles the corruption that the result of an engine's read may report.
+    fn checked<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        let values = &self.values;
+        let repairs_in_place = || values.engine.repairs_in_place();
+        result.map_err(|error| read_failure(&values.corruption, repairs_in_place(), error))
+    }
+
+    fn read(
+        &self,
+        (start, end): (&[u8], &[u8]),
+        direction: Direction,
+        mut limit: PageLimit,
+    ) -> Result<Page, Error> {
+        let (engine, mut page) = (&self.values.engine, Page::new());
+        let (from, to) = bounds(start, end);
+        let mut unread = from..to;
+        // The envelopes count towards the engine's limit, so one of its pages may not fill ours.
+        while start < end && limit.entries > 0 {
+            let (from, to, PageLimit { entries, bytes }) = (&unread.start, &unread.end, limit);
+            let stored = self.checked(match direction {
+                Direction::Forward => engine.page(from, to, entries, bytes),
+                Direction::Backward => engine.page_back(from, to, entries, bytes),
+            })?;
+            let has_more = limit.is_reached_by(&stored);
+            page.reserve(stored.len());
+            for (engine_key, encoded) in &stored {
+                let entry = decode(engine_key, encoded);
+                let entry = entry.ok_or_else(|| self.values.report(engine_key))?;
+                if (start..end).contains(&&entry.0[..]) {
+                    limit.take(&entry);
+                    page.push(entry);
+                }
+                if limit.entries == 0 {
+                    return Ok(page);
+                }
+            }
+            match stored.last() {
+                Some((last, _)) if has_more => {
+                    unread = direction.rest(&unread, &direction.through(&unread, last));
+                }
+                _ => break,
+            }
+        }
+        Ok(page)
+    }
+}
+
+impl<B> Drop for Checksummed<B> {
+    fn drop(&mut self) {
+        self.values.finish();
     }
 }
 
 impl<B: Backend> Backend for Checksummed<B> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let engine_key = match shorten(key) {
-            Some((engine_key, _)) => engine_key,
-            None => Bytes::new(),
+        let shortened = shorten(key).map(|(engine_key, _)| engine_key);
+        let engine_key = shortened.as_deref().unwrap_or(key);
+        let Some(encoded) = self.checked(self.values.engine.get(engine_key))? else {
+            return Ok(None);
         };
-        let at = if engine_key.is_empty() {
-            key
-        } else {
-            &engine_key[..]
+        let value = match &shortened {
+            None => decode_value(key, &encoded).map(Some),
+            Some(engine_key) => decode(engine_key, &encoded)
+                .map(|(stored_key, value)| (stored_key[..] == *key).then_some(value)),
         };
-        let encoded = match self.engine.get(at) {
-            Ok(Some(encoded)) => encoded,
-            Ok(None) => return Ok(None),
-            Err(Error::Corrupt(_)) => {
-                self.damage.record(key);
-                return Ok(None);
-            }
-            Err(error) => return Err(error),
-        };
-        if engine_key.is_empty() {
-            return Ok(decode_value(key, &encoded).or_else(|| {
-                self.damage.record(key);
-                None
-            }));
-        }
-        let entry = self.damage.decode(&engine_key, &encoded);
-        Ok(entry.and_then(|(stored_key, value)| (stored_key[..] == *key).then_some(value)))
+        value.ok_or_else(|| self.values.report(engine_key))
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
@@ -228,57 +236,49 @@ impl<B: Backend> Backend for Checksummed<B> {
             }
         };
         let ops = batch.ops.iter().map(encode_op).collect();
-        self.engine.apply(&Batch { ops, ..*batch })
+        let _writing = self.values.writing.lock();
+        self.values.engine.apply(&Batch { ops, ..*batch })
     }
 
     fn push(&self) -> Result<(), Error> {
-        self.engine.push()
+        let _writing = self.values.writing.lock();
+        self.values.engine.push()
     }
 
     fn sync(&self) -> Result<(), Error> {
-        self.engine.sync()
+        let _writing = self.values.writing.lock();
+        self.values.engine.sync()
     }
 
     fn scan(&self, start: &[u8], end: &[u8]) -> Scan {
         if start >= end {
             return Box::new(std::iter::empty());
         }
-        let damage = Arc::clone(&self.damage);
         let (from, to) = bounds(start, end);
-        let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
-        let entries = self.engine.scan(&from, &to);
+        let range = Bytes::copy_from_slice(start)..Bytes::copy_from_slice(end);
+        let repairs_in_place = self.values.engine.repairs_in_place();
+        let corruption = Arc::clone(&self.values.corruption);
+        // A scan must not keep the engine open.
+        let values = Arc::downgrade(&self.values);
+        let entries = self.values.engine.scan(&from, &to);
         Box::new(entries.filter_map(move |entry| match entry {
-            Ok((engine_key, encoded)) => {
-                let (key, value) = damage.decode(&engine_key, &encoded)?;
-                (start <= key && key < end).then_some(Ok((key, value)))
-            }
-            Err(error) => Some(Err(error)),
+            Ok((engine_key, encoded)) => match decode(&engine_key, &encoded) {
+                Some(entry) => range.contains(&entry.0).then_some(Ok(entry)),
+                None => Some(Err(match values.upgrade() {
+                    Some(values) => values.report(&engine_key),
+                    None => Error::Closed,
+                })),
+            },
+            Err(error) => Some(Err(read_failure(&corruption, repairs_in_place, error))),
         }))
     }
 
-    fn page(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        entries: usize,
-        bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        if start >= end {
-            return Ok(Vec::new());
-        }
-        let (from, to) = bounds(start, end);
-        // Corrupt values are skipped, so one engine page may not fill the result even though more
-        // entries follow.
-        let parts = by_parts(from, to.clone(), |from| {
-            let encoded = self.engine.page(from, &to, entries, bytes)?;
-            let upto = covered(&encoded, &to, entries, bytes);
-            let decoded = encoded
-                .iter()
-                .filter_map(|(engine_key, encoded)| self.damage.decode(engine_key, encoded));
-            let decoded = decoded.filter(|(key, _)| *start <= key[..] && key[..] < *end);
-            Ok((decoded.collect(), upto))
-        });
-        take_page(parts, entries, bytes)
+    fn page(&self, start: &[u8], end: &[u8], entries: usize, bytes: usize) -> Result<Page, Error> {
+        self.read(
+            (start, end),
+            Direction::Forward,
+            PageLimit { entries, bytes },
+        )
     }
 
     fn page_back(
@@ -287,36 +287,25 @@ impl<B: Backend> Backend for Checksummed<B> {
         end: &[u8],
         entries: usize,
         bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        if start >= end {
-            return Ok(Vec::new());
+    ) -> Result<Page, Error> {
+        self.read(
+            (start, end),
+            Direction::Backward,
+            PageLimit { entries, bytes },
+        )
+    }
+
+    fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
+        match self.values.engine.repairs_in_place() {
+            true => self.values.engine.scrub(cursor, max_bytes),
+            false => self.scrub_entries(cursor, max_bytes),
         }
-        let (from, mut to) = bounds(start, end);
-        let (mut page, mut limit) = (Vec::new(), PageLimit { entries, bytes });
-        // Corrupt values are skipped, so one engine page may not fill the result.
-        while limit.entries > 0 {
-            let encoded = self
-                .engine
-                .page_back(&from, &to, limit.entries, limit.bytes)?;
-            let has_more = limit.is_reached_by(&encoded);
-            let decoded = encoded
-                .iter()
-                .filter_map(|(engine_key, encoded)| self.damage.decode(engine_key, encoded));
-            limit.fill(
-                &mut page,
-                decoded.filter(|(key, _)| *start <= key[..] && key[..] < *end),
-            );
-            match encoded.last() {
-                Some((last, _)) if has_more => to = last.clone(),
-                _ => break,
-            }
-        }
-        Ok(page)
     }
 
     fn may_contain(&self, key: &[u8]) -> Result<bool, Error> {
         let shortened = shorten(key).map(|(engine_key, _)| engine_key);
-        match self.engine.may_contain(shortened.as_deref().unwrap_or(key)) {
+        let engine_key = shortened.as_deref().unwrap_or(key);
+        match self.checked(self.values.engine.may_contain(engine_key)) {
             Err(Error::Corrupt(_)) => Ok(true),
             found => found,
         }
@@ -325,48 +314,49 @@ impl<B: Backend> Backend for Checksummed<B> {
     fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {
         if start.len().max(end.len()) <= HEAD_BYTES {
             // This also drops corrupt entries.
-            return self.engine.drop_range(start, end);
+            let _writing = self.values.writing.lock();
+            return self.checked(self.values.engine.drop_range(start, end));
         }
         drop_by_pages(self, start, end)
     }
 
     fn tidy(&self, live: u64, prepare: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
-        self.engine.tidy(live, prepare)
+        self.values.engine.tidy(live, prepare)
     }
 
     fn discard(&self, discard: &Arc<Discard>) -> Result<(), Error> {
-        self.engine.discard(discard)
+        self.checked(self.values.engine.discard(discard))
     }
 
     fn compact(&self) -> Result<Compacted, Error> {
-        self.engine.compact()
+        self.checked(self.values.engine.compact())
     }
 
     fn layout(&self) -> Layout {
-        self.engine.layout()
+        self.values.engine.layout()
     }
 
     fn upgrade_layout(&self) -> Result<(), Error> {
-        self.engine.upgrade_layout()
+        self.values.engine.upgrade_layout()
     }
 
     fn take_damaged(&self) -> Vec<Bytes> {
-        std::mem::take(&mut self.damage.keys.lock().unreported)
+        self.values.corruption.take_keys()
     }
 
     fn memory_use(&self) -> MemoryUse {
-        self.engine.memory_use()
+        self.values.engine.memory_use()
     }
 
     fn stats(&self) -> Stats {
         Stats {
-            damaged: self.damage.count.load(Ordering::Relaxed),
-            ..self.engine.stats()
+            damaged: self.values.corruption.count(),
+            ..self.values.engine.stats()
         }
     }
 
     fn is_volatile(&self) -> bool {
-        self.engine.is_volatile()
+        self.values.engine.is_volatile()
     }
 }
 
@@ -382,56 +372,62 @@ fn decode_value(key: &[u8], encoded: &Bytes) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cached::Cached;
+    use crate::memory::Memory;
+
+    /// Returns an engine with the keys `a` to `e`, of which `c` is corrupt.
+    fn damaged() -> Checksummed<Memory> {
+        let checked = Checksummed::new(Memory::new());
+        let (mut batch, mut damage) = (Batch::default(), Batch::default());
+        for key in ["a", "b", "c", "d", "e"] {
+            batch.put(Bytes::from(key), Bytes::from(key));
+        }
+        damage.put(Bytes::from("c"), Bytes::from("no checksum"));
+        checked.apply(&batch).unwrap();
+        checked.values.engine.apply(&damage).unwrap();
+        checked
+    }
 
     #[test]
-    fn corrupt_key_is_reported_once() {
-        let checked = Checksummed::new(crate::memory::Memory::new());
-        let key = Bytes::from_static(b"key");
-        let mut batch = Batch::default();
-        batch.put(key.clone(), Bytes::from_static(b"no checksum"));
-        checked.engine.apply(&batch).unwrap();
+    fn corrupt_value_is_an_error_and_reported_once() {
+        let checked = damaged();
         for _ in 0..2 {
-            assert_eq!(checked.get(&key).unwrap(), None);
-            assert_eq!(checked.scan(b"", b"z").count(), 0);
+            assert!(matches!(checked.get(b"c"), Err(Error::Corrupt(_))));
+            assert!(checked.scan(b"", b"z").nth(2).unwrap().is_err());
         }
-        assert_eq!(checked.take_damaged(), std::slice::from_ref(&key));
-        assert_eq!(checked.get(&key).unwrap(), None);
-        assert!(checked.take_damaged().is_empty());
+        assert_eq!(checked.take_damaged(), ["c"]);
+        assert!(checked.get(b"c").is_err() && checked.take_damaged().is_empty());
         assert_eq!(checked.stats().damaged, 5);
     }
 
     #[test]
-    fn page_continues_after_corrupt_entry() {
-        let checked = Checksummed::new(crate::memory::Memory::new());
-        let keys = [b"a", b"b", b"c", b"d"].map(|key| Bytes::from_static(key));
-        let mut batch = Batch::default();
-        for key in &keys {
-            batch.put(key.clone(), key.clone());
+    fn page_fails_only_if_it_covers_a_corrupt_value() {
+        let checked = damaged();
+        for (entries, bytes, is_ok) in [(2, 99, true), (9, 4, true), (3, 99, false), (9, 5, false)]
+        {
+            assert_eq!(checked.page(b"a", b"z", entries, bytes).is_ok(), is_ok);
+            assert_eq!(checked.page_back(b"a", b"z", entries, bytes).is_ok(), is_ok);
         }
-        checked.apply(&batch).unwrap();
-        let mut damage = Batch::default();
-        damage.put(keys[1].clone(), Bytes::from_static(b"no checksum"));
-        checked.engine.apply(&damage).unwrap();
-        let page = checked.page(b"a", b"z", 3, usize::MAX).unwrap();
-        let found: Vec<Bytes> = page.into_iter().map(|(key, _)| key).collect();
-        assert_eq!(found, ["a", "c", "d"]);
     }
 
     #[test]
-    fn drop_range_removes_corrupt_entries() {
-        let cached = Cached::new(Checksummed::new(crate::memory::Memory::new()));
-        let (damaged, intact) = (Bytes::from_static(b"damaged"), Bytes::from_static(b"whole"));
-        let mut batch = Batch::default();
-        batch.put(intact.clone(), Bytes::from_static(b"v"));
-        cached.apply(&batch).unwrap();
-        let mut batch = Batch::default();
-        batch.put(damaged.clone(), Bytes::from_static(b"no checksum"));
-        let raw = &cached.engine.engine;
-        raw.apply(&batch).unwrap();
-        assert_eq!(cached.drop_range(b"a", b"z"), Ok(2));
-        assert_eq!(raw.get(&damaged), Ok(None));
-        assert_eq!(cached.get(&intact), Ok(None));
+    fn scrub_reads_every_value_once() {
+        let checked = damaged();
+        let (mut cursor, mut corrupt, mut steps) = (Some(Bytes::new()), 0, 0);
+        while let Some(at) = cursor {
+            let step = checked.scrub(&at, 1).unwrap();
+            (cursor, corrupt, steps) = (step.next, corrupt + step.corrupt.len(), steps + 1);
+        }
+        assert_eq!((corrupt, steps), (1, 6));
+    }
+
+    #[test]
+    fn range_of_a_shortened_key_contains_its_store_key() {
+        for byte in [0, 7, u8::MAX] {
+            let key = Bytes::from([&[1][..], &vec![byte; 70_000]].concat());
+            let (engine_key, _) = encode(&key, b"");
+            let after = crate::key_encoding::after(&engine_key);
+            assert!(store_range(&(engine_key..after)).contains(&key));
+        }
     }
 
     #[test]

@@ -17,8 +17,10 @@
 //! - [`cached`]: a cache of recently used entries.
 //! - [`checksum`]: value checksums.
 //! - [`loss`]: data that was lost to corruption. `scrub` has the steps that search for it.
+//! - `corruption`, [`loss_file`]: the shared and the durable record of losses.
 //! - [`wal`]: the WAL and memtables in front of an engine.
 //! - [`reopen`]: handling of full disks, and reopening of failed engines.
+//! - `fence`: fails the reads that lost data affects.
 //! - [`open`](mod@open): opens a data directory and assembles these layers.
 //! - [`store`]: the interface that the rest of a node uses.
 //! - [`direct`]: the store for volatile engines, without a writer thread.
@@ -44,19 +46,22 @@ pub mod commit;
 mod commit_wait;
 mod compat;
 pub mod contract;
+mod corruption;
 pub mod custom;
 pub mod direct;
 pub mod discard;
 mod disk_latency;
 pub mod error;
 pub mod faults;
+mod fence;
 #[cfg(feature = "fjall")]
 pub mod fjall;
 pub mod key_encoding;
 pub mod layout;
+pub mod loss;
+pub mod loss_file;
 #[cfg(feature = "fjall")]
 mod lsm;
-pub mod loss;
 pub mod memory;
 mod memory_limits;
 pub mod open;

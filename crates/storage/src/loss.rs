@@ -11,7 +11,7 @@
 //! This module does no I/O, so the simulator's disk uses it too.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -88,6 +88,8 @@ pub struct Losses {
     state: Mutex<State>,
     /// Whether there are any, so that reads of a healthy store take no lock.
     is_any: AtomicBool,
+    /// Incremented whenever a loss is recorded or resolved.
+    changes: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -97,6 +99,8 @@ struct State {
     unresolved: Vec<(Loss, Vec<Owner>)>,
     is_repairable: bool,
     restarts_on_unsynced: bool,
+    /// Number of removals of damaged data that are in progress.
+    removals: usize,
 }
 
 impl Losses {
@@ -132,6 +136,24 @@ impl Losses {
         let id = state.last_id;
         state.unresolved.push((Loss { id, extent, cause }, owners));
         self.is_any.store(true, Ordering::SeqCst);
+        self.changes.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Returns a number that changes with the set of unresolved losses. Takes no lock.
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::SeqCst)
+    }
+
+    /// Keeps all losses from being offered to the owners or resolved until
+    /// [`Losses::end_removal`], because outdated entries may remain in their ranges until then.
+    pub(crate) fn begin_removal(&self) {
+        self.state.lock().removals += 1;
+    }
+
+    pub(crate) fn end_removal(&self) {
+        let state = &mut *self.state.lock();
+        state.removals -= 1;
+        self.resolve(state);
     }
 
     /// Returns whether no loss is unresolved. Takes no lock.
@@ -153,6 +175,7 @@ impl Losses {
         let state = self.state.lock();
         let pending = state.unresolved.iter().filter(|(loss, owners)| {
             state.is_repairable
+                && state.removals == 0
                 && matches!(loss.extent, LossExtent::Range(_))
                 && owners.contains(&owner)
         });
@@ -162,12 +185,22 @@ impl Losses {
     /// Records that `owner` has durably marked its replicas in a lost range as incomplete. The
     /// range is readable again once all owners have.
     pub fn acknowledge(&self, owner: Owner, id: u64) {
-        let unresolved = &mut self.state.lock().unresolved;
-        if let Some((_, owners)) = unresolved.iter_mut().find(|it| it.0.id == id) {
+        let state = &mut *self.state.lock();
+        if let Some((_, owners)) = state.unresolved.iter_mut().find(|it| it.0.id == id) {
             owners.retain(|it| *it != owner);
         }
-        unresolved.retain(|(_, owners)| !owners.is_empty());
-        self.is_any.store(!unresolved.is_empty(), Ordering::SeqCst);
+        self.resolve(state);
+    }
+
+    /// Forgets the losses that all owners have acknowledged.
+    fn resolve(&self, state: &mut State) {
+        let unresolved = &mut state.unresolved;
+        if state.removals == 0 && unresolved.iter().any(|(_, owners)| owners.is_empty()) {
+            // Count first, so that a read that finds no loss also sees the change.
+            self.changes.fetch_add(1, Ordering::SeqCst);
+            unresolved.retain(|(_, owners)| !owners.is_empty());
+            self.is_any.store(!unresolved.is_empty(), Ordering::SeqCst);
+        }
     }
 
     /// Returns the loss because of which the node must restart, if there is one.

@@ -28,6 +28,7 @@ use crate::cached::Cached;
 use crate::checksum::{Checksummed, CorruptionLog};
 use crate::custom::CustomBackend;
 use crate::error::{Error, OpenError};
+use crate::fence::Fenced;
 use crate::memory::Memory;
 use crate::memory_limits::{MEMTABLE_BYTES, MemoryLimits};
 use crate::reopen::{self, DiskSpaceFn, Opener, Reopening};
@@ -349,8 +350,8 @@ fn open_engine(
     expects_data: bool,
 ) -> Result<(Arc<dyn Backend>, bool), Error> {
     let space = space_of(dir);
-    let damage: Arc<CorruptionLog> = Arc::default();
-    let data_dir = dir.to_owned();
+    let corruption = CorruptionLog::open(dir)?;
+    let (data_dir, damage) = (dir.to_owned(), Arc::clone(&corruption));
     let opener: Opener = Box::new(move |has_failed| {
         // A reopen must not lose writes, because the replicas keep voting. Their state is
         // reassessed only at startup.
@@ -360,7 +361,7 @@ fn open_engine(
         };
         open_raw(kind, &data_dir, limits, &damage, (has_failed, &missing))
     });
-    let backend = Reopening::open(opener, space)?;
+    let backend = Fenced::new(Reopening::open(opener, space)?, &corruption)?;
     if backend.get(MARK)?.is_some() {
         return Ok((Arc::new(backend), false));
     }
@@ -430,7 +431,7 @@ pub(crate) fn checksummed_and_cached<B: Backend>(
     limits: MemoryLimits,
 ) -> Cached<Checksummed<B>> {
     let engine = Checksummed::noting(engine, Arc::clone(damage));
-    Cached::with_capacity(engine, limits.entry_cache_bytes)
+    Cached::with_capacity(engine, limits.entry_cache_bytes).following(damage)
 }
 
 /// Classifies a panic during open. One that contains an OS error is caused by limits or permissions

@@ -22,6 +22,7 @@ use crate::error::Error;
 use crate::layout::{Compacted, Layout};
 use crate::memory_limits::MemoryUse;
 use crate::problem::Problem;
+use crate::scrub::ScrubStep;
 
 #[doc(hidden)]
 pub use crate::compat::reopen_names::*;
@@ -505,6 +506,12 @@ impl Backend for Reopening {
     fn upgrade_layout(&self) -> Result<(), Error> {
         let guard = self.shared.engine()?;
         self.shared.watch(guard, |engine| engine.upgrade_layout())
+    }
+
+    fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
+        let guard = self.shared.engine()?;
+        // A step that fails has written nothing, so it is no reason to reopen the engine.
+        guard.engine.scrub(cursor, max_bytes)
     }
 
     fn take_damaged(&self) -> Vec<Bytes> {

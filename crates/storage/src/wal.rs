@@ -59,7 +59,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
 
-use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
+use crate::backend::{Backend, Batch, Op, Scan, Stats};
 use crate::discard::Discard;
 use crate::error::Error;
 use crate::key_encoding::StoreKey;
@@ -67,6 +67,7 @@ use crate::layout::{Compacted, Layout};
 use crate::memory_limits::MemoryUse;
 use crate::page::{Direction, Page, PageLimit};
 use crate::reopen;
+use crate::scrub::ScrubStep;
 
 use files::Name;
 use flush::NextSegment;
@@ -143,8 +144,6 @@ struct Shared<B> {
     tables: RwLock<Tables>,
     flush: Mutex<FlushState>,
     flush_changed: Condvar,
-    /// Held while writing to the engine.
-    engine_write: Mutex<()>,
     /// Number of WAL syncs that have started.
     syncs_started: AtomicU64,
     /// The number of the first sync that covers all deletes of Raft log keys.
@@ -233,12 +232,9 @@ impl<B: Backend> Shared<B> {
     /// Flushes a memtable to the engine, syncs the engine and retires the segment.
     fn flush_table(&self, table: &Memtable, log: Name) -> Result<(), Error> {
         let is_bulk_load = table.slot_order.lock().is_bulk_load();
-        flush::flush(table, self, &self.engine, &|batch| {
-            let _guard = self.engine_write.lock();
-            match is_bulk_load {
-                true => self.engine.apply_uncached(batch),
-                false => self.engine.apply(batch),
-            }
+        flush::flush(table, self, &self.engine, &|batch| match is_bulk_load {
+            true => self.engine.apply_uncached(batch),
+            false => self.engine.apply(batch),
         })?;
         files::retire(&self.dir, log).map_err(|error| Error::from_io(&error))
     }
@@ -377,7 +373,6 @@ impl<B: Backend> Wal<B> {
             tables: RwLock::new(tables),
             flush: Mutex::default(),
             flush_changed: Condvar::new(),
-            engine_write: Mutex::new(()),
             syncs_started: AtomicU64::new(0),
             truncation_sync: AtomicU64::new(0),
             last_sync: Mutex::new(0),
@@ -637,14 +632,6 @@ impl<B: Backend> Backend for Wal<B> {
         )
     }
 
-    fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {
-        let dropped = drop_by_pages(self, start, end)?;
-        // Also drop the corrupt entries, which pages skip.
-        let _guard = self.shared.engine_write.lock();
-        self.shared.engine.drop_range(start, end)?;
-        Ok(dropped)
-    }
-
     fn tidy(&self, live: u64, prepare: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
         // Recent deletes exist only in the memtables, so flush them before compacting.
         let flush_all = || prepare().and_then(|()| self.flush_all());
@@ -670,6 +657,10 @@ impl<B: Backend> Backend for Wal<B> {
 
     fn upgrade_layout(&self) -> Result<(), Error> {
         self.shared.engine.upgrade_layout()
+    }
+
+    fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
+        self.shared.engine.scrub(cursor, max_bytes)
     }
 
     fn take_damaged(&self) -> Vec<Bytes> {

@@ -14,6 +14,7 @@ use super::adapter::Adapter;
 use crate::backend::{Backend, BackendKind};
 use crate::checksum::CorruptionLog;
 use crate::error::{Error, OpenError};
+use crate::fence::Fenced;
 use crate::memory_limits::MemoryLimits;
 use crate::open::{
     FORMAT, MARK, Opened, check_marker, checksummed_and_cached, lost, prepare, put_mark,
@@ -55,7 +56,9 @@ impl CustomBackend {
         let (backend, fresh): (Arc<dyn Backend>, bool) = if self.is_volatile {
             (Arc::new(engine), true)
         } else {
-            let backend = Reopening::open(self.opener(engine, &engine_dir, limits), space_of(dir))?;
+            let corruption = CorruptionLog::open(dir)?;
+            let opener = self.opener(engine, &engine_dir, limits, Arc::clone(&corruption));
+            let backend = Fenced::new(Reopening::open(opener, space_of(dir))?, &corruption)?;
             let is_marked = backend.get(MARK)?.is_some();
             if !is_marked {
                 if is_complete {
@@ -75,9 +78,14 @@ impl CustomBackend {
     }
 
     /// Returns a function that adds the layers to `first`, and to a new engine after each failure.
-    fn opener(&self, first: Adapter, dir: &Path, limits: MemoryLimits) -> Opener {
+    fn opener(
+        &self,
+        first: Adapter,
+        dir: &Path,
+        limits: MemoryLimits,
+        damage: Arc<CorruptionLog>,
+    ) -> Opener {
         let (backend, dir, first) = (self.clone(), dir.to_owned(), Mutex::new(Some(first)));
-        let damage: Arc<CorruptionLog> = Arc::default();
         Box::new(move |has_failed| {
             let name = &backend.name;
             let first = first.lock().take();

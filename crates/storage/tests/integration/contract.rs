@@ -6,8 +6,8 @@ use bytes::Bytes;
 use rkv_storage::fjall::Fjall;
 use rkv_storage::sled::Sled;
 use rkv_storage::{
-    Backend, BackendKind, Batch, Error, Op, Opened, Scan, Sizes, Space, StoreKey, contract, open,
-    open_sized,
+    Backend, BackendKind, Batch, Error, LossExtent, Op, Opened, Owner, Scan, Sizes, Space,
+    StoreKey, contract, loss_file, open, open_sized,
 };
 
 const DISKS: [BackendKind; 2] = [BackendKind::Sled, BackendKind::Fjall];
@@ -110,7 +110,7 @@ fn only_new_and_volatile_stores_are_fresh() {
 }
 
 #[test]
-fn corrupt_value_is_counted_and_treated_as_missing() {
+fn corrupt_value_is_an_error_until_its_loss_is_acknowledged() {
     for kind in DISKS {
         let dir = tempfile::tempdir().unwrap();
         let entries: Vec<_> = (0..10)
@@ -130,20 +130,37 @@ fn corrupt_value_is_counted_and_treated_as_missing() {
         }
         let backend = opened(kind, dir.path()).backend;
         assert_eq!(backend.stats().damaged, 0);
-        assert_eq!(backend.get(damaged).unwrap(), None);
+        assert!(matches!(backend.get(damaged), Err(Error::Corrupt(_))));
         assert_eq!(backend.stats().damaged, 1);
+        drop(backend);
+
+        let backend = opened(kind, dir.path()).backend;
         let (start, end) = StoreKey::range(Space::Data, 1, 1..=1);
+        assert!(matches!(backend.get(damaged), Err(Error::Corrupt(_))));
+        assert!(backend.page(&start, &end, 1000, 1000).is_err());
+        assert!(backend.page_back(&start, &end, 1000, 1000).is_err());
+        assert!(backend.scan(&start, &end).any(|entry| entry.is_err()));
+        assert!(backend.get(&entries[4].0).unwrap().is_some());
+        let (losses, after) = (backend.losses().unwrap(), [&damaged[..], &[0]].concat());
+        let [loss] = &losses.unresolved()[..] else {
+            panic!("expected one loss");
+        };
+        assert_eq!(
+            loss.extent,
+            LossExtent::Range(damaged.clone()..after.into())
+        );
+        losses.acknowledge(Owner::Vnodes, loss.id);
+        losses.acknowledge(Owner::Groups, loss.id);
+
         let stored = all(backend.scan(&start, &end));
         assert_eq!(stored.len(), 9);
         assert!(stored.iter().all(|(key, _)| key != damaged));
         assert_eq!(backend.page(&start, &end, 1000, 1000).unwrap(), stored);
         assert_eq!(pages_back(&*backend, &start, &end, 2), stored);
-        let after = [&damaged[..], &[0]].concat();
-        assert!(backend.is_empty(damaged, &after).unwrap());
         put(&*backend, &[(damaged.clone(), Bytes::from("repaired"))]);
         assert_eq!(backend.get(damaged).unwrap(), Some(Bytes::from("repaired")));
-        // Dropping a range also removes unreadable entries.
-        assert_eq!(backend.drop_range(&start, &end).unwrap(), 10);
+        drop(backend);
+        assert_eq!(loss_file::read(&dir.path().join("store")).unwrap(), []);
     }
 }
 

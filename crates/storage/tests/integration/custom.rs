@@ -194,7 +194,7 @@ fn contract_finds_each_defect() {
         (Defect::ForgetsOnClose, "writes_survive", "0 entries"),
         (Defect::FlushDoesNothing, "flushed_writes", "`flush`"),
         (Defect::TearsBatches, "crash_leaves", "part of a batch"),
-        (Defect::TruncatesLargeValues, "edge_case", "a scan"),
+        (Defect::TruncatesLargeValues, "edge_case", "checksum"),
         (Defect::PanicsOnLongKeys, "edge_case", "panicked"),
     ] {
         let dir = tempfile::tempdir().unwrap();
