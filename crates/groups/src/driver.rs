@@ -125,6 +125,8 @@ pub struct GroupsStatus {
     pub comparisons: Vec<crate::Comparison>,
     /// The known leader of each shard.
     pub leaders: Leaders,
+    /// See [`Groups::rebuild_status`].
+    pub rebuild: crate::RebuildStatus,
 }
 
 /// The driver: a node's groups and the thread that runs them.
@@ -246,6 +248,11 @@ impl Driver {
     /// See [`Event::CompareStates`].
     pub fn compare_states(&self, request: u64) {
         self.tell(Event::CompareStates(request));
+    }
+
+    /// See [`Event::AwaitsRebuild`].
+    pub fn set_awaits_rebuild(&self, awaits_rebuild: bool) {
+        self.tell(Event::AwaitsRebuild(awaits_rebuild));
     }
 
     /// Starts or stops rejecting client writes.

@@ -12,6 +12,7 @@
 //! - `large_messages`: large requests and replies.
 //! - `log_memory`: the limit on all logs together.
 //! - `space`: full stores.
+//! - `losses`: data that the store has lost.
 //! - `digests`: comparisons of state machine replicas.
 //! - `status`: reports for operators.
 //! - `versions`: the state machine versions that all members support.
@@ -21,6 +22,7 @@ mod digests;
 mod force_recovery;
 mod large_messages;
 mod log_memory;
+mod losses;
 mod policy;
 mod reconcile;
 mod relay;
@@ -46,6 +48,7 @@ use rkv_storage::{Error, Scan, Store};
 use rkv_types::{EventClasses, Limits};
 
 pub(crate) use large_messages::too_large_for;
+pub use losses::RebuildStatus;
 pub use policy::MAX_MERGE_BYTES;
 pub use status::{Leaderless, Leaders};
 
@@ -67,6 +70,7 @@ use crate::request_batch::PendingRequest;
 use crate::state::places;
 use balance::Balance;
 use log_memory::LogMemory;
+use losses::LossWatch;
 use policy::Policies;
 use relay::Relays;
 use removed_nodes::RemovedNodes;
@@ -134,6 +138,7 @@ pub struct Groups {
     policy: Policies,
     balance: Balance,
     relays: Relays,
+    loss_watch: LossWatch,
     log_memory: LogMemory,
     log_archives: LogMemory,
     /// See [`Groups::archive_logs`].
@@ -222,6 +227,7 @@ impl Groups {
                 store: id,
             },
             coordinator: Coordinator::new(identity, options.fault),
+            loss_watch: LossWatch::new(&*store),
             store,
             replicas: BTreeMap::new(),
             tombstones: BTreeMap::new(),
@@ -497,6 +503,7 @@ impl Groups {
                 if let Writer::Replica(of, life) = by {
                     self.with(now, of, |replica, env| {
                         if replica.life == life {
+                            replica.check_reads(env);
                             replica.worked(*worked, env);
                         }
                     });
@@ -506,6 +513,7 @@ impl Groups {
                 if let Writer::Replica(of, life) = result.by {
                     self.with(now, of, |replica, env| {
                         if replica.life == life {
+                            replica.check_reads(env);
                             (result.completion)(replica, env);
                         }
                     });
@@ -539,6 +547,10 @@ impl Groups {
                     term,
                 };
                 self.out.send(to, message, Bytes::new());
+            }
+            Event::AwaitsRebuild(awaits_rebuild) => {
+                self.loss_watch.awaits_rebuild = awaits_rebuild;
+                self.send_hellos(true);
             }
             Event::HoldWrites(hold) => self.coordinator.hold_writes(hold),
             Event::CompareStates(request) => self.compare_states(now, request),
@@ -574,6 +586,7 @@ impl Groups {
             recorder: &mut self.recorder,
             listed: self.view.as_ref().map_or(&[], |view| &view.groups),
             hellos: &self.hellos,
+            guard: replica.guard(),
             fault: self.options.fault,
         };
         Some(run(replica, &mut env))
@@ -704,10 +717,11 @@ impl Groups {
                 base,
                 number,
                 is_last,
+                is_expendable,
             } => {
-                if self.is_here(now, group, Some(&to)) {
+                if self.loss_watch.accepts_snapshots() && self.is_here(now, group, Some(&to)) {
                     self.with(now, group, |replica, env| {
-                        replica.page(from, base, (number, is_last), body, env);
+                        replica.page(from, base, (number, is_last, is_expendable), body, env);
                     });
                 }
             }
@@ -802,6 +816,7 @@ impl Groups {
     pub fn settle(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let first_effect = effects.len();
         self.watch_space(now);
+        self.watch_losses(now);
         if now >= self.maintenance_at {
             let had_activity = std::mem::take(&mut self.has_activity);
             self.run_maintenance(now, effects);

@@ -140,6 +140,12 @@ pub(crate) fn notes(prefix: u32, kind: Note) -> (Bytes, Bytes) {
     (start, end.into())
 }
 
+/// Returns the key of the marker for a lost state whose metadata is under `prefix`. Its value is the
+/// cause.
+pub(crate) fn lost_state(prefix: u32) -> Bytes {
+    StoreKey::meta(&[b"groups/lost-state/", &prefix.to_be_bytes()[..]].concat())
+}
+
 /// Returns whether this is the key of the record that locates the state.
 pub(crate) fn is_of_place(key: &[u8]) -> bool {
     key.get(2..4) == Some(&[0xff, 0xff]) && key.get(8) == Some(&(Note::PrefixMap as u8))

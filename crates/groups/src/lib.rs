@@ -27,6 +27,7 @@
 //! - `shard`, `shard_entry` and `routes`: a group's slots, their changes, and routing by slot.
 //! - `request_slots` and `cross_shard`: commands on several slots.
 //! - `overlay`, `state` and `write_queue`: pending writes, applied state, and writes to the store.
+//! - `read_guard`: detects corruption in a replica's state.
 //! - `entry_chunks`: large log entries in the store.
 //! - `expiry_index`: finds expired keys.
 //! - `eviction` and `memory_status`: enforce and report `maxmemory`.
@@ -74,6 +75,7 @@ mod prefix_map;
 mod prefixes;
 mod raft_metrics;
 mod raft_options;
+mod read_guard;
 mod read_view;
 mod replica;
 pub mod request;
@@ -103,7 +105,9 @@ pub use driver::{Driver, Environment, GroupsStatus, InlineGuard};
 pub use evaluate::ScriptNode;
 pub use event::{Effect, Event, Failure, ListedGroup, RequestId, ShardPlan, View, Writer};
 pub use from_ring::listed;
-pub use groups::{Groups, Identity, Leaderless, Leaders, MAX_MERGE_BYTES, ReplicaCounts};
+pub use groups::{
+    Groups, Identity, Leaderless, Leaders, MAX_MERGE_BYTES, RebuildStatus, ReplicaCounts,
+};
 pub use hot_keys::HotKeys;
 pub use import::StepRefusal;
 pub use job::{Job, JobResult};

@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use rkv_ring::slot::SLOTS;
+use rkv_storage::Loss;
 use serde::{Deserialize, Serialize};
 
 use crate::layout::{self, METADATA_SLOT};
@@ -83,6 +84,17 @@ impl PrefixMap {
             slot => self.prefix_at(slot),
         };
         prefix.is_some() && prefix == layout::prefix_of(key)
+    }
+
+    /// Returns whether `loss` may have removed keys of this state.
+    pub(crate) fn overlaps(&self, loss: &Loss) -> bool {
+        self.parts().any(|(slots, prefix)| {
+            let (start, _) = &layout::slot_ranges(slots.start, prefix)[0];
+            let (_, end) = &layout::slot_ranges(slots.end - 1, prefix)[1];
+            // The keys of other prefixes are interleaved with these.
+            let mut ranges = slots.flat_map(|slot| layout::slot_ranges(slot, prefix));
+            loss.overlaps(start, end) && ranges.any(|(start, end)| loss.overlaps(&start, &end))
+        })
     }
 
     /// Returns the map after a flush: new keys use another prefix, and the metadata stays.

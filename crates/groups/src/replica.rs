@@ -33,6 +33,7 @@
 //! - `frozen_reads`: reads of an earlier state, for backups.
 //! - `status`: reports.
 //! - `control`: inspection, options and forced elections.
+//! - `lost_state`: gives up a corrupt state until a snapshot replaces it.
 //! - `stop`: halts the replica at data that it cannot apply.
 
 mod apply;
@@ -52,6 +53,7 @@ mod indexed_expiry;
 mod inline_eval;
 mod large_entries;
 mod leader;
+mod lost_state;
 mod machine;
 mod machine_lifecycle;
 mod machine_tasks;
@@ -90,9 +92,10 @@ use crate::outbox::Outbox;
 use crate::prefix_map::{PrefixMap, PrefixRange};
 use crate::prefixes::Prefixes;
 use crate::raft_metrics::{RaftRecorder, ReplicaObserver};
+use crate::read_guard::ReadGuard;
 use crate::shard::Shard;
 use crate::space::Space;
-use crate::state::{State, corrupt, to_msgpack};
+use crate::state::{Condition, State, corrupt, to_msgpack};
 use crate::write_queue::{After, WriteQueue};
 
 use apply_queue::ApplyQueue;
@@ -134,6 +137,8 @@ pub(crate) struct ReplicaContext<'a> {
     pub(crate) listed: &'a [crate::event::ListedGroup],
     /// The latest hello from each node.
     pub(crate) hellos: &'a BTreeMap<NodeName, rkv_messages::groups::Hello>,
+    /// The guard of the replica's state.
+    pub(crate) guard: Arc<ReadGuard>,
     pub(crate) fault: Fault,
 }
 
@@ -246,7 +251,10 @@ impl Replica {
         let min_checkpoint_bytes = options.keep_bytes / CHECKPOINT_LOG_DIVISOR;
         saved.applied = state.applied.index;
         let progress = Progress::at_open(&state, &saved);
-        let group = Group::open(id.clone(), saved, seed, now, options).map_err(corrupt)?;
+        let mut group = Group::open(id.clone(), saved, seed, now, options).map_err(corrupt)?;
+        if state.condition == Condition::Lost {
+            group.lose_state(now);
+        }
         let shown = (state.applied.index, state.prefix_map.clone());
         let lacks = state.lacks.clone();
         let mut replica = Replica {
@@ -349,9 +357,16 @@ impl Replica {
             }
         );
         let is_declined = is_transfer && self.apply_queue.is_stalled(now);
-        if !self.has_ended && !is_declined {
+        // The proposal may have been computed from a failed read.
+        let is_tainted =
+            matches!(event, Event::Propose { .. }) && self.state.guard.cause().is_some();
+        if !self.has_ended && !is_declined && !is_tainted {
             self.group.take(now, event);
         }
+    }
+
+    pub(crate) fn guard(&self) -> Arc<ReadGuard> {
+        self.state.guard.clone()
     }
 
     /// Returns whether the replica has data. One that stopped at an undecodable entry still has all
@@ -410,11 +425,12 @@ impl Replica {
     }
 
     /// Returns whether the next batch must be written even though the store is full. This holds
-    /// only while the leader accepts no new data, and never for a snapshot, so the excess is
-    /// bounded.
+    /// only while the leader accepts no new data and there is no snapshot, or for the writes that
+    /// precede the marker of a lost state, so the excess is bounded.
     fn may_use_reserve(&self) -> bool {
         let is_needed = self.space.is_exhausted() || self.leads();
-        self.space.is_local_full && is_needed && self.incoming.is_none()
+        let is_marking = self.state.condition == Condition::Marking;
+        self.space.is_local_full && (is_marking || is_needed && self.incoming.is_none())
     }
 
     /// Stops processing events, so that the group's next generation can take over the data.
@@ -552,6 +568,7 @@ impl Replica {
             self.group.set_disk_allowance_ms(allowance_ms);
             self.take(env.now, Event::Tick);
         }
+        self.check_reads(env);
         self.drain_apply_queue(env);
         self.group.set_apply_budget(self.apply_queue.budget());
         self.follow_format(env);
@@ -562,6 +579,7 @@ impl Replica {
         self.log_proposal_batch(env);
         self.serve_waiting(env);
         while !self.has_ended {
+            self.check_reads(env);
             let mut effects = std::mem::take(&mut self.effects);
             self.group.settle(env.now, &mut effects);
             self.observe_log(env);
@@ -574,6 +592,7 @@ impl Replica {
             self.effects = effects;
             self.report_lifecycle(env);
         }
+        self.make_space_for_snapshot(env);
         self.read_archive(env);
         self.answer_polls(env);
         self.step_down_if_stopped(env);
@@ -582,6 +601,7 @@ impl Replica {
         self.step_snapshots(env);
         self.schedule_expiry(env);
         self.schedule_eviction(env);
+        self.check_reads(env);
         if !self.split_children.is_empty() {
             // New groups must be written in the same batch as the applied entries.
             return;
@@ -608,6 +628,9 @@ impl Replica {
     fn execute(&mut self, effect: Effect, env: &mut ReplicaContext<'_>) {
         match effect {
             Effect::Role(_) if self.has_stopped() => {}
+            // Raft may have emitted these before the state was lost.
+            Effect::Apply { .. } | Effect::ReadAt { .. } | Effect::Role(Role::Leader)
+                if self.has_lost_state() => {}
             // Raft assumes that the entries before these effects have been applied.
             Effect::Apply { .. } | Effect::ReadAt { .. } | Effect::Role(Role::Leader) => {
                 self.execute_in_order(effect, env);
@@ -737,6 +760,7 @@ impl Replica {
                 After::Page { prefix, number } => self.page_written(prefix, number, env),
                 After::Saved(prefix) => self.page_is_saved(prefix),
                 After::Abandoned(piece) => env.frozen.abandoned(piece),
+                After::MarkedLost(prefix) => self.marked_lost(prefix),
                 After::ChildWritten(group) => env.ready_children.push(group),
             }
         }
@@ -814,6 +838,7 @@ impl Replica {
         self.write_queue.write(gone, false);
         self.discard_incoming();
         self.discard_checkpoint();
+        self.delete_loss_marker();
         self.abandon(self.state.prefix_map.all());
         self.write_queue.sync();
         (self.has_ended, self.has_left) = (true, true);

@@ -18,6 +18,7 @@ use crate::machine::Machines;
 use crate::machine::running::{Found, Running};
 use crate::overlay::{Layer, Layered, StoredTable};
 use crate::prefix_map::PrefixMap;
+use crate::read_guard::ReadGuard;
 use crate::replica::Stop;
 use crate::shard::Shard;
 
@@ -37,9 +38,22 @@ pub(crate) struct Applied {
     pub(crate) last_id: u64,
 }
 
+/// Whether a state can be used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Condition {
+    Intact,
+    /// It is lost, and the marker that says so is being written.
+    Marking,
+    /// It is lost, and durably marked.
+    Lost,
+}
+
 /// The state of one replica.
 pub(crate) struct State {
+    /// The store, behind `guard`.
     pub(crate) store: Arc<dyn Store>,
+    pub(crate) guard: Arc<ReadGuard>,
+    pub(crate) condition: Condition,
     pub(crate) prefix_map: Arc<PrefixMap>,
     pub(crate) applied: Applied,
     pub(crate) shard: Shard,
@@ -100,12 +114,20 @@ impl State {
             Found::Nothing => (None, None),
             Found::Running(running) => {
                 let stop = running.check_keyed_states(&StoredTable::new(&*store, &prefix_map));
-                (Some(running), stop.map_err(corrupt)?)
+                // The check is only an early warning, and unreadable keys are found again later.
+                (Some(running), stop.ok().flatten())
             }
             Found::Unsupported(why) => (None, Some(why)),
         };
+        let marker = store.get(&layout::lost_state(prefix))?;
+        let guard = ReadGuard::new(store);
+        if let Some(cause) = &marker {
+            guard.trip(&String::from_utf8_lossy(cause));
+        }
         Ok(State {
-            store,
+            store: guard.clone(),
+            guard,
+            condition: marker.map_or(Condition::Intact, |_| Condition::Lost),
             prefix_map: Arc::new(prefix_map),
             applied,
             shard,

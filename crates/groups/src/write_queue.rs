@@ -62,6 +62,8 @@ pub(crate) enum After {
     Saved(u32),
     /// This range of a prefix is no longer referenced.
     Abandoned(PrefixRange),
+    /// The state whose metadata is under this prefix is durably marked as lost.
+    MarkedLost(u32),
     /// A group created by a split can be opened.
     ChildWritten(GroupId),
 }
@@ -167,6 +169,11 @@ impl WriteQueue {
     /// Schedules an action for when all queued operations have been written.
     pub(crate) fn then(&mut self, after: After) {
         self.next.after.push(after);
+    }
+
+    /// Returns whether an action is scheduled for the writes that have not been submitted yet.
+    pub(crate) fn has(&self, after: &After) -> bool {
+        self.next.after.contains(after)
     }
 
     /// Requires all queued operations to be durable before their follow-up actions run.

@@ -213,6 +213,7 @@ mod tests {
             slots: (0, SLOTS),
             is_lost: false,
             is_stopped: false,
+            has_lost_state: false,
             raft: None,
             led,
         };

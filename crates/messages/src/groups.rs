@@ -90,6 +90,10 @@ pub enum GroupMessage {
         number: u64,
         /// Whether this is the last chunk.
         is_last: bool,
+        /// Whether a majority without the receiver has the current state, so that the receiver may
+        /// delete its own to make space.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_expendable: bool,
     },
     /// Acknowledges that a [`GroupMessage::Page`] is stored.
     Paged {
@@ -266,6 +270,9 @@ pub struct Hello {
     /// accepts bodies of up to [`MAX_NODE_BODY`](crate::codec::MAX_NODE_BODY).
     #[serde(default)]
     pub large_messages: bool,
+    /// Whether the node has set a corrupt store aside and has not been rebuilt since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_rebuild: bool,
 }
 
 /// A non-empty replica, in a [`Hello`].
@@ -299,6 +306,9 @@ pub struct GroupReport {
     /// Whether the replica has stopped at data that it cannot apply. It does not vote.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stopped: bool,
+    /// Whether the replica has lost its state and waits for a snapshot. It still votes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_lost_state: bool,
     /// The leader's view of the group. `None` on other replicas.
     #[serde(default)]
     pub led: Option<LeaderReport>,

@@ -203,6 +203,7 @@ mod tests {
             slots: (0, SLOTS),
             is_lost: false,
             is_stopped: false,
+            has_lost_state: false,
             led: is_leader.then(|| LeaderReport {
                 voters: nodes(),
                 is_placed: true,

@@ -245,14 +245,12 @@ impl Core {
         assert!(is_compacted, "only committed entries are compacted");
     }
 
-    /// Installs a received snapshot. Returns `false` if the log already covers it.
+    /// Installs a received snapshot. Returns `false` if it conflicts with committed entries.
     #[must_use]
     pub(crate) fn install(&mut self, base: &SnapshotMeta) -> bool {
         self.observe_term(base.at.term);
-        base.at.index > self.commit()
-            && self
-                .node
-                .handle_snapshot_installed(position(base.at), config(&base.members))
+        self.node
+            .handle_snapshot_installed(position(base.at), config(&base.members))
     }
 
     /// Deletes the entries from `index` onwards, and restarts the core as a follower.

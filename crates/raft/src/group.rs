@@ -23,6 +23,7 @@
 //! - `disk`: holding back messages until the state that they depend on is durable
 //! - `output`: emitting committed entries and compacting the log
 //! - `archive`: compacted entries that stay on disk for lagging followers
+//! - `lost_state`: a replica that votes without an applied state
 //! - `quiesce`: suspending idle groups
 //! - `min_majority`: a write quorum above the majority
 //! - `inspect`: the role and progress, for operators
@@ -34,6 +35,7 @@ mod follower;
 mod inspect;
 mod leader;
 mod lease;
+mod lost_state;
 mod membership;
 mod min_majority;
 mod output;
@@ -110,6 +112,8 @@ pub struct Group {
     log_limit: usize,
     /// See [`Group::set_disk_allowance_ms`].
     disk_allowance_ms: u64,
+    /// See [`Group::lose_state`].
+    has_lost_state: bool,
     /// Whether it was removed, or stopped at an unreadable entry.
     has_ended: bool,
     role: Role,
@@ -221,6 +225,7 @@ impl Group {
             is_store_full: false,
             log_limit: usize::MAX,
             disk_allowance_ms: 0,
+            has_lost_state: false,
             has_ended: false,
             role: Role::Follower { leader: None },
             out: Vec::new(),
@@ -281,6 +286,7 @@ impl Group {
         self.now = self.now.max(now);
         if !self.has_ended {
             self.review_members();
+            self.hand_over_without_state();
             self.compact_log();
             self.trim_archive();
             self.delete_obsolete_entries();
@@ -360,7 +366,7 @@ impl Group {
 
     /// Returns whether committed entries wait for an [apply budget](Group::set_apply_budget).
     pub fn has_backlog(&self) -> bool {
-        !self.has_ended && self.last_applied < self.commit()
+        !self.has_ended && !self.has_lost_state && self.last_applied < self.commit()
     }
 
     /// Returns the last log index. An accepted proposal increases it, and a rejected one does not.
@@ -435,7 +441,14 @@ impl Group {
                 round,
                 is_asleep,
                 failed_probe,
-            } => self.handle_append_reply(&from, term, last, round, is_asleep, failed_probe),
+                has_lost_state,
+            } => {
+                self.handle_append_reply(&from, term, last, round, is_asleep, failed_probe);
+                if term == self.core.term() {
+                    self.supply_state(&from, has_lost_state);
+                }
+                self.review_first_learners();
+            }
             Message::Stand { term } => self.handle_timeout_now(term),
             Message::Wake => self.wake(),
             Message::Inquire => self.handle_inquiry(from),
@@ -453,6 +466,9 @@ impl Group {
         if let Some(transfer) = &leading.transfer {
             let leader = Some(transfer.to.clone());
             return Some(Rejection::NotLeader { leader });
+        }
+        if self.has_lost_state {
+            return Some(Rejection::NotLeader { leader: None });
         }
         let is_full = leading.pending_bytes > self.max_pending_bytes();
         is_full.then_some(Rejection::Busy)

@@ -78,6 +78,10 @@ pub enum Message {
         /// from releases that do not reply to probes.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         failed_probe: Option<u64>,
+        /// Whether the follower needs a snapshot although its log may be complete. See
+        /// [`Group::lose_state`](crate::Group::lose_state).
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        has_lost_state: bool,
     },
     /// TimeoutNow: tells the target of a leadership transfer to start an election immediately.
     Stand {

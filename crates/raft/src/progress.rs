@@ -63,6 +63,10 @@ pub(crate) struct Progress {
     /// Whether an append must be sent, even an empty one.
     pub(crate) is_due: bool,
     pub(crate) is_asleep: bool,
+    /// Whether the follower has reported that it has no applied state.
+    pub(crate) has_lost_state: bool,
+    /// The earliest time at which such a report starts a snapshot. `u64::MAX` while one is sent.
+    pub(crate) supply_state_at: u64,
 }
 
 impl Progress {
@@ -84,6 +88,8 @@ impl Progress {
             round: 0,
             is_due: true,
             is_asleep: false,
+            has_lost_state: false,
+            supply_state_at: 0,
         }
     }
 

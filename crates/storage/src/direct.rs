@@ -10,6 +10,7 @@ use bytes::Bytes;
 use crate::backend::{Backend, Batch, Stats};
 use crate::error::Error;
 use crate::faults::Faults;
+use crate::loss::Losses;
 use crate::problem::Problem;
 use crate::store::{Done, Job, Snapshot, Store};
 
@@ -104,6 +105,10 @@ impl Store for Direct {
 
     fn take_damaged(&self) -> Vec<Bytes> {
         self.backend.take_damaged()
+    }
+
+    fn losses(&self) -> Option<Arc<Losses>> {
+        self.backend.losses()
     }
 
     fn problems(&self) -> Vec<Problem> {

@@ -131,6 +131,8 @@ pub struct Actor {
     pub(crate) hint_delivery: HintDelivery,
     pub(crate) leaving: Leaving,
     catch_up: Option<CatchUp>,
+    /// The number of times that the response to [`Event::Damaged`] has become durable.
+    pub(crate) recorded_losses: u64,
     /// Held while a catch-up exchange runs.
     catch_up_permit: Option<TransferPermit>,
     pub(crate) repair: Repair,
@@ -183,6 +185,7 @@ impl Actor {
             hint_delivery: HintDelivery::default(),
             leaving: Leaving::default(),
             catch_up: None,
+            recorded_losses: 0,
             catch_up_permit: None,
             repair: Repair::default(),
             expiry_scan: ExpiryScan::default(),

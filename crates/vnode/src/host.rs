@@ -22,13 +22,15 @@
 //! - `report`: the data for `rkv status`.
 //! - `alarms`: this node's active alarms.
 //! - `store_watch`: raises alarms for storage problems.
-//! - `repair`: anti-entropy on request, and corrupt entries.
+//! - `repair`: anti-entropy on request.
+//! - `losses`: entries that the store has lost.
 //! - `resize`: changes of the partition count.
 
 mod alarms;
 mod counting;
 mod fence;
 mod gc_barrier;
+mod losses;
 mod mailbox;
 mod opening;
 mod peer_hints;
@@ -38,7 +40,7 @@ mod resize;
 mod store_watch;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::{ArcSwap, Guard};
@@ -69,6 +71,7 @@ use resize::ResizeState;
 
 #[doc(hidden)]
 pub use crate::compat::host_names::*;
+pub use losses::is_replicated;
 
 /// Every replica, even an idle one, receives a tick at least once in this many host ticks.
 const SWEEP_TICKS: usize = 20;
@@ -99,8 +102,7 @@ pub struct Host {
     clock_fits: AtomicBool,
     /// The offset added to the wall clock if peers have found it to be wrong.
     correction_ms: AtomicI64,
-    /// The number of corrupt values found since boot.
-    damaged: AtomicU64,
+    loss_watch: losses::LossWatch,
     /// Storage warnings for the operator.
     notes: Mutex<Vec<String>>,
     /// The change of the partition count in progress, if any.
@@ -194,7 +196,7 @@ impl Host {
             sweep: AtomicUsize::new(0),
             clock_fits: AtomicBool::new(false),
             correction_ms: AtomicI64::new(0),
-            damaged: AtomicU64::new(0),
+            loss_watch: losses::LossWatch::default(),
             notes: Mutex::default(),
             resize_state: ResizeState::default(),
             troubles: alarms::Alarms::default(),
@@ -492,7 +494,7 @@ impl Host {
         self.advance_counts();
         self.recount_next_estimate();
         self.watch_store();
-        self.rebuild_corrupt();
+        self.watch_losses();
         self.poll_hints();
         self.poll_gc_barrier();
         self.notify_active(|| Event::Tick);

@@ -86,7 +86,7 @@ pub mod world;
 pub use compat::*;
 pub use fault::Fault;
 pub use handler::HandlerService;
-pub use host::{BootKind, Host, HostEvents};
+pub use host::{BootKind, Host, HostEvents, is_replicated};
 pub use phase::Phase;
 pub use rkv_messages::handler::{Entries, Handler, HandlerError};
 pub use router::Router;

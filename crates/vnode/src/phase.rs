@@ -39,6 +39,9 @@ pub enum Phase {
         session: SessionId,
         /// The attempt number of the handoff.
         attempt: u32,
+        /// Whether it may have lost writes that it acknowledged, which matters if the handoff fails.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        lost: bool,
     },
     /// The target of a handoff.
     Receiving {
@@ -75,6 +78,17 @@ impl Phase {
             Phase::Receiving { .. } => ReplicaState::Receiving,
             Phase::Draining { .. } => ReplicaState::Draining,
         }
+    }
+
+    /// Returns the phase of a handoff's source or target after it may have lost entries. Other
+    /// phases are returned unchanged.
+    pub(crate) fn incomplete(mut self) -> Phase {
+        match &mut self {
+            Phase::Forwarding { lost, .. } => *lost = true,
+            Phase::Receiving { complete, .. } => *complete = false,
+            _ => {}
+        }
+        self
     }
 
     /// Returns whether a replica in this phase serves commands as an owner.

@@ -93,7 +93,8 @@ fn merged_record(parts: &[Option<&Record>]) -> Option<Record> {
 fn owner_state(phase: &Phase) -> Option<(bool, u64, bool)> {
     match phase {
         // A forwarding replica is still an owner: no epoch has completed its handoff.
-        Phase::Serving | Phase::Forwarding { .. } => Some((false, 0, false)),
+        Phase::Forwarding { lost, .. } => Some((*lost, 0, *lost)),
+        Phase::Serving => Some((false, 0, false)),
         Phase::CatchingUp { lost, floor } => Some((*lost, *floor, true)),
         Phase::Absent | Phase::Receiving { .. } | Phase::Draining { .. } => None,
     }
@@ -217,6 +218,7 @@ mod tests {
             to: "b".into(),
             session,
             attempt: 1,
+            lost: false,
         };
         let receiving = Phase::Receiving {
             from: "b".into(),

@@ -135,6 +135,7 @@ impl<S: Environment> EventLoop<S> {
                 stopped: groups.stopped(),
                 comparisons: groups.comparisons(),
                 leaders: groups.leaders(),
+                rebuild: groups.rebuild_status(),
             };
         }
         let ended_at = self.env.now_ms();

@@ -123,7 +123,8 @@ impl Groups {
                 }
                 // Nothing is left of this generation.
                 Some((_, node)) => (Some(node), true),
-                None => (listed.row.iter().min().cloned(), true),
+                // An empty group would hide the data that an operator can still salvage.
+                None => (listed.row.iter().min().cloned(), !self.is_data_set_aside()),
             };
             if !is_lost || founder.as_ref() != Some(&self.me.node) {
                 self.suspected.remove(&of);

@@ -61,6 +61,11 @@ impl Shards {
         self.founded.contains_key(&group)
     }
 
+    /// Returns whether any group is being created here.
+    pub(super) fn is_founding(&self) -> bool {
+        !self.founded.is_empty()
+    }
+
     /// Buffers a message until its group has been created.
     pub(super) fn keep(&mut self, letter: RaftEnvelope) {
         if let Some(kept) = self.founded.get_mut(&letter.group)

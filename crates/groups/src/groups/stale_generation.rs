@@ -39,6 +39,7 @@ impl Groups {
         match self.asides.get(&of) {
             // Without a leader, the stale generation has acknowledged no further writes.
             None if replica.is_leaderless() || replica.keys() == 0 => return true,
+            None if replica.has_lost_state() => return true,
             None => {
                 self.asides.insert(of, ExportState::Draining);
                 self.with(now, of, Replica::end_for_successor);

@@ -65,6 +65,7 @@ impl Groups {
             slots: (replica.shard().first, replica.shard().end),
             is_lost: replica.is_leaderless() && is_lost(),
             is_stopped: replica.stop_reason().is_some(),
+            has_lost_state: replica.has_lost_state(),
             raft: Some(replica.raft_report()),
             memory: replica.memory_report(),
             led: replica.leads().then(|| LeaderReport {

@@ -30,6 +30,7 @@ impl Groups {
             relays: true,
             is_full: self.is_full,
             large_messages: true,
+            awaits_rebuild: self.loss_watch.awaits_rebuild,
         })
     }
 
@@ -40,8 +41,13 @@ impl Groups {
         };
         let others = view.others.iter().filter(|(_, is_up)| **is_up);
         let others = others.map(|(node, _)| node);
-        // A hello may be lost, so a full store is announced and polled until it has space again.
-        let is_due = |node: &NodeName| self.hellos.get(node).is_none_or(|hello| hello.is_full);
+        // A hello may be lost, so a full store is announced and polled until it has space again,
+        // and a store that awaits its rebuild is polled until that is complete.
+        let is_due = |node: &NodeName| {
+            self.hellos
+                .get(node)
+                .is_none_or(|hello| hello.is_full || hello.awaits_rebuild)
+        };
         let asked = others.filter(|node| all || self.is_full || is_due(node));
         let asked = asked.cloned().collect::<Vec<NodeName>>();
         // A hello lists all groups, so build it only if there is a recipient.

@@ -148,7 +148,7 @@ impl Replica {
     }
 
     /// Deletes all keys by switching to a new prefix.
-    fn empty(&mut self, batch: &mut Batch, env: &mut ReplicaContext<'_>) {
+    pub(super) fn empty(&mut self, batch: &mut Batch, env: &mut ReplicaContext<'_>) {
         self.abandon(self.state.prefix_map.keys());
         self.state.move_to(env.prefixes.allocate(), batch);
         self.state.applied.keys = 0;

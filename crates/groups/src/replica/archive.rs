@@ -47,7 +47,7 @@ impl Replica {
     /// Starts a task for each pending read.
     pub(super) fn read_archive(&mut self, env: &mut ReplicaContext<'_>) {
         for read in self.group.take_archive_reads() {
-            let (store, of) = (self.state.store.clone(), self.of);
+            let (store, of) = (self.state.guard.unguarded(), self.of);
             let work = move |_: ShouldYield<'_>| (read_entries(&*store, of, &read), read);
             self.spawn(
                 TaskLength::Long,

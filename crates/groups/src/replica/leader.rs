@@ -200,6 +200,13 @@ impl LeaderRequest {
 
     pub(super) fn answer(self, answer: GroupReply, replies: Bytes, env: &mut ReplicaContext<'_>) {
         let asked = (self.id.boot, self.id.number);
+        let (answer, replies) = match answer {
+            // The reply may stem from a failed read. A healthy replica gets the request instead.
+            GroupReply::Done | GroupReply::Refused { .. } if env.guard.cause().is_some() => {
+                (GroupReply::Unsure, Bytes::new())
+            }
+            answer => (answer, replies),
+        };
         let message = GroupMessage::Answer {
             asked,
             attempt: self.attempt,
@@ -331,7 +338,7 @@ impl Replica {
         };
         if asked.request.is_none() {
             return asked.refuse("ERR malformed request", env);
-        } else if self.has_ended {
+        } else if self.has_ended || traits.is_stale && self.has_lost_state() {
             return asked.redirect(env);
         } else if self.apply_queue.is_full() {
             return asked.answer(GroupReply::Busy, Bytes::new(), env);

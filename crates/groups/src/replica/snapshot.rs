@@ -53,6 +53,8 @@ struct Sending {
     number: u64,
     page: Bytes,
     is_last: bool,
+    /// Whether the other members were a healthy majority when the page was last sent or probed for.
+    is_expendable: bool,
     sent_at: u64,
     tries: u32,
 }
@@ -67,6 +69,8 @@ pub(super) struct Incoming {
     /// The number of pages that are written and were acknowledged.
     stored: u64,
     is_whole: bool,
+    /// Whether the leader has a healthy majority without this replica.
+    is_expendable: bool,
     /// The received state, once a task has opened it.
     state: Option<Result<State, Error>>,
 }
@@ -91,6 +95,7 @@ impl Sending {
             base: self.base.clone(),
             number,
             is_last: self.is_last,
+            is_expendable: self.is_expendable,
         }
     }
 }
@@ -113,7 +118,26 @@ fn read_page(rest: &mut Scan, prefix_map: &PrefixMap) -> Result<(Bytes, bool), E
 impl Replica {
     /// Queues a snapshot for a member.
     pub(super) fn queue_snapshot(&mut self, to: ReplicaId) {
+        if self.has_lost_state() {
+            return;
+        }
+        // A member that has lost its state may be ahead of the last checkpoint.
+        let is_behind = self.state.is_in_memory() && self.shown.0 < self.state.applied.index;
+        if is_behind && self.checkpoint.is_none() && self.group.reports_lost_state(&to) {
+            self.apply_queue.is_checkpoint_due = true;
+        }
         self.outgoing.insert(to, Outgoing::default());
+    }
+
+    /// Returns whether a received snapshot is complete, and Raft is about to install or discard it.
+    pub(crate) fn is_installing(&self) -> bool {
+        let incoming = self.incoming.as_ref().filter(|_| !self.has_ended);
+        incoming.is_some_and(|it| it.is_whole && it.stored == it.next)
+    }
+
+    /// Returns whether a snapshot is arriving from a leader that does not need this replica.
+    pub(super) fn may_drop_state(&self) -> bool {
+        !self.is_installing() && self.incoming.as_ref().is_some_and(|it| it.is_expendable)
     }
 
     /// Starts the queued snapshots if no write batch is in flight.
@@ -139,6 +163,7 @@ impl Replica {
                 number: 0,
                 page: Bytes::new(),
                 is_last: false,
+                is_expendable: false,
                 sent_at: env.now,
                 tries: 0,
             };
@@ -208,6 +233,7 @@ impl Replica {
         }
         sending.sent_at = env.now;
         sending.tries += 1;
+        sending.is_expendable = self.group.has_majority_without(to);
         let message = sending.message(self.of, &self.id, to, sending.number);
         let page = sending.page.clone();
         env.out.send(to.site.node.clone(), message, page);
@@ -222,9 +248,10 @@ impl Replica {
     /// Probes for overdue pages, and retransmits those whose timeout has passed.
     pub(super) fn send_again(&mut self, env: &mut ReplicaContext<'_>) {
         let mut timed_out = Vec::new();
-        for (to, outgoing) in &self.outgoing {
-            let is_overdue = |it: &&Sending| it.rest.is_some() && env.now >= it.sent_at + RETRY_MS;
-            let Some(sending) = outgoing.sending.as_ref().filter(is_overdue) else {
+        for (to, outgoing) in &mut self.outgoing {
+            let is_overdue =
+                |it: &&mut Sending| it.rest.is_some() && env.now >= it.sent_at + RETRY_MS;
+            let Some(sending) = outgoing.sending.as_mut().filter(is_overdue) else {
                 continue;
             };
             let can_probe = self.group.answers_loss_probes(to, env.now);
@@ -238,6 +265,7 @@ impl Replica {
             if env.now >= sending.sent_at + timeout {
                 timed_out.push(to.clone());
             } else if can_probe {
+                sending.is_expendable = self.group.has_majority_without(to);
                 let probe = sending.message(self.of, &self.id, to, sending.probe_number());
                 env.out.send(to.site.node.clone(), probe, Bytes::new());
             }
@@ -281,7 +309,7 @@ impl Replica {
         &mut self,
         from: ReplicaId,
         base: Box<SnapshotMeta>,
-        (number, is_last): (u64, bool),
+        (number, is_last, is_expendable): (u64, bool, bool),
         body: Bytes,
         env: &mut ReplicaContext<'_>,
     ) {
@@ -291,9 +319,13 @@ impl Replica {
         let is_probe = number & PROBE_FLAG != 0;
         let page = number & ((1 << PAGE_NUMBER_BITS) - 1);
         let continues = |it: &Incoming| it.from == from && it.base.at == base.at;
-        let incoming = self.incoming.as_ref().filter(|it| continues(it));
-        let (stored, received) = incoming.map_or((0, 0), |it| (it.stored, it.next));
-        if base.at.index <= self.state.applied.index || page < stored {
+        let incoming = self.incoming.as_mut().filter(|it| continues(it));
+        let (stored, received) = incoming.map_or((0, 0), |incoming| {
+            incoming.is_expendable = is_expendable;
+            (incoming.stored, incoming.next)
+        });
+        let first_needed = self.state.applied.index + u64::from(!self.has_lost_state());
+        if base.at.index < first_needed || page < stored {
             // The page is not needed or its acknowledgement was lost.
             return self.has_page(&from, base.at.index, page, env);
         }
@@ -315,6 +347,7 @@ impl Replica {
                 next: 0,
                 stored: 0,
                 is_whole: false,
+                is_expendable,
                 state: None,
             });
         }
@@ -356,7 +389,7 @@ impl Replica {
 
     /// Opens the received state in a task, because that decodes a state machine's whole state.
     fn open_incoming(&mut self, prefix: u32, last_page: u64, env: &mut ReplicaContext<'_>) {
-        let (store, machines) = (self.state.store.clone(), self.state.machines.clone());
+        let (store, machines) = (self.state.guard.unguarded(), self.state.machines.clone());
         let open = move |_: ShouldYield<'_>| State::open(store, prefix, machines);
         self.spawn(TaskLength::Long, env, open, move |replica, state, env| {
             if let Some(incoming) = replica.incoming.as_mut().filter(|it| it.prefix == prefix) {
@@ -389,6 +422,7 @@ impl Replica {
         let used = Prefixes::used(PrefixRange::whole(incoming.prefix));
         self.write_queue.write([used], false);
         self.discard_checkpoint();
+        self.delete_loss_marker();
         self.abandon(self.state.prefix_map.all());
         self.reset_apply_queue(env);
         match incoming
@@ -396,6 +430,12 @@ impl Replica {
             .unwrap_or_else(|| Err(corrupt("the snapshot is incomplete")))
         {
             Ok(state) => {
+                if self.has_lost_state() {
+                    tracing::info!(
+                        group = self.of.number,
+                        "replaced a lost state with a snapshot"
+                    );
+                }
                 // Freeing a state machine's state takes as long as it is large.
                 let old = std::mem::replace(&mut self.state, state);
                 self.spawn(TaskLength::Long, env, |_| drop(old), |_, (), _| {});
@@ -429,7 +469,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn discard_incoming(&mut self) {
+    pub(crate) fn discard_incoming(&mut self) {
         if let Some(incoming) = self.incoming.take() {
             self.abandon([PrefixRange::whole(incoming.prefix)]);
         }

@@ -243,6 +243,8 @@ impl Replica {
             members: Members::of(founders),
             state: State {
                 store: state.store.clone(),
+                guard: state.guard.clone(),
+                condition: state.condition,
                 prefix_map: Arc::new(theirs),
                 applied: Applied {
                     index: 1,

@@ -95,7 +95,7 @@ impl Replica {
 
     /// Returns an applied entry as stored; `None` if it has been compacted away.
     pub(crate) fn entry(&self, index: u64) -> Result<Option<Bytes>, Error> {
-        let store = &self.state.store;
+        let store = self.state.guard.unguarded();
         let record = match self.group.head(index - 1) {
             Some(_) => store.get(&layout::entry(self.of, index))?,
             None => None,
@@ -107,7 +107,7 @@ impl Replica {
 
     /// Returns the applied index and the stored state, with keys normalized to prefix 0.
     pub(crate) fn content(&self) -> Result<(u64, Vec<(Bytes, Bytes)>), Error> {
-        let (prefix_map, store) = (&self.shown.1, self.state.store.clone());
+        let (prefix_map, store) = (&self.shown.1, self.state.guard.unguarded());
         let (from, to) = layout::states();
         let all = store.page(&from, &to, usize::MAX, usize::MAX)?;
         let mine = all.into_iter();

@@ -24,7 +24,9 @@ impl Group {
             .options
             .longest_election_ms()
             .saturating_sub(election_ms);
-        self.election_at = self.now + election_ms + self.rng.below(spread_ms);
+        // A replica without its state would only pass leadership on, so the others go first.
+        let delay_ms = if self.has_lost_state { spread_ms } else { 0 };
+        self.election_at = self.now + election_ms + delay_ms + self.rng.below(spread_ms);
     }
 
     pub(super) fn lose_leader(&mut self) {
@@ -80,7 +82,7 @@ impl Group {
 
     /// Starts an election without a pre-vote.
     pub(super) fn force_election(&mut self) {
-        if self.leading.is_none() && self.log.members().is_voter(&self.me) {
+        if self.leading.is_none() && self.log.members().is_voter(&self.me) && !self.has_lost_state {
             self.wake();
             self.lose_leader();
             self.pre_vote = None;
@@ -174,7 +176,8 @@ impl Group {
 
     /// Handles TimeoutNow: the leader is transferring leadership to this replica.
     pub(super) fn handle_timeout_now(&mut self, term: u64) {
-        if term == self.core.term() && self.log.members().is_voter(&self.me) {
+        if term == self.core.term() && self.log.members().is_voter(&self.me) && !self.has_lost_state
+        {
             self.core.start_election();
         }
     }
@@ -209,7 +212,7 @@ impl Group {
         };
         let voters = self.log.members().voters.iter();
         let alive = voters.filter(|id| !self.down.contains(&id.site.node));
-        alive.min_by_key(rank) == Some(&self.me)
+        !self.has_lost_state && alive.min_by_key(rank) == Some(&self.me)
     }
 
     /// Discards an uncommitted configuration that removes this replica, so that it can still

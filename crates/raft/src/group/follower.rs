@@ -47,7 +47,8 @@ impl Group {
         self.promise(append.promise_ms);
         self.released = self.released.max(commit.min(self.core.commit()));
         self.everywhere = self.everywhere.max(append.everywhere);
-        self.is_asleep = append.may_sleep && self.is_up_to_date(append.commit);
+        self.is_asleep =
+            append.may_sleep && self.is_up_to_date(append.commit) && !self.has_lost_state;
         let has_new_round = append.round > self.read_round;
         self.read_round = self.read_round.max(append.round);
         // Received entries count even if they are not durable yet: a slow disk is not a loss.
@@ -103,6 +104,7 @@ impl Group {
             round: self.read_round,
             is_asleep: self.is_asleep,
             failed_probe: Some(failed_probe),
+            has_lost_state: self.has_lost_state,
         };
         self.send_when_durable(to, message);
     }
@@ -136,11 +138,16 @@ impl Group {
     /// obsolete.
     pub(super) fn install(&mut self, base: SnapshotMeta) {
         let index = base.at.index;
-        let is_old = self.leading.is_some() || index <= self.last_applied;
-        if is_old || !self.core.install(&base) {
+        let is_needed = match self.has_lost_state {
+            // An earlier one would make the driver apply entries twice.
+            true => index >= self.last_applied,
+            false => index > self.last_applied.max(self.core.commit()),
+        };
+        if self.leading.is_some() || !is_needed || !self.core.install(&base) {
             self.out.push(Effect::Discard { index });
             return;
         }
+        self.has_lost_state = false;
         self.handle_core_actions();
         self.reset_base(base);
         self.disk.install(Record::Install { index });

@@ -160,11 +160,10 @@ impl Group {
             progress.on_match(now, matched);
         } else if let Some(common) = self.core.common(last) {
             progress.probe(now, common.index + 1);
-        } else if progress.needs_snapshot(now, synced) {
+        } else if !self.has_lost_state && progress.needs_snapshot(now, synced) {
             self.out.push(Effect::SendSnapshot { to: from.clone() });
         }
         progress.on_probe_reply(now, failed_probe, matched);
-        self.review_first_learners();
     }
 
     /// Returns whether this replica leads, and `follower` is responsive and runs a release that
@@ -181,9 +180,12 @@ impl Group {
     pub(super) fn snapshot_ended(&mut self, to: &ReplicaId) {
         let leading = self.leading.as_mut();
         let progress = leading.and_then(|leading| leading.followers.get_mut(to));
-        if let Some(progress) = progress
-            && let ProgressState::Snapshot { has_ended, .. } = &mut progress.state
-        {
+        let Some(progress) = progress else {
+            return;
+        };
+        // Acknowledgements from before the installation may still be in transit.
+        progress.supply_state_at = self.now + self.options.election_ms;
+        if let ProgressState::Snapshot { has_ended, .. } = &mut progress.state {
             *has_ended = true;
             progress.is_due = true;
         }

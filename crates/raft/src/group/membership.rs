@@ -124,8 +124,8 @@ impl Group {
         }
     }
 
-    /// Returns whether a member is responsive and nearly up to date. Always `false` if this replica
-    /// is not the leader.
+    /// Returns whether a member is responsive, has its state and is nearly up to date. Always
+    /// `false` if this replica is not the leader.
     pub fn has_caught_up(&self, id: &ReplicaId) -> bool {
         let Some(leading) = &self.leading else {
             return false;
@@ -140,7 +140,10 @@ impl Group {
             |last_contact_at| self.is_asleep || self.now < last_contact_at + timeout;
         // With a long election timeout, the failure detector is the first to notice a crash.
         let is_up = !self.down.contains(&id.site.node);
-        let progress = leading.followers.get(id).filter(|_| is_up);
+        let progress = leading
+            .followers
+            .get(id)
+            .filter(|it| is_up && !it.has_lost_state);
         *id == self.me
             || progress.is_some_and(|it| is_responsive(it.last_contact_at))
                 && self.core.matched(id.number) >= min_index

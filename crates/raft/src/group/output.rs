@@ -42,7 +42,7 @@ impl Group {
             self.backlog.last += 1;
             self.backlog.bytes += self.log.get(self.backlog.last).map_or(0, |it| it.len());
         }
-        while self.last_applied < commit && self.apply_budget > 0 {
+        while self.last_applied < commit && self.apply_budget > 0 && !self.has_lost_state {
             let index = self.last_applied + 1;
             let bytes = self
                 .log

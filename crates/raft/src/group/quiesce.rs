@@ -25,6 +25,8 @@ impl Group {
             && self.last_applied == last
             && leading.reads.is_idle()
             && leading.transfer.is_none()
+            && !self.has_lost_state
+            && leading.followers.values().all(|it| !it.has_lost_state)
             && leading.followers.keys().all(has_everything)
     }
 

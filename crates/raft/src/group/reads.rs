@@ -65,6 +65,12 @@ impl Reads {
         })
     }
 
+    /// Drops all pending reads.
+    pub(super) fn cancel(&mut self) {
+        self.waiting.clear();
+        self.rounds.clear();
+    }
+
     fn may_start_round(&self) -> bool {
         (self.rounds.len() as u64) < self.round_trip_ms.unwrap_or(0).clamp(1, MAX_ROUNDS)
     }
@@ -78,9 +84,11 @@ impl Group {
     pub(super) fn read(&mut self, request: RequestId) {
         self.wake_for_request();
         match &mut self.leading {
-            Some(leading) => leading.reads.waiting.push(Reader::Request(request)),
-            None => {
-                let leader = self.leader.clone();
+            Some(leading) if !self.has_lost_state => {
+                leading.reads.waiting.push(Reader::Request(request));
+            }
+            _ => {
+                let leader = self.leader.clone().filter(|leader| *leader != self.me);
                 let why = Rejection::NotLeader { leader };
                 self.out.push(Effect::Refused { request, why });
             }
@@ -89,7 +97,7 @@ impl Group {
 
     pub(super) fn handle_inquiry(&mut self, from: ReplicaId) {
         self.wake();
-        if let Some(leading) = &mut self.leading {
+        if let Some(leading) = self.leading.as_mut().filter(|_| !self.has_lost_state) {
             leading.reads.waiting.push(Reader::Inquiry(from));
         }
     }

@@ -41,21 +41,37 @@ impl Actor {
         self.enter(cx, Phase::Serving, Continuation::Nothing, effects);
     }
 
-    /// Handles corrupt entries, which count as lost. The replica may have acknowledged them, so it
-    /// is excluded from read quorums until it has been rebuilt from its peers.
+    /// Handles the loss of entries to corruption. The replica may have acknowledged them, so it does
+    /// not count towards read quorums until it has been rebuilt from its peers.
     pub(super) fn damaged(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         self.holding.doubt(cx.store, &*self.vnode);
-        if !matches!(self.phase, Phase::Serving | Phase::CatchingUp { .. }) {
+        let phase = match self.phase.clone() {
+            // No read relies on these entries, and an owner starts from them only by a rebuild.
+            _ if self.importing => None,
+            Phase::Absent | Phase::Draining { .. } => None,
+            Phase::Serving | Phase::CatchingUp { .. } => Some(cx.lossy()),
+            phase => Some(phase.incomplete()),
+        };
+        let Some(mut phase) = phase else {
+            self.recorded_losses += 1;
             return;
+        };
+        if let Phase::Receiving { since, .. } = &mut phase {
+            // The next session must not build on the entries that have arrived so far.
+            *since = 0;
         }
         let partition = self.id.partition;
         effects.push(Effect::Warn(format!(
-            "partition {partition} has corrupt entries; rebuilding it from the other owners"
+            "partition {partition} has lost entries to corruption; rebuilding it from the other owners"
         )));
-        self.abort_handoff(cx, "the source has corrupt entries".to_owned(), effects);
+        let reason = "its replica has corrupt entries";
+        self.abort_handoff(cx, reason.to_owned(), effects);
+        if let Some(incoming) = self.incoming.take() {
+            self.refuse_session(incoming.from, incoming.session, reason.to_owned(), effects);
+        }
         self.repair.forget();
         self.catch_up = None;
-        self.enter(cx, cx.lossy(), Continuation::Nothing, effects);
+        self.enter(cx, phase, Continuation::LossRecorded, effects);
         self.run_catch_up(cx, effects);
     }
 

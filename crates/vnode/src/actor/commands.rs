@@ -44,11 +44,14 @@ impl Actor {
             return answer(asked.to, Answer::Busy, effects);
         }
         if let Command::Inspect { key } = &asked.command {
-            let held = self.holding.get(cx.store, key).ok().flatten();
+            let stored = match self.holding.get(cx.store, key) {
+                Ok(stored) => stored,
+                Err(error) => return answer(asked.to, failed(&error), effects),
+            };
             return effects.push(Effect::Answer {
                 to: asked.to,
                 answer: Answer::Held(self.state()),
-                body: held.unwrap_or_default(),
+                body: stored.unwrap_or_default(),
             });
         }
         if let Command::Keys { from, to, most } = asked.command {

@@ -66,7 +66,7 @@ pub enum Event {
     Tick,
     /// An operator requested anti-entropy with all peers.
     Repair,
-    /// The store found corrupt entries in this replica.
+    /// The store has lost entries or hints of this replica.
     Damaged,
     /// A handoff that yielded to requests may continue.
     MoveOn,

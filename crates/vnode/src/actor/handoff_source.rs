@@ -283,6 +283,7 @@ impl Actor {
             to: out.to.clone(),
             session,
             attempt: out.attempt,
+            lost: false,
         };
         self.enter(cx, phase, Continuation::Forwarding { session }, effects);
     }

@@ -43,7 +43,11 @@ impl Actor {
         if !(self.phase.answers() && cx.view.owns(self.id.partition)) {
             return Some(Answer::NotOwner(cx.view.id()));
         }
-        matches!(self.phase, Phase::CatchingUp { .. }).then_some(Answer::Busy)
+        let is_incomplete = matches!(
+            self.phase,
+            Phase::CatchingUp { .. } | Phase::Forwarding { lost: true, .. }
+        );
+        is_incomplete.then_some(Answer::Busy)
     }
 
     fn live_keys(

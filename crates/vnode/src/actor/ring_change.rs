@@ -106,9 +106,12 @@ impl Actor {
                 };
                 self.enter(cx, phase, Continuation::Nothing, effects);
             }
-            Phase::Forwarding { to, attempt, .. } => {
+            Phase::Forwarding {
+                to, attempt, lost, ..
+            } => {
                 if !mine.is_some_and(|m| m.attempt == *attempt && m.to == *to) {
-                    self.enter(cx, Phase::Serving, Continuation::Nothing, effects);
+                    let phase = if *lost { cx.lossy() } else { Phase::Serving };
+                    self.enter(cx, phase, Continuation::Nothing, effects);
                     self.release_gates(cx, effects);
                 }
             }

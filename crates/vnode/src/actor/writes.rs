@@ -15,6 +15,8 @@ use crate::replica_store::Write;
 /// The action to take when a write completes.
 pub(super) enum Continuation {
     Nothing,
+    /// Count a loss of entries as recorded.
+    LossRecorded,
     /// Send a reply. With a gate, wait until the handoff target has confirmed the forwarded write.
     Answer(PendingReply, Option<Gate>),
     /// Accept a handoff session.
@@ -166,6 +168,7 @@ impl Actor {
     fn run_continuation(&mut self, cx: &Cx<'_>, then: Continuation, effects: &mut Vec<Effect>) {
         match then {
             Continuation::Nothing => {}
+            Continuation::LossRecorded => self.recorded_losses += 1,
             Continuation::Answer(due, Some(gate)) if self.is_unconfirmed_after_handoff(gate) => {
                 answer(due.to, Answer::Moved(cx.view.id()), effects);
             }
@@ -243,7 +246,7 @@ impl Actor {
             // The phase may be on disk despite the error, and a restart would use it. As with any
             // session that was ready, only an epoch can end the handoff.
             Continuation::Forwarding { .. } => self.abort_handoff(cx, error.to_string(), effects),
-            Continuation::Nothing | Continuation::Compared { .. } => {}
+            Continuation::Nothing | Continuation::LossRecorded | Continuation::Compared { .. } => {}
         }
     }
 }

@@ -159,22 +159,7 @@ impl Opening<'_> {
                 floor: 0,
             },
             (Phase::CatchingUp { lost: true, .. }, _) => self.lost(),
-            (
-                Phase::Receiving {
-                    from,
-                    session,
-                    attempt,
-                    since,
-                    ..
-                },
-                BootKind::Lossy,
-            ) => Phase::Receiving {
-                from,
-                session,
-                attempt,
-                since,
-                complete: false,
-            },
+            (phase, BootKind::Lossy) => phase.incomplete(),
             (phase, _) => phase,
         }
     }

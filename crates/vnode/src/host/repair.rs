@@ -1,12 +1,7 @@
-//! Starts anti-entropy on request, reports its state, and rebuilds corrupt replicas.
+//! Starts anti-entropy on request and reports its state.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
-
-use bytes::Bytes;
-use rkv_messages::message::{RepairReport, ServiceId, VnodeId};
-use rkv_ring::{NodeName, Partition, Slot};
-use rkv_storage::StoreKey;
+use rkv_messages::message::{RepairReport, VnodeId};
+use rkv_ring::{NodeName, Partition};
 
 use super::Host;
 use super::mailbox::Mailbox;
@@ -34,27 +29,6 @@ impl Host {
         copies.len() as u32
     }
 
-    /// Starts a rebuild of each replica in which the store has found corrupt values.
-    pub(super) fn rebuild_corrupt(&self) {
-        let keys = self.store.take_damaged();
-        if keys.is_empty() {
-            return;
-        }
-        self.damaged.fetch_add(keys.len() as u64, Ordering::Relaxed);
-        let partitions = self.view().ring().partitions;
-        let copy_of = |key: &Bytes| {
-            let slot = StoreKey::slot_of(key).and_then(|slot| Slot::try_from(slot).ok())?;
-            Some(VnodeId {
-                service: ServiceId(*key.get(1)?),
-                partition: partitions.partition_of(slot),
-            })
-        };
-        let copies: BTreeSet<VnodeId> = keys.iter().filter_map(copy_of).collect();
-        for copy in copies {
-            self.notify(copy, Event::Damaged);
-        }
-    }
-
     /// Adds a storage warning to this node's reports until the process exits.
     pub fn note(&self, text: String) {
         self.notes.lock().push(text);
@@ -62,14 +36,7 @@ impl Host {
 
     /// Returns the storage warnings.
     pub(super) fn notes(&self) -> Vec<String> {
-        let mut notes = self.notes.lock().clone();
-        match self.damaged.load(Ordering::Relaxed) {
-            0 => {}
-            damaged => notes.push(format!(
-                "found {damaged} corrupt values; the affected replicas are rebuilt from the other owners"
-            )),
-        }
-        notes
+        self.notes.lock().clone()
     }
 
     /// Returns the anti-entropy state of the local replicas of `partition`, or of all partitions.
@@ -87,7 +54,10 @@ impl Host {
         reports
     }
 
-    fn repairable(&self, partition: Option<Partition>) -> impl Iterator<Item = &Mailbox> {
+    pub(super) fn repairable(
+        &self,
+        partition: Option<Partition>,
+    ) -> impl Iterator<Item = &Mailbox> {
         let with_entries = self.services.iter().filter(|r| r.service.has_entries());
         let partitions = self.view.load().ring().partitions;
         let mailboxes =

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use rkv_messages::items::read_items;
 use rkv_messages::message::{Answer, Command, Message, ReplicaState, Role, Totals, VnodeId};
 use rkv_ring::{Partition, Slot};
-use rkv_storage::checksum::Checksummed;
+use rkv_storage::key_encoding::after;
 use rkv_storage::memory::Memory;
-use rkv_storage::{Backend, Batch, Error, Scan, Space, Stats, StoreKey};
+use rkv_storage::{Backend, Batch, Error, LossExtent, Losses, Owner, Scan, Space, Stats, StoreKey};
 use rkv_vnode::Service;
 use rkv_vnode::test_ring::{SETTINGS, TestRing};
 
@@ -243,13 +243,13 @@ fn aborted_handoff_completes_under_request_load() {
     assert_eq!(two.totals("a"), two.totals("b"));
 }
 
-/// An in-memory engine to which the test keeps a handle.
+/// An in-memory engine that can lose entries, and to which the test keeps a handle.
 #[derive(Clone, Default)]
-struct Shared(Arc<Memory>);
+struct Lossy(Arc<Memory>, Arc<Losses>);
 
-impl Backend for Shared {
+impl Backend for Lossy {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.0.get(key)
+        self.1.check_key(key).and_then(|()| self.0.get(key))
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
@@ -265,7 +265,14 @@ impl Backend for Shared {
     }
 
     fn scan(&self, start: &[u8], end: &[u8]) -> Scan {
-        self.0.scan(start, end)
+        match self.1.check_range(start, end) {
+            Ok(()) => self.0.scan(start, end),
+            Err(error) => Box::new(std::iter::once(Err(error))),
+        }
+    }
+
+    fn losses(&self) -> Option<Arc<Losses>> {
+        Some(self.1.clone())
     }
 
     fn stats(&self) -> Stats {
@@ -278,40 +285,34 @@ impl Backend for Shared {
 }
 
 #[test]
-fn corrupt_entry_triggers_a_rebuild_when_read() {
-    let engine = Shared::default();
+fn replica_with_a_lost_range_does_not_vote_until_it_is_rebuilt() {
+    let engine = Lossy::default();
     let mut trial = TestRing::found("a", 2, SETTINGS, || vec![Arc::new(Largest)]);
-    trial.join_on("b", Arc::new(Checksummed::new(engine.clone())));
+    trial.join_on("b", Arc::new(engine.clone()));
     let mut pair = Pair(trial);
     for i in 0..100 {
         pair.put("a", i, b"value");
         pair.put("b", i, b"value");
     }
     pair.pass(3_000, |_| ());
-    let mut flip = Batch::default();
-    let (_, key) = Pair::key(7);
-    flip.put(key, Bytes::from_static(b"\x01nothing that was sealed"));
-    engine.apply(&flip).expect("the write succeeds");
-    assert_eq!(pair.totals("b"), pair.totals("a"), "not detected yet");
-    assert_eq!(pair.get("b", 7), None, "the read detects it");
-    pair.pass(50, |_| ());
-    let state = || pair.0.host("b").report().copies[0].state;
-    assert_eq!(
-        state(),
-        ReplicaState::CatchingUp,
-        "excluded from read quorums during the rebuild"
-    );
-    pair.pass(1_000, |_| ());
-    assert_eq!(pair.get("b", 7), Some(Bytes::from_static(b"value")));
-    assert_eq!(state(), ReplicaState::Serving);
-    assert_eq!(
-        pair.0.host("b").report().warnings.len(),
-        1,
-        "a warning is reported"
-    );
+    let (Lossy(memory, losses), (_, key)) = (&engine, Pair::key(7));
+    let range = key.clone()..after(&key);
+    memory.drop_range(&range.start, &range.end).unwrap();
+    losses.set_repairable(true);
+    losses.record(LossExtent::of_range(range), "table 1".to_owned());
+    let state = |pair: &Pair| pair.0.host("b").report().copies[0].state;
+
+    // The range stays unreadable until the other owner has acknowledged it too.
     pair.pass(5_000, |_| ());
+    assert!(losses.pending(Owner::Vnodes).is_empty());
+    assert_eq!(state(&pair), ReplicaState::CatchingUp);
+    assert_eq!(pair.0.host("b").rebuilding(), 1);
+
+    losses.acknowledge(Owner::Groups, losses.unresolved()[0].id);
+    pair.pass(10_000, |_| ());
+    assert_eq!(pair.get("b", 7), Some(Bytes::from_static(b"value")));
+    assert_eq!(state(&pair), ReplicaState::Serving);
     assert_eq!(pair.totals("b"), pair.totals("a"));
-    assert_eq!(pair.0.host("b").report().warnings.len(), 1);
 }
 
 /// Otherwise it could resurrect a key whose tombstone was reaped in the meantime.

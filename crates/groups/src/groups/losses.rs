@@ -1,0 +1,98 @@
+//! Maps the key ranges that the store has lost to the replicas that must be rebuilt.
+
+use std::sync::Arc;
+
+use rkv_raft::GroupId;
+use rkv_storage::{Losses, Owner, Store};
+
+use super::Groups;
+use crate::layout;
+use crate::replica::Replica;
+
+/// The groups' link to the losses of their store.
+pub(super) struct LossWatch {
+    losses: Option<Arc<Losses>>,
+    /// See [`Event::AwaitsRebuild`](crate::Event::AwaitsRebuild).
+    pub(super) awaits_rebuild: bool,
+}
+
+impl LossWatch {
+    pub(super) fn new(store: &dyn Store) -> LossWatch {
+        LossWatch {
+            losses: store.losses(),
+            awaits_rebuild: false,
+        }
+    }
+
+    /// Returns whether a snapshot could be read back if it were stored now.
+    pub(super) fn accepts_snapshots(&self) -> bool {
+        let (start, end) = layout::states();
+        (self.losses.as_ref()).is_none_or(|losses| losses.check_range(&start, &end).is_ok())
+    }
+}
+
+/// What a node's replicas still lack after a loss of data.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct RebuildStatus {
+    /// Whether each group that the ring places here has a local voter with its state.
+    pub is_whole: bool,
+    /// For each replica that has lost its state to corruption, the cause.
+    pub corrupt: Vec<String>,
+}
+
+impl Groups {
+    /// Marks the replicas in each lost range, and acknowledges the range once that is durable.
+    pub(super) fn watch_losses(&mut self, now: u64) {
+        let Some(losses) = self.loss_watch.losses.as_ref().filter(|it| !it.is_empty()) else {
+            return;
+        };
+        // Some of the data belongs to a replica that is about to be opened.
+        if self.shards.is_founding() || !self.successions.is_empty() {
+            return;
+        }
+        let losses = losses.clone();
+        for loss in losses.pending(Owner::Groups) {
+            let mut is_recorded = true;
+            for of in self.replicas.keys().copied().collect::<Vec<GroupId>>() {
+                let is_done = self.with(now, of, |replica, env| {
+                    if replica.is_installing() {
+                        return false;
+                    }
+                    replica.discard_incoming();
+                    if !replica.is_affected_by(&loss) {
+                        return true;
+                    }
+                    // A sole copy keeps serving its other keys, and the range stays unreadable.
+                    if replica.has_other_voter() {
+                        replica.lose_state(loss.cause.clone(), env);
+                    }
+                    replica.is_loss_durable()
+                });
+                is_recorded &= is_done != Some(false);
+            }
+            if is_recorded {
+                losses.acknowledge(Owner::Groups, loss.id);
+            }
+        }
+    }
+
+    /// Returns whether some node has set aside a store that may hold the only data of a group.
+    pub(super) fn is_data_set_aside(&self) -> bool {
+        self.loss_watch.awaits_rebuild || self.hellos.values().any(|hello| hello.awaits_rebuild)
+    }
+
+    /// Returns the progress of rebuilding this node's replicas.
+    pub fn rebuild_status(&self) -> RebuildStatus {
+        let is_complete = |replica: &Replica| replica.votes() && !replica.has_lost_state();
+        let is_whole = self.view.as_ref().is_some_and(|view| {
+            let listed = view.groups.iter().filter(|listed| !listed.is_expected);
+            let mut here = listed.filter(|listed| listed.row.contains(&self.me.node));
+            here.all(|listed| self.replicas.get(&listed.group).is_some_and(is_complete))
+        });
+        let corrupt = self.replicas.values().filter_map(Replica::corruption);
+        RebuildStatus {
+            is_whole,
+            corrupt: corrupt.map(str::to_owned).collect(),
+        }
+    }
+}
