@@ -1,7 +1,11 @@
 //! Disk fault injection.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::error::Error;
 use crate::problem::{Problem, ProblemKind};
@@ -65,5 +69,49 @@ impl Faults {
             Some(DiskFault::Full) if needs_room => Err(Error::Full),
             None | Some(DiskFault::Full) => Ok(()),
         }
+    }
+}
+
+/// The corrupt blocks of a simulated disk, each given by its key range.
+#[derive(Debug, Default)]
+pub struct BadBlocks(Mutex<Vec<BadBlock>>);
+
+#[derive(Debug)]
+struct BadBlock {
+    keys: Range<Bytes>,
+    was_read: bool,
+}
+
+impl BadBlocks {
+    /// The cause in the errors of [`BadBlocks::check`].
+    pub const CAUSE: &str = "a block has the wrong checksum (injected fault)";
+
+    /// Corrupts the block that holds `keys`.
+    pub fn add(&self, keys: Range<Bytes>) {
+        let was_read = false;
+        self.0.lock().push(BadBlock { keys, was_read });
+    }
+
+    /// Returns whether no block is corrupt.
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
+    /// Fails if a read of `start..end` meets a corrupt block.
+    pub fn check(&self, start: &[u8], end: &[u8]) -> Result<(), Error> {
+        let mut blocks = self.0.lock();
+        let is_met = |it: &&mut BadBlock| *start < it.keys.end[..] && it.keys.start[..] < *end;
+        let Some(block) = blocks.iter_mut().find(is_met) else {
+            return Ok(());
+        };
+        block.was_read = true;
+        Err(Error::Corrupt(BadBlocks::CAUSE.to_owned()))
+    }
+
+    /// Removes and returns the blocks that a read has met, or all of them for a scrub.
+    pub fn take(&self, is_scrub: bool) -> Vec<Range<Bytes>> {
+        let mut blocks = self.0.lock();
+        let found = blocks.extract_if(.., |block| is_scrub || block.was_read);
+        found.map(|block| block.keys).collect()
     }
 }

@@ -86,7 +86,7 @@ pub use compat::*;
 pub use custom::{CustomBackend, Engine};
 pub use discard::{Discard, PrefixSet};
 pub use error::{Error, OpenError};
-pub use faults::{DiskFault, Faults};
+pub use faults::{BadBlocks, DiskFault, Faults};
 pub use key_encoding::{Space, StoreKey};
 pub use layout::{Compacted, Layout};
 pub use loss::{Loss, LossExtent, Losses, Owner};

@@ -4,6 +4,7 @@ mod archive;
 mod blocking;
 mod clients;
 mod control;
+mod corruption;
 mod counters;
 mod eviction;
 mod expiry;

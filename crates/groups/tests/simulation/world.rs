@@ -1,6 +1,7 @@
 //! The simulated cluster: nodes with disks, a network, and a stand-in for the ring.
 
 mod control;
+mod damage;
 mod probe;
 mod tasks;
 
@@ -71,6 +72,8 @@ pub(crate) struct World {
     removed: BTreeSet<String>,
     cut: BTreeSet<String>,
     probe: probe::Probe,
+    /// The stores that a test may corrupt.
+    disks: BTreeMap<String, Arc<damage::Disk>>,
     /// Nodes whose tasks do not complete for now.
     pub(crate) hanging: BTreeSet<String>,
     /// Nodes that receive no ring updates.
@@ -131,6 +134,7 @@ impl World {
             removed: BTreeSet::new(),
             cut: BTreeSet::new(),
             probe: probe::Probe::default(),
+            disks: BTreeMap::new(),
             hanging: BTreeSet::new(),
             blind: BTreeSet::new(),
             asides: Arc::default(),
