@@ -33,7 +33,8 @@ impl Config {
 
     /// Returns whether `node.data_dir` already contains a node's identity.
     pub fn has_folder(&self) -> bool {
-        self.node.data_dir.join("identity").exists()
+        let mut names = ["identity", "identity.copy"].into_iter();
+        names.any(|name| self.node.data_dir.join(name).exists())
     }
 
     /// Runs the security checks for startup. Returns an optional warning, or an error that prevents

@@ -3,6 +3,10 @@
 //! A file consists of a magic number with a version, the content length, a BLAKE3 hash of the
 //! content, and the content. It is written to a temporary file, synced and renamed, and then the
 //! directory is synced.
+//!
+//! A *mirrored* file has a second copy, `NAME.copy`, so that damage to either is harmless. The copy
+//! is written second and read only if the original is unusable, because earlier versions update the
+//! original alone.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -37,6 +41,14 @@ pub enum FileError {
 }
 
 impl FileError {
+    /// Returns whether the file is corrupt, or the disk cannot read it.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            FileError::Io { error, .. } => error.raw_os_error() == Some(nix::libc::EIO),
+            FileError::Damaged { .. } => true,
+        }
+    }
+
     /// Returns a closure for `map_err` that attaches `path` to an I/O error.
     pub fn io(path: &Path) -> impl FnOnce(io::Error) -> FileError + '_ {
         move |error| FileError::Io {
@@ -102,9 +114,87 @@ pub fn read(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
     Ok(Some(content))
 }
 
+/// Returns the path of the second copy of a mirrored file.
+pub fn copy_of(path: &Path) -> PathBuf {
+    path.with_extension("copy")
+}
+
+/// Like [`write()`], for a mirrored file.
+pub(crate) fn write_mirrored(path: &Path, content: &[u8]) -> Result<(), FileError> {
+    write(path, content)?;
+    write(&copy_of(path), content)
+}
+
+/// Like [`read`], for a mirrored file. Fails only if neither copy is usable. Changes nothing.
+pub(crate) fn read_mirrored(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
+    match read(path) {
+        Ok(None) => read(&copy_of(path)),
+        Err(error) if error.is_damage() => match read(&copy_of(path)) {
+            Ok(Some(content)) => Ok(Some(content)),
+            _ => Err(error),
+        },
+        original => original,
+    }
+}
+
+/// Like [`read_mirrored`], but also rewrites a copy that is damaged, missing or outdated.
+pub(crate) fn heal_mirrored(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
+    let Some(content) = read_mirrored(path)? else {
+        return Ok(None);
+    };
+    for file in [path, &copy_of(path)] {
+        match read(file) {
+            Ok(Some(existing)) if existing == content => continue,
+            // Both are normal after an earlier version has run.
+            Ok(_) if file != path => tracing::info!("updating {}", file.display()),
+            _ => log_restore(file),
+        }
+        write(file, &content)?;
+    }
+    Ok(Some(content))
+}
+
+/// Logs that `path` is about to be restored.
+pub(crate) fn log_restore(path: &Path) {
+    let path = path.display();
+    tracing::warn!("{path} is damaged or missing; restoring it from its second copy");
+}
+
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+
+    /// Flips a bit of a file, truncates it, or deletes it.
+    pub(crate) const FAULTS: [fn(&Path); 3] = [
+        |path| {
+            let mut bytes = fs::read(path).unwrap();
+            *bytes.last_mut().unwrap() ^= 1;
+            fs::write(path, bytes).unwrap();
+        },
+        |path| fs::write(path, "").unwrap(),
+        |path| fs::remove_file(path).unwrap(),
+    ];
+
+    #[test]
+    fn mirrored_file_survives_damage_to_either_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("f");
+        assert_eq!(heal_mirrored(&path).unwrap(), None);
+        write_mirrored(&path, b"old").unwrap();
+        // As an earlier version does.
+        write(&path, b"new").unwrap();
+        assert_eq!(heal_mirrored(&path).unwrap().unwrap(), b"new");
+        for fault in FAULTS {
+            for file in [&path, &copy_of(&path)] {
+                fault(file);
+                assert_eq!(heal_mirrored(&path).unwrap().unwrap(), b"new");
+                assert_eq!(read(file).unwrap().unwrap(), b"new");
+            }
+        }
+        FAULTS[0](&path);
+        FAULTS[2](&copy_of(&path));
+        assert!(heal_mirrored(&path).is_err());
+    }
 
     #[test]
     fn truncation_and_bit_flips_are_detected() {

@@ -2,7 +2,7 @@
 //!
 //! The file `identity` holds the node's name, a boot counter and an incarnation that is chosen at
 //! random when the directory is created. All three are on disk before any other node learns of
-//! them. The running process holds a lock on the directory.
+//! them. The file is [mirrored](crate::files). The running process holds a lock on the directory.
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::files::{self, FileError};
 use crate::permissions;
+
+const FILE: &str = "identity";
 
 /// The reason why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +49,13 @@ pub enum IdentityError {
         .0.display()
     )]
     DataWithoutRing(PathBuf),
+    /// The directory contains data but no identity.
+    #[error(
+        "node.data_dir {} holds data, but its files `identity` and `identity.copy` are missing; \
+         restore one of them, or move the directory away and join the cluster again",
+        .0.display()
+    )]
+    DataWithoutIdentity(PathBuf),
     /// The operating system failed to provide random numbers.
     #[error("failed to get random numbers from the operating system: {0}")]
     Random(getrandom::Error),
@@ -75,6 +84,13 @@ struct Record {
     /// unknown.
     #[serde(default)]
     member_ms: u64,
+    /// Whether the directory has had a store on disk. Older versions omit it.
+    #[serde(default)]
+    has_had_store: bool,
+    /// Whether both ring files have been verified since an older version, which omits this, has
+    /// last run.
+    #[serde(default)]
+    is_ring_mirrored: bool,
 }
 
 /// A locked data directory and the current boot. Dropping it releases the lock.
@@ -86,12 +102,14 @@ pub struct Identity {
     before: Option<Record>,
     machine: String,
     may_lack_writes: bool,
+    /// Whether this boot may have lost unsynced writes.
+    suspects_lost_writes: bool,
     _lock: File,
 }
 
 impl Identity {
     /// Creates the directory if necessary, locks it and increments the boot counter. Fails if it is
-    /// locked or belongs to another node.
+    /// locked, belongs to another node, or has data but no identity.
     pub fn open(dir: &Path, name: &NodeName) -> Result<Identity, IdentityError> {
         permissions::create_dir(dir).map_err(FileError::io(dir))?;
         let lock_path = dir.join("lock");
@@ -101,9 +119,12 @@ impl Identity {
             Err(TryLockError::WouldBlock) => return Err(IdentityError::InUse(dir.to_owned())),
             Err(TryLockError::Error(error)) => return Err(FileError::io(&lock_path)(error).into()),
         }
-        let path = dir.join("identity");
+        let path = dir.join(FILE);
         let machine = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        let before: Option<Record> = match files::read(&path)? {
+        let before: Option<Record> = match files::heal_mirrored(&path)? {
+            None if has_data(dir) => {
+                return Err(IdentityError::DataWithoutIdentity(dir.to_owned()));
+            }
             None => None,
             Some(content) => Some(
                 rmp_serde::from_slice(&content)
@@ -142,6 +163,8 @@ impl Identity {
             peer,
             former,
             member_ms,
+            has_had_store: before.as_ref().is_some_and(|record| record.has_had_store),
+            is_ring_mirrored: before.as_ref().is_none_or(|record| record.is_ring_mirrored),
         };
         let identity = Identity {
             dir: dir.to_owned(),
@@ -149,6 +172,7 @@ impl Identity {
             before,
             machine,
             may_lack_writes,
+            suspects_lost_writes: false,
             _lock: lock,
         };
         identity.save()?;
@@ -157,15 +181,16 @@ impl Identity {
 
     fn save(&self) -> Result<(), FileError> {
         let content = rmp_serde::to_vec_named(&self.record).expect("failed to encode the identity");
-        files::write(&self.dir.join("identity"), &content)
+        files::write_mirrored(&self.dir.join(FILE), &content)
     }
 
     /// Restores the record that this boot found, for a boot that ends before its store has opened.
     /// The boot counter stays incremented, because peers may have seen it.
     pub(crate) fn revert(&mut self) -> Result<(), FileError> {
         let Some(before) = self.before.clone() else {
-            let path = self.dir.join("identity");
-            return fs::remove_file(&path).map_err(FileError::io(&path));
+            let path = self.dir.join(FILE);
+            let mut paths = [files::copy_of(&path), path].into_iter();
+            return paths.try_for_each(|path| fs::remove_file(&path).map_err(FileError::io(&path)));
         };
         let boot = self.record.boot;
         self.record = Record { boot, ..before };
@@ -203,6 +228,33 @@ impl Identity {
     pub fn data_is_known(&mut self, synced: bool) -> Result<(), FileError> {
         self.record.machine.clone_from(&self.machine);
         self.record.synced = synced;
+        self.record.is_ring_mirrored = true;
+        self.save()
+    }
+
+    /// Returns whether [`Identity::record_store`] was called on this directory, so that an empty
+    /// store means that the data is lost. `false` if an older version has run since.
+    pub fn has_had_store(&self) -> bool {
+        self.record.has_had_store
+    }
+
+    /// Records that the directory has a durable store on disk.
+    pub fn record_store(&mut self) -> Result<(), FileError> {
+        if self.record.has_had_store {
+            return Ok(());
+        }
+        self.record.has_had_store = true;
+        self.save()
+    }
+
+    /// Records that unsynced writes may have been lost, as in a power failure. On the next boot
+    /// [`Identity::may_lack_writes`] is true, even after [`Identity::mark_clean`], unless every
+    /// write was synced before it was acknowledged.
+    pub fn suspect_lost_writes(&mut self) -> Result<(), FileError> {
+        self.suspects_lost_writes = true;
+        // Older versions understand this too: the host seems to have rebooted.
+        self.record.machine.clear();
+        self.record.clean = false;
         self.save()
     }
 
@@ -248,7 +300,7 @@ impl Identity {
 
     /// Records a clean shutdown, after which all data is synced.
     pub fn mark_clean(&mut self) -> Result<(), FileError> {
-        self.record.clean = true;
+        self.record.clean = !self.suspects_lost_writes;
         self.save()
     }
 
@@ -269,9 +321,23 @@ impl Identity {
 
 /// Returns the node name stored in `dir`. `None` if there is no readable identity.
 pub fn name_in(dir: &Path) -> Option<NodeName> {
-    let content = files::read(&dir.join("identity")).ok().flatten()?;
-    let record: Record = rmp_serde::from_slice(&content).ok()?;
-    Some(record.name)
+    Some(record_in(dir)?.name)
+}
+
+/// Returns whether an older version may have updated only one of the ring files in `dir`.
+pub(crate) fn has_older_version_run(dir: &Path) -> bool {
+    record_in(dir).is_some_and(|record| !record.is_ring_mirrored)
+}
+
+fn record_in(dir: &Path) -> Option<Record> {
+    let content = files::read_mirrored(&dir.join(FILE)).ok().flatten()?;
+    rmp_serde::from_slice(&content).ok()
+}
+
+/// Returns whether a node has stored a ring or created a store in `dir`.
+fn has_data(dir: &Path) -> bool {
+    let mut names = ["ring.a", "ring.b", "storage/STORAGE"].into_iter();
+    names.any(|name| dir.join(name).exists())
 }
 
 /// Returns a random number from the operating system.
@@ -350,6 +416,55 @@ mod tests {
     }
 
     #[test]
+    fn identity_survives_damage_to_any_one_file() {
+        let temp = tempfile::tempdir().unwrap();
+        let open = || Identity::open(temp.path(), &NodeName::from("a"));
+        let mut first = open().unwrap();
+        assert!(!first.has_had_store());
+        first.record_store().unwrap();
+        let (incarnation, mut boots) = (first.incarnation(), 1);
+        drop(first);
+        for file in ["identity", "identity.copy", "lock"] {
+            for fault in files::tests::FAULTS {
+                fs::write(temp.path().join("lock"), "rubbish").unwrap();
+                fault(&temp.path().join(file));
+                assert_eq!(name_in(temp.path()), Some("a".into()));
+                let identity = open().unwrap();
+                boots += 1;
+                assert_eq!(identity.incarnation(), incarnation, "{file}");
+                assert_eq!(boot::count(identity.boot()), boots, "{file}");
+                assert!(identity.has_had_store());
+            }
+        }
+    }
+
+    #[test]
+    fn data_without_an_identity_does_not_get_a_new_one() {
+        let temp = tempfile::tempdir().unwrap();
+        fs::write(temp.path().join("ring.a"), "").unwrap();
+        for _ in 0..2 {
+            let opened = Identity::open(temp.path(), &NodeName::from("a"));
+            assert!(matches!(opened, Err(IdentityError::DataWithoutIdentity(_))));
+        }
+    }
+
+    #[test]
+    fn suspected_loss_outlasts_a_clean_shutdown_unless_writes_were_synced() {
+        for synced in [false, true] {
+            let temp = tempfile::tempdir().unwrap();
+            let open = || Identity::open(temp.path(), &NodeName::from("a")).unwrap();
+            let mut identity = open();
+            identity.data_is_known(synced).unwrap();
+            identity.suspect_lost_writes().unwrap();
+            identity.mark_clean().unwrap();
+            drop(identity);
+            assert_eq!(open().may_lack_writes(), !synced);
+            open().data_is_known(synced).unwrap();
+            assert!(!open().may_lack_writes());
+        }
+    }
+
+    #[test]
     fn record_of_an_older_version_counts_as_unsynced() {
         #[derive(Serialize)]
         struct Earlier {
@@ -373,6 +488,7 @@ mod tests {
             let identity = Identity::open(temp.path(), &"a".into()).unwrap();
             assert_eq!(identity.may_lack_writes(), lacks);
             assert_eq!(identity.incarnation(), Incarnation(7));
+            assert!(!identity.has_had_store() && has_older_version_run(temp.path()));
         }
     }
 }

@@ -72,8 +72,12 @@ pub(crate) fn restrict_data_dir(dir: &Path) -> io::Result<()> {
 }
 
 fn belongs_to_node(name: &str) -> bool {
-    ["lock", "identity", "ring.a", "ring.b", "storage", "aside"].contains(&name)
-        || name.starts_with("storage.set-aside-")
+    let name = name.strip_suffix(".copy").unwrap_or(name);
+    [
+        "lock", "identity", "services", "ring.a", "ring.b", "storage", "aside",
+    ]
+    .contains(&name)
+        || name.starts_with("storage.set-aside")
 }
 
 #[cfg(test)]

@@ -46,7 +46,8 @@ impl ServiceRegistry {
         services: &mut Services,
     ) -> anyhow::Result<ServiceRegistry> {
         let path = data_dir.join(FILE);
-        let loaded = files::read(&path)?.map(|bytes| rmp_serde::from_slice::<Numbers>(&bytes));
+        let loaded = files::heal_mirrored(&path)?;
+        let loaded = loaded.map(|bytes| rmp_serde::from_slice::<Numbers>(&bytes));
         let loaded = loaded.transpose();
         let loaded = loaded.with_context(|| format!("failed to decode {}", path.display()))?;
         let loaded = loaded.unwrap_or_default();
@@ -159,7 +160,10 @@ fn forget_replicas(
 }
 
 fn save(path: &Path, numbers: &Numbers) -> anyhow::Result<()> {
-    Ok(files::write(path, &rmp_serde::to_vec_named(numbers)?)?)
+    Ok(files::write_mirrored(
+        path,
+        &rmp_serde::to_vec_named(numbers)?,
+    )?)
 }
 
 /// Returns whether the store has entries or hints under `number`. An unreadable store may have.
