@@ -76,6 +76,11 @@ impl Error {
     }
 }
 
+/// Returns a closure for `map_err` that adds `path` to the text of an error.
+pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> io::Error + '_ {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
 /// The reason why a node's storage backend could not be opened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -120,6 +125,18 @@ pub enum OpenError {
         /// The engine's error.
         source: io::Error,
     },
+    /// The store is damaged, and was opened with [`OnDamage::Refuse`](crate::OnDamage::Refuse).
+    #[error(
+        "the store in {} is damaged: {cause}; nothing was changed. Restore a backup, or recover the readable data with `rkv salvage {}`",
+        dir.display(),
+        data_dir(dir).display()
+    )]
+    Damaged {
+        /// The storage directory, which is inside the data directory.
+        dir: PathBuf,
+        /// Names the damaged files.
+        cause: String,
+    },
     /// The directory cannot be used, or the first reads or writes failed.
     #[error(transparent)]
     Storage(#[from] Error),
@@ -141,6 +158,13 @@ impl OpenError {
             },
         }
     }
+}
+
+/// Returns the directory that contains a storage directory.
+pub(crate) fn data_dir(storage_dir: &Path) -> &Path {
+    let parent = storage_dir.parent();
+    let parent = parent.filter(|it| !it.as_os_str().is_empty());
+    parent.unwrap_or(Path::new("."))
 }
 
 /// Returns the error for a mismatch, or `None` if either backend is a custom one.

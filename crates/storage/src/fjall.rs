@@ -17,7 +17,7 @@
 //! - `format`: checks that this version of fjall can read a directory.
 
 pub(crate) mod format;
-mod journal;
+pub(crate) mod journal;
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -39,8 +39,6 @@ use crate::layout::Compacted;
 use crate::memory_limits::{MemoryLimits, MemoryUse};
 use crate::reopen;
 use crate::wal::{DataLossCallback, fail_on_missing};
-
-pub(crate) use journal::remove_torn;
 
 /// Maximum total journal size. Each journal is preallocated at 64 MiB, and two full ones are
 /// replayed in well under a second.

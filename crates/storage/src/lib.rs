@@ -22,6 +22,7 @@
 //! - [`reopen`]: handling of full disks, and reopening of failed engines.
 //! - `fence`: fails the reads that lost data affects.
 //! - [`open`](mod@open): opens a data directory and assembles these layers.
+//! - [`set_aside`]: keeps damaged stores and files until they have been rebuilt.
 //! - [`store`]: the interface that the rest of a node uses.
 //! - [`direct`]: the store for volatile engines, without a writer thread.
 //! - [`commit`]: the store for disk engines, with group commit.
@@ -71,6 +72,7 @@ mod preimage;
 pub mod problem;
 pub mod reopen;
 mod scrub;
+pub mod set_aside;
 #[cfg(feature = "sled")]
 pub mod sled;
 pub mod store;
@@ -92,11 +94,13 @@ pub use layout::{Compacted, Layout};
 pub use loss::{Loss, LossExtent, Losses, Owner};
 pub use memory_limits::{MemoryLimits, MemoryUse};
 pub use open::{
-    Opened, Sizes, folders_set_aside, loss_is_known, open, open_backend, open_sized, open_within,
+    OnDamage, Opened, Sizes, loss_is_known, open, open_backend, open_backend_with, open_sized,
+    open_within,
 };
 pub use page::Direction;
 pub use problem::{Problem, ProblemKind};
 pub use scrub::ScrubStep;
+pub use set_aside::folders_set_aside;
 pub use store::{
     Done, Durability, Job, Listener, Snapshot, Store, WriteResult, WriteTicket, start, start_within,
 };

@@ -11,10 +11,13 @@
 //! - `compaction`: the background threads, and full compactions that do not block writes.
 //! - `filter`: the compaction filter, which drops discarded entries.
 //! - `garbage`: decides when a full compaction is worth its cost.
+//! - `manifest`, `view`: verify and read a closed tree.
 
 mod compaction;
 mod filter;
 mod garbage;
+pub(crate) mod manifest;
+pub(crate) mod view;
 
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@
 //! well. Puts are therefore rejected before the disk is full and resume when there is space. The
 //! reserve leaves room for deletes and compaction. If the engine fails anyway, a background thread
 //! closes and reopens it. Meanwhile reads and writes fail immediately, so that coordinators use
-//! other replicas.
+//! other replicas. An engine that turns out to be corrupt stays closed.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -75,7 +75,8 @@ fn resume_threshold(total: u64) -> u64 {
     reserve(total) + reserve(total) / 4
 }
 
-/// Opens the engine. The argument is true if it replaces an engine that failed.
+/// Opens the engine. The argument is true if it replaces an engine that failed. A reopen is not
+/// attempted again after [`Error::Corrupt`].
 pub type Opener = Box<dyn Fn(bool) -> Result<Box<dyn Backend>, Error> + Send + Sync>;
 
 /// An engine that is reopened when it fails.
@@ -267,15 +268,19 @@ impl Shared {
             failure.reopening_since = Some(Instant::now());
             drop(failure);
             delay = match self.reopen() {
-                true => MIN_RETRY_DELAY,
-                false => (delay * 2).min(MAX_RETRY_DELAY),
+                Ok(()) => MIN_RETRY_DELAY,
+                Err(error @ Error::Corrupt(_)) => {
+                    tracing::error!(target: LOG_TARGET, %error, "failed to reopen the storage engine; giving up");
+                    return;
+                }
+                Err(_) => (delay * 2).min(MAX_RETRY_DELAY),
             };
             last = Some(Instant::now());
         }
     }
 
-    /// Closes the engine, if it is open, and reopens it. Returns whether that succeeded.
-    fn reopen(&self) -> bool {
+    /// Closes the engine, if it is open, and reopens it.
+    fn reopen(&self) -> Result<(), Error> {
         // Drop the old engine first, because it holds the directory lock. It may panic again.
         let old = self.engine.write().take();
         let _ = catch_unwind(AssertUnwindSafe(move || drop(old)));
@@ -294,11 +299,11 @@ impl Shared {
                     "the storage engine was opened again after a failure: {}",
                     failure.what
                 );
-                true
+                Ok(())
             }
             Err(error) => {
-                failure.what = reason(error);
-                false
+                failure.what = reason(error.clone());
+                Err(error)
             }
         }
     }

@@ -33,15 +33,13 @@ use crate::fjall::Fjall;
 use crate::layout::{Compacted, Layout};
 use crate::lsm::{Lsm, sync_dir};
 use crate::memory_limits::{MemoryLimits, MemoryUse};
-use crate::open::{self, TREE};
+use crate::open::marker;
+use crate::open::{TREE, TREE_DRAFT};
 use crate::reopen;
 use crate::wal::DataLossCallback;
 
-/// The directory of a tree that is being created.
-const DRAFT: &str = "lsm.new";
-
 /// Sorts after all entries. As the cursor, it marks a finished migration.
-const END: &[u8] = b"\xff\xff";
+pub(crate) const END: &[u8] = b"\xff\xff";
 
 /// The key under which the tree stores the number of copied entries, followed by the cursor.
 const PROGRESS: &[u8] = b"\xff\xffmigration";
@@ -138,8 +136,8 @@ fn progress(copied_entries: u64, cursor: &[u8]) -> Op {
 
 /// Durably creates an empty tree as a draft, with the given cursor.
 fn create_draft(dir: &Path, limits: MemoryLimits, cursor: &[u8]) -> Result<(), Error> {
-    remove_dir(&dir.join(DRAFT)).map_err(from_io)?;
-    let tree = Lsm::create(&dir.join(DRAFT), limits)?;
+    remove_dir(&dir.join(TREE_DRAFT)).map_err(from_io)?;
+    let tree = Lsm::create(&dir.join(TREE_DRAFT), limits)?;
     let mut batch = Batch::default();
     batch.ops.push(progress(0, cursor));
     tree.apply(&batch)?;
@@ -148,24 +146,23 @@ fn create_draft(dir: &Path, limits: MemoryLimits, cursor: &[u8]) -> Result<(), E
 }
 
 fn adopt_draft(dir: &Path) -> Result<(), Error> {
-    std::fs::rename(dir.join(DRAFT), dir.join(TREE)).map_err(from_io)?;
+    std::fs::rename(dir.join(TREE_DRAFT), dir.join(TREE)).map_err(from_io)?;
     sync_dir(dir).map_err(from_io)
 }
 
 /// Opens the tree. Also returns the number of copied entries and the cursor.
 fn open_tree(dir: &Path, limits: MemoryLimits) -> Result<(Arc<Lsm>, u64, Bytes), Error> {
     let tree = Lsm::open(&dir.join(TREE), limits)?;
+    let (copied_entries, cursor) = read_progress(&tree, &dir.join(TREE))?;
+    Ok((Arc::new(tree), copied_entries, cursor))
+}
+
+/// Returns the number of copied entries and the cursor of the tree in `dir`.
+pub(crate) fn read_progress(tree: &dyn Backend, dir: &Path) -> Result<(u64, Bytes), Error> {
     let stored = tree.get(PROGRESS)?.unwrap_or_default();
-    let Some((copied, cursor)) = stored.split_first_chunk() else {
-        return Err(Error::Corrupt(
-            "the tree has lost its migration record".to_owned(),
-        ));
-    };
-    Ok((
-        Arc::new(tree),
-        u64::from_be_bytes(*copied),
-        stored.slice_ref(cursor),
-    ))
+    let lost = || Error::Corrupt(format!("{} has lost its migration record", dir.display()));
+    let (copied, cursor) = stored.split_first_chunk().ok_or_else(lost)?;
+    Ok((u64::from_be_bytes(*copied), stored.slice_ref(cursor)))
 }
 
 impl Upgradable {
@@ -180,11 +177,11 @@ impl Upgradable {
         let has_database = exists(database_dir(dir))?;
         let open_database =
             || Fjall::open_within(limits, &database_dir(dir), missing).map(Arc::new);
-        if open::is_upgraded(dir)? && !exists(dir.join(TREE))? {
+        if marker::is_upgraded(dir)? && !exists(dir.join(TREE))? {
             if !has_database {
                 // The engine was set aside.
                 create_draft(dir, limits, END)?;
-            } else if !exists(dir.join(DRAFT))? {
+            } else if !exists(dir.join(TREE_DRAFT))? {
                 return Err(Error::Corrupt(format!("the directory `{TREE}` is missing")));
             }
             adopt_draft(dir)?;
@@ -440,9 +437,9 @@ impl Backend for Upgradable {
             return Ok(());
         };
         // Replacing the draft is safe only before the commit.
-        if !open::is_upgraded(&shared.dir)? {
+        if !marker::is_upgraded(&shared.dir)? {
             create_draft(&shared.dir, shared.limits, &[])?;
-            open::mark_upgraded(&shared.dir)?;
+            marker::mark_upgraded(&shared.dir)?;
         }
         if !shared.dir.join(TREE).exists() {
             adopt_draft(&shared.dir)?;

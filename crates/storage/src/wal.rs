@@ -25,6 +25,10 @@
 //!
 //! - `log`: the segment file format, and its writer.
 //! - `replay`: its reader.
+//! - `synced`: records the synced length of the newest segments.
+//! - `survey`, `recovery`: check and replay the segments after a restart.
+//! - `carryover`: restores the visible writes after a failure.
+//! - `verify`: checks the segments of an open WAL.
 //! - `files`: names and reuses the segments' files.
 //! - `shared_values`: finds values that a segment already contains.
 //! - `number`: tracks which segments the engine contains.
@@ -35,6 +39,7 @@
 //! - `sequential`: recognises bulk loads.
 //! - `space`: gives disk space back.
 
+mod carryover;
 mod files;
 mod flush;
 mod gaps;
@@ -42,10 +47,14 @@ mod layers;
 mod log;
 mod memtable;
 mod number;
+mod recovery;
 mod replay;
 mod sequential;
 mod shared_values;
 mod space;
+mod survey;
+mod synced;
+mod verify;
 
 use std::io;
 use std::ops::Range;
@@ -74,6 +83,12 @@ use flush::NextSegment;
 use layers::MergedScan;
 use log::Log;
 use memtable::{Memtable, Writes};
+use synced::SyncedFile;
+
+pub(crate) use carryover::Carryover;
+#[cfg(feature = "fjall")]
+pub(crate) use number::last_flushed;
+pub(crate) use survey::Survey;
 
 pub use shared_values::MIN_SHARED_VALUE_BYTES;
 
@@ -131,6 +146,10 @@ pub struct Wal<B: Backend> {
     /// Held during each sync, because of two concurrent syncs only one might see an I/O error. Lock
     /// it before the other locks.
     syncing: Mutex<()>,
+    /// Updated while holding `syncing`. Lock it last.
+    synced_file: Mutex<SyncedFile>,
+    /// Receives the memtables if the WAL cannot be closed cleanly.
+    carryover: Option<Arc<Carryover>>,
     space: Mutex<space::SpaceWatch>,
     drain: Option<JoinHandle<()>>,
 }
@@ -226,7 +245,7 @@ impl<B: Backend> Shared<B> {
     }
 
     fn fail_io(&self, error: &io::Error) -> Error {
-        self.fail(&Error::from_io(error))
+        self.fail(&Error::Broken(format!("{}: {error}", self.dir.display())))
     }
 
     /// Flushes a memtable to the engine, syncs the engine and retires the segment.
@@ -323,45 +342,18 @@ impl<B: Backend> Wal<B> {
         dir: &Path,
         missing: DataLossCallback<'_>,
     ) -> Result<Wal<B>, Error> {
-        let from_io = |error: io::Error| Error::from_io(&error);
-        files::create_dir(dir).map_err(from_io)?;
-        files::remove_draft(dir);
-        let unretired = files::unretired(dir).map_err(from_io)?;
-        let proven = number::proven(dir, &unretired).map_err(from_io)?;
-        let mut stored = number::last_flushed(&engine)?;
-        let is_behind = stored < proven;
-        if is_behind {
-            missing(&format!(
-                "the engine had synced WAL segment {proven} but now contains only segments up to {stored}"
-            ))?;
-            stored = proven;
-        }
-        let damaged = replay::replay(dir, &unretired, |mut batch| {
-            stored = stored.max(number::take(&mut batch).unwrap_or(0));
-            engine.apply(&batch)
-        })?;
-        for (log, valid_bytes) in &damaged {
-            missing(&format!(
-                "WAL segment {log} is corrupt after byte {valid_bytes}: synced writes cannot be read"
-            ))?;
-        }
-        if !unretired.is_empty() || is_behind {
-            if stored > 0 {
-                number::set_last_flushed(&engine, stored)?;
-            }
-            engine.sync()?;
-        }
-        for name in &unretired {
-            let done = match damaged.contains_key(&name.number) {
-                true => files::quarantine(dir, *name),
-                false => files::retire(dir, *name),
-            };
-            done.map_err(from_io)?;
-        }
-        // Also skip the numbers of segments whose files are gone.
-        let number = files::next_number(dir).map_err(from_io)?.max(stored + 1);
-        let mut log = Log::begin(dir, number).map_err(from_io)?;
-        log.before = stored;
+        Wal::recover(log_bytes, engine, dir, None, missing)
+    }
+
+    /// Like [`Wal::with_what_is_left`]. `survey` saves reading the files again.
+    pub(crate) fn recover(
+        log_bytes: u64,
+        engine: B,
+        dir: &Path,
+        survey: Option<Survey>,
+        missing: DataLossCallback<'_>,
+    ) -> Result<Wal<B>, Error> {
+        let (log, synced_file) = recovery::recover(&engine, dir, survey, missing)?;
         let tables = Tables {
             active: Arc::new(Memtable::new()),
             sealed: None,
@@ -383,7 +375,7 @@ impl<B: Backend> Wal<B> {
         let drain = std::thread::Builder::new()
             .name("rkv-drain".to_owned())
             .spawn(move || thread_shared.drain())
-            .map_err(from_io)?;
+            .map_err(|error| Error::from_io(&error))?;
         Ok(Wal {
             shared,
             file_requested: AtomicBool::new(false),
@@ -393,6 +385,8 @@ impl<B: Backend> Wal<B> {
             used_bytes_hint: AtomicU64::new(0),
             pushing: Mutex::new(()),
             syncing: Mutex::new(()),
+            synced_file: Mutex::new(synced_file),
+            carryover: None,
             space: Mutex::default(),
             drain: Some(drain),
         })
@@ -478,7 +472,11 @@ impl<B: Backend> Wal<B> {
             // Sync before writing to the next segment. Otherwise a crash could keep later writes
             // and lose earlier ones.
             log.file().sync_data()?;
-            log.next(&self.shared.dir)
+            let mut synced_file = self.synced_file.lock();
+            synced_file.advance(log.bytes());
+            let next = log.next(&self.shared.dir)?;
+            synced_file.rotate(Some(next.name()));
+            Ok(next)
         };
         *log = begin(log).map_err(|error| self.shared.fail_io(&error))?;
         let next = Arc::new(self.shared.tables.read().active.successor());
@@ -510,6 +508,7 @@ impl<B: Backend> Wal<B> {
         self.sync()?;
         self.shared.wait_for_flush()?;
         let log = self.log.lock();
+        self.synced_file.lock().rotate(None);
         let table = Arc::clone(&self.shared.tables.read().active);
         self.shared.flush_table(&table, log.name())
     }
@@ -587,6 +586,7 @@ impl<B: Backend> Backend for Wal<B> {
         synced.map_err(|error| self.shared.fail_io(&error))?;
         // The segment cannot have rotated, because rotation needs `syncing`.
         self.log.lock().synced(pushed);
+        self.synced_file.lock().advance(pushed.bytes);
         *self.shared.last_sync.lock() = number;
         self.shared.synced.notify_all();
         Ok(())
@@ -729,7 +729,7 @@ impl<B: Backend> Wal<B> {
 
 impl<B: Backend> Drop for Wal<B> {
     fn drop(&mut self) {
-        if let Err(error) = self.finish() {
+        if let Err(error) = self.hand_over_unless(|| self.finish()) {
             tracing::error!(target: LOG_TARGET, %error, "failed to flush on close; the last writes remain in the WAL");
         }
         self.shared.flush.lock().is_closing = true;

@@ -1,6 +1,6 @@
 //! Opens a custom backend in a data directory.
 //!
-//! rkv cannot tell why a program's engine fails to open, so it never quarantines one.
+//! rkv cannot tell why a program's engine fails to open, so such an error never replaces the store.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,14 +16,13 @@ use crate::checksum::CorruptionLog;
 use crate::error::{Error, OpenError};
 use crate::fence::Fenced;
 use crate::memory_limits::MemoryLimits;
+use crate::open::damage::{OpenEngine, Recovery};
+use crate::open::marker::check_marker;
 use crate::open::{
-    FORMAT, MARK, Opened, check_marker, checksummed_and_cached, lost, prepare, put_mark,
-    record_loss, space_of, write_marker,
+    CUSTOM, MARK, OnDamage, Opened, check_metadata, checksummed_and_cached, prepare, put_mark,
+    record_unsynced, space_of,
 };
 use crate::reopen::{Opener, Reopening};
-
-/// The subdirectory that belongs to the engine.
-const ENGINE_DIR: &str = "custom";
 
 const MAX_NAME_BYTES: usize = 32;
 
@@ -32,17 +31,39 @@ impl CustomBackend {
     /// ensure that no other process uses `dir`.
     #[doc(hidden)]
     pub fn open_store(&self, dir: &Path, limits: MemoryLimits) -> Result<Opened, OpenError> {
+        self.open_with(dir, limits, OnDamage::Rebuild)
+    }
+
+    pub(crate) fn open_with(
+        &self,
+        dir: &Path,
+        limits: MemoryLimits,
+        on_damage: OnDamage,
+    ) -> Result<Opened, OpenError> {
         if !is_valid_name(&self.name) {
             return Err(OpenError::InvalidName(self.name.clone()));
         }
-        let is_complete = check_marker(dir, &self.name)?;
+        let contents = check_marker(dir, &self.name)?;
         prepare(dir)?;
+        let is_complete = contents.is_complete;
+        Recovery::new(dir, &self.name, contents, on_damage).run(Vec::new(), |is_emptied| {
+            self.open_engine(dir, limits, is_complete && !is_emptied)
+        })
+    }
+
+    /// Opens the engine with all its layers. `is_complete` says whether it has been opened before.
+    fn open_engine(
+        &self,
+        dir: &Path,
+        limits: MemoryLimits,
+        is_complete: bool,
+    ) -> Result<OpenEngine, OpenError> {
         let failed = |source| OpenError::Engine {
             backend: self.name.clone(),
             dir: dir.to_owned(),
             source,
         };
-        let engine_dir = dir.join(ENGINE_DIR);
+        let engine_dir = dir.join(CUSTOM);
         let created = fs::create_dir_all(&engine_dir).and_then(|()| File::open(dir)?.sync_all());
         created.map_err(failed)?;
         let engine = Adapter::open(self, &engine_dir).map_err(failed)?;
@@ -53,28 +74,23 @@ impl CustomBackend {
                 "the store is new, but the engine already contains data",
             )));
         }
-        let (backend, fresh): (Arc<dyn Backend>, bool) = if self.is_volatile {
-            (Arc::new(engine), true)
-        } else {
-            let corruption = CorruptionLog::open(dir)?;
-            let opener = self.opener(engine, &engine_dir, limits, Arc::clone(&corruption));
-            let backend = Fenced::new(Reopening::open(opener, space_of(dir))?, &corruption)?;
-            let is_marked = backend.get(MARK)?.is_some();
-            if !is_marked {
-                if is_complete {
-                    record_loss(dir, "the engine has lost data")?;
-                }
-                put_mark(&backend)?;
+        if self.is_volatile {
+            return Ok((Arc::new(engine), true));
+        }
+        let corruption = CorruptionLog::open(dir)?;
+        let opener = self.opener(engine, &engine_dir, limits, Arc::clone(&corruption));
+        let backend = Reopening::open(opener, space_of(dir))?;
+        check_metadata(&backend, &engine_dir, &[])?;
+        let backend = Fenced::new(backend, &corruption)?;
+        let is_marked = backend.get(MARK)?.is_some();
+        if !is_marked {
+            if is_complete {
+                let cause = format!("the engine in {} has lost data", engine_dir.display());
+                return Err(Error::Corrupt(cause).into());
             }
-            (Arc::new(backend), is_empty && !is_marked)
-        };
-        write_marker(dir, &self.name, FORMAT)?;
-        Ok(Opened {
-            backend,
-            set_aside: None,
-            fresh,
-            lost: lost(dir)?,
-        })
+            put_mark(&backend)?;
+        }
+        Ok((Arc::new(backend), !is_marked))
     }
 
     /// Returns a function that adds the layers to `first`, and to a new engine after each failure.
@@ -91,9 +107,14 @@ impl CustomBackend {
             let first = first.lock().take();
             let engine = first.map_or_else(|| Adapter::open(&backend, &dir), Ok);
             let engine = engine.map_err(|error| Error::Broken(format!("{name}: {error}")))?;
-            // A reopen must not lose writes, because the replicas keep voting.
-            if has_failed && engine.get(MARK)?.is_none() {
-                return Err(Error::Broken(format!("{name} has lost its data")));
+            // A reopen must record what it loses, because the replicas keep voting.
+            if has_failed {
+                if engine.get(MARK)?.is_none() {
+                    let cause = format!("{name} has lost its data in {}", dir.display());
+                    damage.lose_store(&cause);
+                    return Err(Error::Corrupt(cause));
+                }
+                record_unsynced(damage.losses(), &dir);
             }
             Ok(Box::new(checksummed_and_cached(engine, &damage, limits)))
         })

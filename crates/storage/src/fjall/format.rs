@@ -13,6 +13,8 @@ use fjall::LsmError;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::error::Error;
+use crate::lsm::manifest::in_file;
+use crate::open::strays::number_of;
 
 const MAGIC: &[u8] = b"FJL";
 
@@ -20,7 +22,7 @@ const MAGIC: &[u8] = b"FJL";
 const FORMAT: u8 = 3;
 
 /// Fails if `dir` has another format. Modifies nothing.
-pub(super) fn check(dir: &Path) -> Result<(), Error> {
+pub(crate) fn check(dir: &Path) -> Result<(), Error> {
     let version = match std::fs::read(dir.join("version")) {
         Ok(version) => version,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -28,7 +30,9 @@ pub(super) fn check(dir: &Path) -> Result<(), Error> {
     };
     match version.strip_prefix(MAGIC) {
         Some([format]) if *format != FORMAT => {
-            let what = format!("it has format {format} of fjall, this version reads {FORMAT}");
+            let what = format!(
+                "its file `version` has format {format} of fjall, this version reads {FORMAT}"
+            );
             return Err(unknown(dir, &what));
         }
         _ => {}
@@ -37,13 +41,28 @@ pub(super) fn check(dir: &Path) -> Result<(), Error> {
     keyspaces(dir).iter().try_for_each(check_keyspace)
 }
 
+/// Fails if the file `version` of a fully created database is missing or corrupt.
+pub(crate) fn check_version(dir: &Path) -> Result<(), Error> {
+    let path = dir.join("version");
+    let version = std::fs::read(&path).map_err(in_file(&path))?;
+    match version.strip_prefix(MAGIC) {
+        Some([FORMAT, ..]) => Ok(()),
+        _ => Err(Error::Corrupt(format!("{} is corrupt", path.display()))),
+    }
+}
+
 /// Fails, naming `dir`, if the tree in `keyspace` has another format. Modifies nothing.
 pub(crate) fn check_tree(dir: &Path, keyspace: &Path) -> Result<(), Error> {
     // Only the oldest format has this file.
     if keyspace.join("version").exists() {
         return Err(unknown(dir, "a keyspace has format 1 of lsm-tree"));
     }
-    if let Some([format, ..]) = manifest(keyspace).as_deref()
+    manifest(keyspace).map_or(Ok(()), |manifest| check_manifest(dir, &manifest))
+}
+
+/// Fails, naming `dir`, if an intact manifest has another format.
+pub(crate) fn check_manifest(dir: &Path, manifest: &[u8]) -> Result<(), Error> {
+    if let [format, ..] = manifest
         && *format != FORMAT
     {
         let what =
@@ -87,6 +106,7 @@ fn keyspaces(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir.join("keyspaces"));
     let entries = entries.into_iter().flatten().flatten();
     let paths = entries.map(|path| path.path());
+    let paths = paths.filter(|path| path.file_name().and_then(number_of).is_some());
     paths.filter(|path| path.join("current").exists()).collect()
 }
 

@@ -13,9 +13,14 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::backend::Batch;
 use crate::error::Error;
+use crate::lsm::manifest::in_file;
+use crate::open::MARK;
+use crate::open::strays::number_of;
 use crate::wal::DataLossCallback;
 
 const START: u8 = 1;
@@ -37,19 +42,48 @@ const JOURNAL: &str = "jnl";
 /// File extension of a truncated tail, which is kept until recovery finds no writes missing.
 const TORN: &str = "torn";
 
+/// The contents of a database's journals.
+#[derive(Default)]
+pub(crate) struct Journals {
+    pub(crate) newest: Option<PathBuf>,
+    /// Describes the synced batches that are unreadable.
+    pub(crate) losses: Vec<String>,
+    /// The writes of the store's own records, whose keys start with [`MARK`].
+    pub(crate) records: Batch,
+}
+
+/// Reads the journals in `dir`. Modifies nothing.
+pub(crate) fn inspect(dir: &Path) -> Result<Journals, Error> {
+    let files = files(dir, JOURNAL).map_err(in_file(dir))?;
+    let mut journals = Journals {
+        newest: files.last().map(|(_, path)| path.clone()),
+        ..Journals::default()
+    };
+    for (_, path) in &files {
+        let torn = torn_offset(path, &mut journals.records).map_err(in_file(path))?;
+        let corrupt = torn.filter(|_| Some(path) != journals.newest.as_ref());
+        (journals.losses).extend(corrupt.map(|valid_bytes| loss(path, valid_bytes)));
+    }
+    Ok(journals)
+}
+
+fn loss(journal: &Path, valid_bytes: u64) -> String {
+    let journal = journal.display();
+    format!("fjall journal {journal} is corrupt after byte {valid_bytes}")
+}
+
 /// Truncates each journal in `dir` after its last intact batch. Calls `missing` before it discards
 /// synced data.
 pub(super) fn truncate_torn(dir: &Path, missing: DataLossCallback<'_>) -> Result<(), Error> {
     let from_io = |error: io::Error| Error::from_io(&error);
     let journals = files(dir, JOURNAL).map_err(from_io)?;
     for (number, path) in &journals {
-        let Some(valid_bytes) = torn_offset(path).map_err(from_io)? else {
+        let torn = torn_offset(path, &mut Batch::default()).map_err(in_file(path))?;
+        let Some(valid_bytes) = torn else {
             continue;
         };
         if Some(number) != journals.last().map(|(last, _)| last) {
-            missing(&format!(
-                "fjall journal {number} is corrupt after byte {valid_bytes}"
-            ))?;
+            missing(&loss(path, valid_bytes))?;
         }
         if let Err(error) = save_tail(path, valid_bytes) {
             tracing::warn!(%error, "failed to save the truncated tail of {}", path.display());
@@ -77,9 +111,9 @@ fn files(dir: &Path, kind: &str) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
-        let stem = path.file_stem().and_then(|stem| stem.to_str());
         if path.extension().is_some_and(|extension| extension == kind)
-            && let Some(number) = stem.and_then(|stem| stem.parse().ok())
+            && let Some(number) = path.file_stem().and_then(number_of)
+            && path.is_file()
         {
             files.push((number, path));
         }
@@ -95,17 +129,20 @@ fn save_tail(journal: &Path, valid_bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the end offset of the last intact batch, or `None` if only zeros follow it.
-fn torn_offset(path: &Path) -> io::Result<Option<u64>> {
+/// Returns the end offset of the last intact batch, or `None` if only zeros follow it. Adds the
+/// store's own records in the intact batches to `records`.
+fn torn_offset(path: &Path, records: &mut Batch) -> io::Result<Option<u64>> {
     let file = File::open(path)?;
     let mut journal = Journal {
         left: file.metadata()?.len(),
         file: BufReader::with_capacity(CHUNK_BYTES, file),
         buffer: Vec::new(),
+        records: Batch::default(),
     };
     let mut valid_bytes = 0;
     while let Some(bytes) = journal.batch()? {
         valid_bytes += bytes;
+        records.ops.append(&mut journal.records.ops);
     }
     let mut rest = journal.file.into_inner();
     rest.seek(SeekFrom::Start(valid_bytes))?;
@@ -125,6 +162,8 @@ struct Journal {
     /// Number of unread bytes in the file.
     left: u64,
     buffer: Vec<u8>,
+    /// The store's own records in the batch that is being read.
+    records: Batch,
 }
 
 impl Journal {
@@ -166,8 +205,8 @@ impl Journal {
             return Ok(false);
         };
         sum.update(&[tag]);
-        let rest = match tag {
-            CLEAR => 8,
+        let (key_bytes, value_bytes) = match tag {
+            CLEAR => (0, 8),
             ITEM => {
                 let Some(item) = self.take(ITEM_BYTES)? else {
                     return Ok(false);
@@ -175,14 +214,19 @@ impl Journal {
                 sum.update(item);
                 let key = u16::from_le_bytes([item[10], item[11]]);
                 let stored = u32::from_le_bytes([item[16], item[17], item[18], item[19]]);
-                usize::from(key) + stored as usize
+                (usize::from(key), stored as usize)
             }
             _ => return Ok(false),
         };
-        let Some(rest) = self.take(rest)? else {
+        let Some(rest) = self.take(key_bytes + value_bytes)? else {
             return Ok(false);
         };
         sum.update(rest);
+        // These are never deleted, and too short to be compressed.
+        if rest[..key_bytes].starts_with(MARK) {
+            let mut value = Bytes::copy_from_slice(rest);
+            self.records.put(value.split_to(key_bytes), value);
+        }
         Ok(true)
     }
 }

@@ -9,9 +9,12 @@
 use std::fs::{File, OpenOptions};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
+
+use crate::error::at;
+use crate::open::strays;
 
 /// Files are preallocated in chunks of this size. After each chunk the thread sleeps for
 /// [`PAUSE_FACTOR`] times as long as the chunk took, to leave the disk to other writes.
@@ -22,12 +25,16 @@ const LOG: &str = "log";
 const SPARE: &str = "spare";
 const DRAFT: &str = "draft";
 const DAMAGED: &str = "damaged";
+const STRAY: &str = "stray";
+
+/// No segment has a higher number, so that counting on from any file cannot overflow.
+const MAX_NUMBER: u64 = u64::MAX / 2;
 
 /// The segment number of a spare file that has never been used.
 const UNUSED: u64 = 0;
 
 /// Identifies a segment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name {
     pub(super) number: u64,
     pub(super) nonce: u64,
@@ -138,17 +145,59 @@ pub(super) fn remove_draft(dir: &Path) {
     let _ = std::fs::remove_file(numbered_path(dir, UNUSED, DRAFT));
 }
 
+/// Returns the entries with the extension `what` whose names this module could have chosen.
+fn entries(dir: &Path, what: &str) -> io::Result<Vec<(Name, PathBuf)>> {
+    let mut entries = Vec::new();
+    for entry in std::fs::read_dir(dir).map_err(at(dir))? {
+        let path = entry.map_err(at(dir))?.path();
+        let stem = path.file_stem().and_then(|stem| stem.to_str());
+        let is_canonical = |name: &Name| match what {
+            LOG => path == name.path(dir),
+            _ => path == numbered_path(dir, name.number, what),
+        };
+        let name = stem.and_then(Name::parse).filter(is_canonical);
+        let name = name.filter(|name| name.number <= MAX_NUMBER);
+        entries.extend(name.map(|name| (name, path)));
+    }
+    Ok(entries)
+}
+
 /// Returns the names of all files with the extension `what`, in ascending order.
 fn names(dir: &Path, what: &str) -> io::Result<Vec<Name>> {
-    let mut names = Vec::new();
-    for entry in std::fs::read_dir(dir)? {
-        let name = entry?.file_name();
-        let parts = name.to_str().and_then(|name| name.rsplit_once('.'));
-        let named = parts.filter(|(_, kind)| *kind == what);
-        names.extend(named.and_then(|(name, _)| Name::parse(name)));
-    }
+    let files = entries(dir, what)?.into_iter();
+    let files = files.filter(|(_, path)| !path.is_dir());
+    let mut names: Vec<Name> = files.map(|(name, _)| name).collect();
     names.sort_unstable();
     Ok(names)
+}
+
+/// Renames the directories that are named like spare files, and would block their creation.
+pub(super) fn move_impostors(dir: &Path) -> io::Result<()> {
+    let impostors = entries(dir, SPARE)?.into_iter();
+    let mut impostors = impostors.filter(|(_, path)| path.is_dir());
+    impostors.try_for_each(|(_, path)| move_stray(&path))
+}
+
+/// Gives a file a name that the WAL ignores.
+pub(super) fn move_stray(path: &Path) -> io::Result<()> {
+    let mut target = path.to_owned();
+    target.as_mut_os_string().push(format!(".{STRAY}"));
+    strays::move_stray(path, Ok(target))
+}
+
+/// Returns whether a segment's file has a second name, as in a store that was set aside. It must
+/// then not be reused.
+pub(super) fn is_linked(dir: &Path, log: Name) -> io::Result<bool> {
+    Ok(log.path(dir).metadata()?.nlink() > 1)
+}
+
+/// Like [`retire`], but leaves an empty spare file instead of the segment's.
+pub(super) fn unlink(dir: &Path, log: Name) -> io::Result<()> {
+    let spare = numbered_path(dir, log.number, SPARE);
+    OpenOptions::new().create(true).append(true).open(spare)?;
+    sync_dir(dir)?;
+    std::fs::remove_file(log.path(dir))?;
+    sync_dir(dir)
 }
 
 /// Returns the numbers and paths of the retired segments.
@@ -210,6 +259,9 @@ pub(super) fn retire(dir: &Path, log: Name) -> io::Result<()> {
     for spare in spares(dir)? {
         std::fs::remove_file(numbered_path(dir, spare, SPARE))?;
     }
-    std::fs::rename(log.path(dir), numbered_path(dir, log.number, SPARE))?;
-    sync_dir(dir)
+    match std::fs::rename(log.path(dir), numbered_path(dir, log.number, SPARE)) {
+        // A segment that was deleted while it was open is no longer needed either.
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => sync_dir(dir),
+    }
 }

@@ -16,9 +16,9 @@
 //! A torn write was never synced. To tell it from corruption, the first record after a sync carries
 //! a mark that states how many bytes of which segment are durable. A segment with fewer valid bytes
 //! than that is reported as corrupt, because treating its tail as torn would silently lose
-//! acknowledged writes. Corruption with no records after it cannot be told from a torn write. The
-//! intact records of a corrupt segment are still replayed, and its file is kept as
-//! `N.NONCE.damaged`.
+//! acknowledged writes. The file `synced` does the same for the last sync, which no record
+//! follows. The intact records of a corrupt segment are still replayed. Its file is kept as
+//! `N.NONCE.damaged`, unless it was set aside with the store.
 
 use std::fs::File;
 use std::io;

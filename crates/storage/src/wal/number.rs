@@ -12,10 +12,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::files::{self, Name};
-use super::replay;
+use super::{files, replay};
 use crate::backend::{Backend, Batch, Op};
-use crate::error::Error;
+use crate::error::{Error, at};
 
 /// Sorts after all spaces, so that no range of entries includes it.
 pub(super) const KEY: &[u8] = b"\xffrkv-log";
@@ -79,24 +78,23 @@ pub(super) fn set_last_flushed(engine: &impl Backend, number: u64) -> Result<(),
 }
 
 /// Returns the number of the last segment that `engine` contains; 0 if none is recorded.
-pub(super) fn last_flushed(engine: &impl Backend) -> Result<u64, Error> {
+pub(crate) fn last_flushed(engine: &impl Backend) -> Result<u64, Error> {
     let stored = engine.get(KEY)?;
     let info = stored.and_then(|value| SegmentInfo::read(&value));
     Ok(info.map_or(0, |info| info.number))
 }
 
-/// Returns the last segment that the engine must contain according to the files in `dir`.
-/// `unretired` lists the segments that have not been retired.
-pub(super) fn proven(dir: &Path, unretired: &[Name]) -> std::io::Result<u64> {
-    let oldest = match unretired.first() {
-        Some(name) => replay::first(&name.path(dir))?,
-        None => None,
-    };
-    let mut proven = oldest
-        .and_then(|batch| SegmentInfo::of(&batch))
-        .map_or(0, |info| info.before);
+/// Returns the segment that precedes the one whose first batch is `batch`, if it says so.
+pub(super) fn before(batch: &Batch) -> Option<u64> {
+    SegmentInfo::of(batch).map(|info| info.before)
+}
+
+/// Returns the last retired segment according to the spare files in `dir`; 0 if they prove none.
+pub(super) fn last_retired(dir: &Path) -> std::io::Result<u64> {
+    let mut proven = 0;
     for (number, path) in files::retired(dir)? {
-        let info = replay::first(&path)?.and_then(|batch| SegmentInfo::of(&batch));
+        let first = replay::first(&path).map_err(at(&path))?;
+        let info = first.and_then(|batch| SegmentInfo::of(&batch));
         // A file reused by an older version may still start with an earlier segment's record.
         if info.is_some_and(|info| info.number == number) {
             proven = proven.max(number);

@@ -9,11 +9,13 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 use super::files::Name;
 use super::log::{HEADER_BYTES, LENGTHS_BYTES, MARK, Mark, NONCE_AT, REFERENCE, VALUE};
+use super::number;
 use crate::backend::{Batch, Op};
-use crate::error::Error;
+use crate::error::{Error, at};
 
 /// Returns the first batch in the file, whatever its nonce. `None` if the file does not start with
 /// a valid record.
@@ -29,62 +31,103 @@ pub(super) fn first(path: &Path) -> io::Result<Option<Batch>> {
     Ok(log.next()?.map(|record| record.batch))
 }
 
-/// Passes the valid batches of `logs` to `take`, in order. Returns the numbers of the corrupt
-/// segments, each with the offset of the corruption. For those, the intact batches after the
-/// corruption are replayed too.
+/// A summary of a file that is named like a segment.
+pub(super) struct Segment {
+    pub(super) name: Name,
+    /// Length of its valid prefix.
+    pub(super) valid_bytes: u64,
+    /// Whether intact records follow the first invalid one.
+    pub(super) has_gap: bool,
+    /// The synced lengths that its marks state, by segment number.
+    pub(super) marks: BTreeMap<u64, u64>,
+    /// The preceding segment according to its first record.
+    pub(super) before: Option<u64>,
+    /// Whether it has no records, and does not start like a new or reused file either.
+    pub(super) is_foreign: bool,
+}
+
+impl Segment {
+    pub(super) fn number(&self) -> u64 {
+        self.name.number
+    }
+
+    pub(super) fn has_records(&self) -> bool {
+        self.valid_bytes > 0 || self.has_gap
+    }
+
+    fn add(&mut self, record: &Record) {
+        if let Some(Mark { log, bytes }) = record.mark {
+            let synced = self.marks.entry(log).or_default();
+            *synced = bytes.max(*synced);
+        }
+        self.before = self.before.or_else(|| number::before(&record.batch));
+    }
+}
+
+/// Reads a whole segment without keeping its batches.
+pub(super) fn scan(dir: &Path, name: Name) -> io::Result<Segment> {
+    let path = name.path(dir);
+    let scan = || -> io::Result<Segment> {
+        let mut segment = Segment {
+            name,
+            valid_bytes: 0,
+            has_gap: false,
+            marks: BTreeMap::new(),
+            before: None,
+            is_foreign: false,
+        };
+        let mut log = Reader::open(&path, name.nonce)?;
+        while let Some((record, _)) = log.next_payload()?.and_then(decode) {
+            segment.add(&record);
+        }
+        segment.valid_bytes = log.valid;
+        // Client data could pass for a record of a legacy segment.
+        if !name.is_legacy() {
+            let salvage = log.salvage()?;
+            salvage.iter().for_each(|record| segment.add(record));
+            segment.has_gap = !salvage.is_empty();
+        }
+        if !segment.has_records() {
+            let mut header = [0; HEADER_BYTES];
+            log.file.get_ref().read_at(&mut header, 0)?;
+            segment.is_foreign = header != [0; HEADER_BYTES]
+                && Header::read(&header).nonce != name.nonce
+                && first(&path)?.is_none();
+        }
+        Ok(segment)
+    };
+    scan().map_err(at(&path))
+}
+
+/// Passes the valid batches of a segment to `take`, in order. If it `is_damaged`, the intact batches
+/// after the corruption follow.
 pub(super) fn replay(
     dir: &Path,
-    logs: &[Name],
+    name: Name,
+    is_damaged: bool,
     mut take: impl FnMut(Batch) -> Result<(), Error>,
-) -> Result<BTreeMap<u64, u64>, Error> {
-    let mut found = ReplayState::default();
-    for name in logs {
-        let mut log = Reader::open(&name.path(dir), name.nonce).map_err(from_io)?;
-        while let Some(record) = log.next().map_err(from_io)? {
-            found.check(record.mark);
-            take(record.batch)?;
-        }
-        found.valid.insert(name.number, log.valid);
-        if name.is_legacy() {
-            continue;
-        }
-        let salvage = log.salvage().map_err(from_io)?;
-        salvage.iter().for_each(|record| found.check(record.mark));
-        // This segment was synced before the next one started, so a gap in it is corruption.
-        if Some(name) != logs.last() && !salvage.is_empty() {
-            found.damaged.insert(name.number, log.valid);
-        }
-        if found.damaged.contains_key(&name.number) {
-            salvage
-                .into_iter()
-                .try_for_each(|record| take(record.batch))?;
-        }
+) -> Result<(), Error> {
+    let path = name.path(dir);
+    let from_io = |error| Error::from_io(&at(&path)(error));
+    let mut log = Reader::open(&path, name.nonce).map_err(from_io)?;
+    while let Some(record) = log.next().map_err(from_io)? {
+        take(record.batch)?;
     }
-    Ok(found.damaged)
-}
-
-fn from_io(error: io::Error) -> Error {
-    Error::from_io(&error)
-}
-
-/// The findings of a replay so far, by segment number.
-#[derive(Default)]
-struct ReplayState {
-    /// Length of each segment's valid prefix.
-    valid: BTreeMap<u64, u64>,
-    /// The same, for the segments whose valid prefix is shorter than their synced length.
-    damaged: BTreeMap<u64, u64>,
-}
-
-impl ReplayState {
-    fn check(&mut self, mark: Option<Mark>) {
-        if let Some(mark) = mark
-            && let Some(valid) = self.valid.get(&mark.log)
-            && *valid < mark.bytes
-        {
-            self.damaged.insert(mark.log, *valid);
-        }
+    if is_damaged && !name.is_legacy() {
+        let mut salvage = log.salvage().map_err(from_io)?.into_iter();
+        salvage.try_for_each(|record| take(record.batch))?;
     }
+    Ok(())
+}
+
+/// Reads the first `bytes` of a segment from the disk, and returns the length of their valid prefix.
+pub(super) fn verify(path: &Path, nonce: u64, bytes: u64) -> io::Result<u64> {
+    let mut log = Reader::open(path, nonce)?;
+    // Otherwise the page cache would answer. This only drops clean pages.
+    let advice = PosixFadviseAdvice::POSIX_FADV_DONTNEED;
+    let _ = posix_fadvise(log.file.get_ref(), 0, bytes as _, advice);
+    while log.valid < bytes && log.next_payload()?.is_some() {}
+    Ok(log.valid)
 }
 
 /// A decoded record.
@@ -144,13 +187,19 @@ impl Reader {
 
     /// Returns the next record, or `None` if no valid record of this segment follows.
     fn next(&mut self) -> io::Result<Option<Record>> {
+        let changes = self.next_payload()?;
+        changes.map_or(Ok(None), |changes| self.decode(changes))
+    }
+
+    /// Like [`Reader::next`], but does not decode the record.
+    fn next_payload(&mut self) -> io::Result<Option<Bytes>> {
         let mut bytes = [0; HEADER_BYTES];
         match self.file.read_exact(&mut bytes) {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
             read => read?,
         }
         let header = Header::read(&bytes);
-        let left = self.bytes - self.valid - HEADER_BYTES as u64;
+        let left = self.bytes.saturating_sub(self.valid + HEADER_BYTES as u64);
         if header.nonce != self.nonce || header.bytes > left {
             return Ok(None);
         }
@@ -161,7 +210,7 @@ impl Reader {
             return Ok(None);
         }
         self.valid += HEADER_BYTES as u64 + header.bytes;
-        self.decode(Bytes::from(changes))
+        Ok(Some(Bytes::from(changes)))
     }
 
     /// Decodes an intact record and resolves its references. If one refers to corrupt data, the

@@ -9,6 +9,8 @@ use crate::memory::Memory;
 
 #[path = "tests/cost.rs"]
 mod cost;
+#[path = "tests/faults.rs"]
+mod faults;
 
 /// A segment size small enough for a test to fill many segments.
 const SMALL: u64 = 4 << 10;
@@ -449,7 +451,7 @@ fn repeated_writes_to_a_key_are_flushed_once_per_segment() {
     let logs = 10 * SMALL as usize * 64 / SMALL as usize;
     assert!(disk.0.batches.load(Ordering::Relaxed) <= logs);
     let files = std::fs::read_dir(dir.path()).unwrap().count();
-    assert_eq!(files, 1, "one spare file remains");
+    assert_eq!(files, 2, "one spare file and `synced` remain");
 }
 
 fn log_of(dir: &Path, number: u64) -> PathBuf {

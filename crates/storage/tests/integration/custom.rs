@@ -321,3 +321,25 @@ fn failed_engine_is_dropped_before_it_is_reopened() {
     assert_eq!(scan.next(), Some(Err(Error::Closed)));
     assert_eq!(backend.scan(&[1], &[2]).count(), 2);
 }
+
+#[test]
+fn reopened_engine_does_not_serve_a_user_that_restarts_on_lost_writes() {
+    let (dir, probe) = (tempfile::tempdir().unwrap(), Arc::new(Probe::default()));
+    let shared = Arc::clone(&probe);
+    let custom = CustomBackend::new("test", move |dir| {
+        TestEngine::open(dir, Defect::None, &shared)
+    });
+    let backend = open(&custom, dir.path()).unwrap().backend;
+    let losses = backend.losses().unwrap();
+    losses.restart_on_unsynced();
+    probe.fails_once.store(true, Ordering::SeqCst);
+    backend.apply(&put("a")).unwrap_err();
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while !backend.problems().is_empty() && losses.is_empty() {
+        assert!(Instant::now() < deadline, "{:?}", backend.problems());
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    let extent = losses.needs_restart().map(|loss| loss.extent);
+    assert_eq!(extent, Some(rkv_storage::LossExtent::Unsynced));
+    assert!(backend.get(b"\x01a").is_err());
+}

@@ -2,6 +2,7 @@
 
 mod contract;
 mod custom;
+mod damage;
 mod kill;
 mod layouts;
 mod open_errors;

@@ -1,7 +1,7 @@
 //! Tests that synced writes survive a power failure on each disk backend, at any point and
 //! whichever unsynced pages reach the disk.
 
-mod disk;
+pub(crate) mod disk;
 mod writes;
 
 use std::os::unix::fs::FileExt;
@@ -230,7 +230,7 @@ fn corrupt_synced_page_is_reported_and_wal_is_still_replayed() {
     let opened = open_sized(workload.kind, &store, workload.sizes).unwrap();
     let lost = opened.lost.expect("the loss is reported");
     assert!(lost.contains("the engine had synced WAL segment"), "{lost}");
-    assert_eq!(opened.set_aside, None);
+    assert!(opened.set_aside.is_some());
     // The last writes are still in the WAL.
     let last = opened
         .backend

@@ -3,6 +3,7 @@ use crate::error::Error;
 use crate::key_encoding::Space;
 use crate::wal::files::*;
 use crate::wal::replay::replay;
+use crate::wal::survey::{Survey, Verdict};
 
 fn batch(n: u8) -> Batch {
     let mut batch = Batch::default();
@@ -25,15 +26,24 @@ fn write(dir: &Path, number: u64, batches: impl IntoIterator<Item = u8>) -> (Nam
     (log.name(), ends)
 }
 
-fn read(dir: &Path, logs: &[Name]) -> Result<Vec<Batch>, Error> {
+/// Replays `logs`. Also returns the losses.
+fn recover(dir: &Path, logs: &[Name]) -> (Vec<Batch>, Vec<String>) {
+    let plan = Survey::read(dir).unwrap().plan(0, "the engine");
     let mut all = Vec::new();
-    let damaged = replay(dir, logs, |batch| {
-        all.push(batch);
-        Ok(())
-    })?;
-    match damaged.is_empty() {
-        true => Ok(all),
-        false => Err(Error::Corrupt(format!("{damaged:?}"))),
+    for (name, verdict) in plan.segments.iter().filter(|it| logs.contains(&it.0)) {
+        let take = |batch| {
+            all.push(batch);
+            Ok(())
+        };
+        replay(dir, *name, *verdict == Verdict::Damaged, take).unwrap();
+    }
+    (all, plan.losses)
+}
+
+fn read(dir: &Path, logs: &[Name]) -> Result<Vec<Batch>, Error> {
+    match recover(dir, logs) {
+        (all, losses) if losses.is_empty() => Ok(all),
+        (_, losses) => Err(Error::Corrupt(losses.concat())),
     }
 }
 
@@ -77,12 +87,9 @@ fn reference_to_corrupt_entry_drops_its_batch() {
     assert!(log.bytes() < 1_500, "{} bytes", log.bytes());
     assert_eq!(read(dir.path(), &[log.name()]).unwrap(), batches);
     log.file().write_all_at(b"corruption", 100).unwrap();
-    let mut found = Vec::new();
-    let damaged = replay(dir.path(), &[log.name()], |batch| {
-        found.extend(batch.ops);
-        Ok(())
-    });
-    assert_eq!(damaged.unwrap(), [(1, 0)].into());
+    let (found, losses) = recover(dir.path(), &[log.name()]);
+    let found: Vec<Op> = found.into_iter().flat_map(|batch| batch.ops).collect();
+    assert!(losses.concat().contains("after byte 0"), "{losses:?}");
     assert_eq!(found, [1, 3].map(|at| batches[at].ops[0].clone()));
 }
 
@@ -190,6 +197,7 @@ fn client_data_cannot_forge_a_record() {
     forged.push().unwrap();
     let record = std::fs::read(forged.name().path(dir.path())).unwrap();
     let mut log = forged.next(dir.path()).unwrap();
+    retire(dir.path(), forged.name()).unwrap();
     log.add(&batch(2));
     let mut value = Batch::default();
     // Forge one record with the previous segment's nonce and one with this segment's number.
