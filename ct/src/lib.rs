@@ -8,6 +8,7 @@
 //! - [`prometheus`]: a server that scrapes them
 //! - [`clock`], [`disk`]: nodes with a wrong clock or a faulty disk
 //! - [`chaos`]: failures and membership changes under load
+//! - [`damage`]: nodes whose files are corrupt or missing
 //! - [`netns`]: database 1 on a network that drops packets silently
 //! - [`crowd`]: memory use with many connections
 //! - [`replies`]: compares replies with those of redis-server
@@ -21,6 +22,7 @@ pub mod clock;
 pub mod compare;
 mod compat;
 pub mod crowd;
+pub mod damage;
 pub mod differential;
 pub mod disk;
 pub mod netns;

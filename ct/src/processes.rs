@@ -26,15 +26,22 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a node may take to start, and a command line to exit.
-const PROCESS_TIMEOUT: Duration = Duration::from_secs(300);
+pub(crate) const PROCESS_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The name under which this package builds `rkv`. Cargo builds a package's own binaries for its
 /// tests, but not those of its dependencies.
 pub const NODE_BINARY: &str = "rkv-ct-node";
 
+static BINARY: OnceLock<PathBuf> = OnceLock::new();
+
+/// Chooses the program under test. Fails if [`binary`] has been called.
+pub fn set_binary(path: PathBuf) -> Result<()> {
+    ensure!(BINARY.set(path).is_ok(), "the program is already chosen");
+    Ok(())
+}
+
 /// Returns the program under test: `RKV_BIN` if it is set, or else this package's build of `rkv`.
 pub fn binary() -> &'static Path {
-    static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| {
         if let Some(given) = std::env::var_os("RKV_BIN") {
             return given.into();
@@ -461,7 +468,7 @@ pub(crate) fn http_agent(timeout: Duration) -> ureq::Agent {
 }
 
 /// Runs `command` and collects its output. Kills it and fails if it runs longer than `timeout`.
-fn output_within(command: &mut Command, timeout: Duration) -> Result<Output> {
+pub(crate) fn output_within(command: &mut Command, timeout: Duration) -> Result<Output> {
     command.stdin(Stdio::null());
     let child = command
         .stdout(Stdio::piped())

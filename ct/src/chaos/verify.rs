@@ -250,7 +250,7 @@ fn replicas(redis: &mut Redis, key: &str) -> Result<Vec<(String, String)>> {
 
 /// Returns each replica's node, with the version and digest of its value. Tombstones count as
 /// missing, because replicas reap them at different times.
-fn parse_replicas(key: &str, reply: &Reply) -> Result<Vec<(String, String)>> {
+pub(crate) fn parse_replicas(key: &str, reply: &Reply) -> Result<Vec<(String, String)>> {
     let Reply::Array(rows) = reply else {
         bail!("RKV.REPLICAS {key} answered no array: {reply:?}");
     };

@@ -5,6 +5,7 @@ mod chaos;
 mod clients;
 mod compare;
 mod crowd;
+mod damage;
 mod differential;
 mod eviction;
 mod replies;
@@ -36,6 +37,8 @@ enum Tool {
     Compare(compare::Options),
     /// Measure the memory of a node with many connections
     Crowd(crowd::Options),
+    /// Damage the files of a stopped node and start it; exit 1 if data is wrong or not recovered
+    Damage(damage::Options),
     /// Run generated commands on database 1 and on redis-server; exit 1 if any result differs
     Differential(differential::Options),
     /// Compare cache hit rates with redis-server; exit 1 if rkv's is too low or it exceeds its limit
@@ -54,8 +57,13 @@ enum Tool {
 
 fn main() -> Result<ExitCode> {
     let tool = Tool::parse();
-    // `compare` measures optimised binaries only, and rejects a missing RKV_BIN itself.
-    if std::env::var_os("RKV_BIN").is_none() && !matches!(tool, Tool::Compare(_)) {
+    let needs_node = match &tool {
+        // It measures optimised binaries only, and rejects a missing RKV_BIN itself.
+        Tool::Compare(_) => false,
+        Tool::Damage(options) => options.binary.is_none(),
+        _ => true,
+    };
+    if needs_node && std::env::var_os("RKV_BIN").is_none() {
         build_node()?;
     }
     match tool {
@@ -64,6 +72,7 @@ fn main() -> Result<ExitCode> {
         Tool::Clients { names } => clients::run(&names),
         Tool::Compare(options) => compare::run(&options).map(|()| ExitCode::SUCCESS),
         Tool::Crowd(options) => crowd::run(&options).map(|()| ExitCode::SUCCESS),
+        Tool::Damage(options) => damage::run(options),
         Tool::Differential(options) => differential::run(&options),
         Tool::Eviction(options) => eviction::run(&options),
         Tool::Replies { files } => replies::run(files),

@@ -1,0 +1,182 @@
+//! The commands and health checks with which an operator watches a repair.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::{Value, json};
+
+use crate::chaos::verify::parse_replicas;
+use crate::processes::{DEFAULT_TIMEOUT, Node, NodeOptions, Processes, Reply, http_agent};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Repeats `attempt` until it succeeds. Returns its last error after [`DEFAULT_TIMEOUT`].
+pub fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let started_at = Instant::now();
+    loop {
+        match attempt() {
+            Err(_) if started_at.elapsed() < DEFAULT_TIMEOUT => std::thread::sleep(POLL_INTERVAL),
+            result => return result.context("timed out"),
+        }
+    }
+}
+
+/// Starts a cluster of `count` nodes with the default engine, the smallest WAL segments and further
+/// settings in `environment`.
+pub fn start_cluster(count: usize, mut environment: Vec<(String, String)>) -> Result<Processes> {
+    let settings = [
+        ("RKV_LIMITS__MEMORY_BUDGET_BYTES", "256MiB"),
+        // On a busy host, no node must be suspected and a request must outlast an election.
+        ("RKV_CLUSTER__GOSSIP_INTERVAL_MS", "200"),
+        ("RKV_REQUEST__TIMEOUT_MS", "10000"),
+    ];
+    environment.splice(..0, settings.map(|it| (it.0.into(), it.1.into())));
+    let options = NodeOptions {
+        backend: "fjall".to_owned(),
+        durability: "batch".to_owned(),
+        environment,
+        ..NodeOptions::default()
+    };
+    let cluster = Processes::start_shaped(count, options)?;
+    if count > 1 {
+        cluster.join()?;
+    }
+    Ok(cluster)
+}
+
+/// Waits until a node that has data or peers has switched its store to layout 2.
+pub fn await_layout(node: &Node) -> Result<()> {
+    let storage = node.data().join("storage");
+    retry(|| {
+        let is_done = storage.join("lsm").exists() && !storage.join("fjall").exists();
+        ensure!(is_done, "the store of {} is not in layout 2", node.name);
+        Ok(())
+    })
+}
+
+/// Moves all data of a node into tables of the bottom level.
+pub fn compact(node: &Node) -> Result<()> {
+    await_layout(node)?;
+    node.cli(&["cluster", "compact", &node.name]).map(drop)
+}
+
+/// Waits until a single node has synced all writes. Damage to later ones would pass for a torn write.
+pub fn sync(node: &Node) -> Result<()> {
+    let mut redis = node.redis()?;
+    // WAITAOF covers the writes of its own connection, and the WAL is synced in order.
+    redis.call(&["SELECT", "1"])?;
+    redis.call(&["SET", "synced", ""])?;
+    match redis.call(&["WAITAOF", "1", "0", "0"])? {
+        Reply::Array(counts) if counts.first() == Some(&Reply::Integer(1)) => Ok(()),
+        reply => bail!("WAITAOF returned {reply:?}"),
+    }
+}
+
+/// Returns the status of each Raft group of a keyspace.
+pub fn groups(node: &Node, keyspace: &str) -> Result<Vec<Value>> {
+    let status = node.document(&format!("raft/status/{keyspace}"))?;
+    status["groups"].as_array().cloned().context("no groups")
+}
+
+/// Makes `node` the leader of every group of a keyspace. Fails if an election takes longer than
+/// `timeout`.
+pub fn elect(node: &Node, keyspace: &str, timeout: Duration) -> Result<()> {
+    let url = format!("http://{}:{}/v1/raft/elect", node.host, node.http);
+    for group in groups(node, keyspace)? {
+        if group["leader"] != node.name {
+            let request = json!({
+                "keyspace": keyspace, "node": node.name, "slot": group["first_slot"],
+                "timeout_ms": timeout.as_millis() as u64,
+            });
+            let response = http_agent(DEFAULT_TIMEOUT).post(&url).send_json(request);
+            response.with_context(|| format!("{} is not elected in {group}", node.name))?;
+        }
+    }
+    Ok(())
+}
+
+/// Waits until every node reports no alarm, and is an up-to-date voter in every group of `keyspaces`.
+pub fn await_healthy(nodes: &[Node], keyspaces: &[&str]) -> Result<()> {
+    retry(|| {
+        for node in nodes {
+            let status = node.document("status")?;
+            let (health, alarms) = (&status["health"], &status["troubles"]);
+            let is_healthy = *health == "ok" && *alarms == json!([]);
+            ensure!(is_healthy, "{} reports {health}: {alarms}", node.name);
+        }
+        Ok(())
+    })?;
+    for keyspace in keyspaces {
+        let mut commit_indexes = Vec::new();
+        retry(|| {
+            let groups = groups(&nodes[0], keyspace)?;
+            // Writes may continue, so the replicas need only reach the indexes of the first report.
+            if commit_indexes.len() != groups.len() {
+                commit_indexes =
+                    Vec::from_iter(groups.iter().map(|it| it["commit_index"].as_u64()));
+            }
+            for (group, commit_index) in groups.iter().zip(&commit_indexes) {
+                let members = group["members"].as_array().into_iter().flatten();
+                let voters = members.filter(|member| {
+                    member["is_voter"] == true && member["applied_index"].as_u64() >= *commit_index
+                });
+                let is_complete = group["is_placed"] == true && voters.count() == nodes.len();
+                ensure!(is_complete, "a group of {keyspace} lacks a voter: {group}");
+            }
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Waits until all replicas of these keys of database 0 are equal. Causes no read repair.
+pub fn await_equal_replicas(node: &Node, keys: &[String]) -> Result<()> {
+    for keys in keys.chunks(100) {
+        let command = |key: &String| vec!["RKV.REPLICAS".to_owned(), key.clone()];
+        let commands: Vec<_> = keys.iter().map(command).collect();
+        retry(|| {
+            for (key, reply) in keys.iter().zip(node.redis()?.pipeline(&commands)?) {
+                let replicas = parse_replicas(key, &reply)?;
+                let is_equal = replicas.windows(2).all(|pair| pair[0].1 == pair[1].1);
+                ensure!(is_equal, "the replicas of {key} differ: {replicas:?}");
+            }
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Scrubs all nodes, and returns the report if it is not clean. Fails if the scrub does not complete.
+pub fn scrub(node: &Node) -> Result<Option<Value>> {
+    let (code, report) = node.cli_raw(&["cluster", "scrub"])?;
+    let is_done = |nodes: &Vec<Value>| nodes.iter().all(|node| node["state"] == "done");
+    let is_complete = report["nodes"].as_array().is_some_and(is_done);
+    ensure!(is_complete, "the scrub exited with {code:?}: {report}");
+    Ok((code != Some(0)).then_some(report))
+}
+
+/// Scrubs the cluster, as it would itself within a week, and waits until it has repaired all damage:
+/// it is healthy, the replicas of `quorum_keys` are equal, and a second scrub is clean.
+pub fn await_whole(nodes: &[Node], keyspaces: &[&str], quorum_keys: &[String]) -> Result<()> {
+    // A node that restarts to replace its store abandons the scrub.
+    retry(|| scrub(&nodes[0]))?;
+    await_healthy(nodes, keyspaces)?;
+    await_equal_replicas(&nodes[0], quorum_keys)?;
+    match scrub(&nodes[0])? {
+        Some(report) => bail!("the second scrub is not clean: {report}"),
+        None => Ok(()),
+    }
+}
+
+/// Starts a node. If it exits instead, returns what it has logged.
+pub fn start_or_refusal(node: &mut Node) -> Result<Option<String>> {
+    let logged_bytes = std::fs::metadata(node.log()).map_or(0, |it| it.len() as usize);
+    let Err(error) = node.start() else {
+        return Ok(None);
+    };
+    let status = retry(|| node.ended().with_context(|| format!("{error:#}")))?;
+    node.kill()?;
+    let log = std::fs::read_to_string(node.log())?.split_off(logged_bytes);
+    ensure!(status.code() == Some(1), "the node ended with {status}");
+    Ok(Some(log))
+}
