@@ -250,6 +250,12 @@ impl Driver {
         self.tell(Event::CompareStates(request));
     }
 
+    /// Returns the recent [`GroupsStatus::rebuild`], and whether all shards have a reachable leader.
+    pub fn rebuild_status(&self) -> (crate::RebuildStatus, bool) {
+        let status = lock(&self.shared.told);
+        (status.rebuild.clone(), status.leaderless.is_empty())
+    }
+
     /// See [`Event::AwaitsRebuild`].
     pub fn set_awaits_rebuild(&self, awaits_rebuild: bool) {
         self.tell(Event::AwaitsRebuild(awaits_rebuild));

@@ -98,6 +98,8 @@ enum Interruption {
     Shutdown,
     Cluster(Cause),
     Renumbered,
+    /// The store has lost data for this reason.
+    StoreLoss(String),
     Broken(&'static str),
 }
 
@@ -120,6 +122,7 @@ async fn run(
             () = async { drop(requested.wait_for(|it| *it).await) } => Interruption::Shutdown,
             cause = node.let_go() => Interruption::Cluster(cause),
             () = node.services_renumbered() => Interruption::Renumbered,
+            cause = node.store_needs_restart() => Interruption::StoreLoss(cause),
             part = node.broken() => Interruption::Broken(part),
         };
         state.send_replace(State::Stopping);
@@ -154,6 +157,11 @@ async fn stop(running: Running, interruption: Interruption) -> Result<AfterShutd
         }
         Interruption::Renumbered => {
             tracing::warn!(target: LOG_TARGET, "restarting to use the service numbers of the cluster");
+            let launch = running.shut_down(Duration::ZERO).await?;
+            Ok(AfterShutdown::Restart(Box::new(launch)))
+        }
+        Interruption::StoreLoss(cause) => {
+            tracing::error!(target: LOG_TARGET, "restarting to recover from a storage fault: {cause}");
             let launch = running.shut_down(Duration::ZERO).await?;
             Ok(AfterShutdown::Restart(Box::new(launch)))
         }

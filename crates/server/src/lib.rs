@@ -21,6 +21,7 @@
 //! - `world`: the sockets and clocks behind the state machines.
 //! - `ticker`: periodic work and the ring driver's thread.
 //! - `layout_upgrade` and `compaction`: migrate the store to format 2, and compact it on request.
+//! - `repair_watch`: follows the repair of corrupt data.
 //! - [`process`] and `cgroup`: resource usage and limits.
 //! - [`memory_budget`]: divides the node's memory among its parts.
 //!
@@ -99,6 +100,7 @@ mod reachability;
 mod redis_peers;
 pub mod redis_tunnel;
 mod rejoin;
+mod repair_watch;
 mod request;
 pub mod request_metrics;
 mod ring_disk;

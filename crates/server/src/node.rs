@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rkv_kv::NodeCore;
 use rkv_ring::Status;
+use rkv_storage::LossExtent;
 use rkv_wire::local::LocalListener;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -20,6 +21,7 @@ use crate::inbox::Inbox;
 use crate::membership::confirm_membership;
 use crate::reachability::probe_members;
 use crate::redis_peers::RedisPeers;
+use crate::repair_watch::RepairWatch;
 use crate::seeds::join_seeds;
 use crate::settings::{FaultSwitches, Settings};
 use crate::startup::{Components, open};
@@ -72,6 +74,7 @@ pub struct Node {
     join_task: JoinHandle<()>,
     probe_task: JoinHandle<()>,
     membership_task: JoinHandle<()>,
+    repair_task: JoinHandle<()>,
     ending: watch::Receiver<Option<StopReason>>,
 }
 
@@ -124,6 +127,15 @@ impl Node {
         let membership =
             confirm_membership(components.identity.clone(), engine, components.is_rejoining);
         let membership_task = tokio::spawn(membership);
+        let repair_watch = RepairWatch {
+            storage_dir: settings.data_dir.join("storage"),
+            store: Arc::downgrade(&components.store),
+            node_core: Arc::downgrade(&components.engine),
+            strong: Arc::downgrade(&components.strong),
+            default_n: settings.defaults.n,
+            lost_at_open: components.lost_at_open.clone(),
+        };
+        let repair_task = tokio::spawn(repair_watch.run());
         // The bootstrap node of a new cluster should serve its very first request. After the
         // timeout the node starts anyway, and rejects requests until the seeds are probed.
         let _ = tokio::time::timeout(FIRST_SEED_CHOICE, chosen).await;
@@ -137,6 +149,7 @@ impl Node {
             join_task,
             probe_task,
             membership_task,
+            repair_task,
             ending,
         })
     }
@@ -229,6 +242,20 @@ impl Node {
         }
     }
 
+    /// Resolves with the cause when the store has lost data in a way that requires a restart: the
+    /// state in memory may no longer match it, or it has to be replaced. Stays pending otherwise.
+    pub async fn store_needs_restart(&self) -> String {
+        let Some(losses) = self.components.store.losses() else {
+            return std::future::pending().await;
+        };
+        loop {
+            if let Some(loss) = losses.needs_restart() {
+                return loss.cause;
+            }
+            tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
+        }
+    }
+
     /// If the store is volatile, waits until the Raft groups have removed this node. They would
     /// otherwise lose a voter with every restart. Call it before
     /// [`say_goodbye`](Node::say_goodbye).
@@ -272,7 +299,8 @@ impl Node {
         self.join_task.abort();
         self.probe_task.abort();
         self.membership_task.abort();
-        let _ = self.membership_task.await;
+        self.repair_task.abort();
+        let _ = (self.membership_task.await, self.repair_task.await);
         // The ring driver exits once all senders of its events are dropped.
         drop((self.clients, self.redis));
         self.components.transport.close(SEND_DRAIN_TIMEOUT).await;
@@ -284,9 +312,22 @@ impl Node {
         };
         let closed = tokio::task::spawn_blocking(close).await?;
         let components = self.components;
+        let losses = components.store.losses().map(|losses| losses.unresolved());
+        let has_lost_writes = losses
+            .iter()
+            .flatten()
+            .any(|it| it.extent == LossExtent::Unsynced);
         match closed {
-            Ok(()) => components.identity.lock().mark_clean()?,
-            Err(error) => tracing::error!(%error, "storage did not close cleanly"),
+            Ok(()) if !has_lost_writes => components.identity.lock().mark_clean()?,
+            closed => {
+                if let Err(error) = closed {
+                    tracing::error!(%error, "storage did not close cleanly");
+                }
+                let recorded = components.identity.lock().suspect_lost_writes();
+                if let Err(error) = recorded {
+                    tracing::error!(%error, "failed to record that the last writes may be lost");
+                }
+            }
         }
         if *self.ending.borrow() == Some(StopReason::Superseded { may_return: true })
             && let Some(me) = components
@@ -310,7 +351,8 @@ impl Node {
         self.join_task.abort();
         self.probe_task.abort();
         self.membership_task.abort();
-        let _ = self.membership_task.await;
+        self.repair_task.abort();
+        let _ = (self.membership_task.await, self.repair_task.await);
         // The ring driver exits once all senders of its events are dropped.
         drop((self.clients, self.redis));
         self.components.transport.abort().await;

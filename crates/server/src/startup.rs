@@ -15,7 +15,7 @@ use rkv_ring::cluster::{self, Cluster, Stored};
 use rkv_ring::driver::{RingDriver, RingStore as _};
 use rkv_ring::{ClusterId, Ring};
 use rkv_storage::memory::Memory;
-use rkv_storage::{Durability, Store};
+use rkv_storage::{Durability, OnDamage, OpenError, Store};
 use rkv_vnode::{BootKind, Fault, Host, World};
 use rkv_wire::handshake::{self, Role, Secrets};
 use rkv_wire::tcp::{TcpConfig, TcpTransport, Timings};
@@ -69,6 +69,8 @@ pub(crate) struct Components {
     pub(crate) is_volatile: bool,
     /// Whether this node is waiting to reclaim its identity from a clone.
     pub(crate) is_rejoining: bool,
+    /// Why the store has lost data, if it had when it was opened.
+    pub(crate) lost_at_open: Option<String>,
 }
 
 impl Components {
@@ -149,7 +151,25 @@ pub(crate) async fn open(
     identity.moves_to(&settings.addresses.peer)?;
     let comeback = prepare_rejoin(settings, &mut identity, &stored.ring, &storage_dir)?;
     let custom = settings.services.backend.as_ref();
-    let opened = rkv_storage::open_backend(settings.backend, custom, &storage_dir, memory.storage);
+    let is_replicated = rkv_vnode::is_replicated(&stored.ring, me, settings.defaults.n);
+    let on_damage = match is_replicated {
+        true => OnDamage::Rebuild,
+        false => OnDamage::Refuse,
+    };
+    let needs_store = !is_replicated && identity.has_had_store() && comeback.is_none();
+    let opened = match needs_store && is_missing(&storage_dir) {
+        true => Err(OpenError::Damaged {
+            dir: storage_dir.clone(),
+            cause: "the directory is missing or empty, and no other node has its data".to_owned(),
+        }),
+        false => rkv_storage::open_backend_with(
+            settings.backend,
+            custom,
+            &storage_dir,
+            memory.storage,
+            on_damage,
+        ),
+    };
     let mut opened = opened.inspect_err(|_| {
         let founded = is_founded_now.then_some((&ring_file, storage_dir.as_path()));
         if let Err(error) = undo_start(&mut identity, founded) {
@@ -185,6 +205,10 @@ pub(crate) async fn open(
     // Such a store becomes a new voter in its Raft groups, so that no group relies on state that it
     // may have lost.
     let may_lack = opened.lost.is_some() || comeback.is_some();
+    if let Some(losses) = opened.backend.losses() {
+        losses.set_repairable(is_replicated);
+        losses.restart_on_unsynced();
+    }
     let store = rkv_storage::start_within(
         opened.backend,
         settings.durability,
@@ -235,9 +259,12 @@ pub(crate) async fn open(
     // stops recording it.
     synced(&*store)?;
     identity.data_is_known(settings.durability == Durability::Always)?;
+    if !volatile {
+        identity.record_store()?;
+    }
     for aside in rkv_storage::folders_set_aside(&storage_dir) {
         host.note(format!(
-            "the store failed to open and was set aside in {}; inspect it, then remove it",
+            "damaged or outdated files were set aside in {}; inspect it, then remove it",
             aside.display()
         ));
     }
@@ -315,7 +342,16 @@ pub(crate) async fn open(
         world,
         is_volatile: volatile,
         is_rejoining: comeback.is_some(),
+        lost_at_open: opened.lost,
     })
+}
+
+/// Returns whether `dir` does not exist or is empty. An unreadable one is neither.
+fn is_missing(dir: &Path) -> bool {
+    match fs::read_dir(dir) {
+        Ok(mut entries) => entries.next().is_none(),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    }
 }
 
 /// Reverts the changes of a start whose store did not open. `founded` has the ring and the storage

@@ -106,6 +106,8 @@ impl Strong {
         if !store.is_volatile() {
             groups.archive_logs(MIN_ARCHIVE_BYTES);
         }
+        let awaits_rebuild = rkv_storage::set_aside::awaits_rebuild(&data_dir.join("storage"));
+        groups.take(now, rkv_groups::Event::AwaitsRebuild(awaits_rebuild));
         groups.keeps_asides(diverged_export::exporter(data_dir, Arc::downgrade(engine)));
         let kept = diverged_export::all(data_dir).into_iter();
         kept.for_each(|text| engine.host().note(text));
@@ -278,6 +280,16 @@ impl Strong {
     /// See [`Driver::set_trim_batch`].
     pub fn set_trim_batch(&self, entries: u64) {
         self.driver.set_trim_batch(entries);
+    }
+
+    /// See [`Driver::set_awaits_rebuild`].
+    pub(crate) fn set_awaits_rebuild(&self, awaits_rebuild: bool) {
+        self.driver.set_awaits_rebuild(awaits_rebuild);
+    }
+
+    /// See [`Driver::rebuild_status`].
+    pub(crate) fn rebuild_status(&self) -> (rkv_groups::RebuildStatus, bool) {
+        self.driver.rebuild_status()
     }
 
     /// Starts or stops rejecting client writes.

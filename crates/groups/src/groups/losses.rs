@@ -38,6 +38,10 @@ pub struct RebuildStatus {
     pub is_whole: bool,
     /// For each replica that has lost its state to corruption, the cause.
     pub corrupt: Vec<String>,
+    /// Whether another node awaits its rebuild after setting a store aside.
+    pub has_peer_set_aside: bool,
+    /// Whether every other node that is up has reported that it does not.
+    pub are_peers_intact: bool,
 }
 
 impl Groups {
@@ -90,7 +94,14 @@ impl Groups {
             here.all(|listed| self.replicas.get(&listed.group).is_some_and(is_complete))
         });
         let corrupt = self.replicas.values().filter_map(Replica::corruption);
+        let is_intact = |node| self.hellos.get(node).is_some_and(|it| !it.awaits_rebuild);
+        let are_peers_intact = (self.view.as_ref()).is_some_and(|view| {
+            let mut others = view.others.iter();
+            others.all(|(node, is_up)| !is_up || is_intact(node))
+        });
         RebuildStatus {
+            has_peer_set_aside: self.hellos.values().any(|hello| hello.awaits_rebuild),
+            are_peers_intact,
             is_whole,
             corrupt: corrupt.map(str::to_owned).collect(),
         }

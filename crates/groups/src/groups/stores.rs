@@ -1,5 +1,7 @@
 //! Exchanges store IDs and held groups between nodes, since the ring records neither.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use rkv_messages::groups::{GroupMessage, Hello, HostedReplica};
 use rkv_ring::NodeName;
@@ -36,7 +38,8 @@ impl Groups {
 
     /// Sends a hello to all live nodes, or only to those whose own hello is missing.
     pub(super) fn send_hellos(&mut self, all: bool) {
-        let Some(view) = self.view.as_ref().filter(|view| !view.groups.is_empty()) else {
+        let is_needed = |view: &&Arc<View>| !view.groups.is_empty() || self.is_data_set_aside();
+        let Some(view) = self.view.as_ref().filter(is_needed) else {
             return;
         };
         let others = view.others.iter().filter(|(_, is_up)| **is_up);

@@ -23,6 +23,8 @@ pub struct ReplicaStatus {
     pub status: Status,
     /// The applied index that the store reflects.
     pub shown: u64,
+    /// Whether the state is lost, so that it reflects no index.
+    pub has_lost_state: bool,
 }
 
 impl Replica {
@@ -33,6 +35,7 @@ impl Replica {
             id: self.id.clone(),
             status: self.group.status(),
             shown: self.shown.0,
+            has_lost_state: self.has_lost_state(),
         })
     }
 

@@ -28,11 +28,11 @@ struct Marking {
 
 /// Returns whether other nodes have a replica of everything that `ring` places on `me`, so that
 /// `me` may discard corrupt data. `default_n` applies to keyspaces that do not set `n`.
-pub fn is_replicated(ring: &Ring, me: &NodeName, default_n: u8) -> bool {
+pub fn is_replicated(ring: &Ring, me: &NodeName, default_n: Option<u8>) -> bool {
     let mut n = usize::from(ring.replicas);
     for (_, keyspace) in ring.keyspaces.all() {
         if keyspace.rule.is_eventual() {
-            n = n.min(keyspace.properties.n.unwrap_or(default_n).into());
+            n = (keyspace.properties.n.or(default_n)).map_or(n, |own| n.min(own.into()));
         } else if keyspace.members.len() == 1 && keyspace.members.contains(me) {
             return false;
         }
@@ -107,10 +107,10 @@ mod tests {
         let (a, b) = (NodeName::from("a"), NodeName::from("b"));
         let (partitions, member) = (PartitionCount::new(8), Member::for_test(1, Status::Valid));
         let mut ring = Ring::found(ClusterId(1), "t", partitions.unwrap(), 3, a.clone(), member);
-        assert!(!is_replicated(&ring, &a, 3));
+        assert!(!is_replicated(&ring, &a, None));
         ring.rows.iter_mut().for_each(|row| row[1] = b.clone());
-        assert!(is_replicated(&ring, &a, 3));
-        assert!(!is_replicated(&ring, &a, 1));
-        assert!(is_replicated(&ring, &b, 1));
+        assert!(is_replicated(&ring, &a, None));
+        assert!(!is_replicated(&ring, &a, Some(1)));
+        assert!(is_replicated(&ring, &b, Some(1)));
     }
 }
