@@ -12,8 +12,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -48,6 +48,10 @@ pub struct CorruptionLog {
     persisted: Mutex<u64>,
     /// Number of removals that have ended.
     removals: AtomicU64,
+    /// The fault because of which the store accepts no more writes.
+    write_rejection: OnceLock<String>,
+    /// The last thread that has searched a failed engine for corruption.
+    pub(crate) search: Mutex<Option<std::thread::JoinHandle<()>>>,
     count: AtomicU64,
     warned: Mutex<Option<Instant>>,
     keys: Mutex<CorruptKeys>,
@@ -133,6 +137,20 @@ impl CorruptionLog {
         self.losses.record(LossExtent::Store, cause.to_owned());
         if self.losses.changes() != before {
             tracing::error!("the store is corrupt and cannot be repaired in place: {cause}");
+        }
+    }
+
+    /// Makes the store reject all further writes, so that it stays readable although the fault
+    /// `cause` has stopped its compactions.
+    pub(crate) fn reject_writes(&self, cause: &str) {
+        let _ = self.write_rejection.set(cause.to_owned());
+    }
+
+    /// Fails if a loss or [`CorruptionLog::reject_writes`] forbids new writes. Takes no lock.
+    pub(crate) fn check_write(&self) -> Result<(), Error> {
+        match self.write_rejection.get() {
+            Some(cause) => Err(Error::Corrupt(cause.clone())),
+            None => self.losses.check_write(),
         }
     }
 

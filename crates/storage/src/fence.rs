@@ -30,6 +30,7 @@ const PERSIST_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Fenced<B> {
     engine: B,
     losses: Arc<Losses>,
+    corruption: Arc<CorruptionLog>,
     /// Declared last, so that it also records the losses of the closing engine.
     _persister: Persister,
 }
@@ -73,6 +74,7 @@ impl<B: Backend> Fenced<B> {
         Ok(Fenced {
             engine,
             losses: Arc::clone(corruption.losses()),
+            corruption: Arc::clone(corruption),
             _persister: Persister::start(Arc::clone(corruption))?,
         })
     }
@@ -190,12 +192,12 @@ impl<B: Backend> Backend for Fenced<B> {
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
-        self.losses.check_write()?;
+        self.corruption.check_write()?;
         self.engine.apply(batch)
     }
 
     fn apply_at_once(&self, make: &mut dyn FnMut() -> Batch) -> Option<Result<(), Error>> {
-        self.losses.check_write().ok()?;
+        self.corruption.check_write().ok()?;
         self.engine.apply_at_once(make)
     }
 
@@ -215,12 +217,12 @@ impl<B: Backend> Backend for Fenced<B> {
     }
 
     fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {
-        self.losses.check_write()?;
+        self.corruption.check_write()?;
         self.engine.drop_range(start, end)
     }
 
     fn discard(&self, discard: &Arc<Discard>) -> Result<(), Error> {
-        self.losses.check_write()?;
+        self.corruption.check_write()?;
         self.engine.discard(discard)
     }
 

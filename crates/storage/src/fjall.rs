@@ -15,9 +15,11 @@
 //!
 //! - `journal`: truncates journals that a power failure has torn.
 //! - `format`: checks that this version of fjall can read a directory.
+//! - `verify`: searches a failed database for a corrupt table.
 
 pub(crate) mod format;
 pub(crate) mod journal;
+pub(crate) mod verify;
 
 use std::fs::File;
 use std::io::{self, ErrorKind};

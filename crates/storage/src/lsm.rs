@@ -12,11 +12,17 @@
 //! - `filter`: the compaction filter, which drops discarded entries.
 //! - `garbage`: decides when a full compaction is worth its cost.
 //! - `manifest`, `view`: verify and read a closed tree.
+//! - `files`, `read`: access to single files, and reads that name a corrupt one.
+//! - `repair`, `scrub`: remove corruption, and search for it.
 
 mod compaction;
+pub(crate) mod files;
 mod filter;
 mod garbage;
 pub(crate) mod manifest;
+mod read;
+mod repair;
+mod scrub;
 pub(crate) mod view;
 
 use std::fs::{File, TryLockError};
@@ -36,22 +42,30 @@ use lsm_tree::{
 use parking_lot::{Mutex, RwLock};
 
 use crate::backend::{Backend, Batch, Op, Scan, Stats, take_page};
+use crate::corruption::CorruptionLog;
 use crate::discard::{Amount, Discard};
 use crate::error::Error;
 use crate::fjall::{format, last_ops};
 use crate::key_encoding::{Space, StoreKey};
 use crate::layout::Compacted;
 use crate::memory_limits::{MemoryLimits, MemoryUse};
+use crate::page::Direction;
+use crate::scrub::ScrubStep;
 
 use compaction::Compactions;
 use filter::Filters;
 use garbage::Usage;
+use read::Entries;
+use repair::Repairs;
 
 /// Values of at least this many bytes are stored in blob files.
 const BLOB_BYTES: u32 = 8 << 10;
 
 /// A blob file is rewritten once this fraction of it is garbage.
 const BLOB_STALENESS: f32 = 0.25;
+
+/// Size of the Bloom filters below level 0.
+const FILTER_BITS_PER_KEY: f32 = 10.0;
 
 /// Maximum number of open table and blob files.
 const MAX_OPEN_FILES: usize = 512;
@@ -81,6 +95,8 @@ struct Shared {
     inserting: RwLock<Option<SeqNo>>,
     filters: Arc<Filters>,
     compactions: Compactions,
+    repairs: Repairs,
+    scrubbed: Mutex<Option<scrub::PartialHash>>,
     /// Size of the entries that the memtable's tombstones hide.
     unflushed_deleted_bytes: AtomicU64,
     /// Size of the entries deleted by flushes since the last full compaction.
@@ -126,7 +142,7 @@ fn configure(config: Config, cache: Arc<Cache>) -> Config {
         .use_descriptor_table(Some(Arc::new(DescriptorTable::new(MAX_OPEN_FILES))))
         .with_kv_separation(Some(blobs))
         .data_block_compression_policy(CompressionPolicy::new([none, none, lz4]))
-        .filter_policy(FilterPolicy::new([bloom(16.0), bloom(10.0)]))
+        .filter_policy(FilterPolicy::new([bloom(16.0), bloom(FILTER_BITS_PER_KEY)]))
         // Also on level 0, because a table keeps its pinned blocks when it moves down unchanged.
         .filter_block_partitioning_policy(PinningPolicy::all(true))
         .index_block_partitioning_policy(PinningPolicy::all(true))
@@ -185,6 +201,8 @@ impl Lsm {
             inserting: RwLock::new(None),
             filters,
             compactions: Compactions::default(),
+            repairs: Repairs::default(),
+            scrubbed: Mutex::new(None),
             unflushed_deleted_bytes: AtomicU64::new(0),
             deleted_bytes: AtomicU64::new(0),
             peak_live_bytes: AtomicU64::new(0),
@@ -195,6 +213,8 @@ impl Lsm {
             shared,
             threads: Vec::new(),
         };
+        let repairer = repair::spawn(&lsm.shared).map_err(|error| Error::from_io(&error))?;
+        lsm.threads.push(repairer);
         compaction::spawn(&lsm.shared, &mut lsm.threads).map_err(|error| Error::from_io(&error))?;
         Ok(lsm)
     }
@@ -217,12 +237,14 @@ impl Lsm {
         let free_bytes = self.shared.free_bytes();
         while let Some((start, end)) = set.next_range(&cursor) {
             let mut entries = self.shared.range(&start, &set.end());
+            let mut reached = lsm_tree::UserKey::from(&start[..]);
             cursor = loop {
                 discard.check()?;
                 let Some(entry) = entries.next() else {
                     return Ok(false);
                 };
-                let key = entry.key().map_err(convert)?;
+                let failure = |error| self.shared.range_failure(error, &reached, &set.end());
+                let key = entry.key().map_err(failure)?;
                 if *key >= *end {
                     break Bytes::copy_from_slice(&key);
                 }
@@ -231,6 +253,7 @@ impl Lsm {
                 if usage.is_worth_filtering(found) && usage.fits(found.entries, free_bytes) {
                     return Ok(true);
                 }
+                reached = key;
             };
         }
         Ok(false)
@@ -270,13 +293,6 @@ impl Shared {
     fn watermark(&self) -> SeqNo {
         let inserting = self.inserting.write();
         inserting.unwrap_or_else(|| self.visible_seqno.get())
-    }
-
-    /// Returns the size of the entry under `key`, or `None` if there is none. An unreadable entry
-    /// counts as present.
-    fn size_of(&self, key: &[u8]) -> Option<u64> {
-        let value_bytes = self.tree.size_of(key, SeqNo::MAX).unwrap_or(Some(0))?;
-        Some(key.len() as u64 + u64::from(value_bytes))
     }
 
     /// Writes the memtable to a table. The caller must hold `writing`.
@@ -341,15 +357,9 @@ impl Shared {
     }
 }
 
-fn copy(entry: IterGuardImpl) -> Result<(Bytes, Bytes), Error> {
-    let (key, value) = entry.into_inner().map_err(convert)?;
-    Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)))
-}
-
 impl Backend for Lsm {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let value = self.shared.tree.get(key, SeqNo::MAX).map_err(convert)?;
-        Ok(value.map(|value| Bytes::copy_from_slice(&value)))
+        self.shared.get(key)
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
@@ -391,6 +401,7 @@ impl Backend for Lsm {
         let _writing = self.shared.writing.lock();
         self.shared.flush()?;
         self.shared.compactions.check_garbage();
+        self.shared.reject_writes_if_stalled();
         Ok(())
     }
 
@@ -398,7 +409,7 @@ impl Backend for Lsm {
         if start >= end {
             return Box::new(std::iter::empty());
         }
-        Box::new(self.shared.range(start, end).map(copy))
+        Box::new(Entries::new(&self.shared, start, end, Direction::Forward))
     }
 
     fn page_back(
@@ -412,7 +423,7 @@ impl Backend for Lsm {
             return Ok(Vec::new());
         }
         take_page(
-            self.shared.range(start, end).rev().map(copy),
+            Entries::new(&self.shared, start, end, Direction::Backward),
             entries,
             bytes,
         )
@@ -460,6 +471,18 @@ impl Backend for Lsm {
         })
     }
 
+    fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
+        self.shared.scrub(cursor, max_bytes)
+    }
+
+    fn repairs_in_place(&self) -> bool {
+        true
+    }
+
+    fn report_to(&self, corruption: &Arc<CorruptionLog>) {
+        self.shared.repairs.enable(corruption);
+    }
+
     fn memory_use(&self) -> MemoryUse {
         MemoryUse {
             block_cache_bytes: self.shared.cache.size(),
@@ -487,6 +510,7 @@ impl Drop for Lsm {
         }
         self.shared.filters.close();
         self.shared.compactions.close();
+        self.shared.repairs.close();
         // A thread has already logged any failure.
         self.threads
             .drain(..)

@@ -350,14 +350,23 @@ impl Layers {
                 #[cfg(feature = "fjall")]
                 BackendKind::Fjall => {
                     let fjall = crate::upgrade::Upgradable::open(dir, limits, missing)?;
+                    let tables = fjall.released_tables();
                     if has_failed {
+                        tables.clone().verify_in_background(&self.corruption);
                         // If the disk still rejects writes, the engine would open but fail on its
                         // next flush.
                         fjall.probe()?;
                     }
                     let engine = checksummed_and_cached(fjall, &self.corruption, limits);
                     let (bytes, logs) = (limits.sizes.log_bytes, dir.join(WAL));
-                    let mut wal = crate::wal::Wal::recover(bytes, engine, &logs, survey, missing)?;
+                    let wal = crate::wal::Wal::recover(bytes, engine, &logs, survey, missing);
+                    // A compaction of a corrupt table may have failed the engine already.
+                    let mut wal = wal.map_err(|error| match error {
+                        Error::Broken(_) if !has_failed => {
+                            tables.find_corrupt().map_or(error, Error::Corrupt)
+                        }
+                        error => error,
+                    })?;
                     wal.take_over(&self.carryover)?;
                     Ok(Box::new(wal))
                 }

@@ -18,8 +18,8 @@
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
 use crate::backend::{Backend, BackendKind, Batch, Op, Scan, Stats, covered, take_page};
+use crate::corruption::CorruptionLog;
 use crate::discard::Discard;
 use crate::error::Error;
 use crate::fjall::Fjall;
@@ -36,6 +37,7 @@ use crate::memory_limits::{MemoryLimits, MemoryUse};
 use crate::open::marker;
 use crate::open::{TREE, TREE_DRAFT};
 use crate::reopen;
+use crate::scrub::ScrubStep;
 use crate::wal::DataLossCallback;
 
 /// Sorts after all entries. As the cursor, it marks a finished migration.
@@ -76,6 +78,7 @@ struct Shared {
     /// Held during a write and during a step. Lock it before `state`.
     writing: Mutex<()>,
     copied_entries: AtomicU64,
+    corruption: OnceLock<Arc<CorruptionLog>>,
     /// The database after the migration, until its last reader has finished.
     retired: Mutex<Option<Arc<Fjall>>>,
     is_closing: Mutex<bool>,
@@ -209,12 +212,21 @@ impl Upgradable {
             state: RwLock::new(state),
             writing: Mutex::new(()),
             copied_entries: AtomicU64::new(copied_entries),
+            corruption: OnceLock::new(),
             retired: Mutex::new(None),
             is_closing: Mutex::new(false),
             closing: Condvar::new(),
         });
         let thread = Mutex::new(is_migrating.then(|| shared.spawn()).transpose()?);
         Ok(Upgradable { shared, thread })
+    }
+
+    /// Returns the tables that are in layout 1.
+    pub(crate) fn released_tables(&self) -> crate::fjall::verify::Tables {
+        match self.shared.state() {
+            State::Released(old) | State::Migrating { old, .. } => old.tables(),
+            State::Current(_) => Default::default(),
+        }
     }
 
     /// Verifies that the disk is writable by flushing a table.
@@ -245,6 +257,9 @@ impl Shared {
                 Ok(None) => return,
                 Ok(Some(pause)) => pause,
                 Err(error) => {
+                    if let (Error::Corrupt(what), Some(log)) = (&error, self.corruption.get()) {
+                        log.lose_store(&format!("failed to read {}: {what}", self.dir.display()));
+                    }
                     tracing::warn!(%error, "failed to migrate entries to disk layout 2; will retry");
                     RETRY_DELAY
                 }
@@ -445,6 +460,9 @@ impl Backend for Upgradable {
             adopt_draft(&shared.dir)?;
         }
         let (new, _, cursor) = open_tree(&shared.dir, shared.limits)?;
+        if let Some(corruption) = shared.corruption.get() {
+            new.report_to(corruption);
+        }
         let writing = shared.writing.lock();
         *shared.state.write() = State::Migrating { old, new, cursor };
         drop(writing);
@@ -454,6 +472,23 @@ impl Backend for Upgradable {
             *thread = Some(shared.spawn()?);
         }
         Ok(())
+    }
+
+    fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
+        match self.shared.state() {
+            State::Current(new) => new.scrub(cursor, max_bytes),
+            State::Released(_) | State::Migrating { .. } => Ok(ScrubStep::default()),
+        }
+    }
+
+    fn repairs_in_place(&self) -> bool {
+        matches!(self.shared.state(), State::Current(_))
+    }
+
+    fn report_to(&self, corruption: &Arc<CorruptionLog>) {
+        let _ = self.shared.corruption.set(Arc::clone(corruption));
+        let state = self.shared.state();
+        state.engines().for_each(|it| it.report_to(corruption));
     }
 
     fn memory_use(&self) -> MemoryUse {

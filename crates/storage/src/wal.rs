@@ -660,7 +660,13 @@ impl<B: Backend> Backend for Wal<B> {
     }
 
     fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
-        self.shared.engine.scrub(cursor, max_bytes)
+        let mut step = self.shared.engine.scrub(cursor, max_bytes)?;
+        if step.next.is_none() {
+            let segments = self.verify_segments()?;
+            step.read_bytes += segments.read_bytes;
+            step.corrupt.extend(segments.corrupt);
+        }
+        Ok(step)
     }
 
     fn take_damaged(&self) -> Vec<Bytes> {

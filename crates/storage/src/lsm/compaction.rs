@@ -11,7 +11,6 @@
 //! meanwhile:        L0 -> L1
 //! ```
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -21,7 +20,7 @@ use lsm_tree::AbstractTree as _;
 use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::{Shared, convert, filter};
+use super::Shared;
 use crate::backend::CompactionStats;
 use crate::discard::Discard;
 use crate::error::Error;
@@ -154,16 +153,15 @@ impl Shared {
         }
     }
 
-    /// Runs one compaction. Fails with [`Error::Closed`] if it was aborted; any other error fails
-    /// the tree.
+    /// Runs one compaction. See [`Shared::compact_repairing`] for its errors.
     fn run(&self, strategy: impl CompactionStrategy + 'static) -> Result<(), Error> {
-        self.check()?;
-        // The last reference to a version deletes its replaced files. Keep one, so that this does
-        // not happen under the lock that reads need.
-        let replaced = self.tree.current_version();
-        let began = Instant::now();
-        let compact = || {
-            self.tree.compact(Arc::new(strategy), self.watermark())?;
+        let strategy = Arc::new(strategy);
+        self.compact_repairing(|| {
+            // The last reference to a version deletes its replaced files. Keep one, so that this
+            // does not happen under the lock that reads need.
+            let replaced = self.tree.current_version();
+            let began = Instant::now();
+            self.tree.compact(strategy.clone(), self.watermark())?;
             // Most strategies find nothing to do, and then keep the version.
             if self.tree.current_version().id() != replaced.id() {
                 let mut stats = self.compactions.stats.lock();
@@ -172,13 +170,7 @@ impl Shared {
             }
             let _writing = self.writing.lock();
             self.release_versions()
-        };
-        match catch_unwind(AssertUnwindSafe(compact)) {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) if filter::is_abort(&error) => Err(Error::Closed),
-            Ok(Err(error)) => Err(self.fail(&convert(error))),
-            Err(_) => Err(self.fail(&Error::Broken("a compaction panicked".to_owned()))),
-        }
+        })
     }
 
     /// Runs one ordinary compaction, and schedules another if it changed anything.

@@ -28,6 +28,10 @@ pub(super) struct Filters {
     pub(super) discard: Mutex<Option<Arc<Discard>>>,
     /// A counter that advances while any compaction makes progress.
     pub(super) progress: AtomicU64,
+    /// A key that a compaction has recently reached.
+    pub(super) position: Mutex<Option<lsm_tree::UserKey>>,
+    /// Aborts the running compactions, because a repair waits for them.
+    pub(super) is_interrupted: AtomicBool,
     is_closing: AtomicBool,
 }
 
@@ -37,6 +41,8 @@ impl Filters {
             dir,
             discard: Mutex::new(None),
             progress: AtomicU64::new(0),
+            position: Mutex::new(None),
+            is_interrupted: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
         }
     }
@@ -83,7 +89,9 @@ impl CompactionFilter for Filter {
         let discard = self.discard.as_deref();
         if self.seen.is_multiple_of(REPORT_EVERY) || item.is_indirection() {
             self.shared.progress.fetch_add(1, Ordering::Relaxed);
-            let is_cancelled = discard.is_some_and(|discard| discard.check().is_err());
+            *self.shared.position.lock() = Some(item.key().clone());
+            let is_cancelled = discard.is_some_and(|discard| discard.check().is_err())
+                || self.shared.is_interrupted.load(Ordering::Relaxed);
             if is_cancelled || self.shared.is_closing.load(Ordering::Relaxed) {
                 return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
             }

@@ -1,6 +1,7 @@
 //! Integration tests of the engines, group commit and crash recovery.
 
 mod contract;
+mod corruption;
 mod custom;
 mod damage;
 mod kill;
