@@ -343,6 +343,7 @@ impl Layers {
                 BackendKind::Sled => {
                     let sled =
                         crate::sled::Sled::with_cache(&engine_dir, limits.block_cache_bytes)?;
+                    sled.check_complete()?;
                     let engine = checksummed_and_cached(sled, &self.corruption, limits);
                     check_metadata(&engine, &engine_dir, &[])?;
                     Ok(Box::new(engine))

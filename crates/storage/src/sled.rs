@@ -4,6 +4,10 @@
 //! waits for page writeback, but not for the drive's cache or the file's size. sled also never
 //! syncs the blob files of values larger than a segment. [`Backend::push`] therefore flushes, and
 //! [`Backend::sync`] flushes and then syncs these files itself.
+//!
+//! - `sync_count`: detects synced writes that sled has dropped.
+
+mod sync_count;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -20,6 +24,8 @@ use crate::error::Error;
 use crate::memory_limits::CACHE_BYTES;
 use crate::preimage::{Live, Preimages};
 
+use sync_count::SyncCount;
+
 /// How long to wait for the lock of a database that this process has just closed. sled's threads
 /// release it late.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,6 +41,7 @@ pub struct Sled {
     /// A second handle to sled's data file, for syncing it. fsync covers all writes to the inode.
     log: File,
     synced_blobs: Mutex<BTreeSet<OsString>>,
+    sync_count: SyncCount,
 }
 
 struct Tree(sled::Tree);
@@ -66,6 +73,7 @@ impl Sled {
         let log = File::open(dir.join("db")).map_err(|e| Error::from_io(&e))?;
         let sled = Sled {
             entries: Arc::new(Preimages::new(Tree(tree))),
+            sync_count: SyncCount::open(&database, dir)?,
             database,
             dir: dir.to_owned(),
             log,
@@ -75,6 +83,17 @@ impl Sled {
         sled.sync()?;
         sync_files(dir).map_err(|e| Error::from_io(&e))?;
         Ok(sled)
+    }
+
+    /// Fails if sled dropped synced writes when it opened the database.
+    pub(crate) fn check_complete(&self) -> Result<(), Error> {
+        match self.sync_count.is_behind() {
+            true => Err(Error::Corrupt(format!(
+                "{} is corrupt or truncated, and sled has dropped synced writes from it",
+                self.dir.join("db").display()
+            ))),
+            false => Ok(()),
+        }
     }
 
     fn sync_blobs(&self) -> std::io::Result<()> {
@@ -191,10 +210,12 @@ impl Backend for Sled {
     }
 
     fn sync(&self) -> Result<(), Error> {
-        self.push()?;
-        let synced = self.sync_blobs().and_then(|()| self.log.sync_data());
-        synced.map_err(|error| {
-            Error::Broken(format!("failed to sync {}: {error}", self.dir.display()))
+        self.sync_count.record(&self.database, || {
+            self.push()?;
+            let synced = self.sync_blobs().and_then(|()| self.log.sync_data());
+            synced.map_err(|error| {
+                Error::Broken(format!("failed to sync {}: {error}", self.dir.display()))
+            })
         })
     }
 

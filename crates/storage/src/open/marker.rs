@@ -96,6 +96,8 @@ pub(crate) fn check_marker(dir: &Path, wanted: &str) -> Result<DirContents, Open
     let contents = read(dir)?;
     let is_memory = wanted == BackendKind::Memory.as_str() && !dir.join(CUSTOM).exists();
     match &contents.backend {
+        // There is no data, so the name is corrupt or no longer matters.
+        Some(holds) if is_memory && holds.parse::<BackendKind>().is_err() => Ok(contents),
         Some(holds) if holds != wanted => Err(OpenError::OtherBackend {
             dir: dir.to_owned(),
             holds: holds.clone(),

@@ -306,6 +306,30 @@ fn store_with_a_damaged_wal_is_preserved_before_its_remaining_data_is_used() {
 }
 
 #[test]
+fn synced_writes_that_sled_drops_are_a_loss() {
+    let (store, expected) = Store::killed(Engine::Sled);
+    let intact = store.copy();
+    edit(&intact.dir.join("sled/synced"), |bytes| bytes[9] ^= 1);
+    intact.assert_intact(&expected);
+    let database = store.dir.join("sled/db");
+    flip_in(&database, b"last in the WAL");
+    for _ in 0..2 {
+        store.assert_refused(&database);
+    }
+    assert!(store.open(OnDamage::Rebuild).unwrap().lost.is_some());
+}
+
+#[test]
+fn memory_backend_ignores_a_corrupt_marker() {
+    let dir = tempfile::tempdir().unwrap();
+    for needle in ["rkv", "emory", "format"] {
+        rkv_storage::open(BackendKind::Memory, dir.path()).unwrap();
+        flip_in(&dir.path().join("STORAGE"), needle.as_bytes());
+    }
+    rkv_storage::open(BackendKind::Memory, dir.path()).unwrap();
+}
+
+#[test]
 fn stray_files_lose_nothing() {
     let names: [&[u8]; 13] = [
         b".nfs000000000a1b2c3d00000001",
