@@ -1,8 +1,8 @@
 //! Replaces a damaged blob file with one that has the same name and offsets.
 //!
-//! Any number of tables may refer to the file, so its records cannot move. A compaction that
-//! relocates its values reads all of them, so each damaged record is replaced by a valid one. The
-//! tables tell which records lie in a damaged region:
+//! Any number of tables may refer to the file, so its records cannot move. A scrub reads all of
+//! them, as do the compactions of earlier versions, so each damaged record is replaced by a valid
+//! one. The tables tell which records lie in a damaged region:
 //!
 //! | the record | is replaced by | loss |
 //! |---|---|---|
