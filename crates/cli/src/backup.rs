@@ -11,11 +11,13 @@
 //! - [`contents`]: the count and the digest of the keys
 //! - [`point_in_time`]: Raft keyspaces from one snapshot
 //! - [`user_state`]: machines and services
+//! - [`offline`]: writes a backup without a node
 //! - [`omitted`]: the data that a backup does not include
 
 mod contents;
 mod directory;
 mod layers;
+pub(crate) mod offline;
 mod omitted;
 mod point_in_time;
 mod user_state;

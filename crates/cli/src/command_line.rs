@@ -17,10 +17,11 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::{
     Global, Outcome, backup, bench, cluster, completions, configuration, export, import, keyspace,
-    kv, maintenance, raft, repair, show, top,
+    kv, maintenance, raft, repair, salvage, show, top,
 };
 use rkv_api::documents::HandoffRequest;
 use rkv_config::{Config, Sources};
+use rkv_server::Services;
 
 /// A distributed key-value store with a Dynamo-style ring and Raft-backed keyspaces
 ///
@@ -179,6 +180,20 @@ Examples:
     Restore {
         #[command(flatten)]
         args: backup::RestoreArgs,
+    },
+    /// Write the readable data of a stopped node's damaged data directory as a backup
+    #[command(after_help = "\
+Changes nothing in DIR, and lists the damaged files and the keys that are suspect or missing.
+
+Exit codes: 0 nothing is damaged, 14 the backup lacks data or has suspect keys, 15 the backup is
+complete despite damage, 7 --check found damage or missing data, 4 the node is running.
+
+Examples:
+  rkv salvage data --to /mnt/backup/salvaged
+  rkv salvage --check data")]
+    Salvage {
+        #[command(flatten)]
+        args: salvage::SalvageArgs,
     },
     /// Export all keys of a keyspace as JSON lines, or the Redis databases as an RDB file
     #[command(after_help = "\
@@ -494,10 +509,15 @@ type RunNode = Box<dyn FnOnce(StartOptions) -> anyhow::Result<()>>;
 /// Executes the command line of this process and returns its exit code. `rkv start` calls
 /// `run_node`, which returns when the node has stopped.
 pub fn main(run_node: RunNode) -> ExitCode {
+    main_with(&Services::default(), run_node)
+}
+
+/// Like [`main`], for a program with its own services, machines or storage backend.
+pub fn main_with(services: &Services, run_node: RunNode) -> ExitCode {
     let code = match Cli::try_parse_from(repair::rewrite_member_flag(std::env::args_os())) {
         Ok(cli) => {
             let output = cli.global.output();
-            match run(cli, run_node) {
+            match run(cli, services, run_node) {
                 Ok(end) => end.exit_code(),
                 Err(failure) => output.failure(&failure),
             }
@@ -524,7 +544,7 @@ fn report_parse_error(error: &clap::Error) -> u8 {
     if is_wanted { 0 } else { 2 }
 }
 
-fn run(cli: Cli, run_node: RunNode) -> Result<Outcome, Failure> {
+fn run(cli: Cli, services: &Services, run_node: RunNode) -> Result<Outcome, Failure> {
     let global = &cli.global;
     match cli.command {
         Command::Start {
@@ -544,6 +564,7 @@ fn run(cli: Cli, run_node: RunNode) -> Result<Outcome, Failure> {
         Command::Raft(command) => raft::run(global, command),
         Command::Backup { args } => backup::backup(global, &args),
         Command::Restore { args } => backup::restore(global, &args),
+        Command::Salvage { args } => salvage::salvage(global, &args, services),
         Command::Export {
             file,
             args,

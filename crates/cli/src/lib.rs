@@ -1,7 +1,8 @@
 //! The `rkv` command line.
 //!
 //! Commands reach a node over HTTP and JSON only. The exceptions are `bench`, which connects as a
-//! client does, and `start`, which calls back into `rkv-node`.
+//! client does, `salvage`, which reads a data directory, and `start`, which calls back into
+//! `rkv-node`.
 //!
 //! In reading order:
 //!
@@ -13,7 +14,7 @@
 //! - `snapshot`: reads several keyspaces at one point in time
 //! - one module per group of commands: `cluster`, `show` (read-only commands), `top`, `repair`,
 //!   `kv`, `keyspace`, `configuration`, `export`, `import`, `backup`, `bench`, `completions`,
-//!   `demo`, `maintenance`, `raft`
+//!   `demo`, `maintenance`, `raft`, `salvage`
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
@@ -41,6 +42,7 @@ mod packaging_tests;
 mod port;
 mod raft;
 mod repair;
+mod salvage;
 mod show;
 mod snapshot;
 mod status;
@@ -55,7 +57,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use api::Node;
-pub use command_line::{StartOptions, main};
+pub use command_line::{StartOptions, main, main_with};
 use failure::Failure;
 use output::Output;
 use rkv_tls::Source;
@@ -70,6 +72,8 @@ pub(crate) enum Outcome {
     No,
     /// The command has already printed a negative result (exit code 1).
     Failed,
+    /// The command has already printed a result that has this exit code.
+    Code(u8),
 }
 
 impl Outcome {
@@ -79,6 +83,7 @@ impl Outcome {
             Outcome::Done => 0,
             Outcome::No => 4,
             Outcome::Failed => 1,
+            Outcome::Code(code) => code,
         }
     }
 }

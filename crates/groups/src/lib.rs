@@ -39,6 +39,7 @@
 //! - `outbox`: collects effects and batches messages.
 //! - `layout`, `opening`, `prefixes` and `prefix_map`: the layout in the store.
 //! - `diverged_export`: exports the data of a stale generation.
+//! - [`salvage`]: reads the replicas in a damaged store.
 //! - [`driver`]: the driver.
 
 mod change_log;
@@ -83,6 +84,7 @@ mod request_batch;
 mod request_budget;
 mod request_slots;
 mod routes;
+pub mod salvage;
 mod script_call;
 mod script_slots;
 mod script_trace;

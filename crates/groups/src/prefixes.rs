@@ -68,7 +68,12 @@ fn name(
     StoreKey::meta(&[NAME, &prefix.to_be_bytes(), &slots].concat())
 }
 
-fn read_name(key: &[u8]) -> Option<PrefixRange> {
+/// Returns the key range of all markers.
+pub(crate) fn markers() -> (Bytes, Bytes) {
+    (StoreKey::meta(NAME), name(PrefixRange::whole(u32::MAX)))
+}
+
+pub(crate) fn read_name(key: &[u8]) -> Option<PrefixRange> {
     let [a, b, c, d, e, f, g, h] = *key.last_chunk()?;
     Some(PrefixRange {
         prefix: u32::from_be_bytes([a, b, c, d]),
@@ -83,7 +88,7 @@ impl Prefixes {
         store: Arc<dyn Store>,
         used: impl Iterator<Item = u32>,
     ) -> Result<Prefixes, Error> {
-        let (from, to) = (StoreKey::meta(NAME), name(PrefixRange::whole(u32::MAX)));
+        let (from, to) = markers();
         let noted = store.page(&from, &to, usize::MAX, usize::MAX)?;
         let noted = noted.iter().filter_map(|(key, _)| read_name(key));
         let noted: Vec<PrefixRange> = noted.collect();

@@ -101,6 +101,7 @@ use crate::write_queue::{After, WriteQueue};
 use apply_queue::ApplyQueue;
 use checkpoint::Checkpoint;
 pub use digests::Comparison;
+pub(crate) use digests::Window;
 pub(crate) use eviction::NodeEviction;
 pub(crate) use indexed_expiry::NodeExpiry;
 use inline_eval::InlineEval;

@@ -26,6 +26,7 @@
 //! - `counter_state`: the element of each counter that this boot writes.
 //! - `score`: the encoding of sorted set scores.
 //! - `siblings`: concurrently written values.
+//! - [`salvage`]: reads the keys in a damaged store.
 
 mod counter;
 mod counter_state;
@@ -34,6 +35,7 @@ mod fold;
 mod page_quorum;
 mod pages;
 mod read;
+pub mod salvage;
 mod score;
 mod siblings;
 mod sloppy;

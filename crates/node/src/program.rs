@@ -30,14 +30,17 @@ impl Node {
     }
 
     fn run(self, before_start: fn()) -> ExitCode {
-        rkv_cli::main(Box::new(move |options| {
-            before_start();
-            log::init(&options.config.log);
-            for warning in &options.warnings {
-                tracing::warn!(target: "rkv_node::command_line", "{warning}");
-            }
-            run(self, options)
-        }))
+        rkv_cli::main_with(
+            &self.services.clone(),
+            Box::new(move |options| {
+                before_start();
+                log::init(&options.config.log);
+                for warning in &options.warnings {
+                    tracing::warn!(target: "rkv_node::command_line", "{warning}");
+                }
+                run(self, options)
+            }),
+        )
     }
 }
 

@@ -105,6 +105,7 @@ mod request;
 pub mod request_metrics;
 mod ring_disk;
 pub mod ring_file;
+pub mod salvage;
 mod scan_request;
 mod seeds;
 mod service_call;

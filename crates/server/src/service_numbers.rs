@@ -54,6 +54,12 @@ impl Numbers {
         found.map(|(number, _)| *number)
     }
 
+    /// Returns the owner of each number.
+    pub(crate) fn names(self) -> BTreeMap<u8, String> {
+        let owners = self.owners.into_iter();
+        owners.map(|(number, owner)| (number, owner.name)).collect()
+    }
+
     /// Returns whether `number` has no owner and no data.
     pub(crate) fn is_free(&self, number: u8, has_data: HasData<'_>) -> bool {
         !self.owners.contains_key(&number) && !has_data(number)

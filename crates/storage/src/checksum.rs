@@ -91,7 +91,7 @@ fn encode(key: &Bytes, value: &[u8]) -> (Bytes, Bytes) {
 }
 
 /// Decodes and verifies the entry stored under `engine_key`. Returns `None` if it is corrupt.
-fn decode(engine_key: &Bytes, encoded: &Bytes) -> Option<(Bytes, Bytes)> {
+pub(crate) fn decode(engine_key: &Bytes, encoded: &Bytes) -> Option<(Bytes, Bytes)> {
     let (format, rest) = encoded.split_first()?;
     let (crc, _) = rest.split_first_chunk::<4>()?;
     let mut value = encoded.slice(ENVELOPE_BYTES..);

@@ -31,6 +31,7 @@
 //! - [`prefetch`]: CPU cache prefetching.
 //! - [`problem`]: problem reports for operators.
 //! - `disk_latency`: slow disk detection.
+//! - [`salvage`]: reads a damaged store offline.
 //! - [`faults`]: fault injection.
 //!
 //! This crate's `README.md` describes the guarantees of each layer. The Cargo features `fjall`
@@ -71,6 +72,7 @@ pub mod prefetch;
 mod preimage;
 pub mod problem;
 pub mod reopen;
+pub mod salvage;
 mod scrub;
 pub mod set_aside;
 #[cfg(feature = "sled")]

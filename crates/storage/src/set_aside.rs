@@ -29,7 +29,7 @@ pub(crate) const CAUSE: &str = "CAUSE";
 pub(crate) const AWAITS_REBUILD: &str = "AWAITS_REBUILD";
 
 /// Starts the line of the file `LOST` that names the directory with the previous store.
-const KEPT_IN: &str = "the previous store is kept in ";
+pub(crate) const KEPT_IN: &str = "the previous store is kept in ";
 
 /// Maximum total size of the released directories. They also get at most 1/16 of the disk.
 const MAX_KEPT_BYTES: u64 = 1 << 30;

@@ -29,6 +29,7 @@
 //! - `survey`, `recovery`: check and replay the segments after a restart.
 //! - `carryover`: restores the visible writes after a failure.
 //! - `verify`: checks the segments of an open WAL.
+//! - `salvage`: reads the segments despite damage.
 //! - `files`: names and reuses the segments' files.
 //! - `shared_values`: finds values that a segment already contains.
 //! - `number`: tracks which segments the engine contains.
@@ -49,6 +50,8 @@ mod memtable;
 mod number;
 mod recovery;
 mod replay;
+#[cfg(feature = "fjall")]
+pub(crate) mod salvage;
 mod sequential;
 mod shared_values;
 mod space;

@@ -52,6 +52,7 @@ mod resize;
 mod restart;
 mod resume;
 mod rolling;
+mod salvage;
 mod scripts;
 mod security;
 mod sentinel;

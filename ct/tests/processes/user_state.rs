@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rkv_client::Client;
-use rkv_ct::processes::{Node, NodeOptions, Processes};
+use rkv_ct::processes::{Node, NodeOptions, Processes, binary};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
 use super::own_services::{Limiter, Put, Store};
+use super::salvage::sample::{run, text};
 
 const KEYS: usize = 20;
 /// A limit and a window that outlasts the test.
@@ -157,4 +158,35 @@ fn machines_and_services_are_restored_or_rejected_before_any_write() -> Result<(
     ensure!(status != Some(0) && document.to_string().contains("--overwrite"));
     target.cli(&["restore", &backup, "--overwrite"])?;
     runtime.block_on(expect_all(&client, &["first", "the second"]))
+}
+
+#[test]
+fn machines_and_services_are_salvaged_by_their_own_program() -> Result<()> {
+    let (directory, runtime) = (tempfile::tempdir()?, Runtime::new()?);
+    let target = start(directory.path(), "user-state", 1)?;
+    let program = directory.path().join("user-state");
+    let options = NodeOptions {
+        backend: "fjall".to_owned(),
+        durability: "always".to_owned(),
+        binary: Some(program.clone()),
+        ..NodeOptions::default()
+    };
+    let mut source = Processes::start_shaped(1, options)?;
+    let client = runtime.block_on(connect(&source.nodes[0]))?;
+    runtime.block_on(write_all(&client, "first"))?;
+    runtime.block_on(write_all(&client, "second"))?;
+    source.nodes[0].kill()?;
+
+    let (data, backup) = (
+        text(source.nodes[0].data()),
+        directory.path().join("backup"),
+    );
+    let (code, report) = run(binary(), &["salvage", "--check", data])?;
+    let omitted = report["omitted_services"].as_array().map(Vec::len);
+    ensure!(code == Some(7) && omitted == Some(2), "{report}");
+    let (code, report) = run(&program, &["salvage", data, "--to", text(&backup)])?;
+    ensure!(code == Some(0), "{report}");
+    target.nodes[0].cli(&["restore", text(&backup)])?;
+    let client = runtime.block_on(connect(&target.nodes[0]))?;
+    runtime.block_on(expect_all(&client, &["first", "second"]))
 }

@@ -17,6 +17,15 @@ pub(super) struct Omission {
     name: Option<String>,
 }
 
+impl Omission {
+    pub(super) fn of_service(name: &str) -> Omission {
+        Omission {
+            kind: "service".to_owned(),
+            name: Some(name.to_owned()),
+        }
+    }
+}
+
 /// Returns everything that a backup of all `listed` keyspaces omits, sorted.
 pub(super) fn find(listed: &Keyspaces) -> Vec<Omission> {
     let omission = |kind: &str, name: Option<&String>| Omission {

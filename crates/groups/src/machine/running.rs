@@ -23,11 +23,11 @@ const SAMPLED_STATES: usize = 16;
 
 /// The stored header record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Head {
-    machine: String,
+pub(crate) struct Head {
+    pub(crate) machine: String,
     version: u32,
     /// The size of the single state; `None` if each key has a state.
-    bytes: Option<u64>,
+    pub(crate) bytes: Option<u64>,
 }
 
 /// The machine of a group.

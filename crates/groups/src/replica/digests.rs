@@ -46,7 +46,7 @@ const MAX_BYTES: usize = 64 << 20;
 
 /// The states to compare. It counts keys, because their size depends on the program.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Window {
+pub(crate) struct Window {
     /// See [`crate::state_scan`]. Empty at the start of the shard.
     from: Bytes,
     keys: u32,
@@ -64,7 +64,7 @@ impl Window {
         out.freeze()
     }
 
-    pub(super) fn is_in(body: &[u8]) -> bool {
+    pub(crate) fn is_in(body: &[u8]) -> bool {
         body.first() == Some(&TAG)
     }
 

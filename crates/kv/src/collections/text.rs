@@ -65,7 +65,7 @@ impl NodeCore {
 }
 
 /// Returns the assembled string as a plain value object. Any other record is returned unchanged.
-fn whole(held: &KeyRead, strings: StringMode) -> Option<Object> {
+pub(super) fn whole(held: &KeyRead, strings: StringMode) -> Option<Object> {
     let head = held.head.as_ref()?;
     if !head.version().is_text() {
         return Some(head.clone());

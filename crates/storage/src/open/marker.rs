@@ -16,11 +16,11 @@ use crate::error::{Error, OpenError, at};
 const FORMAT: u32 = 4;
 
 /// Format version from the start of the migration to layout 2. Earlier versions reject it.
-const UPGRADED_FORMAT: u32 = 5;
+pub(crate) const UPGRADED_FORMAT: u32 = 5;
 
 const FIRST_FORMAT: u32 = 1;
 
-const MARKER: &str = "STORAGE";
+pub(crate) const MARKER: &str = "STORAGE";
 
 /// The contents of a directory according to its `STORAGE` file.
 #[derive(Debug, Clone)]

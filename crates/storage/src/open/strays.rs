@@ -41,7 +41,7 @@ pub(crate) fn number_of(name: &OsStr) -> Option<u64> {
     (*name == *number.to_string()).then_some(number)
 }
 
-fn sweep_fjall(root: &Path) -> io::Result<()> {
+pub(crate) fn sweep_fjall(root: &Path) -> io::Result<()> {
     sweep_tree(root, &root.join(TREE))?;
     sweep_tree(root, &root.join(TREE_DRAFT))?;
     let database = root.join("fjall");
@@ -77,7 +77,7 @@ fn sweep_tree(root: &Path, tree: &Path) -> io::Result<()> {
     sweep_numbered(root, &tree.join("blobs"))
 }
 
-fn sweep_sled(root: &Path) -> io::Result<()> {
+pub(crate) fn sweep_sled(root: &Path) -> io::Result<()> {
     let database = root.join("sled");
     sweep_dir(root, &database, |name, path| {
         let name = name.to_string_lossy();

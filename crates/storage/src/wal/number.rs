@@ -79,9 +79,13 @@ pub(super) fn set_last_flushed(engine: &impl Backend, number: u64) -> Result<(),
 
 /// Returns the number of the last segment that `engine` contains; 0 if none is recorded.
 pub(crate) fn last_flushed(engine: &impl Backend) -> Result<u64, Error> {
-    let stored = engine.get(KEY)?;
-    let info = stored.and_then(|value| SegmentInfo::read(&value));
-    Ok(info.map_or(0, |info| info.number))
+    Ok(decode(engine.get(KEY)?.as_deref()))
+}
+
+/// Returns the segment number in the value of [`KEY`]; 0 if there is none.
+pub(super) fn decode(value: Option<&[u8]>) -> u64 {
+    let info = value.and_then(SegmentInfo::read);
+    info.map_or(0, |info| info.number)
 }
 
 /// Returns the segment that precedes the one whose first batch is `batch`, if it says so.

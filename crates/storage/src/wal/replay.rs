@@ -132,9 +132,9 @@ pub(super) fn verify(path: &Path, nonce: u64, bytes: u64) -> io::Result<u64> {
 
 /// A decoded record.
 #[derive(Debug, PartialEq, Eq)]
-struct Record {
-    mark: Option<Mark>,
-    batch: Batch,
+pub(super) struct Record {
+    pub(super) mark: Option<Mark>,
+    pub(super) batch: Batch,
 }
 
 /// A record header.
@@ -276,10 +276,10 @@ impl Reader {
 }
 
 /// The index of a put in its batch, and the ranges of the segment that hold its value.
-type Reference = (usize, Vec<Range<u64>>);
+pub(super) type Reference = (usize, Vec<Range<u64>>);
 
 /// Decodes a record's payload. The puts that the references belong to have empty values.
-fn decode(mut changes: Bytes) -> Option<(Record, Vec<Reference>)> {
+pub(super) fn decode(mut changes: Bytes) -> Option<(Record, Vec<Reference>)> {
     let (mut mark, mut batch, mut references) = (None, Batch::default(), Vec::new());
     while !changes.is_empty() {
         if changes.len() < LENGTHS_BYTES {

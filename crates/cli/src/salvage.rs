@@ -1,0 +1,196 @@
+//! The command `rkv salvage`, which turns the data directory of a stopped node into a backup.
+//!
+//! [`rkv_storage::salvage`] recovers the store's entries into a temporary directory. They are then
+//! converted to records without a node or any network traffic.
+//!
+//! - [`catalog`]: the keyspaces, machines and services in the store
+//! - [`raft`], [`quorum`]: their keys
+//! - [`report`]: the damage, and the keys that are suspect or missing
+
+mod catalog;
+mod quorum;
+mod raft;
+mod report;
+
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use clap::Args;
+use rkv_server::Services;
+use rkv_server::salvage::{DataDir, SalvageError};
+use rkv_storage::salvage::Recovered;
+
+use super::backup::offline::{OfflineBackup, OfflineWriter, RecordSink};
+use super::export::Progress;
+use super::failure::{Failure, Kind};
+use super::{Global, Outcome};
+use catalog::{Dataset, Source};
+use report::{KeyList, KeyspaceReport, Report, Tally};
+
+/// The exit code if a backup was written, but data is missing or suspect.
+const INCOMPLETE: u8 = 14;
+/// The exit code if files are damaged, but the backup has all data.
+const RECOVERED: u8 = 15;
+
+/// The arguments of `rkv salvage`.
+#[derive(Debug, Args)]
+pub(crate) struct SalvageArgs {
+    /// Data directory of a stopped node, or a storage.set-aside-N directory in one
+    dir: PathBuf,
+    /// New or empty directory for the backup [default: ./rkv-salvage-TIME]
+    #[arg(long, value_name = "BACKUP")]
+    to: Option<PathBuf>,
+    /// Only report the damage, without writing a backup
+    #[arg(long, conflicts_with = "to")]
+    check: bool,
+    /// Directory for a temporary copy of the data [default: BACKUP, or with --check $TMPDIR]
+    #[arg(long, value_name = "D")]
+    temp_dir: Option<PathBuf>,
+}
+
+/// What the keys of all keyspaces are read from.
+struct Input<'a> {
+    dir: &'a DataDir,
+    recovered: &'a Recovered,
+    /// The Unix time in milliseconds by which keys have expired.
+    now_ms: u64,
+}
+
+fn failed(error: impl std::fmt::Display) -> Failure {
+    let text = format!("failed to salvage: {error}");
+    Failure::new(Kind::Internal, "salvage_failed", text)
+}
+
+fn open(path: &Path) -> Result<DataDir, Failure> {
+    if !path.is_dir() {
+        let text = format!("{} is not a directory", path.display());
+        return Err(Failure::new(Kind::Usage, "no_data_dir", text));
+    }
+    DataDir::open(path).map_err(|error| match error {
+        SalvageError::InUse(_) => Failure::new(Kind::Refused, "in_use", error.to_string()),
+        SalvageError::NoDataDir(_) => Failure::new(Kind::Usage, "no_data_dir", error.to_string()),
+        SalvageError::File(error) => failed(error),
+    })
+}
+
+/// Fails if writing to `path`, which need not exist, would change the data directory.
+fn ensure_outside(path: &Path, dir: &DataDir, flag: &str) -> Result<(), Failure> {
+    let path = std::path::absolute(path).map_err(failed)?;
+    let existing = path.ancestors().find_map(|it| it.canonicalize().ok());
+    // A store that was copied elsewhere has no data directory around it.
+    let has_root = dir.ring.is_some() || dir.name.is_some() || dir.storage.ends_with("storage");
+    let protected = if has_root { &dir.root } else { &dir.storage };
+    let mut missing = path.ancestors().take_while(|it| !it.exists());
+    let climbs = missing.any(|it| it.ends_with(".."));
+    match climbs || existing.is_some_and(|it| it.starts_with(protected)) {
+        true => Err(Failure::usage(format!(
+            "{} may be inside the data directory, which a salvage does not change: choose another \
+             directory with {flag}",
+            path.display()
+        ))),
+        false => Ok(()),
+    }
+}
+
+/// Returns the directory for the backup. Fails unless it is new or empty, so that damaged data
+/// never replaces a good backup.
+fn target(args: &SalvageArgs, dir: &DataDir, now_ms: u64) -> Result<PathBuf, Failure> {
+    let default = || PathBuf::from(format!("rkv-salvage-{now_ms}"));
+    let path = args.to.clone().unwrap_or_else(default);
+    ensure_outside(&path, dir, "--to")?;
+    if std::fs::read_dir(&path).is_ok_and(|mut entries| entries.next().is_some()) {
+        let text = format!("{} is not empty: specify a new directory", path.display());
+        return Err(Failure::new(Kind::Refused, "not_empty", text));
+    }
+    Ok(path)
+}
+
+/// `rkv salvage DIR`. `services` are those of this program.
+pub(crate) fn salvage(
+    global: &Global,
+    args: &SalvageArgs,
+    services: &Services,
+) -> Result<Outcome, Failure> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    let now_ms = now.map_or(0, |now| now.as_millis() as u64);
+    let dir = open(&args.dir)?;
+    let to = (!args.check).then(|| target(args, &dir, now_ms));
+    let to = to.transpose()?;
+    let temp_dir = args.temp_dir.clone().or(to.clone());
+    let temp_dir = temp_dir.unwrap_or_else(std::env::temp_dir);
+    ensure_outside(&temp_dir, &dir, "--temp-dir")?;
+    let backup = to.as_deref().map(OfflineBackup::create).transpose()?;
+    let mut scratch = tempfile::Builder::new();
+    scratch.prefix("rkv-salvage-temp-");
+    let scratch = scratch.tempdir_in(&temp_dir).map_err(failed)?;
+    rkv_server::permissions::restrict(scratch.path()).map_err(failed)?;
+
+    let output = global.output();
+    output.note(&format!("reading {}", dir.storage.display()));
+    let custom = services.backend.as_ref();
+    let store = rkv_storage::salvage::read(&dir.storage, scratch.path(), custom).map_err(failed)?;
+    let catalog = catalog::read(&dir, &store.entries, services).map_err(failed)?;
+    let input = Input {
+        dir: &dir,
+        recovered: &store.entries,
+        now_ms,
+    };
+    let mut key_list = KeyList::create(to.as_deref())?;
+    let keyspaces = match backup {
+        None => export_all(global, &input, &catalog.datasets, None, &mut key_list)?,
+        Some(mut backup) => backup.write(|mut writer| {
+            let omitted = catalog.omitted_services.iter();
+            omitted.for_each(|name| writer.omit_service(name));
+            export_all(
+                global,
+                &input,
+                &catalog.datasets,
+                Some(writer),
+                &mut key_list,
+            )
+        })?,
+    };
+    let report = Report::new(&dir, &store, to, keyspaces, catalog.omitted_services);
+    let document = report.save(key_list)?;
+    output.result(&document, || report.text())?;
+    Ok(match (report.ok, report.complete) {
+        (true, _) => Outcome::Done,
+        _ if args.check => Outcome::Code(Kind::Corrupt.exit_code()),
+        (false, true) => Outcome::Code(RECOVERED),
+        (false, false) => Outcome::Code(INCOMPLETE),
+    })
+}
+
+/// Reads all keys, and writes them if there is a `writer`.
+fn export_all(
+    global: &Global,
+    input: &Input<'_>,
+    datasets: &[Dataset],
+    mut writer: Option<OfflineWriter<'_>>,
+    key_list: &mut KeyList,
+) -> Result<Vec<KeyspaceReport>, Failure> {
+    let mut reports = Vec::new();
+    for Dataset {
+        description,
+        source,
+        notes,
+    } in datasets
+    {
+        let progress = Progress::of(global, format!("salvaged {}", description.name));
+        let mut report = KeyspaceReport::new(description, notes);
+        let export = |sink: RecordSink<'_>| {
+            let tally = &mut Tally::new(&mut report, key_list, sink, progress);
+            match source {
+                Source::Raft(keyspace) => raft::export(input, keyspace, description, tally),
+                Source::Quorum(keyspace) => quorum::export_keyspace(input, keyspace, tally),
+                Source::Service(service) => quorum::export_service(input, &**service, tally),
+            }
+        };
+        match &mut writer {
+            Some(writer) => writer.keyspace(description, input.now_ms, export)?,
+            None => export(&mut |_| Ok(()))?,
+        }
+        reports.push(report);
+    }
+    Ok(reports)
+}

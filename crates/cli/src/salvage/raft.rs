@@ -1,0 +1,153 @@
+//! Converts the keys of Raft keyspaces and machines to records.
+
+use bytes::Bytes;
+use rkv_api::records::by_command::{KeyReader, Kind};
+use rkv_api::records::{Content, MAX_CHUNK_BYTES, Stream, key_at};
+use rkv_groups::salvage::{SalvagedKeyspace, SalvagedShard};
+use rkv_resp::Reply;
+use rkv_types::stored_key::StoredKey;
+
+use super::super::backup::offline::Description;
+use super::super::failure::Failure;
+use super::report::Tally;
+use super::{Input, failed};
+
+/// Maximum number of elements in one read of a collection.
+const MAX_PAGE_ELEMENTS: usize = 2_048;
+
+pub(super) fn export(
+    input: &Input<'_>,
+    keyspace: &SalvagedKeyspace,
+    description: &Description,
+    tally: &mut Tally<'_>,
+) -> Result<(), Failure> {
+    let recovered = input.recovered;
+    let has_peers = (input.dir.ring.as_ref()).is_some_and(|ring| ring.members.len() > 1);
+    tally.slots(
+        |slot| keyspace.may_lack_keys(recovered, slot),
+        |slot| has_peers && !keyspace.has_slot(slot),
+    );
+    if let Some((state, is_suspect)) = keyspace.single_state() {
+        tally.chunk(&Bytes::new(), Content::String(state), None)?;
+        return tally.end_key(&Bytes::new(), is_suspect);
+    }
+    for head in keyspace.heads(recovered) {
+        let (shard, head) = head.map_err(failed)?;
+        let (key, now_ms) = (key_at(&head.key), input.now_ms.max(shard.time_ms()));
+        let Some(value) = head.value.clone() else {
+            tally.end_key(&key, true)?;
+            continue;
+        };
+        if description.machine.is_some() {
+            tally.chunk(&key, Content::String(value), None)?;
+            tally.end_key(&key, shard.is_suspect(&head))?;
+            continue;
+        }
+        let has_elements = match StoredKey::decode(value, now_ms) {
+            Ok(StoredKey::Expired) if head.is_verified() => continue,
+            Ok(StoredKey::Split) => true,
+            _ => false,
+        };
+        let reader = Reader { shard, key, now_ms };
+        let (is_whole, has_read_suspect) = recovered.track(|| reader.export(tally));
+        let is_suspect =
+            shard.is_suspect(&head) || has_elements && (has_read_suspect || shard.lacks_writes());
+        tally.end_key(&reader.key, !is_whole? || is_suspect)?;
+    }
+    Ok(())
+}
+
+/// Reads one key with commands.
+struct Reader<'a> {
+    shard: &'a SalvagedShard,
+    key: Bytes,
+    now_ms: u64,
+}
+
+impl Reader<'_> {
+    fn inspect(&self, command: &'static str) -> Option<Reply> {
+        let args = [Bytes::from(command), self.key.clone()];
+        self.shard.read(&args, self.now_ms).ok()
+    }
+
+    /// Passes the key's chunks to `tally`. Returns whether it could be read to its end.
+    fn export(&self, tally: &mut Tally<'_>) -> Result<bool, Failure> {
+        let Some(kind) = self.inspect("TYPE").as_ref().and_then(Kind::of) else {
+            return Ok(false);
+        };
+        let ends_ms = match self.inspect("PEXPIRETIME") {
+            Some(Reply::Integer(ms)) => u64::try_from(ms).ok(),
+            _ => return Ok(false),
+        };
+        let mut next = Some(match kind {
+            Kind::String => KeyReader::chunked_string(MAX_CHUNK_BYTES),
+            _ => KeyReader::begin(kind, true),
+        });
+        let (mut pending, mut count) = (None::<Content>, 16);
+        let mut stream = StreamBounds::default();
+        let mut is_whole = true;
+        while let Some(reader) = next.take() {
+            let reply = self
+                .shard
+                .read(&reader.command(&self.key, count), self.now_ms);
+            let page = reply.ok();
+            let page = page.and_then(|it| reader.clone().take(&it, count, self.now_ms).ok());
+            let Some((mut content, rest)) = page else {
+                // The elements may be too large for one reply.
+                (next, is_whole) = ((count > 1).then_some(reader), count > 1);
+                count = 1;
+                continue;
+            };
+            count = match content.bytes() > MAX_CHUNK_BYTES {
+                true => (count / 2).max(1),
+                false => (count * 2).min(MAX_PAGE_ELEMENTS),
+            };
+            if let Content::Stream(chunk) = &mut content {
+                stream.make_consistent(chunk);
+            }
+            match &mut pending {
+                Some(chunk) if kind != Kind::String && chunk.bytes() < MAX_CHUNK_BYTES => {
+                    chunk.append(content);
+                }
+                _ => {
+                    let full = pending.replace(content);
+                    full.map_or(Ok(()), |full| tally.chunk(&self.key, full, ends_ms))?;
+                }
+            }
+            next = rest;
+        }
+        let may_be_empty = matches!(kind, Kind::String | Kind::Stream);
+        match pending.filter(|chunk| may_be_empty || chunk.bytes() > 0) {
+            Some(chunk) => tally.chunk(&self.key, chunk, ends_ms).map(|()| is_whole),
+            None => Ok(is_whole),
+        }
+    }
+}
+
+/// The entries of a stream so far. Its metadata may be older than they are, which a restore would
+/// reject.
+#[derive(Default)]
+struct StreamBounds {
+    entries: u64,
+    last_id: Option<Bytes>,
+}
+
+fn parse_id(id: &[u8]) -> Option<(u64, u64)> {
+    let (ms, sequence) = str::from_utf8(id).ok()?.split_once('-')?;
+    Some((ms.parse().ok()?, sequence.parse().ok()?))
+}
+
+impl StreamBounds {
+    fn make_consistent(&mut self, chunk: &mut Stream) {
+        self.entries += chunk.entries.len() as u64;
+        if let Some((id, _)) = chunk.entries.last() {
+            self.last_id = Some(id.clone());
+        }
+        if let (Some(last), Some(last_id)) = (&mut chunk.last, &self.last_id)
+            && parse_id(last) < parse_id(last_id)
+        {
+            last.clone_from(last_id);
+        }
+        chunk.entries_added = chunk.entries_added.filter(|added| *added >= self.entries);
+    }
+}

@@ -1,0 +1,165 @@
+//! Reads the keys of a quorum keyspace from the [recovered entries](Recovered) of a damaged store.
+
+use bytes::Bytes;
+use rkv_quorum::object::{Collection, Object, Version};
+use rkv_ring::slot::SLOTS;
+use rkv_storage::key_encoding::after;
+use rkv_storage::salvage::Recovered;
+use rkv_storage::{Backend as _, Error, StoreKey};
+
+use super::{KeyRead, KeyType, living, score_of, text};
+use crate::keyspace::StringMode;
+use crate::replica::KV;
+
+/// Size of a page of elements.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// The bit of the keyspace ID under which elements are stored.
+const ELEMENTS: u32 = 1 << 31;
+
+/// A value, or a page of a collection.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Page {
+    /// A string or a counter.
+    String(Bytes),
+    /// Concurrently written values, oldest first.
+    Siblings(Vec<Bytes>),
+    /// Fields and values.
+    Hash(Vec<(Bytes, Bytes)>),
+    /// The members of a set.
+    Set(Vec<Bytes>),
+    /// Members and scores.
+    SortedSet(Vec<(Bytes, f64)>),
+}
+
+/// Reads one key, a page at a time.
+pub struct KeyPages<'a> {
+    recovered: &'a Recovered,
+    head: Object,
+    strings: StringMode,
+    floor: u64,
+    now_ms: u64,
+    /// The elements that remain; `None` after the last page.
+    rest: Option<(Bytes, Bytes)>,
+}
+
+impl<'a> KeyPages<'a> {
+    /// Starts to read the key with this store key and record. `None` if it is deleted, has expired
+    /// at `now_ms`, or is below the flush watermark `floor`.
+    pub fn new(
+        recovered: &'a Recovered,
+        (key, head): (&Bytes, Object),
+        (strings, floor): (StringMode, u64),
+        now_ms: u64,
+    ) -> Option<KeyPages<'a>> {
+        let exists = |it: &Version| it.is_live(now_ms) || it.collection_at(now_ms).is_some();
+        Some(KeyPages {
+            head: head.above(floor).filter(|head| exists(head.version()))?,
+            rest: Some(StoreKey::parts_of(key)),
+            recovered,
+            strings,
+            floor,
+            now_ms,
+        })
+    }
+
+    /// Returns the key's expiry time in Unix milliseconds.
+    pub fn ends_ms(&self) -> Option<u64> {
+        self.head.version().ends_ms()
+    }
+
+    /// Returns the live elements of the next page, which may be none.
+    fn elements(&mut self) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        let Some((from, to)) = self.rest.take() else {
+            return Ok(Vec::new());
+        };
+        let page = self.recovered.page(&from, &to, usize::MAX, PAGE_BYTES)?;
+        self.rest = page.last().map(|(last, _)| (after(last), to));
+        let if_live = |(key, stored): (Bytes, Bytes)| {
+            let element = Object::decode(stored).ok();
+            let element = element.filter(|it| it.version().above(self.floor).is_some());
+            let value = living(self.head.version(), element.as_ref(), self.now_ms)?;
+            Some((StoreKey::split_part(&key)?.3, value))
+        };
+        Ok(page.into_iter().filter_map(if_live).collect())
+    }
+
+    /// Returns a string that is stored as elements.
+    fn text(&mut self) -> Result<Option<Page>, Error> {
+        let mut parts = Vec::new();
+        while self.rest.is_some() {
+            parts.extend(self.elements()?);
+        }
+        if self.strings == StringMode::Siblings && parts.len() > 1 {
+            parts.sort();
+            let values = parts.into_iter().map(|(_, value)| value);
+            return Ok(Some(Page::Siblings(values.collect())));
+        }
+        let key_read = KeyRead {
+            what: match self.head.version().has_value_beneath() || !parts.is_empty() {
+                true => KeyType::String,
+                false => KeyType::Nothing,
+            },
+            head: Some(self.head.clone()),
+            parts,
+            ..KeyRead::default()
+        };
+        let whole = text::whole(&key_read, self.strings);
+        Ok(whole.and_then(|it| it.read(self.now_ms).cloned().map(Page::String)))
+    }
+
+    /// Returns the next page, which is not empty.
+    pub fn next_page(&mut self) -> Result<Option<Page>, Error> {
+        while self.rest.is_some() {
+            let collection = self.head.version().collection_at(self.now_ms);
+            let of = match collection.map(|birth| birth.of) {
+                None => {
+                    self.rest = None;
+                    return Ok(Some(Page::String(self.head.body().clone())));
+                }
+                Some(Collection::Text) => return self.text(),
+                Some(of) => of,
+            };
+            let elements = self.elements()?.into_iter();
+            return Ok(Some(match of {
+                _ if elements.len() == 0 => continue,
+                Collection::Set => Page::Set(elements.map(|(member, _)| member).collect()),
+                Collection::SortedSet => {
+                    let scored = elements.map(|(member, score)| (member, score_of(&score)));
+                    Page::SortedSet(scored.collect())
+                }
+                Collection::Hash | Collection::Text => Page::Hash(elements.collect()),
+            }));
+        }
+        Ok(None)
+    }
+}
+
+/// Gives a suspect metadata record to each collection of `keyspace` that has lost its own, so that
+/// the elements of its latest version can be read.
+pub fn restore_heads(recovered: &Recovered, keyspace: u32) -> Result<(), Error> {
+    if recovered.is_complete() {
+        return Ok(());
+    }
+    for element in recovered.entries_in(KV.0, 0..SLOTS, keyspace | ELEMENTS) {
+        let element = element?;
+        let version = element.value.and_then(|it| Version::peek(&it).ok());
+        let birth = version.and_then(|version| version.birth());
+        let Some(((key, ..), birth)) = StoreKey::split_part(&element.key).zip(birth) else {
+            continue;
+        };
+        let is_needed = match recovered.entry(&key)? {
+            None => recovered.newest_gap(&key, &after(&key)).is_some(),
+            Some(head) if head.is_verified() => false,
+            Some(head) => {
+                let version = head.value.and_then(|it| Version::peek(&it).ok());
+                version.is_none_or(|it| it.collection().is_some_and(|it| it.time < birth.time))
+            }
+        };
+        if is_needed {
+            let head = Object::birth(birth.of, birth.as_stamp(), None);
+            recovered.put_unverified(key, &head.encode())?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! Reads large values from blob files.
+//!
+//! ```text
+//! magic (4) | checksum of key and data (16) | seqno (8) | lengths (2 + 4 + 4) | key | LZ4 data
+//! ```
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use bytes::{Buf, Bytes};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::file::DamagedFile;
+use super::manifest::ListedFile;
+use super::{Fault, Findings};
+use crate::error::Error;
+
+const HEADER_BYTES: usize = 4 + 16 + 8 + 2 + 4 + 4;
+const MAX_OPEN_FILES: usize = 64;
+
+/// The blob files of a tree.
+pub(super) struct Blobs {
+    dir: PathBuf,
+    open: BTreeMap<u64, Option<DamagedFile>>,
+    /// The fault of each damaged file, and the number of its live values that are unreadable.
+    faults: BTreeMap<u64, (Fault, u64)>,
+}
+
+fn varint(bytes: &mut &[u8]) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..64).step_by(7) {
+        let byte = bytes.try_get_u8().ok()?;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+fn decode(blob: &[u8], key: &[u8], value_bytes: usize) -> Option<Bytes> {
+    let data = blob.get(HEADER_BYTES + key.len()..)?;
+    let mut hasher = Xxh3::new();
+    hasher.update(key);
+    hasher.update(data);
+    if hasher.digest128() != (&blob[4..]).get_u128_le() {
+        return None;
+    }
+    let mut value = vec![0; value_bytes];
+    lz4_flex::decompress_into(data, &mut value).ok()?;
+    Some(value.into())
+}
+
+impl Blobs {
+    /// Verifies the `listed` files in `dir`.
+    pub(super) fn open(dir: PathBuf, listed: &[ListedFile]) -> Result<Blobs, Error> {
+        let mut faults = BTreeMap::new();
+        for listed in listed {
+            let fault = match DamagedFile::open(&dir.join(listed.id.to_string()))? {
+                None => Fault::Missing,
+                Some(file) if file.checksum() != listed.checksum => Fault::Corrupt,
+                Some(_) => continue,
+            };
+            faults.insert(listed.id, (fault, 0));
+        }
+        let open = BTreeMap::new();
+        Ok(Blobs { dir, open, faults })
+    }
+
+    /// Returns the value that a table's `handle` refers to; `None` if it is unreadable.
+    pub(super) fn read(&mut self, key: &[u8], mut handle: &[u8]) -> Result<Option<Bytes>, Error> {
+        let fields = [(); 4].map(|()| varint(&mut handle));
+        let [Some(offset), Some(id), Some(data_bytes), Some(value_bytes)] = fields else {
+            return Ok(None);
+        };
+        if !self.open.contains_key(&id) {
+            if self.open.len() >= MAX_OPEN_FILES {
+                self.open.pop_first();
+            }
+            let file = DamagedFile::open(&self.dir.join(id.to_string()))?;
+            self.open.insert(id, file);
+        }
+        let length = HEADER_BYTES + key.len() + data_bytes as usize;
+        let fault = match self.open[&id].as_ref().map(|it| it.read(offset, length)) {
+            None => Fault::Missing,
+            Some(blob) if blob.len() < length => Fault::Truncated,
+            Some(blob) => match decode(&blob, key, value_bytes as usize) {
+                Some(value) => return Ok(Some(value)),
+                None => Fault::Corrupt,
+            },
+        };
+        let lost_values = self.faults.get(&id).map_or(0, |it| it.1);
+        self.faults.insert(id, (fault, lost_values + 1));
+        Ok(None)
+    }
+
+    pub(super) fn report(self, findings: &mut Findings) {
+        for (id, (fault, lost_values)) in self.faults {
+            let detail = match lost_values {
+                0 => "the blob file has changed, or was repaired; no current value is lost"
+                    .to_owned(),
+                _ => format!("{lost_values} of the values in this blob file cannot be read"),
+            };
+            findings.add_damage(&self.dir.join(id.to_string()), fault, detail);
+        }
+    }
+}
