@@ -313,6 +313,7 @@ pub(crate) mod fixture {
                         ending: 0,
                         elsewhere: Vec::new(),
                         whole: true,
+                        counting: false,
                         asked: 0,
                     })
                     .collect(),

@@ -111,6 +111,9 @@ pub enum KvError {
         /// The cause.
         why: String,
     },
+    /// Retryable: no replica of some partition has counted its keys since its node started.
+    #[error("the keys are still being counted after a restart; try again")]
+    Counting,
     /// Retryable or unknown; see [`QuorumError`].
     #[error(transparent)]
     Quorum(Box<QuorumError>),
@@ -131,7 +134,7 @@ impl KvError {
             KvError::NoCollections { .. } => "refused",
             KvError::Keyspace(_) | KvError::NotCounted(_) | KvError::Siblings => "usage",
             KvError::NotServing | KvError::Drift { .. } | KvError::Joins(_) => "refused",
-            KvError::AwaitsJoin => "refused",
+            KvError::AwaitsJoin | KvError::Counting => "refused",
             KvError::NotFlushed { .. } | KvError::NotListed { .. } => "refused",
             KvError::MaybeFlushed { .. } => "timeout",
             KvError::Quorum(error) => error.kind.as_str(),
@@ -154,6 +157,7 @@ impl KvError {
             KvError::NotFlushed { .. } => "not_flushed",
             KvError::MaybeFlushed { .. } => "maybe_flushed",
             KvError::NotListed { .. } => "not_listed",
+            KvError::Counting => "counting",
             KvError::Quorum(error) => error.kind.reason(),
         }
     }
@@ -181,7 +185,7 @@ impl KvError {
             KvError::Quorum(error) if is_store_full(error) => format!("OOM {}", error.message),
             KvError::Quorum(error) => error.to_string(),
             KvError::NotServing => format!("CLUSTERDOWN {self}"),
-            KvError::AwaitsJoin => format!("LOADING {self}"),
+            KvError::AwaitsJoin | KvError::Counting => format!("LOADING {self}"),
             KvError::Drift { .. }
             | KvError::NotFlushed { .. }
             | KvError::NotListed { .. }

@@ -155,6 +155,12 @@ impl NodeCore {
             let row = ring.row(partition);
             let reported = row.iter().filter(|node| is_whole(node, partition)).count();
             if reported < needed(row.len(), w) {
+                let mut copies = reports.values().flat_map(|report| &report.copies);
+                if copies.any(|copy| copy.copy.partition == partition && copy.counting) {
+                    return Err(format!(
+                        "partition {partition} is still being counted after a restart"
+                    ));
+                }
                 return Err(format!(
                     "only {reported} of {} replicas of partition {partition} reported their state",
                     row.len()

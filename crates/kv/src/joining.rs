@@ -140,10 +140,13 @@ impl NodeCore {
             }
             done(result);
         };
+        let is_counted = self.host().is_counted();
         let keyspaces = self.keyspaces_with_keys();
         if !strong.is_empty() {
             let keyspaces = strong;
             return done(Err(AdminError::HasStrongData { keyspaces }));
+        } else if !is_counted {
+            return done(Err(AdminError::Counting));
         } else if self.has_collections() {
             return done(Err(AdminError::HasCollections));
         } else if !keyspaces.is_empty() {
@@ -173,9 +176,13 @@ impl NodeCore {
         self.host().view_now().ring().members.len() == 1
     }
 
-    /// Returns whether any vnode, of any service, holds more than tombstones.
+    /// Returns whether any vnode, of any service, may hold more than tombstones.
     fn has_entries(&self) -> bool {
-        self.host().report().copies.iter().any(|copy| copy.live > 0)
+        let report = self.host().report();
+        report
+            .copies
+            .iter()
+            .any(|copy| copy.live > 0 || copy.counting)
     }
 
     /// Returns the keyspaces besides `default` in which this node has keys.

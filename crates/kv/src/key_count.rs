@@ -3,7 +3,8 @@
 //! Each key is counted once, on the first live replica of its partition. The count is approximate
 //! while replicas are being handed off or are catching up. A caller always gets a count that
 //! started after its call, so a client sees its own writes. Callers that arrive during a count
-//! share the next one.
+//! share the next one. After a restart they wait until a replica of each partition has counted its
+//! entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,6 +31,8 @@ pub use crate::compat::key_count_names::*;
 const MAX_AGE_MS: u64 = 200;
 /// Timeout for the members' reports.
 const REPORT_TIMEOUT_MS: u64 = 1_000;
+/// Maximum time that a caller waits for restarted replicas to count their entries.
+const COUNTING_TIMEOUT_MS: u64 = 10_000;
 /// Timeout for one page of keys from a replica.
 pub(crate) const PAGE_TIMEOUT_MS: u64 = 2_000;
 /// Maximum number of pages per command, which bounds its cost.
@@ -42,6 +45,8 @@ pub const MAX_KEYS: u32 = 100_000;
 pub struct KeyCounts {
     at_ms: u64,
     partitions: Vec<Vec<KeyCount>>,
+    /// Whether the counts of a partition are those of a replica that is still counting.
+    is_counting: bool,
     /// For each Raft group number, its key count and how many of those keys have a TTL.
     groups: BTreeMap<u64, (u64, u64)>,
     /// For each Raft group whose leader knows it, the mean expiry time of those keys.
@@ -94,14 +99,15 @@ impl KeyCounts {
             let mut copies = reports.get(node)?.copies.iter();
             let copy = copies.find(|c| (c.copy.service, c.copy.partition) == (KV, partition))?;
             let counts = !matches!(copy.state, ReplicaState::Receiving | ReplicaState::Draining);
-            counts.then_some((copy.state == ReplicaState::CatchingUp, copy))
+            counts.then_some(copy)
         };
-        let live = |partition| {
+        let best = |partition| {
             let row = view.ring().row(partition).iter();
             let reported = row.filter_map(|node| of_copy(node, partition));
-            let best = reported.reduce(|best, next| if best.0 && !next.0 { next } else { best });
-            best.map_or(Vec::new(), |(_, copy)| by_keyspace(copy))
+            reported.min_by_key(|copy| (copy.state == ReplicaState::CatchingUp, copy.counting))
         };
+        let replicas: Vec<_> = view.ring().partitions.partitions().map(best).collect();
+        let live = |copy: &Option<&ReplicaReport>| copy.map_or(Vec::new(), by_keyspace);
         let mut groups = BTreeMap::<u64, (u64, u64)>::new();
         let (mut mean_expiry_ms, mut hashes_with_ttls) = (BTreeMap::new(), BTreeMap::new());
         for report in reports.values().flat_map(|report| &report.groups) {
@@ -125,7 +131,8 @@ impl KeyCounts {
         }
         KeyCounts {
             at_ms,
-            partitions: view.ring().partitions.partitions().map(live).collect(),
+            partitions: replicas.iter().map(live).collect(),
+            is_counting: replicas.iter().flatten().any(|copy| copy.counting),
             groups,
             mean_expiry_ms,
             hashes_with_ttls,
@@ -133,9 +140,10 @@ impl KeyCounts {
         }
     }
 
-    /// Returns whether a replica of every partition has reported. If not, totals are too low.
+    /// Returns whether a replica of every partition has reported all its keys. If not, totals are
+    /// too low.
     pub fn is_complete(&self) -> bool {
-        self.partitions.iter().all(|counts| !counts.is_empty())
+        !self.is_counting && self.partitions.iter().all(|counts| !counts.is_empty())
     }
 
     /// Returns the number of live keys in a keyspace, and how many of them have a TTL.
@@ -197,10 +205,20 @@ struct Search {
 }
 
 impl NodeCore {
-    /// Calls `done` with the number of live keys in `keyspace`.
+    /// Calls `done` with the number of live keys in `keyspace`. Fails if restarted replicas do not
+    /// count them in time.
+    pub fn try_size(self: &Arc<Self>, keyspace: &Keyspace, done: Done<Result<u64, KvError>>) {
+        let keyspace = keyspace.id;
+        self.finished_counts(Box::new(move |key_counts| match key_counts.is_counting {
+            true => done(Err(KvError::Counting)),
+            false => done(Ok(key_counts.total(keyspace).0)),
+        }));
+    }
+
+    /// Like [`NodeCore::try_size`], but gives the number counted so far instead of failing.
     pub fn size(self: &Arc<Self>, keyspace: &Keyspace, done: Done<u64>) {
         let keyspace = keyspace.id;
-        self.fresh_counts(Box::new(move |key_counts| {
+        self.finished_counts(Box::new(move |key_counts| {
             done(key_counts.total(keyspace).0)
         }));
     }
@@ -294,6 +312,21 @@ impl NodeCore {
         KeyCounts::of(&self.view(), &own, self.now_ms())
     }
 
+    /// Like [`NodeCore::fresh_counts`], but waits a while for replicas that are still counting.
+    fn finished_counts(self: &Arc<Self>, done: Done<Arc<KeyCounts>>) {
+        self.await_counts(self.now_ms() + COUNTING_TIMEOUT_MS, done);
+    }
+
+    fn await_counts(self: &Arc<Self>, until_ms: u64, done: Done<Arc<KeyCounts>>) {
+        let engine = self.clone();
+        self.fresh_counts(Box::new(move |key_counts| {
+            match key_counts.is_counting && key_counts.at_ms < until_ms {
+                true => engine.later(Box::new(move |engine| engine.await_counts(until_ms, done))),
+                false => done(key_counts),
+            }
+        }));
+    }
+
     fn fresh_counts(self: &Arc<Self>, done: Done<Arc<KeyCounts>>) {
         self.counting().waiting.push(done);
         self.count();
@@ -336,8 +369,9 @@ impl NodeCore {
         }
         let engine = self.clone();
         let keyspace = keyspace.id;
-        self.fresh_counts(Box::new(move |key_counts| {
-            engine.random_key_of(keyspace, &key_counts, done);
+        self.finished_counts(Box::new(move |key_counts| match key_counts.is_counting {
+            true => done(Err(KvError::Counting)),
+            false => engine.random_key_of(keyspace, &key_counts, done),
         }));
     }
 
@@ -528,6 +562,33 @@ mod tests {
     use super::*;
 
     #[test]
+    fn size_waits_until_restarted_replicas_have_counted() {
+        use rkv_quorum::{clock::Timestamp, object::Object};
+
+        use crate::test_node;
+
+        let (store, mut batch) = (test_node::memory_store(), rkv_storage::Batch::default());
+        drop(test_node::engine_with_store(
+            &test_node::ring(),
+            store.clone(),
+        ));
+        let (time, boot, seq) = (1, 1, 0);
+        let object = Object::value(Timestamp { time, boot, seq }, Bytes::from("v"));
+        for name in 0..2_000_u16 {
+            let key = StoreKey::entry(Space::Data, KV.0, 0, 0, &name.to_be_bytes());
+            batch.put(key, object.encode().into());
+        }
+        store.apply(&batch).unwrap();
+        let engine = test_node::engine_with_store(&test_node::ring(), store);
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let done = move |size: Result<u64, KvError>| sender.send(size.unwrap()).unwrap();
+        engine.try_size(engine.default_keyspace(), Box::new(done));
+        assert!(receiver.try_recv().is_err() && !engine.local_counts().is_complete());
+        (0..10).for_each(|_| engine.tick());
+        assert_eq!(receiver.try_recv(), Ok(2_000));
+    }
+
+    #[test]
     fn partition_is_chosen_in_proportion_to_its_keys() {
         let of = |keyspace, live| KeyCount {
             keyspace,
@@ -536,6 +597,7 @@ mod tests {
         };
         let key_counts = KeyCounts {
             at_ms: 0,
+            is_counting: false,
             groups: BTreeMap::new(),
             mean_expiry_ms: BTreeMap::new(),
             hashes_with_ttls: BTreeMap::new(),

@@ -139,7 +139,7 @@ impl RequestResult {
             KvError::NotServing | KvError::Drift { .. } | KvError::Joins(_) => {
                 RequestResult::Refused
             }
-            KvError::AwaitsJoin => RequestResult::Refused,
+            KvError::AwaitsJoin | KvError::Counting => RequestResult::Refused,
             KvError::NotFlushed { .. } | KvError::NotListed { .. } => RequestResult::Refused,
             KvError::MaybeFlushed { .. } => RequestResult::Timeout,
             KvError::Policy(_) | KvError::Key { .. } | KvError::Value { .. } => {

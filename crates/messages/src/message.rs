@@ -801,6 +801,9 @@ pub struct ReplicaReport {
     /// Whether it has every write that it ever acknowledged, and acknowledges writes on its own.
     #[serde(default)]
     pub whole: bool,
+    /// Whether it is still counting its entries after a restart, so that its totals are too low.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub counting: bool,
     /// Number of commands executed since the node started.
     #[serde(default)]
     pub asked: u64,

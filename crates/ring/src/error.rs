@@ -143,6 +143,9 @@ pub enum AdminError {
     /// The joining node has hashes, sets, sorted sets or counters in an eventual keyspace, which
     /// some members may not support. This is raised locally and never sent to a peer.
     HasCollections,
+    /// The joining node does not know yet which keys it has. This is raised locally and never sent
+    /// to a peer.
+    Counting,
     /// The ring already has this number of partitions. Sent only in reply to a resize request.
     SameRingSize {
         /// The current number of partitions.
@@ -194,6 +197,7 @@ impl AdminError {
             AdminError::HasKeyspaceData { .. } => "has_keyspace_data",
             AdminError::HasStrongData { .. } => "has_strong_data",
             AdminError::HasCollections => "has_collections",
+            AdminError::Counting => "counting",
             AdminError::SameRingSize { .. } => "same_ring_size",
             AdminError::NoMajority => "no_majority",
             AdminError::RingNotSaved { .. } => "ring_not_saved",
@@ -209,6 +213,9 @@ impl AdminError {
             AdminError::SelfJoin => {
                 "a node cannot join its own cluster: give the peer address of a node in \
                  another cluster".into()
+            }
+            AdminError::Counting => {
+                "this node is still counting its keys after a restart: try again".into()
             }
             AdminError::NotSingleNode => {
                 "this node is already in a cluster with other nodes: see `rkv cluster \

@@ -81,8 +81,10 @@ fn size(server: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
     if let Err(error) = server.engine.check_joined() {
         return handle.reply(failed(&error));
     }
-    let done = Box::new(move |keys: u64| handle.reply(count(keys)));
-    server.engine.size(&server.keyspace, done);
+    let done = Box::new(move |keys: Result<u64, KvError>| {
+        handle.reply(keys.map_or_else(|error| failed(&error), count));
+    });
+    server.engine.try_size(&server.keyspace, done);
 }
 
 fn random_key(server: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {

@@ -17,10 +17,10 @@ use crate::settings::Settings;
 use crate::view::View;
 use crate::vnode::Service;
 
-/// Counts a whole replica.
-const COUNT_ALL: CountLimit = CountLimit {
-    entries: usize::MAX,
-    bytes: usize::MAX,
+/// The part of a replica that is counted before the node starts. The host counts the rest.
+const COUNT_AT_OPEN: CountLimit = CountLimit {
+    entries: 256,
+    bytes: 256 << 10,
 };
 
 /// The inputs for opening replicas.
@@ -138,7 +138,7 @@ impl Opening<'_> {
         }
         match foreign {
             true => actor.load(self.store)?,
-            false => actor.begin_load(self.store, COUNT_ALL)?,
+            false => actor.begin_load(self.store, COUNT_AT_OPEN)?,
         }
         if foreign && !founded && actor.holding.totals().entries > 0 {
             actor.turn_to_hints(self.store, &self.lift(is_foreign))?;

@@ -86,6 +86,7 @@ impl Reporter<'_> {
                 ending: self.actor.holding.ending(),
                 elsewhere: self.actor.holding.elsewhere(),
                 whole: self.actor.is_whole(),
+                counting: !self.actor.holding.is_counted(),
                 asked: self.actor.asked,
             });
         }

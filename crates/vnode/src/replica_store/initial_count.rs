@@ -84,9 +84,7 @@ impl ReplicaStore {
         }
         let end = self.range(Space::Data).1;
         while count.cursor < end && limit.entries > 0 && limit.bytes > 0 {
-            let entries = limit.entries.min(CountLimit::STEP.entries);
-            let bytes = limit.bytes.min(CountLimit::STEP.bytes);
-            let page = self.stored(store, &count.cursor, &end, entries, bytes)?;
+            let page = self.stored(store, &count.cursor, &end, limit.entries, limit.bytes)?;
             // In-flight deletes may have emptied the page.
             limit.entries = limit.entries.saturating_sub(page.entries.len().max(1));
             for (key, stored) in page.entries {

@@ -2,7 +2,7 @@
 //!
 //! Each leaf is a slot and holds its entry count and the sum of its entries' hashes. Both are
 //! additive, so inner nodes are computed on demand. The tree is updated when a write is submitted,
-//! and rebuilt from the data when the replica is opened.
+//! and rebuilt from the data after the replica is opened.
 
 use std::ops::RangeInclusive;
 

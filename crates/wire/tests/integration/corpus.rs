@@ -435,6 +435,7 @@ fn report(copy: VnodeId, totals: Totals) -> Report {
             ending: 1,
             elsewhere: Vec::new(),
             whole: true,
+            counting: false,
             asked: 1,
         }],
         groups: Vec::new(),

@@ -11,7 +11,7 @@ use rkv_storage::{Backend, Batch, Error, Scan, Space, Stats, StoreKey};
 use rkv_vnode::Service;
 use rkv_vnode::test_ring::{SETTINGS, TestRing};
 
-use crate::hosts::two::{LARGEST, Largest};
+use crate::hosts::two::{LARGEST, Largest, Two};
 
 const COPY: VnodeId = VnodeId {
     service: LARGEST,
@@ -86,6 +86,53 @@ fn put(ring: &mut TestRing, node: &str, number: u16, value: &'static str) {
 fn report(ring: &TestRing, node: &str) -> ReplicaReport {
     let mut copies = ring.host(node).report().copies.into_iter();
     copies.find(|report| report.copy == COPY).unwrap()
+}
+
+#[test]
+fn restart_reads_a_bounded_number_of_entries() {
+    let (mut ring, engine) = cluster(6_000);
+    engine.scanned.store(0, Ordering::Relaxed);
+    ring.restart("b");
+    assert!(engine.scanned.load(Ordering::Relaxed) <= 300);
+    assert!(report(&ring, "b").counting && !report(&ring, "b").whole);
+
+    // Each step of the count exceeds the budget of a tick. Writes land on both sides of the cursor.
+    ring.steps_take(6_000);
+    for (round, value) in [(0, "w"), (1, "xx"), (2, "yyy")] {
+        for node in ["a", "b"] {
+            for number in [round, 1_000 + round, 2_000 + round, 7_000 + round] {
+                put(&mut ring, node, number, value);
+            }
+        }
+        assert!(report(&ring, "b").counting);
+        ring.tick();
+    }
+    ring.steps_take(0);
+    ring.pass(500);
+    assert!(report(&ring, "b").whole && !report(&ring, "b").counting);
+    assert_eq!(report(&ring, "b").totals, report(&ring, "a").totals);
+    assert_eq!(report(&ring, "b").live, 6_003);
+}
+
+#[test]
+fn replica_catches_up_before_it_is_counted() {
+    let (mut ring, _) = cluster(8_000);
+    ring.restart("b");
+    ring.steps_take(6_000);
+    while !ring.host("b").is_caught_up() {
+        ring.pass(50);
+    }
+    assert!(!ring.host("b").is_counted());
+}
+
+#[test]
+fn handoff_waits_for_the_count() {
+    let mut two = Two::new();
+    two.fill(3_000, 1);
+    two.trial.restart("a");
+    two.trial.adopt(two.joined.clone());
+    two.complete();
+    assert_eq!(two.totals("b").entries, 3_000);
 }
 
 #[test]
