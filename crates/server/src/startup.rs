@@ -104,9 +104,10 @@ pub(crate) async fn open(
     check_names(&settings.services).map_err(InvalidProgram)?;
     check_machines(&settings.services.machines).map_err(InvalidProgram)?;
     let (me, dir) = (&settings.name, &settings.data_dir);
+    let storage_dir = dir.join("storage");
+    rkv_storage::ballast::make_room_to_start(&storage_dir);
     let mut identity = Identity::open(dir, me)?;
     let (mut ring_file, stored) = RingFile::open(dir)?;
-    let storage_dir = dir.join("storage");
     let who = cluster::Identity {
         name: me.clone(),
         incarnation: identity.incarnation(),

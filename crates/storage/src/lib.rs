@@ -21,6 +21,7 @@
 //! - [`wal`]: the WAL and memtables in front of an engine.
 //! - [`reopen`]: handling of full disks, and reopening of failed engines.
 //! - `fence`: fails the reads that lost data affects.
+//! - `headroom`, [`ballast`]: the disk space that is kept free, and that which is held back.
 //! - [`open`](mod@open): opens a data directory and assembles these layers.
 //! - [`set_aside`]: keeps damaged stores and files until they have been rebuilt.
 //! - [`store`]: the interface that the rest of a node uses.
@@ -42,6 +43,7 @@
 
 pub mod backend;
 mod backoff;
+pub mod ballast;
 pub mod cached;
 pub mod checksum;
 pub mod commit;
@@ -58,6 +60,7 @@ pub mod faults;
 mod fence;
 #[cfg(feature = "fjall")]
 pub mod fjall;
+mod headroom;
 pub mod key_encoding;
 pub mod layout;
 pub mod loss;

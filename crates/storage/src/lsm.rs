@@ -8,27 +8,32 @@
 //! **Invariant:** after a crash the tree contains a prefix of the applied batches, including all
 //! synced ones.
 //!
-//! - `compaction`: the background threads, and full compactions that do not block writes.
+//! - `compaction`: the background threads. `partial_files` cleans up after an aborted compaction.
+//! - `reclaim`: full compactions. `stepwise` and `blobs` have their steps for a disk with little room.
 //! - `filter`: the compaction filter, which drops discarded entries.
 //! - `garbage`: decides when a full compaction is worth its cost.
 //! - `manifest`, `view`: verify and read a closed tree.
 //! - `files`, `read`: access to single files, and reads that name a corrupt one.
 //! - `repair`, `scrub`: remove corruption, and search for it.
 
+mod blobs;
 mod compaction;
 pub(crate) mod files;
 mod filter;
 mod garbage;
 pub(crate) mod manifest;
+mod partial_files;
 mod read;
+mod reclaim;
 mod repair;
 mod scrub;
+mod stepwise;
 pub(crate) mod view;
 
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -46,6 +51,7 @@ use crate::corruption::CorruptionLog;
 use crate::discard::{Amount, Discard};
 use crate::error::Error;
 use crate::fjall::{format, last_ops};
+use crate::headroom::Headroom;
 use crate::key_encoding::{Space, StoreKey};
 use crate::layout::Compacted;
 use crate::memory_limits::{MemoryLimits, MemoryUse};
@@ -61,8 +67,8 @@ use repair::Repairs;
 /// Values of at least this many bytes are stored in blob files.
 const BLOB_BYTES: u32 = 8 << 10;
 
-/// A blob file is rewritten once this fraction of it is garbage.
-const BLOB_STALENESS: f32 = 0.25;
+/// A generous estimate of the space that a change of the tree needs beside its tables.
+const MANIFEST_BYTES: u64 = 256 << 10;
 
 /// Size of the Bloom filters below level 0.
 const FILTER_BITS_PER_KEY: f32 = 10.0;
@@ -101,6 +107,8 @@ struct Shared {
     unflushed_deleted_bytes: AtomicU64,
     /// Size of the entries deleted by flushes since the last full compaction.
     deleted_bytes: AtomicU64,
+    /// Whether the disk was low at the last flush. Replaced entries then count as deleted.
+    is_low: AtomicBool,
     /// The highest `live` passed to [`Backend::tidy`] since it last requested a compaction.
     peak_live_bytes: AtomicU64,
     /// The error that made the tree reject all further writes.
@@ -134,8 +142,8 @@ fn configure(config: Config, cache: Arc<Cache>) -> Config {
     let bloom = |bits| FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(bits));
     let blobs = KvSeparationOptions::default()
         .separation_threshold(BLOB_BYTES)
-        .staleness_threshold(BLOB_STALENESS)
-        .age_cutoff(1.0);
+        // No compaction rewrites blob files: see `blobs`.
+        .age_cutoff(0.0);
     let (none, lz4) = (CompressionType::None, CompressionType::Lz4);
     config
         .use_cache(cache)
@@ -205,6 +213,7 @@ impl Lsm {
             scrubbed: Mutex::new(None),
             unflushed_deleted_bytes: AtomicU64::new(0),
             deleted_bytes: AtomicU64::new(0),
+            is_low: AtomicBool::new(false),
             peak_live_bytes: AtomicU64::new(0),
             failed: Mutex::new(None),
             _lock: DirLock(lock),
@@ -229,12 +238,11 @@ impl Lsm {
         shared.flush()
     }
 
-    /// Returns whether a full compaction is the cheaper way to remove the entries of `discard`, and
-    /// fits on the disk. Reads keys only, and no more than it needs to decide.
+    /// Returns whether a full compaction is the cheaper way to remove the entries of `discard`.
+    /// Reads keys only, and no more than it needs to decide.
     fn should_filter(&self, discard: &Discard) -> Result<bool, Error> {
         let (set, usage) = (&discard.set, self.shared.usage());
         let (mut found, mut cursor) = (Amount::default(), Bytes::new());
-        let free_bytes = self.shared.free_bytes();
         while let Some((start, end)) = set.next_range(&cursor) {
             let mut entries = self.shared.range(&start, &set.end());
             let mut reached = lsm_tree::UserKey::from(&start[..]);
@@ -250,7 +258,7 @@ impl Lsm {
                 }
                 found.entries += 1;
                 found.bytes += self.shared.size_of(&key).unwrap_or(0);
-                if usage.is_worth_filtering(found) && usage.fits(found.entries, free_bytes) {
+                if usage.is_worth_filtering(found) {
                     return Ok(true);
                 }
                 reached = key;
@@ -301,6 +309,7 @@ impl Shared {
         let Some(memtable) = self.tree.rotate_memtable() else {
             return Ok(());
         };
+        self.make_room(2 * memtable.size() + MANIFEST_BYTES);
         let flush = || -> lsm_tree::Result<()> {
             // Open scans keep the memtable, so the table needs only the newest version of a key.
             let mut previous = None;
@@ -316,6 +325,7 @@ impl Shared {
                 // lsm-tree syncs a blob file but not its directory.
                 sync_dir(&self.dir.join(BLOBS))?;
             }
+            self.compactions.published.add(&tables);
             self.tree
                 .register_tables(&tables, blobs.as_deref(), None, &[memtable.id()], 0)?;
             self.release_versions()
@@ -324,8 +334,22 @@ impl Shared {
         let deleted_bytes = self.unflushed_deleted_bytes.swap(0, Ordering::Relaxed);
         self.deleted_bytes
             .fetch_add(deleted_bytes, Ordering::Relaxed);
+        if !(self.is_low).swap(self.headroom().is_low(), Ordering::Relaxed) {
+            self.compactions.garbage.lock().miss();
+        }
         self.compactions.tables_changed();
         Ok(())
+    }
+
+    /// Makes the batch with `seqno` visible, and flushes the memtable if it is full. The caller must
+    /// hold `writing`.
+    fn end_batch(&self, seqno: SeqNo) -> Result<(), Error> {
+        self.visible_seqno.fetch_max(seqno + 1);
+        *self.inserting.write() = None;
+        match self.tree.active_memtable().size() > self.memtable_bytes {
+            true => self.flush(),
+            false => Ok(()),
+        }
     }
 
     /// Forgets all but the current version of the tree, so that replaced files can be deleted. The
@@ -349,11 +373,13 @@ impl Shared {
         }
     }
 
-    /// Returns the disk space that a compaction may use.
-    fn free_bytes(&self) -> u64 {
-        let usable =
-            |(free, total): (u64, u64)| free.saturating_sub(crate::reopen::reserve(total) / 2);
-        crate::reopen::space(&self.dir).map_or(u64::MAX, usable)
+    fn headroom(&self) -> Headroom {
+        Headroom::of(&self.dir, || self.tree.disk_space())
+    }
+
+    /// Gives up the store's ballast if less than `bytes` are free. Returns whether it did.
+    fn make_room(&self, bytes: u64) -> bool {
+        self.headroom().free < bytes && self.dir.parent().is_some_and(crate::ballast::release)
     }
 }
 
@@ -367,9 +393,19 @@ impl Backend for Lsm {
         shared.throttle()?;
         let _writing = shared.writing.lock();
         let seqno = *shared.inserting.write().insert(shared.next_seqno.next());
+        let is_low = shared.is_low.load(Ordering::Relaxed);
+        let count_garbage = |bytes| {
+            let garbage = &shared.unflushed_deleted_bytes;
+            garbage.fetch_add(bytes, Ordering::Relaxed)
+        };
         for op in last_ops(batch) {
             match op {
-                Op::Put(key, value) => drop(shared.tree.insert(&**key, &**value, seqno)),
+                Op::Put(key, value) => {
+                    if is_low {
+                        count_garbage(shared.size_of(key).unwrap_or(0));
+                    }
+                    shared.tree.insert(&**key, &**value, seqno);
+                }
                 Op::Delete(key) => {
                     // An entry that never reached the tree needs no tombstone.
                     let Some(bytes) = shared.size_of(key) else {
@@ -377,20 +413,13 @@ impl Backend for Lsm {
                     };
                     shared.tree.remove(&**key, seqno);
                     // Log entries are deleted young, so ordinary compactions remove them.
-                    if StoreKey::space_of(key) != Some(Space::Log) {
-                        shared
-                            .unflushed_deleted_bytes
-                            .fetch_add(bytes, Ordering::Relaxed);
+                    if is_low || StoreKey::space_of(key) != Some(Space::Log) {
+                        count_garbage(bytes);
                     }
                 }
             }
         }
-        shared.visible_seqno.fetch_max(seqno + 1);
-        *shared.inserting.write() = None;
-        if shared.tree.active_memtable().size() > shared.memtable_bytes {
-            shared.flush()?;
-        }
-        Ok(())
+        shared.end_batch(seqno)
     }
 
     fn push(&self) -> Result<(), Error> {
@@ -436,7 +465,11 @@ impl Backend for Lsm {
     fn discard(&self, discard: &Arc<Discard>) -> Result<(), Error> {
         self.sync()?;
         if self.should_filter(discard)? {
-            self.shared.compact_all(Some(discard))?;
+            match self.shared.compact_all(Some(discard)) {
+                // Tombstones remove the rest.
+                Ok(()) | Err(Error::Full) => {}
+                Err(error) => return Err(error),
+            }
         }
         discard.delete_all(self).map(drop)
     }
@@ -461,9 +494,6 @@ impl Backend for Lsm {
     fn compact(&self) -> Result<Compacted, Error> {
         self.sync()?;
         let usage = self.shared.usage();
-        if !usage.fits(usage.dead_entries(), self.shared.free_bytes()) {
-            return Err(Error::Full);
-        }
         self.shared.compact_all(None)?;
         Ok(Compacted {
             before_bytes: usage.disk_bytes(),
@@ -518,5 +548,7 @@ impl Drop for Lsm {
     }
 }
 
+#[cfg(test)]
+mod full_disk_tests;
 #[cfg(test)]
 mod tests;

@@ -36,6 +36,7 @@ use crate::checksum::{Checksummed, CorruptionLog};
 use crate::custom::CustomBackend;
 use crate::error::{Error, OpenError, data_dir};
 use crate::fence::Fenced;
+use crate::headroom::Headroom;
 use crate::key_encoding::{StoreKey, after};
 use crate::loss::{LossExtent, Losses, METADATA_RANGES};
 use crate::memory::Memory;
@@ -235,7 +236,7 @@ fn open_engine(
     expects_data: bool,
 ) -> Result<OpenEngine, Error> {
     let (space, engine_dir) = (space_of(&layers.dir), layers.engine_dir());
-    let corruption = Arc::clone(&layers.corruption);
+    let (corruption, dir) = (Arc::clone(&layers.corruption), layers.dir.clone());
     let (recovery, survey) = (Arc::clone(recovery), Mutex::new(survey));
     let opener: Opener = Box::new(move |has_failed| match has_failed {
         false => layers.open(false, survey.lock().take(), &|it| {
@@ -243,7 +244,10 @@ fn open_engine(
         }),
         true => layers.reopen(),
     });
-    let backend = Fenced::new(Reopening::open(opener, space)?, &corruption)?;
+    let backend = Fenced::new(
+        Reopening::open(opener, space)?.with_ballast(&dir),
+        &corruption,
+    )?;
     if backend.get(MARK)?.is_some() {
         return Ok((Arc::new(backend), false));
     }
@@ -315,7 +319,7 @@ impl Layers {
         Ok(Layers {
             kind,
             dir: dir.to_owned(),
-            limits,
+            limits: Headroom::of(dir, || 0).fit(limits),
             corruption: CorruptionLog::open(dir)?,
             carryover: Arc::default(),
         })
@@ -336,6 +340,7 @@ impl Layers {
         missing: DataLossCallback<'_>,
     ) -> Result<Box<dyn Backend>, Error> {
         let (dir, limits, engine_dir) = (&self.dir, self.limits, self.engine_dir());
+        crate::ballast::make_room_to_start(dir);
         // Both engines panic on some kinds of corruption.
         let opened = catch_unwind(AssertUnwindSafe(|| -> Result<Box<dyn Backend>, Error> {
             match self.kind {

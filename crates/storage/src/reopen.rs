@@ -7,9 +7,9 @@
 //! other replicas. An engine that turns out to be corrupt stays closed.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,7 @@ use parking_lot::{Condvar, MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard
 use crate::backend::{Backend, Batch, Scan, Stats};
 use crate::discard::Discard;
 use crate::error::Error;
+use crate::headroom::Headroom;
 use crate::layout::{Compacted, Layout};
 use crate::memory_limits::MemoryUse;
 use crate::problem::Problem;
@@ -31,15 +32,15 @@ pub use crate::compat::reopen_names::*;
 const LOG_TARGET: &str = "rkv_storage::healing";
 
 /// Puts are rejected when less than this is free, or less than 1/16 of the disk if that is smaller.
-/// The reserve must fit two full WAL segments, which still go through the engine's journal into its
-/// tables.
+/// A store of more than 2 GiB reserves 1/8 of its size, again up to 1/16 of the disk.
 pub const RESERVE_BYTES: u64 = 256 << 20;
 
 /// Interval between free space checks during writes. A check also runs after every
-/// [`CHECK_EVERY_BYTES`] written.
+/// [`CHECK_EVERY_BYTES`] written, or after [`CHECKS_PER_RESERVE`] parts of a small reserve.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 const CHECK_EVERY_BYTES: u64 = 4 << 20;
+const CHECKS_PER_RESERVE: u64 = 32;
 
 /// Interval between free space checks while idle.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -59,20 +60,18 @@ pub type DiskSpaceFn = Box<dyn Fn() -> Option<(u64, u64)> + Send + Sync>;
 
 /// Returns the free and total bytes of the file system that contains `dir`.
 pub(crate) fn space(dir: &Path) -> Option<(u64, u64)> {
+    #[cfg(test)]
+    if let Some(space) = crate::headroom::simulated::space(dir) {
+        return Some(space);
+    }
     let disk = nix::sys::statvfs::statvfs(dir).ok()?;
     let block = disk.fragment_size();
     Some((disk.blocks_available() * block, disk.blocks() * block))
 }
 
-/// Returns the number of bytes that puts must leave free on a disk of `total` bytes.
+/// Returns the least number of bytes that puts must leave free on a disk of `total` bytes.
 pub(crate) fn reserve(total: u64) -> u64 {
     RESERVE_BYTES.min(total / 16)
-}
-
-/// Returns the free bytes required for puts to resume. Without this hysteresis, every file that the
-/// engine deletes would let a few puts through.
-fn resume_threshold(total: u64) -> u64 {
-    reserve(total) + reserve(total) / 4
 }
 
 /// Opens the engine. The argument is true if it replaces an engine that failed. A reopen is not
@@ -109,6 +108,10 @@ struct Shared {
     is_full: AtomicBool,
     /// Bytes written inline since the last free space check.
     inline_bytes: AtomicU64,
+    /// The bytes that may be written between two checks.
+    check_every_bytes: AtomicU64,
+    /// The directory in which to keep a ballast.
+    ballast_dir: OnceLock<PathBuf>,
 }
 
 #[derive(Default)]
@@ -207,7 +210,7 @@ impl Shared {
         let is_fresh = space_check
             .checked_at
             .is_some_and(|at| at.elapsed() < CHECK_INTERVAL);
-        if !is_fresh || space_check.written >= CHECK_EVERY_BYTES {
+        if !is_fresh || space_check.written >= self.check_every_bytes.load(Ordering::Relaxed) {
             self.check_space(&mut space_check);
         }
         match self.is_full() {
@@ -220,14 +223,29 @@ impl Shared {
         space_check.checked_at = Some(Instant::now());
         space_check.written = 0;
         self.inline_bytes.store(0, Ordering::Relaxed);
-        let needed = match self.is_full() {
-            true => resume_threshold,
-            false => reserve,
-        };
         let seen = (self.space)();
-        let full = seen.filter(|(free, total)| *free < needed(*total));
+        if let Some((_, total)) = seen {
+            let bytes = CHECK_EVERY_BYTES.min(reserve(total) / CHECKS_PER_RESERVE);
+            self.check_every_bytes.store(bytes, Ordering::Relaxed);
+        }
+        let full = seen.filter(|space| {
+            let headroom = Headroom::new(*space, || self.store_bytes());
+            headroom.free < headroom.reserve || self.is_full() && headroom.is_full()
+        });
         self.is_full.store(full.is_some(), Ordering::Relaxed);
         *self.full.lock() = full;
+    }
+
+    fn store_bytes(&self) -> u64 {
+        self.engine().map_or(0, |guard| guard.engine.stats().bytes)
+    }
+
+    fn grow_ballast(&self) {
+        if let Some(dir) = self.ballast_dir.get()
+            && let Err(error) = crate::ballast::grow(dir, || self.store_bytes())
+        {
+            tracing::debug!(target: LOG_TARGET, %error, "failed to grow the ballast; will retry");
+        }
     }
 
     fn is_full(&self) -> bool {
@@ -255,6 +273,7 @@ impl Shared {
                         self.check_space(&mut space_check);
                     }
                     drop(space_check);
+                    self.grow_ballast();
                     failure = self.failure.lock();
                 }
             }
@@ -340,6 +359,8 @@ impl Reopening {
             full: Mutex::default(),
             is_full: AtomicBool::new(false),
             inline_bytes: AtomicU64::new(0),
+            check_every_bytes: AtomicU64::new(CHECK_EVERY_BYTES),
+            ballast_dir: OnceLock::new(),
         });
         let thread_shared = Arc::clone(&shared);
         let thread = std::thread::Builder::new()
@@ -350,6 +371,13 @@ impl Reopening {
             shared,
             thread: Some(thread),
         })
+    }
+
+    /// Keeps a [`ballast`](crate::ballast) in the store's directory `dir`.
+    pub(crate) fn with_ballast(self, dir: &Path) -> Reopening {
+        self.shared.ballast_dir.get_or_init(|| dir.to_owned());
+        self.shared.grow_ballast();
+        self
     }
 }
 
@@ -391,7 +419,8 @@ impl Backend for Reopening {
     /// free space check.
     fn apply_at_once(&self, make: &mut dyn FnMut() -> Batch) -> Option<Result<(), Error>> {
         let shared = &self.shared;
-        if shared.is_full() || shared.inline_bytes.load(Ordering::Relaxed) >= CHECK_EVERY_BYTES {
+        let check_every_bytes = shared.check_every_bytes.load(Ordering::Relaxed);
+        if shared.is_full() || shared.inline_bytes.load(Ordering::Relaxed) >= check_every_bytes {
             return None;
         }
         let guard = shared.engine().ok()?;

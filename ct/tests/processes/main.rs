@@ -58,6 +58,7 @@ mod security;
 mod sentinel;
 mod shrink;
 mod signals;
+mod small_disk;
 mod strangers;
 mod strict_quorum;
 mod strong;

@@ -1,38 +1,34 @@
 //! The compaction threads of a tree.
 //!
 //! One thread runs lsm-tree's leveled compaction after each flush. The other runs a full compaction
-//! when there is enough garbage. lsm-tree's own major compaction excludes all others, so level 0
-//! would fill up and stall writes on a large tree. A full compaction here instead merges each level
-//! into the next one that has tables. Level 1 is empty in a tree below several terabytes, and
-//! absorbs the new tables of level 0 meanwhile:
-//!
-//! ```text
-//! full compaction:  L0 -> L4 -> L5 -> L6     finally: L1 moves to L5
-//! meanwhile:        L0 -> L1
-//! ```
+//! when there is enough garbage (`reclaim`). No compaction uses up the disk: one that is known not
+//! to fit is postponed, and any other aborts before the disk is full and deletes its output.
 
+use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-use lsm_tree::AbstractTree as _;
-use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
+use lsm_tree::compaction::{Choice, CompactionStrategy, Leveled, PullDown};
+use lsm_tree::{AbstractTree as _, SeqNo};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::Shared;
+use super::garbage::Garbage;
+use super::partial_files::Published;
 use crate::backend::CompactionStats;
-use crate::discard::Discard;
 use crate::error::Error;
 use crate::fjall::{MAX_L0_RUNS, POLL_INTERVAL, STALL_TIMEOUT};
 
-const LAST_LEVEL: u8 = 6;
+pub(super) const LAST_LEVEL: u8 = 6;
 
-/// Number of level-0 tables that start a compaction. A WAL segment yields two or three.
+/// Number of level-0 tables that start a compaction. A WAL segment yields two or three. The first
+/// level below level 0 holds as many tables.
 const L0_TABLES: u8 = 8;
 
-/// Target size of a table. The first level below level 0 holds [`L0_TABLES`] of them.
-const TABLE_BYTES: u64 = 32 << 20;
+/// The limit on the runs of level 0 while its compaction does not fit. A manifest can list 255.
+const MAX_BLOCKED_L0_RUNS: usize = 200;
 
 /// Number of level-0 runs that are merged into level 1 during a full compaction.
 const L0_MERGE_RUNS: usize = 4;
@@ -43,10 +39,16 @@ pub(super) struct Compactions {
     signals: Mutex<Signals>,
     signalled: Condvar,
     /// Held during a full compaction. Lock it before `upper`.
-    full: Mutex<()>,
+    pub(super) full: Mutex<()>,
     /// Held while level 0 or 1 may be compacted. True if a full compaction owns all lower levels.
-    upper: Mutex<bool>,
+    pub(super) upper: Mutex<bool>,
     stats: Mutex<CompactionStats>,
+    pub(super) garbage: Mutex<Garbage>,
+    pub(super) published: Published,
+    /// Whether a full compaction is running.
+    pub(super) is_reclaiming: AtomicBool,
+    /// Whether the last ordinary compaction did not fit on the disk.
+    is_blocked: AtomicBool,
 }
 
 #[derive(Default)]
@@ -68,6 +70,10 @@ impl Compactions {
 
     pub(super) fn check_garbage(&self) {
         self.signal(|signals| signals.check_garbage = true);
+    }
+
+    pub(super) fn is_blocked(&self) -> bool {
+        self.is_blocked.load(Ordering::Relaxed)
     }
 
     pub(super) fn close(&self) {
@@ -134,13 +140,22 @@ impl Shared {
         }
     }
 
-    /// Applies backpressure: blocks while level 0 has too many runs.
+    /// Applies backpressure: blocks while level 0 has too many runs, or while new tables would take
+    /// the room that a running full compaction needs for them next.
     pub(super) fn throttle(&self) -> Result<(), Error> {
         let progress = || self.filters.progress.load(Ordering::Relaxed);
         let (mut seen, mut since) = (progress(), Instant::now());
         loop {
             self.check()?;
-            if self.tree.l0_run_count() <= MAX_L0_RUNS {
+            let max_runs = match self.compactions.is_blocked() {
+                true => MAX_BLOCKED_L0_RUNS,
+                // Level 0 is compacted as a whole, so it must stay small enough to fit.
+                false if self.is_low.load(Ordering::Relaxed) => L0_TABLES.into(),
+                false => MAX_L0_RUNS,
+            };
+            let is_crowding = self.compactions.is_reclaiming.load(Ordering::Relaxed)
+                && self.level_bytes(0..2) > self.headroom().room() / 3;
+            if self.tree.l0_run_count() <= max_runs && !is_crowding {
                 return Ok(());
             }
             if progress() != seen {
@@ -154,118 +169,112 @@ impl Shared {
     }
 
     /// Runs one compaction. See [`Shared::compact_repairing`] for its errors.
-    fn run(&self, strategy: impl CompactionStrategy + 'static) -> Result<(), Error> {
+    pub(super) fn run(&self, strategy: impl CompactionStrategy + 'static) -> Result<(), Error> {
         let strategy = Arc::new(strategy);
+        self.run_with(|watermark| self.tree.compact(strategy.clone(), watermark))
+    }
+
+    /// Like [`Shared::run`], for a compaction that `start` runs with the given watermark.
+    pub(super) fn run_with(
+        &self,
+        start: impl Fn(SeqNo) -> lsm_tree::Result<()>,
+    ) -> Result<(), Error> {
         self.compact_repairing(|| {
+            self.publish_tables();
             // The last reference to a version deletes its replaced files. Keep one, so that this
             // does not happen under the lock that reads need.
             let replaced = self.tree.current_version();
             let began = Instant::now();
-            self.tree.compact(strategy.clone(), self.watermark())?;
+            start(self.watermark())?;
             // Most strategies find nothing to do, and then keep the version.
             if self.tree.current_version().id() != replaced.id() {
                 let mut stats = self.compactions.stats.lock();
                 stats.completed += 1;
                 stats.duration += began.elapsed();
+                self.filters.progress.fetch_add(1, Ordering::Relaxed);
             }
             let _writing = self.writing.lock();
+            self.publish_tables();
             self.release_versions()
         })
+    }
+
+    /// Returns the size of the tables that `strategy` would rewrite now, or `None` if it would do
+    /// nothing.
+    pub(super) fn input_bytes(&self, strategy: &impl CompactionStrategy) -> Option<u64> {
+        let version = self.tree.current_version();
+        match strategy.choose(&version, self.tree.tree_config(), &Default::default()) {
+            Choice::DoNothing => None,
+            Choice::Move(_) | Choice::Drop(_) => Some(0),
+            Choice::Merge(input) => {
+                let tables = version.iter_tables();
+                let tables = tables.filter(|table| input.table_ids.contains(&table.id()));
+                Some(tables.map(|table| table.metadata.file_size).sum())
+            }
+        }
     }
 
     /// Runs one ordinary compaction, and schedules another if it changed anything.
     fn compact_levels(&self) -> Result<(), Error> {
         let is_full_running = self.compactions.upper.lock();
         let version = self.tree.current_version().id();
-        if !*is_full_running {
+        let result = if !*is_full_running {
             let leveled = Leveled::default().with_l0_threshold(L0_TABLES);
-            self.run(leveled.with_table_target_size(TABLE_BYTES))?;
+            match self.run_if_it_fits(leveled.with_table_target_size(self.headroom().table_bytes()))
+            {
+                Err(Error::Full) => self.push_any_level(),
+                result => result,
+            }
         } else if self.tree.l0_run_count() >= L0_MERGE_RUNS {
-            self.run(PullDown(0, 1))?;
-        }
+            self.run_if_it_fits(PullDown(0, 1))
+        } else {
+            Ok(())
+        };
+        let is_blocked = result == Err(Error::Full);
+        (self.compactions.is_blocked).store(is_blocked, Ordering::Relaxed);
         MutexGuard::unlock_fair(is_full_running);
+        if is_blocked {
+            self.compactions.check_garbage();
+            return Ok(());
+        }
         if self.tree.current_version().id() != version {
             self.compactions.tables_changed();
-        }
-        Ok(())
-    }
-
-    fn collect_garbage(&self) -> Result<(), Error> {
-        let full = self.compactions.full.lock();
-        match self.usage().is_due(self.free_bytes()) {
-            true => self.compact_locked(&full),
-            false => Ok(()),
-        }
-    }
-
-    /// Merges all tables into the last level, without the entries of `discard`.
-    pub(super) fn compact_all(&self, discard: Option<&Arc<Discard>>) -> Result<(), Error> {
-        // Set first, so that a compaction that is already running drops some of the entries too.
-        let is_discard = discard.is_some();
-        if is_discard {
-            *self.filters.discard.lock() = discard.cloned();
-        }
-        let result = self.compact_locked(&self.compactions.full.lock());
-        if is_discard {
-            *self.filters.discard.lock() = None;
         }
         result
     }
 
-    fn compact_locked(&self, _full: &MutexGuard<'_, ()>) -> Result<(), Error> {
-        let (before, began) = (self.tree.disk_space(), Instant::now());
-        self.deleted_bytes.store(0, Ordering::Relaxed);
-        let result = self.merge_levels();
-        let mut is_full_running = self.compactions.upper.lock();
-        *is_full_running = false;
-        self.compactions.tables_changed();
-        result?;
-        if self.has_tables(1) {
-            self.run(MoveDown(1, LAST_LEVEL - 1))?;
+    fn run_if_it_fits(&self, strategy: impl CompactionStrategy + 'static) -> Result<(), Error> {
+        let headroom = self.headroom();
+        let is_roomy = !headroom.is_low() && self.level_bytes(0..LAST_LEVEL + 1) <= headroom.room();
+        let fits = is_roomy
+            || match self.input_bytes(&strategy) {
+                Some(bytes) => bytes <= headroom.room(),
+                // The strategy also does nothing if it considers its best choice too large.
+                None => !headroom.is_low() || self.tree.l0_run_count() <= L0_TABLES.into(),
+            };
+        match fits {
+            true => self.run(strategy),
+            false => Err(Error::Full),
         }
-        let (after, took) = (self.tree.disk_space(), began.elapsed());
-        tracing::debug!(before, after, ?took, "full compaction finished");
-        Ok(())
     }
 
-    fn has_tables(&self, level: u8) -> bool {
+    /// Returns the size of the tables in `levels`.
+    pub(super) fn level_bytes(&self, levels: Range<u8>) -> u64 {
+        let version = self.tree.current_version();
+        let levels = levels.filter_map(|level| version.level(level.into()));
+        levels.map(|level| level.size()).sum()
+    }
+
+    pub(super) fn has_tables(&self, level: u8) -> bool {
         self.tree
             .level_table_count(level.into())
             .is_some_and(|tables| tables > 0)
     }
 
     /// Returns the first level below `level` that has tables, or the last level.
-    fn level_below(&self, level: u8) -> u8 {
+    pub(super) fn level_below(&self, level: u8) -> u8 {
         (level + 1..LAST_LEVEL)
             .find(|level| self.has_tables(*level))
             .unwrap_or(LAST_LEVEL)
-    }
-
-    /// Leaves all levels between 1 and the last empty.
-    fn merge_levels(&self) -> Result<(), Error> {
-        let mut is_full_running = self.compactions.upper.lock();
-        // Prefer an empty level, so that level 0 is busy only briefly.
-        let mut level = (self.level_below(0) - 1).max(1);
-        self.run(PullDown(0, level))?;
-        if level == 1 {
-            level = (self.level_below(1) - 1).max(2);
-            self.run(PullDown(1, level))?;
-        }
-        *is_full_running = true;
-        drop(is_full_running);
-        while level < LAST_LEVEL {
-            let below = self.level_below(level);
-            self.run(PullDown(level, below))?;
-            level = below;
-        }
-        if self.tree.stale_blob_bytes() > 0 {
-            // A merge deletes the blob files that earlier merges left unreferenced. These two
-            // levels are empty, so it does nothing else.
-            self.run(PullDown(2, 3))?;
-        }
-        if self.usage().should_rewrite_blobs(self.free_bytes()) {
-            self.run(PullDown(LAST_LEVEL - 1, LAST_LEVEL))?;
-        }
-        Ok(())
     }
 }

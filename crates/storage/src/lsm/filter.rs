@@ -1,4 +1,5 @@
-//! The compaction filter. It drops discarded entries, reports progress and aborts on shutdown.
+//! The compaction filter. It drops discarded entries, reports progress, and aborts on shutdown and
+//! before the disk is full.
 
 use std::fs::File;
 use std::io;
@@ -11,8 +12,9 @@ use lsm_tree::compaction::filter::Context;
 use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Verdict};
 use parking_lot::Mutex;
 
-use super::{BLOBS, TABLES, sync_dir};
+use super::TABLES;
 use crate::discard::Discard;
+use crate::headroom::Headroom;
 
 /// Number of entries between progress reports and checks for an abort.
 const REPORT_EVERY: u64 = 256;
@@ -32,6 +34,8 @@ pub(super) struct Filters {
     pub(super) position: Mutex<Option<lsm_tree::UserKey>>,
     /// Aborts the running compactions, because a repair waits for them.
     pub(super) is_interrupted: AtomicBool,
+    /// The number of compactions that have passed all their entries through the filter.
+    finished: AtomicU64,
     is_closing: AtomicBool,
 }
 
@@ -43,6 +47,7 @@ impl Filters {
             progress: AtomicU64::new(0),
             position: Mutex::new(None),
             is_interrupted: AtomicBool::new(false),
+            finished: AtomicU64::new(0),
             is_closing: AtomicBool::new(false),
         }
     }
@@ -54,6 +59,24 @@ impl Filters {
     /// Aborts all running and future compactions.
     pub(super) fn close(&self) {
         self.is_closing.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.is_closing.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn finished(&self) -> u64 {
+        self.finished.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether `error` means that a compaction ran out of space before it could have
+    /// written a manifest. `finished` is [`Filters::finished`] from before its start.
+    pub(super) fn is_out_of_room(&self, error: &lsm_tree::Error, finished: u64) -> bool {
+        let lsm_tree::Error::Io(io) = error else {
+            return false;
+        };
+        let is_from_filter = io.raw_os_error().is_none();
+        io.kind() == io::ErrorKind::StorageFull && (is_from_filter || self.finished() == finished)
     }
 }
 
@@ -73,6 +96,7 @@ impl Factory for FilterFactory {
         Box::new(Filter {
             shared: Arc::clone(&self.0),
             discard: self.0.discard.lock().clone(),
+            floor: Headroom::of(&self.0.dir, || 0).floor(),
             seen: 0,
         })
     }
@@ -81,6 +105,8 @@ impl Factory for FilterFactory {
 struct Filter {
     shared: Arc<Filters>,
     discard: Option<Arc<Discard>>,
+    /// The free space at which the compaction aborts.
+    floor: u64,
     seen: u64,
 }
 
@@ -92,9 +118,14 @@ impl CompactionFilter for Filter {
             *self.shared.position.lock() = Some(item.key().clone());
             let is_cancelled = discard.is_some_and(|discard| discard.check().is_err())
                 || self.shared.is_interrupted.load(Ordering::Relaxed);
-            if is_cancelled || self.shared.is_closing.load(Ordering::Relaxed) {
+            if is_cancelled || self.shared.is_closing() {
                 return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
             }
+        }
+        if self.seen.is_multiple_of(REPORT_EVERY)
+            && Headroom::of(&self.shared.dir, || 0).free < self.floor
+        {
+            return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
         self.seen += 1;
         // An older version may reappear from a lower level, but it is discarded too.
@@ -108,29 +139,28 @@ impl CompactionFilter for Filter {
 
     /// Runs after the compaction has created its files and before a manifest refers to them.
     fn finish(self: Box<Self>) {
+        self.shared.finished.fetch_add(1, Ordering::Relaxed);
         // This method cannot return an error. The panic fails the tree before the manifest changes.
         sync_output(&self.shared.dir).expect("a compaction's files can be synced");
     }
 }
 
-/// Syncs the directory of the blob files, which lsm-tree omits. Also syncs the newest files:
-/// lsm-tree syncs a compaction's last table and blob file under the lock that reads need.
+/// Syncs the newest tables, because lsm-tree syncs a compaction's last one under the lock that reads
+/// need.
 fn sync_output(dir: &Path) -> io::Result<()> {
-    for subdirectory in [TABLES, BLOBS] {
-        let dir = dir.join(subdirectory);
-        let names = std::fs::read_dir(&dir)?
-            .flatten()
-            .map(|file| file.file_name());
-        let mut numbers: Vec<u64> = names
-            .filter_map(|name| name.to_str()?.parse().ok())
-            .collect();
-        numbers.sort_unstable();
-        for number in numbers.iter().rev().take(NEWEST_FILES) {
-            // Another compaction may have deleted the file.
-            if let Ok(file) = File::open(dir.join(number.to_string())) {
-                file.sync_data()?;
-            }
+    let dir = dir.join(TABLES);
+    let names = std::fs::read_dir(&dir)?
+        .flatten()
+        .map(|file| file.file_name());
+    let mut numbers: Vec<u64> = names
+        .filter_map(|name| name.to_str()?.parse().ok())
+        .collect();
+    numbers.sort_unstable();
+    for number in numbers.iter().rev().take(NEWEST_FILES) {
+        // Another compaction may have deleted the file.
+        if let Ok(file) = File::open(dir.join(number.to_string())) {
+            file.sync_data()?;
         }
     }
-    sync_dir(&dir.join(BLOBS))
+    Ok(())
 }

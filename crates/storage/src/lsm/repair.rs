@@ -62,8 +62,8 @@ struct State {
     ended: u64,
     /// The fault that has stopped all compactions.
     stall: Option<String>,
-    /// The lowest numbers of a table and of a blob file that an unfinished compaction may have left.
-    leftovers: Option<(u64, u64)>,
+    /// The lowest number of a table that an unfinished compaction may have left.
+    leftovers: Option<u64>,
     is_closing: bool,
 }
 

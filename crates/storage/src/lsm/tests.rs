@@ -13,7 +13,7 @@ fn create(dir: &tempfile::TempDir) -> Lsm {
     Lsm::create(&dir.path().join("lsm"), limits()).unwrap()
 }
 
-fn key(prefix: u32, number: u32) -> Bytes {
+pub(super) fn key(prefix: u32, number: u32) -> Bytes {
     StoreKey::entry(
         Space::Data,
         2,
@@ -24,7 +24,7 @@ fn key(prefix: u32, number: u32) -> Bytes {
 }
 
 /// Returns bytes that do not compress.
-fn noise(seed: u32, bytes: usize) -> Bytes {
+pub(super) fn noise(seed: u32, bytes: usize) -> Bytes {
     let word = |at: usize| xxhash_rust::xxh3::xxh3_64_with_seed(&at.to_le_bytes(), seed.into());
     (0..bytes / 8)
         .flat_map(|at| word(at).to_le_bytes())
@@ -48,7 +48,7 @@ fn load(lsm: &Lsm, prefix: u32, count: u32, value_bytes: usize) {
     );
 }
 
-fn discard(prefix: u32) -> Arc<Discard> {
+pub(super) fn discard(prefix: u32) -> Arc<Discard> {
     let mut set = PrefixSet::new(Space::Data, 2);
     set.insert(prefix, 0..=u16::MAX);
     Discard::new(set)
@@ -61,7 +61,7 @@ fn file_bytes(lsm: &Lsm, subdirectory: &str) -> u64 {
         .sum()
 }
 
-fn eventually(condition: impl Fn() -> bool) {
+pub(super) fn eventually(condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !condition() {
         assert!(Instant::now() < deadline, "timed out");

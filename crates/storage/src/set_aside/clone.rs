@@ -63,7 +63,7 @@ fn directory(root: &Path, draft: &Path, relative: &Path, successor: Successor) -
 
 /// Returns `false` for the entries that salvaging the store does not need.
 fn has_data(relative: &Path) -> bool {
-    let mut others = [STRAY, TRASH, CAUSE, AWAITS_REBUILD].into_iter();
+    let mut others = [STRAY, TRASH, CAUSE, AWAITS_REBUILD, crate::ballast::BALLAST].into_iter();
     let extension = relative.extension().unwrap_or_default();
     !(others.any(|name| relative == Path::new(name))
         || relative.ends_with("lost+found")

@@ -8,6 +8,7 @@ use super::{Wal, files};
 use crate::backend::{Backend, Batch};
 use crate::discard::{Amount, Discard};
 use crate::error::Error;
+use crate::headroom::Headroom;
 use crate::layout::Compacted;
 
 /// Up to 1/32 of a segment's size is discarded by ordinary deletes. Most of those entries are still
@@ -76,7 +77,9 @@ impl<B: Backend> Wal<B> {
         let segment = (log.name().number, log.bytes());
         drop(log);
         let mut watch = self.space.lock();
-        let should_flush = watch.should_flush(segment, segment_bytes);
+        // On a full disk, even a few deletes may free what puts are waiting for.
+        let should_flush = watch.should_flush(segment, segment_bytes)
+            || Headroom::of(&self.shared.dir, || engine_bytes).is_full();
         let should_shrink = watch.should_shrink(engine_bytes, segment_bytes);
         drop(watch);
         match (should_shrink, should_flush) {

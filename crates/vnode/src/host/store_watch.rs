@@ -12,6 +12,8 @@ use super::Host;
 const POLL_INTERVAL_MS: u64 = 500;
 /// The interval at which the store is given the live data size, so that it can compact.
 const COMPACT_INTERVAL_MS: u64 = 15_000;
+/// The same while the disk is full, so that deletes take effect soon.
+const FULL_COMPACT_INTERVAL_MS: u64 = 2_000;
 /// The minimum interval between log lines about one problem, even if it flaps.
 const LOG_EVERY_MS: u64 = 60_000;
 
@@ -107,7 +109,11 @@ impl Host {
                 }
             }
         }
-        let should_compact = now_ms.saturating_sub(watched.compacted_ms) >= COMPACT_INTERVAL_MS;
+        let interval_ms = match problems.iter().any(|it| it.kind == ProblemKind::DiskFull) {
+            true => FULL_COMPACT_INTERVAL_MS,
+            false => COMPACT_INTERVAL_MS,
+        };
+        let should_compact = now_ms.saturating_sub(watched.compacted_ms) >= interval_ms;
         if should_compact {
             watched.compacted_ms = now_ms;
         }

@@ -8,7 +8,7 @@ use lsm_tree::{AbstractTree as _, UserKey};
 use crate::error::Error;
 use crate::fjall::MAX_L0_RUNS;
 use crate::lsm::files::{FileId, TreeFile, is_corruption};
-use crate::lsm::{BLOBS, Shared, TABLES, convert, filter};
+use crate::lsm::{Shared, convert, filter};
 
 /// Number of level-0 runs that the WAL may still flush after writes have been rejected.
 const RESERVED_L0_RUNS: usize = 8;
@@ -17,8 +17,9 @@ const RESERVED_L0_RUNS: usize = 8;
 const NEAR_TABLES: usize = 2;
 
 impl Shared {
-    /// Runs `compact`. Fails with [`Error::Closed`] if it was aborted, and with [`Error::Corrupt`] if
-    /// an input is beyond repair. Any other error fails the tree.
+    /// Runs `compact`. Fails with [`Error::Closed`] if it was aborted, with [`Error::Full`] if it did
+    /// not fit on the disk, and with [`Error::Corrupt`] if an input is beyond repair. Any other error
+    /// fails the tree.
     pub(in crate::lsm) fn compact_repairing(
         &self,
         compact: impl Fn() -> lsm_tree::Result<()>,
@@ -31,8 +32,9 @@ impl Shared {
             if let Some(cause) = &state.stall {
                 return Err(Error::Corrupt(cause.clone()));
             }
-            let (ended, first_numbers) = (state.ended, self.next_numbers());
+            let (ended, first_table) = (state.ended, self.tree.next_table_id());
             drop(state);
+            let finished = self.filters.finished();
             let mut tables = self.tables().into_iter();
             let invalid = tables.find(|it| self.has_valid_links(it).is_ok_and(|valid| !valid));
             let outcome = match invalid {
@@ -48,14 +50,15 @@ impl Shared {
                 }
             };
             let mut state = self.repairs.state.lock();
-            let earlier = state.leftovers.unwrap_or(first_numbers);
-            state.leftovers = Some((
-                earlier.0.min(first_numbers.0),
-                earlier.1.min(first_numbers.1),
-            ));
+            state.leftovers = Some(state.leftovers.unwrap_or(first_table).min(first_table));
             drop(state);
             let is_interrupted = self.filters.is_interrupted.load(Ordering::Relaxed);
             drop(gate);
+            if self.filters.is_out_of_room(&error, finished) {
+                let _gate = self.repairs.gate.write();
+                self.remove_leftovers();
+                return Err(Error::Full);
+            }
             match (filter::is_abort(&error), is_interrupted) {
                 (true, true) => continue,
                 (true, false) => return Err(Error::Closed),
@@ -149,38 +152,13 @@ impl Shared {
         }
     }
 
-    /// Returns the lowest numbers that the next table and blob file can get.
-    fn next_numbers(&self) -> (u64, u64) {
-        let version = self.tree.current_version();
-        let last_blob = version.blob_files.list_ids().max();
-        (self.tree.next_table_id(), last_blob.map_or(0, |id| id + 1))
-    }
-
-    /// Deletes the output of unfinished compactions, which lsm-tree keeps until it is reopened. The
-    /// caller must hold the gate exclusively.
+    /// Deletes the output of unfinished compactions. The caller must hold the gate exclusively.
     pub(super) fn remove_leftovers(&self) {
         let _writing = self.writing.lock();
         // After a failure, the manifest on disk may list files that the tree does not.
         let leftovers = self.repairs.state.lock().leftovers.take();
-        let Some((first_table, first_blob)) = leftovers.filter(|_| self.check().is_ok()) else {
-            return;
-        };
-        let current: std::collections::BTreeSet<_> =
-            self.files().iter().map(TreeFile::id).collect();
-        let remove = |subdirectory: &str, first: u64, id: fn(u64) -> FileId| {
-            let entries = std::fs::read_dir(self.dir.join(subdirectory));
-            for entry in entries.into_iter().flatten().flatten() {
-                let number = entry
-                    .file_name()
-                    .to_str()
-                    .and_then(|name| name.parse().ok());
-                if number.is_some_and(|it| it >= first && !current.contains(&id(it))) {
-                    // Otherwise the next open deletes it.
-                    let _ = std::fs::remove_file(entry.path());
-                }
-            }
-        };
-        remove(TABLES, first_table, FileId::Table);
-        remove(BLOBS, first_blob, FileId::Blob);
+        if let Some(first_table) = leftovers.filter(|_| self.check().is_ok()) {
+            self.remove_partial_files(first_table);
+        }
     }
 }
