@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{Wal, files};
-use crate::backend::{Backend, Batch};
+use crate::backend::{Backend, Batch, Stats};
 use crate::discard::{Amount, Discard};
 use crate::error::Error;
 use crate::headroom::Headroom;
@@ -21,6 +21,10 @@ const IDLE_SHARE: u64 = 256;
 /// An idle segment is flushed if at least 1/16 of it is used.
 const FLUSH_SHARE: u64 = 16;
 
+/// It is also flushed if it could delete that share of a larger engine's entries, with records of
+/// this size. A few deletes of large values would otherwise wait for further writes.
+const DELETE_RECORD_BYTES: u64 = 32;
+
 /// The segment files are not worth shrinking beside an engine of more than this many segments.
 const MAX_SHRINK_SEGMENTS: u64 = 8;
 
@@ -35,10 +39,17 @@ pub(super) struct SpaceWatch {
 
 impl SpaceWatch {
     /// Records the current segment and returns whether it should be flushed.
-    fn should_flush(&mut self, (number, bytes): (u64, u64), segment_bytes: u64) -> bool {
+    fn should_flush(
+        &mut self,
+        (number, bytes): (u64, u64),
+        segment_bytes: u64,
+        engine: Stats,
+    ) -> bool {
         let before = std::mem::replace(&mut self.segment, (number, bytes));
         let is_idle = number == before.0 && bytes - before.1 < segment_bytes / IDLE_SHARE;
-        is_idle && bytes >= segment_bytes / FLUSH_SHARE
+        let entries = engine.entries.filter(|_| engine.bytes >= segment_bytes);
+        let whole_bytes = entries.map_or(u64::MAX, |entries| entries * DELETE_RECORD_BYTES);
+        is_idle && bytes >= segment_bytes.min(whole_bytes) / FLUSH_SHARE
     }
 
     /// Returns whether the engine has shrunk to half. Below half a segment, its size varies that
@@ -73,12 +84,13 @@ impl<B: Backend> Wal<B> {
     /// Flushes an idle segment, and shrinks the segment files if the store has shrunk.
     pub(super) fn tidy_segments(&self) -> Result<(), Error> {
         let (engine_bytes, segment_bytes) = (self.observe_size(), self.shared.log_bytes);
+        let engine = self.shared.engine.stats();
         let log = self.log.lock();
         let segment = (log.name().number, log.bytes());
         drop(log);
         let mut watch = self.space.lock();
         // On a full disk, even a few deletes may free what puts are waiting for.
-        let should_flush = watch.should_flush(segment, segment_bytes)
+        let should_flush = watch.should_flush(segment, segment_bytes, engine)
             || Headroom::of(&self.shared.dir, || engine_bytes).is_full();
         let should_shrink = watch.should_shrink(engine_bytes, segment_bytes);
         drop(watch);
@@ -127,5 +139,25 @@ impl<B: Backend> Wal<B> {
         // Freeing the blocks is slow, and happens when the files are closed.
         drop(syncing);
         files.map(drop).map_err(|error| self.shared.fail_io(&error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_segment_with_few_writes_is_flushed_if_the_values_are_large() {
+        let is_flushed = |entries| {
+            let engine = Stats {
+                bytes: 1 << 30,
+                entries: Some(entries),
+                ..Stats::default()
+            };
+            let mut watch = SpaceWatch::default();
+            assert!(!watch.should_flush((1, 100_000), 64 << 20, engine));
+            watch.should_flush((1, 100_000), 64 << 20, engine)
+        };
+        assert!(is_flushed(10_000) && !is_flushed(10_000_000));
     }
 }
