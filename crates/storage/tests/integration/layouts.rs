@@ -61,6 +61,8 @@ fn marker(dir: &Path) -> String {
 
 fn disk_bytes(path: &Path) -> u64 {
     match std::fs::read_dir(path) {
+        // Whether there is a ballast depends on the host's free space.
+        _ if path.ends_with("BALLAST") => 0,
         Ok(files) => files.flatten().map(|file| disk_bytes(&file.path())).sum(),
         Err(_) => path.metadata().map_or(0, |file| file.len()),
     }
