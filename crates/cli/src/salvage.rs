@@ -120,18 +120,42 @@ pub(crate) fn salvage(
     let temp_dir = temp_dir.unwrap_or_else(std::env::temp_dir);
     ensure_outside(&temp_dir, &dir, "--temp-dir")?;
     let backup = to.as_deref().map(OfflineBackup::create).transpose()?;
+    let report = run(global, (&dir, services), &temp_dir, backup, now_ms).inspect_err(|_| {
+        // The directory was empty, and must be so for the next attempt.
+        let files = to.iter().flat_map(std::fs::read_dir).flatten().flatten();
+        files.for_each(|file| drop(std::fs::remove_file(file.path())));
+    })?;
+    global.output().result(&report.json()?, || report.text())?;
+    Ok(match (report.ok, report.complete) {
+        (true, _) => Outcome::Done,
+        _ if args.check => Outcome::Code(Kind::Corrupt.exit_code()),
+        (false, true) => Outcome::Code(RECOVERED),
+        (false, false) => Outcome::Code(INCOMPLETE),
+    })
+}
+
+/// Reads the store, and fills `backup` if there is one.
+fn run(
+    global: &Global,
+    (dir, services): (&DataDir, &Services),
+    temp_dir: &Path,
+    backup: Option<OfflineBackup>,
+    now_ms: u64,
+) -> Result<Report, Failure> {
+    let to = backup.as_ref().map(|backup| backup.path().to_owned());
     let mut scratch = tempfile::Builder::new();
     scratch.prefix("rkv-salvage-temp-");
-    let scratch = scratch.tempdir_in(&temp_dir).map_err(failed)?;
+    let scratch = scratch.tempdir_in(temp_dir).map_err(failed)?;
     rkv_server::permissions::restrict(scratch.path()).map_err(failed)?;
 
-    let output = global.output();
-    output.note(&format!("reading {}", dir.storage.display()));
+    global
+        .output()
+        .note(&format!("reading {}", dir.storage.display()));
     let custom = services.backend.as_ref();
     let store = rkv_storage::salvage::read(&dir.storage, scratch.path(), custom).map_err(failed)?;
-    let catalog = catalog::read(&dir, &store.entries, services).map_err(failed)?;
+    let catalog = catalog::read(dir, &store.entries, services).map_err(failed)?;
     let input = Input {
-        dir: &dir,
+        dir,
         recovered: &store.entries,
         now_ms,
     };
@@ -150,15 +174,9 @@ pub(crate) fn salvage(
             )
         })?,
     };
-    let report = Report::new(&dir, &store, to, keyspaces, catalog.omitted_services);
-    let document = report.save(key_list)?;
-    output.result(&document, || report.text())?;
-    Ok(match (report.ok, report.complete) {
-        (true, _) => Outcome::Done,
-        _ if args.check => Outcome::Code(Kind::Corrupt.exit_code()),
-        (false, true) => Outcome::Code(RECOVERED),
-        (false, false) => Outcome::Code(INCOMPLETE),
-    })
+    let report = Report::new(dir, &store, to, keyspaces, catalog.omitted_services);
+    report.save(key_list)?;
+    Ok(report)
 }
 
 /// Reads all keys, and writes them if there is a `writer`.

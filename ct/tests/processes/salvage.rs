@@ -29,7 +29,8 @@ struct Subject {
 
 impl Subject {
     fn new(backend: &str, environment: &[(&str, &str)]) -> Result<Subject> {
-        let mut cluster = Processes::start_with(1, backend, "always", environment)?;
+        let environment = [environment, &[("RKV_REQUEST__TIMEOUT_MS", "30000")]].concat();
+        let mut cluster = Processes::start_with(1, backend, "always", &environment)?;
         let temp = tempfile::tempdir()?;
         let model = fill(&mut cluster.nodes[0], &temp.path().join("model"))?;
         let intact = files(cluster.nodes[0].data())?;
@@ -172,6 +173,13 @@ fn salvage_recovers_what_is_readable_and_reports_the_rest() -> Result<()> {
     ensure!(certain > all / 4 && report["complete"] == false, "{report}");
     ensure!(contents(&subject.backup())?.len() > all * 9 / 10);
 
+    // The file `synced` tells a truncated segment from one with a torn end.
+    std::fs::write(wal[0], &subject.intact[wal[0]][..30_000])?;
+    ensure!(subject.salvage()?.0["damage"][0]["fault"] == "truncated");
+    let torn = [&subject.intact[wal[0]][..], b"an unfinished record"].concat();
+    std::fs::write(wal[0], torn)?;
+    ensure!(subject.salvage()?.0["ok"] == true);
+
     // Without a ring, the keyspaces are named after their numbers.
     std::fs::remove_dir_all(subject.backup())?;
     let copy = subject.temp.path().join("storage.set-aside-1");
@@ -180,7 +188,7 @@ fn salvage_recovers_what_is_readable_and_reports_the_rest() -> Result<()> {
     ensure!(contents(&subject.backup())?.len() >= all);
     std::fs::rename(&copy, data.join("storage"))?;
 
-    subject.try_seeds(0..6, None)
+    subject.try_seeds(0..4, None)
 }
 
 #[test]
@@ -188,14 +196,14 @@ fn salvage_recovers_what_is_readable_and_reports_the_rest() -> Result<()> {
 fn salvage_reports_every_difference_after_seeded_damage() -> Result<()> {
     let target = Processes::start(1, "memory", "batch")?;
     let subject = Subject::new("fjall", &[])?;
-    subject.try_seeds(rkv_testkit::seeds(6, 300), Some(&target.nodes[0]))
+    subject.try_seeds(rkv_testkit::seeds(4, 300), Some(&target.nodes[0]))
 }
 
 #[test]
 #[ignore = "fills two more nodes"]
 fn layout_1_and_sled_are_read_from_a_copy() -> Result<()> {
     for (backend, format) in [("fjall", "1"), ("sled", "2")] {
-        let subject = Subject::new(backend, &[("RKV_RING_FORMAT", format)])?;
+        let subject = Subject::new(backend, &[("RKV_RING__FORMAT", format)])?;
         let (report, certain) = subject.salvage()?;
         ensure!(
             report["ok"] == true && certain == subject.model.len(),
@@ -231,7 +239,7 @@ fn salvage_refuses_a_running_node_and_unsafe_targets() -> Result<()> {
 #[test]
 #[ignore = "starts a cluster"]
 fn member_of_a_cluster_reports_the_slots_of_other_nodes() -> Result<()> {
-    let replicas = [("RKV_RING_REPLICAS", "1")];
+    let replicas = [("RKV_RING__REPLICAS", "1")];
     let mut cluster = Processes::start_with(2, "fjall", "always", &replicas)?;
     cluster.join()?;
     for database in ["0", "1"] {

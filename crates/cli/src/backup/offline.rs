@@ -1,7 +1,7 @@
 //! Writes a backup from records that do not come from a node.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rkv_api::records::Record;
 
@@ -24,7 +24,7 @@ pub(crate) struct Description {
 pub(crate) type RecordSink<'a> = &'a mut dyn FnMut(Record) -> Result<(), Failure>;
 
 /// A new backup, which is locked until dropped.
-pub(crate) struct OfflineBackup(BackupDir);
+pub(crate) struct OfflineBackup(BackupDir, PathBuf);
 
 /// Adds keyspaces to an [`OfflineBackup`].
 pub(crate) struct OfflineWriter<'a>(&'a mut BackupDir);
@@ -32,7 +32,11 @@ pub(crate) struct OfflineWriter<'a>(&'a mut BackupDir);
 impl OfflineBackup {
     /// Creates the directory, unless it exists. It must be empty.
     pub(crate) fn create(path: &Path) -> Result<OfflineBackup, Failure> {
-        BackupDir::open_for_writing(path).map(OfflineBackup)
+        BackupDir::open_for_writing(path).map(|dir| OfflineBackup(dir, path.to_owned()))
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.1
     }
 
     /// Calls `fill`. The backup has no keyspaces unless that succeeds.

@@ -289,9 +289,13 @@ impl Report {
         }
     }
 
-    /// Stores the report in the backup, if there is one. Returns it as JSON.
-    pub(super) fn save(&self, key_list: KeyList) -> Result<String, Failure> {
-        let document = serde_json::to_string(self).map_err(failed)?;
+    pub(super) fn json(&self) -> Result<String, Failure> {
+        serde_json::to_string(self).map_err(failed)
+    }
+
+    /// Stores the report in the backup, if there is one.
+    pub(super) fn save(&self, key_list: KeyList) -> Result<(), Failure> {
+        let document = self.json()?;
         let save = |(dir, keys): (&PathBuf, BufWriter<File>)| {
             keys.into_inner()?.sync_all()?;
             let mut file = permissions::create_file(&dir.join(REPORT_FILE))?;
@@ -300,8 +304,7 @@ impl Report {
             File::open(dir)?.sync_all()
         };
         let saved = self.backup_dir.as_ref().zip(key_list.0).map(save);
-        saved.transpose().map_err(failed)?;
-        Ok(document)
+        saved.unwrap_or(Ok(())).map_err(failed)
     }
 
     pub(super) fn text(&self) -> String {

@@ -181,7 +181,14 @@ fn read_sled(
     copy_dir(dir, &copy.join(SLED))?;
     strays::sweep_sled(copy).map_err(|error| file::inaccessible(copy, error))?;
     match guarded(|| crate::sled::Sled::open(&copy.join(SLED))) {
-        Ok(engine) => copy::read(dir, &engine, checksum::decode, loader, findings)?,
+        Ok(engine) => {
+            copy::read(dir, &engine, checksum::decode, loader, findings)?;
+            if engine.check_complete().is_err() {
+                let detail = "sled has dropped synced writes from it";
+                findings.add_damage(&dir.join("db"), Fault::Corrupt, detail);
+                findings.add_total_gap(ENGINE);
+            }
+        }
         Err(error) => lose_engine(dir, &error, findings),
     }
     if loader.get(MARK)?.is_none() && !findings.has_gap_at(MARK) {

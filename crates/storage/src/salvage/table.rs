@@ -30,6 +30,7 @@ const MAX_HOLES: usize = 64;
 
 /// A table's metadata block.
 struct Meta {
+    id: u64,
     /// The length of all data blocks.
     data_bytes: u64,
     first_key: Bytes,
@@ -131,6 +132,7 @@ fn read_meta(file: &DamagedFile) -> Option<Meta> {
     };
     let number = |name| Some(u64::from_le_bytes(*field(name)?.first_chunk()?));
     Some(Meta {
+        id: number("table_id")?,
         data_bytes: number("file_size")?,
         first_key: field("key#min")?,
         last_key: field("key#max")?,
@@ -158,6 +160,11 @@ impl Table {
             intact_end: 0,
             last_key: None,
         }
+    }
+
+    /// Returns the table's number, unless its metadata is unreadable.
+    pub(super) fn id(&self) -> Option<u64> {
+        self.meta.as_ref().map(|meta| meta.id)
     }
 
     /// Returns the offset and the items of the next intact data block.

@@ -54,31 +54,44 @@ fn numbered(dir: &Path, findings: &mut Findings) -> Result<Vec<PathBuf>, Error> 
     Ok(paths)
 }
 
-/// Reads a whole table and reports its damage. `checksum` is the one in the manifest.
-fn survey(path: &Path, checksum: Option<u128>, findings: &mut Findings) -> Result<Survey, Error> {
-    let Some(file) = DamagedFile::open(path)? else {
-        findings.add_damage(path, Fault::Missing, "the manifest lists this table");
+/// Reads a whole table and reports its damage. `listed` is its entry in the manifest.
+fn survey(
+    path: &Path,
+    listed: Option<&ListedFile>,
+    findings: &mut Findings,
+) -> Result<Survey, Error> {
+    let mut lose = |fault, detail: &str| {
+        findings.add_damage(path, fault, detail);
         let (bytes, start, end) = (0..0, None, None);
-        return Ok(Survey {
+        Ok(Survey {
             holes: vec![Hole { bytes, start, end }],
             ..Survey::default()
-        });
+        })
     };
-    let has_changed = checksum.is_some_and(|checksum| checksum != file.checksum());
-    let survey = Table::new(file).survey();
+    let Some(file) = DamagedFile::open(path)? else {
+        return lose(Fault::Missing, "the manifest lists this table");
+    };
+    let has_changed = listed.is_some_and(|listed| listed.checksum != file.checksum());
+    let (file_bytes, table) = (file.bytes, Table::new(file));
+    if listed
+        .zip(table.id())
+        .is_some_and(|(listed, id)| listed.id != id)
+    {
+        return lose(Fault::Corrupt, "the file contains another table");
+    }
+    let survey = table.survey();
     let fault = match survey.is_truncated {
         true => Fault::Truncated,
         false => Fault::Corrupt,
     };
     for Hole { bytes, .. } in &survey.holes {
-        let detail =
-            match survey.is_truncated && bytes.end == path.metadata().map_or(0, |it| it.len()) {
-                true => format!("the table's entries after byte {} are lost", bytes.start),
-                false => format!(
-                    "the table's entries in bytes {} to {} cannot be read",
-                    bytes.start, bytes.end
-                ),
-            };
+        let detail = match survey.is_truncated && bytes.end == file_bytes {
+            true => format!("the table's entries after byte {} are lost", bytes.start),
+            false => format!(
+                "the table's entries in bytes {} to {} cannot be read",
+                bytes.start, bytes.end
+            ),
+        };
         findings.add_damage(path, fault, detail);
     }
     if survey.holes.is_empty() && (has_changed || survey.max_seqno.is_none()) {
@@ -98,7 +111,7 @@ fn survey_run(
     let mut open_gap: Option<Bytes> = None;
     for listed in run {
         let path = dir.join(listed.id.to_string());
-        let Survey { keys, holes, .. } = survey(&path, Some(listed.checksum), findings)?;
+        let Survey { keys, holes, .. } = survey(&path, Some(listed), findings)?;
         if let Some((first_key, _)) = &keys
             && let Some(start) = open_gap.take()
         {
