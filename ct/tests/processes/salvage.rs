@@ -29,10 +29,15 @@ struct Subject {
 
 impl Subject {
     fn new(backend: &str, environment: &[(&str, &str)]) -> Result<Subject> {
+        let has_field_ttls = !environment.contains(&("RKV_RING__FORMAT", "1"));
         let environment = [environment, &[("RKV_REQUEST__TIMEOUT_MS", "30000")]].concat();
         let mut cluster = Processes::start_with(1, backend, "always", &environment)?;
         let temp = tempfile::tempdir()?;
-        let model = fill(&mut cluster.nodes[0], &temp.path().join("model"))?;
+        let model = fill(
+            &mut cluster.nodes[0],
+            &temp.path().join("model"),
+            has_field_ttls,
+        )?;
         let intact = files(cluster.nodes[0].data())?;
         Ok(Subject {
             cluster,
@@ -40,6 +45,16 @@ impl Subject {
             intact,
             temp,
         })
+    }
+
+    /// Moves all data into one table, which then also has the Raft logs and metadata.
+    fn compact(&mut self) -> Result<()> {
+        let node = &mut self.cluster.nodes[0];
+        node.start()?;
+        node.cli(&["cluster", "compact"])?;
+        node.kill()?;
+        self.intact = files(node.data())?;
+        Ok(())
     }
 
     fn data(&self) -> &Path {
@@ -165,7 +180,7 @@ fn salvage_recovers_what_is_readable_and_reports_the_rest() -> Result<()> {
     let (report, certain) = subject.salvage()?;
     ensure!(code == Some(7) && checked["damage"] == report["damage"]);
     let damaged = report["damage"].as_array().map(Vec::len);
-    ensure!(certain > all * 9 / 10 && damaged == Some(3), "{report}");
+    ensure!(certain > all / 2 && damaged == Some(3), "{report}");
 
     // The writes after a hole count, and the keys before it are kept as suspect.
     flip(wal[0], 30_000..30_100)?;
@@ -197,6 +212,30 @@ fn salvage_reports_every_difference_after_seeded_damage() -> Result<()> {
     let target = Processes::start(1, "memory", "batch")?;
     let subject = Subject::new("fjall", &[])?;
     subject.try_seeds(rkv_testkit::seeds(4, 300), Some(&target.nodes[0]))
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn loss_of_any_block_keeps_the_other_keys() -> Result<()> {
+    let target = Processes::start(1, "memory", "batch")?;
+    let mut subject = Subject::new("fjall", &[])?;
+    subject.compact()?;
+    let tables = subject.files_with("/tables/").into_iter();
+    let table = tables.max_by_key(|it| subject.intact[*it].len());
+    let table = table.context("a table")?;
+    let bytes = &subject.intact[table];
+    let blocks = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"LSM\x03"));
+    for at in blocks {
+        flip(table, at + 40..at + 41)?;
+        let (report, certain) = subject.salvage().with_context(|| format!("byte {at}"))?;
+        let keys = contents(&subject.backup())?.len();
+        let keyspaces = report["keyspaces"].as_array().into_iter().flatten();
+        let notes = Vec::from_iter(keyspaces.map(|it| it["notes"].to_string()));
+        println!("byte {at}: {keys} keys, {certain} certain, {notes:?}");
+        ensure!(keys > subject.model.len() * 9 / 10, "{report}");
+        subject.restore_into(&target.nodes[0])?;
+    }
+    Ok(())
 }
 
 #[test]

@@ -24,6 +24,9 @@ use crate::shard_entry::ShardEntry;
 use crate::state::Applied;
 use crate::{client_writes, entry_chunks};
 
+/// Maximum number of entries that are read to recognise a group's keys.
+const MAX_SAMPLED_ENTRIES: usize = 64;
+
 /// A readable log entry.
 pub(super) struct LogEntry {
     pub(super) entry: Entry,
@@ -58,6 +61,28 @@ pub(super) fn entry_at(
     };
     let entry = Entry::decode(&bytes).ok();
     Ok(entry.map(|entry| LogEntry { entry, is_suspect }))
+}
+
+/// Returns the writes of the last entry that has any, among the last few.
+pub(super) fn last_writes(recovered: &Recovered, group: GroupId) -> Result<Vec<Write>, Error> {
+    let (from, to) = (
+        layout::row(group, Row::Entry),
+        layout::row(group, Row::Chunk),
+    );
+    let last = recovered.last(&from, &to)?;
+    let last = last.and_then(|last| layout::read(&last.key));
+    for index in (1..=last.map_or(0, |it| it.2))
+        .rev()
+        .take(MAX_SAMPLED_ENTRIES)
+    {
+        let entry = entry_at(recovered, group, index)?;
+        let body = entry.and_then(|it| client_writes::decode(it.body()?.clone()));
+        let outcome = body.and_then(|(_, body)| Outcome::decode(body, None));
+        if let Some(outcome) = outcome.filter(|it| it.writes.iter().any(|it| it.1.is_some())) {
+            return Ok(outcome.writes);
+        }
+    }
+    Ok(Vec::new())
 }
 
 /// Stores writes whose keys are under prefix 0.

@@ -16,6 +16,7 @@ use rkv_storage::key_encoding::after;
 use rkv_storage::salvage::{Recovered, Version};
 use rkv_storage::{Error, Store};
 use rkv_types::KeyPrefix;
+use rkv_types::key_layout::replot;
 use serde::de::DeserializeOwned;
 
 use super::{Origin, SalvagedShard, log};
@@ -208,6 +209,25 @@ fn has_applied_log(recovered: &Recovered, group: GroupId, prefix: u32) -> Result
     Ok(time_ms == Some(applied.time_ms))
 }
 
+/// Returns those of `prefixes` that have the last values in the log of `group`.
+fn with_last_writes(
+    recovered: &Recovered,
+    group: Option<GroupId>,
+    prefixes: &[u32],
+) -> Result<Vec<u32>, Error> {
+    let writes = group.map(|group| log::last_writes(recovered, group));
+    let writes = writes.transpose()?.unwrap_or_default();
+    let mut matches = Vec::new();
+    for prefix in prefixes.iter().filter(|_| !writes.is_empty()) {
+        let mut has_all = true;
+        for (key, written) in &writes {
+            has_all = has_all && value(recovered, &replot(key, *prefix))? == *written;
+        }
+        matches.extend(has_all.then_some(*prefix));
+    }
+    Ok(matches)
+}
+
 /// Returns all replicas, and any keys that belong to none.
 pub(super) fn find(
     recovered: &Recovered,
@@ -322,8 +342,11 @@ fn relink(
                 replicas[*other].origin != replicas[*index].origin && unclaimed.has(prefix, theirs)
             })
         };
-        let prefix = match unclaimed.prefixes_in(slots)[..] {
-            [prefix] if !has_rival(prefix) => prefix,
+        let candidates = unclaimed.prefixes_in(slots);
+        let written = with_last_writes(recovered, replicas[*index].group, &candidates)?;
+        let prefix = match (&written[..], &candidates[..]) {
+            (&[prefix], _) => prefix,
+            (_, &[prefix]) if !has_rival(prefix) => prefix,
             _ => fresh.allocate(),
         };
         let mut map = PrefixMap::new(slots.clone(), prefix);
@@ -357,7 +380,7 @@ fn unclaimed_map(unclaimed: &Unclaimed, prefix: u32, fresh: &mut FreshPrefixes) 
     map
 }
 
-/// Returns the chunk or entry record under `key`, unless it is unreadable.
+/// Returns the value under `key`, unless it is unreadable or unverified.
 pub(super) fn value(recovered: &Recovered, key: &[u8]) -> Result<Option<Bytes>, Error> {
     let entry = recovered.entry(key)?.filter(|entry| entry.is_verified());
     Ok(entry.and_then(|entry| entry.value))

@@ -276,7 +276,11 @@ pub(crate) fn replay(
     let mut flushed = number::decode(loader.get(number::KEY)?.as_deref());
     if findings.has_gap_at(number::KEY) {
         // The engine has had the retired segments, and its gaps cover what it has lost of them.
-        flushed = flushed.max(retired);
+        // A segment that is recorded without its nonce was in the engine when the WAL opened.
+        let Name { number, nonce } = Synced::read(dir).previous.name;
+        flushed = flushed
+            .max(retired)
+            .max(if nonce == 0 { number } else { 0 });
     }
     let evidence = Evidence::read(dir, &names)?;
     let mut segments = BTreeMap::<u64, Option<Name>>::new();
