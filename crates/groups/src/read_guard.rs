@@ -1,4 +1,4 @@
-//! Watches all reads of one replica's state for corruption.
+//! Watches all reads of one replica's state for corruption and disk errors.
 //!
 //! Command handlers turn a read error into an error reply, and a script may even catch it. The
 //! guard sits below all of them, on whichever thread they run, so the replica learns of the error
@@ -16,6 +16,8 @@ pub(crate) struct ReadGuard {
     /// Whether another replica can take over. Otherwise only the affected reads fail.
     is_armed: AtomicBool,
     cause: OnceLock<String>,
+    /// Whether a read has failed for a reason that leaves the state intact.
+    has_failed_read: AtomicBool,
 }
 
 impl ReadGuard {
@@ -25,6 +27,7 @@ impl ReadGuard {
             store,
             is_armed: AtomicBool::new(false),
             cause: OnceLock::new(),
+            has_failed_read: AtomicBool::new(false),
         })
     }
 
@@ -47,11 +50,24 @@ impl ReadGuard {
         self.cause.get().map(String::as_str)
     }
 
+    /// Returns whether a result that is computed now may stem from a failed read.
+    pub(crate) fn is_tainted(&self) -> bool {
+        self.cause().is_some() || self.has_failed_read.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the store has failed a read since the last call. The caller must then
+    /// abandon all work in progress.
+    pub(crate) fn take_failed_read(&self) -> bool {
+        let flag = &self.has_failed_read;
+        flag.load(Ordering::Relaxed) && flag.swap(false, Ordering::Relaxed)
+    }
+
     fn watch<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
-        if let Err(Error::Corrupt(cause)) = &result
-            && self.is_armed.load(Ordering::Relaxed)
-        {
-            self.trip(cause);
+        match &result {
+            Err(_) if !self.is_armed.load(Ordering::Relaxed) => {}
+            Err(Error::Corrupt(cause)) => self.trip(cause),
+            Err(Error::Broken(_)) => self.has_failed_read.store(true, Ordering::Relaxed),
+            _ => {}
         }
         // Checked after the read: the store's own fence is lifted once the guard has tripped.
         match self.cause() {

@@ -359,8 +359,7 @@ impl Replica {
         );
         let is_declined = is_transfer && self.apply_queue.is_stalled(now);
         // The proposal may have been computed from a failed read.
-        let is_tainted =
-            matches!(event, Event::Propose { .. }) && self.state.guard.cause().is_some();
+        let is_tainted = matches!(event, Event::Propose { .. }) && self.state.guard.is_tainted();
         if !self.has_ended && !is_declined && !is_tainted {
             self.group.take(now, event);
         }

@@ -202,7 +202,7 @@ impl LeaderRequest {
         let asked = (self.id.boot, self.id.number);
         let (answer, replies) = match answer {
             // The reply may stem from a failed read. A healthy replica gets the request instead.
-            GroupReply::Done | GroupReply::Refused { .. } if env.guard.cause().is_some() => {
+            GroupReply::Done | GroupReply::Refused { .. } if env.guard.is_tainted() => {
                 (GroupReply::Unsure, Bytes::new())
             }
             answer => (answer, replies),

@@ -46,11 +46,17 @@ impl Replica {
         self.group.last() > 0 && !self.state.is_in_memory() && self.state.prefix_map.overlaps(loss)
     }
 
-    /// Gives up the state if a read has met corruption.
+    /// Gives up the state if a read has met corruption, and leadership if the store has failed one.
     pub(crate) fn check_reads(&mut self, env: &mut ReplicaContext<'_>) {
         self.state.guard.set_armed(self.has_other_voter());
         if let Some(cause) = self.state.guard.cause().filter(|_| !self.has_lost_state()) {
             self.lose_state(cause.to_owned(), env);
+        }
+        if self.state.guard.take_failed_read() && self.leads() && !self.has_ended {
+            self.group.resign(env.now);
+            self.has_role(&Role::Follower { leader: None }, env);
+            self.drop_leader_effects(env);
+            self.refuse_all(env);
         }
     }
 

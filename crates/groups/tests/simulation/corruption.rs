@@ -35,16 +35,29 @@ fn assert_repaired(world: &mut World, n: u32) {
     assert!(NODES.iter().all(|name| content(name) == content("a")));
 }
 
+/// Increments `n`, or overwrites it if it cannot be read.
+const CATCHES_ERROR: &str = "eval if(redis.pcall('get','n').err)then\t\
+                             return(redis.call('set','n',1))end\treturn(redis.call('incr','n')) 0";
+
+#[test]
+fn leader_logs_nothing_that_it_computed_from_a_failed_read() {
+    for (seed, command) in (0..).zip(["incr n", CATCHES_ERROR]) {
+        let (mut world, [leader, ..]) = cluster(seed);
+        world.fail_next_read(leader);
+        assert_eq!(world.call(leader, command), ":1001", "{command}");
+        assert!(!has_lost_state(&world, leader));
+        assert_repaired(&mut world, 1_001);
+    }
+}
+
 #[test]
 fn leader_that_meets_corruption_passes_the_request_to_a_healthy_replica() {
-    let caught = "eval if(redis.pcall('get','n').err)then\treturn(redis.call('set','n',1))end\t\
-                  return(redis.call('incr','n')) 0";
     for (seed, (command, reply, n)) in (0..).zip([
         ("get n", "$4 1000", 1_000),
         ("incr n", ":1001", 1_001),
         ("setnx n 1", ":0", 1_000),
         ("keys n", "*1 $1 n", 1_000),
-        (caught, ":1001", 1_001),
+        (CATCHES_ERROR, ":1001", 1_001),
     ]) {
         let (mut world, [leader, ..]) = cluster(seed);
         world.corrupt(leader, ALL_SLOTS);

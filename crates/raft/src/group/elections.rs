@@ -80,6 +80,15 @@ impl Group {
         }
     }
 
+    /// Gives up leadership at once, without choosing a successor. Does nothing on a follower.
+    pub fn resign(&mut self, now: u64) {
+        self.now = self.now.max(now);
+        if self.leading.is_some() {
+            self.core.observe_term(self.core.term() + 1);
+            self.handle_core_actions();
+        }
+    }
+
     /// Starts an election without a pre-vote.
     pub(super) fn force_election(&mut self) {
         if self.leading.is_none() && self.log.members().is_voter(&self.me) && !self.has_lost_state {

@@ -2,6 +2,8 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use rand::RngExt as _;
@@ -22,10 +24,16 @@ pub(super) struct Disk {
     memory: Memory,
     blocks: BadBlocks,
     losses: Arc<Losses>,
+    /// The number of reads that will fail with an I/O error.
+    failing_reads: AtomicU32,
 }
 
 impl Disk {
     fn check(&self, start: &[u8], end: &[u8]) -> Result<(), Error> {
+        let reads = &self.failing_reads;
+        if (reads.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1))).is_ok() {
+            return Err(Error::Broken("input/output error".to_owned()));
+        }
         self.blocks.check(start, end)?;
         self.losses.check_range(start, end)
     }
@@ -96,6 +104,11 @@ impl World {
     pub(crate) fn corrupt(&mut self, name: &str, slots: RangeInclusive<u16>) {
         let (start, end) = StoreKey::range(Space::Data, 2, slots);
         self.disks[name].blocks.add(start..end);
+    }
+
+    /// Makes the next read of a node's store fail.
+    pub(crate) fn fail_next_read(&mut self, name: &str) {
+        self.disks[name].failing_reads.store(1, Relaxed);
     }
 
     /// Corrupts a random third of the slots on a random node.
