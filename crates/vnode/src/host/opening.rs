@@ -83,8 +83,11 @@ impl Opening<'_> {
             let is_foreign = known.remove(&copy).is_some();
             let slots = from.slots(partition);
             let (start, end) = StoreKey::range(Space::Data, copy.service.0, slots);
-            if self.store.is_empty(&start, &end)? {
-                continue;
+            match self.store.is_empty(&start, &end) {
+                Ok(false) => {}
+                Ok(true) => continue,
+                Err(Error::Corrupt(_)) if !is_foreign => continue,
+                Err(error) => return Err(error),
             }
             let (vnode, seed) = (service.vnode(partition), self.settings.boot);
             let mut actor = Actor::new(copy, cluster, from, Phase::Absent, vnode, seed);
@@ -136,7 +139,8 @@ impl Opening<'_> {
         if !foreign && self.settings.fault != Fault::FloorNotAppliedAtOpening {
             actor.open_under(floors);
         }
-        match foreign {
+        // Another cluster's entries must all become hints, so they must all be readable.
+        match is_foreign {
             true => actor.load(self.store)?,
             false => actor.begin_load(self.store, COUNT_AT_OPEN)?,
         }
