@@ -105,6 +105,19 @@ const SERVICE: [&str; 25] = [
     "xread $ woken",
 ];
 
+/// The events of runs with storage faults.
+pub const STORAGE: [&str; 9] = [
+    "corrupt Raft state",
+    "corrupt metadata",
+    "corrupt vnode",
+    "corruption found by a read",
+    "corruption found by a scrub",
+    "hole in the WAL",
+    "restart after a storage fault",
+    "sole copy refused to start",
+    "sync lost writes",
+];
+
 /// The kinds of transfer.
 pub const TRANSFERS: [&str; 6] = [
     "transfer ownership",

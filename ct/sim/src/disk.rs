@@ -11,14 +11,18 @@
 //!
 //! [`Batching`] selects how queued jobs are batched. A disk that rejects writes applies nothing,
 //! not even the ring's files. A full store still has a reserve: it rejects only the batches that
-//! need space for values.
+//! need space for values. `damage` corrupts the contents.
+
+mod damage;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rkv_storage::{Batch, Done, Error, Job, Op, Scan, Snapshot, Stats, Store, WriteTicket};
+use rkv_storage::backend::covered;
+use rkv_storage::key_encoding::after;
+use rkv_storage::{Batch, Done, Error, Job, Losses, Op, Scan, Snapshot, Stats, Store, WriteTicket};
 
 use crate::batching::{AppliedBatch, Batching, Completion};
 
@@ -49,6 +53,7 @@ struct State {
     /// The applied batch whose completions have not been delivered yet.
     unreported: Option<AppliedBatch>,
     is_full: bool,
+    damage: damage::Damage,
 }
 
 impl State {
@@ -108,6 +113,7 @@ impl SimDisk {
 
     fn accepts(&self, state: &State, batch: &Batch) -> Result<(), Error> {
         self.check_writable()?;
+        state.damage.losses.check_write()?;
         state.has_room_for(batch).then_some(()).ok_or(Error::Full)
     }
 
@@ -228,7 +234,9 @@ impl SimDisk {
         state.unreported = None;
         let queued: Vec<Queued> = state.queue.drain(..).collect();
         let queued = queued.into_iter();
-        let queued: Vec<Queued> = queued.filter(|it| state.has_room_for(&it.batch)).collect();
+        let is_fenced = state.damage.losses.check_write().is_err();
+        let is_accepted = |job: &Queued| !is_fenced && state.has_room_for(&job.batch);
+        let queued: Vec<Queued> = queued.filter(is_accepted).collect();
         let landed = survivors(queued.len());
         for job in queued.into_iter().take(landed) {
             apply(&mut state.applied, &job.batch, job.drop.as_ref());
@@ -305,7 +313,9 @@ fn apply(map: &mut BTreeMap<Bytes, Bytes>, batch: &Batch, drop: Option<&(Bytes, 
 
 impl Store for SimDisk {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        Ok(self.state.lock().applied.get(key).cloned())
+        let state = self.state.lock();
+        state.damage.check(key, &after(key))?;
+        Ok(state.applied.get(key).cloned())
     }
 
     fn page(
@@ -317,8 +327,13 @@ impl Store for SimDisk {
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
         let state = self.state.lock();
         let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
-        let range = state.applied.range(start..end).take(entries);
-        Ok(range.map(|(k, v)| (k.clone(), v.clone())).collect())
+        let range = state
+            .applied
+            .range(start.clone()..end.clone())
+            .take(entries);
+        let page = Vec::from_iter(range.map(|(k, v)| (k.clone(), v.clone())));
+        (state.damage).check(&start, &covered(&page, &end, entries, usize::MAX))?;
+        Ok(page)
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
@@ -366,6 +381,10 @@ impl Store for SimDisk {
 
     fn refusal(&self) -> Option<Error> {
         self.is_full().then_some(Error::Full)
+    }
+
+    fn losses(&self) -> Option<Arc<Losses>> {
+        Some(self.current_losses())
     }
 
     fn stats(&self) -> Stats {

@@ -29,7 +29,7 @@ pub mod options;
 pub mod strong;
 pub mod world;
 
-pub use options::{ConsensusOptions, CursorFault, FormatPlan, Options};
+pub use options::{ConsensusOptions, CursorFault, FormatPlan, Options, StorageBug};
 pub use world::{Outcome, World};
 
 use rkv_vnode::Fault;

@@ -11,6 +11,7 @@
 //!     cargo run -p rkv-sim -- 2000 --coverage    adds a user-defined service and coverage calls
 //!     cargo run -p rkv-sim -- 2000 --outages     long outages instead of the usual faults
 //!     cargo run -p rkv-sim -- 200 --splits       long network partitions instead of them
+//!     cargo run -p rkv-sim -- 2000 --storage     adds corruption and lost writes to all runs
 //!     cargo run -p rkv-sim -- 2000 --format-1    data format 1 in all runs
 //!
 //! Exits with 1 if an invariant was violated (with `--fault`: if none was). With 2,000 seeds or
@@ -23,13 +24,13 @@ use std::sync::mpsc;
 use std::thread;
 
 use rkv_sim::coverage::{self, ENOUGH_SEEDS};
-use rkv_sim::{OUTAGE_FAULTS, Options, Outcome, World, fault_named};
+use rkv_sim::{OUTAGE_FAULTS, Options, Outcome, StorageBug, World, fault_named};
 use rkv_vnode::Fault;
 
-/// The values of [`Options::fault`] and [`Options::group_fault`].
-type Faults = (Fault, rkv_raft::Fault);
+/// The values of [`Options::fault`], [`Options::group_fault`] and [`Options::storage_bug`].
+type Faults = (Fault, rkv_raft::Fault, Option<StorageBug>);
 
-const NO_FAULTS: Faults = (Fault::None, rkv_raft::Fault::None);
+const NO_FAULTS: Faults = (Fault::None, rkv_raft::Fault::None, None);
 
 /// How far one thread may be ahead of the others.
 const BUFFERED_OUTCOMES: usize = 64;
@@ -55,6 +56,9 @@ fn main() -> ExitCode {
     let count: u64 = args.first().and_then(|n| n.parse().ok()).unwrap_or(200);
     let from: u64 = value("--from").and_then(|n| n.parse().ok()).unwrap_or(0);
     let mut occurred = coverage::none_yet();
+    if args.iter().any(|arg| arg == "--storage") {
+        occurred.extend(coverage::STORAGE.map(|event| (event.to_owned(), 0)));
+    }
     let (mut steps, mut acknowledged, mut amid_fault, mut excused, mut broken) = (0, 0, 0, 0, 0);
     let may_show = |run: &Options| {
         run.may_show(run.fault) && (run.outages || run.group_fault == rkv_raft::Fault::None)
@@ -136,10 +140,14 @@ fn faults(name: Option<String>) -> Option<Faults> {
     let Some(name) = name else {
         return Some(NO_FAULTS);
     };
+    let mut of_storage = StorageBug::ALL.into_iter();
+    if let Some(bug) = of_storage.find(|bug| format!("{bug:?}") == name) {
+        return Some((Fault::None, rkv_raft::Fault::None, Some(bug)));
+    }
     let mut of_groups = OUTAGE_FAULTS.into_iter();
     match of_groups.find(|fault| format!("{fault:?}") == name) {
-        Some(fault) => Some((Fault::None, fault)),
-        None => Some((fault_named(&name)?, rkv_raft::Fault::None)),
+        Some(fault) => Some((Fault::None, fault, None)),
+        None => Some((fault_named(&name)?, rkv_raft::Fault::None, None)),
     }
 }
 
@@ -147,12 +155,15 @@ fn faults(name: Option<String>) -> Option<Faults> {
 fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     let has = |flag: &str| args.iter().any(|arg| arg == flag);
     let mut options = Options::of_seed(seed);
-    (options.fault, options.group_fault) = faults;
+    (options.fault, options.group_fault, options.storage_bug) = faults;
     if has("--outages") {
         options = options.with_outages();
     }
     if has("--splits") {
         options = options.with_splits();
+    }
+    if has("--storage") || options.storage_bug.is_some() {
+        options = options.with_storage_faults();
     }
     options.coverage_calls |= has("--coverage");
     options.shards |= has("--shards");

@@ -82,6 +82,10 @@ pub struct Options {
     pub lone_clock: bool,
     /// Whether disks fill up, reject writes and stall for seconds.
     pub disks_fail: bool,
+    /// Whether blocks are corrupted, WALs get holes, and failed syncs lose the unsynced writes.
+    pub storage_faults: bool,
+    /// A deliberately injected bug in the handling of those faults.
+    pub storage_bug: Option<StorageBug>,
     /// Whether a node is down for so long that tombstones written meanwhile could be reaped.
     pub long_absence: bool,
     /// The tombstone grace period, in virtual milliseconds.
@@ -99,6 +103,26 @@ pub enum CursorFault {
     ByPartition,
     /// The cursor names a slot but no key.
     SlotOnly,
+}
+
+/// A known bug in the handling of storage faults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StorageBug {
+    /// The entries of a corrupt block read as missing.
+    CorruptionReadAsMissing,
+    /// A node with a hole in its WAL deletes its Raft data although no other node has it.
+    SoleCopyDiscarded,
+    /// A node keeps its state in memory after a failed sync has lost writes.
+    FailedSyncIgnored,
+}
+
+impl StorageBug {
+    /// All bugs.
+    pub const ALL: [StorageBug; 3] = [
+        StorageBug::CorruptionReadAsMissing,
+        StorageBug::SoleCopyDiscarded,
+        StorageBug::FailedSyncIgnored,
+    ];
 }
 
 /// The data format in which a run starts and ends.
@@ -263,6 +287,8 @@ impl Options {
             wrong_hours: seed % 5 < 2,
             lone_clock,
             disks_fail: seed % 5 == 2,
+            storage_faults: false,
+            storage_bug: None,
             long_absence,
             delete_grace_ms: match upheaval {
                 // In half of these runs the backup is recent enough to be merged.
@@ -331,6 +357,17 @@ impl Options {
             keyspaces: false,
             flush_one_in: 0,
             ..self.with_outages()
+        }
+    }
+
+    /// Returns the same run on durable disks, with storage faults in addition to all others.
+    pub fn with_storage_faults(self) -> Options {
+        Options {
+            storage_faults: true,
+            volatile: false,
+            // A lost replica counts as rebuilt after six seconds at the earliest.
+            trouble_ms: self.trouble_ms.max(20_000),
+            ..self
         }
     }
 

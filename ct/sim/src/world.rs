@@ -30,6 +30,7 @@ mod blocking;
 mod boot;
 mod client;
 mod collections;
+mod corruption;
 mod counters;
 mod coverage;
 mod coverage_calls;
@@ -146,6 +147,8 @@ enum SimEvent {
     },
     /// Some disk begins to fail.
     DiskFails,
+    /// A step of a fault that destroys data.
+    Storage(corruption::StorageEvent),
     /// A disk works again.
     DiskWorks {
         node: usize,
@@ -256,6 +259,7 @@ pub struct World {
     paused: BTreeMap<usize, Vec<SimEvent>>,
     links: Links,
     stalls: disks::Stalls,
+    damage: corruption::Damage,
     /// The end time of each false suspicion, by suspecting and suspected node.
     false_suspicions: BTreeMap<(usize, usize), u64>,
     /// The nodes that have taken a step since the invariants were last checked.
@@ -335,6 +339,7 @@ impl World {
             paused: BTreeMap::new(),
             links: Links::default(),
             stalls: disks::Stalls::default(),
+            damage: corruption::Damage::default(),
             false_suspicions: BTreeMap::new(),
             acted: BTreeSet::new(),
             trace: Xxh3::new(),
@@ -430,6 +435,9 @@ impl World {
             world.loss_percent = world.rng.random_range(0..4);
             world.push(FAULTS_FROM_MS - 1_000, SimEvent::Nemesis);
             world.push(FAULTS_FROM_MS - 1_000, SimEvent::Storm);
+        }
+        if world.options.storage_faults {
+            world.push(700, SimEvent::Storage(corruption::StorageEvent::Inject));
         }
         if world.options.disks_fail {
             world.push(FAULTS_FROM_MS, SimEvent::DiskFails);
@@ -530,6 +538,13 @@ impl World {
         }
         if !self.membership_fault_is_over() {
             return self.not_yet(format!("{:?} never ended", self.options.upheaval));
+        }
+        if self
+            .nodes
+            .iter()
+            .any(|node| !node.left && node.disk.is_damaged())
+        {
+            return self.not_yet("a store is still damaged".to_owned());
         }
         let settled = self.observer.settled(&self.nodes, &self.history.lock());
         let settled = settled.and_then(|()| self.all_serve());
@@ -651,6 +666,7 @@ impl World {
                     self.with(node, |engine| engine.tick());
                     self.update_groups(node);
                     self.push(TICK_MS, SimEvent::Tick { node, boot });
+                    self.watch_store(node);
                 }
             }
             SimEvent::DiskJob { node, boot } => {
@@ -692,6 +708,7 @@ impl World {
                 }
             }
             SimEvent::DiskFails => self.inject_disk_fault(),
+            SimEvent::Storage(event) => self.storage_event(event),
             SimEvent::DiskWorks { node } => self.restore_disk(node),
             SimEvent::Start { node } => self.start(node),
             SimEvent::Resume { node } => self.resume(node),

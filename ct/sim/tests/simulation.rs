@@ -7,7 +7,8 @@ use std::path::Path;
 
 use rkv_raft::Fault as GroupFault;
 use rkv_sim::{
-    CursorFault, FAULTS, OUTAGE_FAULTS, Options, Outcome, RARE_FAULTS, STRONG_FAULTS, World,
+    CursorFault, FAULTS, OUTAGE_FAULTS, Options, Outcome, RARE_FAULTS, STRONG_FAULTS, StorageBug,
+    World,
 };
 use rkv_vnode::Fault;
 
@@ -57,6 +58,7 @@ fn seeds_that_once_failed_pass() {
             let lines = lines.filter(|line| !line.is_empty());
             seeds.extend(lines.map(|line| match line.split_once(' ') {
                 Some((seed, "--format-1")) => run(seed).in_format_1(),
+                Some((seed, "--storage")) => run(seed).with_storage_faults(),
                 Some((seed, "--coverage")) => Options {
                     coverage_calls: true,
                     ..run(seed)
@@ -80,6 +82,32 @@ fn both_sides_of_a_partition_stay_writable() {
     for owners in 0..=3 {
         let event = format!("required request with {owners} owners");
         assert!(occurred.contains(&event), "never occurred: {event}");
+    }
+}
+
+#[test]
+fn runs_with_storage_faults_satisfy_the_invariants() {
+    assert_invariants_hold((0..12).map(|seed| Options::of_seed(seed).with_storage_faults()));
+}
+
+#[test]
+fn every_known_bug_of_storage_faults_is_caught() {
+    for bug in StorageBug::ALL {
+        // The seed that showed the bug last is tried first.
+        let last_seen = match bug {
+            StorageBug::CorruptionReadAsMissing => 0,
+            StorageBug::SoleCopyDiscarded => 0,
+            StorageBug::FailedSyncIgnored => 0,
+        };
+        let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
+        let runs = seeds.map(|seed| Options::of_seed(seed).with_storage_faults());
+        let caught = runs.filter(|run| run.strong).find_map(|run| {
+            let (seed, storage_bug) = (run.seed, Some(bug));
+            let outcome = World::new(Options { storage_bug, ..run }).live();
+            Some((seed, outcome.violation?))
+        });
+        println!("{bug:?}: {caught:?}");
+        assert!(caught.is_some(), "{bug:?} goes unnoticed");
     }
 }
 

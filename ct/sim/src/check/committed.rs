@@ -58,8 +58,8 @@ impl Committed {
             }
         }
         known.checked_index = known.checked_index.max(commit);
-        if glance.shown != known.shown {
-            known.shown = glance.shown;
+        let has_advanced = std::mem::replace(&mut known.shown, glance.shown) != glance.shown;
+        if has_advanced && !glance.has_lost_state {
             let (index, rows) = groups.content(group).map_err(|why| why.to_string())?;
             log.shows(id, index, &rows)?;
         }

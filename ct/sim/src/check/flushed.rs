@@ -118,7 +118,7 @@ impl Flushed {
         }
         self.checked_ms = now_ms;
         for node in nodes {
-            let Some(running) = &node.running else {
+            let Some(running) = node.running.as_ref().filter(|_| !node.disk.is_damaged()) else {
                 continue;
             };
             let view = running.engine.view();

@@ -212,13 +212,16 @@ impl Observer {
         }
     }
 
-    /// Checks the Raft groups of a node after a step.
-    pub fn groups_seen(&mut self, groups: &Groups) {
+    /// Checks the Raft groups of a node after a step. Entries and states are checked only while
+    /// the node's store `is_readable`.
+    pub fn groups_seen(&mut self, groups: &Groups, is_readable: bool) {
         for glance in groups.glances() {
             let leads = self.one_leader.seen(&glance);
             self.keep("15 one leader", leads.err());
-            let committed = self.committed.seen(groups, &glance);
-            self.keep("16 committed", committed.err());
+            if is_readable {
+                let committed = self.committed.seen(groups, &glance);
+                self.keep("16 committed", committed.err());
+            }
         }
     }
 
@@ -283,6 +286,16 @@ impl Observer {
     /// Returns whether the guarantees tolerate the loss of a disk now.
     pub fn may_forget(&self) -> bool {
         self.held.is_whole()
+    }
+
+    /// Returns whether the other nodes have every acknowledged write that `node` has.
+    pub fn is_redundant(&self, node: &SimNode) -> bool {
+        self.held.is_redundant(node)
+    }
+
+    /// Records that tombstones may vanish from a node's disk without being reaped.
+    pub fn forget_tombstones(&mut self, node: &NodeName) {
+        self.reaped.forget(node);
     }
 
     /// Runs the checks after a step of the nodes in `acted`. Returns the first violation.

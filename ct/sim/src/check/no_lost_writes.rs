@@ -37,6 +37,8 @@ pub struct NoLostWrites {
     cut: BTreeMap<NodeName, u64>,
     /// The time of loss of each disk that may not be rebuilt yet.
     forgot: BTreeMap<NodeName, u64>,
+    /// Whether the last scan found an acknowledged write on only one disk.
+    is_on_one_disk: bool,
     excused: bool,
     excused_keys: BTreeSet<String>,
 }
@@ -109,6 +111,11 @@ impl NoLostWrites {
     /// Returns whether every lost disk has been rebuilt, so that another may be lost.
     pub fn is_whole(&self) -> bool {
         self.forgot.is_empty()
+    }
+
+    /// Returns whether the other nodes have every acknowledged write that `node` has.
+    pub fn is_redundant(&self, node: &SimNode) -> bool {
+        !self.is_on_one_disk && !is_quorum_alone(node)
     }
 
     /// Returns whether the only node that ever had `key` lost it.
@@ -215,6 +222,7 @@ impl NoLostWrites {
                 _ => {}
             }
         }
+        self.is_on_one_disk = is_on_one_disk;
         self.note_rebuilt(nodes, is_on_one_disk);
         Ok(())
     }

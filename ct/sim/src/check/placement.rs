@@ -52,7 +52,7 @@ pub fn settled(nodes: &[SimNode]) -> Result<(), String> {
             if !is_done || status.last != first.status.last {
                 return Err(format!("{node} has unapplied entries: {glance:?}"));
             }
-            if rows != state {
+            if rows != state || glance.has_lost_state {
                 return Err(format!("the state of {node} differs"));
             }
         }

@@ -66,6 +66,11 @@ impl Reaped {
         Ok(())
     }
 
+    /// Discards the last scan of a node whose disk has lost entries.
+    pub fn forget(&mut self, node: &NodeName) {
+        self.tombstones.remove(node);
+    }
+
     /// Returns whether a tombstone of `key` at `stamp` may have been reaped.
     pub fn may_be_gone(&self, key: &str, stamp: Timestamp) -> bool {
         let dropped = self.dropped.get(&store_key(key));
@@ -76,7 +81,8 @@ impl Reaped {
     /// exposes it, but it is still on disk.
     pub fn is_going(&self, nodes: &[SimNode], key: &str, stamp: Timestamp) -> bool {
         let key = store_key(key);
-        nodes.iter().any(|node| {
+        // A check must not be the read that finds corruption.
+        nodes.iter().filter(|it| !it.disk.is_damaged()).any(|node| {
             let of_key = tombstones(node).remove(&key);
             let Some(version) = of_key else {
                 return false;

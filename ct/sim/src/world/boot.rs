@@ -42,6 +42,9 @@ impl World {
             // A node cannot start on an unwritable data directory; its supervisor retries.
             return self.push(START_AGAIN_MS, SimEvent::Start { node });
         }
+        let Some(has_lost_writes) = self.open_store(node) else {
+            return;
+        };
         self.nodes[node].boot += 1;
         self.disturb();
         self.observer.started(node);
@@ -67,7 +70,7 @@ impl World {
         let holds_groups = Arc::new(AtomicBool::new(false));
         let around = (&wishes, &holds_groups);
         let engine = self.engine(node, &stored, beginning, around);
-        let strong = self.open_strong(node, &stored, &holds_groups);
+        let strong = self.open_strong(node, &stored, &holds_groups, has_lost_writes);
         let mortal = Arc::new(CrashPoint::default());
         let file = SimRingFile {
             disk: self.nodes[node].disk.clone(),

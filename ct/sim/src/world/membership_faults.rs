@@ -60,6 +60,11 @@ impl World {
         self.upheaval == Stage::Begun(node)
     }
 
+    /// Returns whether the run's membership fault has begun and not completed.
+    pub(super) fn is_in_membership_fault(&self) -> bool {
+        matches!(self.upheaval, Stage::Begun(_))
+    }
+
     /// Returns whether the run's membership fault, if any, has completed.
     pub(super) fn membership_fault_is_over(&self) -> bool {
         self.options.upheaval.is_none() || self.upheaval == Stage::Done
@@ -187,7 +192,7 @@ impl World {
         excused || (self.may_forget() && !self.catches_up())
     }
 
-    fn catches_up(&self) -> bool {
+    pub(super) fn catches_up(&self) -> bool {
         let running = self.nodes.iter().filter_map(|node| node.running.as_ref());
         running.into_iter().any(|running| {
             let report = running.engine.host().report();
@@ -302,7 +307,9 @@ impl World {
             }
             // A replica that is catching up trusts the operator and does not wait for a node that
             // is marked down, so mark none meanwhile.
-            (_, Some(node)) if !self.catches_up() => Some((at, AdminRequest::Down { node })),
+            (_, Some(node)) if !self.catches_up() && !self.is_losing_entries() => {
+                Some((at, AdminRequest::Down { node }))
+            }
             _ => None,
         }
     }

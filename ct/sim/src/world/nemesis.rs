@@ -140,7 +140,7 @@ impl World {
 
     /// Returns whether the guarantees tolerate the loss of a disk now.
     pub(super) fn may_forget(&self) -> bool {
-        self.observer.may_forget() && self.groups_may_forget()
+        self.observer.may_forget() && self.groups_may_forget() && self.damaged_nodes() == 0
     }
 
     /// Crashes `node`, unless another node is down or paused.
@@ -149,7 +149,8 @@ impl World {
             return;
         }
         let how = match self.rng.random_range(0..3) {
-            0 => Crash::PowerCut,
+            // The same writes could be lost twice.
+            0 if !self.is_losing_entries() => Crash::PowerCut,
             _ => Crash::Kill,
         };
         self.crash(node, how);

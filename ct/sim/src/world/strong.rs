@@ -35,6 +35,7 @@ impl World {
         node: usize,
         stored: &Stored,
         holds: &Arc<AtomicBool>,
+        has_lost_writes: bool,
     ) -> Option<Strong> {
         if !self.options.strong {
             return None;
@@ -47,7 +48,7 @@ impl World {
             life: format!("{}~{life}", sim.name).into(),
             boot: sim.folder_boot,
             seed: xxh3_64(drawn.as_bytes()),
-            may_lack: sim.comes_back(&stored.ring),
+            may_lack: has_lost_writes || sim.comes_back(&stored.ring),
         };
         let mut options = Options {
             keep_bytes: KEEP_BYTES,
@@ -121,7 +122,8 @@ impl World {
         if let Some(running) = &self.nodes[node].running
             && let Some(strong) = &running.strong
         {
-            self.observer.groups_seen(&strong.groups);
+            let is_readable = !self.nodes[node].disk.is_damaged();
+            self.observer.groups_seen(&strong.groups, is_readable);
         }
         for effect in effects {
             self.execute_group_effect(node, boot, effect);
@@ -327,7 +329,7 @@ impl World {
     }
 
     /// Returns whether the acknowledged writes of all groups would survive the loss of a disk.
-    fn groups_tolerate_disk_loss(&self) -> bool {
+    pub(super) fn groups_tolerate_disk_loss(&self) -> bool {
         let mut groups: BTreeMap<GroupId, Vec<ReplicaStatus>> = BTreeMap::new();
         for (at, node) in self.nodes.iter().enumerate() {
             let running = node
