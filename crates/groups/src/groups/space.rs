@@ -42,7 +42,13 @@ impl Groups {
     fn has_space(&self, id: &ReplicaId) -> bool {
         let node = &id.site.node;
         let is_down = |view: &crate::View| view.others.get(node) == Some(&false);
-        !self.is_node_full(node) && !self.view.as_deref().is_some_and(is_down)
+        let store = match *node == self.me.node {
+            true => Some(self.me.store),
+            false => self.hellos.get(node).map(|hello| hello.store),
+        };
+        // A voter whose node has a new store never returns.
+        let exists = store.is_none_or(|store| store == id.site.store);
+        exists && !self.is_node_full(node) && !self.view.as_deref().is_some_and(is_down)
     }
 
     pub(super) fn space_of(&self, of: GroupId) -> Space {

@@ -111,7 +111,7 @@ impl Groups {
         if before.as_ref().map(place) != Some(place(&hello)) {
             self.update_targets(now);
         }
-        if before.as_ref().is_some_and(|it| it.is_full) != hello.is_full {
+        if before.as_ref().map(|it| (it.store, it.is_full)) != Some((hello.store, hello.is_full)) {
             self.review_space(now);
         }
         if before.as_ref().map(groups) != Some(groups(&hello)) {
