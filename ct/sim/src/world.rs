@@ -428,16 +428,14 @@ impl World {
         if world.options.siblings {
             world.push(500, SimEvent::Sibling);
         }
-        world.push(500, SimEvent::Operator);
+        let alone_ms = world.plan_storage_faults();
+        world.push(500 + alone_ms, SimEvent::Operator);
         if world.options.outages {
             world.plan_outage(outages::FIRST_OUTAGE_MS);
         } else {
             world.loss_percent = world.rng.random_range(0..4);
             world.push(FAULTS_FROM_MS - 1_000, SimEvent::Nemesis);
             world.push(FAULTS_FROM_MS - 1_000, SimEvent::Storm);
-        }
-        if world.options.storage_faults {
-            world.push(700, SimEvent::Storage(corruption::StorageEvent::Inject));
         }
         if world.options.disks_fail {
             world.push(FAULTS_FROM_MS, SimEvent::DiskFails);

@@ -23,6 +23,8 @@ const MAX_INTERVAL_MS: u64 = 1_200;
 const MAX_SCRUB_MS: u64 = 3_000;
 /// The time that an operator takes to salvage a store that does not open.
 const SALVAGE_MS: u64 = 400;
+/// How long the first node stays alone in some runs. Its Raft group serves after three seconds.
+const ALONE_MS: u64 = 4_500;
 /// The services whose entries hold quorum keyspaces and Raft states.
 const QUORUM_SERVICE: u8 = 1;
 const RAFT_SERVICE: u8 = 2;
@@ -31,6 +33,8 @@ const RAFT_SERVICE: u8 = 2;
 pub(super) enum StorageEvent {
     Inject,
     Scrub(usize),
+    /// The first node's WAL is damaged before any other node has joined it.
+    DamageSoleCopy,
     /// The node is killed, and the writes since `before` cannot be read from its WAL.
     TearWal {
         node: usize,
@@ -48,11 +52,22 @@ pub(super) struct Damage {
     /// The node that is about to lose, or has lost, more than Raft states.
     losing: Option<usize>,
     is_tearing: bool,
-    /// A sole copy is damaged only once, so that its node has time to join the others.
-    has_hit_sole_copy: bool,
 }
 
 impl World {
+    /// Schedules the storage faults of a run, and returns the delay of the first join.
+    pub(super) fn plan_storage_faults(&mut self) -> u64 {
+        if !self.options.storage_faults {
+            return 0;
+        }
+        self.push(700, SimEvent::Storage(StorageEvent::Inject));
+        if self.options.outages || !self.options.seed.is_multiple_of(7) {
+            return 0;
+        }
+        self.push(ALONE_MS, SimEvent::Storage(StorageEvent::DamageSoleCopy));
+        ALONE_MS
+    }
+
     pub(super) fn storage_event(&mut self, event: StorageEvent) {
         match event {
             StorageEvent::Inject if self.healed => {}
@@ -62,6 +77,11 @@ impl World {
                 self.push(after, SimEvent::Storage(StorageEvent::Inject));
             }
             StorageEvent::Scrub(node) => self.remove_bad_blocks(node, true),
+            StorageEvent::DamageSoleCopy if self.nodes[0].running.is_none() => {}
+            StorageEvent::DamageSoleCopy => {
+                let before = self.nodes[0].disk.entries();
+                self.storage_event(StorageEvent::TearWal { node: 0, before });
+            }
             StorageEvent::TearWal { node, before } => {
                 self.damage.is_tearing = false;
                 self.count("hole in the WAL");
@@ -111,15 +131,6 @@ impl World {
             return;
         };
         if !self.is_replicated(node, running.engine.view().ring()) {
-            // Nothing may be lost, so this needs no other precondition.
-            if self.damaged_nodes() == 0
-                && !self.damage.has_hit_sole_copy
-                && self.rng.random_ratio(1, 2)
-            {
-                self.damage.has_hit_sole_copy = true;
-                let before = self.nodes[node].disk.entries();
-                self.storage_event(StorageEvent::TearWal { node, before });
-            }
             return;
         }
         let has_majority = !self.options.strong || self.groups_tolerate_disk_loss();
@@ -130,7 +141,7 @@ impl World {
         let may_lose_entries = self.may_forget()
             && !self.catches_up()
             && self.observer.is_redundant(&self.nodes[node]);
-        match self.rng.random_range(0..7) {
+        match self.rng.random_range(0..9) {
             // One intact state is enough for a Raft group.
             0..3 if self.options.strong && self.damaged_nodes() <= usize::from(is_stable) => {
                 self.corrupt(node, Space::Data, RAFT_SERVICE, "corrupt Raft state");
@@ -142,8 +153,8 @@ impl World {
                 let space = if is_hint { Space::Hint } else { Space::Data };
                 self.corrupt(node, space, QUORUM_SERVICE, "corrupt vnode");
             }
-            4 => self.lose_unsynced(node),
-            5 => self.tear_wal(node),
+            4..7 => self.lose_unsynced(node),
+            7 => self.tear_wal(node),
             _ => {
                 self.damage.losing = Some(node);
                 self.corrupt(node, Space::Log, 0, "corrupt metadata");
