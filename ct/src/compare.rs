@@ -15,7 +15,7 @@
 //! - the cases: `one_node` (1, 2), `three_nodes` (4), `replicated_write` (5), `memory` (6),
 //!   `handoff` (7, 8), `strong` (9), `types` (10), `large` (11), `groups` (12), `tls` (13),
 //!   `engines` (15), `node_failure` (16), `latency` (17), `thousand` (18), `ageing` (19),
-//!   `on_disk` (20 to 22), `scale_out` (23), `distant` (24)
+//!   `on_disk` (20 to 22), `scale_out` (23), `distant` (24), `scrub` (25)
 //! - [`before`]: compares with an older rkv binary instead
 
 mod ageing;
@@ -36,6 +36,7 @@ mod one_node;
 mod peers;
 mod replicated_write;
 mod scale_out;
+mod scrub;
 pub mod servers;
 pub mod spread;
 mod strong;
@@ -91,12 +92,13 @@ pub fn run(case: u8, extent: RunSize) -> Result<Vec<Line>> {
         22 => on_disk::compare(case, Deployment::Replicated, extent),
         23 => scale_out::busiest_node(case, extent),
         24 => distant::reads_against_writes(case, extent),
+        25 => scrub::against_no_scrub(case, extent),
         _ => anyhow::bail!("there is no case {case}"),
     }
 }
 
 /// The cases, in the order in which they run. The first three make up the main table.
-pub const CASES: [Case; 22] = [
+pub const CASES: [Case; 23] = [
     Case {
         number: 20,
         what: "one node, database 0, against Valkey and Kvrocks without syncs",
@@ -184,6 +186,10 @@ pub const CASES: [Case; 22] = [
     Case {
         number: 19,
         what: "CPU per command on database 1 as data ages and grows, three nodes, on disk",
+    },
+    Case {
+        number: 25,
+        what: "database 1 during a scrub at the default rate, three nodes, on disk",
     },
 ];
 

@@ -35,7 +35,7 @@ groups:
 
       - alert: RkvReplicasFailing
         expr: |
-          rkv_trouble{cause=~"disk_full|disk_failing|memory_full|replica_stopped|machine_missing|state_diverged"} == 1
+          rkv_trouble{cause=~"data_corrupt|disk_full|disk_failing|memory_full|replica_stopped|machine_missing|state_diverged"} == 1
         for: 2m
         labels:
           severity: critical
@@ -99,7 +99,7 @@ groups:
       # All alarms that no other rule covers, including those of later versions.
       - alert: RkvNodeAlarm
         expr: |
-          rkv_trouble{cause!~"no_leader|disk_full|disk_failing|memory_full|replica_stopped|machine_missing|state_diverged"} == 1
+          rkv_trouble{cause!~"no_leader|data_corrupt|disk_full|disk_failing|memory_full|replica_stopped|machine_missing|state_diverged"} == 1
           unless (
             rkv_trouble{cause="certificate"}
               and on (job, instance) rkv_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -130,6 +130,30 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free."
           remedy: Enlarge the disk, delete keys or add nodes.
+
+      # A repair may be too quick for RkvReplicasFailing, but the disk still needs a look.
+      - alert: RkvCorruptionFound
+        expr: |
+          max by (job, instance) (
+            increase(rkv_storage_damaged_total[6h]) > 0
+              or increase(rkv_scrub_corruptions_total[6h]) > 0
+              or max_over_time(rkv_trouble{cause=~"data_corrupt|state_diverged"}[6h]) > 0
+          )
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has found corrupt data in the last 6 hours."
+          remedy: Check its disk and memory, and run `rkv cluster scrub`. `rkv status` shows the repair.
+
+      - alert: RkvScrubOverdue
+        expr: |
+          rkv_scrub_overdue == 1
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has completed no scrub for twice its interval."
+          remedy: Run `rkv cluster scrub`. If a pass takes too long, raise storage.scrub_bytes_per_s.
 
       - alert: RkvKeyspaceNearMaxmemory
         expr: |

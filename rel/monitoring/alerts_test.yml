@@ -105,6 +105,39 @@ tests:
           - {labels: '{alertname="RkvReplicasFailing",severity="critical"}', value: 1}
           - {labels: '{alertname="RkvNodeAlarm",severity="warning"}', value: 2}
 
+  - name: repaired corruption warns for some hours, and lasting corruption pages
+    interval: 1m
+    input_series:
+      - {series: 'up{job="rkv",instance="a"}', values: 1x420}
+      - {series: 'rkv_storage_damaged_total{job="rkv",instance="a"}', values: 0x4 1x415}
+      - {series: 'rkv_scrub_corruptions_total{job="rkv",instance="a"}', values: 0x4 1x415}
+      - {series: 'rkv_trouble{job="rkv",instance="a",cause="data_corrupt"}', values: 0x4 1 0x414}
+      - {series: 'rkv_trouble{job="rkv",instance="b",cause="data_corrupt"}', values: 0x399 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="RkvCorruptionFound",severity="warning"}', value: 1}
+      - {expr: *firing, eval_time: 390m, exp_samples: []}
+      - expr: *firing
+        eval_time: 7h
+        exp_samples:
+          - {labels: '{alertname="RkvCorruptionFound",severity="warning"}', value: 1}
+          - {labels: '{alertname="RkvReplicasFailing",severity="critical"}', value: 1}
+
+  - name: an overdue scrub warns after an hour
+    interval: 1m
+    input_series:
+      - {series: 'up{job="rkv",instance="a"}', values: 1x70}
+      - {series: 'rkv_scrub_overdue{job="rkv",instance="a"}', values: 1x70}
+      - {series: 'rkv_scrub_overdue{job="rkv",instance="b"}', values: 0x70}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 50m, exp_samples: []}
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="RkvScrubOverdue",severity="warning"}', value: 1}
+
   - name: sustained problems warn, but not in their first minutes
     interval: 1m
     input_series:

@@ -906,6 +906,12 @@ pub struct Status {
     /// The data format and its migration. `None` if the node's version does not report it.
     #[serde(default)]
     pub format: Option<crate::maintenance::FormatStatus>,
+    /// The running or last scrub of each member.
+    #[serde(default)]
+    pub scrubs: Vec<crate::scrub::NodeScrub>,
+    /// The members that are rebuilding replicas.
+    #[serde(default)]
+    pub rebuilding: Vec<crate::scrub::Rebuilding>,
     /// Conditions to check, such as quarantined directories, a configuration that differs from the
     /// ring, or a full disk.
     #[serde(default)]

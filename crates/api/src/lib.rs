@@ -3,6 +3,7 @@
 //! - [`documents`]: JSON requests and responses
 //! - [`databases`]: those that describe Redis databases and function libraries
 //! - [`maintenance`]: those of format upgrades and compactions
+//! - [`scrub`]: those of scrubs and rebuilds
 //! - [`live_import`]: those that mirror a running Redis server
 //! - [`raft`]: those that inspect and control Raft groups
 //! - [`records`]: keys as export, import, backup and restore transfer them
@@ -16,4 +17,5 @@ pub mod live_import;
 pub mod maintenance;
 pub mod raft;
 pub mod records;
+pub mod scrub;
 pub mod snapshot;

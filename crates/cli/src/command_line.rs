@@ -423,6 +423,16 @@ you interrupt the command, the current member finishes and the others are left a
         #[arg(value_name = "NODE")]
         name: Option<String>,
     },
+    /// Verify all members' data now, and compare the replicas of strong keyspaces
+    #[command(after_help = "\
+Damage is repaired from healthy replicas. The command exits with 1 if it finds any, or if a member
+or a shard could not be checked. If you interrupt it, the members finish the scrub; running it again
+starts over.")]
+    Scrub {
+        /// Bytes that each member reads per second, such as 20MB [default: 128MiB]
+        #[arg(long, value_name = "SIZE", value_parser = rkv_config::parse_size)]
+        rate: Option<u64>,
+    },
     /// Check that every partition keeps a quorum without NODE
     ///
     /// Exits with 0 if so. Otherwise lists the affected partitions and exits with 4.
@@ -617,6 +627,7 @@ fn run_cluster(global: &Global, command: Cluster) -> Result<Outcome, Failure> {
         Cluster::Repair { args } => repair::repair(global, args),
         Cluster::Upgrade => maintenance::upgrade(global),
         Cluster::Compact { name } => maintenance::compact(global, name),
+        Cluster::Scrub { rate } => crate::scrub::scrub(global, rate),
         Cluster::CanStop { name } => show::can_stop(global, name.as_deref()),
     }
 }
@@ -696,6 +707,7 @@ mod tests {
             "cluster can-stop node2",
             "cluster repair --partition 3 --node node2 --json",
             "cluster repair --status",
+            "cluster scrub --rate 20MB --json",
             "get k --exit-code",
             "get k --keyspace d --n 3 --r 2 --pr 1 --timeout 5s --context c -v",
             "put k v --n 3 --w 2 --pw 1 --timeout 250 --context c",

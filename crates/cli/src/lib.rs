@@ -14,7 +14,7 @@
 //! - `snapshot`: reads several keyspaces at one point in time
 //! - one module per group of commands: `cluster`, `show` (read-only commands), `top`, `repair`,
 //!   `kv`, `keyspace`, `configuration`, `export`, `import`, `backup`, `bench`, `completions`,
-//!   `demo`, `maintenance`, `raft`, `salvage`
+//!   `demo`, `maintenance`, `scrub`, `raft`, `salvage`
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
@@ -43,6 +43,7 @@ mod port;
 mod raft;
 mod repair;
 mod salvage;
+mod scrub;
 mod show;
 mod snapshot;
 mod status;

@@ -229,6 +229,10 @@ fn render_group(group: &GroupStatus) -> String {
             &known(member.lag),
         ]);
     }
+    for member in group.members.iter().filter(|it| it.is_rebuilding) {
+        let node = &member.node;
+        let _ = writeln!(text, "{node} has lost its state and is being rebuilt");
+    }
     text
 }
 

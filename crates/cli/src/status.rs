@@ -8,12 +8,15 @@ use rkv_ring::handoff::PAUSED;
 use rkv_storage::BackendKind;
 
 use super::maintenance::format_rows;
+use super::scrub;
 use super::table::{WIDTH, bytes, rule, title};
 use super::time_format::{span, timestamp};
 use rkv_api::documents::{Alarm, Member, Status};
 
 /// Maximum number of alarms shown in full. The rest are only counted.
 const MAX_ALARMS: usize = 6;
+/// Maximum number of snapshot transfers shown. The line of all transfers counts the rest.
+const MAX_SNAPSHOTS: usize = 4;
 /// Smaller clock offsets are shown as `ok`, because they are within the network delay of the
 /// messages used to measure them.
 const MIN_CLOCK_OFFSET_MS: u64 = 100;
@@ -73,8 +76,17 @@ pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> Stri
             format!("{} tombstones{}", status.traces, waits.concat()),
         );
     }
+    for text in scrub::status_rows(&status.scrubs, status.now_ms) {
+        row("Scrub", text);
+    }
+    for member in &status.rebuilding {
+        row("Rebuilding", scrub::rebuilding_row(member));
+    }
     if let Some(transfers) = transfers(status) {
         row("Transfers", transfers);
+    }
+    for text in snapshots(status).take(MAX_SNAPSHOTS) {
+        row("Snapshot", text);
     }
     if status.handoff_paused {
         row("Handoff", PAUSED.to_owned());
@@ -172,6 +184,22 @@ fn transfers(status: &Status) -> Option<String> {
     let waiting = all.len() - active;
     (!all.is_empty()).then(|| {
         format!("{active} active, {waiting} waiting, {left} keys left: rkv cluster transfers")
+    })
+}
+
+/// Describes each Raft snapshot that has begun to arrive.
+fn snapshots(status: &Status) -> impl Iterator<Item = String> {
+    let flowing = status.transfers.iter().filter(|it| it.bytes_done > 0);
+    flowing.filter_map(|it| {
+        let (keyspace, to, rate) = (it.keyspace.as_ref()?, &it.to, it.keys_per_s);
+        let percent = 100 * it.keys_done / it.keys_total.max(1);
+        Some(match it.eta_s {
+            Some(eta_s) => {
+                let left = span(eta_s as u64 * 1_000);
+                format!("{keyspace} to {to}: {percent}%, {rate:.0} keys/s, {left} left")
+            }
+            None => format!("{keyspace} to {to}: {} sent", bytes(it.bytes_done)),
+        })
     })
 }
 

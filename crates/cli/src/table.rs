@@ -280,7 +280,8 @@ pub(crate) fn transfers(transfers: &[Transfer]) -> String {
         );
         if let Some(keyspace) = &it.keyspace {
             let _ = writeln!(text, "{:17}keyspace {keyspace}", "");
-        } else if it.state == "active" {
+        }
+        if it.state == "active" && (it.keyspace.is_none() || it.bytes_done > 0) {
             let _ = writeln!(
                 text,
                 "{:17}{} of {}, {:.0} keys/s",

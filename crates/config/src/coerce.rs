@@ -50,6 +50,12 @@ pub(crate) fn size(value: &Value) -> Option<i64> {
     whole(digits * bytes)
 }
 
+/// Parses a size on the command line, which is spelled like one in the configuration.
+pub fn parse_size(text: &str) -> Result<u64, String> {
+    let bytes = size(&Value::String(text.to_owned())).and_then(|it| u64::try_from(it).ok());
+    bytes.ok_or_else(|| format!("{text:?} is not a size such as 512KiB or 10MB"))
+}
+
 fn whole(it: f64) -> Option<i64> {
     // Above 2^53, an `f64` cannot distinguish adjacent integers.
     let is_exact = it.fract() == 0.0 && it.abs() <= 9_007_199_254_740_992.0;

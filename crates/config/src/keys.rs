@@ -97,6 +97,8 @@ pub const KEYS: &[Key] = &[
     required("storage.backend", Kind::Word(&["memory", "sled", "fjall"])),
     required("storage.durability", Kind::Word(&["always", "batch", "os"])),
     required("storage.sync_interval_ms", Kind::Millis(1, 60_000)),
+    required("storage.scrub_interval_s", Kind::Seconds(0, 31_536_000)),
+    required("storage.scrub_bytes_per_s", Kind::Bytes(65_536, i64::MAX)),
     required("request.timeout_ms", Kind::Millis(1, 3_600_000)),
     optional("default.n", Kind::Number(1, 255)),
     optional("default.r", Kind::Number(1, 255)),

@@ -44,6 +44,7 @@ use std::path::PathBuf;
 use rkv_storage::{BackendKind, Durability};
 use serde::{Deserialize, Serialize};
 
+pub use coerce::parse_size;
 pub use layers::{ConfigError, Loaded, Sources};
 pub use secret::Secret;
 pub use sentinel::{Sentinel, SentinelAuth};
@@ -262,6 +263,10 @@ pub struct Storage {
     pub durability: Durability,
     /// The sync interval of `batch`. Default 100: ten syncs per second put little load on a disk.
     pub sync_interval_ms: u64,
+    /// The interval between the starts of scrubs. Default one week; 0 disables periodic scrubs.
+    pub scrub_interval_s: u64,
+    /// The rate of a periodic scrub. Default 2 MiB, which reads 1.2 TB in a week.
+    pub scrub_bytes_per_s: u64,
 }
 
 impl Default for Storage {
@@ -270,6 +275,8 @@ impl Default for Storage {
             backend: BackendKind::Fjall,
             durability: Durability::Batch,
             sync_interval_ms: 100,
+            scrub_interval_s: 604_800,
+            scrub_bytes_per_s: 2 << 20,
         }
     }
 }

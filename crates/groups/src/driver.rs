@@ -123,6 +123,8 @@ pub struct GroupsStatus {
     pub stopped: Vec<(Option<String>, crate::Stop)>,
     /// See [`Groups::comparisons`].
     pub comparisons: Vec<crate::Comparison>,
+    /// See [`Groups::scrubs`].
+    pub scrubs: Vec<crate::ShardScrub>,
     /// The known leader of each shard.
     pub leaders: Leaders,
     /// See [`Groups::rebuild_status`].
@@ -243,6 +245,11 @@ impl Driver {
     /// See [`Event::TrimBatch`].
     pub fn set_trim_batch(&self, entries: u64) {
         self.tell(Event::TrimBatch(entries));
+    }
+
+    /// See [`Event::Scrub`].
+    pub fn scrub(&self, request: crate::ScrubRequest) {
+        self.tell(Event::Scrub(request));
     }
 
     /// See [`Event::CompareStates`].

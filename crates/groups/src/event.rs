@@ -160,6 +160,9 @@ pub enum Event {
     /// Compare all states of the state machines that this node leads, without the usual pauses. The
     /// request's number must be higher than that of any earlier one; repeating it is harmless.
     CompareStates(u64),
+    /// Compare the replicas of all shards that this node leads, at a limited rate. Repeat the
+    /// request until [`Groups::scrubs`](crate::Groups::scrubs) shows the results.
+    Scrub(crate::ScrubRequest),
     /// From now on leaders on this node report these keyspace events.
     NotifyOf(EventClasses),
     /// Sets [`rkv_types::Limits::trim_batch`] for the leaders on this node.

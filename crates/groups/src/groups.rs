@@ -554,6 +554,7 @@ impl Groups {
             }
             Event::HoldWrites(hold) => self.coordinator.hold_writes(hold),
             Event::CompareStates(request) => self.compare_states(now, request),
+            Event::Scrub(request) => self.scrub(now, request),
             Event::CannotBegin { keyspace, text } => {
                 self.coordinator.cannot_begin(&keyspace, &text);
             }

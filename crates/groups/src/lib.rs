@@ -118,7 +118,7 @@ pub use leader_stats::{CommandCalls, LeaderStats, ScriptCalls};
 pub use machine::{Machine, Machines};
 pub use memory_status::{MemoryStatus, OUT_OF_MEMORY};
 pub use raft_metrics::{COMMIT_BOUNDS_US, RaftMetrics};
-pub use replica::{Comparison, ReplicaStatus, Stop};
+pub use replica::{Comparison, ReplicaStatus, ScrubRequest, ShardScrub, ShardScrubState, Stop};
 pub use request::{EncodedPipeline, EncodedRequest, Published, Replies, Request, serves};
 pub use request_slots::{CROSSES_SLOTS, crosses_slots, is_about_all, keys_of, slot_of};
 pub use rkv_scripts::{Flags as ScriptFlags, RunningScript};

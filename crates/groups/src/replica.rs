@@ -16,7 +16,7 @@
 //! - `apply`: applies committed entries.
 //! - `apply_queue`: orders them with the tasks that use the applied state.
 //! - `large_entries`: entries and replies of many megabytes.
-//! - `snapshot`: sends and installs snapshots.
+//! - `snapshot`: sends and installs snapshots. `snapshot_progress` measures them.
 //! - `sweep`: purges deleted collections.
 //! - `indexed_expiry` and `expiry`: purge expired keys, in format 2 and in format 1.
 //! - `eviction`: enforces `maxmemory`.
@@ -27,7 +27,8 @@
 //! - `change_polls`: reports changed keys to nodes whose clients cache them.
 //! - `machine`, `machine_tasks` and `checkpoint`: run and save custom state machines.
 //! - `machine_lifecycle`: reports role transitions and the stop to a state machine.
-//! - `digests` and `state_export`: compare and export their states.
+//! - `state_export`: exports its states.
+//! - `digests`: compares the replicas of a shard.
 //! - `relocation`: moves renamed collections to their key's slot before a split.
 //! - `reads` and `stale`: reads of the applied state.
 //! - `frozen_reads`: reads of an earlier state, for backups.
@@ -63,6 +64,7 @@ mod reads;
 mod relocation;
 mod shard_stats;
 mod snapshot;
+mod snapshot_progress;
 mod split;
 mod stale;
 mod state_export;
@@ -100,8 +102,8 @@ use crate::write_queue::{After, WriteQueue};
 
 use apply_queue::ApplyQueue;
 use checkpoint::Checkpoint;
-pub use digests::Comparison;
 pub(crate) use digests::Window;
+pub use digests::{Comparison, ScrubRequest, ShardScrub, ShardScrubState};
 pub(crate) use eviction::NodeEviction;
 pub(crate) use indexed_expiry::NodeExpiry;
 use inline_eval::InlineEval;

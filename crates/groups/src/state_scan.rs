@@ -1,4 +1,4 @@
-//! Reads the per-key states of a state machine in key order, in a task.
+//! Reads the applied state of a shard in key order, in a task.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -37,6 +37,17 @@ impl StateScan {
             prefix_map: state.prefix_map.clone(),
             slots: state.shard.slots(),
         }
+    }
+
+    pub(crate) fn slots(&self) -> Range<u16> {
+        self.slots.clone()
+    }
+
+    /// Calls `read` with all entries of the shard, under prefix 0.
+    pub(crate) fn read<T>(&self, read: impl FnOnce(Layered<'_>) -> T) -> T {
+        let stored = StoredTable::new(&*self.store, &self.prefix_map);
+        let layers = &[&self.fresh];
+        read(Layered { layers, stored })
     }
 
     /// Calls `visit` with each key from the cursor `from` on and its serialized state, until it

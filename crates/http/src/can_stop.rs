@@ -2,7 +2,8 @@
 //!
 //! Counts distinct nodes, not replica positions: a node with two positions in a preference list has
 //! one replica. A replica does not count if it is catching up, if its node has not reported, if the
-//! node has a disk or clock alarm that affects quorums, or if it is behind a broken link.
+//! node has corrupt data or a disk or clock alarm that affects quorums, or if it is behind a broken
+//! link.
 
 use std::sync::Arc;
 
@@ -79,7 +80,13 @@ pub(crate) fn document(cluster_report: &ClusterReport, node: NodeName) -> CanSto
 /// Returns whether the replica on `owner` can contribute to a quorum.
 fn counts(cluster_report: &ClusterReport, owner: &NodeName, partition: Partition) -> bool {
     // A node with clock skew rejects writes, and a slow disk delays every quorum that needs it.
-    let impairs_quorum = |cause| matches!(cause, AlarmKind::ClockOff | AlarmKind::DiskSlow);
+    // A node with corrupt data may have more damage than it has found.
+    let impairs_quorum = |cause| {
+        matches!(
+            cause,
+            AlarmKind::ClockOff | AlarmKind::DiskSlow | AlarmKind::DataCorrupt
+        )
+    };
     cluster_report.is_storing(owner, partition)
         && !cluster_report
             .alarms_of(owner)
@@ -148,6 +155,7 @@ mod tests {
             (AlarmKind::DiskFull, 16),
             (AlarmKind::DiskFailing, 16),
             (AlarmKind::DiskSlow, 16),
+            (AlarmKind::DataCorrupt, 16),
             (AlarmKind::MemoryFull, 16),
             (AlarmKind::ClockOff, 16),
             (AlarmKind::RingNotSaved, 0),

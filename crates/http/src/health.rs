@@ -147,7 +147,7 @@ pub(crate) async fn cluster(
     let (partitions, troubles) = (partitions(&cluster_report), alarms(&cluster_report));
     let health = match http.engine.awaits_join() {
         true => Health::NoQuorum,
-        false => health(&partitions, &troubles),
+        false => health(&cluster_report, &partitions, &troubles),
     };
     let document = ClusterHealth { health, partitions };
     Ok((status_code(health == Health::NoQuorum), Json(document)))

@@ -20,6 +20,7 @@
 //! - `handoff`, `ping`, `kv`, `keyspaces`, `raft`, `faults`: the routes of those names
 //! - `live_import`: the replication stream of a Redis server
 //! - `upgrade`, `compact`: the data format, and compaction of the members' stores
+//! - `scrub`: the members' scrubs, and the replicas that they rebuild
 //! - `databases`: the keyspaces of the Redis databases, and the function libraries
 //! - `export`, `import`: all keys of a keyspace, read and written through `records`
 //! - `history`, `slow_log`: the last hour and the slow commands of all members, which `telemetry`
@@ -62,6 +63,7 @@ mod records;
 mod redis_settings;
 mod repair;
 mod ring;
+mod scrub;
 mod settled;
 mod slow_log;
 mod status;
@@ -170,6 +172,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/cluster/commit", post(change::commit))
         .route("/cluster/upgrade", post(upgrade::upgrade))
         .route("/cluster/compact", get(compact::show).post(compact::start))
+        .route("/cluster/scrub", get(scrub::show).post(scrub::start))
         .route("/cluster/clear", post(change::clear))
         .route(
             "/cluster/handoff",

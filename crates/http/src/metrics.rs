@@ -2,9 +2,10 @@
 //!
 //! A scrape reads existing local counters and never waits for other nodes. Labels contain fixed
 //! words and the names of members and keyspaces, never keys. `requests`, `cluster`, `memory`,
-//! `raft` and `node` each write one group of metrics with the encoder in `text`.
+//! `raft`, `integrity` and `node` each write one group of metrics with the encoder in `text`.
 
 mod cluster;
+mod integrity;
 mod memory;
 mod node;
 mod raft;
@@ -38,6 +39,8 @@ pub struct NodeParts {
     pub strong: Option<Arc<Strong>>,
     /// Starts compactions.
     pub compactor: Option<Arc<rkv_server::Compactor>>,
+    /// Starts scrubs.
+    pub scrubber: Option<Arc<rkv_server::Scrubber>>,
     /// The channel to the other members' history and slow logs.
     pub telemetry: Option<Arc<rkv_server::TelemetryPeers>>,
     /// `limits.memory_budget_bytes` and its parts.
@@ -60,6 +63,7 @@ fn render(http: &Http) -> String {
     node::write_redis(&http.watched.redis, &mut text);
     node::write_storage(engine, &http.watched.backend, &report, &mut text);
     node::write_keyspaces(engine, &report, &mut text);
+    integrity::write(view.me(), &report, &mut text);
     raft::write(&view, &report, &mut text);
     if let Some(strong) = &http.watched.strong {
         raft::write_totals(engine, strong, &mut text);

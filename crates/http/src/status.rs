@@ -9,6 +9,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use rkv_api::maintenance::FormatStatus;
+use rkv_api::scrub::{NodeScrub, Rebuilding};
 use rkv_messages::alarm::AlarmKind;
 use rkv_quorum::policy::majority;
 use rkv_ring::{Epoch, NodeName, Partition};
@@ -44,14 +45,20 @@ pub(crate) struct Partitions {
     no_quorum: usize,
 }
 
-/// Returns the cluster's health: that of its worst partition or strong keyspace. Any alarm makes it
-/// at best `Degraded`.
-pub(crate) fn health(partitions: &Partitions, troubles: &[NodeAlarm]) -> Health {
+/// Returns the cluster's health: that of its worst partition or strong keyspace. Any alarm, and
+/// any Raft replica without its state, makes it at best `Degraded`.
+pub(crate) fn health(
+    cluster_report: &ClusterReport,
+    partitions: &Partitions,
+    troubles: &[NodeAlarm],
+) -> Health {
+    let mut replicas = cluster_report.reports.values().flat_map(|it| &it.groups);
+    let is_rebuilding = replicas.any(|it| it.has_lost_state);
     match partitions {
         Partitions { no_quorum: 1.., .. } => Health::NoQuorum,
         _ if troubles.iter().any(|alarm| alarm.is(AlarmKind::NoLeader)) => Health::NoQuorum,
         Partitions { degraded: 1.., .. } => Health::Degraded,
-        _ if !troubles.is_empty() => Health::Degraded,
+        _ if is_rebuilding || !troubles.is_empty() => Health::Degraded,
         _ => Health::Ok,
     }
 }
@@ -115,6 +122,10 @@ pub(crate) struct Overview {
     shards: Shards,
     members: Vec<Member>,
     transfers: Vec<Transfer>,
+    /// The running or last scrub of each member.
+    scrubs: Vec<NodeScrub>,
+    /// The members that are rebuilding replicas.
+    rebuilding: Vec<Rebuilding>,
     /// The partitions with the highest request rates.
     busiest: Vec<PartitionRate>,
     /// The keys of quorum keyspaces with the most Redis commands.
@@ -133,10 +144,11 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
     let ring = cluster_report.ring();
     let (partitions, troubles) = (partitions(cluster_report), alarms(cluster_report));
     let (traces, reaping_waits_for) = cluster_report.traces();
+    let scrubs = super::scrub::latest(cluster_report);
     Overview {
         traces,
         reaping_waits_for,
-        health: health(&partitions, &troubles),
+        health: health(cluster_report, &partitions, &troubles),
         troubles,
         now_ms: cluster_report.wall_ms,
         node: cluster_report.view.me().clone(),
@@ -164,7 +176,10 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
             })
             .chain(super::alarms::warnings(cluster_report))
             .chain(super::redis_settings::disagreement(cluster_report))
+            .chain(super::scrub::warnings(&scrubs))
             .collect(),
+        scrubs,
+        rebuilding: super::scrub::rebuilding(cluster_report),
     }
 }
 
@@ -190,7 +205,7 @@ mod tests {
     fn counts(cluster_report: &ClusterReport) -> (Health, [usize; 3]) {
         let p = partitions(cluster_report);
         (
-            health(&p, &alarms(cluster_report)),
+            health(cluster_report, &p, &alarms(cluster_report)),
             [p.ok, p.degraded, p.no_quorum],
         )
     }

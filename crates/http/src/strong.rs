@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use rkv_messages::alarm::AlarmKind;
 use rkv_messages::groups::{GroupReport, LeaderReport};
 use rkv_ring::keyspace::{Keyspace, ShardRequest};
 use rkv_ring::{NodeName, Partition, Slot};
-use rkv_server::convergence::{shard_name, shard_obstacle};
+use rkv_server::convergence::{rebuild_obstacle, shard_name, shard_obstacle};
 use rkv_server::raft_control::placement;
 use serde::Serialize;
 
@@ -31,6 +32,8 @@ pub(crate) struct ShardStatus<'a> {
     pub(crate) leader: Option<(&'a NodeName, &'a GroupReport, &'a LeaderReport)>,
     /// The nodes whose replicas have stopped.
     pub(crate) stopped: BTreeSet<&'a NodeName>,
+    /// The nodes whose replicas have lost their state.
+    rebuilding: BTreeSet<&'a NodeName>,
     /// The leader's key count or, without a leader, the highest that a replica reports.
     pub(crate) keys: u64,
     /// The number of replicas that members have reported.
@@ -81,6 +84,7 @@ impl ClusterReport {
             let all = reports.flat_map(|(node, of)| of.groups.iter().map(move |it| (node, it)));
             let mut of_this = all.filter(|(_, it)| (it.group.number, it.group.generation) == id);
             let stopped = of_this.clone().filter(|(_, report)| report.is_stopped);
+            let rebuilding = of_this.clone().filter(|(_, it)| it.has_lost_state);
             let (first, end) = (shard.first, shard.end);
             let counts = of_this.clone().map(|(_, it)| (it.led.is_some(), it.keys));
             ShardStatus {
@@ -92,6 +96,7 @@ impl ClusterReport {
                 home: self.ring().partition_of(shard.home),
                 home_slot: shard.home,
                 stopped: stopped.map(|(node, _)| node).collect(),
+                rebuilding: rebuilding.map(|(node, _)| node).collect(),
                 keys: counts.max().map_or(0, |(_, keys)| keys),
                 replicas: of_this.clone().count(),
                 keyspace: listed,
@@ -114,15 +119,27 @@ impl ShardStatus<'_> {
         placement(&self.cluster_report.view, self.keyspace, self.home_slot)
     }
 
+    pub(crate) fn is_up(&self, node: &NodeName) -> bool {
+        self.cluster_report.view.is_up(node)
+    }
+
+    /// Returns whether the replica on `node` has stopped, or cannot be relied on to have the data.
+    fn is_impaired(&self, node: &NodeName) -> bool {
+        let mut alarms = self.cluster_report.alarms_of(node);
+        self.stopped.contains(node)
+            || self.rebuilding.contains(node)
+            || alarms.any(|it| it.cause == AlarmKind::DataCorrupt)
+    }
+
     /// Returns whether the shard needs `node` for its majority. Always true without a leader.
     pub(crate) fn needs(&self, node: &NodeName) -> bool {
         let leader = self.leader.as_ref();
         leader.is_none_or(|(_, _, led)| {
             // The leader of an idle group does not notice that a follower has stopped.
-            let running = || led.voters.iter().filter(|it| !self.stopped.contains(it));
-            let is_last_of_majority = !self.stopped.is_empty()
-                && running().any(|voter| voter == node)
-                && running().count() <= led.voters.len() / 2 + 1;
+            let healthy = || led.voters.iter().filter(|it| !self.is_impaired(it));
+            let is_last_of_majority = healthy().count() < led.voters.len()
+                && healthy().any(|voter| voter == node)
+                && healthy().count() <= led.voters.len() / 2 + 1;
             is_last_of_majority || led.needs.contains(node)
         })
     }
@@ -170,6 +187,7 @@ impl ShardStatus<'_> {
         let (view, stopped) = (&self.cluster_report.view, self.stopped.first().copied());
         let leader = self.leader.map(|(_, report, led)| (report, led));
         shard_obstacle(view, &self.what, || self.placement(), stopped, leader)
+            .or_else(|| Some(rebuild_obstacle(&self.what, self.rebuilding.first()?)))
     }
 }
 
@@ -187,6 +205,7 @@ mod tests {
     use super::super::cluster_report::fixture::*;
     use super::super::keyspaces;
     use super::super::settled;
+    use super::super::status;
     use super::*;
 
     /// Returns a report of node1 to node3 with database 1 in use, as node2 reports it.
@@ -319,6 +338,44 @@ mod tests {
         assert_eq!(needed, [true, true, false]);
         assert!(shard.waits_for().unwrap().contains("replica on node3"));
         assert!(!shard.is_halted());
+    }
+
+    #[test]
+    fn replica_on_a_node_with_corrupt_data_does_not_count_towards_the_majority() {
+        let led = LeaderReport {
+            voters: nodes(&["node1", "node2", "node3"]),
+            ..LeaderReport::default()
+        };
+        let cluster_report = with_alarm(used(&[], Some(led)), "node3", AlarmKind::DataCorrupt);
+        let shard = cluster_report.strong().next().unwrap();
+        let needed = ["node1", "node2", "node3"].map(|node| shard.needs(&node.into()));
+        assert_eq!(needed, [true, true, false]);
+    }
+
+    #[test]
+    fn lost_state_degrades_and_unsettles_the_cluster() {
+        let led = LeaderReport {
+            voters: nodes(&["node1", "node2", "node3"]),
+            is_placed: true,
+            ..LeaderReport::default()
+        };
+        let healthy = used(&[], Some(led));
+        let lost = GroupReport {
+            has_lost_state: true,
+            led: None,
+            ..healthy.reports[&NodeName::from("node2")].groups[0].clone()
+        };
+        let cluster_report = with_report(healthy, "node3", |it| it.groups.push(lost));
+        let shown = json(&settled::document(&cluster_report));
+        assert_eq!(shown["settled"], false);
+        assert_eq!(
+            shown["waits_for"][0],
+            "keyspace strong is being rebuilt on node3"
+        );
+        assert!(cluster_report.strong().all(|it| it.needs(&"node1".into())));
+        let partitions = status::partitions(&cluster_report);
+        let health = status::health(&cluster_report, &partitions, &[]);
+        assert_eq!(health, status::Health::Degraded);
     }
 
     #[test]

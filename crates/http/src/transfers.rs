@@ -2,10 +2,12 @@
 //!
 //! Combines the transfers that members report with the ring's handoffs that no member reported.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use rkv_messages::groups::SnapshotReport;
 use rkv_messages::message::{Report, TransferKind, TransferReport};
 use rkv_ring::handoff::PAUSED;
 use rkv_ring::{NodeName, Partition, moves};
@@ -76,30 +78,38 @@ pub(crate) fn transfers(cluster_report: &ClusterReport) -> Vec<Transfer> {
     transfers
 }
 
-/// Returns a transfer from the shard's leader to each of its learners.
+/// Returns a transfer from the shard's leader to each learner, and to each voter that needs a
+/// snapshot.
 fn of_strong(strong: &ShardStatus<'_>) -> Vec<Transfer> {
     let Some((leader, report, led)) = strong.leader else {
         return Vec::new();
     };
-    let learners = led.learners.iter();
-    let transfer = |to: &NodeName| Transfer {
-        kind: TransferKind::Ownership,
-        keyspace: Some(strong.name.to_owned()),
-        partition: strong.home,
-        from: leader.clone(),
-        to: to.clone(),
-        state: Progress::Active,
-        keys_done: 0,
-        keys_total: report.keys,
-        bytes_done: 0,
-        bytes_total: 0,
-        keys_per_s: 0,
-        eta_s: None,
-        waiting_for: None,
-        last_error: None,
-        settled: false,
+    let receivers = led.snapshots.iter().map(|snapshot| &snapshot.to);
+    let targets = BTreeSet::from_iter(led.learners.iter().chain(receivers));
+    let transfer = |to: &NodeName| {
+        let snapshot = led.snapshots.iter().find(|snapshot| snapshot.to == *to);
+        Transfer {
+            kind: match led.learners.contains(to) {
+                true => TransferKind::Ownership,
+                false => TransferKind::Repair,
+            },
+            keyspace: Some(strong.name.to_owned()),
+            partition: strong.home,
+            from: leader.clone(),
+            to: to.clone(),
+            state: Progress::Active,
+            keys_done: snapshot.map_or(0, |it| it.keys_done),
+            keys_total: snapshot.map_or(report.keys, |it| it.keys_total),
+            bytes_done: snapshot.map_or(0, |it| it.bytes_done),
+            bytes_total: snapshot.map_or(0, SnapshotReport::bytes_total),
+            keys_per_s: snapshot.map_or(0, SnapshotReport::keys_per_s),
+            eta_s: snapshot.and_then(SnapshotReport::eta_s),
+            waiting_for: None,
+            last_error: None,
+            settled: !led.learners.contains(to) && !strong.is_up(to),
+        }
     };
-    learners.map(transfer).collect()
+    targets.into_iter().map(transfer).collect()
 }
 
 fn reported(cluster_report: &ClusterReport, report: &Report, of: &TransferReport) -> Transfer {

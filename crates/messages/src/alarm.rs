@@ -36,7 +36,7 @@ pub enum AlarmKind {
     ReplicaStopped,
     /// The node holds a replica of a state machine that its program does not have.
     MachineMissing,
-    /// The replicas of a state machine have different states at the same log position.
+    /// The replicas of a shard have different states at the same log position.
     StateDiverged,
     /// Another member runs one of the node's services under a different service number.
     ServiceConflict,

@@ -119,7 +119,7 @@ pub enum GroupMessage {
         /// repeated.
         term: u64,
     },
-    /// The digest of a state machine replica, for the other replicas. Needs data format 2.
+    /// The digest of a replica, for the other replicas. Needs data format 2.
     Digest {
         /// The Raft group.
         group: GroupId,
@@ -141,10 +141,10 @@ pub enum GroupMessage {
     },
 }
 
-/// The hash of a state machine's states, and what decides whether two hashes can be compared.
+/// The hash of a part of a replica's state, and what decides whether two hashes can be compared.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateDigest {
-    /// The version of the machine in the replica's program.
+    /// The version of the machine in the replica's program; 0 for a Redis keyspace.
     pub version: u32,
     /// `None` if the states could not be read.
     pub hash: Option<u64>,
@@ -273,6 +273,9 @@ pub struct Hello {
     /// Whether the node has set a corrupt store aside and has not been rebuilt since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_rebuild: bool,
+    /// Whether the node's replicas send a [`GroupMessage::Digest`] for a scrub.
+    #[serde(default)]
+    pub scrubs: bool,
 }
 
 /// A non-empty replica, in a [`Hello`].
@@ -405,6 +408,50 @@ pub struct LeaderReport {
     /// The keys with the most commands in the last seconds, in descending order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hot_keys: Vec<HotKey>,
+    /// The snapshots that the leader is sending.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub snapshots: Vec<SnapshotReport>,
+}
+
+/// The progress of a snapshot transfer. Keys are sent in slot order, so those that were stored are
+/// a sample from which the rest is estimated.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotReport {
+    /// The receiving node.
+    pub to: NodeName,
+    /// The number of keys that it has stored.
+    pub keys_done: u64,
+    /// The number of keys in the snapshot.
+    pub keys_total: u64,
+    /// The number of bytes that it has stored.
+    pub bytes_done: u64,
+    /// The time since the transfer began.
+    pub elapsed_ms: u64,
+}
+
+impl SnapshotReport {
+    /// Scales an amount from the stored keys to all keys; `None` if none is stored.
+    fn extrapolate(&self, amount: u64) -> Option<u64> {
+        let scaled = u128::from(amount) * u128::from(self.keys_total);
+        u64::try_from(scaled.checked_div(self.keys_done.into())?).ok()
+    }
+
+    /// Returns the estimated size of the snapshot.
+    pub fn bytes_total(&self) -> u64 {
+        self.extrapolate(self.bytes_done).unwrap_or(self.bytes_done)
+    }
+
+    /// Returns the average rate so far.
+    pub fn keys_per_s(&self) -> u64 {
+        let keys = self.keys_done.saturating_mul(1_000);
+        keys.div_ceil(self.elapsed_ms.max(1))
+    }
+
+    /// Returns the estimated time left in seconds; `None` until a key is stored.
+    pub fn eta_s(&self) -> Option<u64> {
+        let total_ms = self.extrapolate(self.elapsed_ms)?;
+        Some(total_ms.saturating_sub(self.elapsed_ms).div_ceil(1_000))
+    }
 }
 
 /// A key that receives many commands.

@@ -18,6 +18,7 @@
 //! - [`raft_status`] and [`raft_control`]: inspection and control of those groups
 //! - [`redis`]: messages between the Redis listeners of different nodes
 //! - [`alarm`]: the alarms that a node reports
+//! - [`scrub`]: the state of a node's scrubber
 //! - [`codec`]: framing; `compact` is a fixed layout for the most frequent messages
 
 pub mod alarm;
@@ -36,6 +37,7 @@ pub mod raft_control;
 pub mod raft_status;
 pub mod redis;
 pub mod request;
+pub mod scrub;
 pub mod service;
 pub mod session;
 pub mod siblings;

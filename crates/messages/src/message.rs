@@ -621,6 +621,14 @@ pub enum Message {
         /// The compaction's number. Ignored unless it exceeds [`CompactionReport::number`].
         number: u64,
     },
+    /// Asks the node to scrub its data now. Sent only to nodes whose [`StoreReport`] has `scrub`,
+    /// which also carries the result.
+    Scrub {
+        /// The number of the pass. Ignored unless it exceeds that of the last requested one.
+        number: u64,
+        /// The rate at which to read.
+        bytes_per_s: u64,
+    },
     /// History and slow logs for the dashboard. Sent only to members that support it.
     Telemetry {
         /// A request or a reply, which `rkv-http` defines.
@@ -742,6 +750,9 @@ pub struct StoreReport {
     /// The name of the storage backend. `None` if the node's version does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend: Option<String>,
+    /// The state of the scrubber. `None` if the node's version has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scrub: Option<crate::scrub::ScrubReport>,
 }
 
 /// A compaction that an operator requested.

@@ -69,6 +69,9 @@ pub struct MemberStatus {
     /// The number of the leader's entries that it has not acknowledged. The leader reports this,
     /// also for a member that has gone down in the current term.
     pub lag: Option<u64>,
+    /// Whether it has reported that it has lost its state and waits for a snapshot.
+    #[serde(default)]
+    pub is_rebuilding: bool,
 }
 
 impl RaftStatus {
@@ -126,7 +129,10 @@ impl GroupStatus {
         }
         let members = nodes.into_iter().map(|(node, is_voter)| {
             let own = reports.get(node).and_then(|report| report.raft.as_ref());
-            MemberStatus::new(node, is_voter, own, leader_state)
+            MemberStatus {
+                is_rebuilding: reports.get(node).is_some_and(|it| it.has_lost_state),
+                ..MemberStatus::new(node, is_voter, own, leader_state)
+            }
         });
         GroupStatus {
             first_slot: shard.first,
@@ -159,6 +165,7 @@ impl MemberStatus {
             last_index: own.map(|it| it.last_index),
             last_term: own.map(|it| it.last_term),
             lag: leader.and_then(|leader| leader.lag(node)),
+            is_rebuilding: false,
         }
     }
 }

@@ -30,6 +30,7 @@ pub(crate) fn serve(
         strong: Some(node.strong().clone()),
         memory: config.memory_budget(),
         compactor: Some(node.compactor().clone()),
+        scrubber: Some(node.scrubber().clone()),
         telemetry: Some(node.telemetry_peers().clone()),
     };
     let http = Http::new(

@@ -214,6 +214,10 @@ fn settings(config: &Config, addresses: Addresses) -> anyhow::Result<Settings> {
         backend: config.storage.backend,
         durability: config.storage.durability,
         sync_interval: Duration::from_millis(config.storage.sync_interval_ms),
+        scrub: rkv_server::ScrubSettings {
+            interval: Duration::from_secs(config.storage.scrub_interval_s),
+            bytes_per_s: config.storage.scrub_bytes_per_s,
+        },
         defaults: Defaults {
             n: config.default.n,
             r: config.default.r,

@@ -23,7 +23,7 @@ pub type Reports = BTreeMap<NodeName, Report>;
 /// - no transfer is pending or active
 /// - no hint is held for a reachable member
 /// - every leaving member is out of the ring
-/// - the replicas of strong keyspaces are where the ring places them
+/// - the replicas of strong keyspaces are where the ring places them, and have their state
 pub fn obstacles(view: &View, reports: &Reports) -> Vec<String> {
     let ring = view.ring();
     let mut found = Vec::new();
@@ -105,16 +105,27 @@ fn shard_obstacles(view: &View, reports: &Reports) -> Vec<String> {
             let replicas = by_group.get(&(shard.number, shard.generation));
             let mut replicas = replicas.into_iter().flatten().copied();
             let stopped = replicas.clone().find(|(_, replica)| replica.is_stopped);
+            let rebuilding = replicas.clone().find(|(_, replica)| replica.has_lost_state);
             let leader = replicas.find_map(|(_, replica)| Some((replica, replica.led.as_ref()?)));
             let what = shard_name(&keyspace.name, (shard.first, shard.end));
             let placement = || placement(view, keyspace, shard.home);
-            let learner = leader.and_then(|(_, led)| led.learners.first());
+            let learner = leader.and_then(|(_, led)| {
+                let receivers = led.snapshots.iter().map(|snapshot| &snapshot.to);
+                let mut receivers = receivers.filter(|node| view.is_up(node));
+                led.learners.first().or_else(|| receivers.next())
+            });
             let learns = || Some(format!("keyspace {what} is being copied to {}", learner?));
             let stopped = stopped.map(|(node, _)| node);
             found.extend(shard_obstacle(view, &what, placement, stopped, leader).or_else(learns));
+            found.extend(rebuilding.map(|(node, _)| rebuild_obstacle(&what, node)));
         }
     }
     found
+}
+
+/// Describes the wait for the replica of the shard `what` on `node`, which has lost its state.
+pub fn rebuild_obstacle(what: &str, node: &NodeName) -> String {
+    format!("keyspace {what} is being rebuilt on {node}")
 }
 
 /// Returns a shard's name in messages: the keyspace, plus the slots if it has several shards.

@@ -17,6 +17,9 @@ use crate::permissions;
 const MAGIC: &[u8; 4] = b"rkv\x01";
 const HEADER_BYTES: usize = 4 + 8 + 32;
 
+/// Shared by writers. [`restore_pair`] excludes them, so that it overwrites no newer content.
+static WRITERS: parking_lot::RwLock<()> = parking_lot::RwLock::new(());
+
 /// A failure to read or write a small file.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
@@ -61,6 +64,11 @@ impl FileError {
 /// Atomically replaces the content of `path`. After an error, the file has either the old or the
 /// new content.
 pub fn write(path: &Path, content: &[u8]) -> Result<(), FileError> {
+    let _shared = WRITERS.read();
+    replace(path, content)
+}
+
+fn replace(path: &Path, content: &[u8]) -> Result<(), FileError> {
     let temporary = path.with_extension("new");
     // After a failed fsync, the next one on the same file may falsely succeed. Always start with a
     // new file.
@@ -152,6 +160,27 @@ pub(crate) fn heal_mirrored(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
         write(file, &content)?;
     }
     Ok(Some(content))
+}
+
+/// Restores one of two copies if it is damaged or missing, while their owner may be writing them.
+/// Returns the restored copy, if any. Fails if neither is usable, unless neither exists.
+pub(crate) fn restore_pair(paths: [&Path; 2]) -> Result<Option<&Path>, FileError> {
+    let plan = || match paths.map(read) {
+        [Ok(Some(_)), Ok(Some(_))] | [Ok(None), Ok(None)] => Ok(None),
+        [Err(error), _] | [_, Err(error)] if !error.is_damage() => Err(error),
+        [Ok(Some(content)), _] => Ok(Some((paths[1], content))),
+        [_, Ok(Some(content))] => Ok(Some((paths[0], content))),
+        [Err(error), _] | [_, Err(error)] => Err(error),
+    };
+    if plan()?.is_none() {
+        return Ok(None);
+    }
+    let _exclusive = WRITERS.write();
+    let Some((path, content)) = plan()? else {
+        return Ok(None);
+    };
+    log_restore(path);
+    replace(path, &content).map(|()| Some(path))
 }
 
 /// Logs that `path` is about to be restored.

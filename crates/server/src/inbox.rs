@@ -13,6 +13,7 @@ use rkv_wire::transport::Handler;
 use crate::clients::Clients;
 use crate::compaction::Compactor;
 use crate::redis_peers::RedisPeers;
+use crate::scrubber::Scrubber;
 use crate::strong::Strong;
 use crate::telemetry::TelemetryPeers;
 use crate::world::RealWorld;
@@ -36,6 +37,7 @@ pub(crate) struct Inbox {
     pub(crate) world: Arc<RealWorld>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) compactor: Arc<Compactor>,
+    pub(crate) scrubber: Arc<Scrubber>,
     pub(crate) telemetry: Arc<TelemetryPeers>,
 }
 
@@ -65,6 +67,10 @@ impl Inbox {
             }
             Message::Redis { message, body } => self.redis.hear(from, message, body),
             Message::Compact { number } => self.compactor.start(number),
+            Message::Scrub {
+                number,
+                bytes_per_s,
+            } => self.scrubber.start(number, bytes_per_s),
             Message::Telemetry { body } => self.telemetry.receive(from, body),
             _ => engine.take_in(from, envelope),
         }

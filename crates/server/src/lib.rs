@@ -22,6 +22,7 @@
 //! - `ticker`: periodic work and the ring driver's thread.
 //! - `layout_upgrade` and `compaction`: migrate the store to format 2, and compact it on request.
 //! - `repair_watch`: follows the repair of corrupt data.
+//! - `scrubber`: verifies all stored data, periodically and on request.
 //! - [`process`] and `cgroup`: resource usage and limits.
 //! - [`memory_budget`]: divides the node's memory among its parts.
 //!
@@ -44,7 +45,7 @@
 //!
 //! - `inbox`: dispatches incoming messages.
 //! - `strong`: connects the strong keyspaces. `diverged_export` saves their diverged writes.
-//! - `diverged_replicas`: the alarm for state machine replicas that differ.
+//! - `diverged_replicas`: the alarm for Raft replicas that differ.
 //! - `redis_peers`: messages between the Redis listeners.
 //! - [`clients`] and [`users`]: admission control and ACLs for Rust clients.
 //! - `client_sessions`: the writes that those clients may retry through any node.
@@ -107,6 +108,7 @@ mod ring_disk;
 pub mod ring_file;
 pub mod salvage;
 mod scan_request;
+mod scrubber;
 mod seeds;
 mod service_call;
 mod service_numbers;
@@ -133,6 +135,7 @@ pub use local_roles::LocalRole;
 pub use node::{Node, StopReason};
 pub use redis_peers::RedisPeers;
 pub use rkv_raft::GroupId;
+pub use scrubber::{ScrubSettings, Scrubber};
 pub use services::{Services, Unnumbered, custom_names, led};
 pub use settings::{FaultSwitches, Settings};
 pub use shard_placement::ShardPlacement;

@@ -22,6 +22,7 @@ use crate::membership::confirm_membership;
 use crate::reachability::probe_members;
 use crate::redis_peers::RedisPeers;
 use crate::repair_watch::RepairWatch;
+use crate::scrubber::Scrubber;
 use crate::seeds::join_seeds;
 use crate::settings::{FaultSwitches, Settings};
 use crate::startup::{Components, open};
@@ -69,6 +70,7 @@ pub struct Node {
     clients: Arc<Clients>,
     redis: Arc<RedisPeers>,
     compactor: Arc<Compactor>,
+    scrubber: Arc<Scrubber>,
     telemetry: Arc<TelemetryPeers>,
     ticker: JoinHandle<()>,
     join_task: JoinHandle<()>,
@@ -95,10 +97,12 @@ impl Node {
         let engine = Arc::downgrade(&components.engine);
         let redis = Arc::new(RedisPeers::new(components.world.clone(), engine, users));
         let compactor = Arc::new(Compactor::new(&components.engine, &components.world));
+        let scrubber = Arc::new(Scrubber::spawn(settings, &components)?);
         let telemetry = Arc::new(TelemetryPeers::new(&components.world));
         let inbox = Inbox {
             telemetry: telemetry.clone(),
             compactor: compactor.clone(),
+            scrubber: scrubber.clone(),
             redis: redis.clone(),
             engine: Arc::downgrade(&components.engine),
             strong: Arc::downgrade(&components.strong),
@@ -144,6 +148,7 @@ impl Node {
             clients,
             redis,
             compactor,
+            scrubber,
             telemetry,
             ticker,
             join_task,
@@ -172,6 +177,11 @@ impl Node {
     /// Returns the handle that starts compactions on the cluster's members.
     pub fn compactor(&self) -> &Arc<Compactor> {
         &self.compactor
+    }
+
+    /// Returns the handle that starts scrubs on the cluster's members.
+    pub fn scrubber(&self) -> &Arc<Scrubber> {
+        &self.scrubber
     }
 
     /// Returns the channel to the HTTP listeners of other nodes.
@@ -301,6 +311,7 @@ impl Node {
         self.membership_task.abort();
         self.repair_task.abort();
         let _ = (self.membership_task.await, self.repair_task.await);
+        tokio::task::spawn_blocking(move || self.scrubber.stop()).await?;
         // The ring driver exits once all senders of its events are dropped.
         drop((self.clients, self.redis));
         self.components.transport.close(SEND_DRAIN_TIMEOUT).await;
@@ -353,6 +364,7 @@ impl Node {
         self.membership_task.abort();
         self.repair_task.abort();
         let _ = (self.membership_task.await, self.repair_task.await);
+        tokio::task::spawn_blocking(move || self.scrubber.stop()).await?;
         // The ring driver exits once all senders of its events are dropped.
         drop((self.clients, self.redis));
         self.components.transport.abort().await;

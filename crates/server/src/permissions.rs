@@ -74,7 +74,7 @@ pub(crate) fn restrict_data_dir(dir: &Path) -> io::Result<()> {
 fn belongs_to_node(name: &str) -> bool {
     let name = name.strip_suffix(".copy").unwrap_or(name);
     [
-        "lock", "identity", "services", "ring.a", "ring.b", "storage", "aside",
+        "lock", "identity", "services", "ring.a", "ring.b", "storage", "aside", "scrub",
     ]
     .contains(&name)
         || name.starts_with("storage.set-aside")

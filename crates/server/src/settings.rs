@@ -16,6 +16,7 @@ use rkv_wire::tcp::Tls;
 
 use crate::gossip::MAX_CHITCHAT_MEMBERS;
 use crate::memory_budget::MemoryBudget;
+use crate::scrubber::ScrubSettings;
 use crate::services::Services;
 use crate::users::Users;
 
@@ -64,6 +65,8 @@ pub struct Settings {
     pub durability: Durability,
     /// `storage.sync_interval_ms`
     pub sync_interval: Duration,
+    /// `storage.scrub_interval_s` and `storage.scrub_bytes_per_s`
+    pub scrub: ScrubSettings,
     /// The defaults of the keyspace `default`: `default.*` and `request.timeout_ms`.
     pub defaults: Defaults,
     /// `limits.key_bytes` and `limits.value_bytes`
@@ -120,6 +123,7 @@ impl Settings {
             backend: BackendKind::Memory,
             durability: Durability::Batch,
             sync_interval: Duration::from_millis(100),
+            scrub: ScrubSettings::OFF,
             defaults: Defaults::default(),
             bounds: NodeLimits::default(),
             memory_bytes: None,

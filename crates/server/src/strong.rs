@@ -236,6 +236,12 @@ impl Strong {
         self.driver.told().comparisons
     }
 
+    /// Passes a scrub's request to the groups, and returns the results so far.
+    pub(crate) fn scrub(&self, request: rkv_groups::ScrubRequest) -> Vec<rkv_groups::ShardScrub> {
+        self.driver.scrub(request);
+        self.driver.told().scrubs
+    }
+
     /// Cancels a blocked request whose client has disconnected.
     pub fn forget(&self, ask: RequestId) {
         self.driver.forget(ask);

@@ -436,6 +436,7 @@ impl Host {
             }
             Message::Cluster(_)
             | Message::Compact { .. }
+            | Message::Scrub { .. }
             | Message::Telemetry { .. }
             | Message::RepairIs { .. }
             | Message::ReportIs { .. }

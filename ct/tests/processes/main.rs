@@ -54,6 +54,7 @@ mod resume;
 mod rolling;
 mod salvage;
 mod scripts;
+mod scrub;
 mod security;
 mod sentinel;
 mod shrink;

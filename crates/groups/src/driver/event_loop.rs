@@ -134,6 +134,7 @@ impl<S: Environment> EventLoop<S> {
                 leaderless: groups.leaderless(now),
                 stopped: groups.stopped(),
                 comparisons: groups.comparisons(),
+                scrubs: groups.scrubs(now),
                 leaders: groups.leaders(),
                 rebuild: groups.rebuild_status(),
             };

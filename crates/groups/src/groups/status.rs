@@ -71,6 +71,7 @@ impl Groups {
             led: replica.leads().then(|| LeaderReport {
                 waits_for: self.policy.waits_for(listed.group),
                 hot_keys: replica.hot_keys(self.maintained_at),
+                snapshots: replica.snapshot_reports(self.maintained_at),
                 ..replica.led()
             }),
         }
@@ -183,6 +184,7 @@ impl Replica {
             usage: self.usage(),
             waits_for: None,
             hot_keys: Vec::new(),
+            snapshots: Vec::new(),
         }
     }
 }

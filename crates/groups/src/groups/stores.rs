@@ -33,6 +33,7 @@ impl Groups {
             is_full: self.is_full,
             large_messages: true,
             awaits_rebuild: self.loss_watch.awaits_rebuild,
+            scrubs: true,
         })
     }
 

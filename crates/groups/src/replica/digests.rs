@@ -1,4 +1,5 @@
-//! Compares the replicas of a state machine, to detect one that is not deterministic.
+//! Compares the replicas of a shard, to detect a state machine that is not deterministic, or a
+//! replica whose data has changed although its checksums are correct.
 //!
 //! ```text
 //! leader:        log a window
@@ -8,6 +9,13 @@
 //! No later entry is applied during the task, so all digests describe the same log position. A
 //! window is the single state, or a bounded run of keys. Successive windows sweep the shard, and an
 //! unchanged shard is not swept again. A window that differs is compared until it no longer does.
+//!
+//! State machines are swept continuously. Redis keyspaces (`keyspace`) are swept only for a scrub
+//! (`scrub`, `scrub_sweep`).
+
+mod keyspace;
+mod scrub;
+mod scrub_sweep;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
@@ -24,6 +32,9 @@ use crate::machine::running::SingleState;
 use crate::machine::{Machine, guarded};
 use crate::state_scan::StateScan;
 use crate::task::{ShouldYield, TaskLength};
+pub use scrub::{ShardScrub, ShardScrubState};
+pub use scrub_sweep::ScrubRequest;
+use scrub_sweep::ScrubSweep;
 
 /// The first byte of the log entry. No other entry starts with it.
 const TAG: u8 = 25;
@@ -50,7 +61,8 @@ pub(crate) struct Window {
     /// See [`crate::state_scan`]. Empty at the start of the shard.
     from: Bytes,
     keys: u32,
-    /// The number of the request that the sweep serves, or 0 if it is periodic.
+    /// The number of the request that the sweep serves, or 0 if it is periodic. See also
+    /// [`Window::scrub_id`].
     request: u64,
 }
 
@@ -78,22 +90,24 @@ impl Window {
     }
 }
 
-/// The result of comparing the replicas of one shard of a state machine.
+/// The result of comparing the replicas of one shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Comparison {
     /// The shard's group.
     pub group: rkv_raft::GroupId,
     /// The latest request whose sweep has ended. See [`crate::Event::CompareStates`].
     pub completed_request: u64,
-    /// Names the machine, the shard and the nodes that differ; `None` if none is known to.
+    /// Names the shard and the nodes that differ; `None` if none is known to.
     pub divergence: Option<String>,
+    /// Whether the shard belongs to a state machine rather than a Redis keyspace.
+    pub is_machine: bool,
 }
 
 struct Divergence {
     window: Window,
     slots: Range<u16>,
-    index: u64,
     nodes: BTreeSet<NodeName>,
+    description: String,
 }
 
 /// The digests of one log entry.
@@ -122,6 +136,7 @@ pub(super) struct Digests {
     retry_at: u64,
     requested: u64,
     completed_request: u64,
+    scrub: ScrubSweep,
 }
 
 /// The local digest of a window.
@@ -130,6 +145,8 @@ struct Hashed {
     next: Option<Bytes>,
     /// The number of keys that would have had the target size.
     fitting_keys: Option<u32>,
+    /// The work that the hash took, as an amount of a scrub's rate.
+    cost_bytes: u64,
 }
 
 fn hash_window(
@@ -169,10 +186,16 @@ fn hash_window(
         },
         next,
         fitting_keys: fitting.map(|keys| keys.clamp(1, MAX_KEYS as usize) as u32),
+        cost_bytes: bytes as u64,
     }
 }
 
 impl Round {
+    /// Returns whether two nodes have the same state; `None` if that is unknown.
+    fn agree(&self, first: &NodeName, second: &NodeName) -> Option<bool> {
+        digest::agree(self.digests.get(first)?, self.digests.get(second)?)
+    }
+
     /// Returns how many other replicas agree with `node`, and how many disagree.
     fn votes(&self, node: &NodeName) -> (usize, usize) {
         let Some(ours) = self.digests.get(node) else {
@@ -209,12 +232,17 @@ impl Replica {
             return;
         };
         let running = self.state.running.as_ref();
-        if !running.is_some_and(|it| it.machine.has_digests()) {
+        let is_swept = running.is_some_and(|it| it.machine.has_digests());
+        if !is_swept {
             self.digests.completed_request = self.digests.requested;
+        }
+        if leader.shard.format() < Format::V2 || self.is_out_of_space() {
             return;
         }
-        let may_log = leader.shard.format() >= Format::V2 && self.space.rejection().is_none();
-        let Some(window) = self.due_window(env.now).filter(|_| may_log) else {
+        let has_diverged = self.digests.divergence.is_some();
+        let is_watched = is_swept || has_diverged && self.scrub_obstacle(env.hellos).is_none();
+        let window = self.due_scrub_window(env);
+        let Some(window) = window.or_else(|| is_watched.then(|| self.due_window(env.now))?) else {
             return;
         };
         self.digests.periodic_at = Some(env.now + INTERVAL_MS);
@@ -261,13 +289,22 @@ impl Replica {
         let has_changed = digests.is_dirty || index != digests.index + 1;
         (digests.is_dirty, digests.index) = (has_changed && !window.from.is_empty(), index);
         let is_recent = self.group.log_time_ms(env.now) < time_ms + MAX_ENTRY_AGE_MS;
-        let Some(running) = self.state.running.as_ref().filter(|_| is_recent) else {
+        // After a crash, the store may hold a part of a later entry.
+        if !is_recent || index < self.partly_applied {
             return;
-        };
-        let single = running.one.as_ref().map(|one| one.state.clone());
-        let (machine, states) = (running.machine.clone(), StateScan::of(&self.state));
+        }
+        if let Some(id) = window.scrub_id() {
+            self.digests.scrub.follow(id, window.from.clone());
+        }
+        let running = self.state.running.as_ref();
+        let single = running.and_then(|it| Some(it.one.as_ref()?.state.clone()));
+        let machine = running.map(|it| it.machine.clone());
+        let (states, key_count) = (StateScan::of(&self.state), self.state.applied.keys);
         let (started_at, to_hash) = (env.now, window.clone());
-        let hash = move |_: ShouldYield<'_>| hash_window(&*machine, single, &states, &to_hash);
+        let hash = move |_: ShouldYield<'_>| match machine {
+            Some(machine) => hash_window(&*machine, single, &states, &to_hash),
+            None => keyspace::hash_window(&states, key_count, &to_hash),
+        };
         self.spawn_exclusive(TaskLength::Long, env, hash, move |replica, hashed, env| {
             let pause_ms = INTERVAL_MS.max(PAUSE_FACTOR * env.now.saturating_sub(started_at));
             replica.digests.periodic_at = Some(env.now + pause_ms);
@@ -282,8 +319,8 @@ impl Replica {
         hashed: Hashed,
         env: &mut ReplicaContext<'_>,
     ) {
-        // A removed replica may have lost its keys during the task.
-        if self.has_ended {
+        // A removed or damaged replica may have lost its keys during the task.
+        if self.has_ended || self.has_lost_state() {
             return;
         }
         let (group, me) = (self.of, self.id.site.node.clone());
@@ -297,11 +334,15 @@ impl Replica {
             env.out.send(peer, message, Bytes::new());
         }
         self.digests.keys = hashed.fitting_keys.or(self.digests.keys);
-        if window.request == 0 {
+        if window.scrub_id().is_some() {
+            self.digests.scrub.charge(env.now, hashed.cost_bytes);
+            self.announce_commit(index, env.now);
+        }
+        if window.request == 0 && self.state.running.is_some() {
             // A periodic sweep does not wait for a replica that has stopped or fallen behind.
             self.digests.cursor = hashed.next.clone().map(|next| (next, 0));
         }
-        if self.enter_round(index) {
+        if self.enter_round(index, env) {
             self.digests.round.local = Some((window, hashed.next));
             self.receive_digest(me, index, hashed.digest, env);
         }
@@ -322,9 +363,9 @@ impl Replica {
 
     /// Makes `index` the current round, after judging an earlier one by the digests that it has.
     /// Returns `false` if a later round has begun.
-    fn enter_round(&mut self, index: u64) -> bool {
+    fn enter_round(&mut self, index: u64, env: &mut ReplicaContext<'_>) -> bool {
         if index > self.digests.round.index {
-            self.judge_round(false);
+            self.judge_round(false, env);
             self.digests.round = Round {
                 index,
                 ..Round::default()
@@ -341,69 +382,91 @@ impl Replica {
         digest: StateDigest,
         env: &mut ReplicaContext<'_>,
     ) {
-        if !self.has_voter_on(&node) || !self.enter_round(index) {
+        if !self.has_voter_on(&node) || !self.enter_round(index, env) {
             return;
         }
         self.digests.round.digests.insert(node, digest);
         let has_reported = |peer| self.digests.round.digests.contains_key(peer);
         if self.digest_peers(env).iter().all(has_reported) {
-            self.judge_round(true);
+            self.judge_round(true, env);
             self.log_window(env);
         }
     }
 
     /// Raises or clears the divergence, and advances a requested sweep if no digest is missing.
-    fn judge_round(&mut self, is_complete: bool) {
+    fn judge_round(&mut self, is_complete: bool, env: &mut ReplicaContext<'_>) {
         let Some((window, next)) = self.digests.round.local.take() else {
             return;
         };
         let round = &self.digests.round;
-        let (nodes, request) = (round.differing(), window.request);
-        let ends_request = is_complete && request > 0 && (next.is_none() || !nodes.is_empty());
+        let (nodes, request, scrub_id) = (round.differing(), window.request, window.scrub_id());
+        let is_readable = round.digests.values().all(|it| it.hash.is_some());
+        let advances = is_complete && request > 0 && (scrub_id.is_none() || is_readable);
+        let ends_request = advances && (next.is_none() || !nodes.is_empty());
         let is_repaired = |it: &Divergence| {
             let agrees = |node| round.votes(node).0 > 0 || !self.has_voter_on(node);
             (ends_request || it.window.from == window.from) && it.nodes.iter().all(agrees)
         };
-        if !nodes.is_empty() {
-            let divergence = Divergence {
+        let description = (!nodes.is_empty()).then(|| self.describe_divergence(&nodes, env));
+        if let Some(description) = description.clone() {
+            if self.digests.divergence.is_none() {
+                tracing::error!("{description}");
+            }
+            self.digests.divergence = Some(Divergence {
                 window,
                 slots: self.state.shard.slots(),
-                index: round.index,
                 nodes,
-            };
-            if self.digests.divergence.replace(divergence).is_none() {
-                tracing::error!("{}", self.comparison().divergence.unwrap_or_default());
-            }
+                description,
+            });
+            self.rebuild_if_outvoted(env);
         } else if self.digests.divergence.as_ref().is_some_and(is_repaired) {
             self.digests.divergence = None;
         }
         let digests = &mut self.digests;
-        if is_complete && request > 0 {
-            digests.retry_at = 0;
-            digests.cursor = next.filter(|_| !ends_request).map(|next| (next, request));
-        }
-        if ends_request {
-            digests.completed_request = digests.completed_request.max(request);
+        match (scrub_id, next.filter(|_| !ends_request)) {
+            (Some(id), _) if description.is_some() => {
+                digests.scrub.finish(env.now, id, description);
+            }
+            _ if !advances => {}
+            (Some(id), Some(next)) => digests.scrub.advance(env.now, id, next),
+            (Some(id), None) => digests.scrub.finish(env.now, id, None),
+            (None, next) => {
+                digests.retry_at = 0;
+                digests.cursor = next.map(|next| (next, request));
+                if ends_request {
+                    digests.completed_request = digests.completed_request.max(request);
+                }
+            }
         }
     }
 
+    /// Names this replica's shard of `keyspace` in messages.
+    fn describe_shard(&self, keyspace: &str) -> String {
+        let Range { start, end } = self.state.shard.slots();
+        match self.machine() {
+            Some((machine, _)) => format!("machine {machine}, shard {start}-{}", end - 1),
+            None => format!("keyspace {keyspace}, shard {start}-{}", end - 1),
+        }
+    }
+
+    fn describe_divergence(&self, nodes: &BTreeSet<NodeName>, env: &ReplicaContext<'_>) -> String {
+        let listed = env.listed.iter().find(|it| it.group == self.of);
+        format!(
+            "the replicas of {}, have diverged: the state on {} differs from the others at log \
+             index {}",
+            self.describe_shard(listed.map_or("(unlisted)", |it| &it.keyspace)),
+            Vec::from_iter(nodes.iter().map(NodeName::as_str)).join(", "),
+            self.digests.round.index
+        )
+    }
+
     pub(crate) fn comparison(&self) -> Comparison {
-        let describe = |it: &Divergence| {
-            let machine = self.machine().map_or("", |(name, _)| name);
-            let nodes = Vec::from_iter(it.nodes.iter().map(NodeName::as_str)).join(", ");
-            format!(
-                "the replicas of machine {machine}, shard {}-{}, have diverged: the state on \
-                 {nodes} differs from the others at log index {}",
-                it.slots.start,
-                it.slots.end - 1,
-                it.index
-            )
-        };
-        let divergence = self.digests.divergence.as_ref();
+        let divergence = self.digests.divergence.as_ref().filter(|_| !self.has_left);
         Comparison {
             group: self.of,
             completed_request: self.digests.completed_request,
-            divergence: divergence.filter(|_| !self.has_left).map(describe),
+            divergence: divergence.map(|it| it.description.clone()),
+            is_machine: self.state.running.is_some(),
         }
     }
 }

@@ -10,13 +10,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::groups::GroupMessage;
+use rkv_messages::groups::{GroupMessage, SnapshotReport};
 use rkv_messages::items::{ItemsWriter, read_items};
 use rkv_raft::message::transfer_allowance_ms;
 use rkv_raft::{Event, GroupId, ReplicaId, SnapshotMeta};
 use rkv_storage::{Error, Op, Scan};
 use rkv_types::key_layout::replot;
 
+use super::snapshot_progress::SnapshotProgress;
 use super::{Replica, ReplicaContext};
 use crate::prefix_map::{PrefixMap, PrefixRange};
 use crate::prefixes::Prefixes;
@@ -57,6 +58,7 @@ struct Sending {
     is_expendable: bool,
     sent_at: u64,
     tries: u32,
+    progress: SnapshotProgress,
 }
 
 /// An incoming snapshot.
@@ -140,6 +142,15 @@ impl Replica {
         !self.is_installing() && self.incoming.as_ref().is_some_and(|it| it.is_expendable)
     }
 
+    /// Returns the progress of the outgoing snapshots.
+    pub(crate) fn snapshot_reports(&self, now: u64) -> Vec<SnapshotReport> {
+        let reports = self.outgoing.iter().filter_map(|(to, outgoing)| {
+            let sending = outgoing.sending.as_ref()?;
+            Some(sending.progress.report(now, &to.site.node))
+        });
+        reports.collect()
+    }
+
     /// Starts the queued snapshots if no write batch is in flight.
     pub(super) fn begin_sending(&mut self, env: &mut ReplicaContext<'_>) {
         let waits = |outgoing: &Outgoing| outgoing.sending.is_none();
@@ -166,6 +177,7 @@ impl Replica {
                 is_expendable: false,
                 sent_at: env.now,
                 tries: 0,
+                progress: SnapshotProgress::new(env.now, self.state.applied.keys),
             };
             let sending = Some(sending);
             self.outgoing.insert(to.clone(), Outgoing { sending });
@@ -299,6 +311,7 @@ impl Replica {
         if sending.is_last {
             return self.has_sent(from, env.now);
         }
+        sending.progress.acknowledge(env.now, &sending.page);
         sending.number += 1;
         sending.tries = 0;
         self.send_next_page(from, env);

@@ -17,6 +17,7 @@ mod machine_keys;
 mod machine_states;
 mod partitions;
 mod renamed;
+mod scrub;
 mod sessions;
 mod stalls;
 mod tracking;

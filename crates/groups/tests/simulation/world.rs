@@ -3,6 +3,7 @@
 mod control;
 mod damage;
 mod probe;
+mod scrub;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -92,8 +92,8 @@ function transferLine(group) {
   const sum = field => group.reduce((sum, transfer) => sum + transfer[field], 0)
   const [done, total, perSecond] = [sum('keys_done'), sum('keys_total'), sum('keys_per_s')]
   const remaining = group.flatMap(transfer => transfer.eta_s ?? [])
-  // Raft replicas report no progress, and a source that has not reported has no total.
-  const hasProgress = !keyspace && total > 0
+  // Raft replicas report only the progress of snapshots, and a source that has not reported has no total.
+  const hasProgress = (!keyspace || group.some(transfer => transfer.bytes_done > 0)) && total > 0
   const facts = [
     group.length === 1 ? `partition ${partition}` : `${group.length} partitions`,
     hasProgress ? `${count(done)} of ${plural(total, 'key')}` : total > 0 && plural(total, 'key'),

@@ -29,11 +29,20 @@
  * @property {string} state
  * @property {number} keys_done
  * @property {number} keys_total
+ * @property {number} bytes_done
  * @property {number} keys_per_s
  * @property {number | null} eta_s
  * @property {string | null} waiting_for
  * @property {string | null} last_error
  * @property {boolean} settled
+ */
+
+/**
+ * @typedef {object} Scrub
+ * @property {string} node
+ * @property {string} state
+ * @property {number | null} completed_ms
+ * @property {{phase: string, percent: number, corruptions: number} | null} pass
  */
 
 /**
@@ -50,6 +59,8 @@
  * @property {{all: number, without_leader: number}} shards
  * @property {Member[]} members
  * @property {Transfer[]} transfers
+ * @property {Scrub[]} scrubs
+ * @property {{node: string, partitions: number, raft_replicas: number}[]} rebuilding
  * @property {string | null} joining
  * @property {string[]} warnings
  */

@@ -4,7 +4,7 @@
 /** @import { Child } from './dom.js' */
 /** @import { State } from './main.js' */
 import { find, html, known, tableHead, unknown, update } from './dom.js'
-import { bytes, count, duration, percent, rate } from './format.js'
+import { bytes, count, duration, percent, plural, rate } from './format.js'
 import { currentValue, seriesOf } from './history.js'
 
 /** The number of node colours in style.css. */
@@ -54,8 +54,23 @@ function ledGroups({ keyspaces }, member) {
   return keyspaces.flatMap(keyspace => keyspace.shards ?? []).filter(shard => shard.leader === member.name).length
 }
 
-/** @param {Member} member */
-function details({ peer, version, zone, weight, clock_ahead_ms }) {
+/**
+ * Describes a member's running or last scrub.
+ * @param {Status} status
+ * @param {string} name
+ */
+function scrubOf({ scrubs, now_ms }, name) {
+  const scrub = scrubs.find(scrub => scrub.node === name)
+  const found = scrub?.pass?.corruptions ? `, found ${plural(scrub.pass.corruptions, 'corruption')}` : ''
+  if (scrub?.state === 'running') return `scrub ${scrub.pass?.phase} ${scrub.pass?.percent}%${found}`
+  return scrub?.completed_ms && `scrubbed ${duration(now_ms - scrub.completed_ms)} ago${found}`
+}
+
+/**
+ * @param {Status} status
+ * @param {Member} member
+ */
+function details(status, { name, peer, version, zone, weight, clock_ahead_ms }) {
   const offset = Math.abs(clock_ahead_ms ?? 0)
   return [
     peer,
@@ -63,6 +78,7 @@ function details({ peer, version, zone, weight, clock_ahead_ms }) {
     zone && `zone ${zone}`,
     weight !== 1 && `weight ${weight}`,
     offset >= MIN_CLOCK_OFFSET_MS && `clock ${offset} ms ${offset === clock_ahead_ms ? 'ahead' : 'behind'}`,
+    scrubOf(status, name),
   ].filter(Boolean).join(' · ')
 }
 
@@ -95,7 +111,7 @@ function row(state, status, member) {
   return html('tr', { 'data-node': name, class: isSelected && 'selected' },
     html('td', {},
       html('button', { 'aria-pressed': String(isSelected) }, nodeLabel(state, name)),
-      html('div', { class: 'small dim' }, details(member))),
+      html('div', { class: 'small dim' }, details(status, member))),
     html('td', {}, html('span', { class: `badge ${colour}` }, text)),
     values.map((value, index) => html('td', { class: 'number', 'data-label': COLUMNS[index] }, value)))
 }

@@ -116,6 +116,10 @@ function alarms(status) {
   const all = [
     ...status.troubles.map(({ node, what, remedy, since_ms }) =>
       alarm('is-bad', `${node}: ${what}${since_ms ? `, for ${duration(status.now_ms - since_ms)}` : ''}`, remedy)),
+    ...status.rebuilding.map(({ node, partitions, raft_replicas }) => {
+      const left = [partitions > 0 && plural(partitions, 'partition'), raft_replicas > 0 && plural(raft_replicas, 'Raft replica')]
+      return alarm('is-warn', `${node}: rebuilding ${left.filter(Boolean).join(' and ')}`)
+    }),
     joining.length > 0 && alarm('is-info', `${joining.join(', ')} requested to join`,
       'review the change with `rkv cluster plan`, then run `rkv cluster commit`'),
     status.joining && alarm('is-info', `This node has requested to join ${status.joining}`,

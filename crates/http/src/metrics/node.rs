@@ -77,7 +77,7 @@ pub(super) fn write_storage(engine: &NodeCore, backend: &str, report: &Report, t
     text.one(
         "rkv_storage_damaged_total",
         Kind::Counter,
-        "Values with a checksum mismatch. They are treated as missing and repaired.",
+        "Times that a read, a compaction or a scrub has met corrupt data.",
         stats.damaged as f64,
     );
     if let Some(compaction) = stats.compaction {

@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::disk::BadDisk;
-use rkv_ct::processes::{Processes, Redis, eventually};
+use rkv_ct::processes::{Processes, Redis, eventually, set_all};
 use rkv_ct::prometheus::Prometheus;
 use serde_json::json;
 
 use super::{Certificate, DAY_S, call, queries, start, strong};
+use crate::scrub;
 
 /// How long all expressions must be false before the fault.
 const HEALTHY_PERIOD: Duration = Duration::from_secs(3);
@@ -28,7 +29,7 @@ type Fault = (
     fn(&mut Scenario) -> Result<()>,
 );
 
-const FAULTS: [Fault; 13] = [
+const FAULTS: [Fault; 15] = [
     ("all nodes are killed", &["RkvClusterDown"], |it| it.kill(3)),
     (
         "two nodes are killed",
@@ -56,6 +57,16 @@ const FAULTS: [Fault; 13] = [
         it.disk
             .set(&format!("{SPACIOUS_DISKS}\nfree 512000000 node2"))
     }),
+    (
+        "a bit of a table flips",
+        &["RkvCorruptionFound"],
+        flip_and_scrub,
+    ),
+    (
+        "a scrub outlasts its interval",
+        &["RkvScrubOverdue"],
+        scrub_slowly,
+    ),
     ("each fsync takes 700 ms", &["RkvCommitsSlow"], |it| {
         it.disk.set(&format!("{SPACIOUS_DISKS}\nslow 700 node"))
     }),
@@ -194,6 +205,26 @@ fn fail_follower_disk(scenario: &mut Scenario) -> Result<()> {
     (0..1_100).try_for_each(|_| redis.call(&["INCR", "counter"]).map(drop))
 }
 
+fn flip_and_scrub(scenario: &mut Scenario) -> Result<()> {
+    let node = &scenario.cluster.nodes[2];
+    set_all(&mut node.redis()?, scrub::entries(2_000))?;
+    scrub::flip_bit(node)?;
+    node.cli_raw(&["cluster", "scrub"]).map(drop)
+}
+
+fn scrub_slowly(scenario: &mut Scenario) -> Result<()> {
+    let node = &mut scenario.cluster.nodes[2];
+    set_all(&mut node.redis()?, scrub::entries(2_000))?;
+    node.cli(&["cluster", "compact", "node3"])?;
+    node.stop()?;
+    let settings = [
+        "storage.scrub_interval_s=1",
+        "storage.scrub_bytes_per_s=64KiB",
+    ];
+    node.sets.extend(settings.map(str::to_owned));
+    node.start()
+}
+
 fn hang_leaders(scenario: &mut Scenario) -> Result<()> {
     let nodes = &scenario.cluster.nodes;
     let leader_seen_by = |at: usize| {
@@ -284,6 +315,7 @@ fn every_rule_is_loaded_and_every_panel_has_data() -> Result<()> {
     scenario.expect_no_alerts()?;
     let loaded = scenario.prometheus.alerts()?.into_keys();
     assert_eq!(BTreeSet::from_iter(loaded), covered_alerts());
+    scenario.cluster.nodes[0].cli(&["cluster", "scrub"])?;
     for query in queries::panels()? {
         // The panel of alarms hides the inactive ones.
         scenario.await_series(query.expr.trim_end_matches(" > 0"))?;

@@ -46,7 +46,10 @@ impl Probe {
     ) -> Option<(GroupMessage, Bytes)> {
         let is_older = |node| self.older_release.as_deref() == Some(node);
         match &mut message {
-            GroupMessage::Hello(hello) => hello.large_messages &= !is_older(from),
+            GroupMessage::Hello(hello) => {
+                hello.large_messages &= !is_older(from);
+                hello.scrubs &= !is_older(from);
+            }
             GroupMessage::Page { base, .. } => drop(self.snapshots.insert(base.at.index)),
             GroupMessage::LossProbe { .. }
             | GroupMessage::Answer {
@@ -195,7 +198,7 @@ impl World {
         }
     }
 
-    /// Makes a node announce that it does not support large messages.
+    /// Makes a node announce that it supports neither large messages nor scrubs.
     pub(crate) fn run_as_older_release(&mut self, name: &str) {
         self.probe.older_release = Some(name.to_owned());
         // This event makes it send hellos.
