@@ -71,7 +71,7 @@ Examples:
         #[arg(long, value_name = "MEMBERS", hide = true)]
         small_cluster: Option<usize>,
     },
-    /// Run a local three-node demonstration of joins, quorums and a node failure under load
+    /// Run a local three-node demonstration of joins, quorums, a node failure and a disk repair
     #[command(after_help = "\
 Examples:
   rkv demo

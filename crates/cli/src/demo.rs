@@ -4,6 +4,7 @@
 //! result. The first failing step stops the demo with exit code 1 and keeps the directory with the
 //! logs.
 
+mod corruption;
 mod load;
 mod nodes;
 mod resp;
@@ -128,6 +129,11 @@ impl Demo<'_> {
         self.section("Killing a node under read and write load");
         let results = self.kill_and_restart()?;
         self.replicas_agree(&results)?;
+        // The step looks for a value in the tables of this engine.
+        if backend == BackendKind::Fjall {
+            self.section("Corrupting a Raft replica on disk");
+            self.corrupt_and_repair()?;
+        }
         self.section("Shutting down");
         self.stop_nodes()
     }

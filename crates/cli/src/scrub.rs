@@ -67,7 +67,7 @@ fn has_ended(member: &NodeScrub) -> bool {
 }
 
 /// Returns whether the member was scrubbed completely and nothing was found.
-fn is_clean(member: &NodeScrub) -> bool {
+pub(crate) fn is_clean(member: &NodeScrub) -> bool {
     let is_clean = |pass: &ScrubPass| {
         pass.corruptions == 0 && pass.diverged.is_empty() && pass.uncompared.is_empty()
     };
@@ -95,7 +95,11 @@ pub(crate) fn scrub(global: &Global, bytes_per_s: Option<u64>) -> Result<Outcome
 }
 
 /// Starts the scrub, and waits until each member has finished it or has stopped reporting it.
-fn run(node: &Node, bytes_per_s: Option<u64>, output: &Output) -> Result<Vec<NodeScrub>, Failure> {
+pub(crate) fn run(
+    node: &Node,
+    bytes_per_s: Option<u64>,
+    output: &Output,
+) -> Result<Vec<NodeScrub>, Failure> {
     let start = |number| {
         let request = ScrubRequest {
             bytes_per_s,

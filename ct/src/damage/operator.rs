@@ -40,6 +40,9 @@ pub fn start_cluster(count: usize, mut environment: Vec<(String, String)>) -> Re
     let cluster = Processes::start_shaped(count, options)?;
     if count > 1 {
         cluster.join()?;
+        // The first writes after a join can have an unknown outcome.
+        cluster.nodes.iter().try_for_each(await_layout)?;
+        await_healthy(&cluster.nodes, &[])?;
     }
     Ok(cluster)
 }

@@ -24,7 +24,7 @@ fn limiters(count: usize) -> Result<Processes> {
     programs(count, "memory")
 }
 
-fn programs(count: usize, backend: &str) -> Result<Processes> {
+pub(crate) fn programs(count: usize, backend: &str) -> Result<Processes> {
     let shape = NodeOptions {
         backend: backend.to_owned(),
         durability: "batch".to_owned(),
@@ -36,7 +36,7 @@ fn programs(count: usize, backend: &str) -> Result<Processes> {
     Ok(cluster)
 }
 
-async fn client(cluster: &Processes) -> Result<Client> {
+pub(crate) async fn client(cluster: &Processes) -> Result<Client> {
     let peers = cluster.nodes.iter().map(|node| node.peer);
     let seeds = peers.map(|peer| format!("127.0.0.1:{peer}"));
     Ok(Client::connect(seeds).await?)

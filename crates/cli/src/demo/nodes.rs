@@ -53,7 +53,10 @@ pub(super) struct NodeInfo {
     pub(super) peer: String,
     http: String,
     config: PathBuf,
-    log: PathBuf,
+    /// The data directory.
+    pub(super) data: PathBuf,
+    /// The file that receives its output.
+    pub(super) log: PathBuf,
 }
 
 impl Nodes {
@@ -67,10 +70,11 @@ impl Nodes {
                 peer: format!("127.0.0.1:{}", ports[1]),
                 http: format!("127.0.0.1:{}", ports[2]),
                 config: dir.join(format!("{name}.toml")),
+                data: dir.join(&name),
                 log: dir.join(format!("{name}.log")),
                 name,
             };
-            let text = info.configuration(&dir.join(&info.name), backend);
+            let text = info.configuration(backend);
             fs::write(&info.config, text).map_err(|why| cannot("write", &info.config, &why))?;
             Ok(info)
         });
@@ -218,12 +222,13 @@ fn kill_and_wait(mut child: Child) -> std::io::Result<()> {
 }
 
 impl NodeInfo {
-    fn configuration(&self, data: &Path, backend: BackendKind) -> String {
+    fn configuration(&self, backend: BackendKind) -> String {
         let NodeInfo {
             name,
             redis,
             peer,
             http,
+            data,
             ..
         } = self;
         // A JSON string is a valid TOML string, including its escapes.
@@ -269,7 +274,7 @@ impl NodeInfo {
     }
 }
 
-fn cannot(what: &str, path: &Path, why: &std::io::Error) -> Failure {
+pub(super) fn cannot(what: &str, path: &Path, why: &std::io::Error) -> Failure {
     Failure::internal(format!("cannot {what} {}: {why}", path.display()))
 }
 
