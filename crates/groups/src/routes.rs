@@ -35,6 +35,7 @@ impl Routes {
     /// Records a redirect: the group's own slots, and the owners of its former slots.
     pub(crate) fn learn(&mut self, of: SlotOwner, others: Vec<SlotOwner>) {
         self.own.retain(|known| known.group != of.group);
+        self.others.retain(|known| known.group != of.group);
         if of.slots.0 < of.slots.1 {
             self.own.push(of);
         }
@@ -126,6 +127,9 @@ mod tests {
         routes.learn(elsewhere(100, 200, 1), vec![elsewhere(200, SLOTS, 2)]);
         assert_eq!(find(&routes, 200), Some((group(2), (200, SLOTS))));
         assert_eq!(routes.nodes(&view, group(2)), ["c".into()]);
+        // Group 2 is split again, and its remainder is merged into group 1.
+        routes.learn(elsewhere(0, 0, 2), vec![elsewhere(100, 300, 1)]);
+        assert_eq!(find(&routes, 300), Some((group(0), (0, SLOTS))));
         routes.forget();
         assert_eq!(find(&routes, 200), Some((group(0), (0, SLOTS))));
         assert_eq!(find(&routes, 200), routes.find(&view, "strong", 3));
