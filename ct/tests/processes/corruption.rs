@@ -61,8 +61,8 @@ fn fill(cluster: &Processes, raft_keyspace: &str) -> Result<()> {
     await_equal_replicas(&cluster.nodes[0], &quorum_keys())
 }
 
-/// Reads all entries through every node. A node that restarts to replace its store is retried, but a
-/// wrong or missing value fails at once.
+/// Reads all entries through every node. A node that restarts to replace its store is retried, as is
+/// a read without a quorum of intact replicas. A wrong or missing value fails at once.
 fn expect_entries(cluster: &Processes, raft_keyspace: &str) -> Result<()> {
     for node in &cluster.nodes {
         for keyspace in ["default", raft_keyspace] {
@@ -70,8 +70,11 @@ fn expect_entries(cluster: &Processes, raft_keyspace: &str) -> Result<()> {
             let commands: Vec<_> = entries(keyspace).map(get).collect();
             let replies = retry(|| {
                 let replies = connect(node, keyspace)?.pipeline(&commands)?;
-                let is_loading = |reply: &Reply| reply.text().starts_with("LOADING ");
-                ensure!(!replies.iter().any(is_loading), "{} is loading", node.name);
+                for text in replies.iter().map(Reply::text) {
+                    let is_transient =
+                        text.starts_with("LOADING ") || text.starts_with("TRYAGAIN ");
+                    ensure!(!is_transient, "{}: {text}", node.name);
+                }
                 Ok(replies)
             })?;
             for ((key, value), reply) in entries(keyspace).zip(replies) {
