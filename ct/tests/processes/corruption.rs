@@ -71,8 +71,8 @@ fn expect_entries(cluster: &Processes, raft_keyspace: &str) -> Result<()> {
             let replies = retry(|| {
                 let replies = connect(node, keyspace)?.pipeline(&commands)?;
                 for text in replies.iter().map(Reply::text) {
-                    let is_transient =
-                        text.starts_with("LOADING ") || text.starts_with("TRYAGAIN ");
+                    let codes = ["LOADING ", "TRYAGAIN ", "CLUSTERDOWN "];
+                    let is_transient = codes.iter().any(|code| text.starts_with(code));
                     ensure!(!is_transient, "{}: {text}", node.name);
                 }
                 Ok(replies)
