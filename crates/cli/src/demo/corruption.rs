@@ -68,7 +68,8 @@ impl Demo<'_> {
         let info = self.nodes.info(DAMAGED).clone();
         self.write_accounts()?;
         // Once elected, the replica has all writes. A clean stop then flushes them to a table.
-        self.elect(POLL_TIMEOUT)?;
+        // The group is new, so the replica may not be a voter yet.
+        self.poll_until(|| Ok(self.elect(POLL_TIMEOUT)), Result::is_ok)??;
         Reads::default().read_all(&mut connect(&self.nodes, DAMAGED)?)?;
         self.nodes.stop(DAMAGED)?;
         let table = flip_bit(&info.data.join("storage/lsm/tables"), &value(CORRUPT_KEY))?;
