@@ -31,7 +31,8 @@ pub(crate) async fn start(
     Body(request): Body<ScrubRequest>,
 ) -> Result<Json<ScrubStarted>, ApiError> {
     let Some(scrubber) = &http.watched.scrubber else {
-        return Err(ApiError::unknown_path());
+        let message = "this node runs without a scrubber".to_owned();
+        return Err(ApiError::usage("no_scrubber", message));
     };
     let bytes_per_s = request.bytes_per_s.unwrap_or(DEFAULT_BYTES_PER_S);
     if bytes_per_s < MIN_BYTES_PER_S {
