@@ -15,10 +15,12 @@
 //!
 //! - `request`: the parameters of a request.
 //! - `in_flight`: the state of an in-flight request.
+//! - `suspicion`: how long requests wait for suspected nodes.
 //! - `translate`: conversion to and from wire messages.
 
 mod in_flight;
 mod request;
+mod suspicion;
 mod translate;
 
 use std::collections::BTreeMap;
@@ -44,8 +46,10 @@ use crate::node_core::Done;
 use crate::replica::KV;
 
 use in_flight::{Event, InFlight, Machine, ONLY_ASK, Output, Table};
+use suspicion::ClosedConnections;
 use translate::{number_and_ask, wire_id, wire_role, within};
 
+pub(crate) use in_flight::OnSuspicion;
 pub use request::{KeyLocation, Now, Reply, RequestTiming, VnodeCommand};
 
 #[doc(hidden)]
@@ -79,6 +83,7 @@ pub struct Coordinator {
     max_bytes: usize,
     /// Recently slow nodes, with the time until which each counts as slow.
     slow: ArcSwap<BTreeMap<NodeName, u64>>,
+    closed: ClosedConnections,
 }
 
 impl Coordinator {
@@ -94,6 +99,7 @@ impl Coordinator {
             in_flight: AtomicUsize::new(0),
             max_bytes: MAX_REQUEST_BYTES,
             slow: ArcSwap::default(),
+            closed: ClosedConnections::default(),
         }
     }
 
@@ -154,7 +160,8 @@ impl Coordinator {
             _ => Op::Put,
         };
         let bytes = place.key.len() + draft.bytes();
-        let put = Put::new(policy, preflist, draft, stamp, self.me.clone());
+        let mut put = Put::new(policy, preflist, draft, stamp, self.me.clone());
+        put.await_suspects(|node| !self.closed.contains(node));
         let request = InFlight {
             machine: Machine::Put(put, Some(done)),
             op,
@@ -169,12 +176,13 @@ impl Coordinator {
     /// Starts a get that needs `r` replies.
     pub fn get(
         &self,
-        get: Get,
+        mut get: Get,
         r: u8,
         place: KeyLocation,
         times: RequestTiming,
         done: Done<Result<GetOutcome, KvError>>,
     ) {
+        get.await_suspects(|node| !self.closed.contains(node));
         let request = InFlight {
             machine: Machine::Get(get, Some(done)),
             op: Op::Get,
@@ -187,15 +195,16 @@ impl Coordinator {
     }
 
     /// Sends one command to a vnode on `to`. Calls `done` with the reply, or with `None` if the
-    /// request times out, `to` becomes unreachable or the request table is full.
+    /// request times out, `to` becomes unreachable or suspected, or the request table is full.
     pub fn ask(&self, to: &NodeName, question: VnodeCommand, now: Now, done: Done<Option<Reply>>) {
-        self.ask_as((to, Role::Owner), question, now, done);
+        self.ask_as((to, Role::Owner), OnSuspicion::Abandon, question, now, done);
     }
 
     /// Like [`Coordinator::ask`], but addresses the node in the given role.
     pub(crate) fn ask_as(
         &self,
         (to, role): (&NodeName, Role),
+        on_suspicion: OnSuspicion,
         question: VnodeCommand,
         now: Now,
         done: Done<Option<Reply>>,
@@ -203,7 +212,7 @@ impl Coordinator {
         let (slot, key) = (question.slot, Bytes::new());
         let until_ms = now.ms() + question.timeout_ms;
         let request = InFlight {
-            machine: Machine::Ask(to.clone(), Some(done)),
+            machine: Machine::Ask(to.clone(), on_suspicion, Some(done)),
             op: Op::Other,
             place: KeyLocation { slot, key },
             times: RequestTiming { now, until_ms },
@@ -271,6 +280,7 @@ impl Coordinator {
     /// entered the table just after it.
     pub fn tick(&self, now_ms: u64) {
         self.rerouted(now_ms);
+        self.review_suspects(now_ms);
         for (number, ()) in self.select(|it| it.is_due(now_ms).then_some(())) {
             self.handle(number, Event::Tick, Now::at_ms(now_ms));
         }
@@ -380,7 +390,7 @@ impl Coordinator {
                     _ => within(times.until_ms, now.ms()),
                 },
             };
-            if matches!(send.command, Command::Repair { .. }) {
+            if send.ask == FIRE_AND_FORGET && matches!(send.command, Command::Repair { .. }) {
                 self.counters.repaired();
             }
             let (to, command) = (send.to, send.command);

@@ -87,17 +87,25 @@ impl NodeCore {
         if page.done.lock().is_none() {
             return;
         }
-        if now_ms >= page.until_ms {
-            return page.finish(Err(ServiceError::Timeout));
-        }
+        let is_late = now_ms >= page.until_ms;
         let view = self.view();
         let (ring, partition) = (view.id(), view.ring().partition_of(page.slot));
         let (mut up, owners) = owners_running(&view, partition, (query.service, &query.name), None);
         let r = query.r.unwrap_or(view.ring().replicas / 2 + 1);
         let needed = usize::from(r).min(owners).max(1);
         if up.len() < needed {
-            let up = up.len();
-            return page.finish(Err(ServiceError::TooFewOwners { up, needed }));
+            if is_late
+                || !self
+                    .coordinator()
+                    .has_suspect(view.preflist(partition), None)
+            {
+                let up = up.len();
+                page.finish(Err(ServiceError::TooFewOwners { up, needed }));
+            }
+            return;
+        }
+        if is_late {
+            return page.finish(Err(ServiceError::Timeout));
         }
         up.sort_by_key(|node| node != self.me());
         let step = page.read.lock().step(now_ms, ring, &up, needed);

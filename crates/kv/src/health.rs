@@ -261,11 +261,13 @@ impl NodeCore {
     /// Records that a connection to or from `node` has been established.
     pub fn connected(&self, node: &NodeName) {
         self.watch().lock().connected(node);
+        self.coordinator().connection_opened(node);
     }
 
     /// Records that the connection to `node` was lost or could not be established.
     pub(crate) fn connection_failed(&self, node: &NodeName, now_ms: u64) {
         self.watch().lock().failed(node, now_ms);
+        self.coordinator().connection_closed(node);
     }
 }
 

@@ -201,6 +201,8 @@ struct Search {
     pages: u32,
     /// Replicas that have already been queried for the current page.
     asked: Vec<NodeName>,
+    /// The time until which the search waits for suspected owners.
+    until_ms: u64,
     done: Done<Result<(u64, Vec<Bytes>), KvError>>,
 }
 
@@ -416,6 +418,7 @@ impl NodeCore {
             keys: Vec::new(),
             pages: 0,
             asked: Vec::new(),
+            until_ms: engine.now_ms() + engine.bounds().request_ms,
             done: Box::new(found),
         });
     }
@@ -444,6 +447,7 @@ impl NodeCore {
                 u64::from(named)
             },
             named,
+            until_ms: self.now_ms() + self.bounds().request_ms,
             live: 0,
             keys: Vec::new(),
             pages: 0,
@@ -463,6 +467,10 @@ impl NodeCore {
         let mut places = preflist.places.iter();
         let place = places.find(|place| place.up && !search.asked.contains(&place.node));
         let Some(place) = place else {
+            if self.now_ms() < search.until_ms && self.coordinator().has_suspect(&preflist, None) {
+                search.asked.clear();
+                return self.later(Box::new(move |engine| engine.search(search)));
+            }
             let why = "no replica of the slot replied".to_owned();
             return (search.done)(Err(KvError::NotListed { why }));
         };

@@ -571,7 +571,7 @@ impl NodeCore {
         }
         self.host.suspect(node, up);
         if !up {
-            self.coordinator.node_lost(node, &[], self.world.now_ms());
+            self.coordinator.node_suspected(node, self.world.now_ms());
             self.reports.suspect(node);
             self.repairs.suspect(node);
         }

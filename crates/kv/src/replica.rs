@@ -76,7 +76,12 @@ impl KvVnode {
         let floor = floor.filter(|floor| incoming.written() <= Some(*floor));
         let held_version = held.and_then(|held| held.version);
         if let Some(newer) = held_version.and_then(|held| held.refuses(&incoming)) {
-            return Decision::Answer(Answer::Newer(newer), Bytes::new());
+            // A timestamp above `newer` must also be above the writes that this replica has lost.
+            let answer = match floor {
+                Some(floor) if floor > newer => Answer::Floor(floor),
+                _ => Answer::Newer(newer),
+            };
+            return Decision::Answer(answer, Bytes::new());
         }
         if held_version.is_some_and(|held| held.covers(&incoming))
             && held_version.and_then(|v| v.stamp()) == incoming.stamp()

@@ -64,7 +64,11 @@ struct PageRead {
     /// Number of replica positions whose reply is still needed.
     missing: usize,
     asked: Vec<NodeName>,
+    /// The nodes that returned `lists`.
+    listed_by: Vec<NodeName>,
     lists: Vec<List>,
+    /// The time until which the read waits for suspected owners.
+    until_ms: u64,
     done: Done<Result<Page, KvError>>,
 }
 
@@ -134,7 +138,9 @@ impl NodeCore {
             wanted,
             missing: wanted,
             asked: Vec::new(),
+            listed_by: Vec::new(),
             lists: Vec::new(),
+            until_ms: self.now_ms().saturating_add(defaults.timeout_ms),
             done,
         });
     }
@@ -152,6 +158,11 @@ impl NodeCore {
         let mut places = preflist.places.iter().take(walk.n);
         let place = places.find(|place| place.up && !walk.asked.contains(&place.node));
         let Some(place) = place else {
+            let n = u8::try_from(walk.n).ok();
+            if self.now_ms() < walk.until_ms && self.coordinator().has_suspect(&preflist, n) {
+                walk.asked.clone_from(&walk.listed_by);
+                return self.later(Box::new(move |engine| engine.ask_next(walk)));
+            }
             let why = "too few replicas replied".to_owned();
             return (walk.done)(Err(KvError::NotListed { why }));
         };
@@ -174,6 +185,7 @@ impl NodeCore {
         let on_reply = Box::new(move |reply| {
             if let Some(list) = walk.list(reply) {
                 walk.lists.push(list);
+                walk.listed_by.extend(walk.asked.last().cloned());
                 walk.missing = walk.missing.saturating_sub(held);
             }
             engine.ask_next(walk);
@@ -194,6 +206,7 @@ impl NodeCore {
             (walk.most, walk.missing) = (walk.most.saturating_mul(8), walk.wanted);
             walk.lists.clear();
             walk.asked.clear();
+            walk.listed_by.clear();
             return self.ask_next(walk);
         }
         let next = next.max(walk.position + 1);

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, Command, ServiceId};
+use rkv_messages::message::{Answer, Command, Role, ServiceId};
 use rkv_messages::service::{CallScope, VnodeRequest};
 use rkv_ring::{NodeName, Partition};
 use rkv_vnode::View;
 
-use crate::coordinate::{Reply, VnodeCommand};
+use crate::coordinate::{OnSuspicion, Reply, VnodeCommand};
 use crate::node_core::{Done, NodeCore};
 
 /// The reason why a call on several owners of a partition failed.
@@ -167,7 +167,9 @@ impl NodeCore {
             place.up && !has_refused && runs_it && is_eligible
         });
         let Some(place) = place else {
-            if call.refused_by.is_empty() {
+            if call.refused_by.is_empty()
+                && !self.coordinator().has_suspect(&preflist, call.scope.n)
+            {
                 return (call.done)(None);
             }
             call.refused_by.clear();
@@ -202,11 +204,12 @@ impl NodeCore {
             }
             reply => (call.done)(reply.map(|reply| (partition, reply))),
         });
+        let to = (&place.node, Role::Owner);
         self.coordinator()
-            .ask(&place.node, question, self.now(), on_reply);
+            .ask_as(to, OnSuspicion::Wait, question, self.now(), on_reply);
     }
 
-    /// Retries the call on the next tick, because the ring is changing or all owners are busy.
+    /// Retries the call on the next tick, because the ring is changing or no owner can take it.
     fn run_call_later(&self, call: ServiceCall) {
         self.later(Box::new(move |engine| engine.run_call(call)));
     }

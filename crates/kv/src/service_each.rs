@@ -81,6 +81,13 @@ impl NodeCore {
         let majority = n.unwrap_or(view.ring().replicas) / 2 + 1;
         let needed = usize::from(w.unwrap_or(majority)).min(owners).max(1);
         if up.len() < needed {
+            if timeout_ms > 0 && self.coordinator().has_suspect(view.preflist(partition), n) {
+                let until_ms = self.now_ms() + timeout_ms;
+                return self.later(Box::new(move |engine| {
+                    let left_ms = until_ms.saturating_sub(engine.now_ms());
+                    engine.ask_each((service, name), (key, command), (n, w), left_ms, done);
+                }));
+            }
             let up = up.len();
             return done((partition, Err(ServiceError::TooFewOwners { up, needed })));
         }

@@ -16,7 +16,7 @@ use crate::object::{Kind, Object};
 use crate::outcome::{FINISHED, GetOutcome, QuorumError, ReplicaStatus};
 use crate::policy::GetPolicy;
 use crate::tally::Role;
-use crate::tracker::{PendingRequests, Rejection, ReplicaRequestId};
+use crate::tracker::{Liveness, PendingRequests, Rejection, ReplicaRequestId, Suspects};
 
 use full::FullGet;
 
@@ -57,6 +57,13 @@ pub enum Event {
         node: NodeName,
         /// The ID of the request.
         ask: ReplicaRequestId,
+    },
+    /// A node's liveness changed.
+    Liveness {
+        /// The node.
+        node: NodeName,
+        /// Its new state.
+        liveness: Liveness,
     },
     /// A newer ring was adopted.
     Preflist(Preflist),
@@ -210,6 +217,23 @@ impl Get {
         match &self.state {
             State::Fast(fast) => fast.tracker.preflist().ring,
             State::Full(full) => full.ring(),
+        }
+    }
+
+    /// Lets the request wait, until its deadline, for owners that are down in its preference list
+    /// but satisfy `is_connected`, if the others do not suffice. Call this before [`Event::Begin`].
+    pub fn await_suspects(&mut self, is_connected: impl Fn(&NodeName) -> bool) {
+        if let State::Full(full) = &mut self.state {
+            full.await_suspects(is_connected);
+        }
+    }
+
+    /// Returns the nodes for which the request needs an [`Event::Liveness`] once they are no longer
+    /// merely suspected.
+    pub fn suspects(&self) -> Suspects<'_> {
+        match &self.state {
+            State::Fast(_) => Suspects::new(),
+            State::Full(full) => full.suspects(),
         }
     }
 

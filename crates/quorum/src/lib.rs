@@ -1,8 +1,8 @@
 //! Value versions and quorum reads and writes, as pure state machines: no clock, no randomness and
 //! no I/O.
 //!
-//! **Invariant:** a put is acknowledged only when w replica positions store exactly the
-//! acknowledged version. A write is reported as "not applied" only if it is on no disk and in no
+//! **Invariant:** a put is acknowledged only when w replica positions store the acknowledged
+//! version or a newer one. A write is reported as "not applied" only if it is on no disk and in no
 //! message.
 //!
 //! Modules, in reading order:
@@ -42,7 +42,7 @@ pub use policy::{Defaults, GetOptions, GetPolicy, PolicyError, PutOptions, PutPo
 pub use put::{Put, WriteOp};
 pub use rkv_ring::{Preflist, ReplicaPosition};
 pub use tally::Role;
-pub use tracker::{Rejection, ReplicaRequestId};
+pub use tracker::{Liveness, Rejection, ReplicaRequestId};
 
 #[cfg(test)]
 mod fast_path_tests;

@@ -94,7 +94,7 @@ impl From<String> for ReplicaStatus {
 pub struct PutOutcome {
     /// Always [`FINISHED`].
     pub reason: &'static str,
-    /// The timestamp stored at w positions. After a restamp it differs from the one first sent.
+    /// The write's timestamp. After a restamp it differs from the one first sent.
     pub stamp: Timestamp,
     /// The replies received: at least w and at most n.
     pub replicas: Replicas,

@@ -18,7 +18,7 @@ use crate::object::{Collection, CollectionVersion, Expiry, Object};
 use crate::outcome::{FINISHED, PutOutcome, QuorumError, ReplicaStatus};
 use crate::policy::PutPolicy;
 use crate::tally::{Role, Tally};
-use crate::tracker::{PendingRequests, Rejection, ReplicaRequestId};
+use crate::tracker::{Liveness, PendingRequests, Rejection, ReplicaRequestId, Suspects};
 
 use full::FullPut;
 pub use full::MAX_RESTAMPS;
@@ -183,6 +183,13 @@ pub enum Event {
         /// anything was sent.
         sent: bool,
     },
+    /// A node's liveness changed.
+    Liveness {
+        /// The node.
+        node: NodeName,
+        /// Its new state.
+        liveness: Liveness,
+    },
     /// A newer ring was adopted.
     Preflist(Preflist),
     /// The time returned by [`Put::next_tick_ms`] was reached.
@@ -213,6 +220,18 @@ pub enum Effect {
         extent: Extent,
         /// The owners for which the receiver stores a hint, in the same batch as the data. On a
         /// fallback, the object is the hint; an owner records only the key.
+        hint_for: Vec<NodeName>,
+    },
+    /// Have a replica merge [`Put::object`] with [`Extent::Whole`], whatever its timestamp, and
+    /// reply [`Answer::Stored`] once the result is durable.
+    Merge {
+        /// The destination node.
+        to: NodeName,
+        /// An owner merges into its replica, a fallback into its hint.
+        role: Role,
+        /// The request ID, which the reply must carry.
+        ask: ReplicaRequestId,
+        /// The owners for which a fallback keeps the hint. Empty for an owner.
         hint_for: Vec<NodeName>,
     },
     /// Store a hint for owners that missed the write and have no hint yet. They need
@@ -325,6 +344,23 @@ impl Put {
         match &self.state {
             State::Fast(fast) => fast.draft.object(fast.stamp, extent),
             State::Full(full) => full.object(extent),
+        }
+    }
+
+    /// Lets the request wait, until its deadline, for owners that are down in its preference list
+    /// but satisfy `is_connected`, if the others do not suffice. Call this before [`Event::Begin`].
+    pub fn await_suspects(&mut self, is_connected: impl Fn(&NodeName) -> bool) {
+        if let State::Full(full) = &mut self.state {
+            full.await_suspects(is_connected);
+        }
+    }
+
+    /// Returns the nodes for which the request needs an [`Event::Liveness`] once they are no longer
+    /// merely suspected.
+    pub fn suspects(&self) -> Suspects<'_> {
+        match &self.state {
+            State::Fast(_) => Suspects::new(),
+            State::Full(full) => full.suspects(),
         }
     }
 

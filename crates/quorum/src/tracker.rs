@@ -43,6 +43,17 @@ pub enum Rejection {
     },
 }
 
+/// The coordinator's knowledge of another node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Liveness {
+    /// The failure detector does not suspect the node.
+    Up,
+    /// The node is suspected, but its connection is open. It may merely be slow.
+    Suspected,
+    /// The node is suspected, and its connection has closed.
+    Disconnected,
+}
+
 /// The progress of the request on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Status<A> {
@@ -54,6 +65,9 @@ pub(crate) enum Status<A> {
     Down,
     /// A request is in flight.
     Pending,
+    /// Suspected, so a fallback takes its place, but awaited if the others do not suffice. `sent`
+    /// is whether a request is in flight.
+    Suspected { sent: bool },
     /// Backing off before a retry.
     Paused { until_ms: u64, busy: bool },
     /// The node reported a newer ring, which the request now waits for.
@@ -129,6 +143,19 @@ impl<A> ReplicaState<A> {
         matches!(self.status, Status::Pending)
     }
 
+    /// Returns whether the node holds a position and is suspected, but may still reply.
+    pub(crate) fn is_suspected(&self) -> bool {
+        self.counts() && matches!(self.status, Status::Suspected { .. })
+    }
+
+    /// Returns whether a request is in flight, even if the node is suspected.
+    fn is_awaited(&self) -> bool {
+        matches!(
+            self.status,
+            Status::Pending | Status::Suspected { sent: true }
+        )
+    }
+
     /// Returns whether a request should be sent now.
     pub(crate) fn is_due(&self) -> bool {
         self.counts() && matches!(self.status, Status::Idle)
@@ -141,7 +168,11 @@ impl<A> ReplicaState<A> {
     /// Returns whether the node is an unavailable owner that needs a fallback.
     pub(crate) fn needs_fallback(&self) -> bool {
         use Status::*;
-        self.role == Role::Owner && matches!(self.status, Down | Lost { .. } | Failed { .. })
+        self.role == Role::Owner
+            && matches!(
+                self.status,
+                Down | Suspected { .. } | Lost { .. } | Failed { .. }
+            )
     }
 
     pub(crate) fn answer(&self) -> Option<&A> {
@@ -158,6 +189,32 @@ impl<A> ReplicaState<A> {
             Status::Pending | Status::Answered(_) | Status::Lost { sent: true }
         );
         self.status = Status::Idle;
+    }
+
+    /// Discards the node's reply, received or awaited, and repeats the request. A suspected node
+    /// gets it once it is up again.
+    pub(crate) fn repeat(&mut self) {
+        match self.status {
+            Status::Pending | Status::Answered(_) => self.retry(),
+            Status::Suspected { sent: true } => {
+                self.unsure = true;
+                self.status = Status::Suspected { sent: false };
+            }
+            _ => {}
+        }
+    }
+
+    fn set_liveness(&mut self, liveness: Liveness) {
+        self.status = match (&self.status, liveness) {
+            (Status::Pending, Liveness::Suspected) => Status::Suspected { sent: true },
+            (Status::Suspected { sent: true }, Liveness::Up) => Status::Pending,
+            (Status::Suspected { sent: false }, Liveness::Up) => Status::Idle,
+            (Status::Suspected { sent: false }, Liveness::Disconnected) => Status::Down,
+            (Status::Pending | Status::Suspected { sent: true }, Liveness::Disconnected) => {
+                Status::Lost { sent: true }
+            }
+            _ => return,
+        };
     }
 }
 
@@ -197,6 +254,22 @@ pub(crate) fn select_owners(
 
 /// The replica requests of a get or put that are awaiting a reply.
 pub type PendingRequests<'a> = SmallVec<[(&'a NodeName, ReplicaRequestId); 3]>;
+
+/// The suspected nodes that a get or put may still wait for.
+pub type Suspects<'a> = SmallVec<[&'a NodeName; 2]>;
+
+/// Whether a request can start.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Reach {
+    Enough,
+    TooFew {
+        kind: ErrorKind,
+        /// The number of reachable and of required replicas.
+        counted: (usize, usize),
+        /// Whether the suspected owners would make up for the rest.
+        may_recover: bool,
+    },
+}
 
 /// The state of all replicas involved in one request.
 #[derive(Debug, Clone)]
@@ -276,10 +349,64 @@ impl<A> ReplicaTracker<A> {
             self.states.iter().map(|state| state.places.len()).collect();
         self.follow(preflist);
         for (state, places) in self.states.iter_mut().zip(before) {
-            let was_asked = matches!(state.status, Status::Pending | Status::Answered(_));
-            if was_asked && state.places.len() > places {
-                state.retry();
+            if state.places.len() > places {
+                state.repeat();
             }
+        }
+    }
+
+    /// Marks the owners that are down but satisfy `is_connected` as merely suspected.
+    pub(crate) fn await_suspects(&mut self, is_connected: impl Fn(&NodeName) -> bool) {
+        for state in &mut self.states {
+            if matches!(state.status, Status::Down) && is_connected(&state.node) {
+                state.status = Status::Suspected { sent: false };
+            }
+        }
+    }
+
+    /// Records a change of the liveness of `node`.
+    pub(crate) fn set_liveness(&mut self, node: &NodeName, liveness: Liveness) {
+        for state in self.states.iter_mut().filter(|state| state.node == *node) {
+            state.set_liveness(liveness);
+        }
+    }
+
+    /// Returns the suspected nodes that may still reply.
+    pub(crate) fn suspects(&self) -> Suspects<'_> {
+        let suspects = self.states.iter().filter(|state| state.is_suspected());
+        suspects.map(|state| &state.node).collect()
+    }
+
+    /// Stops waiting for suspected nodes, once the request is decided.
+    pub(crate) fn abandon_suspects(&mut self) {
+        for state in &mut self.states {
+            if matches!(state.status, Status::Suspected { .. }) {
+                state.set_liveness(Liveness::Disconnected);
+            }
+        }
+    }
+
+    /// Checks before the first request that enough replicas are reachable for `places` replies, of
+    /// which `owners` come from owners.
+    pub(crate) fn reach(&self, places: usize, owners: usize) -> Reach {
+        let count = |is_up: &dyn Fn(&ReplicaState<A>) -> bool| {
+            let (up, down) = (self.tally(is_up).places, self.tally(|it| !is_up(it)).places);
+            match up + down.min(self.fallbacks.len()) {
+                reachable if reachable < places => Some((up, (reachable, places))),
+                _ => (up < owners).then_some((up, (up, owners))),
+            }
+        };
+        let Some((up, counted)) = count(&|state| !state.needs_fallback()) else {
+            return Reach::Enough;
+        };
+        let kind = match up <= self.n / 2 {
+            true => ErrorKind::NoQuorum,
+            false => ErrorKind::NoReplicas,
+        };
+        Reach::TooFew {
+            kind,
+            counted,
+            may_recover: count(&|it| !it.needs_fallback() || it.is_suspected()).is_none(),
         }
     }
 
@@ -296,11 +423,6 @@ impl<A> ReplicaTracker<A> {
         self.fallbacks
             .iter()
             .find(|node| self.states_of(node).next().is_none())
-    }
-
-    /// Returns the number of fallbacks, used or unused.
-    pub(crate) fn fallbacks(&self) -> usize {
-        self.fallbacks.len()
     }
 
     /// Assigns the next fallback to position `place` and returns it, or `None` if none is left.
@@ -338,7 +460,7 @@ impl<A> ReplicaTracker<A> {
         node: &NodeName,
         ask: ReplicaRequestId,
     ) -> Option<&mut ReplicaState<A>> {
-        let awaited = |state: &ReplicaState<A>| state.ask == ask && state.is_pending();
+        let awaited = |state: &ReplicaState<A>| state.ask == ask && state.is_awaited();
         self.states
             .iter_mut()
             .find(|state| state.node == *node && awaited(state))
@@ -346,7 +468,7 @@ impl<A> ReplicaTracker<A> {
 
     /// Returns all requests that are awaiting a reply.
     pub(crate) fn pending(&self) -> PendingRequests<'_> {
-        let pending = self.states.iter().filter(|state| state.is_pending());
+        let pending = self.states.iter().filter(|state| state.is_awaited());
         pending.map(|state| (&state.node, state.ask)).collect()
     }
 
@@ -552,13 +674,14 @@ impl<A> ReplicaState<A> {
         let error = |text: &str| Some(ReplicaStatus::Error(text.to_owned()));
         match &self.status {
             Status::Idle | Status::Deferred => None,
-            Status::Pending => match failed? {
+            Status::Pending | Status::Suspected { sent: true } => match failed? {
                 ErrorKind::Timeout | ErrorKind::Busy => Some(ReplicaStatus::Timeout),
                 // The request failed before its deadline.
                 _ => error("not waited for"),
             },
-            Status::Down | Status::Lost { .. } if failed.is_none() => None,
-            Status::Down | Status::Lost { .. } => error("unreachable"),
+            Status::Down | Status::Suspected { sent: false } | Status::Lost { .. } => {
+                failed.and_then(|_| error("unreachable"))
+            }
             Status::Paused { busy: true, .. } => Some(ReplicaStatus::Busy),
             Status::Paused { busy: false, .. } => error("its ring is behind"),
             Status::Misrouted => error("not an owner"),

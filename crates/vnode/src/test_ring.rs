@@ -341,6 +341,12 @@ impl TestRing {
         }
     }
 
+    /// Removes and returns the reply to a command that was passed to [`Host::ask_here`].
+    pub fn reply_to(&self, id: RequestId) -> Option<Answer> {
+        let reply = self.net.answers.lock().remove(&id);
+        reply.map(|(answer, _)| answer)
+    }
+
     /// Returns the simulated monotonic time in milliseconds.
     pub fn now_ms(&self) -> u64 {
         self.net.now_ms.load(Ordering::Relaxed)

@@ -24,7 +24,7 @@ use rkv_vnode::Fault;
 
 use super::page_quorum::{PageQuorum, Status, Step};
 use super::{KeyRead, KeyType, living, place_of_key};
-use crate::coordinate::{KeyLocation, Reply, VnodeCommand};
+use crate::coordinate::{KeyLocation, OnSuspicion, Reply, VnodeCommand};
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::node_core::{Done, NodeCore};
@@ -274,8 +274,13 @@ impl NodeCore {
             drop(state);
             let (engine, round, from) = (self.clone(), round.clone(), node.clone());
             let callback = Box::new(move |reply| engine.handle_reply(&round, (&from, role), reply));
-            self.coordinator()
-                .ask_as((&node, role), question, self.now(), callback);
+            self.coordinator().ask_as(
+                (&node, role),
+                OnSuspicion::Abandon,
+                question,
+                self.now(),
+                callback,
+            );
         }
     }
 

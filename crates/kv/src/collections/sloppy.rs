@@ -48,6 +48,8 @@ pub(super) struct Reachable {
     owners: usize,
     /// The positions whose owner is up or has a fallback.
     replicas: usize,
+    /// Whether an owner that is down is merely suspected, and may return before a deadline.
+    has_suspect: bool,
 }
 
 impl Reachable {
@@ -60,6 +62,7 @@ impl Reachable {
     /// that would wait for them until its deadline.
     pub(super) fn check(self, policy: PutPolicy) -> Result<(), KvError> {
         let counted = match (usize::from(policy.w), usize::from(policy.pw)) {
+            _ if self.has_suspect => return Ok(()),
             (w, _) if self.replicas < w => (self.replicas, w),
             (_, pw) if self.owners < pw => (self.owners, pw),
             _ => return Ok(()),
@@ -84,6 +87,7 @@ impl NodeCore {
             n,
             owners,
             replicas: usize::from(n).min(owners + preflist.fallbacks.len()),
+            has_suspect: self.coordinator().has_suspect(&preflist, Some(n)),
         }
     }
 

@@ -8,7 +8,7 @@ use rkv_quorum::clock::Clock;
 use rkv_quorum::object::Object;
 use rkv_quorum::outcome::{ErrorKind, GetOutcome, PutOutcome, QuorumError};
 use rkv_quorum::put::Extent;
-use rkv_quorum::tracker::{PendingRequests, ReplicaRequestId};
+use rkv_quorum::tracker::{Liveness, PendingRequests, ReplicaRequestId, Suspects};
 use rkv_quorum::{Get, Put, Role, get, put};
 use rkv_ring::{NodeName, Preflist, RingId, Slot};
 use smallvec::{SmallVec, smallvec};
@@ -28,7 +28,16 @@ pub(super) enum Machine {
     Put(Put, Option<Done<Result<PutOutcome, KvError>>>),
     Get(Get, Option<Done<Result<GetOutcome, KvError>>>),
     /// A single command for a vnode of any service on one node.
-    Ask(NodeName, Option<Done<Option<Reply>>>),
+    Ask(NodeName, OnSuspicion, Option<Done<Option<Reply>>>),
+}
+
+/// The treatment of a single command whose recipient becomes suspected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnSuspicion {
+    /// Report that there is no reply, so that the caller can try another replica.
+    Abandon,
+    /// Keep waiting, because the command must not be repeated.
+    Wait,
 }
 
 /// An input to a request's state machine.
@@ -37,6 +46,7 @@ pub(super) enum Event<'a> {
     Answer(NodeName, ReplicaRequestId, Answer, Bytes),
     /// A sub-request will get no reply. The flag is `true` if it may have been delivered.
     Unreachable(NodeName, ReplicaRequestId, bool),
+    Liveness(NodeName, Liveness),
     Preflist(&'a Preflist),
     Tick,
 }
@@ -118,12 +128,18 @@ impl InFlight {
                 output.hedged = (was_sparing && !get.is_sparing()).then_some(slow);
                 output.take_of_get(get, &self.place, &mut effects);
             }
-            Machine::Ask(to, done) => {
+            Machine::Ask(to, on_suspicion, done) => {
                 let reply = match event {
                     Event::Answer(node, ONLY_ASK, answer, body) if node == *to => {
                         Some(Reply { node, answer, body })
                     }
-                    Event::Unreachable(..) | Event::Tick => None,
+                    Event::Liveness(_, Liveness::Up) => return,
+                    Event::Liveness(_, Liveness::Suspected)
+                        if *on_suspicion == OnSuspicion::Wait =>
+                    {
+                        return;
+                    }
+                    Event::Liveness(..) | Event::Unreachable(..) | Event::Tick => None,
                     Event::Begin | Event::Answer(..) | Event::Preflist(_) => return,
                 };
                 output.completion = done.take().map(|done| Completion::Ask(done, reply));
@@ -143,7 +159,7 @@ impl InFlight {
             Machine::Get(_, done) => {
                 Completion::Get(done?, Err(QuorumError::of_get(ErrorKind::Busy, counted)))
             }
-            Machine::Ask(_, done) => Completion::Ask(done?, None),
+            Machine::Ask(_, _, done) => Completion::Ask(done?, None),
         })
     }
 
@@ -151,7 +167,15 @@ impl InFlight {
         match &self.machine {
             Machine::Put(put, _) => put.awaited(),
             Machine::Get(get, _) => get.awaited(),
-            Machine::Ask(to, _) => smallvec![(to, ONLY_ASK)],
+            Machine::Ask(to, ..) => smallvec![(to, ONLY_ASK)],
+        }
+    }
+
+    pub(super) fn suspects(&self) -> Suspects<'_> {
+        match &self.machine {
+            Machine::Put(put, _) => put.suspects(),
+            Machine::Get(get, _) => get.suspects(),
+            Machine::Ask(..) => Suspects::new(),
         }
     }
 
@@ -190,6 +214,21 @@ impl Output {
                 } => {
                     let key = key();
                     (to, role, ask, extent, Command::Put { key, hint_for })
+                }
+                put::Effect::Merge {
+                    to,
+                    role,
+                    ask,
+                    hint_for,
+                } => {
+                    let command = match role {
+                        Role::Owner => Command::Repair { key: key() },
+                        Role::Fallback => Command::Hint {
+                            key: key(),
+                            missing: hint_for,
+                        },
+                    };
+                    (to, role, ask, Extent::Whole, command)
                 }
                 put::Effect::Hint { to, role, missing } => {
                     let key = key();

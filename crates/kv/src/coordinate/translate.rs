@@ -37,6 +37,7 @@ pub(super) fn put_event(event: Event<'_>) -> put::Event {
     match event {
         Event::Begin => put::Event::Begin,
         Event::Tick => put::Event::Tick,
+        Event::Liveness(node, liveness) => put::Event::Liveness { node, liveness },
         Event::Preflist(preflist) => put::Event::Preflist(preflist.clone()),
         Event::Unreachable(node, ask, sent) => put::Event::Unreachable { node, ask, sent },
         Event::Answer(node, ask, answer, _) => {
@@ -57,6 +58,7 @@ pub(super) fn get_event(event: Event<'_>) -> get::Event {
     match event {
         Event::Begin => get::Event::Begin,
         Event::Tick => get::Event::Tick,
+        Event::Liveness(node, liveness) => get::Event::Liveness { node, liveness },
         Event::Preflist(preflist) => get::Event::Preflist(preflist.clone()),
         Event::Unreachable(node, ask, _) => get::Event::Unreachable { node, ask },
         Event::Answer(node, ask, answer, body) => {

@@ -1,6 +1,8 @@
 //! Tests counters, siblings and hashes on both sides of a network partition.
 
 mod cluster;
+mod contention;
+mod suspicion;
 
 use bytes::Bytes;
 use rkv_kv::collections::{

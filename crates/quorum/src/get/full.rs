@@ -16,11 +16,15 @@ use crate::outcome::{ErrorKind, FINISHED, GetOutcome, QuorumError, ReplicaStatus
 use crate::policy::{GetPolicy, majority};
 use crate::repair::behind;
 use crate::tally::Role;
-use crate::tracker::{PendingRequests, ReplicaRequestId, ReplicaState, ReplicaTracker, Status};
+use crate::tracker::{
+    PendingRequests, Reach, ReplicaRequestId, ReplicaState, ReplicaTracker, Status, Suspects,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     New,
+    /// Nothing has been sent, because the quorum needs owners that are suspected.
+    Waiting,
     Collecting,
     Lingering,
     Finished,
@@ -82,6 +86,14 @@ impl FullGet {
         self.hedge_at_ms.is_some()
     }
 
+    pub(crate) fn await_suspects(&mut self, is_connected: impl Fn(&NodeName) -> bool) {
+        self.tracker.await_suspects(is_connected);
+    }
+
+    pub(crate) fn suspects(&self) -> Suspects<'_> {
+        self.tracker.suspects()
+    }
+
     pub(crate) fn awaited(&self) -> PendingRequests<'_> {
         self.tracker.pending()
     }
@@ -99,7 +111,7 @@ impl FullGet {
                 let wake = self.tracker.next_wake_ms().into_iter();
                 wake.chain(self.hedge_at_ms).min()
             }
-            Phase::Lingering => None,
+            Phase::Waiting | Phase::Lingering => None,
         };
         Some(wake.map_or(self.deadline_ms, |wake| wake.min(self.deadline_ms)))
     }
@@ -113,11 +125,14 @@ impl FullGet {
     ) -> Option<Result<GetOutcome, QuorumError>> {
         let mut decided = None;
         match (self.phase, event) {
-            (Phase::New, Event::Begin) => decided = self.begin(now_ms, effects).map(Err),
+            (Phase::New, Event::Begin) => self.begin(now_ms),
             (Phase::New | Phase::Finished, _) => return None,
             (_, event) => self.on_event(now_ms, event),
         }
         let late = now_ms >= self.deadline_ms;
+        if self.phase == Phase::Waiting {
+            decided = self.start(late, effects).map(Err);
+        }
         if self.phase == Phase::Collecting {
             self.hedge(now_ms);
             decided = self.decide(late);
@@ -134,31 +149,30 @@ impl FullGet {
         decided
     }
 
-    /// Starts the request. Returns an error if too few replicas are reachable for r or pr.
-    fn begin(&mut self, now_ms: u64, effects: &mut Effects) -> Option<QuorumError> {
+    fn begin(&mut self, now_ms: u64) {
         self.deadline_ms = now_ms.saturating_add(self.policy.timeout_ms);
         let is_sparing = self.tracker.states.iter().any(ReplicaState::is_deferred);
         let hedges = is_sparing && !self.never_hedges;
         self.hedge_at_ms = hedges.then(|| now_ms.saturating_add(HEDGE_MS));
-        self.phase = Phase::Collecting;
+        self.phase = Phase::Waiting;
+    }
+
+    /// Starts collecting if enough replicas are reachable for r and pr. Otherwise returns an error,
+    /// unless suspected owners may return in time.
+    fn start(&mut self, late: bool, effects: &mut Effects) -> Option<QuorumError> {
         let needed = self.policy.needed();
-        let up = self.tracker.tally(|state| !state.needs_fallback());
-        let down = self.tracker.tally(ReplicaState::needs_fallback);
-        let reachable = up.places + down.places.min(self.tracker.fallbacks());
-        if reachable >= needed.places && up.owners >= needed.owners {
-            return None;
+        match self.tracker.reach(needed.places, needed.owners) {
+            Reach::Enough => {
+                self.phase = Phase::Collecting;
+                None
+            }
+            Reach::TooFew { may_recover, .. } if may_recover && !late => None,
+            Reach::TooFew { kind, counted, .. } => {
+                let error = self.fail(kind, counted);
+                self.finish(effects);
+                Some(error)
+            }
         }
-        let kind = match up.places < usize::from(majority(self.policy.n)) {
-            true => ErrorKind::NoQuorum,
-            false => ErrorKind::NoReplicas,
-        };
-        let counted = match reachable < needed.places {
-            true => (reachable, needed.places),
-            false => (up.owners, needed.owners),
-        };
-        let error = self.fail(kind, counted);
-        self.finish(effects);
-        Some(error)
     }
 
     /// Activates the deferred owners if the others cannot reach r or the hedge delay has elapsed.
@@ -186,6 +200,7 @@ impl FullGet {
                 Answer::Refused(refusal) => self.tracker.refuse(now_ms, &node, ask, refusal),
             },
             Event::Unreachable { node, ask } => self.tracker.lose(&node, ask, true),
+            Event::Liveness { node, liveness } => self.tracker.set_liveness(&node, liveness),
             Event::Preflist(preflist) => self.tracker.reroute(&preflist),
             Event::Tick if now_ms < self.deadline_ms => self.tracker.wake(now_ms),
             Event::Tick => {}
@@ -230,10 +245,7 @@ impl FullGet {
             if !self.tracker.tally(may_count).meets(&needed) {
                 self.add_fallback();
             }
-            if self.tracker.tally(may_count).meets(&needed)
-                || self.is_absent_everywhere(|state| state.is_open() || is_absent(state))
-                || self.tracker.is_misrouted()
-            {
+            if self.may_succeed(ReplicaState::is_open) || self.tracker.is_misrouted() {
                 return None;
             }
             if self.may_be_partial() {
@@ -243,9 +255,22 @@ impl FullGet {
                 let has_replied = |state: &ReplicaState<View>| state.answer().is_some();
                 return Some(Ok(self.succeed(has_replied)));
             }
+            if self.may_succeed(|state| state.is_open() || state.is_suspected()) {
+                return None;
+            }
             ErrorKind::QuorumNotMet
         };
         Some(Err(self.fail(kind, answered.of(&needed))))
+    }
+
+    /// Returns whether the replies of the replicas that satisfy `may_reply` could complete the get.
+    fn may_succeed(&self, may_reply: impl Fn(&ReplicaState<View>) -> bool) -> bool {
+        let counts = self.counting();
+        let possible = self
+            .tracker
+            .tally(|state| may_reply(state) || counts(state));
+        possible.meets(&self.policy.needed())
+            || self.is_absent_everywhere(|state| may_reply(state) || is_absent(state))
     }
 
     fn succeed(&mut self, counts: impl Fn(&ReplicaState<View>) -> bool) -> GetOutcome {
@@ -293,7 +318,9 @@ impl FullGet {
                 .states
                 .iter()
                 .filter(|state| state.role == Role::Fallback)
-                .filter(|state| !matches!(state.status, Status::Lost { .. }));
+                .filter(|state| {
+                    !matches!(state.status, Status::Lost { .. } | Status::Suspected { .. })
+                });
             if asked.count() < usize::from(self.policy.n) {
                 self.tracker.add_fallback(place);
             }

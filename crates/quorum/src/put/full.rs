@@ -1,15 +1,16 @@
 //! The full state machine of a quorum write, for everything that the fast path does not handle.
 //!
 //! ```text
-//! New --Begin--> Collecting --quorum, or UNKNOWN--> Lingering --no reply pending--> Finished
-//!                    |                                                                ^
-//!                    +------------------ failed, not applied ------------------------+
+//! New --> Waiting --> Collecting --quorum, or UNKNOWN--> Lingering --no reply pending--> Finished
+//!            |            |                                                                ^
+//!            +------------+----------------- failed, not applied --------------------------+
 //! ```
 //!
 //! It writes to all owners that are up. The first requests also carry a hint for each owner that is
 //! down. On a fallback, the hint contains the object and counts towards w. On another owner, it
 //! contains only the key and does not count. A replica that stores a newer version rejects the
-//! write, which is then restamped above that version.
+//! write, which is then restamped above that version. If the same replica rejects it again, the
+//! cause is a concurrent write, and the replica merges the two instead.
 //!
 //! After returning its result, the state machine waits for the remaining replies until the
 //! deadline, and leaves a hint for each owner that has not stored the write.
@@ -23,14 +24,15 @@ use super::{Answer, Effect, Effects, Event, Extent, WriteOp};
 use crate::clock::{Clock, Timestamp};
 use crate::object::Object;
 use crate::outcome::{ErrorKind, FINISHED, PutOutcome, QuorumError, ReplicaStatus};
-use crate::policy::{PutPolicy, majority};
+use crate::policy::PutPolicy;
 use crate::tally::{Role, Tally};
 use crate::tracker::{
-    PendingRequests, Rejection, ReplicaRequestId, ReplicaState, ReplicaTracker, Status,
+    PendingRequests, Reach, Rejection, ReplicaRequestId, ReplicaState, ReplicaTracker, Status,
+    Suspects,
 };
 
-/// Maximum number of times that a put is restamped before it fails. Only a concurrent write can
-/// make another round necessary.
+/// Maximum number of times that a put is restamped above a watermark before it fails. A newer
+/// version causes at most one restamp per replica, and never fails the put.
 pub const MAX_RESTAMPS: u8 = 4;
 
 /// How long a put that can no longer succeed waits for outstanding rejections. If all disks are
@@ -40,6 +42,8 @@ const REJECTION_WAIT_MS: u64 = 200;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     New,
+    /// Nothing has been sent, because the quorum needs owners that are suspected.
+    Waiting,
     Collecting,
     /// The result was returned, and `acked` is whether it was a success.
     Lingering {
@@ -75,10 +79,16 @@ pub(crate) struct FullPut {
     hints: Vec<Hint>,
     /// Nodes that lack the value that the expiry applies to.
     lacking: Vec<NodeName>,
+    /// Replicas that have shown their version under the current ring. The timestamp is above
+    /// everything that they stored when the put began.
+    ordered: Vec<(NodeName, Role)>,
+    /// Replicas that store a concurrent write with a higher timestamp than the current one.
+    merging: Vec<(NodeName, Role)>,
     needed: Tally,
+    /// The number of restamps above a watermark.
     restamps: u8,
-    /// Whether the write was rejected after the last allowed restamp, or is an element of a deleted
-    /// collection version.
+    /// Whether the write was below a watermark after the last allowed restamp, or is an element of
+    /// a deleted collection version.
     is_superseded: bool,
     deadline_ms: u64,
     /// If the put can no longer succeed, the latest time at which it reports the failure. No
@@ -104,6 +114,8 @@ impl FullPut {
             tracker: ReplicaTracker::new(preflist, policy.n),
             hints: Vec::new(),
             lacking: Vec::new(),
+            ordered: Vec::new(),
+            merging: Vec::new(),
             needed: Tally::default(),
             restamps: 0,
             is_superseded: false,
@@ -116,6 +128,14 @@ impl FullPut {
     /// See [`super::Put::ring`].
     pub(crate) fn ring(&self) -> RingId {
         self.tracker.ring
+    }
+
+    pub(crate) fn await_suspects(&mut self, is_connected: impl Fn(&NodeName) -> bool) {
+        self.tracker.await_suspects(is_connected);
+    }
+
+    pub(crate) fn suspects(&self) -> Suspects<'_> {
+        self.tracker.suspects()
     }
 
     pub(crate) fn awaited(&self) -> PendingRequests<'_> {
@@ -150,11 +170,14 @@ impl FullPut {
     ) -> Option<Result<PutOutcome, QuorumError>> {
         let mut decided = None;
         match (self.phase, event) {
-            (Phase::New, Event::Begin) => decided = self.begin(now_ms, effects).map(Err),
+            (Phase::New, Event::Begin) => self.begin(now_ms),
             (Phase::New | Phase::Finished, _) => return None,
             (_, event) => self.on_event(now_ms, event, clock),
         }
         let late = now_ms >= self.deadline_ms;
+        if self.phase == Phase::Waiting {
+            decided = self.start(late, effects).map(Err);
+        }
         if self.phase == Phase::Collecting {
             decided = self.decide(now_ms, effects);
         }
@@ -168,33 +191,29 @@ impl FullPut {
         decided
     }
 
-    /// Starts the request. Fails without sending anything if too few replicas are reachable for w
-    /// or pw.
-    fn begin(&mut self, now_ms: u64, effects: &mut Effects) -> Option<QuorumError> {
+    fn begin(&mut self, now_ms: u64) {
         self.deadline_ms = now_ms.saturating_add(self.policy.timeout_ms);
-        self.phase = Phase::Collecting;
-        let up = self.tracker.tally(|state| !state.needs_fallback());
-        let down = self.tracker.tally(ReplicaState::needs_fallback);
+        self.phase = Phase::Waiting;
+    }
+
+    /// Starts collecting if enough replicas are reachable for w and pw. Otherwise fails without
+    /// sending anything, unless suspected owners may return in time.
+    fn start(&mut self, late: bool, effects: &mut Effects) -> Option<QuorumError> {
         let (w, pw) = (usize::from(self.policy.w), usize::from(self.policy.pw));
-        self.needed = Tally {
-            places: w,
-            owners: pw,
-            nodes: w.min(up.nodes),
-        };
-        let reachable = up.places + down.places.min(self.tracker.fallbacks());
-        if reachable >= w && up.owners >= pw {
-            return None;
+        match self.tracker.reach(w, pw) {
+            Reach::Enough => {
+                let up = self.tracker.tally(|state| !state.needs_fallback());
+                self.needed = Tally {
+                    places: w,
+                    owners: pw,
+                    nodes: w.min(up.nodes),
+                };
+                self.phase = Phase::Collecting;
+                None
+            }
+            Reach::TooFew { may_recover, .. } if may_recover && !late => None,
+            Reach::TooFew { kind, counted, .. } => Some(self.fail(kind, counted, effects)),
         }
-        let kind = match up.places < usize::from(majority(self.policy.n)) {
-            true => ErrorKind::NoQuorum,
-            false => ErrorKind::NoReplicas,
-        };
-        let counted = if reachable < w {
-            (reachable, w)
-        } else {
-            (up.owners, pw)
-        };
-        Some(self.fail(kind, counted, effects))
     }
 
     fn on_event(&mut self, now_ms: u64, event: Event, clock: &Clock) {
@@ -203,12 +222,23 @@ impl FullPut {
             Event::Begin => {}
             Event::Answer { node, ask, answer } => self.on_reply(now_ms, &node, ask, answer, clock),
             Event::Unreachable { node, ask, sent } => self.tracker.lose(&node, ask, sent),
+            Event::Liveness { node, liveness } => self.tracker.set_liveness(&node, liveness),
             Event::Preflist(preflist) if !late => match self.phase {
-                Phase::Collecting => self.tracker.reroute(&preflist),
+                Phase::Collecting => self.reroute(&preflist),
                 _ => self.tracker.follow(&preflist),
             },
             Event::Tick if !late => self.tracker.wake(now_ms),
             Event::Preflist(_) | Event::Tick => {}
+        }
+    }
+
+    fn reroute(&mut self, preflist: &Preflist) {
+        let before = self.tracker.ring;
+        self.tracker.reroute(preflist);
+        if self.tracker.ring != before {
+            // An owner may have taken over earlier writes together with a position.
+            self.ordered.clear();
+            self.merging.clear();
         }
     }
 
@@ -233,9 +263,43 @@ impl FullPut {
             return;
         };
         state.status = Status::Answered(reply);
-        if let Some(held) = superseded_by.filter(|_| now_ms < self.deadline_ms) {
-            self.restamp(held, clock);
+        let is_undecided = self.phase == Phase::Collecting && self.fail_at_ms.is_none();
+        if !is_undecided || now_ms >= self.deadline_ms {
+            return;
         }
+        let replica = (node.clone(), state.role);
+        match (reply, superseded_by) {
+            (Reply::Floor, Some(_)) if self.restamps == MAX_RESTAMPS => self.is_superseded = true,
+            (Reply::Floor, Some(floor)) => {
+                self.restamps += 1;
+                self.restamp(floor, clock);
+            }
+            (_, Some(_)) if self.ordered.contains(&replica) => {
+                // The newer write cannot count in place of this one, since it may not be durable.
+                state.retry();
+                self.merge_at(replica);
+            }
+            (_, newer) => {
+                self.ordered.push(replica);
+                if let Some(newer) = newer {
+                    self.restamp(newer, clock);
+                }
+            }
+        }
+    }
+
+    /// Makes the next request to `replica` a merge. An owner cannot record hints in a merge.
+    fn merge_at(&mut self, replica: (NodeName, Role)) {
+        if replica.1 == Role::Owner {
+            self.hints
+                .retain(|hint| hint.carrier.as_ref() != Some(&replica));
+        }
+        self.merging.push(replica);
+    }
+
+    fn is_merging(&self, state: &ReplicaState<Reply>) -> bool {
+        let mut merging = self.merging.iter();
+        merging.any(|(node, role)| *node == state.node && *role == state.role)
     }
 
     /// Handles [`Answer::Lacks`] by resending an expiry once, together with its value.
@@ -264,21 +328,12 @@ impl FullPut {
 
     /// Restamps the write above `held` and resends it, even to replicas that stored the older one.
     fn restamp(&mut self, held: Timestamp, clock: &Clock) {
-        if self.phase != Phase::Collecting || self.fail_at_ms.is_some() {
-            return;
-        }
-        if self.restamps == MAX_RESTAMPS {
-            self.is_superseded = true;
-            return;
-        }
-        self.restamps += 1;
+        self.merging.clear();
         self.stamp = clock.after(&held.max(self.stamp));
         // This includes former owners. They are not contacted again, but their acknowledgement of
         // the older timestamp must not count.
         for state in &mut self.tracker.states {
-            if matches!(state.status, Status::Pending | Status::Answered(_)) {
-                state.retry();
-            }
+            state.repeat();
         }
     }
 
@@ -305,10 +360,12 @@ impl FullPut {
             ErrorKind::Timeout
         } else {
             self.add_fallback();
-            let possible = self
-                .tracker
-                .tally(|state| state.is_open() || is_stored(state));
-            if possible.meets(&self.needed) || self.tracker.is_misrouted() {
+            let may_store = |state: &ReplicaState<Reply>| state.is_open() || is_stored(state);
+            let with_suspects = self.tracker.tally(|it| may_store(it) || it.is_suspected());
+            if self.tracker.tally(may_store).meets(&self.needed)
+                || with_suspects.meets(&self.needed)
+                || self.tracker.is_misrouted()
+            {
                 self.fail_at_ms = None;
                 return None;
             }
@@ -357,9 +414,10 @@ impl FullPut {
         use Status::*;
         let may_hold = |state: &ReplicaState<Reply>| match &state.status {
             Pending => pending,
-            Answered(Reply::Stored) | Lost { sent: true } => true,
+            Answered(Reply::Stored) => true,
+            Suspected { sent } | Lost { sent } => *sent,
             Failed { maybe_applied, .. } => *maybe_applied,
-            Idle | Deferred | Down | Paused { .. } | Misrouted | Lost { sent: false } => false,
+            Idle | Deferred | Down | Paused { .. } | Misrouted => false,
             Answered(Reply::Newer | Reply::Floor) => false,
         };
         let sends = |node| {
@@ -391,6 +449,7 @@ impl FullPut {
     /// copy can serve all owners, and then the local node.
     fn carrier(&self) -> Option<(NodeName, Role)> {
         let due = self.tracker.states.iter().filter(|state| state.is_due());
+        let due = due.filter(|state| state.role == Role::Fallback || !self.is_merging(state));
         let rank =
             |state: &&ReplicaState<Reply>| (state.role == Role::Owner, state.node != self.me);
         due.min_by_key(rank)
@@ -411,6 +470,16 @@ impl FullPut {
                 .iter()
                 .filter(|hint| hint.carrier.as_ref().is_some_and(rides));
             let hint_for = carried.map(|hint| hint.owner.clone()).collect();
+            if self.is_merging(state) {
+                let ask = self.tracker.ask(index);
+                effects.push(Effect::Merge {
+                    to,
+                    role,
+                    ask,
+                    hint_for,
+                });
+                continue;
+            }
             let extent = match role == Role::Fallback || self.lacking.contains(&to) {
                 true => Extent::Whole,
                 false => Extent::Draft,
@@ -429,6 +498,7 @@ impl FullPut {
     /// Requests hints for owners that will no longer store the write, and finishes once no reply is
     /// awaited.
     fn settle(&mut self, acked: bool, late: bool, effects: &mut Effects) {
+        self.tracker.abandon_suspects();
         // A failed put retries nothing; only in-flight replies are awaited.
         let awaits = |state: &ReplicaState<Reply>| {
             let may_come = if acked {

@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::fixtures::{preflist, ring};
 use crate::object::CollectionVersion;
+use crate::tracker::Liveness;
 
 fn policy(n: u8, w: u8, pw: u8) -> PutPolicy {
     PutPolicy {
@@ -96,6 +97,12 @@ impl Script {
                     (Role::Fallback, hints) => format!("{what} for {}", list(hints)),
                 }
             }
+            Effect::Merge {
+                to, ask, hint_for, ..
+            } => {
+                self.asks.entry(to.clone()).or_default().push(ask);
+                format!("merge {to}@{} [{}]", self.put.stamp.time, list(&hint_for))
+            }
             Effect::Hint { to, role, missing } => {
                 format!("hint {} at {to} {role}", list(&missing))
             }
@@ -143,6 +150,11 @@ impl Script {
             ask,
             sent,
         })
+    }
+
+    fn becomes(&mut self, node: &str, liveness: Liveness) -> String {
+        let node = node.into();
+        self.step(Event::Liveness { node, liveness })
     }
 
     fn at(&mut self, ms: u64) -> String {
@@ -308,17 +320,77 @@ fn replica_that_already_has_the_write_counts_as_stored() {
 }
 
 #[test]
-fn put_fails_as_unknown_after_four_restamps() {
+fn replica_that_rejects_twice_merges_the_write() {
+    let mut t = Script::of(policy(3, 2, 0), "abC", "");
+    assert_eq!(t.begin(), "a@100 keys c, b@100");
+    let newer = |time| Answer::Newer(stamp(time));
+    assert_eq!(t.reply("a", newer(200)), "a@201 keys c, b@201");
+    assert_eq!(t.reply("a", newer(300)), "merge a@201 []");
+    assert_eq!(t.stored("a"), "");
+    assert_eq!(
+        t.reply("b", newer(400)),
+        "a@401 keys c, b@401",
+        "400 may precede the put"
+    );
+    assert_eq!(t.reply("a", newer(500)), "merge a@401 []");
+    assert_eq!(t.reply("b", newer(600)), "merge b@401 []");
+    assert_eq!(t.stored("a"), "");
+    assert_eq!(
+        t.stored("b"),
+        "ok@401 [a0:ok b1:ok], hint c at a primary, end"
+    );
+}
+
+#[test]
+fn rejection_under_a_newer_ring_restamps_again() {
+    let mut t = Script::of(policy(3, 2, 0), "abc", "");
+    t.begin();
+    t.reply("a", Answer::Newer(stamp(200)));
+    assert_eq!(t.step(Event::Preflist(preflist(2, "aba", ""))), "a@201");
+    assert_eq!(t.reply("a", Answer::Newer(stamp(300))), "a@301, b@301");
+}
+
+#[test]
+fn suspected_owner_gets_a_fallback_and_its_reply_still_counts() {
+    let mut t = Script::of(policy(3, 2, 2), "abC", "de");
+    t.begin();
+    t.stored("a");
+    t.stored("d");
+    assert_eq!(t.becomes("b", Liveness::Suspected), "e@100 for b");
+    assert_eq!(t.stored("e"), "");
+    assert_eq!(t.stored("b"), "ok@100 [a0:ok b1:ok d2:ok], end");
+}
+
+#[test]
+fn reply_of_suspected_owner_does_not_count_after_a_restamp() {
+    let mut t = Script::of(policy(3, 2, 0), "abC", "");
+    t.begin();
+    assert_eq!(t.becomes("b", Liveness::Suspected), "");
+    assert_eq!(t.reply("a", Answer::Newer(stamp(200))), "a@201 keys cb");
+    assert_eq!(
+        (t.stored("a"), t.stored("b")),
+        (String::new(), String::new())
+    );
+    assert_eq!(t.becomes("b", Liveness::Up), "b@201");
+    assert_eq!(t.stored("b"), "ok@201 [a0:ok b1:ok], end");
+}
+
+#[test]
+fn put_fails_as_unknown_after_four_restamps_above_watermarks() {
     let mut t = Script::of(policy(3, 2, 0), "abc", "");
     t.begin();
     for round in 1..=4 {
         let time = 200 * round + 1;
-        let output = t.reply("b", Answer::Newer(stamp(200 * round)));
+        let output = t.reply("b", Answer::Floor(stamp(200 * round)));
         assert_eq!(output, format!("a@{time}, b@{time}, c@{time}"));
     }
     let unknown = "UNKNOWN 0 of 2 answered; the write may have been applied";
-    assert_eq!(t.reply("b", Answer::Newer(stamp(9999))), unknown);
-    assert_eq!(t.stored("a"), "", "no fifth round and no second result");
+    assert_eq!(t.reply("b", Answer::Floor(stamp(9999))), unknown);
+    assert_eq!(
+        t.stored("a"),
+        "hint b at a primary",
+        "no fifth round and no second result"
+    );
     assert_eq!(t.at(1000), "hint c at a primary, end");
 }
 
@@ -660,6 +732,12 @@ impl World {
                     ask,
                     hint_for,
                     ..
+                }
+                | Effect::Merge {
+                    to,
+                    role,
+                    ask,
+                    hint_for,
                 } => self.in_flight.push((to, role, ask, stamp, hint_for)),
                 Effect::Hint { missing, .. } => {
                     let missing = missing.into_iter().map(|owner| (owner, stamp));
@@ -723,7 +801,7 @@ proptest! {
     fn invariants_hold_for_any_event_order(
         places in "[abcABC][abcABC][abcABC]", fallbacks in "d?e?", next in "[abdABD][abdABD][abdABD]",
         w in 1..4u8, pw in 0..3u8,
-        script in prop::collection::vec((0..12u8, any::<prop::sample::Index>(), 0..40u64), 0..40),
+        script in prop::collection::vec((0..15u8, any::<prop::sample::Index>(), 0..40u64), 0..40),
     ) {
         // A node has the same liveness in all of its positions.
         let alike = |text: &str| -> String {
@@ -738,6 +816,7 @@ proptest! {
             "a".into(),
         );
         let clock = Clock::new(9, 500);
+        put.await_suspects(|node| node.as_str() != "c");
         let mut world = World::default();
         let mut row = preflist(1, &alike(&places), "");
         // Earlier replies, which may be delivered again.
@@ -756,6 +835,10 @@ proptest! {
                     Event::Preflist(preflist(2, &next, "e"))
                 }
                 11 if !output.is_empty() => output[which.index(output.len())].clone(),
+                12.. => Event::Liveness {
+                    node: ["a", "b", "c", "d"][which.index(4)].into(),
+                    liveness: [Liveness::Up, Liveness::Suspected, Liveness::Disconnected][usize::from(kind - 12)],
+                },
                 _ if world.in_flight.is_empty() => continue,
                 _ => {
                     let at = which.index(world.in_flight.len());

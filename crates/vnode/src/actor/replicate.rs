@@ -55,6 +55,11 @@ impl Replication {
         }
     }
 
+    /// Returns the number of owners that have the entries, once the local write has completed.
+    fn stored(&self) -> usize {
+        self.stored_by.len() + usize::from(self.is_owner)
+    }
+
     /// Adds `node` to the owners that miss each of the entries.
     fn note_missing(&self, node: &NodeName, missing: &mut BTreeMap<Bytes, Vec<NodeName>>) {
         for key in self.entries.keys() {
@@ -240,7 +245,11 @@ impl Actor {
                 replication.waits_for = owners.into_iter().map(|node| (node, None)).collect();
             }
             let is_over = replication.until_ms < cx.now_ms;
-            let is_silent = |node: &NodeName| is_over || cx.view.known(node) == Some(false);
+            let is_down = |node: &NodeName| cx.view.known(node) == Some(false);
+            let up = replication.waits_for.keys().filter(|node| !is_down(node));
+            // A suspected owner may merely be slow, so it is awaited if the quorum needs it.
+            let has_quorum = replication.stored() + up.count() >= replication.needed;
+            let is_silent = |node: &NodeName| is_over || (has_quorum && is_down(node));
             for node in replication.waits_for.keys().filter(|node| is_silent(node)) {
                 replication.note_missing(node, &mut silent);
             }
@@ -291,7 +300,7 @@ impl Actor {
         let Some(replication) = replication.filter(|it| it.is_stored_locally) else {
             return;
         };
-        let stored = replication.stored_by.len() + usize::from(replication.is_owner);
+        let stored = replication.stored();
         let (needed, is_over) = (replication.needed, replication.waits_for.is_empty());
         let has_quorum = replication.scope.w.is_some() && stored >= needed;
         if let Some(due) = replication.due.take_if(|_| is_over || has_quorum) {

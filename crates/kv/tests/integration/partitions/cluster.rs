@@ -67,6 +67,8 @@ pub(super) struct Cluster {
     side: Vec<usize>,
     /// The nodes that reach no other node.
     isolated: Vec<usize>,
+    /// The nodes that stand still. Messages to them wait in their open connections.
+    stalled: Vec<usize>,
     boots: u64,
     /// The time at which the nodes will notice the latest change of the network.
     detect_at_ms: Option<u64>,
@@ -92,6 +94,7 @@ impl Cluster {
             nodes: Vec::new(),
             side: Vec::new(),
             isolated: Vec::new(),
+            stalled: Vec::new(),
             boots: 0,
             detect_at_ms: None,
         };
@@ -155,6 +158,22 @@ impl Cluster {
         self.detect();
     }
 
+    /// Isolates `nodes` and closes their connections.
+    pub(super) fn disconnect(&mut self, nodes: &[usize]) {
+        self.isolate(nodes);
+        for (node, gone) in (self.nodes.iter()).flat_map(|it| nodes.iter().map(move |at| (it, at)))
+        {
+            node.connection_lost(&name(*gone));
+            node.unreachable(&name(*gone), &[]);
+        }
+    }
+
+    /// Stops `nodes` and resumes all others. The failure detector notices after a second.
+    pub(super) fn stall(&mut self, nodes: &[usize]) {
+        self.stalled = nodes.to_vec();
+        self.detect_at_ms = Some(self.now_ms() + 1_000);
+    }
+
     /// Ends the partition and waits until all hints are delivered.
     pub(super) fn heal(&mut self) {
         self.partition(&[]);
@@ -195,7 +214,8 @@ impl Cluster {
         self.detect_at_ms = None;
         for (at, node) in self.nodes.iter().enumerate() {
             for other in (0..NODES).filter(|other| *other != at) {
-                node.suspect(&name(other), self.is_linked(at, other));
+                let is_up = self.is_linked(at, other) && !self.stalled.contains(&other);
+                node.suspect(&name(other), is_up);
             }
         }
     }
@@ -209,13 +229,22 @@ impl Cluster {
     }
 
     fn deliver(&self) {
-        let next = || self.network.queue.lock().pop_front();
-        while let Some((from, to, message)) = next() {
-            if self.is_linked(from, to) {
-                let clock = self.nodes[from].clock_reading();
-                self.nodes[to].message(&name(from), Envelope { clock, message });
-            }
+        while self.deliver_one() {}
+    }
+
+    /// Delivers the oldest message whose recipient runs. Returns whether there was one.
+    pub(super) fn deliver_one(&self) -> bool {
+        let mut queue = self.network.queue.lock();
+        let at = queue.iter().position(|it| !self.stalled.contains(&it.1));
+        let Some((from, to, message)) = at.and_then(|at| queue.remove(at)) else {
+            return false;
+        };
+        drop(queue);
+        if self.is_linked(from, to) {
+            let clock = self.nodes[from].clock_reading();
+            self.nodes[to].message(&name(from), Envelope { clock, message });
         }
+        true
     }
 
     pub(super) fn pass(&mut self, ms: u64) {
@@ -227,9 +256,24 @@ impl Cluster {
             {
                 self.detect();
             }
-            self.nodes.iter().for_each(|node| node.tick());
+            for node in (0..NODES).filter(|node| !self.stalled.contains(node)) {
+                self.nodes[node].tick();
+            }
             self.deliver();
         }
+    }
+
+    /// Starts a request on `node`, and returns the receiver of its result.
+    pub(super) fn submit<T: Send + 'static>(
+        &self,
+        node: usize,
+        request: impl FnOnce(&Arc<NodeCore>, &Keyspace, Done<Result<T, KvError>>),
+    ) -> mpsc::Receiver<Result<T, KvError>> {
+        let (sender, receiver) = mpsc::channel();
+        let done = Box::new(move |result| sender.send(result).unwrap());
+        let node = &self.nodes[node];
+        request(node, &node.keyspace(Some("test")).unwrap(), done);
+        receiver
     }
 
     /// Runs a request on `node`, and advances the clock until it completes.
@@ -239,10 +283,7 @@ impl Cluster {
         request: impl FnOnce(&Arc<NodeCore>, &Keyspace, Done<Result<T, KvError>>),
     ) -> Result<T, KvError> {
         self.network.now_ms.fetch_add(1, Ordering::Relaxed);
-        let (sender, receiver) = mpsc::channel();
-        let done = Box::new(move |result| sender.send(result).unwrap());
-        let node = &self.nodes[node];
-        request(node, &node.keyspace(Some("test")).unwrap(), done);
+        let receiver = self.submit(node, request);
         self.deliver();
         for _ in 0..TIMEOUT_MS / TICK_MS {
             if let Ok(result) = receiver.try_recv() {

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, Command, RequestId, Role, ServiceId};
+use rkv_messages::message::{Answer, Command, Message, RequestId, Role, ServiceId};
 use rkv_ring::{NodeName, Partition, Slot};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::router::Route;
-use rkv_vnode::test_ring::{SETTINGS, TestRing};
+use rkv_vnode::test_ring::{InFlightMessage, SETTINGS, TestRing};
 use rkv_vnode::{Context, Decision, Merged, Service, ServiceNames, Vnode};
 
 const SETS: ServiceId = ServiceId(8);
@@ -92,6 +92,39 @@ fn add(trial: &mut TestRing, node: &str, letter: &'static str) -> Result<String,
     }
 }
 
+/// Starts to add `letter` at node `a`, and returns the ID of the request.
+fn start_add(trial: &TestRing, number: u64, letter: &'static str) -> RequestId {
+    let (name, id) = (Bytes::from("k"), RequestId((1 << 20) + number));
+    let route = Route {
+        id,
+        service: SETS,
+        slot: Slot::of(&name),
+        ring: trial.ring.id(),
+        role: Role::Owner,
+        within_ms: 10_000,
+    };
+    let answered = trial
+        .host("a")
+        .ask_here(route, Command::Custom(letter.into()), name);
+    assert_eq!(answered, None, "the reply waits for the other owners");
+    id
+}
+
+/// Delivers all messages except replicated writes, and returns those.
+fn withhold_writes(trial: &TestRing) -> Vec<InFlightMessage> {
+    let mut writes = Vec::new();
+    while let Some(message) = trial.next() {
+        match &message.2 {
+            Message::Command {
+                command: Command::Repair { key },
+                ..
+            } if !key.is_empty() => writes.push(message),
+            _ => trial.arrive(message),
+        }
+    }
+    writes
+}
+
 fn suspect(trial: &TestRing, at: &[&str], node: &str, up: bool) {
     for host in at {
         trial.host(host).suspect(&NodeName::from(node), up);
@@ -131,21 +164,13 @@ fn write_needs_a_majority_and_hints_the_rest() {
 #[test]
 fn concurrent_writes_of_a_key_leave_one_hint_for_a_failed_owner() {
     let mut trial = three();
-    let name = Bytes::from("k");
-    for (id, letter) in (1 << 20..).zip(["x", "y", "z"]) {
-        let route = Route {
-            id: RequestId(id),
-            service: SETS,
-            slot: Slot::of(&name),
-            ring: trial.ring.id(),
-            role: Role::Owner,
-            within_ms: 10_000,
-        };
-        let command = Command::Custom(letter.into());
-        let answered = trial.host("a").ask_here(route, command, name.clone());
-        assert_eq!(answered, None, "the reply waits for the other owners");
+    for (number, letter) in (0..).zip(["x", "y", "z"]) {
+        start_add(&trial, number, letter);
     }
-    // The restart drops the messages in flight to `c`.
+    let writes = withhold_writes(&trial).into_iter();
+    for write in writes.filter(|(_, to, _)| to.as_str() == "b") {
+        trial.arrive(write);
+    }
     trial.restart("c");
     suspect(&trial, &["a"], "c", false);
     let hints = |trial: &TestRing| trial.host("a").report().hints;
@@ -154,6 +179,20 @@ fn concurrent_writes_of_a_key_leave_one_hint_for_a_failed_owner() {
     trial.pass(5_000);
     assert!(hints(&trial).is_empty());
     assert_eq!(add(&mut trial, "c", "").as_deref(), Ok("xyz"));
+}
+
+#[test]
+fn write_waits_for_a_suspected_owner_that_its_quorum_needs() {
+    let trial = three();
+    suspect(&trial, &["a"], "c", false);
+    let id = start_add(&trial, 0, "x");
+    let writes = withhold_writes(&trial);
+    suspect(&trial, &["a"], "b", false);
+    trial.pass(100);
+    assert_eq!(trial.reply_to(id), None);
+    writes.into_iter().for_each(|write| trial.arrive(write));
+    trial.pass(100);
+    assert_eq!(trial.reply_to(id), Some(Answer::Custom("x".into())));
 }
 
 #[test]
