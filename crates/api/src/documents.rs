@@ -679,6 +679,15 @@ pub struct Imported {
     pub missing_at_ms: Option<u64>,
 }
 
+/// The response to `bootstrap`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Bootstrapped {
+    /// Always `true`.
+    pub ok: bool,
+    /// Whether the node rejected data requests until now.
+    pub changed: bool,
+}
+
 /// The response to `clear`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Cleared {

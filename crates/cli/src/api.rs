@@ -16,6 +16,7 @@
 //! | `POST /v1/cluster/recover` | `RecoverRequest {without, accept_data_loss}` | `Recovered {ok, without, epoch}` |
 //! | `POST /v1/cluster/cancel` | `{}` | `Cancelled {ok, cancelled, epoch}` |
 //! | `POST /v1/cluster/commit` | `CommitRequest {plan?}` | `Committed {ok, plan, epoch, transfers}` |
+//! | `POST /v1/cluster/bootstrap` | `{}` | `Bootstrapped {ok, changed}` |
 //! | `POST /v1/cluster/clear` | `{}` | `Cleared {ok, cleared}` |
 //! | `GET /v1/cluster/handoff` | | `HandoffSetting` |
 //! | `POST /v1/cluster/handoff` | `HandoffRequest {action: "pause", "resume" or "limit", limit?}` | `HandoffSetting` |

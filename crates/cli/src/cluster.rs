@@ -7,9 +7,9 @@ use super::api::RESPONSE_TIMEOUT;
 use super::failure::Failure;
 use super::{Global, Outcome, table};
 use rkv_api::documents::{
-    Cancelled, Change, Cleared, CommitRequest, Committed, HandoffRequest, HandoffSetting,
-    JoinRequest, LeaveRequest, MarkedDown, NodeRequest, RecoverRequest, Recovered, ReplaceRequest,
-    ResizeRequest, Staged, WeightRequest, ZoneRequest,
+    Bootstrapped, Cancelled, Change, Cleared, CommitRequest, Committed, HandoffRequest,
+    HandoffSetting, JoinRequest, LeaveRequest, MarkedDown, NodeRequest, RecoverRequest, Recovered,
+    ReplaceRequest, ResizeRequest, Staged, WeightRequest, ZoneRequest,
 };
 use rkv_config::keys;
 
@@ -202,6 +202,18 @@ pub(crate) fn handoff(global: &Global, change: Option<HandoffRequest>) -> Result
     };
     let setting: HandoffSetting = answer.read()?;
     output.result(&answer.0, || table::handoff(&setting))?;
+    Ok(Outcome::Done)
+}
+
+/// `rkv cluster bootstrap`.
+pub(crate) fn bootstrap(global: &Global) -> Result<Outcome, Failure> {
+    let (node, output) = (global.node()?, global.output());
+    let answer = node.post("/v1/cluster/bootstrap", &json!({}), RESPONSE_TIMEOUT)?;
+    let bootstrapped: Bootstrapped = answer.read()?;
+    output.result(&answer.0, || match bootstrapped.changed {
+        true => "Success: the node serves as a new cluster\n".to_owned(),
+        false => "The node already serves requests\n".to_owned(),
+    })?;
     Ok(Outcome::Done)
 }
 

@@ -359,6 +359,8 @@ Example:
     },
     /// Discard the staged changes; a joining node remains a cluster of its own
     Clear,
+    /// Make a node that waits for its seeds serve as a new cluster without them
+    Bootstrap,
     /// List the members and their shares of the ring
     Members,
     /// Show the owners of the partitions
@@ -617,6 +619,7 @@ fn run_cluster(global: &Global, command: Cluster) -> Result<Outcome, Failure> {
         Cluster::Cancel => cluster::cancel(global),
         Cluster::Plan => show::plan(global),
         Cluster::Commit { plan } => cluster::commit(global, plan),
+        Cluster::Bootstrap => cluster::bootstrap(global),
         Cluster::Clear => cluster::clear(global),
         Cluster::Members => show::members(global),
         Cluster::Ring { key } => show::ring(global, key.as_deref()),
@@ -694,6 +697,7 @@ mod tests {
             "cluster plan",
             "cluster commit --plan 1a2b",
             "cluster clear",
+            "cluster bootstrap",
             "cluster members --json -q",
             "cluster ring --key k",
             "cluster status",

@@ -77,6 +77,7 @@ pub const KEYS: &[Key] = &[
     optional("cluster.client_secret", Kind::Secret),
     optional("cluster.client_secret_file", Kind::Path),
     required("cluster.seeds", Kind::Addresses),
+    optional("cluster.expect", Kind::Number(1, 1000)),
     required("cluster.gossip_interval_ms", Kind::Millis(10, 60_000)),
     required("ring.partitions", Kind::Partitions),
     required("ring.replicas", Kind::Number(1, 255)),

@@ -622,6 +622,7 @@ mod tests {
             (&["default.w=4"][..], "default.w"),
             (&["default.n=2", "default.r=3"], "default.r"),
             (&["default.n=4"], "default.n"),
+            (&["cluster.expect=3"], "cluster.expect"),
             (&["ring.replicas=2", "default.w=3"], "default.w"),
         ] {
             assert!(

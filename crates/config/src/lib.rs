@@ -139,6 +139,9 @@ pub struct Cluster {
     /// and the others request to join it. A member uses them only to rediscover the other members.
     /// Default empty: no node joins automatically.
     pub seeds: Vec<String>,
+    /// The number of empty nodes that form a new cluster without a command, once all seeds are
+    /// among them. Default none: an operator commits the joins.
+    pub expect: Option<u16>,
     /// The gossip interval. Default 100: a killed node is suspected within 2 s, or within 5 s in a
     /// cluster of more than 32 members.
     pub gossip_interval_ms: u64,
@@ -157,6 +160,7 @@ impl Default for Cluster {
             client_secret: None,
             client_secret_file: None,
             seeds: Vec::new(),
+            expect: None,
             gossip_interval_ms: 100,
             small: rkv_server::gossip::MAX_CHITCHAT_MEMBERS,
         }
@@ -584,6 +588,9 @@ impl Config {
                     "{name} must be from 1 to {key} ({n}), not {quorum}"
                 ));
             }
+        }
+        if self.cluster.expect.is_some_and(|nodes| nodes > 1) && self.cluster.seeds.is_empty() {
+            found.push("cluster.expect needs cluster.seeds: set both".to_owned());
         }
         found.extend(self.tls.contradiction());
         found.extend(self.sentinel_contradiction());

@@ -16,7 +16,7 @@
 //! - `health`, `readiness`: the health checks
 //! - `status`, `members`, `settled`, `plan`, `ring`, `transfers`, `can_stop`, `repair`: one
 //!   document each
-//! - `change`: membership changes
+//! - `change`: membership changes; `bootstrap`: confirms a new cluster
 //! - `handoff`, `ping`, `kv`, `keyspaces`, `raft`, `faults`: the routes of those names
 //! - `live_import`: the replication stream of a Redis server
 //! - `upgrade`, `compact`: the data format, and compaction of the members' stores
@@ -32,6 +32,7 @@
 mod alarms;
 mod auth;
 mod awaited;
+mod bootstrap;
 mod busiest;
 mod can_stop;
 mod change;
@@ -173,6 +174,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/cluster/upgrade", post(upgrade::upgrade))
         .route("/cluster/compact", get(compact::show).post(compact::start))
         .route("/cluster/scrub", get(scrub::show).post(scrub::start))
+        .route("/cluster/bootstrap", post(bootstrap::bootstrap))
         .route("/cluster/clear", post(change::clear))
         .route(
             "/cluster/handoff",

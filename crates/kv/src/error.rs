@@ -77,7 +77,7 @@ pub enum KvError {
     /// Retryable later or on another node: this node has no data and has not joined its cluster
     /// yet.
     #[error(
-        "this node is joining a cluster and has none of its data yet; use another node, or complete the join with `rkv cluster commit` on a member"
+        "this node is joining a cluster and has none of its data yet; use another node, or complete the join with `rkv cluster commit` on a member; `rkv status` shows what it waits for"
     )]
     AwaitsJoin,
     /// Retryable on another node: this node is no longer a full member.

@@ -6,18 +6,24 @@
 //!   plain strings of the keyspace `default` move to the new cluster.
 //! - A node without data rejects all data requests. Its clients mean the cluster that it joins,
 //!   and it would report that cluster's keys as missing.
+//! - A node that another cluster lists as a member rejects them too, whatever data it holds.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use rkv_messages::alarm::AlarmKind;
 use rkv_messages::message::VnodeId;
-use rkv_ring::cluster::{AdminReply, AdminRequest};
+use rkv_ring::cluster::{AdminReply, AdminRequest, Conflict, Event};
+use rkv_ring::discovery::{Action, Discovery, LocalState, Seed};
 use rkv_ring::plan::AdminError;
 
 use crate::error::KvError;
 use crate::node_core::{Done, NodeCore};
 use crate::replica::KV;
+
+/// Maximum number of another cluster's members that an alarm names.
+const MAX_NAMED_MEMBERS: usize = 5;
 
 /// The progress of a join, with lock-free copies of the results that every request reads.
 #[derive(Debug, Default)]
@@ -25,6 +31,7 @@ pub(crate) struct Joining {
     state: Mutex<JoinState>,
     is_requested: AtomicBool,
     rejects_requests: AtomicBool,
+    has_conflict: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -39,6 +46,8 @@ struct JoinState {
     is_expected: bool,
     /// The node held no data when the join was last requested or expected.
     is_empty: bool,
+    /// Another cluster lists this node, which must therefore reject requests.
+    has_conflict: bool,
 }
 
 impl JoinState {
@@ -52,9 +61,12 @@ impl JoinState {
 }
 
 impl NodeCore {
-    /// Returns whether this node holds no data and waits to become a member of another cluster.
+    /// Returns whether this node rejects requests until it is a member of another cluster: it holds
+    /// no data, or that cluster lists it already.
     pub fn awaits_join(&self) -> bool {
-        self.joining().rejects_requests.load(Ordering::Acquire) && self.is_only_member()
+        let joining = self.joining();
+        joining.rejects_requests.load(Ordering::Acquire)
+            && (self.is_only_member() || joining.has_conflict.load(Ordering::Acquire))
     }
 
     /// Fails while this node [awaits its join](NodeCore::awaits_join).
@@ -93,6 +105,65 @@ impl NodeCore {
     /// Records whether the seeds lead to another cluster, or this node bootstraps one.
     pub fn expect_join(&self, is_expected: bool) {
         self.update_join(|state| state.is_expected = is_expected);
+    }
+
+    /// Runs a round of `discovery`, and starts or stops rejecting requests accordingly. The caller
+    /// sends the operator request that the action may call for.
+    pub fn discover(&self, discovery: &mut Discovery, seeds: &[Seed]) -> Action {
+        let view = self.view();
+        let local = LocalState {
+            name: self.me(),
+            ring: view.ring(),
+            is_joining: self.joins(),
+            is_serving: !self.awaits_join(),
+            has_conflict: self.joining().has_conflict.load(Ordering::Acquire),
+        };
+        let action = discovery.step(self.now_ms(), local, seeds);
+        match action {
+            Action::Join(_) => self.expect_join(true),
+            Action::Bootstrap => self.expect_join(false),
+            _ => {}
+        }
+        action
+    }
+
+    /// Makes this node serve as a cluster of its own, without waiting for its seeds. A conflict
+    /// with another cluster is dismissed shortly afterwards, unless a member of that one is up.
+    pub fn confirm_bootstrap(&self) {
+        self.expect_join(false);
+        self.surroundings().tell_keeper(Event::DismissConflict);
+    }
+
+    /// Raises or clears the alarm that another cluster lists this node, and starts or stops
+    /// rejecting requests.
+    pub fn set_conflict(&self, conflict: Option<&Conflict>) {
+        let has_conflict = conflict.is_some_and(|conflict| conflict.rejects_requests);
+        self.update_join(|state| state.has_conflict = has_conflict);
+        let Some(conflict) = conflict else {
+            self.host().recovered(AlarmKind::OtherCluster);
+            return;
+        };
+        let members = conflict.members.iter().take(MAX_NAMED_MEMBERS);
+        let members: Vec<&str> = members.map(|name| name.as_str()).collect();
+        let listed = format!(
+            "the cluster of {} lists {} as a member, but this data directory belongs to a \
+             different cluster",
+            members.join(", "),
+            self.me()
+        );
+        let (what, remedy) = match has_conflict {
+            true => (
+                format!("{listed}; rejecting requests"),
+                "run `rkv cluster join PEER` on this node, with an empty node.data_dir, then \
+                 `rkv cluster commit` on a member; if that cluster no longer exists, run \
+                 `rkv cluster bootstrap` on this node",
+            ),
+            false => (listed, "stop the nodes of the cluster that is obsolete"),
+        };
+        let warning = format!("{what}; {remedy}");
+        if self.host().troubled(AlarmKind::OtherCluster, what, remedy) {
+            self.log_warning(warning);
+        }
     }
 
     /// Records the member through which the join is staged; `None` if no join is staged.
@@ -154,6 +225,8 @@ impl NodeCore {
         }
         let is_empty = !self.has_entries();
         self.update_join(|state| state.is_empty = is_empty);
+        self.surroundings()
+            .tell_keeper(Event::DataChecked { is_empty });
         self.submit_to_ring_driver(request, Box::new(done));
     }
 
@@ -163,7 +236,10 @@ impl NodeCore {
         change(&mut state);
         // Without a pending join the node accepts writes, so it may no longer be empty.
         state.is_empty &= state.is_pending();
-        let (holds, rejects) = (state.is_requested(), state.is_empty);
+        let (holds, rejects) = (state.is_requested(), state.is_empty || state.has_conflict);
+        joining
+            .has_conflict
+            .store(state.has_conflict, Ordering::Release);
         if joining.is_requested.swap(holds, Ordering::AcqRel) != holds {
             self.surroundings().hold_strong_writes(holds);
         }
@@ -173,7 +249,7 @@ impl NodeCore {
     }
 
     fn is_only_member(&self) -> bool {
-        self.host().view_now().ring().members.len() == 1
+        self.host().view_now().ring().has_sole_member()
     }
 
     /// Returns whether any vnode, of any service, may hold more than tombstones.

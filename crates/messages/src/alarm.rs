@@ -27,6 +27,10 @@ pub enum AlarmKind {
     Cloned,
     /// The cluster that the node is joining has a live member with the same name.
     NameTaken,
+    /// Another cluster lists the node as a member.
+    OtherCluster,
+    /// The node waits for its seeds, or its join through them was rejected.
+    NotJoined,
     /// The node has not heard from a majority of the cluster's members.
     NoMajority,
     /// A strong keyspace has no leader and is unavailable.
@@ -53,7 +57,7 @@ pub enum AlarmKind {
 
 impl AlarmKind {
     /// All causes known to this version, most urgent first.
-    pub const ALL: [AlarmKind; 19] = [
+    pub const ALL: [AlarmKind; 21] = [
         AlarmKind::NoLeader,
         AlarmKind::NoMajority,
         AlarmKind::ReplicaStopped,
@@ -66,6 +70,8 @@ impl AlarmKind {
         AlarmKind::MemoryFull,
         AlarmKind::Cloned,
         AlarmKind::NameTaken,
+        AlarmKind::OtherCluster,
+        AlarmKind::NotJoined,
         AlarmKind::ClockOff,
         AlarmKind::RingNotSaved,
         AlarmKind::CutLinks,
@@ -87,6 +93,8 @@ impl AlarmKind {
             AlarmKind::RingNotSaved => "ring_not_saved",
             AlarmKind::Cloned => "cloned",
             AlarmKind::NameTaken => "name_taken",
+            AlarmKind::OtherCluster => "other_cluster",
+            AlarmKind::NotJoined => "not_joined",
             AlarmKind::NoMajority => "no_majority",
             AlarmKind::NoLeader => "no_leader",
             AlarmKind::ReplicaStopped => "replica_stopped",

@@ -89,11 +89,17 @@ impl Config {
 
     /// Sets `cluster.seeds`. A new node stages a join through one of these peer addresses, and
     /// rejects requests until a member has [committed](crate::NodeHandle::commit) it. If all seeds
-    /// are new, the first one bootstraps the cluster.
+    /// are new, the first one bootstraps the cluster once the others have staged their joins.
     pub fn seeds(self, seeds: impl IntoIterator<Item = impl fmt::Display>) -> Config {
         let seeds: Vec<String> = seeds.into_iter().map(|seed| seed.to_string()).collect();
         // The quotes keep a leading IPv6 address from being read as the start of a list.
         self.set("cluster.seeds", format!("{seeds:?}"))
+    }
+
+    /// Sets `cluster.expect`: this many empty nodes, including all seeds, form a new cluster
+    /// without a commit.
+    pub fn expect_nodes(self, nodes: u16) -> Config {
+        self.set("cluster.expect", nodes)
     }
 
     /// Sets `cluster.secret`, with which the nodes authenticate each other.

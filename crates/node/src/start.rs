@@ -206,6 +206,7 @@ fn settings(config: &Config, addresses: Addresses) -> anyhow::Result<Settings> {
         },
         tls: None,
         seeds: config.cluster.seeds.clone(),
+        expect: config.cluster.expect.map(usize::from),
         gossip_interval: Duration::from_millis(config.cluster.gossip_interval_ms),
         small_cluster: config.cluster.small,
         partitions: PartitionCount::new(config.ring.partitions)?,

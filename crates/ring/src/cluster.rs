@@ -22,6 +22,7 @@
 //! - `claimant_liveness`: detects an unresponsive claimant.
 //! - `admin`: forwards operator requests to the claimant.
 //! - `join`: joins another cluster.
+//! - `conflict`: detects that another cluster lists this node.
 //! - `rejoin`: regains membership after the data directory was cloned or rolled back.
 //! - `recover`: forced recovery after the loss of a majority.
 //! - `addresses`: updates the addresses of members.
@@ -35,6 +36,7 @@
 mod addresses;
 mod admin;
 mod claimant_liveness;
+mod conflict;
 mod encodings;
 mod exits;
 mod join;
@@ -59,6 +61,7 @@ use crate::plan::AdminError;
 use crate::ring::{ClusterId, Epoch, RING_VERSION, Ring, RingDigest};
 use crate::slot::{Partition, PartitionCount};
 
+pub use conflict::{Conflict, ConflictScope};
 pub use message::{
     AdminReply, AdminRequest, Body, ClusterMessage, EncodedRing, GossipState, JoinRequest, Report,
 };
@@ -108,6 +111,9 @@ pub struct Stored {
     /// cleared.
     #[serde(default)]
     pub joining: Option<Joining>,
+    /// The ring of another cluster that lists this node's name; see [`Cluster::conflict`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listed_in: Option<Arc<Ring>>,
 }
 
 /// The durable state of a pending join.
@@ -136,6 +142,7 @@ impl Stored {
             acceptor: Acceptor::fresh(Decree::after(&ring)),
             ring: Arc::new(ring),
             joining: None,
+            listed_in: None,
         }
     }
 
@@ -182,6 +189,8 @@ pub struct Config {
     pub exit_lost_ms: u64,
     /// Set if this node has a new incarnation and must replace its former one in the ring.
     pub comeback: Option<Rejoin>,
+    /// The entries in the rings of other clusters that count as a [`Conflict`].
+    pub conflict_scope: ConflictScope,
     /// Seed for the takeover jitter.
     pub seed: u64,
     /// A bug to inject, for testing the checkers.
@@ -198,6 +207,7 @@ impl Default for Config {
             removed_grace_ms: 86_400_000,
             exit_lost_ms: 30_000,
             comeback: None,
+            conflict_scope: ConflictScope::Off,
             seed: 0,
             fault: Fault::None,
         }
@@ -301,6 +311,14 @@ pub enum Event {
     },
     /// This node, which is exiting or removed according to its adopted ring, has no data left.
     Drained,
+    /// Precedes a join request. A node without data adopts the partition and replica counts of
+    /// the cluster that it joins.
+    DataChecked {
+        /// Whether this node has no data.
+        is_empty: bool,
+    },
+    /// An operator has declared that the cluster of the current [`Conflict`] no longer exists.
+    DismissConflict,
 }
 
 /// The destination of a message.
@@ -407,6 +425,7 @@ pub struct Cluster {
     claimant_liveness: claimant_liveness::ClaimantLiveness,
     admin_calls: BTreeMap<u64, admin::AdminCall>,
     joiner: join::Joiner,
+    outsiders: conflict::Outsiders,
 }
 
 impl Cluster {
@@ -427,6 +446,7 @@ impl Cluster {
             claimant_liveness: claimant_liveness::ClaimantLiveness::default(),
             admin_calls: BTreeMap::new(),
             joiner: join::Joiner::default(),
+            outsiders: conflict::Outsiders::default(),
         };
         let ring = (cluster.stored.ring.clone(), digest);
         cluster.learner.served = Some(encodings::Encodings::of(ring, None));
@@ -482,6 +502,8 @@ impl Cluster {
             Event::MoveBroken { partition, attempt } => {
                 self.report(Report::MoveBroken { partition, attempt });
             }
+            Event::DataChecked { is_empty } => self.joiner.is_empty = is_empty,
+            Event::DismissConflict => self.dismiss_conflict(effects),
             Event::Drained if self.membership == Membership::ForceRemoved => self.leave(effects),
             Event::Drained => self.report(Report::Drained {
                 node: self.me.name.clone(),
@@ -495,6 +517,7 @@ impl Cluster {
     fn drive(&mut self, now: u64, effects: &mut Vec<Effect>) {
         self.drive_pulls(now, effects);
         self.drive_join(now, effects);
+        self.drive_conflict_check(now, effects);
         self.drive_admin_calls(now, effects);
         self.drive_reports(now, effects);
         self.drive_exits(now);

@@ -110,6 +110,8 @@ impl Buffered {
             | Event::Behind(_)
             | Event::Message { .. }
             | Event::Drained
+            | Event::DataChecked { .. }
+            | Event::DismissConflict
             | Event::Admin { .. } => {}
         }
     }

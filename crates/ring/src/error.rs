@@ -219,7 +219,8 @@ impl AdminError {
             }
             AdminError::NotSingleNode => {
                 "this node is already in a cluster with other nodes: see `rkv cluster \
-                 members`, and run `rkv cluster leave` for it first"
+                 members`; run `rkv cluster clear` if the others are only joining, or else \
+                 `rkv cluster leave` for this node first"
                     .into()
             }
             AdminError::DifferentClusterName { ours, theirs } => format!(
@@ -231,9 +232,9 @@ impl AdminError {
                 "the secrets differ: set `cluster.secret` (or `cluster.secret_file`) to that of the cluster".into()
             }
             AdminError::DifferentRingSizes { ours, theirs } => format!(
-                "the cluster has {ours} but the joining node was created with {theirs}: set \
-                 its `ring.partitions` and `ring.replicas` to the cluster's values and start \
-                 it on an empty `node.data_dir`"
+                "the cluster has {ours} but the joining node has data and was created with \
+                 {theirs} (`ring.partitions` or `ring.replicas`): copy the data that you need, \
+                 and start the node on an empty `node.data_dir`"
             ),
             AdminError::DuplicateName { node } => format!(
                 "a member named {node} is already up: start this node with a unique \

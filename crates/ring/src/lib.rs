@@ -24,6 +24,7 @@
 //! - [`claimant`]: Paxos ballots, acceptors and majorities.
 //! - [`cluster`]: the membership state machine that combines all of these.
 //! - [`driver`]: the driver that performs the state machine's effects in order.
+//! - [`discovery`]: chooses the seed to join, and decides when new nodes become a cluster.
 //!
 //! `ALGORITHM.md` in this crate explains the design, and `SIZE.md` its scaling limits.
 
@@ -34,6 +35,7 @@ pub mod claimant;
 pub mod cluster;
 mod compat;
 mod delta;
+pub mod discovery;
 pub mod driver;
 pub mod error;
 pub mod handoff;

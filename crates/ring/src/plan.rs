@@ -25,7 +25,7 @@ use crate::resize;
 use crate::ring::{ReplicaSet, Ring};
 
 pub use rejoin::take_back;
-pub(crate) use stage::add_join;
+pub(crate) use stage::{add_join, name_in_use};
 pub use stage::{
     cancel, clear, mark_back, mark_down, stage_join, stage_leave, stage_remove, stage_replace,
     stage_resize, stage_weight, stage_zone,

@@ -401,6 +401,13 @@ impl Ring {
             .map(|(name, _)| name)
     }
 
+    /// Returns whether the ring has only one member, not counting nodes whose join is staged.
+    pub fn has_sole_member(&self) -> bool {
+        let members = self.members.values();
+        let mut admitted = members.filter(|member| member.status != Status::Joining);
+        admitted.nth(1).is_none()
+    }
+
     /// Returns the number of partitions that `node` owns.
     pub fn copies(&self, node: &NodeName) -> usize {
         self.rows.iter().filter(|row| row.contains(node)).count()

@@ -68,6 +68,10 @@ pub struct Published {
     /// chitchat.
     #[serde(default)]
     pub number: u64,
+    /// Whether it accepts data requests, rather than waiting to join a cluster. `None` from older
+    /// versions.
+    #[serde(default)]
+    pub is_serving: Option<bool>,
 }
 
 impl Published {

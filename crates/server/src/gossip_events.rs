@@ -82,8 +82,7 @@ pub(crate) fn chat(
         match event {
             GossipEvent::Facts { node, published } => {
                 world.record_address(&node, &published.peer);
-                let facts = &published.facts;
-                world.record_cluster(&node, facts.cluster, facts.is_asked);
+                world.record_cluster(&node, published.facts, published.is_serving);
                 world.record_ring_version(&node, published.facts.reads);
                 let mut services = offered(&builtin_services());
                 services.extend(published.services);

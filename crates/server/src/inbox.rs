@@ -29,6 +29,16 @@ fn key_of(envelope: &Envelope) -> Option<&Bytes> {
     }
 }
 
+/// Returns whether `node` may belong to this node's cluster: the ring lists it, it was
+/// force-removed and may still be handing off, or this node is joining and lacks that ring.
+fn may_share_cluster(engine: &NodeCore, node: &NodeName) -> bool {
+    let view = engine.host().view_now();
+    let ring = view.ring();
+    ring.members.contains_key(node)
+        || ring.removed.iter().any(|removed| removed.node == *node)
+        || engine.asked().is_some()
+}
+
 /// The transport's handler, which passes incoming messages to the node core.
 pub(crate) struct Inbox {
     pub(crate) engine: Weak<NodeCore>,
@@ -60,6 +70,12 @@ impl Inbox {
 
     fn take_in(&self, engine: &NodeCore, from: &NodeName, envelope: Envelope) {
         match envelope.message {
+            // These do not name their cluster, so only the ring shows that the sender shares it.
+            Message::Redis { .. }
+            | Message::Compact { .. }
+            | Message::Scrub { .. }
+            | Message::Telemetry { .. }
+                if !may_share_cluster(engine, from) => {}
             Message::Raft { message, body } => {
                 if let Some(strong) = self.strong.upgrade() {
                     strong.heard(from, *message, body);
@@ -205,5 +221,55 @@ impl Handler for Inbox {
         if let Some(engine) = self.engine.upgrade() {
             engine.unreachable(name, &undelivered);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_messages::redis::RedisMessage;
+    use rkv_ring::cluster::AdminRequest;
+    use tokio::net::TcpListener;
+    use tokio::sync::{mpsc, oneshot};
+
+    use super::*;
+    use crate::node::Node;
+    use crate::settings::{FaultSwitches, Settings};
+
+    async fn start(name: &str, dir: &std::path::Path) -> (Node, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let settings = Settings::in_memory(name.into(), dir.join(name), address.clone());
+        let node = Node::start(&settings, listener, FaultSwitches::default()).await;
+        (node.unwrap(), address)
+    }
+
+    #[tokio::test]
+    async fn redis_message_from_another_cluster_is_dropped() {
+        let dir = tempfile::tempdir().unwrap();
+        let (receiver, address) = start("a", dir.path()).await;
+        let (sender, _) = start("b", dir.path()).await;
+        let (bodies, mut received) = mpsc::unbounded_channel();
+        let record = move |_: &NodeName, _, body| drop(bodies.send(body));
+        receiver.redis_peers().listen(record);
+        sender.world().record_address(&"a".into(), &address);
+        let send = |body: &'static str| {
+            let (message, body) = (RedisMessage::Events, body.into());
+            rkv_vnode::World::send(
+                sender.world(),
+                &"a".into(),
+                Message::Redis { message, body },
+            );
+        };
+
+        send("from another cluster");
+        let (done, staged) = oneshot::channel();
+        let join = AdminRequest::Join { peer: address };
+        let done = Box::new(move |result| drop(done.send(result)));
+        sender.engine().admin(join, done);
+        staged.await.unwrap().unwrap();
+        send("from a listed node");
+        assert_eq!(received.recv().await.unwrap(), "from a listed node");
+        sender.kill().await.unwrap();
+        receiver.kill().await.unwrap();
     }
 }

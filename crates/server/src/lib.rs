@@ -33,7 +33,7 @@
 //! - `clone_detection`: detects another process with this node's identity.
 //! - `rejoin`: reclaims the identity after a clone has taken it over.
 //! - `membership`: confirms that the cluster still recognises this node.
-//! - `seeds`: chooses the seed to join.
+//! - `seeds`: probes the seeds, and joins one or forms a new cluster.
 //! - `join_gate`: rejects strong requests until the node has joined.
 //! - `telemetry`: carries the dashboard's history and slow logs between members.
 //! - [`convergence`]: decides whether the cluster has settled.

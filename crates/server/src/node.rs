@@ -23,7 +23,7 @@ use crate::reachability::probe_members;
 use crate::redis_peers::RedisPeers;
 use crate::repair_watch::RepairWatch;
 use crate::scrubber::Scrubber;
-use crate::seeds::join_seeds;
+use crate::seeds::SeedDriver;
 use crate::settings::{FaultSwitches, Settings};
 use crate::startup::{Components, open};
 use crate::strong::Strong;
@@ -73,7 +73,7 @@ pub struct Node {
     scrubber: Arc<Scrubber>,
     telemetry: Arc<TelemetryPeers>,
     ticker: JoinHandle<()>,
-    join_task: JoinHandle<()>,
+    join_task: JoinHandle<Option<()>>,
     probe_task: JoinHandle<()>,
     membership_task: JoinHandle<()>,
     repair_task: JoinHandle<()>,
@@ -113,16 +113,17 @@ impl Node {
         let ticker = tokio::spawn(tick(
             Arc::downgrade(&components.engine),
             Arc::downgrade(&components.strong),
+            Arc::downgrade(&components.gossip),
             components.watchdog.clone(),
         ));
-        let seeds = settings.seeds.clone();
+        let seed_driver = SeedDriver {
+            seeds: settings.seeds.clone(),
+            expect: settings.expect,
+            node_core: Arc::downgrade(&components.engine),
+            world: Arc::downgrade(&components.world),
+        };
         let (has_chosen, chosen) = oneshot::channel();
-        let join_task = tokio::spawn(join_seeds(
-            seeds,
-            Arc::downgrade(&components.engine),
-            Arc::downgrade(&components.world),
-            has_chosen,
-        ));
+        let join_task = tokio::spawn(seed_driver.run(has_chosen));
         let probe_task = tokio::spawn(probe_members(
             Arc::downgrade(&components.engine),
             Arc::downgrade(&components.world),
@@ -167,6 +168,11 @@ impl Node {
     /// Returns the node core, which coordinates requests and holds the ring.
     pub fn engine(&self) -> &Arc<NodeCore> {
         &self.components.engine
+    }
+
+    #[cfg(test)]
+    pub(crate) fn world(&self) -> &crate::world::RealWorld {
+        &self.components.world
     }
 
     /// Returns the channel to the Redis listeners of other nodes.

@@ -1,253 +1,192 @@
-//! Chooses the seed that a node joins, and the node that bootstraps a new cluster.
-//!
-//! All hosts may use the same seed list. The rules are:
-//!
-//! - If a seed belongs to an existing cluster, join it.
-//! - If all seeds are standalone, the first in the list bootstraps and the others join it.
-//! - A node that is not in the list joins the first seed that replies.
-//! - A seed with a pending join counts as a cluster. A late node joins it too, even if the late
-//!   node is first in the list, so one commit admits all nodes.
-//!
-//! An operator always has to commit the join. A node without data serves no requests until it is a
-//! member or turns out to be the bootstrap node.
+//! The driver of [`Discovery`]: probes the seeds and performs the resulting actions.
 
 use std::sync::Weak;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rkv_kv::NodeCore;
+use rkv_messages::alarm::AlarmKind;
+use rkv_ring::AdminError;
 use rkv_ring::cluster::AdminRequest;
+use rkv_ring::discovery::{Action, Discovery, Fault, Seed};
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
 use crate::world::RealWorld;
 
-/// Interval at which a standalone node probes its seeds.
+/// Interval between rounds of probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The probe interval while a seed is up but gossip has not described it yet.
-const UNKNOWN_PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// How long to wait for seeds earlier in the list to start.
-const SEED_START_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval at which an unchanged log line is repeated.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval while a seed is up but gossip has not described it yet.
+const GOSSIP_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The result of probing a seed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Seen {
-    /// No node accepts connections there.
-    Unreachable,
-    /// A node that gossip has not described yet. It may be a member of a cluster.
-    Unknown,
-    /// This node itself.
-    Itself,
-    /// A standalone node: a cluster of one.
-    Standalone,
-    /// A member of a larger cluster, or a node with pending joins.
-    Member,
+/// The settings and handles of the discovery task.
+pub(crate) struct SeedDriver {
+    /// `cluster.seeds`
+    pub(crate) seeds: Vec<String>,
+    /// `cluster.expect`
+    pub(crate) expect: Option<usize>,
+    pub(crate) node_core: Weak<NodeCore>,
+    pub(crate) world: Weak<RealWorld>,
 }
 
-/// The next action of a standalone node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Choice {
-    /// Ask the seed at this index to join.
-    Ask(usize),
-    /// Bootstrap the cluster, and let the others join.
-    Bootstrap,
-    /// Probe again later.
-    Wait,
-}
+/// The description and the remedy of an alarm.
+type Problem = (String, String);
 
-/// Applies the rules above. If `is_late` is set, seeds that are still unreachable are no longer
-/// waited for.
-fn choose(seeds: &[Seen], is_late: bool) -> Choice {
-    let first = |seen: Seen| seeds.iter().position(|seed| *seed == seen);
-    if let Some(member) = first(Seen::Member) {
-        return Choice::Ask(member);
+impl SeedDriver {
+    /// Probes the seeds until this node's cluster has formed. `has_chosen` is dropped after the
+    /// first round that gives a definite result.
+    pub(crate) async fn run(self, has_chosen: oneshot::Sender<()>) -> Option<()> {
+        if self.seeds.is_empty() || !self.node_core.upgrade()?.view().ring().has_sole_member() {
+            return None;
+        }
+        let mut has_chosen = Some(has_chosen);
+        let started_ms = self.node_core.upgrade()?.now_ms();
+        let mut discovery = Discovery::new(self.expect, Fault::None, started_ms);
+        let mut reported = None;
+        loop {
+            let seeds = self.probe_all().await?;
+            let (action, is_late) = {
+                let node_core = self.node_core.upgrade()?;
+                let action = node_core.discover(&mut discovery, &seeds);
+                (action, discovery.is_late(node_core.now_ms()))
+            };
+            if action == Action::AwaitGossip {
+                tokio::time::sleep(GOSSIP_PROBE_INTERVAL).await;
+                continue;
+            }
+            drop(has_chosen.take());
+            let problem = self.perform(&action, &mut discovery, is_late).await?;
+            if problem != reported {
+                self.report(problem.as_ref())?;
+                reported = problem;
+            }
+            if action == Action::Done {
+                return Some(());
+            }
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
     }
-    if seeds.contains(&Seen::Unknown) {
-        return Choice::Wait;
-    }
-    let (alone, itself) = (first(Seen::Standalone), first(Seen::Itself));
-    let ahead = &seeds[..itself.unwrap_or(0).min(alone.unwrap_or(seeds.len()))];
-    if ahead.contains(&Seen::Unreachable) && !is_late {
-        return Choice::Wait;
-    }
-    match (alone, itself) {
-        (Some(alone), Some(itself)) if itself < alone => Choice::Bootstrap,
-        (Some(alone), _) => Choice::Ask(alone),
-        (None, Some(_)) => Choice::Bootstrap,
-        (None, None) => Choice::Wait,
-    }
-}
 
-/// Rate-limits repeated log lines.
-#[derive(Default)]
-struct LogLimiter(Option<(String, Instant)>);
-
-impl LogLimiter {
-    fn should_log(&mut self, text: &str) -> bool {
-        let is_known =
-            |(logged, at): &(String, Instant)| logged == text && at.elapsed() < LOG_INTERVAL;
-        if self.0.as_ref().is_some_and(is_known) {
-            return false;
-        }
-        self.0 = Some((text.to_owned(), Instant::now()));
-        true
-    }
-}
-
-/// Probes the seeds until this node has joined a cluster or staged a join for an operator to
-/// commit. `has_chosen` is dropped after the first round of probes that gives a definite result.
-pub(crate) async fn join_seeds(
-    seeds: Vec<String>,
-    engine: Weak<NodeCore>,
-    world: Weak<RealWorld>,
-    has_chosen: oneshot::Sender<()>,
-) {
-    let mut has_chosen = Some(has_chosen);
-    let (began, mut logged) = (Instant::now(), LogLimiter::default());
-    while !seeds.is_empty() {
-        if !engine
-            .upgrade()
-            .is_some_and(|engine| is_standalone(&engine))
-        {
-            return;
-        }
-        let is_late = began.elapsed() > SEED_START_TIMEOUT;
-        let mut seen = Vec::new();
-        for seed in &seeds {
-            seen.push(probe(seed, &engine, &world, is_late).await);
-        }
-        let choice = choose(&seen, is_late);
-        if choice != Choice::Wait
-            && let Some(engine) = engine.upgrade()
-        {
-            engine.expect_join(choice != Choice::Bootstrap);
-        }
-        if choice == Choice::Wait && seen.contains(&Seen::Unknown) {
-            tokio::time::sleep(UNKNOWN_PROBE_INTERVAL).await;
-            continue;
-        }
-        drop(has_chosen.take());
-        match choice {
-            Choice::Ask(at) => match ask(&seeds[at], &engine).await {
-                Some(Ok(())) => {
-                    let seed = &seeds[at];
+    /// Returns the problem to report, if any. The outer `None` means that the node is stopping.
+    async fn perform(
+        &self,
+        action: &Action,
+        discovery: &mut Discovery,
+        is_late: bool,
+    ) -> Option<Option<Problem>> {
+        let (operation, result) = match action {
+            Action::Done | Action::Idle | Action::AwaitGossip => return Some(None),
+            Action::AwaitSeeds(indexes) => return Some(is_late.then(|| self.awaiting(indexes))),
+            Action::JoinDiscarded(index) => {
+                let what = "the cluster has discarded this node's join".to_owned();
+                let remedy = format!("run `rkv cluster join {}` on this node", self.seeds[*index]);
+                return Some(Some((what, remedy)));
+            }
+            Action::Bootstrap => {
+                tracing::info!("no seed belongs to a cluster; this node bootstraps a new one");
+                return Some(None);
+            }
+            Action::Join(index) => {
+                let peer = self.seeds[*index].clone();
+                let operation = format!("stage a join through {peer}");
+                let result = self
+                    .request(AdminRequest::Join { peer: peer.clone() })
+                    .await?;
+                if result.is_ok() {
+                    discovery.join_staged();
                     tracing::info!(
-                        "staged a join through {seed}; run `rkv cluster commit` there to complete \
-                         it"
+                        "staged a join through {peer}; unless `cluster.expect` is forming a new \
+                         cluster, run `rkv cluster commit` there to complete it"
                     );
-                    return;
                 }
-                Some(Err(why)) if logged.should_log(&why) => {
-                    tracing::warn!(seed = seeds[at], "failed to join: {why}");
-                }
-                Some(Err(_)) => {}
-                None => return,
-            },
-            Choice::Bootstrap => {
-                let text = "this node is the first reachable entry of `cluster.seeds`; waiting for the others to join it";
-                if logged.should_log(text) {
-                    tracing::info!("{text}");
-                }
+                (operation, result)
             }
-            Choice::Wait => {
-                let text = "no node in `cluster.seeds` is reachable yet";
-                if is_late && logged.should_log(text) {
-                    tracing::warn!("{text}");
-                }
+            Action::ClearJoins => {
+                let result = self.request(AdminRequest::Clear).await?;
+                ("discard the staged joins".to_owned(), result)
             }
+            Action::Commit(plan) => {
+                let commit = AdminRequest::Commit {
+                    plan: Some(plan.clone()),
+                    wall_ms: self.node_core.upgrade()?.wall_ms(),
+                };
+                let result = self.request(commit).await?;
+                if result.is_ok() {
+                    tracing::info!("formed a new cluster with the nodes of `cluster.expect`");
+                }
+                ("form the cluster".to_owned(), result)
+            }
+        };
+        let error = result.err().filter(|error| match error {
+            // This has its own alarm.
+            AdminError::DuplicateName { .. } => false,
+            AdminError::NotReachable { .. }
+            | AdminError::NoMajority
+            | AdminError::Counting
+            | AdminError::PlanChanged { .. } => is_late,
+            _ => true,
+        });
+        Some(error.map(|error| (format!("failed to {operation}"), error.message())))
+    }
+
+    fn awaiting(&self, indexes: &[usize]) -> Problem {
+        let seeds: Vec<&str> = indexes.iter().map(|it| self.seeds[*it].as_str()).collect();
+        let awaited = match self.expect {
+            Some(expect) if seeds.is_empty() => format!("{expect} nodes (`cluster.expect`)"),
+            _ => format!("the seeds {}", seeds.join(", ")),
+        };
+        let remedy = "start those nodes with the same `cluster.seeds`; to create a new cluster \
+                      without them, run `rkv cluster bootstrap` on one node";
+        let what =
+            format!("this node has no data and rejects requests while it waits for {awaited}");
+        (what, remedy.to_owned())
+    }
+
+    /// Raises or clears the alarm.
+    fn report(&self, problem: Option<&Problem>) -> Option<()> {
+        let node_core = self.node_core.upgrade()?;
+        match problem {
+            Some((what, remedy)) => {
+                tracing::warn!("{what}: {remedy}");
+                let host = node_core.host();
+                host.troubled(AlarmKind::NotJoined, what.clone(), remedy)
+            }
+            None => node_core.host().recovered(AlarmKind::NotJoined),
+        };
+        Some(())
+    }
+
+    /// Probes all seeds concurrently, so that silent ones cost one timeout in total.
+    async fn probe_all(&self) -> Option<Vec<Seed>> {
+        let transport = self.world.upgrade()?.transport();
+        let mut probes = JoinSet::new();
+        for (index, address) in self.seeds.iter().cloned().enumerate() {
+            let transport = transport.clone();
+            probes.spawn(async move { (index, transport.connect(&address).await) });
         }
-        tokio::time::sleep(PROBE_INTERVAL).await;
-    }
-}
-
-/// Returns whether this node is standalone and has no staged join.
-fn is_standalone(engine: &NodeCore) -> bool {
-    engine.view().ring().members.len() == 1 && engine.asked().is_none()
-}
-
-async fn probe(
-    seed: &str,
-    engine: &Weak<NodeCore>,
-    world: &Weak<RealWorld>,
-    is_late: bool,
-) -> Seen {
-    let Some(transport) = world.upgrade().map(|world| world.transport()) else {
-        return Seen::Unreachable;
-    };
-    let Ok(peer) = transport.connect(seed).await else {
-        return Seen::Unreachable;
-    };
-    let (Some(engine), Some(world)) = (engine.upgrade(), world.upgrade()) else {
-        return Seen::Unreachable;
-    };
-    let view = engine.view();
-    let me = view.ring().members.get(view.me());
-    if me.is_some_and(|me| me.incarnation == peer.incarnation) {
-        return Seen::Itself;
-    }
-    match world.has_cluster_peers(&peer.name) {
-        Some(true) => Seen::Member,
-        Some(false) => Seen::Standalone,
-        // Gossip needs a moment, and may never reach this seed.
-        None if is_late => Seen::Standalone,
-        None => Seen::Unknown,
-    }
-}
-
-/// Asks `seed` to stage this node's join. `None` if the node is shutting down.
-async fn ask(seed: &str, engine: &Weak<NodeCore>) -> Option<Result<(), String>> {
-    let (tx, rx) = tokio::sync::oneshot::channel();
-    let request = AdminRequest::Join {
-        peer: seed.to_owned(),
-    };
-    engine.upgrade()?.admin(
-        request,
-        Box::new(move |result| {
-            let _ = tx.send(result);
-        }),
-    );
-    let result = rx.await.ok()?;
-    Some(result.map(drop).map_err(|refusal| refusal.message()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Seen::*;
-    use super::*;
-
-    #[test]
-    fn first_seed_bootstraps_and_the_others_join_it() {
-        for (seeds, is_late, choice) in [
-            (
-                &[Itself, Standalone, Standalone][..],
-                false,
-                Choice::Bootstrap,
-            ),
-            (&[Standalone, Itself, Standalone], false, Choice::Ask(0)),
-            (&[Standalone, Standalone, Itself], false, Choice::Ask(0)),
-            // Some seeds have not started yet.
-            (
-                &[Itself, Unreachable, Unreachable],
-                false,
-                Choice::Bootstrap,
-            ),
-            (&[Unreachable, Itself, Standalone], false, Choice::Wait),
-            (&[Unreachable, Standalone, Itself], false, Choice::Wait),
-            (&[Unreachable, Itself, Standalone], true, Choice::Bootstrap),
-            (&[Unreachable, Standalone, Itself], true, Choice::Ask(1)),
-            // Every node joins an existing cluster.
-            (&[Itself, Standalone, Member], false, Choice::Ask(2)),
-            (&[Unreachable, Member, Itself], false, Choice::Ask(1)),
-            // A seed that is up may be a member of the cluster that this node belonged to.
-            (&[Itself, Unknown, Unreachable], false, Choice::Wait),
-            (&[Standalone, Itself, Unknown], false, Choice::Wait),
-            (&[Itself, Unknown, Member], false, Choice::Ask(2)),
-            // A node that is not in the list joins the first seed that replies.
-            (&[Unreachable, Standalone], false, Choice::Ask(1)),
-            (&[Unreachable, Unreachable], true, Choice::Wait),
-            (&[Itself], false, Choice::Bootstrap),
-        ] {
-            assert_eq!(choose(seeds, is_late), choice, "{seeds:?} {is_late}");
+        let mut seeds = vec![Seed::Unreachable; self.seeds.len()];
+        while let Some(probe) = probes.join_next().await {
+            let Ok((index, Ok(peer))) = probe else {
+                continue;
+            };
+            let view = self.node_core.upgrade()?.view();
+            let me = view.ring().members.get(view.me());
+            seeds[index] = match me.is_some_and(|me| me.incarnation == peer.incarnation) {
+                true => Seed::Itself,
+                false => Seed::Node {
+                    state: self.world.upgrade()?.seed_state(&peer),
+                    name: peer.name,
+                    incarnation: peer.incarnation,
+                },
+            };
         }
+        Some(seeds)
+    }
+
+    /// Executes an operator request. `None` if the node is stopping.
+    async fn request(&self, request: AdminRequest) -> Option<Result<(), AdminError>> {
+        let (sender, receiver) = oneshot::channel();
+        let done = Box::new(move |result| drop(sender.send(result)));
+        self.node_core.upgrade()?.admin(request, done);
+        Some(receiver.await.ok()?.map(drop))
     }
 }

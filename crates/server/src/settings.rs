@@ -48,6 +48,8 @@ pub struct Settings {
     pub tls: Option<Tls>,
     /// `cluster.seeds`
     pub seeds: Vec<String>,
+    /// `cluster.expect`
+    pub expect: Option<usize>,
     /// `cluster.gossip_interval_ms`
     pub gossip_interval: Duration,
     /// Maximum number of members for which gossip uses chitchat. Always [`MAX_CHITCHAT_MEMBERS`],
@@ -115,6 +117,7 @@ impl Settings {
             users: Users::default(),
             tls: None,
             seeds: Vec::new(),
+            expect: None,
             gossip_interval: Duration::from_millis(50),
             small_cluster: MAX_CHITCHAT_MEMBERS,
             partitions: PartitionCount::new(16).expect("16 is a power of two"),

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use rkv_kv::{Keyspace, NodeCore};
 use rkv_messages::alarm::AlarmKind;
 use rkv_quorum::clock::{Clock, Drift};
-use rkv_ring::cluster::{self, Cluster, Stored};
+use rkv_ring::cluster::{self, Cluster, ConflictScope, Stored};
 use rkv_ring::driver::{RingDriver, RingStore as _};
 use rkv_ring::{ClusterId, Ring};
 use rkv_storage::memory::Memory;
@@ -118,10 +118,7 @@ pub(crate) async fn open(
     };
     let is_founded_now = stored.is_none();
     let stored = match stored {
-        Some(stored) => {
-            warn_of_other_shape(settings, &stored);
-            stored
-        }
+        Some(stored) => stored,
         None => {
             identity.check_foundable(&storage_dir)?;
             bootstrap(settings, &who, &mut ring_file)?
@@ -309,12 +306,17 @@ pub(crate) async fn open(
         wall_at_zero_ms: world.wall_ms().saturating_sub(world.now_ms()),
         removed_grace_ms: merge_grace_ms(settings),
         comeback,
+        conflict_scope: match settings.seeds.is_empty() {
+            true => ConflictScope::SameAddress,
+            false => ConflictScope::AnyAddress,
+        },
         ..cluster::Config::default()
     };
     let machine = Cluster::new(who, stored, machine_config, world.now_ms());
     let facts = machine.facts();
     // This must precede client writes, which the join could lose.
     engine.resume_join(machine.asks(), !settings.seeds.is_empty());
+    engine.set_conflict(machine.conflict().as_ref());
     let ring_disk = RingDisk {
         file: ring_file,
         faults: switches.disk,
@@ -399,20 +401,4 @@ fn bootstrap(
         .map_err(anyhow::Error::msg)
         .context("failed to save the ring of the new cluster")?;
     Ok(stored)
-}
-
-fn warn_of_other_shape(settings: &Settings, stored: &Stored) {
-    let (ring, asked) = (&stored.ring, settings);
-    let has_others = ring.partitions != asked.partitions && !ring.resized;
-    if has_others || ring.replicas != asked.replicas {
-        tracing::warn!(
-            target: LOG_TARGET,
-            "ring.partitions = {} and ring.replicas = {} apply only when a cluster is \
-             bootstrapped; this cluster has {} and {}",
-            asked.partitions.get(),
-            asked.replicas,
-            ring.partitions.get(),
-            ring.replicas
-        );
-    }
 }

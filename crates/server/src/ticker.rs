@@ -10,6 +10,7 @@ use rkv_kv::NodeCore;
 use rkv_ring::cluster::Event;
 use rkv_ring::driver::{RingDriver, RingIo as _};
 
+use crate::gossip::Gossip;
 use crate::layout_upgrade::LayoutUpgrade;
 use crate::strong::Strong;
 
@@ -46,6 +47,8 @@ pub(crate) fn spawn_ring_driver(
 ) -> anyhow::Result<std::thread::JoinHandle<()>> {
     let run = move || {
         let mut has_namesake = false;
+        let mut conflict = ring_driver.machine().conflict();
+        let mut served_cluster = ring_driver.machine().ring().cluster;
         let mut layout = LayoutUpgrade::default();
         while let Ok(event) = inbox.recv() {
             let Some(engine) = engine.upgrade() else {
@@ -53,19 +56,28 @@ pub(crate) fn spawn_ring_driver(
             };
             let now_ms = engine.now_ms();
             watchdog.0.store(now_ms, Ordering::Relaxed);
-            let cluster = ring_driver.machine().ring().cluster;
             ring_driver.step(now_ms, event, &*engine);
             watchdog.0.store(0, Ordering::Relaxed);
             if !ring_driver.is_stuck() {
                 engine.saved_again();
             }
-            // The Raft groups must know the new cluster before the completed join admits requests.
-            if ring_driver.machine().ring().cluster != cluster
+            // A completed join must not admit requests before the vnodes route by the new ring,
+            // which waits if the partition count changes, nor before the Raft groups know it.
+            let cluster = ring_driver.machine().ring().cluster;
+            if cluster != served_cluster && engine.view().id().cluster != cluster {
+                continue;
+            }
+            if std::mem::replace(&mut served_cluster, cluster) != cluster
                 && let Some(strong) = strong.upgrade()
             {
                 strong.refresh(&engine);
             }
             engine.has_asked(ring_driver.machine().asks());
+            let current = ring_driver.machine().conflict();
+            if current != conflict {
+                engine.set_conflict(current.as_ref());
+                conflict = current;
+            }
             layout.follow(&engine);
             let has = ring_driver.machine().has_namesake();
             if std::mem::replace(&mut has_namesake, has) != has {
@@ -78,11 +90,17 @@ pub(crate) fn spawn_ring_driver(
 }
 
 /// Ticks the state machines, and resumes transfers that yielded to requests.
-pub(crate) async fn tick(engine: Weak<NodeCore>, strong: Weak<Strong>, watchdog: DriverWatchdog) {
+pub(crate) async fn tick(
+    engine: Weak<NodeCore>,
+    strong: Weak<Strong>,
+    gossip: Weak<Gossip>,
+    watchdog: DriverWatchdog,
+) {
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut last_broadcast = Instant::now();
     let mut has_resumed = false;
+    let mut was_serving = false;
     loop {
         let is_tick = tokio::select! {
             biased;
@@ -97,6 +115,12 @@ pub(crate) async fn tick(engine: Weak<NodeCore>, strong: Weak<Strong>, watchdog:
             continue;
         }
         engine.tick();
+        let is_serving = !engine.awaits_join();
+        if std::mem::replace(&mut was_serving, is_serving) != is_serving
+            && let Some(gossip) = gossip.upgrade()
+        {
+            gossip.set_serving(is_serving);
+        }
         if let Some(strong) = strong.upgrade() {
             strong.refresh(&engine);
         }

@@ -13,7 +13,8 @@ use rkv_kv::{Done, Environment};
 use rkv_messages::message::{Envelope, Message};
 use rkv_quorum::clock::Clock;
 use rkv_ring::cluster::{ClusterMessage, Event, GossipState, Target};
-use rkv_ring::{AdminError, ClusterId, NodeName, Ring};
+use rkv_ring::discovery::SeedState;
+use rkv_ring::{AdminError, Incarnation, NodeName, Ring};
 use rkv_storage::DeferredWakeup;
 use rkv_vnode::World;
 use rkv_wire::handshake::PeerInfo;
@@ -42,8 +43,8 @@ pub(crate) struct RealWorld {
     transport: Arc<TcpTransport>,
     /// The peer addresses, learned from the ring, gossip and connections.
     peers: ArcSwap<AddressBook>,
-    /// The cluster ID of each node known to gossip, and whether its ring lists other nodes.
-    clusters: parking_lot::Mutex<BTreeMap<NodeName, (ClusterId, bool)>>,
+    /// The incarnation and the cluster of each node known to gossip.
+    clusters: parking_lot::Mutex<BTreeMap<NodeName, (Incarnation, SeedState)>>,
     /// The highest ring version that each node can read, which indicates its program version.
     reads: parking_lot::Mutex<BTreeMap<NodeName, u16>>,
     keeper: parking_lot::Mutex<Sender<Event>>,
@@ -184,19 +185,30 @@ impl RealWorld {
         known.get(node).map(|peer| peer.address.clone())
     }
 
-    /// Records the cluster of `node`. `is_asked` is set if its ring lists other nodes.
-    pub(crate) fn record_cluster(&self, node: &NodeName, cluster: ClusterId, is_asked: bool) {
-        let entry = (cluster, is_asked);
+    /// Records the cluster of `node`, and whether it accepts data requests.
+    pub(crate) fn record_cluster(
+        &self,
+        node: &NodeName,
+        facts: GossipState,
+        is_serving: Option<bool>,
+    ) {
+        let state = SeedState {
+            cluster: facts.cluster,
+            has_peers: facts.is_asked,
+            is_serving,
+        };
+        let entry = (facts.incarnation, state);
         self.clusters.lock().insert(node.clone(), entry);
     }
 
-    /// Returns whether `node` shares its cluster with another known node or has pending joins.
-    /// `None` if gossip has not reported on it.
-    pub(crate) fn has_cluster_peers(&self, node: &NodeName) -> Option<bool> {
+    /// Returns the state of `peer`. `None` if gossip has not reported on its incarnation.
+    pub(crate) fn seed_state(&self, peer: &PeerInfo) -> Option<SeedState> {
         let clusters = self.clusters.lock();
-        let (cluster, is_asked) = clusters.get(node)?;
-        let mut others = clusters.iter().filter(|(name, _)| *name != node);
-        Some(*is_asked || others.any(|(_, (other, _))| other == cluster))
+        let (incarnation, mut state) = *clusters.get(&peer.name)?;
+        // Older versions report peers only while a join is staged.
+        let mut others = clusters.iter().filter(|(name, _)| **name != peer.name);
+        state.has_peers |= others.any(|(_, (_, other))| other.cluster == state.cluster);
+        (incarnation == peer.incarnation).then_some(state)
     }
 
     /// Returns the peer transport.

@@ -11,7 +11,7 @@ fn peer(node: &Node) -> String {
     format!("127.0.0.1:{}", node.peer)
 }
 
-fn seeds(nodes: &[Node]) -> String {
+pub(super) fn seeds(nodes: &[Node]) -> String {
     let peers: Vec<String> = nodes.iter().map(peer).collect();
     format!("cluster.seeds={}", peers.join(","))
 }
@@ -28,11 +28,11 @@ fn health(node: &Node, check: &str) -> Result<(u16, Value)> {
     Ok((response.status().as_u16(), body))
 }
 
-fn is_ready(node: &Node) -> bool {
+pub(super) fn is_ready(node: &Node) -> bool {
     health(node, "ready").is_ok_and(|(code, _)| code == 200)
 }
 
-fn call(node: &Node, database: &str, command: &str) -> Result<Reply> {
+pub(super) fn call(node: &Node, database: &str, command: &str) -> Result<Reply> {
     let mut redis = node.redis()?;
     redis.call(&["SELECT", database])?;
     redis.call(&command.split(' ').collect::<Vec<_>>())
@@ -49,7 +49,7 @@ fn cluster_with_key(nodes: usize) -> Result<Processes> {
     Ok(cluster)
 }
 
-fn expect_no_service(node: &Node) -> Result<()> {
+pub(super) fn expect_no_service(node: &Node) -> Result<()> {
     let (code, ready) = health(node, "ready")?;
     ensure!(code == 503 && ready["reason"] == "joining", "{ready}");
     ensure!(health(node, "cluster")?.0 == 503);
@@ -93,7 +93,7 @@ fn expect_no_service(node: &Node) -> Result<()> {
 }
 
 /// Commits the join of `node`. From then on no read through it may miss the key.
-fn commit_and_read(member: &Node, node: &Node) -> Result<()> {
+pub(super) fn commit_and_read(member: &Node, node: &Node) -> Result<()> {
     eventually("the join is committed", || {
         member.cli(&["cluster", "commit"]).is_ok()
     })?;
@@ -161,8 +161,9 @@ fn empty_node_serves_nothing_while_a_manual_join_is_staged() -> Result<()> {
 }
 
 #[test]
-fn bootstrap_node_and_nodes_with_data_keep_serving() -> Result<()> {
+fn nodes_with_data_keep_serving() -> Result<()> {
     let mut cluster = Processes::start(3, "fjall", "batch")?;
+    call(&cluster.nodes[0], "0", "SET first value")?;
     call(&cluster.nodes[1], "0", "SET own value")?;
     call(&cluster.nodes[2], "1", "SET own value")?;
     let seeds = seeds(&cluster.nodes);
@@ -171,9 +172,7 @@ fn bootstrap_node_and_nodes_with_data_keep_serving() -> Result<()> {
         node.sets = vec![seeds.clone()];
     }
     cluster.nodes[0].start()?;
-    eventually("the bootstrap node is ready", || {
-        is_ready(&cluster.nodes[0])
-    })?;
+    eventually("the first seed is ready", || is_ready(&cluster.nodes[0]))?;
     ensure!(call(&cluster.nodes[0], "0", "SET key value")?.text() == "OK");
     cluster.nodes[1].start()?;
     cluster.nodes[2].start()?;
@@ -258,7 +257,6 @@ fn readiness_and_cluster_wait_cover_the_rebuild_of_a_wiped_node() -> Result<()> 
     wiped.kill()?;
     wiped.wipe()?;
     wiped.start()?;
-    ensure!(is_ready(&wiped), "a single node without seeds is ready");
     eventually("the join is staged", || {
         let join = ["cluster", "join", &peer(&cluster.nodes[0])];
         wiped.cli(&join).is_ok()

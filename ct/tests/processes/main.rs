@@ -25,6 +25,7 @@ mod failed_sync;
 mod first_steps;
 mod flush;
 mod formats;
+mod forming;
 mod full_disk;
 mod functions;
 mod handoff;

@@ -12,15 +12,16 @@
 use std::sync::Arc;
 
 use super::learn::Sender;
-use super::message::{AdminReply, Body, EncodedRing, JoinRequest};
+use super::message::{AdminReply, Body, EncodedRing, GossipState, JoinRequest};
 use super::proposal::{Operation, Origin, Pending};
 use super::versions::joins_too_old;
 use super::{Cluster, Effect, Joining, RESEND_MS, Target};
 use crate::change::Change;
 use crate::claimant;
 use crate::member::{Member, NodeName, Status};
-use crate::plan::AdminError;
+use crate::plan::{self, AdminError};
 use crate::ring::{RING_VERSION, Ring, RingDigest, RingId};
+use crate::slot::PartitionCount;
 
 /// Time that a joiner waits for a reply in addition to the claimant's own timeout.
 const GRACE_MS: u64 = 1_000;
@@ -41,6 +42,8 @@ pub(super) struct Joiner {
     pulled: Option<(u64, usize)>,
     /// Whether a member with this node's name is up in the other cluster.
     has_namesake: bool,
+    /// Whether this node had no data when it last requested a join.
+    pub(super) is_empty: bool,
 }
 
 /// A join that an operator waits for.
@@ -54,6 +57,23 @@ struct JoinCall {
     began: u64,
     deadline: u64,
     sent_at: u64,
+    /// The partition count that the request states.
+    partitions: PartitionCount,
+    /// The replica count that the request states.
+    replicas: u8,
+}
+
+impl JoinCall {
+    /// Replaces the count `stated`, which the cluster has rejected, with the cluster's. Returns
+    /// whether it was a count of this request. The cluster compares the partitions first.
+    fn adopt_count(&mut self, stated: u16, cluster: u16) -> bool {
+        match (PartitionCount::new(cluster), u8::try_from(cluster)) {
+            (Ok(partitions), _) if stated == self.partitions.get() => self.partitions = partitions,
+            (_, Ok(replicas)) if stated == u16::from(self.replicas) => self.replicas = replicas,
+            _ => return false,
+        }
+        true
+    }
 }
 
 /// The joiner's side.
@@ -77,17 +97,38 @@ impl Cluster {
             return effects.push(Effect::Answer { id, result });
         }
         self.finish_join_call(Err(AdminError::NoMajority), effects);
-        self.joiner.asks += 1;
         let ask = JoinCall {
             id,
-            number: (self.me.boot << 32) + self.joiner.asks,
+            number: self.next_join_number(),
             peer,
             began: now,
             deadline: now + self.config.answer_within_ms + GRACE_MS,
             sent_at: now,
+            partitions: self.stored.ring.partitions,
+            replicas: self.stored.ring.replicas,
         };
         self.send_join_request(&ask, effects);
         self.joiner.ask = Some(ask);
+    }
+
+    fn next_join_number(&mut self) -> u64 {
+        self.joiner.asks += 1;
+        (self.me.boot << 32) + self.joiner.asks
+    }
+
+    /// Repeats the join request with a count of the cluster in place of the one that it has
+    /// rejected. This works with claimants of every version. Returns whether it did so.
+    fn retry_with_count(&mut self, stated: u16, cluster: u16, effects: &mut Vec<Effect>) -> bool {
+        let Some(mut call) = self.joiner.ask.take() else {
+            return false;
+        };
+        let is_adopted = self.joiner.is_empty && call.adopt_count(stated, cluster);
+        if is_adopted {
+            call.number = self.next_join_number();
+            self.send_join_request(&call, effects);
+        }
+        self.joiner.ask = Some(call);
+        is_adopted
     }
 
     fn send_join_request(&self, ask: &JoinCall, effects: &mut Vec<Effect>) {
@@ -101,8 +142,8 @@ impl Cluster {
             weight: self.me.weight,
             cluster_name: ring.cluster_name.clone(),
             cluster: ring.cluster,
-            partitions: ring.partitions,
-            replicas: ring.replicas,
+            partitions: ask.partitions,
+            replicas: ask.replicas,
             passed_on: false,
             returns: false,
             reads: RING_VERSION,
@@ -163,6 +204,23 @@ impl Cluster {
             self.forget_join(effects);
         }
         may
+    }
+
+    /// Abandons the pending join if its cluster consisted of `node` alone, and `node` has since
+    /// been recreated. Nobody is left to commit or clear that join.
+    pub(super) fn withdraw_orphaned_join(
+        &mut self,
+        node: &NodeName,
+        state: GossipState,
+        effects: &mut Vec<Effect>,
+    ) {
+        let joining = self.stored.joining.as_ref();
+        let Some(ring) = joining.and_then(|joining| joining.proposal.as_ref()) else {
+            return;
+        };
+        if ring.claimant == *node && state.cluster != ring.cluster && ring.has_sole_member() {
+            self.withdraw_join(effects);
+        }
     }
 
     fn forget_join(&mut self, effects: &mut Vec<Effect>) {
@@ -300,6 +358,11 @@ impl Cluster {
         if is_soon && is_duplicate {
             return;
         }
+        if let Err(AdminError::DifferentRingSizes { ours, theirs }) = result
+            && self.retry_with_count(theirs, ours, effects)
+        {
+            return;
+        }
         self.joiner.has_namesake = is_duplicate;
         match &result {
             Ok(ring) => {
@@ -363,6 +426,7 @@ impl Cluster {
         (ring, digest): (Arc<Ring>, RingDigest),
         effects: &mut Vec<Effect>,
     ) {
+        self.examine_other_ring(&ring, effects);
         let joining = self
             .stored
             .joining
@@ -482,6 +546,16 @@ impl Cluster {
         }
     }
 
+    /// Returns whether the node that `ring` lists under the name in `request` is gone. A joining
+    /// node is also gone if the request comes from its address.
+    pub(super) fn is_replaceable(&self, ring: &Ring, request: &JoinRequest) -> bool {
+        let is_recreated = |member: &Member| {
+            member.status == Status::Joining && member.addresses.peer == request.addresses.peer
+        };
+        self.is_lost(ring, &request.name)
+            || ring.members.get(&request.name).is_some_and(is_recreated)
+    }
+
     fn validate_join(&self, request: &JoinRequest) -> JoinCheck {
         let ring = &self.stored.ring;
         let refused = JoinCheck::Refused;
@@ -519,10 +593,8 @@ impl Cluster {
         }
         // Only the claimant decides whether the listed member with that name is still alive.
         let is_other = ring.members.contains_key(&request.name);
-        if is_other && self.is_claimant() && !self.is_lost(ring, &request.name) {
-            return refused(AdminError::DuplicateName {
-                node: request.name.clone(),
-            });
+        if is_other && self.is_claimant() && !self.is_replaceable(ring, request) {
+            return refused(plan::name_in_use(ring, &request.name));
         }
         // Two nodes that join each other would both wait forever.
         if self.joiner.ask.is_some() || self.stored.joining.is_some() {

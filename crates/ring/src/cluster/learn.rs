@@ -175,6 +175,8 @@ impl Cluster {
         if node == self.me.name {
             return;
         }
+        self.observe_outsider(&node, facts, effects);
+        self.withdraw_orphaned_join(&node, facts, effects);
         let (start, reply) = ((facts.incarnation, facts.boot), Target::Node(node.clone()));
         if !self.is_current(now, &node, start, reply, effects) {
             return;
@@ -511,6 +513,7 @@ impl Cluster {
         }
         if !same_cluster {
             self.stored.joining = None;
+            self.stored.listed_in = None;
         }
         self.persist(effects);
         // A removed node needs the new ring to hand off its data to the current owners.

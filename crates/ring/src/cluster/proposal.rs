@@ -463,7 +463,7 @@ impl Cluster {
                 if let Some(refusal) = joins_too_old(ring, request) {
                     return Err(refusal);
                 }
-                let is_lost = self.is_lost(ring, &request.name);
+                let is_lost = self.is_replaceable(ring, request);
                 let (name, member) = (request.name.clone(), request.as_member());
                 if !request.returns {
                     return plan::add_join(ring, name, member, is_lost);

@@ -14,7 +14,7 @@ use crate::slot::PartitionCount;
 /// addresses, zone and weight, and has no effect once it is a full member.
 ///
 /// If the ring lists another incarnation under `name` that is unreachable or marked down
-/// (`is_lost`), a rejoin is staged instead.
+/// (`is_lost`), a rejoin is staged instead. If that incarnation was only joining, it is replaced.
 pub fn stage_join(
     ring: &Ring,
     name: NodeName,
@@ -45,9 +45,41 @@ pub(crate) fn add_join(
             let member = Box::new(member);
             stage(draft, Change::Rejoin { node: name, member });
         }
-        Some((false, _)) => return Err(AdminError::DuplicateName { node: name }),
+        Some((false, Status::Joining)) if is_lost => list_joining(draft, name, member),
+        Some((false, Status::Leaving | Status::Exiting)) if is_lost => {
+            return Err(AdminError::NotReachable { node: name });
+        }
+        Some((false, _)) => return Err(name_in_use(draft, &name)),
     }
     Ok(())
+}
+
+/// Returns the error for a join under the name of `node`, which is up.
+pub(crate) fn name_in_use(ring: &Ring, node: &NodeName) -> AdminError {
+    let node = node.clone();
+    match ring.members.get(&node).map(|member| member.status) {
+        Some(Status::Leaving | Status::Exiting) => AdminError::AlreadyLeaving { node },
+        _ => AdminError::DuplicateName { node },
+    }
+}
+
+/// Discards the staged join of `node`, and the staged changes that involve it. `None` if `node` is
+/// not joining.
+fn unstage_join(ring: &Ring, node: &NodeName) -> Option<Ring> {
+    let member = ring.members.get(node);
+    member.filter(|member| member.status == Status::Joining)?;
+    let mut draft = ring.clone();
+    draft.members.remove(node);
+    draft
+        .staged
+        .retain(|change| change.node() != Some(node) && change.replacement() != Some(node));
+    // The departure of the last member may have relied on this node.
+    let has_owner = |ring: Ring| ring.members.values().any(|member| member.status.claims());
+    if !has_owner(with_changes_made(&draft)) {
+        let is_departure = |it: &Change| matches!(it, Change::Leave { .. } | Change::Remove { .. });
+        draft.staged.retain(|change| !is_departure(change));
+    }
+    Some(draft)
 }
 
 fn list_joining(draft: &mut Ring, name: NodeName, member: Member) {
@@ -58,15 +90,23 @@ fn list_joining(draft: &mut Ring, name: NodeName, member: Member) {
     draft.members.insert(name, member);
 }
 
-/// Stages the departure of `node` with handoff. Idempotent.
+/// Stages the departure of `node` with handoff. Idempotent. If `node` is only joining, discards its
+/// join instead.
 pub fn stage_leave(ring: &Ring, node: &NodeName) -> Result<Ring, AdminError> {
+    if let Some(draft) = unstage_join(ring, node) {
+        return Ok(draft);
+    }
     may_go(ring, node, false)?;
     let leave = Change::Leave { node: node.clone() };
     stage_departure(ring, leave)
 }
 
-/// Stages the removal of `node` without handoff. Idempotent.
+/// Stages the removal of `node` without handoff. Idempotent. If `node` is only joining, discards
+/// its join instead.
 pub fn stage_remove(ring: &Ring, node: &NodeName) -> Result<Ring, AdminError> {
+    if let Some(draft) = unstage_join(ring, node) {
+        return Ok(draft);
+    }
     may_go(ring, node, true)?;
     let remove = Change::Remove { node: node.clone() };
     stage_departure(ring, remove)
@@ -203,6 +243,9 @@ pub fn mark_down(ring: &Ring, node: &NodeName, is_up: bool) -> Result<Ring, Admi
     match status {
         None | Some(Status::Joining) => return Err(AdminError::NotMember { node: node() }),
         Some(Status::Down) => return Ok(ring.clone()),
+        Some(Status::Leaving | Status::Exiting) if is_up => {
+            return Err(AdminError::AlreadyLeaving { node: node() });
+        }
         Some(_) if is_up => return Err(AdminError::NodeIsUp { node: node() }),
         Some(Status::Exiting) => return Err(AdminError::AlreadyLeaving { node: node() }),
         Some(Status::Valid | Status::Leaving) => {}

@@ -261,10 +261,7 @@ fn invalid_changes_are_rejected_with_specific_errors() {
     for (result, expected) in [
         (stage_leave(&alone, &node(1)), "only_member"),
         (stage_leave(&joined(alone.clone(), &[2]), &node(1)), "done"),
-        (
-            stage_leave(&joined(alone.clone(), &[2]), &node(2)),
-            "not_member",
-        ),
+        (stage_leave(&joined(alone.clone(), &[2]), &node(2)), "done"),
         (stage_leave(&three, &node(9)), "not_member"),
         (stage_leave(&leaving, &node(4)), "already_leaving"),
         (stage_leave(&down, &node(3)), "not_reachable"),
@@ -448,6 +445,58 @@ fn only_completed_handoffs_are_recorded() {
     let mut by_move = moving.clone();
     moves::complete(&mut by_move, partition);
     assert_eq!(by_move.completed[&partition], under_way.attempt);
+}
+
+#[test]
+fn recreated_joiner_replaces_its_staged_join() {
+    let staged = joined(cluster(3), &[7]);
+    let again = stage_join(&staged, node(7), newcomer(77), true).unwrap();
+    assert_eq!(again.staged, staged.staged);
+    assert_eq!(again.members[&node(7)].incarnation, Incarnation(77));
+}
+
+#[test]
+fn leave_or_remove_of_a_joiner_discards_the_changes_that_need_it() {
+    for before in [cluster(1), cluster(3)] {
+        let staged = joined(before.clone(), &[7]);
+        let staged = stage_weight(&staged, &node(7), 2.0).unwrap();
+        let staged = stage_replace(&staged, &node(1), &node(7), false).unwrap();
+        assert_eq!(stage_leave(&staged, &node(7)).unwrap(), before);
+        assert_eq!(stage_remove(&staged, &node(7)).unwrap(), before);
+    }
+    let last_leaves = stage_leave(&joined(cluster(1), &[7]), &node(1)).unwrap();
+    assert_eq!(stage_remove(&last_leaves, &node(7)).unwrap(), cluster(1));
+}
+
+#[test]
+fn errors_about_a_node_advise_commands_that_its_state_allows() {
+    use Status::{Down, Exiting, Joining, Leaving, Valid};
+    for status in [Joining, Valid, Leaving, Exiting, Down] {
+        let mut ring = joined(cluster(3), &[4]);
+        if status != Joining {
+            ring = commit_now(&ring, None).unwrap();
+            ring.members.get_mut(&node(4)).unwrap().status = status;
+        }
+        let results = [
+            stage_join(&ring, node(4), newcomer(44), true),
+            stage_join(&ring, node(4), newcomer(44), status == Down),
+            stage_leave(&ring, &node(4)),
+            mark_down(&ring, &node(4), true),
+            // The error of a commit that the node does not answer.
+            Err(AdminError::NotReachable { node: node(4) }),
+        ];
+        for message in results
+            .iter()
+            .filter_map(|it| Some(it.as_ref().err()?.message()))
+        {
+            let advised = match () {
+                () if message.contains("cluster leave node4") => stage_leave(&ring, &node(4)),
+                () if message.contains("cluster remove node4") => stage_remove(&ring, &node(4)),
+                () => continue,
+            };
+            assert!(advised.is_ok(), "{status:?}: {message}: {advised:?}");
+        }
+    }
 }
 
 #[test]

@@ -81,6 +81,7 @@ pub enum GossipError {
 enum Control {
     Publish(GossipState),
     Ring(usize, Vec<String>),
+    Serving(bool),
     Goodbye,
     /// Aborts chitchat's task, as a panic would.
     #[cfg(test)]
@@ -177,6 +178,11 @@ impl Gossip {
         let _ = self.controls.send(Control::Ring(members, others));
     }
 
+    /// Publishes whether this node accepts data requests. Initially it does not.
+    pub fn set_serving(&self, is_serving: bool) {
+        let _ = self.controls.send(Control::Serving(is_serving));
+    }
+
     /// Announces that this node is about to stop.
     pub fn say_goodbye(&self) {
         let _ = self.controls.send(Control::Goodbye);
@@ -225,6 +231,7 @@ async fn run(
             stopping: false,
             services: config.services,
             number: 1,
+            is_serving: Some(false),
         },
         members: config.members,
         protocols: ProtocolChoice::new(config.small, config.interval.as_millis() as u64),
@@ -256,6 +263,10 @@ async fn run(
                         gossip.published.facts = facts;
                         gossip.publish().await?;
                     }
+                }
+                Some(Control::Serving(is_serving)) => {
+                    gossip.published.is_serving = Some(is_serving);
+                    gossip.publish().await?;
                 }
                 Some(Control::Goodbye) => {
                     gossip.published.stopping = true;

@@ -316,6 +316,7 @@ mod tests {
 
     fn published(number: u64) -> Published {
         Published {
+            is_serving: None,
             facts: GossipState {
                 incarnation: Incarnation(7),
                 boot: 1,

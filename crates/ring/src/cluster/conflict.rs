@@ -1,0 +1,186 @@
+//! Detects that another cluster lists this node as a member.
+//!
+//! A member that restarts on an empty data directory is a new cluster of one, at an address to
+//! which the clients of its former cluster still connect. The former members keep gossiping with
+//! that address, so the node hears of them and pulls their ring. If that ring lists its name, it
+//! persists the ring, and so remembers the conflict while those members are down.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::message::{Body, GossipState};
+use super::{Cluster, Effect, Target};
+use crate::member::{NodeName, Status};
+use crate::ring::{ClusterId, Epoch, Ring, RingId};
+
+/// Minimum interval between pulls of other clusters' rings.
+const PULL_INTERVAL_MS: u64 = 1_000;
+
+/// The entries in another cluster's ring that count as a conflict.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ConflictScope {
+    /// None: the rings of other clusters are not examined.
+    #[default]
+    Off,
+    /// A member with this node's name and peer address.
+    SameAddress,
+    /// Also a member with this node's name at another address, while this node is a cluster of
+    /// one. Suits a node with seeds, which is meant to be part of their cluster.
+    AnyAddress,
+}
+
+/// Another cluster that lists this node as a member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Conflict {
+    /// Its members that are not known to have been recreated.
+    pub members: Vec<NodeName>,
+    /// Whether this node must reject requests. A cluster of several nodes keeps serving unless the
+    /// other can still have a majority, so that a forgotten node cannot stop its successor.
+    pub rejects_requests: bool,
+}
+
+/// This node's knowledge of the nodes outside its cluster.
+#[derive(Debug, Default)]
+pub(super) struct Outsiders {
+    /// The gossiped state of each.
+    states: BTreeMap<NodeName, GossipState>,
+    /// The latest ring of each other cluster that has been examined.
+    examined: BTreeMap<ClusterId, RingId>,
+    /// When a ring was last pulled, and the number of pulls.
+    pulled: Option<(u64, usize)>,
+}
+
+impl Cluster {
+    /// Returns the conflict with another cluster, if any.
+    pub fn conflict(&self) -> Option<Conflict> {
+        let other = self.stored.listed_in.as_ref()?;
+        let members = self.remaining_members(other);
+        let rejects_requests =
+            self.stored.ring.has_sole_member() || 2 * members.len() > other.electorate().count();
+        let is_up = |node: &NodeName| self.learner.heard.contains(node);
+        (rejects_requests || members.iter().any(is_up)).then_some(Conflict {
+            members,
+            rejects_requests,
+        })
+    }
+
+    /// Forgets the conflict at an operator's request, unless a member of the other cluster is up.
+    /// It is detected again if one returns.
+    pub(super) fn dismiss_conflict(&mut self, effects: &mut Vec<Effect>) {
+        let Some(other) = &self.stored.listed_in else {
+            return;
+        };
+        let members = self.remaining_members(other);
+        if !members.iter().any(|node| self.learner.heard.contains(node)) {
+            self.forget_conflict(effects);
+        }
+    }
+
+    fn forget_conflict(&mut self, effects: &mut Vec<Effect>) {
+        if let Some(other) = self.stored.listed_in.take() {
+            self.outsiders.examined.remove(&other.cluster);
+            self.persist(effects);
+        }
+    }
+
+    /// Returns the members of `other` that may still belong to it.
+    fn remaining_members(&self, other: &Ring) -> Vec<NodeName> {
+        let remaining = other.members.iter().filter(|(name, member)| {
+            let state = self.outsiders.states.get(*name);
+            member.status != Status::Joining
+                && !self.is_full_member(name)
+                && state.is_none_or(|state| state.incarnation == member.incarnation)
+        });
+        remaining.map(|(name, _)| name.clone()).collect()
+    }
+
+    fn is_full_member(&self, node: &NodeName) -> bool {
+        let member = self.stored.ring.members.get(node);
+        member.is_some_and(|member| member.status != Status::Joining)
+    }
+
+    /// Records the gossiped state of `node`.
+    pub(super) fn observe_outsider(
+        &mut self,
+        node: &NodeName,
+        state: GossipState,
+        effects: &mut Vec<Effect>,
+    ) {
+        if self.config.conflict_scope == ConflictScope::Off {
+            return;
+        }
+        if state.cluster == self.stored.ring.cluster {
+            self.outsiders.states.remove(node);
+        } else {
+            self.outsiders.states.insert(node.clone(), state);
+        }
+        let other = self.stored.listed_in.as_ref();
+        if other.is_some_and(|other| self.remaining_members(other).is_empty()) {
+            self.forget_conflict(effects);
+        }
+    }
+
+    /// Pulls the rings of other clusters that have changed since they were examined.
+    pub(super) fn drive_conflict_check(&mut self, now: u64, effects: &mut Vec<Effect>) {
+        let (at, count) = self.outsiders.pulled.unwrap_or((0, 0));
+        let is_early = self.outsiders.pulled.is_some() && now < at + PULL_INTERVAL_MS;
+        if is_early || self.outsiders.states.is_empty() {
+            return;
+        }
+        let outsiders = &mut self.outsiders;
+        let clusters: BTreeSet<ClusterId> =
+            outsiders.states.values().map(|it| it.cluster).collect();
+        outsiders.examined.retain(|id, _| clusters.contains(id));
+        // The join protocol pulls the ring of the cluster being joined.
+        let joined = self.stored.joining.as_ref().map(|joining| joining.cluster);
+        let sources = outsiders.states.iter().filter(|(node, state)| {
+            let examined = outsiders.examined.get(&state.cluster);
+            state.is_asked
+                && state.cluster != self.stored.ring.cluster
+                && Some(state.cluster) != joined
+                && self.learner.heard.contains(*node)
+                && examined.is_none_or(|id| (id.lineage, id.epoch) < (state.lineage, state.epoch))
+        });
+        let sources: Vec<_> = sources
+            .map(|(node, it)| (node.clone(), it.cluster))
+            .collect();
+        if sources.is_empty() {
+            return;
+        }
+        outsiders.pulled = Some((now, count + 1));
+        let (node, cluster) = sources[self.turn(count) % sources.len()].clone();
+        let body = Body::PullRing {
+            cluster,
+            lineage: 0,
+            have: Epoch(0),
+        };
+        self.send(Target::Node(node), body, effects);
+    }
+
+    /// Checks whether a chosen ring of another cluster lists this node.
+    pub(super) fn examine_other_ring(&mut self, other: &Arc<Ring>, effects: &mut Vec<Effect>) {
+        let (id, scope) = (other.id(), self.config.conflict_scope);
+        let examined = self.outsiders.examined.get(&id.cluster);
+        if scope == ConflictScope::Off || examined.is_some_and(|known| !id.supersedes(known)) {
+            return;
+        }
+        self.outsiders.examined.insert(id.cluster, id);
+        let is_any_address =
+            scope == ConflictScope::AnyAddress && self.stored.ring.has_sole_member();
+        let is_listed = other.members.get(&self.me.name).is_some_and(|member| {
+            member.status != Status::Joining
+                && member.incarnation != self.me.incarnation
+                && (is_any_address || member.addresses.peer == self.me.addresses.peer)
+        });
+        let known = self.stored.listed_in.as_ref();
+        if known.is_some_and(|known| known.cluster == id.cluster && !id.supersedes(&known.id())) {
+            return;
+        }
+        if is_listed && !self.remaining_members(other).is_empty() {
+            self.stored.listed_in = Some(other.clone());
+            self.persist(effects);
+        } else if known.is_some_and(|known| known.cluster == id.cluster) {
+            self.forget_conflict(effects);
+        }
+    }
+}
