@@ -15,5 +15,4 @@ services:
   node1: *tls
   node2: *tls
   node3: *tls
-  form: *tls
   backup: *tls

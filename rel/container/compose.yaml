@@ -19,6 +19,8 @@ x-node: &node
 
 x-settings: &settings
   RKV_CLUSTER__SEEDS: node1:7379,node2:7379,node3:7379
+  # The three nodes form their cluster at the first start.
+  RKV_CLUSTER__EXPECT: "3"
   RKV_CLUSTER__SECRET_FILE: /run/secrets/cluster
   RKV_CLUSTER__CLIENT_SECRET_FILE: /run/secrets/client
   RKV_REDIS__PASSWORD_FILE: /run/secrets/redis
@@ -61,15 +63,6 @@ services:
       RKV_ADVERTISE__HTTP: node3:8098
     ports: ["127.0.0.1:6579:6379", "127.0.0.1:8298:8098"]
     volumes: ["node3:/var/lib/rkv"]
-
-  # Exits once the three nodes have formed a cluster.
-  form:
-    <<: *image
-    entrypoint: [rkv-form-cluster, "node1:8098", "node2:8098", "node3:8098"]
-    environment:
-      RKV_HTTP__TOKEN_FILE: /run/secrets/http
-    healthcheck:
-      disable: true
 
   # Started by `docker compose run --rm backup`. Keeps the latest seven backups.
   backup:

@@ -97,6 +97,8 @@ spec:
             - { name: RKV_NODE__NAME, value: $(POD) }
             - name: RKV_CLUSTER__SEEDS
               value: "rkv-0.rkv-nodes:7379,rkv-1.rkv-nodes:7379,rkv-2.rkv-nodes:7379"
+            # The first three pods form the cluster at their first start.
+            - { name: RKV_CLUSTER__EXPECT, value: "3" }
             - { name: RKV_CLUSTER__SECRET_FILE, value: /etc/rkv/secrets/cluster }
             - { name: RKV_CLUSTER__CLIENT_SECRET_FILE, value: /etc/rkv/secrets/client }
             - { name: RKV_REDIS__PASSWORD_FILE, value: /etc/rkv/secrets/redis }
@@ -144,30 +146,6 @@ spec:
             limits: { memory: 2Gi }
           volumeMounts:
             - { name: data, mountPath: /var/lib/rkv }
-            - { name: secrets, mountPath: /etc/rkv/secrets, readOnly: true }
-        # Commits the joins of the first three nodes, and then sleeps. A Job cannot do this, because
-        # its image cannot be changed.
-        - name: form
-          image: rkv
-          imagePullPolicy: IfNotPresent
-          command:
-            - rkv-form-cluster
-            - --stay
-            - rkv-0.rkv-nodes.$(NAMESPACE).svc:8098
-            - rkv-1.rkv-nodes.$(NAMESPACE).svc:8098
-            - rkv-2.rkv-nodes.$(NAMESPACE).svc:8098
-          env:
-            - name: NAMESPACE
-              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
-            - { name: RKV_HTTP__TOKEN_FILE, value: /etc/rkv/secrets/http }
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
-          resources:
-            requests: { cpu: 10m, memory: 32Mi }
-            limits: { memory: 128Mi }
-          volumeMounts:
             - { name: secrets, mountPath: /etc/rkv/secrets, readOnly: true }
       volumes:
         - name: secrets

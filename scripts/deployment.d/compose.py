@@ -55,7 +55,6 @@ class Project:
     def up(self) -> None:
         for name in NODES:
             self.start(name)
-        self.create("form").execute(*self.command("form"), timeout_s=180)
         self.wait_until_ready()
         expect(checks.members(self.running["node1"]) == 3, "the cluster does not have three members")
 
@@ -92,7 +91,7 @@ def test(engine: Engine, directory: Path, features: Sequence[str]) -> None:
             expect(nodes[name].stop() == 0, f"{name} did not stop cleanly")
             expect(not nodes[name].succeeds(*health_check), "a stopped node is healthy")
             project.start(name)
-        project.create("form").execute(*project.command("form"))
+        nodes["node1"].execute("rkv-form-cluster", *(f"{name}:8098" for name in NODES))
         project.wait_until_ready()
     checks.passed("the containers are replaced one at a time")
 

@@ -137,8 +137,8 @@ fn container_probes_and_scripts_exist() {
     }
     for (file, at_least) in [
         (IMAGE, 1),
-        (COMPOSE, 2),
-        (KUBERNETES, 3),
+        (COMPOSE, 1),
+        (KUBERNETES, 2),
         (CLIENT_CERTIFICATES, 3),
     ] {
         // A script is the first element of a list, in flow or block style.
@@ -151,6 +151,22 @@ fn container_probes_and_scripts_exist() {
         for script in scripts {
             assert!(container_scripts::path(script).is_file(), "{script}");
         }
+    }
+}
+
+#[test]
+fn nodes_expect_as_many_nodes_as_they_have_seeds() {
+    for file in [COMPOSE, KUBERNETES] {
+        let text = read(file);
+        let seeds = text.lines().find(|line| line.contains(":7379,"));
+        let seeds = seeds.expect(file).split(',').count();
+        let expect = text
+            .lines()
+            .find(|line| line.contains("RKV_CLUSTER__EXPECT"));
+        assert!(
+            expect.expect(file).contains(&format!("\"{seeds}\"")),
+            "{file}"
+        );
     }
 }
 

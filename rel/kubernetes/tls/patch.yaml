@@ -9,18 +9,15 @@ spec:
     spec:
       containers:
         - name: rkv
-          env: &env
+          env:
             - { name: RKV_TLS__CERT_FILE, value: /etc/rkv/tls/tls.crt }
             - { name: RKV_TLS__KEY_FILE, value: /etc/rkv/tls/tls.key }
             - { name: RKV_TLS__CA_FILE, value: /etc/rkv/tls/ca.crt }
-          volumeMounts: &mounts
+          volumeMounts:
             - { name: tls, mountPath: /etc/rkv/tls, readOnly: true }
           startupProbe: { httpGet: { scheme: HTTPS } }
           livenessProbe: { httpGet: { scheme: HTTPS } }
           readinessProbe: { httpGet: { scheme: HTTPS } }
-        - name: form
-          env: *env
-          volumeMounts: *mounts
       volumes:
         - name: tls
           secret: { secretName: rkv-tls, defaultMode: 0440 }

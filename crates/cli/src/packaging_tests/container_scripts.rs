@@ -139,6 +139,31 @@ fn form_cluster_commits_only_the_joins_of_an_incomplete_cluster() {
     assert_eq!(scaled_up, (Some(0), false));
 }
 
+#[test]
+fn form_cluster_adds_late_nodes_only_to_an_existing_cluster() {
+    for (statuses, is_committed) in [("valid joining", false), ("valid valid joining", true)] {
+        let members = statuses
+            .split(' ')
+            .map(|it| format!(r#"{{"status":"{it}"}}"#));
+        let rkv = format!(
+            r#"case $2 in
+                members) echo '{}' ;;
+                plan) echo '{{"plan":"1f","changes":[{{"action":"join"}}]}}' ;;
+            esac"#,
+            Vec::from_iter(members).join(",")
+        );
+        let container = Container {
+            rkv: &rkv,
+            // Bash starts its timer at this value.
+            variables: &[("SECONDS", "60")],
+            ..Container::default()
+        };
+        let finished = container.run("rkv-form-cluster", &["a:1", "b:1", "c:1", "d:1"]);
+        let commit = "cluster commit --plan 1f".to_owned();
+        assert_eq!(finished.calls.contains(&commit), is_committed, "{statuses}");
+    }
+}
+
 /// The script needs flock and GNU's coreutils.
 #[cfg(target_os = "linux")]
 #[test]
