@@ -13,7 +13,7 @@ use crate::world::OVERLAPPING_FAULTS;
 pub const ENOUGH_SEEDS: u64 = 2_000;
 
 /// Faults, membership changes and requests.
-const EVENTS: [&str; 57] = [
+const EVENTS: [&str; 60] = [
     "asked Cancel",
     "asked Clear",
     "asked Commit",
@@ -67,6 +67,9 @@ const EVENTS: [&str; 57] = [
     "shards merged",
     "snapshot sent",
     "sync failed",
+    "EmptyRestart",
+    "empty node started first",
+    "expected nodes committed",
     "ForceReplace",
     "OldDisk",
     "Rejoin",

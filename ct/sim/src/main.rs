@@ -12,6 +12,7 @@
 //!     cargo run -p rkv-sim -- 2000 --outages     long outages instead of the usual faults
 //!     cargo run -p rkv-sim -- 200 --splits       long network partitions instead of them
 //!     cargo run -p rkv-sim -- 2000 --storage     adds corruption and lost writes to all runs
+//!     cargo run -p rkv-sim -- 200 --empty        seeds and an empty restart in all runs
 //!     cargo run -p rkv-sim -- 2000 --format-1    data format 1 in all runs
 //!
 //! Exits with 1 if an invariant was violated (with `--fault`: if none was). With 2,000 seeds or
@@ -23,6 +24,7 @@ use std::process::ExitCode;
 use std::sync::mpsc;
 use std::thread;
 
+use rkv_ring::discovery;
 use rkv_sim::coverage::{self, ENOUGH_SEEDS};
 use rkv_sim::{OUTAGE_FAULTS, Options, Outcome, StorageBug, World, fault_named};
 use rkv_vnode::Fault;
@@ -31,6 +33,9 @@ use rkv_vnode::Fault;
 type Faults = (Fault, rkv_raft::Fault, Option<StorageBug>);
 
 const NO_FAULTS: Faults = (Fault::None, rkv_raft::Fault::None, None);
+
+/// The value of `--fault` that selects [`discovery::Fault::SilentSeedsIgnored`].
+const SILENT_SEEDS_IGNORED: &str = "SilentSeedsIgnored";
 
 /// How far one thread may be ahead of the others.
 const BUFFERED_OUTCOMES: usize = 64;
@@ -45,11 +50,12 @@ fn main() -> ExitCode {
         println!("usage: rkv-sim [SEEDS] [OPTIONS]; ct/sim/README.md describes the options");
         return ExitCode::SUCCESS;
     }
-    let Some(faults) = faults(value("--fault")) else {
+    let ignores_seeds = args.iter().any(|arg| arg == SILENT_SEEDS_IGNORED);
+    let Some(faults) = faults(value("--fault").filter(|_| !ignores_seeds)) else {
         eprintln!("unknown fault; the simulator's README lists them");
         return ExitCode::from(2);
     };
-    let has_fault = faults != NO_FAULTS;
+    let has_fault = faults != NO_FAULTS || ignores_seeds;
     if let Some(seed) = value("--seed").and_then(|seed| seed.parse().ok()) {
         return one(seed, faults, &args);
     }
@@ -161,6 +167,12 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     }
     if has("--splits") {
         options = options.with_splits();
+    }
+    if has("--empty") || has(SILENT_SEEDS_IGNORED) {
+        options = options.with_empty_restart();
+    }
+    if has(SILENT_SEEDS_IGNORED) {
+        options.discovery_fault = discovery::Fault::SilentSeedsIgnored;
     }
     if has("--storage") || options.storage_bug.is_some() {
         options = options.with_storage_faults();

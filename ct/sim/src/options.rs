@@ -1,6 +1,7 @@
 //! Derives the options of a simulated run from its seed.
 
 use rkv_kv::NodeLimits;
+use rkv_ring::discovery;
 use rkv_vnode::Fault;
 
 use crate::batching::Batching;
@@ -69,6 +70,10 @@ pub struct Options {
     pub leaves: bool,
     /// The membership fault of this run, if any.
     pub upheaval: Option<MembershipFault>,
+    /// In runs with seeds, whether `cluster.expect` forms the cluster.
+    pub expects_nodes: bool,
+    /// A deliberately injected bug in the use of seeds.
+    pub discovery_fault: discovery::Fault,
     /// Whether the operator changes weights, marks crashed nodes as down and cancels handoffs.
     pub fidgets: bool,
     /// Whether the operator changes the number of partitions.
@@ -152,6 +157,8 @@ pub enum MembershipFault {
     /// The node's disk is restored from a backup. Once its peers notify it, it rejoins with a new
     /// incarnation, and keeps its data if that is recent enough to be merged.
     OldDisk,
+    /// The node loses its disk and finds its cluster through seeds, with which it was also formed.
+    EmptyRestart,
 }
 
 impl MembershipFault {
@@ -281,6 +288,8 @@ impl Options {
             splits: false,
             leaves,
             upheaval,
+            expects_nodes: (seed + seed / 48) % 2 == 1,
+            discovery_fault: discovery::Fault::None,
             fidgets,
             resizes: may_resize(upheaval) && seed / 2 % 5 == 1,
             pauses: seed % 6 == 3,
@@ -313,6 +322,8 @@ impl Options {
                 shards: true,
                 ..usual.with_outages()
             },
+            // Half of the runs in which a node loses its disk.
+            _ if seed % 48 == 43 => usual.with_empty_restart(),
             _ => usual,
         }
     }
@@ -369,6 +380,31 @@ impl Options {
             trouble_ms: self.trouble_ms.max(20_000),
             ..self
         }
+    }
+
+    /// Returns the same run with nodes that list each other as seeds, and with an empty restart as
+    /// its membership fault.
+    pub fn with_empty_restart(self) -> Options {
+        Options {
+            upheaval: Some(MembershipFault::EmptyRestart),
+            nodes: self.nodes.min(4),
+            own_keys: 0,
+            // All nodes are killed at once.
+            volatile: false,
+            trouble_ms: 24_000,
+            outages: false,
+            leaves: false,
+            fidgets: false,
+            lone_clock: false,
+            long_absence: false,
+            council: ConsensusOptions::CALM,
+            ..self
+        }
+    }
+
+    /// Returns whether the nodes find each other through seeds.
+    pub fn has_seeds(&self) -> bool {
+        self.upheaval == Some(MembershipFault::EmptyRestart)
     }
 
     /// Returns the same run in format 1 throughout.

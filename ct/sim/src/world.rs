@@ -24,6 +24,7 @@
 //! - `blocking`, `scans`, `deposed`: queues, streams and leases; scans; reads at deposed leaders
 //! - `service`: whether nodes serve requests when they can
 //! - `fault_overlap`, `coverage`: writes that overlap a fault; counts of transfers and crashes
+//! - `discovery`: nodes that find each other through seeds; restarts on an empty disk
 //! - `mass_join`: many nodes that join concurrently
 
 mod blocking;
@@ -35,6 +36,7 @@ mod counters;
 mod coverage;
 mod coverage_calls;
 mod deposed;
+mod discovery;
 mod disks;
 mod fault_overlap;
 mod keyspaces;
@@ -72,6 +74,7 @@ use crate::check::available::Availability;
 use crate::check::collections::Fields;
 use crate::check::counters::Counts;
 use crate::check::full::FullStores;
+use crate::check::one_cluster::OneCluster;
 use crate::check::siblings::SiblingHistory;
 use crate::check::writable::Writable;
 use crate::collections::Collections;
@@ -163,6 +166,11 @@ enum SimEvent {
     Start {
         node: usize,
     },
+    /// A node probes its seeds.
+    Discover {
+        node: usize,
+        boot: u64,
+    },
     /// A paused node resumes.
     Resume {
         node: usize,
@@ -218,6 +226,7 @@ impl SimEvent {
             | SimEvent::Keeper { node, .. }
             | SimEvent::Groups { node, .. }
             | SimEvent::GroupsDue { node, .. }
+            | SimEvent::Discover { node, .. }
             | SimEvent::GossipArrives { at: node, .. } => Some(*node),
             _ => None,
         }
@@ -310,6 +319,8 @@ pub struct World {
     observer: Observer,
     operator: operator::Operator,
     upheaval: membership_faults::Stage,
+    seed_tasks: BTreeMap<usize, discovery::SeedTask>,
+    one_cluster: OneCluster,
     /// A backup of a data directory, until it is restored.
     backup: Option<membership_faults::Backup>,
     /// The Unix time of the backup.
@@ -375,6 +386,8 @@ impl World {
             observer: Observer::default(),
             operator: operator::Operator::default(),
             upheaval: membership_faults::Stage::default(),
+            seed_tasks: BTreeMap::new(),
+            one_cluster: OneCluster::default(),
             backup: None,
             backed_up_ms: 0,
             restored_node: None,
@@ -473,6 +486,9 @@ impl World {
                     broken.or_else(|| self.check_collections().err())
                 }
             };
+            if violation.is_none() && self.options.has_seeds() {
+                violation = self.one_cluster.check(&self.nodes).err();
+            }
             if violation.is_none() && self.healed && self.steps.is_multiple_of(SETTLED_EVERY) {
                 match self.has_ended() {
                     Ok(true) => break,
@@ -709,6 +725,7 @@ impl World {
             SimEvent::Storage(event) => self.storage_event(event),
             SimEvent::DiskWorks { node } => self.restore_disk(node),
             SimEvent::Start { node } => self.start(node),
+            SimEvent::Discover { node, boot } => self.discover(node, boot),
             SimEvent::Resume { node } => self.resume(node),
             SimEvent::OwnKey { node, number } => self.own_key(node, number),
             SimEvent::RestoreBackup { node } => self.put_back(node),

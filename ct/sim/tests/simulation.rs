@@ -111,6 +111,24 @@ fn every_known_bug_of_storage_faults_is_caught() {
     }
 }
 
+#[test]
+fn runs_with_an_empty_restart_satisfy_the_invariants() {
+    assert_invariants_hold((0..8).map(|seed| Options::of_seed(seed).with_empty_restart()));
+}
+
+#[test]
+fn node_that_ignores_silent_seeds_is_caught() {
+    let caught = (0..20).find_map(|seed| {
+        let run = Options {
+            discovery_fault: rkv_ring::discovery::Fault::SilentSeedsIgnored,
+            ..Options::of_seed(seed).with_empty_restart()
+        };
+        World::new(run).live().violation
+    });
+    let is_second_cluster = |why: &String| why.contains("serves as a second cluster");
+    assert!(caught.as_ref().is_some_and(is_second_cluster), "{caught:?}");
+}
+
 /// Verifies that a seed fully determines a run, so that failures can be reproduced.
 #[test]
 fn simulation_is_deterministic() {

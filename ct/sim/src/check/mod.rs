@@ -59,6 +59,7 @@ pub mod flushed;
 pub mod full;
 pub mod linearizability;
 pub mod no_lost_writes;
+pub mod one_cluster;
 pub mod one_leader;
 pub mod one_ring;
 pub mod order;

@@ -88,6 +88,7 @@ impl World {
             wishes,
             mortal,
         });
+        self.start_discovery(node);
         self.with(node, |_| ());
         self.groups_start(node);
         let jitter = self.rng.random_range(0..TICK_MS);
@@ -191,6 +192,10 @@ impl World {
             removed_grace_ms: self.options.delete_grace_ms / 2,
             exit_lost_ms: EXIT_LOST_MS,
             comeback: self.nodes[node].comeback,
+            conflict_scope: match self.options.has_seeds() {
+                true => cluster::ConflictScope::AnyAddress,
+                false => cluster::ConflictScope::Off,
+            },
             seed: self.options.seed ^ boot_id(node, boot),
             fault: match self.options.fault {
                 Fault::PromiseNotPersisted => cluster::Fault::PromiseNotPersisted,
@@ -312,6 +317,8 @@ impl World {
         };
         running.keeper.step(self.now(), event, &crashing);
         running.engine.has_asked(running.keeper.machine().asks());
+        let conflict = running.keeper.machine().conflict();
+        running.engine.set_conflict(conflict.as_ref());
         self.nodes[node].running = Some(running);
         self.with(node, |_| ());
         if let Some(what) = mortal.died_before() {

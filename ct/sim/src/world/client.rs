@@ -39,7 +39,7 @@ impl World {
         let node = self.rng.random_range(0..self.nodes.len());
         // A node has separate data until it joins; the shared keys belong to the first node's
         // cluster.
-        let is_bootstrap_node = node == 0 && self.nodes[node].life == 0;
+        let is_bootstrap_node = self.is_bootstrap_node(node);
         if !(is_bootstrap_node || self.is_joined(node)) {
             return;
         }

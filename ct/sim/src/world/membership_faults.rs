@@ -98,7 +98,11 @@ impl World {
             return;
         }
         let members = self.nodes.len() - usize::from(self.spare().is_some());
-        let victim = self.rng.random_range(0..members);
+        let victim = match self.rng.random_range(0..members) {
+            // The first seed is the one that may bootstrap a cluster.
+            1 if self.options.has_seeds() => 0,
+            victim => victim,
+        };
         self.log(|| format!("{upheaval:?} of {}", self.nodes[victim].name));
         self.upheaval = Stage::Begun(victim);
         let dead_ms = self.rng.random_range(DEAD_MS.0..DEAD_MS.1);
@@ -114,6 +118,7 @@ impl World {
                 self.nodes[victim].life += 1;
                 self.push(dead_ms / 2, SimEvent::Start { node: victim });
             }
+            MembershipFault::EmptyRestart => self.restart_empty(victim),
             MembershipFault::OldDisk => {
                 self.backed_up_ms = WALL_START_MS + self.now();
                 let node = &self.nodes[victim];
@@ -243,6 +248,7 @@ impl World {
                     Some((at, AdminRequest::Replace { node, with, force }))
                 }
                 MembershipFault::Rejoin | MembershipFault::OldDisk => None,
+                MembershipFault::EmptyRestart => Some((at, self.commit())),
             },
         }
     }
@@ -277,7 +283,7 @@ impl World {
                 self.is_restored(victim) && self.nodes[victim].running.is_some()
             }
             MembershipFault::OldDisk if self.nodes[victim].life == 0 => false,
-            MembershipFault::Rejoin | MembershipFault::OldDisk => {
+            MembershipFault::Rejoin | MembershipFault::OldDisk | MembershipFault::EmptyRestart => {
                 member.is_some_and(|m| m.incarnation == self.identity(victim).incarnation)
             }
             _ => member.is_none(),

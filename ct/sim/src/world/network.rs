@@ -179,6 +179,9 @@ impl World {
 
     pub(super) fn look(&mut self, at: usize, of: usize) {
         let heard = self.is_heard(at, of);
+        if heard {
+            self.record_seed_state(at, of);
+        }
         let facts = self.nodes[of].facts.filter(|_| heard);
         let of = self.nodes[of].name.clone();
         let alive = heard && facts.is_none_or(|facts| self.is_itself(at, &of, facts));

@@ -77,6 +77,9 @@ impl World {
             .filter(|node| !self.is_joined(*node) && self.spare() != Some(*node))
             .collect();
         if !joiners.is_empty() && self.upheaval == Stage::Waiting {
+            if self.options.has_seeds() {
+                return self.commit_of_seeds();
+            }
             let peer = "n1:7000".to_owned();
             return Some(match step % 3 {
                 0 | 1 => (joiners[step % joiners.len()], AdminRequest::Join { peer }),
@@ -177,6 +180,11 @@ impl World {
         Some((step % self.nodes.len(), request))
     }
 
+    /// Returns whether the operator joins the other nodes to `node`, which serves from the start.
+    pub(super) fn is_bootstrap_node(&self, node: usize) -> bool {
+        node == 0 && self.nodes[node].life == 0 && !self.options.has_seeds()
+    }
+
     /// Returns whether `node` is, or was, in a cluster with other nodes.
     pub(super) fn is_joined(&self, node: usize) -> bool {
         let mut others = self.nodes.iter().enumerate().filter(|(at, _)| *at != node);
@@ -184,6 +192,9 @@ impl World {
             return true;
         }
         let stored = self.nodes[node].ring_file.lock();
+        if self.options.has_seeds() {
+            return stored.as_ref().is_some_and(|it| !it.ring.has_sole_member());
+        }
         let members = stored.as_ref().map(|stored| stored.ring.members.len());
         self.nodes[node].left
             || members.is_some_and(|n| n > 1)

@@ -38,7 +38,7 @@ impl World {
         let after = self.rng.random_range(1..rest);
         self.push(after, SimEvent::Sibling);
         let node = self.rng.random_range(0..self.nodes.len());
-        let is_bootstrap_node = node == 0 && self.nodes[node].life == 0;
+        let is_bootstrap_node = self.is_bootstrap_node(node);
         if !(is_bootstrap_node || self.is_joined(node)) || !self.is_reachable(node) {
             return;
         }

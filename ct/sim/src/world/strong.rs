@@ -266,7 +266,7 @@ impl World {
 
     /// Returns whether a node runs and belongs to the cluster that clients use.
     pub(super) fn takes_commands(&self, node: usize) -> bool {
-        let is_bootstrap_node = node == 0 && self.nodes[node].life == 0;
+        let is_bootstrap_node = self.is_bootstrap_node(node);
         self.is_reachable(node) && (is_bootstrap_node || self.is_joined(node))
     }
 
