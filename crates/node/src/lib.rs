@@ -33,6 +33,8 @@ mod isolated;
 mod listeners;
 #[cfg(feature = "cli")]
 mod log;
+#[cfg(feature = "cli")]
+mod log_queue;
 #[cfg(all(test, feature = "cli"))]
 #[path = "../../tls/tests/made/mod.rs"]
 mod made;

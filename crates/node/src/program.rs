@@ -34,11 +34,16 @@ impl Node {
             &self.services.clone(),
             Box::new(move |options| {
                 before_start();
-                log::init(&options.config.log);
+                log::init(&options.config.log).context("cannot start the log thread")?;
                 for warning in &options.warnings {
                     tracing::warn!(target: "rkv_node::command_line", "{warning}");
                 }
-                run(self, options)
+                let result = run(self, options);
+                if !log::drain() && result.is_err() {
+                    // Printing the error would block too.
+                    std::process::exit(1);
+                }
+                result
             }),
         )
     }
@@ -83,8 +88,12 @@ async fn serve(launch: Launch) -> anyhow::Result<()> {
     let mut signals = Signals::listen()?;
     let addresses = running.addresses.clone();
     let node = supervise(running);
-    announce(&addresses)?;
+    // A thread of its own, because stdout may be a full pipe.
+    let (sender, announced) = tokio::sync::oneshot::channel();
+    let thread = std::thread::Builder::new().name("announce".to_owned());
+    thread.spawn(move || sender.send(announce(&addresses)))?;
     tokio::select! {
+        Ok(Err(error)) = announced => return Err(error),
         signal = signals.stop() => {
             tracing::info!(target: LOG_TARGET, "stopping: {signal}");
             signals.stopping();
@@ -99,6 +108,8 @@ async fn serve(launch: Launch) -> anyhow::Result<()> {
 /// Prints the ready line that scripts wait for.
 fn announce(addresses: &Addresses) -> anyhow::Result<()> {
     let Addresses { redis, peer, http } = addresses;
+    // Scripts read the log of the startup once they have seen this line.
+    log::drain();
     let mut stdout = std::io::stdout();
     writeln!(stdout, "ready redis={redis} peer={peer} http={http}")?;
     Ok(stdout.flush()?)

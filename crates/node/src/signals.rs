@@ -50,6 +50,7 @@ impl Signals {
                 tracing::warn!(
                     "SIGINT while stopping: exiting immediately, without a clean shutdown"
                 );
+                crate::log::drain();
                 std::process::exit(1);
             }
         });

@@ -1,11 +1,24 @@
 //! Resource limits and usage of this process, mostly read from `/proc`.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 /// File descriptors that a node needs besides client connections: for the store, peers and HTTP.
 const OWN_FILES: u64 = 2_048;
+
+static DROPPED_LOG_LINES: AtomicU64 = AtomicU64::new(0);
+
+/// Counts a log line that was dropped because stderr did not accept it.
+pub fn count_dropped_log_line() {
+    DROPPED_LOG_LINES.fetch_add(1, Ordering::Relaxed);
+}
+
+/// Returns the number of log lines that this process has dropped.
+pub fn dropped_log_lines() -> u64 {
+    DROPPED_LOG_LINES.load(Ordering::Relaxed)
+}
 
 /// Raises the open file limit to its hard maximum. Logs a warning if that may not suffice for
 /// `connections` clients.

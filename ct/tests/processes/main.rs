@@ -33,6 +33,7 @@ mod history;
 mod joining;
 mod keyspaces;
 mod live_migration;
+mod log_output;
 mod membership;
 mod messages;
 mod migration;

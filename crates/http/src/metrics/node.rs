@@ -223,6 +223,12 @@ pub(super) fn write_process(text: &mut Text) {
             "Total user and system CPU time in seconds.",
             process::cpu_seconds().map(|(user, system)| user + system),
         ),
+        (
+            ["rkv_log_lines_dropped_total", ""],
+            Kind::Counter,
+            "Log lines that were dropped because stderr did not accept them.",
+            Some(process::dropped_log_lines() as f64),
+        ),
     ];
     for (names, kind, help, value) in figures {
         let Some(value) = value else {
