@@ -697,6 +697,22 @@ mod tests {
     }
 
     #[test]
+    fn reference_says_what_changing_each_key_does() {
+        let text = std::fs::read_to_string(workspace("README.md")).unwrap();
+        let (_, section) = text.split_once("\n## Change a setting\n").unwrap();
+        let (section, _) = section.split_once("\n## ").unwrap();
+        let cells = section.lines().filter_map(|line| line.split('|').nth(1));
+        let listed: Vec<&str> = cells.flat_map(|cell| cell.split('`')).collect();
+        for key in KEYS {
+            let is_key = |name: &&&str| match name.strip_suffix('*') {
+                Some(prefix) => key.name.starts_with(prefix),
+                None => **name == key.name,
+            };
+            assert_eq!(listed.iter().filter(is_key).count(), 1, "{}", key.name);
+        }
+    }
+
+    #[test]
     fn shipped_files_are_valid_and_use_distinct_ports() {
         for (i, node) in ["node1", "node2", "node3"].into_iter().enumerate() {
             let file = Some(workspace(&format!("{node}.toml")));

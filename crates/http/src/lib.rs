@@ -65,6 +65,7 @@ mod redis_settings;
 mod repair;
 mod ring;
 mod scrub;
+mod settings_drift;
 mod settled;
 mod slow_log;
 mod status;

@@ -176,6 +176,7 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
             })
             .chain(super::alarms::warnings(cluster_report))
             .chain(super::redis_settings::disagreement(cluster_report))
+            .chain(super::settings_drift::warnings(cluster_report))
             .chain(super::scrub::warnings(&scrubs))
             .collect(),
         scrubs,

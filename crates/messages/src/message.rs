@@ -738,6 +738,10 @@ pub struct Report {
     /// The settings of its Redis listener. `None` if it has none or its version does not report them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redis: Option<crate::redis::RedisReport>,
+    /// Its values of the configuration keys that should agree with the ring or with the other
+    /// members. Empty if its version does not report them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, String>,
 }
 
 /// The maintenance of a node's store, in a [`Report`].

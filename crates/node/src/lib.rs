@@ -46,6 +46,7 @@ mod program;
 mod raft_machine;
 #[cfg_attr(not(feature = "redis"), path = "features/redis_listener.rs")]
 mod redis_listener;
+mod settings_report;
 #[cfg(feature = "cli")]
 mod signals;
 mod start;

@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 
 use crate::error::NodeError;
 use crate::listeners::{Listeners, Serving};
-use crate::{Node, tls};
+use crate::{Node, settings_report, tls};
 
 /// Maximum wait for in-flight requests during shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
@@ -84,6 +84,7 @@ impl Launch {
             tracing::warn!("{warning}");
             node.engine().host().note(warning);
         }
+        settings_report::publish(config, &settings, node.engine());
         node.serve_local(&self.local);
         let serving = listeners.serve(&self, &node, certificates.as_ref(), switches);
         if let Some(certificates) = certificates {

@@ -12,6 +12,7 @@
 //! Modules in reading order, starting with startup and shutdown:
 //!
 //! - [`settings`]: a node's settings.
+//! - [`settings_drift`]: finds settings that differ from the ring or between members.
 //! - `services`: the services that run on the ring.
 //! - [`node`]: starts and stops the components.
 //! - `startup`: opens the data directory and builds the state machines.
@@ -115,6 +116,7 @@ mod service_numbers;
 mod service_registry;
 mod services;
 pub mod settings;
+pub mod settings_drift;
 mod shard_placement;
 mod siblings_request;
 mod startup;

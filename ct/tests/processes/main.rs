@@ -62,6 +62,7 @@ mod scripts;
 mod scrub;
 mod security;
 mod sentinel;
+mod settings;
 mod shrink;
 mod signals;
 mod small_disk;

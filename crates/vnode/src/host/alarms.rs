@@ -32,6 +32,7 @@ pub(super) struct Alarms {
     hot_keys: OnceLock<HotKeys>,
     store: Mutex<Option<StoreReport>>,
     redis: OnceLock<RedisReport>,
+    settings: OnceLock<BTreeMap<String, String>>,
 }
 
 /// An alarm and its start time. The time is monotonic, because the wall clock may be changed.
@@ -115,6 +116,15 @@ impl Host {
     /// Returns the part of this node's reports that describes its store.
     pub fn store_report(&self) -> Option<StoreReport> {
         self.troubles.store.lock().clone()
+    }
+
+    /// Adds configuration values to this node's reports. Only the first call has an effect.
+    pub fn set_settings_report(&self, settings: BTreeMap<String, String>) {
+        self.troubles.settings.get_or_init(|| settings);
+    }
+
+    pub(super) fn settings_report(&self) -> BTreeMap<String, String> {
+        self.troubles.settings.get().cloned().unwrap_or_default()
     }
 
     /// Adds the settings of the Redis listener to this node's reports. Only the first call has an

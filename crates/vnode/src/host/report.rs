@@ -28,6 +28,7 @@ impl Host {
             hot_keys: self.hot_keys(),
             store: self.store_report(),
             redis: self.redis_report(),
+            settings: self.settings_report(),
             ..Report::default()
         };
         for running in &self.services {

@@ -1,0 +1,25 @@
+//! Reports the configuration values that should agree with the cluster.
+
+use rkv_config::Config;
+use rkv_kv::NodeCore;
+use rkv_server::{Settings, settings_drift};
+
+/// Adds the values to the node's reports, and logs those that the ring overrides.
+pub(crate) fn publish(config: &Config, settings: &Settings, node_core: &NodeCore) {
+    let mut values = settings_drift::values(settings);
+    let events = config.redis.notify_keyspace_events.as_deref();
+    let mut events: Vec<char> = events.unwrap_or_default().chars().collect();
+    events.sort_unstable();
+    let events = format!("{:?}", String::from_iter(events));
+    values.insert("redis.notify_keyspace_events".to_owned(), events);
+    if config.redis.is_standalone() {
+        let mut names = config.sentinel.names.clone();
+        names.sort_unstable();
+        values.insert("sentinel.names".to_owned(), names.join(","));
+    }
+    let view = node_core.view();
+    for warning in settings_drift::ignored_values(view.ring(), view.me(), &values) {
+        tracing::warn!("{warning}");
+    }
+    node_core.host().set_settings_report(values);
+}

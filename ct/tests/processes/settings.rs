@@ -1,0 +1,96 @@
+//! Configuration that changes on an existing cluster takes effect, is rejected, or is reported.
+
+use anyhow::{Context, Result, ensure};
+use rkv_ct::processes::{Node, Processes, eventually};
+
+fn warnings(node: &Node) -> Vec<String> {
+    let status = node.cli(&["status"]).unwrap_or_default();
+    serde_json::from_value(status["warnings"].clone()).unwrap_or_default()
+}
+
+/// Waits for the warning that contains `text`, and returns it.
+fn await_warning(node: &Node, text: &str) -> Result<String> {
+    let mut found = None;
+    eventually(text, || {
+        found = warnings(node).into_iter().find(|it| it.contains(text));
+        found.is_some()
+    })?;
+    found.context("a warning")
+}
+
+/// Runs the commands that the warning about `key` advises, and waits until it is gone.
+fn follow_advice(node: &Node, key: &str) -> Result<()> {
+    let warning = await_warning(node, key)?;
+    for command in warning.split('`').filter_map(|it| it.strip_prefix("rkv ")) {
+        node.cli(&command.split(' ').collect::<Vec<_>>())?;
+    }
+    eventually("the warning is gone", || {
+        !warnings(node).iter().any(|it| it.contains(key))
+    })
+}
+
+fn restart_with(node: &mut Node, settings: &[&str]) -> Result<()> {
+    node.stop()?;
+    node.sets = settings.iter().map(|it| (*it).to_owned()).collect();
+    node.start()
+}
+
+#[test]
+fn settings_that_the_ring_overrides_are_reported_with_their_commands() -> Result<()> {
+    let mut cluster = Processes::start(2, "fjall", "batch")?;
+    cluster.join()?;
+    cluster.nodes[0].cli(&["keyspace", "set", "default", "w=2"])?;
+    ensure!(warnings(&cluster.nodes[0]).is_empty());
+    let settings = [
+        "node.zone=rack-1",
+        "node.weight=2",
+        "default.w=1",
+        "ring.partitions=32",
+        "ring.replicas=5",
+        "ring.format=1",
+    ];
+    restart_with(&mut cluster.nodes[1], &settings)?;
+    let first = &cluster.nodes[0];
+    for key in ["node.zone", "node.weight", "default.w", "ring.partitions"] {
+        follow_advice(first, &format!("node2: {key} is"))?;
+        let log = std::fs::read_to_string(cluster.nodes[1].log())?;
+        ensure!(log.contains(&format!("{key} is")), "{key} is not logged");
+    }
+    await_warning(
+        first,
+        "ring.replicas is 5, but the cluster uses 3: it cannot",
+    )?;
+    await_warning(first, "ring.format is 1, but the cluster uses 2: it cannot")?;
+
+    restart_with(&mut cluster.nodes[1], &["cluster.name=other"])?;
+    await_warning(&cluster.nodes[1], "cluster.name is other")?;
+    await_warning(&cluster.nodes[1], "`rkv cluster zone node2 --none`").map(drop)
+}
+
+#[test]
+fn settings_that_differ_between_members_are_reported() -> Result<()> {
+    let mut cluster = Processes::start(2, "fjall", "batch")?;
+    cluster.join()?;
+    let settings = [
+        "default.r=1",
+        "limits.key_bytes=100",
+        "limits.value_bytes=1000",
+        "redis.notify_keyspace_events=Ex",
+        "clock.max_drift_ms=900",
+        "delete.grace_s=60",
+    ];
+    restart_with(&mut cluster.nodes[1], &settings)?;
+    for setting in settings {
+        let (key, value) = setting.split_once('=').context("a key and a value")?;
+        let warning = await_warning(&cluster.nodes[0], &format!("{key} is"))?;
+        ensure!(
+            warning.contains(value) && warning.contains("on node2"),
+            "{warning}"
+        );
+    }
+    restart_with(&mut cluster.nodes[0], &settings)?;
+    cluster.settle()?;
+    let remaining = warnings(&cluster.nodes[0]);
+    ensure!(remaining.is_empty(), "{remaining:?}");
+    Ok(())
+}
