@@ -5,10 +5,12 @@
 //!
 //! - `routing`: chooses a group and a node, and sends an attempt.
 //! - `replies`: completes a request or schedules its retry.
+//! - `blocking`: wake-ups and cancellation of blocking commands.
 //! - `parts`: commands on all keys of a sharded keyspace.
 //! - `transfer`: large requests and replies.
 //! - `outage`: groups whose leader is out of reach.
 
+mod blocking;
 mod outage;
 mod parts;
 mod replies;
@@ -30,6 +32,8 @@ use crate::request::EncodedRequest;
 use crate::request_batch::{PendingRequest, RequestBatch, take_replies};
 use crate::request_slots::{CROSSES_SLOTS, SlotSpan};
 use crate::routes::Routes;
+pub use blocking::CLIENT_DISCONNECTED;
+use blocking::Waits;
 use outage::Outage;
 use routing::Destination;
 
@@ -123,12 +127,6 @@ enum Silence {
     Expected,
     /// The node or the link to it has failed.
     Failure,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Waits {
-    lane: u32,
-    until_ms: u64,
 }
 
 impl OpenRequest {
@@ -239,12 +237,12 @@ impl Coordinator {
         };
         self.last += 1;
         self.dues.insert((now, self.last));
-        let waits = request.waits_ms.map(|waits_ms| Waits {
-            lane: self.free_lanes.pop_first().unwrap_or_else(|| {
+        let waits = request.waits_ms.map(|waits_ms| {
+            let lane = self.free_lanes.pop_first().unwrap_or_else(|| {
                 self.lanes += 1;
                 self.lanes
-            }),
-            until_ms: now.saturating_add(waits_ms),
+            });
+            Waits::new(lane, now.saturating_add(waits_ms))
         });
         let open = OpenRequest {
             ask,
@@ -338,33 +336,6 @@ impl Coordinator {
         Some(open)
     }
 
-    /// Cancels a blocked request whose client has disconnected.
-    pub(crate) fn forget(&mut self, ask: RequestId, out: &mut Outbox) {
-        let mut blocked = self.open.iter().filter(|(_, open)| open.waits.is_some());
-        let Some((&number, _)) = blocked.find(|(_, open)| open.ask == ask) else {
-            return;
-        };
-        self.cancel_at_leader(number, out);
-        let text = "ERR the client has disconnected".to_owned();
-        self.end(number, Err(Failure::Refused(text)));
-    }
-
-    /// Makes a blocked request time out now. The leader decides between the timeout and an element
-    /// that arrives meanwhile.
-    pub(crate) fn unblock(&mut self, now: u64, ask: RequestId) {
-        for new in self.new_requests.iter_mut().filter(|it| it.ask == ask) {
-            new.request.waits_ms = new.request.waits_ms.map(|_| 0);
-        }
-        let mut blocked = self.open.iter_mut().filter(|(_, it)| it.waits.is_some());
-        let Some((&number, open)) = blocked.find(|(_, open)| open.ask == ask) else {
-            return;
-        };
-        open.waits.iter_mut().for_each(|it| it.until_ms = now);
-        // The latest attempt has not had its time, so the lack of a reply is no failure.
-        open.silence = Silence::Expected;
-        self.wake(number, now);
-    }
-
     /// Asks the node that has a blocked request to drop it.
     fn cancel_at_leader(&self, number: u64, out: &mut Outbox) {
         let open = &self.open[&number];
@@ -432,7 +403,7 @@ impl Coordinator {
         }
         while let Some((_, number)) = self.dues.first().filter(|(due, _)| *due <= now) {
             let number = *number;
-            if self.probe_transfer(now, number, out) {
+            if self.end_if_abandoned(number) || self.probe_transfer(now, number, out) {
                 continue;
             }
             let open = &self.open[&number];

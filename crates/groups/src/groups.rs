@@ -497,7 +497,7 @@ impl Groups {
             }),
             Event::NotifyOf(classes) => self.classes = classes,
             Event::TrimBatch(entries) => self.limits.trim_batch = entries,
-            Event::Forget(ask) => self.coordinator.forget(ask, &mut self.out),
+            Event::Forget(ask) => self.coordinator.forget(now, ask, &mut self.out),
             Event::Unblock(ask) => self.coordinator.unblock(now, ask),
             Event::Worked { by, worked } => {
                 if let Writer::Replica(of, life) = by {
@@ -587,6 +587,7 @@ impl Groups {
             recorder: &mut self.recorder,
             listed: self.view.as_ref().map_or(&[], |view| &view.groups),
             hellos: &self.hellos,
+            coordinator: &self.coordinator,
             guard: replica.guard(),
             fault: self.options.fault,
         };
@@ -674,6 +675,13 @@ impl Groups {
                     replica.forget(&id);
                     replica.release_reply(id, env);
                 });
+            }
+            GroupMessage::Wake { group, id, token } => {
+                let reply = self.coordinator.answer_wake(now, group, id, token);
+                self.out.send(from, reply, Bytes::new());
+            }
+            GroupMessage::Claim { group, id, token } => {
+                self.with(now, group, |replica, _| replica.claim(&id, token));
             }
             GroupMessage::LossProbe { group, id, attempt } => {
                 self.answer_loss_probe(from, group, (id, attempt));

@@ -102,6 +102,7 @@ mod write_queue;
 pub use client_writes::NO_SESSION_CODE;
 #[doc(hidden)]
 pub use compat::*;
+pub use coordinator::CLIENT_DISCONNECTED;
 pub use diverged_export::{DivergedExport, ExportSink};
 pub use driver::{Driver, Environment, GroupsStatus, InlineGuard};
 pub use evaluate::ScriptNode;

@@ -23,7 +23,8 @@
 //! - `upgrade`: switches the group to data format 2.
 //! - `inline_eval` and `background_eval`: evaluate short and long requests.
 //! - `split`, `merge` and `shard_stats`: change the shard and measure it.
-//! - `blocked_clients`: blocking commands.
+//! - `blocked_clients`: blocking commands. `presence` and `reservations` serve only those whose
+//!   clients are still connected.
 //! - `change_polls`: reports changed keys to nodes whose clients cache them.
 //! - `machine`, `machine_tasks` and `checkpoint`: run and save custom state machines.
 //! - `machine_lifecycle`: reports role transitions and the stop to a state machine.
@@ -59,9 +60,11 @@ mod machine;
 mod machine_lifecycle;
 mod machine_tasks;
 mod merge;
+mod presence;
 mod proposal_batch;
 mod reads;
 mod relocation;
+mod reservations;
 mod shard_stats;
 mod snapshot;
 mod snapshot_progress;
@@ -140,6 +143,8 @@ pub(crate) struct ReplicaContext<'a> {
     pub(crate) listed: &'a [crate::event::ListedGroup],
     /// The latest hello from each node.
     pub(crate) hellos: &'a BTreeMap<NodeName, rkv_messages::groups::Hello>,
+    /// The requests of this node's clients.
+    pub(crate) coordinator: &'a crate::coordinator::Coordinator,
     /// The guard of the replica's state.
     pub(crate) guard: Arc<ReadGuard>,
     pub(crate) fault: Fault,
@@ -530,11 +535,8 @@ impl Replica {
     /// Returns when the replica must next be settled.
     pub(crate) fn due(&self) -> Option<u64> {
         let group = self.group.due().filter(|_| !self.has_ended);
-        // Blocked requests do not time out while a job runs; its end settles the replica.
-        let idle = self
-            .leader_state
-            .as_ref()
-            .filter(|it| !it.background.is_busy());
+        // The end of a job or of a snapshot's hold settles the replica.
+        let idle = self.leader_state.as_ref().filter(|it| it.serves_blocked());
         let waiting = idle.and_then(|it| it.waiting.due());
         let proposal_batch = self
             .leader_state

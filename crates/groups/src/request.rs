@@ -23,6 +23,8 @@ const RESP3: u8 = 1;
 const WAITS: u8 = 2;
 /// See [`EncodedRequest::into_batch`]. Older versions ignore this flag.
 const BATCH: u8 = 4;
+/// See [`Request::supports_claims`]. Older versions ignore this flag.
+const CLAIMS: u8 = 8;
 /// See [`EncodedRequest::without_touching`]. Older versions ignore this flag.
 const NO_TOUCH: u8 = 64;
 /// See [`EncodedRequest::with_origin`]. The origin ends the header.
@@ -419,6 +421,11 @@ impl Request {
         encoded.get(origin_offset(*flags)..)?.try_get_u64().ok()
     }
 
+    /// Returns whether the coordinator of an encoded blocking request answers wake-ups.
+    pub(crate) fn supports_claims(encoded: &[u8]) -> bool {
+        encoded.first().is_some_and(|flags| flags & CLAIMS != 0)
+    }
+
     /// Returns whether an encoded blocking request has no time left.
     pub(crate) fn has_timed_out(encoded: &[u8]) -> bool {
         encoded.first().is_some_and(|flags| flags & WAITS != 0) && encoded[1..].starts_with(&[0; 8])
@@ -500,11 +507,13 @@ impl Request {
         EncodedRequest::of(self.protocol, self.waits_ms, self.commands.iter()).body
     }
 
-    /// Returns a copy of an encoded blocking request with the remaining timeout.
+    /// Returns an encoded blocking request as its coordinator sends it: with the remaining timeout,
+    /// and marked for [`Request::supports_claims`].
     pub(crate) fn still_waits(encoded: &Bytes, waits_ms: u64) -> Bytes {
         let mut bytes = BytesMut::from(&encoded[..]);
         if let Some(ms) = bytes.get_mut(1..9) {
             ms.copy_from_slice(&waits_ms.to_be_bytes());
+            bytes[0] |= CLAIMS;
         }
         bytes.freeze()
     }

@@ -65,6 +65,27 @@ pub enum GroupMessage {
         /// The ID of the commands.
         id: CommandId,
     },
+    /// Tells a coordinator that there is an element for its blocked request. It replies with
+    /// [`GroupMessage::Claim`] or [`GroupMessage::Forget`]. Sent only for a request whose body says
+    /// that the coordinator supports it.
+    Wake {
+        /// The Raft group.
+        group: GroupId,
+        /// The ID of the blocked command.
+        id: CommandId,
+        /// Identifies this wake-up. Echoed in the claim.
+        token: u64,
+    },
+    /// The reply to [`GroupMessage::Wake`] if the client is still connected: the leader may execute
+    /// the command.
+    Claim {
+        /// The Raft group.
+        group: GroupId,
+        /// The ID of the blocked command.
+        id: CommandId,
+        /// The token of the wake-up.
+        token: u64,
+    },
     /// The reply to [`GroupMessage::Ask`].
     Answer {
         /// [`CommandId::boot`] and [`CommandId::number`] of the request.
@@ -130,9 +151,9 @@ pub enum GroupMessage {
     },
     /// Coordinates shard splits and merges.
     Shard(ShardMessage),
-    /// An `Ask`, `Forget` or `Answer` on its way through a third node, because the direct link does
-    /// not work. The body is one item: the encoded message and its own body. Sent only to nodes
-    /// that announce [`Hello::relays`].
+    /// A message about a client request on its way through a third node, because the direct link
+    /// does not work. The body is one item: the encoded message and its own body. Sent only to
+    /// nodes that announce [`Hello::relays`].
     Relayed {
         /// The original sender.
         from: NodeName,

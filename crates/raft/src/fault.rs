@@ -34,6 +34,8 @@ pub enum Fault {
     EmptyWaitWithoutBarrier,
     /// A coordinator keeps sending blocked requests to a leader that does not respond.
     BlockedStayWithOldLeader,
+    /// A leader serves a blocked request without confirming that its client is still connected.
+    PopWithoutClaim,
     /// A node that cannot reach the leader neither relays its requests nor reports the outage.
     NoRelay,
     /// A full store rejects the group's log writes, and the leader accepts new data regardless.

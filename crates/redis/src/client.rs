@@ -30,6 +30,7 @@ pub(crate) struct Client {
     buffers: Buffers,
     is_killed: AtomicBool,
     is_blocked: AtomicBool,
+    is_draining: AtomicBool,
     /// Whether the connection accepts no more requests.
     is_closed: AtomicBool,
     pub(crate) mailbox: Mailbox,
@@ -144,6 +145,7 @@ impl Client {
             buffers: Buffers::default(),
             is_killed: AtomicBool::new(false),
             is_blocked: AtomicBool::new(false),
+            is_draining: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             mailbox: Mailbox::default(),
             unblock: Default::default(),
@@ -167,6 +169,16 @@ impl Client {
     pub(crate) fn kill(&self) {
         self.is_killed.store(true, Ordering::Release);
         self.wake();
+    }
+
+    /// Closes the connection as a shutdown does, after its requests have completed.
+    pub(crate) fn drain(&self) {
+        self.is_draining.store(true, Ordering::Release);
+        self.wake();
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Acquire)
     }
 
     /// Returns whether the client has been killed.

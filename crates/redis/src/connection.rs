@@ -187,10 +187,10 @@ impl Connection {
             End::Migrates => return self.leave(stream),
             End::Lost => {}
             End::Over => {
-                let linger = match (self.closes_after_error, self.stopping) {
+                let linger = match (self.closes_after_error, self.is_stopping()) {
                     (true, _) => Some(LINGER),
-                    (false, Some(_)) => Some(LINGER_AT_STOP),
-                    (false, None) => None,
+                    (false, true) => Some(LINGER_AT_STOP),
+                    (false, false) => None,
                 };
                 stream.close_notify();
                 let stream = stream.transport();
@@ -232,6 +232,9 @@ impl Connection {
             if self.admitted.client.is_killed() {
                 break;
             }
+            if self.must_interrupt() {
+                self.pipeline.interrupt();
+            }
             self.pipeline.send_strong(self.output.len());
             let may_send = self.pipeline.flush_writes(&mut self.output);
             if may_send && self.flush(stream).is_err() {
@@ -268,6 +271,16 @@ impl Connection {
         End::Over
     }
 
+    /// Returns whether the node is shutting down, or draining this connection.
+    fn is_stopping(&self) -> bool {
+        self.admitted.server.is_stopping() || self.admitted.client.is_draining()
+    }
+
+    /// Returns whether the blocking commands have yet to be ended for a shutdown.
+    fn must_interrupt(&self) -> bool {
+        self.pipeline.blocking.is_open() && self.is_stopping()
+    }
+
     /// Detaches the connection from its runtime.
     fn leave(self, stream: impl Socket) -> Option<Box<Migration>> {
         let connection = self;
@@ -279,10 +292,12 @@ impl Connection {
 
     /// Waits for the next event.
     async fn wait(&mut self, stream: &mut impl ByteStream, turn: Turn) -> Wakeup {
-        // A paused connection keeps reading for a while, to notice that its client disconnects.
-        let wants_input =
-            turn == Turn::Idle || turn == Turn::Paused && self.input.len() < FREE_BYTES;
-        let may_read = wants_input && !self.is_ended && self.closing.is_none();
+        // A paused or blocked connection keeps reading for a while, to notice that its client
+        // disconnects.
+        let has_room = self.input.len() < FREE_BYTES;
+        let wants_input = turn == Turn::Idle || turn == Turn::Paused && has_room;
+        let wants_input = wants_input && self.closing.is_none();
+        let may_read = !self.is_ended && (wants_input || has_room && self.pipeline.may_block());
         let may_send = !self.pipeline.is_flushing();
         let room = if may_read { self.room() } else { 0 };
         let idle_timeout_s = self.admitted.server.idle_timeout_s();
@@ -296,7 +311,10 @@ impl Connection {
             if client.is_killed() {
                 return Poll::Ready(Wakeup::Over);
             }
-            let stops = self.closing.is_none() && self.admitted.server.is_stopping();
+            if self.must_interrupt() {
+                return Poll::Ready(Wakeup::Results);
+            }
+            let stops = self.closing.is_none() && self.is_stopping();
             if stops && self.stopping.get_or_insert_with(Instant::now).elapsed() >= SHUTDOWN_GRACE {
                 return Poll::Ready(Wakeup::Stop);
             }
@@ -407,7 +425,7 @@ impl Connection {
             self.exec_end = self.pipeline.started();
             return true;
         }
-        if self.closing.is_some() {
+        if self.closing.is_some() || self.pipeline.blocking.is_cancelled() {
             return false;
         }
         let is_observed = self.is_observed();
@@ -446,7 +464,6 @@ impl Connection {
     fn close(&mut self) {
         self.closing.get_or_insert_with(Instant::now);
         self.admitted.client.close();
-        self.pipeline.stop_waiting();
     }
 
     /// Handles a parse error. An oversized request that the parser dropped fails on its own; any
@@ -469,12 +486,14 @@ impl Connection {
         let reply_options = self.session.next_reply_options();
         self.pipeline.answered(reply_options, reply);
         self.closes_after_error = true;
+        self.pipeline.interrupt();
         self.close();
     }
 
     fn is_over(&self, turn: Turn) -> bool {
         let is_last = self.closing.is_some() || (self.is_ended && turn == Turn::Idle);
-        is_last && self.pipeline.is_empty() && self.output.is_empty()
+        let is_answered = is_last && self.pipeline.is_empty();
+        (is_answered || self.pipeline.blocking.is_finished()) && self.output.is_empty()
     }
 
     // Socket I/O.
@@ -576,7 +595,10 @@ impl Connection {
             .then_some(self.admitted.client.since + patience.auth);
         let request_deadline = self.request_timer.until(patience.slow);
         let reply_deadline = self.reply_timer.until(patience.slow);
-        let close_deadline = self.closing.map(|since| since + CLOSE_TIMEOUT);
+        // As in Redis, QUIT waits for a blocking command before it.
+        let may_wait = self.pipeline.is_blocked() && self.pipeline.blocking.is_open();
+        let closing = self.closing.filter(|_| !may_wait);
+        let close_deadline = closing.map(|since| since + CLOSE_TIMEOUT);
         let all = [
             auth_deadline,
             request_deadline,

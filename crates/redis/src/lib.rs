@@ -40,6 +40,7 @@
 mod acl_log;
 mod address;
 mod batch;
+mod blocking_command;
 mod blocking_keys;
 mod client;
 mod command_stats;

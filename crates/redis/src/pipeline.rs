@@ -25,6 +25,7 @@ use rkv_server::request_metrics::{op_of, result_of_error, result_of_reply};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::{Batchable, Kind, PipelineBatch};
+use super::blocking_command::{BlockingCommand, cancellation};
 use super::blocking_keys::BlockingKeys;
 use super::client::Client;
 use super::commands::WriteBatch;
@@ -101,8 +102,7 @@ pub(crate) struct Pipeline {
     replies: (u64, BytesMut),
     /// Whether the keyspace of the queued strong requests may have several shards.
     has_shards: bool,
-    /// The blocking command in flight, such as BLPOP.
-    blocking_request: Option<RequestId>,
+    pub(crate) blocking: BlockingCommand,
     pub(crate) unblocking: Unblocking,
     flush_state: FlushState,
     // Empty between calls.
@@ -177,7 +177,7 @@ impl Pipeline {
             strong_queue: strong::Queue::default(),
             replies: (0, BytesMut::new()),
             has_shards: false,
-            blocking_request: None,
+            blocking: BlockingCommand::default(),
             unblocking: Unblocking::None,
             flush_state: FlushState::None,
             results: Vec::new(),
@@ -616,7 +616,8 @@ impl Pipeline {
     /// Sends the next queued requests to their strong keyspace, unless some are in flight or the
     /// unsent output, `written` bytes, is at its limit.
     pub(crate) fn send_strong(&mut self, written: usize) {
-        if self.strong_queue.is_empty() || written >= self.server.output_bytes() {
+        let is_full = || written >= self.server.output_bytes();
+        if self.strong_queue.is_empty() || is_full() || self.blocking.is_cancelled() {
             return;
         }
         let handle = |ticket| ReplyHandle::new(self.inbox.clone(), ticket);
@@ -624,11 +625,16 @@ impl Pipeline {
             None => {}
             Some(Next::StrongRequest(all)) => {
                 if let Some(keys) = all.first().and_then(|(_, it)| BlockingKeys::of(it)) {
+                    if !self.blocking.has_client() {
+                        return handle(all[0].0).reply(cancellation());
+                    }
                     self.client.shown.lock().blocking_keys = keys;
                 }
                 let all = all.into_iter();
                 let all = all.map(|(ticket, request)| (handle(ticket), request));
-                self.blocking_request = strong::begin(&self.server, all.collect());
+                let id = strong::begin(&self.server, all.collect());
+                let interrupted = self.blocking.sent(id);
+                self.time_out(interrupted);
             }
             Some(Next::Batch(keyspace, request)) => {
                 let ticket = Ticket {
@@ -647,7 +653,7 @@ impl Pipeline {
 
     /// Whether a blocking command is in flight.
     pub(crate) fn is_blocked(&self) -> bool {
-        self.blocking_request.is_some()
+        self.blocking.in_flight().is_some()
     }
 
     /// Whether a blocking command is in flight or waits to be sent.
@@ -657,20 +663,27 @@ impl Pipeline {
 
     /// Makes the blocking command time out.
     pub(crate) fn unblock(&mut self, unblock: Unblock) {
-        if let (Some(id), Some(strong), Unblocking::None) = (
-            self.blocking_request,
-            &self.server.config.strong,
-            &self.unblocking,
-        ) {
+        if self.is_blocked() && matches!(self.unblocking, Unblocking::None) {
             self.unblocking = Unblocking::Waiting(unblock);
+            self.time_out(self.blocking.in_flight());
+        }
+    }
+
+    /// Ends the blocking commands of a client that is still connected, without losing an element.
+    pub(crate) fn interrupt(&mut self) {
+        let interrupted = self.blocking.interrupt();
+        self.time_out(interrupted);
+    }
+
+    fn time_out(&self, request: Option<RequestId>) {
+        if let (Some(id), Some(strong)) = (request, &self.server.config.strong) {
             strong.unblock(id);
         }
     }
 
-    /// Cancels the blocking command, so that a disconnecting client does not consume an element.
+    /// Cancels the blocking commands of a client that has disconnected.
     pub(crate) fn stop_waiting(&mut self) {
-        if let (Some(id), Some(strong)) = (self.blocking_request.take(), &self.server.config.strong)
-        {
+        if let (Some(id), Some(strong)) = (self.blocking.disconnect(), &self.server.config.strong) {
             strong.forget(id);
         }
     }
@@ -742,6 +755,10 @@ impl Pipeline {
         while let Some((reply_options, reply)) = self.reply_queue.pop_ready() {
             let now = *now.get_or_insert_with(Instant::now);
             self.now = now;
+            if self.blocking.suppresses(&reply) {
+                self.ended(&Reply::NullArray, now);
+                continue;
+            }
             self.ended(&reply, now);
             if strong::is_unknown_outcome(&reply) {
                 tracing::info!(target: "rkv_node::redis::pipeline", client = self.client.id,
@@ -907,8 +924,8 @@ impl Pipeline {
                 }
                 if ticket.part == strong::PART {
                     self.strong_queue.ended();
-                    self.blocking_request = None;
                     self.unblocking.complete(&mut answer);
+                    self.blocking.complete(&mut answer);
                 } else if unordered != Some(ticket.operation) {
                     self.key_order
                         .ended(ticket.key, ticket.access, &mut self.begin);

@@ -37,6 +37,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum wait for the tunnels to close at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for a tunnel that was blocked. The outcome of its command may take an election.
+const BLOCKED_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The name of a client's connection, and the ID of one of its tunnels.
 type TunnelKey = (NodeName, u64);
@@ -95,18 +97,34 @@ impl Tunnels {
             let client = pipe.client();
             if pipe.expire_request(now) >= IDLE_TIMEOUT {
                 self.close(&key);
-            } else if is_draining && (client.is_blocked() || client.is_subscriber()) {
+            } else if is_draining && client.is_blocked() {
+                client.drain();
+            } else if is_draining && client.is_subscriber() {
                 client.kill();
             }
         }
     }
 
-    /// Waits until all tunnels have closed, or for [`CLOSE_TIMEOUT`].
+    /// Waits a limited time until all tunnels have closed and their output has been fetched.
     pub(crate) async fn closed(&self) {
-        let deadline = Instant::now() + CLOSE_TIMEOUT;
-        while self.server.connected() > 0 && Instant::now() < deadline {
+        let started = Instant::now();
+        while self
+            .close_timeout()
+            .is_some_and(|it| started.elapsed() < it)
+        {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
+    }
+
+    /// Returns how long a shutdown waits for the remaining tunnels; `None` if there are none.
+    fn close_timeout(&self) -> Option<Duration> {
+        let pipes = self.pipes.lock();
+        let unfinished = pipes.values().filter(|pipe| !pipe.is_finished());
+        let timeouts = unfinished.map(|pipe| match pipe.client().is_draining() {
+            true => BLOCKED_CLOSE_TIMEOUT,
+            false => CLOSE_TIMEOUT,
+        });
+        timeouts.max()
     }
 
     fn open(self: Arc<Self>, call: TunnelCall, keyspace: &str, mode: TunnelMode) {

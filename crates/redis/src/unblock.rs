@@ -8,6 +8,12 @@ use rkv_resp::Reply;
 
 use super::inbox::{Answer, ReplyHandle};
 
+/// Returns whether the result of a blocking command says that it has timed out.
+pub(crate) fn is_timeout(answer: &Answer) -> bool {
+    let is_nil = |reply: &[u8]| matches!(reply, b"*-1\r\n" | b"_\r\n");
+    matches!(answer, Answer::Reply(Reply::Written(it)) if is_nil(it))
+}
+
 /// A pending CLIENT UNBLOCK. Dropping it sends its reply.
 #[derive(Debug)]
 pub(crate) struct Unblock {
@@ -28,8 +34,7 @@ impl Unblock {
 
     /// Takes note of the result of the blocking command, and replaces a timeout if requested.
     pub(crate) fn complete(&mut self, answer: &mut Answer) {
-        let is_timeout = |reply: &[u8]| matches!(reply, b"*-1\r\n" | b"_\r\n");
-        self.has_unblocked = matches!(answer, Answer::Reply(Reply::Written(it)) if is_timeout(it));
+        self.has_unblocked = is_timeout(answer);
         if self.has_unblocked && self.is_error {
             let error = Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
             *answer = Answer::Reply(error);

@@ -132,8 +132,13 @@ impl Coordinator {
             client_writes: open.client_writes.clone(),
         };
         open.group = Some(group);
-        let body = match open.waits {
-            Some(waits) => Request::still_waits(&open.body, waits.until_ms.saturating_sub(now)),
+        let body = match &mut open.waits {
+            Some(waits) => {
+                if attempt == 1 {
+                    waits.permit_pop(now);
+                }
+                Request::still_waits(&open.body, waits.until_ms.saturating_sub(now))
+            }
             None => open.body.clone(),
         };
         // A large request may still be in transit, to the leader or from there to its followers.

@@ -29,6 +29,7 @@ pub(super) fn is_small(event: &Event) -> bool {
         Event::Written { .. } => true,
         Event::Heard { message, body, .. } if body.len() <= MAX_BYTES => match message {
             GroupMessage::Ask { .. } | GroupMessage::Answer { .. } => true,
+            GroupMessage::Wake { .. } | GroupMessage::Claim { .. } => true,
             GroupMessage::Letters(all) => all.iter().all(|it| is_replication(&it.message)),
             _ => false,
         },

@@ -61,11 +61,11 @@ impl Relays {
             let Effect::Send { to, message, body } = effect else {
                 continue;
             };
-            let via = match message {
-                GroupMessage::Ask { .. } | GroupMessage::Forget { .. } => {
+            let via = match &*message {
+                message if is_from_coordinator(message) => {
                     self.requests.get(to).map(|(via, _)| via)
                 }
-                GroupMessage::Answer { .. } => self.replies.get(to),
+                message if is_for_coordinator(message) => self.replies.get(to),
                 _ => None,
             };
             if let Some(via) = via {
@@ -78,14 +78,21 @@ impl Relays {
     }
 }
 
+fn is_from_coordinator(message: &GroupMessage) -> bool {
+    use GroupMessage::{Ask, Claim, Forget};
+    matches!(message, Ask { .. } | Claim { .. } | Forget { .. })
+}
+
+fn is_for_coordinator(message: &GroupMessage) -> bool {
+    use GroupMessage::{Answer, Wake};
+    matches!(message, Answer { .. } | Wake { .. })
+}
+
 /// Returns the message inside a [`GroupMessage::Relayed`]; `None` if it is not one that is relayed.
 fn unwrap(body: Bytes) -> Option<(GroupMessage, Bytes)> {
     let (head, body) = read_items(body).ok()?.pop()?;
     let message = rmp_serde::from_slice(&head).ok()?;
-    let is_relayed = matches!(
-        message,
-        GroupMessage::Ask { .. } | GroupMessage::Forget { .. } | GroupMessage::Answer { .. }
-    );
+    let is_relayed = is_from_coordinator(&message) || is_for_coordinator(&message);
     is_relayed.then_some((message, body))
 }
 

@@ -98,10 +98,10 @@ impl Replica {
         let setting = self.setting((self.group.last(), above.keys, above.last_id), env);
         let mut requests = Vec::with_capacity(ids.len());
         ids.retain(|id| {
-            let taken = self
-                .asked
-                .get_mut(id)
-                .and_then(|asked| Some((asked.request.as_mut()?.for_a_job(), asked.traits)));
+            let taken = self.asked.get_mut(id).and_then(|asked| {
+                asked.presence.expire(env.now);
+                Some((asked.request.as_mut()?.for_a_job(), asked.traits))
+            });
             let Some((mut request, traits)) = taken else {
                 return false;
             };

@@ -3,9 +3,11 @@
 //! The queue is not replicated. Coordinators poll their blocked requests and resend them to a new
 //! leader; a request that is no longer polled is dropped. Every reply goes through the log, a
 //! timeout too: that proves leadership and keeps a delayed duplicate from taking an element.
+//!
+//! A request of another node is woken and must claim its element (`presence`, `reservations`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
 use bytes::Bytes;
 use rkv_messages::groups::GroupReply;
@@ -14,14 +16,20 @@ use rkv_resp::Reply;
 use rkv_ring::{NodeName, Slot};
 
 use super::inline_eval::Attempt;
-use super::leader::LeaderRequest;
+use super::leader::{LeaderRequest, LeaderState};
+use super::reservations::Reservations;
 use super::{Replica, ReplicaContext};
 use crate::evaluate::Evaluated;
 use crate::outcome::Outcome;
-use crate::request::ReplyBuffer;
+use crate::request::{ReplyBuffer, Request};
 
 /// A request that has not been polled for this long has lost its coordinator and its client.
 const POLL_TIMEOUT_MS: u64 = 8_000;
+/// The interval at which a timeout is retried while one of the request's keys is reserved.
+const TIMEOUT_RETRY_MS: u64 = 10;
+/// The number of further requests that are woken in advance for each one that is served. The number
+/// of elements is unknown, and this serves many of them in a logarithmic number of round trips.
+const WAKE_UPS_PER_POP: usize = 2;
 
 /// The blocked requests.
 #[derive(Default)]
@@ -32,6 +40,7 @@ pub(super) struct BlockedClients {
     dues: BTreeSet<(u64, RequestId)>,
     /// Changed keys on which a request is blocked.
     changed: BTreeSet<Bytes>,
+    pub(super) reservations: Reservations,
 }
 
 struct Waits {
@@ -43,14 +52,46 @@ struct Waits {
 
 impl BlockedClients {
     pub(super) fn due(&self) -> Option<u64> {
-        self.dues.first().map(|(due, _)| *due)
+        let timeout = self.dues.first().map(|(due, _)| *due);
+        let changed = (!self.changed.is_empty()).then_some(0);
+        let all = [timeout, changed, self.reservations.due()];
+        all.into_iter().flatten().min()
+    }
+
+    /// Returns whether a new request must wait for the claim of a blocked one.
+    pub(super) fn must_defer(&self, request: &Request) -> bool {
+        self.reservations.conflict_with(request)
+    }
+
+    /// Returns the requests that are blocked on `key`, in order.
+    fn queue(&self, key: &Bytes) -> impl Iterator<Item = RequestId> {
+        self.by_key.get(key).into_iter().flatten().copied()
+    }
+
+    /// Returns whether one of a request's keys may yet have an element for it.
+    fn is_undecided(&self, request: RequestId) -> bool {
+        let mut keys = self.all.get(&request).into_iter().flat_map(|it| &it.keys);
+        keys.any(|key| self.reservations.contains(key) || self.changed.contains(key))
+    }
+
+    /// Has the queues of a request's keys served again.
+    pub(super) fn revisit(&mut self, request: RequestId) {
+        let keys = self.all.get(&request).into_iter().flat_map(|it| &it.keys);
+        self.changed.extend(keys.cloned());
+    }
+
+    /// Like [`BlockedClients::revisit`], but only for keys that may be reserved for the request.
+    pub(super) fn revisit_reserved(&mut self, request: RequestId) {
+        let keys = self.all.get(&request).into_iter().flat_map(|it| &it.keys);
+        let reserved = keys.filter(|key| self.reservations.contains(key));
+        self.changed.extend(reserved.cloned());
     }
 
     pub(super) fn holds(&self, request: RequestId) -> bool {
         self.all.contains_key(&request)
     }
 
-    pub(super) fn add(&mut self, now: u64, request: RequestId, keys: Vec<Bytes>, waits_ms: u64) {
+    fn add(&mut self, now: u64, request: RequestId, keys: Vec<Bytes>, waits_ms: u64) {
         for key in &keys {
             self.by_key.entry(key.clone()).or_default().insert(request);
         }
@@ -81,6 +122,7 @@ impl BlockedClients {
     }
 
     fn remove(&mut self, request: RequestId) -> Option<Waits> {
+        self.revisit_reserved(request);
         let waits = self.all.remove(&request)?;
         self.dues.remove(&(waits.due, request));
         for key in &waits.keys {
@@ -110,13 +152,17 @@ impl BlockedClients {
     fn next_over(&mut self, now: u64) -> Option<(RequestId, bool)> {
         loop {
             let (due, request) = *self.dues.first().filter(|(due, _)| *due <= now)?;
+            let is_undecided = self.is_undecided(request);
             let waits = self.all.get_mut(&request)?;
-            if now >= waits.until_ms {
+            if now >= waits.until_ms && !is_undecided {
                 return self.remove(request).map(|_| (request, true));
             } else if now >= waits.heard_ms + POLL_TIMEOUT_MS {
                 return self.remove(request).map(|_| (request, false));
             }
-            waits.due = waits.until_ms.min(waits.heard_ms + POLL_TIMEOUT_MS);
+            waits.due = match now >= waits.until_ms {
+                true => now + TIMEOUT_RETRY_MS,
+                false => waits.until_ms.min(waits.heard_ms + POLL_TIMEOUT_MS),
+            };
             let next = (waits.due, request);
             self.dues.remove(&(due, request));
             self.dues.insert(next);
@@ -134,27 +180,74 @@ impl BlockedClients {
     }
 
     pub(super) fn into_all(self) -> impl Iterator<Item = RequestId> {
-        self.all.into_keys()
+        let deferred = self.reservations.into_deferred();
+        self.all.into_keys().chain(deferred)
     }
 }
 
+/// The progress of serving the queue of one key.
+#[derive(Default)]
+struct Pass {
+    /// Whether later pops would find nothing. Only the readers of consumer groups are still
+    /// evaluated, because they get an error.
+    is_missing: bool,
+    /// Whether later requests that consume must wait for the claim of an earlier one.
+    is_reserved: bool,
+    /// How many of those may be woken in advance.
+    spare_wake_ups: usize,
+}
+
 impl Replica {
-    /// Serves the requests blocked on changed keys, and completes those that have timed out.
+    /// Queues a blocking request. If its keys `have_data`, it is woken in its turn.
+    pub(super) fn block(&mut self, mut asked: LeaderRequest, have_data: bool, now: u64) {
+        let Some((keys, waits_ms)) = asked.request.as_ref().and_then(Request::waits_for) else {
+            return;
+        };
+        asked.presence.revoke();
+        let request = self.note(asked);
+        if let Some(leader_state) = &mut self.leader_state {
+            leader_state.waiting.add(now, request, keys, waits_ms);
+            if have_data {
+                leader_state.waiting.revisit(request);
+            }
+        }
+    }
+
+    /// Postpones a request until a reserved key is released.
+    pub(super) fn defer(&mut self, asked: LeaderRequest) {
+        let request = self.note(asked);
+        if let Some(leader_state) = &mut self.leader_state {
+            leader_state.waiting.reservations.defer(request);
+        }
+    }
+
+    /// Serves the requests blocked on changed keys, completes those that have timed out, and then
+    /// logs the requests that were deferred for them.
     pub(super) fn serve_waiting(&mut self, env: &mut ReplicaContext<'_>) {
-        while let Some(leader_state) = self
-            .leader_state
-            .as_mut()
-            .filter(|it| !it.background.is_busy())
-        {
+        while (self.leader_state.as_ref()).is_some_and(LeaderState::serves_blocked) {
+            self.expire_wake_ups(env.now);
+            let Some(waiting) = self.leader_state.as_mut().map(|it| &mut it.waiting) else {
+                return;
+            };
             // Changed keys come first: a timeout asserts that the keys are empty.
-            if let Some(key) = leader_state.waiting.changed.pop_first() {
-                self.serve_from(&key, None, false, env);
-            } else if let Some((request, has_timed_out)) = leader_state.waiting.next_over(env.now) {
+            if let Some(key) = waiting.changed.pop_first() {
+                waiting.reservations.release(&key);
+                self.serve_from(&key, None, Pass::default(), env);
+            } else if let Some((request, has_timed_out)) = waiting.next_over(env.now) {
                 match self.asked.remove(&request).filter(|_| has_timed_out) {
+                    // It was skipped, so its keys may not be empty. The coordinator sends it again.
+                    Some(asked) if asked.presence.is_unresponsive() => {
+                        asked.answer(GroupReply::Busy, Bytes::new(), env);
+                    }
                     Some(asked) => self.time_out(asked, env),
                     None => tracing::debug!("dropped a blocked request that is no longer polled"),
                 }
             } else {
+                for request in waiting.reservations.take_deferred() {
+                    if let Some(asked) = self.asked.remove(&request) {
+                        self.log(asked, env);
+                    }
+                }
                 return;
             }
         }
@@ -192,23 +285,32 @@ impl Replica {
     }
 
     /// Evaluates the requests that are blocked on `key`, from the first or the one that follows
-    /// `after`. Stops at one that needs a worker. Once the key `is_missing`, only the readers of
-    /// consumer groups are evaluated, because they get an error.
+    /// `after`. Stops at one that needs a worker.
     fn serve_from(
         &mut self,
         key: &Bytes,
         after: Option<RequestId>,
-        mut is_missing: bool,
+        mut pass: Pass,
         env: &mut ReplicaContext<'_>,
     ) {
-        let waiting = self
-            .leader_state
-            .as_ref()
-            .and_then(|it| it.waiting.by_key.get(key));
-        let waiting = waiting.into_iter().flatten().copied();
-        for id in Vec::from_iter(waiting.filter(|id| Some(*id) > after)) {
-            let request = self.asked.get(&id).and_then(|asked| asked.request.as_ref());
-            let request = request.filter(|it| !is_missing || it.is_of_stream_group());
+        let waiting = self.leader_state.as_ref().map(|it| &it.waiting);
+        let queue = waiting.into_iter().flat_map(|it| it.queue(key));
+        for id in Vec::from_iter(queue.filter(|id| Some(*id) > after)) {
+            let Some(blocked) = self.asked.get_mut(&id) else {
+                continue;
+            };
+            blocked.presence.expire(env.now);
+            if blocked.presence.is_unresponsive() {
+                continue;
+            }
+            if pass.is_reserved && blocked.traits.is_write {
+                if pass.spare_wake_ups > 0 && self.wake(id, env) {
+                    pass.spare_wake_ups -= 1;
+                }
+                continue;
+            }
+            let request = blocked.request.as_ref();
+            let request = request.filter(|it| !pass.is_missing || it.is_of_stream_group());
             let Some(mut request) = request.cloned() else {
                 continue;
             };
@@ -216,7 +318,20 @@ impl Replica {
                 Attempt::Done(result) => result,
                 Attempt::TooLong => return self.start_job(vec![id], Some(key.clone()), env),
             };
-            is_missing |= self.serve_one(key, id, result, env).is_break();
+            self.serve_one(key, id, result, &mut pass, env);
+        }
+        self.revoke_unused_claims(key);
+    }
+
+    /// Discards the claims for which `key` had no element, unless another key may have one.
+    fn revoke_unused_claims(&mut self, key: &Bytes) {
+        let Some(waiting) = self.leader_state.as_ref().map(|it| &it.waiting) else {
+            return;
+        };
+        for id in waiting.queue(key).filter(|id| !waiting.is_undecided(*id)) {
+            if let Some(blocked) = self.asked.get_mut(&id) {
+                blocked.presence.revoke();
+            }
         }
     }
 
@@ -228,54 +343,60 @@ impl Replica {
         result: Result<Evaluated, String>,
         env: &mut ReplicaContext<'_>,
     ) {
-        let is_missing = self.serve_one(key, id, result, env).is_break();
-        self.serve_from(key, Some(id), is_missing, env);
+        let waiting = self.leader_state.as_ref().map(|it| &it.waiting);
+        let mut pass = Pass {
+            is_reserved: waiting.is_some_and(|it| it.reservations.contains(key)),
+            ..Pass::default()
+        };
+        self.serve_one(key, id, result, &mut pass, env);
+        self.serve_from(key, Some(id), pass, env);
     }
 
-    /// Completes a request that is blocked on `key` if `result` has something for it. Breaks if
-    /// later pops would find nothing either.
+    /// Completes or wakes a request that is blocked on `key` if `result` has something for it.
     fn serve_one(
         &mut self,
         key: &Bytes,
         id: RequestId,
         result: Result<Evaluated, String>,
+        pass: &mut Pass,
         env: &mut ReplicaContext<'_>,
-    ) -> ControlFlow<()> {
-        let Some(request) = self.asked.get(&id).and_then(|asked| asked.request.as_ref()) else {
-            return ControlFlow::Continue(());
-        };
-        // Reads consume nothing, and each stream consumer group has its own position.
-        let is_group = request.is_of_stream_group();
-        let is_for_first = !is_group && !request.only_reads();
-        match &result {
-            Ok(it) if it.is_nothing && is_for_first => return ControlFlow::Break(()),
-            Ok(it) if it.is_nothing => return ControlFlow::Continue(()),
-            // Stay blocked if the key has another type. Only a consumer group's reader gets that
-            // error.
-            Ok(it) if it.is_error && !is_group && !it.ready.contains(key) => {
-                return ControlFlow::Continue(());
-            }
-            _ => {}
-        }
-        let served = self
-            .leader_state
-            .as_mut()
-            .and_then(|it| it.waiting.remove(id));
-        if let (Some(_), Some(asked)) = (served, self.asked.remove(&id)) {
-            match result {
-                Ok(evaluated) => drop(self.append(asked, evaluated, env)),
-                Err(text) => asked.refuse(&text, env),
-            }
-        }
-        ControlFlow::Continue(())
-    }
-
-    /// Cancels a blocked request whose client has disconnected.
-    pub(crate) fn forget(&mut self, id: &CommandId) {
-        let asked = self.asked.iter().find(|(_, asked)| asked.is(id));
-        let Some(request) = asked.map(|(request, _)| *request) else {
+    ) {
+        let (Some(leader_state), Some(blocked)) = (&mut self.leader_state, self.asked.get(&id))
+        else {
             return;
         };
+        // Reads consume nothing, and each stream consumer group has its own position.
+        let is_group = (blocked.request.as_ref()).is_some_and(Request::is_of_stream_group);
+        match &result {
+            Ok(it) if it.is_nothing => pass.is_missing |= !is_group && blocked.traits.is_write,
+            // Stay blocked if the key has another type. Only a consumer group's reader gets that
+            // error.
+            Ok(it) if it.is_error && !is_group && !it.ready.contains(key) => {}
+            Ok(it) if blocked.needs_claim(it, env) => {
+                leader_state.waiting.reservations.reserve(key);
+                pass.is_reserved = true;
+                self.wake(id, env);
+            }
+            _ => {
+                pass.spare_wake_ups += WAKE_UPS_PER_POP * usize::from(blocked.traits.is_write);
+                let served = leader_state.waiting.remove(id);
+                if let (Some(_), Some(asked)) = (served, self.asked.remove(&id)) {
+                    match result {
+                        Ok(evaluated) => drop(self.append(asked, evaluated, env)),
+                        Err(text) => asked.refuse(&text, env),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Cancels a blocking request whose client has disconnected.
+    pub(crate) fn forget(&mut self, id: &CommandId) {
+        let Some((&request, asked)) = self.asked.iter_mut().find(|(_, it)| it.is(id)) else {
+            return;
+        };
+        // A request that has not blocked yet may be part of a job, so it cannot be removed.
+        asked.presence.revoke();
         let waited = self
             .leader_state
             .as_mut()

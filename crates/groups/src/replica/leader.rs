@@ -20,6 +20,7 @@ use super::eviction::LeaderEviction;
 use super::expiry::Expiry;
 use super::indexed_expiry::IndexedExpiry;
 use super::inline_eval::Attempt;
+use super::presence::Presence;
 use super::proposal_batch::ProposalBatch;
 use super::relocation::Relocation;
 use super::shard_stats::ShardStats;
@@ -109,6 +110,11 @@ impl LeaderState {
         !self.background.is_busy() && self.shard.sealed.is_none() && !self.is_held
     }
 
+    /// Returns whether blocked requests may be served or timed out.
+    pub(super) fn serves_blocked(&self) -> bool {
+        !self.background.is_busy() && !self.is_held
+    }
+
     /// Records an appended merge. Watched keys may have changed in the absorbed shard.
     pub(super) fn has_taken_in(&mut self, index: u64, outcome: Outcome) {
         self.changed.empty(index);
@@ -172,6 +178,7 @@ pub(super) struct LeaderRequest {
     /// `None` once it has been appended.
     pub(super) request: Option<Request>,
     pub(super) traits: RequestTraits,
+    pub(super) presence: Presence,
     /// The replies, if they are not logged.
     replies: Option<Bytes>,
     /// Its number of commands if they are logged without delay, otherwise 0.
@@ -284,10 +291,10 @@ impl Replica {
         if let Some((request, known)) = known {
             // A retry of a pending request.
             known.attempt = known.attempt.max(attempt);
-            let waiting = self
-                .leader_state
-                .as_mut()
-                .map(|leader_state| &mut leader_state.waiting);
+            let mut waiting = self.leader_state.as_mut().map(|it| &mut it.waiting);
+            if let Some(waiting) = waiting.as_mut().filter(|_| known.presence.hear(None)) {
+                waiting.revisit(*request);
+            }
             let has_timed_out = Request::has_timed_out(&body);
             let is_blocked = waiting.is_some_and(|it| it.heard(env.now, *request, has_timed_out));
             if let Some(request) = known.request.as_mut().filter(|_| has_timed_out) {
@@ -306,6 +313,7 @@ impl Replica {
         }
         let (is_batch, origin) = (Request::is_batch(&body), Request::origin(&body));
         let is_no_touch = Request::is_no_touch(&body);
+        let supports_claims = Request::supports_claims(&body);
         let request = Request::decode(body);
         // A state machine reports the load of a request when it has run.
         if self.state.running.is_none() {
@@ -325,6 +333,10 @@ impl Replica {
         let soon_done = request.as_ref().filter(|_| traits.is_logged);
         let soon_done = soon_done.filter(is_soon_done);
         let writes = soon_done.map_or(0, |it| it.commands.len());
+        let presence = match supports_claims && traits.is_write {
+            true => Presence::on_arrival(env.now, attempt),
+            false => Presence::Assumed,
+        };
         let asked = LeaderRequest {
             from,
             id,
@@ -333,6 +345,7 @@ impl Replica {
             part,
             request,
             traits,
+            presence,
             replies: None,
             writes,
         };
@@ -506,6 +519,10 @@ impl Replica {
         let Some(request) = asked.request.as_mut().filter(|_| self.leads()) else {
             return asked.redirect(env);
         };
+        if (self.leader_state.as_ref()).is_some_and(|it| it.waiting.must_defer(request)) {
+            return self.defer(asked);
+        }
+        asked.presence.expire(env.now);
         self.make_room(env);
         self.set_no_touch(asked.traits.is_no_touch);
         let attempt = self.evaluate_inline(request, asked.traits.is_long, env);
@@ -522,15 +539,20 @@ impl Replica {
     }
 
     /// Appends the outcome of a request; returns `false` if it cannot be appended. A blocking
-    /// request that found nothing is queued instead.
+    /// request that found nothing, or whose client may be gone, is queued instead.
     pub(super) fn append(
         &mut self,
         asked: LeaderRequest,
         mut evaluated: Evaluated,
         env: &mut ReplicaContext<'_>,
     ) -> bool {
-        let request = asked.request.as_ref().filter(|_| evaluated.is_nothing);
-        if let Some((keys, waits_ms)) = request.and_then(Request::waits_for) {
+        if asked.needs_claim(&evaluated, env) {
+            self.block(asked, true, env.now);
+            return false;
+        }
+        let request = asked.request.as_ref();
+        let request = request.filter(|it| evaluated.is_nothing && it.waits_for().is_some());
+        if request.is_some() {
             let commands = request.and_then(|it| it.commands.first());
             if evaluated
                 .next_args
@@ -542,10 +564,7 @@ impl Replica {
                 return true;
             }
             let is_group = request.is_some_and(Request::is_of_stream_group);
-            let request = self.note(asked);
-            if let Some(leader_state) = &mut self.leader_state {
-                leader_state.waiting.add(env.now, request, keys, waits_ms);
-            }
+            self.block(asked, false, env.now);
             if is_group && evaluated.outcome.changes() {
                 self.log_consumer(evaluated, env);
             }

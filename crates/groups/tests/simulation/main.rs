@@ -6,6 +6,7 @@ mod clients;
 mod control;
 mod corruption;
 mod counters;
+mod departed_clients;
 mod eviction;
 mod expiry;
 mod frozen;

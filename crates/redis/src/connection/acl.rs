@@ -98,6 +98,7 @@ impl Connection {
         self.session.stop_pushes();
         drop(self.admitted.client.mailbox.take());
         self.close();
+        self.pipeline.stop_waiting();
         if !self.session.is_over() {
             self.admitted.client.kill();
         }

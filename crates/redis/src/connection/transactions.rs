@@ -380,6 +380,10 @@ impl Connection {
         self.close();
         let until = tokio::time::Instant::now() + CLOSE_TIMEOUT;
         while self.is_committed && tokio::time::Instant::now() < until {
+            // Requests behind a cancelled blocking command are never sent.
+            if self.pipeline.blocking.is_cancelled() && self.pipeline.has_strong_requests() {
+                return;
+            }
             self.output = Output::default();
             let turn = self.turn();
             self.report_turn(turn);

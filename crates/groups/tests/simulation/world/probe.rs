@@ -18,6 +18,8 @@ use crate::clients::request;
 const NODES: [&str; 3] = ["a", "b", "c"];
 /// The timeout that the Redis front end gives a request.
 const TIMEOUT_MS: u64 = 10_000;
+/// The flag with which the coordinator of a blocking request announces that it answers wake-ups.
+const CLAIMS_FLAG: u8 = 8;
 
 #[derive(Default)]
 pub(super) struct Probe {
@@ -42,7 +44,7 @@ impl Probe {
         &mut self,
         (from, to): (&str, &str),
         mut message: GroupMessage,
-        body: Bytes,
+        mut body: Bytes,
     ) -> Option<(GroupMessage, Bytes)> {
         let is_older = |node| self.older_release.as_deref() == Some(node);
         match &mut message {
@@ -51,7 +53,11 @@ impl Probe {
                 hello.scrubs &= !is_older(from);
             }
             GroupMessage::Page { base, .. } => drop(self.snapshots.insert(base.at.index)),
+            GroupMessage::Ask { .. } if is_older(from) => {
+                body = [&[body[0] & !CLAIMS_FLAG], &body[1..]].concat().into();
+            }
             GroupMessage::LossProbe { .. }
+            | GroupMessage::Wake { .. }
             | GroupMessage::Answer {
                 answer: GroupReply::Sending { .. },
                 ..
@@ -198,7 +204,7 @@ impl World {
         }
     }
 
-    /// Makes a node announce that it supports neither large messages nor scrubs.
+    /// Makes a node announce that it supports none of large messages, scrubs and wake-ups.
     pub(crate) fn run_as_older_release(&mut self, name: &str) {
         self.probe.older_release = Some(name.to_owned());
         // This event makes it send hellos.
@@ -228,6 +234,13 @@ impl World {
 
     /// Sends a command to a node without waiting for the reply.
     pub(crate) fn submit(&mut self, name: &str, line: &str) -> RequestId {
+        let ask = self.submit_unsettled(name, line);
+        self.flush(name);
+        ask
+    }
+
+    /// Like [`World::submit`], but the node starts the command only at its next turn.
+    pub(crate) fn submit_unsettled(&mut self, name: &str, line: &str) -> RequestId {
         let request = request(&Vec::from_iter(line.split(' ')));
         let waits_ms = rkv_types::command::waits_ms(&request.commands[0]);
         let ask = RequestId((1 << 50) + self.probe.replies.len() as u64);
@@ -242,8 +255,13 @@ impl World {
             .into(),
             until_ms: (self.now / MS + TIMEOUT_MS).saturating_add(waits_ms.unwrap_or(0)),
         };
-        self.step(name, event);
+        self.take(name, event);
         ask
+    }
+
+    /// Reports that the client of a blocking command has disconnected.
+    pub(crate) fn disconnect(&mut self, name: &str, ask: RequestId) {
+        self.step(name, Event::Forget(ask));
     }
 
     /// Makes a blocked request time out.
