@@ -80,15 +80,20 @@ const EVENTS: [&str; 60] = [
 const REMOVALS: [&str; 2] = ["RemoveDead", "RemoveLive"];
 
 /// Partial and long faults, full stores, blocking commands and scans.
-const SERVICE: [&str; 25] = [
+const SERVICE: [&str; 30] = [
     "all stores full",
     "blocked client disconnected",
+    "blocked client woken",
+    "blocking command ended by a shutdown",
     "blocking command timed out",
+    "client disconnected before its command started",
     "command out of memory",
     "cut both ports",
     "cut gossip port",
     "cut peer port",
     "element popped",
+    "graceful shutdown",
+    "job for a departed worker",
     "lease acquired",
     "link throttled",
     "long crash",

@@ -67,9 +67,10 @@ pub const STRONG_FAULTS: [Fault; 4] = [
 ];
 
 /// Faults of strong groups that the checks must catch in runs with long outages.
-pub const OUTAGE_FAULTS: [rkv_raft::Fault; 4] = [
+pub const OUTAGE_FAULTS: [rkv_raft::Fault; 5] = [
     rkv_raft::Fault::EmptyWaitWithoutBarrier,
     rkv_raft::Fault::BlockedStayWithOldLeader,
+    rkv_raft::Fault::PopWithoutClaim,
     rkv_raft::Fault::NoRelay,
     rkv_raft::Fault::FullStoreBlocksGroup,
 ];

@@ -22,6 +22,7 @@
 //! - `coverage_calls`: a user-defined service and its coverage calls
 //! - `strong`, `shards`: the Raft groups and their clients; splits and merges
 //! - `blocking`, `scans`, `deposed`: queues, streams and leases; scans; reads at deposed leaders
+//! - `departures`: disconnects of blocked clients, and graceful shutdown
 //! - `service`: whether nodes serve requests when they can
 //! - `fault_overlap`, `coverage`: writes that overlap a fault; counts of transfers and crashes
 //! - `discovery`: nodes that find each other through seeds; restarts on an empty disk
@@ -35,6 +36,7 @@ mod corruption;
 mod counters;
 mod coverage;
 mod coverage_calls;
+mod departures;
 mod deposed;
 mod discovery;
 mod disks;
@@ -193,6 +195,8 @@ enum SimEvent {
     Sibling,
     /// A client uses the strong keyspace.
     Command,
+    /// A step of a client's disconnect or of a graceful shutdown.
+    Departure(departures::DepartureEvent),
     /// A client scans, or writes an item.
     Scan,
     /// A client advances a coverage call, or writes to its service.
@@ -306,6 +310,7 @@ pub struct World {
     /// The commands that clients still wait for, by number.
     pending: BTreeMap<usize, service::Pending>,
     workers: blocking::Workers,
+    departures: departures::Departures,
     scans: scans::Scans,
     coverage: coverage_calls::CoverageClient,
     deposed: deposed::Deposed,
@@ -375,6 +380,7 @@ impl World {
             commands_before: 0,
             pending: BTreeMap::new(),
             workers: blocking::Workers::default(),
+            departures: departures::Departures::new(options.seed),
             scans: scans::Scans::default(),
             coverage: coverage_calls::CoverageClient::default(),
             deposed: deposed::Deposed::default(),
@@ -549,6 +555,9 @@ impl World {
         }
         if self.now() < self.options.trouble_ms + client::AFTERWARDS_MS {
             return Ok(false);
+        }
+        if self.departures.has_shutdown() {
+            return self.not_yet("a shutdown never ended".to_owned());
         }
         if !self.membership_fault_is_over() {
             return self.not_yet(format!("{:?} never ended", self.options.upheaval));
@@ -734,6 +743,7 @@ impl World {
             SimEvent::Counter => self.use_counter(),
             SimEvent::Sibling => self.use_siblings(),
             SimEvent::Command => self.command(),
+            SimEvent::Departure(event) => self.departure_event(event),
             SimEvent::Scan => self.use_scans(),
             SimEvent::Coverage => self.use_coverage(),
             SimEvent::Sample => self.sample_service(),

@@ -203,6 +203,7 @@ fn every_known_fault_of_outages_is_caught() {
         let (last_seen, check) = match group_fault {
             GroupFault::EmptyWaitWithoutBarrier => (5, "14 linear"),
             GroupFault::BlockedStayWithOldLeader => (345, "23 unblocked"),
+            GroupFault::PopWithoutClaim => (5, "26 departed"),
             _ => (26, "22 available"),
         };
         let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);

@@ -29,6 +29,7 @@
 //! | [`full`] | 24: full stores reject the commands that add data, and no others |
 //! | [`writable`] | 25: both sides of a partition accept increments and siblings |
 //! | [`coverage_calls`] | 25: a coverage call returns each key exactly once |
+//! | [`departed`] | 26: no element is consumed for a client that has gone |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,6 +54,7 @@ pub mod converges;
 pub mod counters;
 pub mod cover;
 pub mod coverage_calls;
+pub mod departed;
 pub mod expiry;
 pub mod fallbacks;
 pub mod flushed;

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use rand::RngExt;
-use rkv_groups::{Event, RequestId};
 
 use super::World;
 use crate::commands::{CommandOp, CommandOutcome, FIELD_LEASE_PREFIX, Pop};
@@ -17,6 +16,7 @@ use crate::options::FormatPlan;
 const TIMEOUTS_MS: [u64; 6] = [50, 300, 1_000, 2_000, 6_000, 0];
 const TTLS_MS: [u64; 3] = [300, 1_000, 2_000];
 const FEEDS: u32 = 3;
+const WORKER_QUEUE_PREFIX: &str = "jobs";
 
 /// The consumer of one node's own queue.
 #[derive(Debug, Clone, Copy, Default)]
@@ -35,8 +35,13 @@ pub(super) struct Workers(BTreeMap<usize, Worker>);
 impl Workers {
     fn queue(&self, node: usize) -> String {
         let generation = self.0.get(&node).map_or(0, |worker| worker.generation);
-        format!("jobs{node}.{generation}")
+        format!("{WORKER_QUEUE_PREFIX}{node}.{generation}")
     }
+}
+
+/// Returns whether a key is the queue of a worker, which is its only consumer.
+pub(super) fn is_worker_queue(key: &str) -> bool {
+    key.starts_with(WORKER_QUEUE_PREFIX)
 }
 
 impl World {
@@ -107,7 +112,7 @@ impl World {
         }
         let times_out = self.has_traffic(node) && self.rng.random_range(0..3) == 0;
         let timeout_ms = if times_out { 1_500 } else { 0 };
-        let pop = Pop::Blpop;
+        let pop = [Pop::Blpop, Pop::Blmpop, Pop::Blmove][self.commands.all.len() % 3];
         let queue = self.workers.queue(node);
         let pop = self.send_command(node, &queue, CommandOp::Dequeue { pop, timeout_ms });
         self.workers.0.entry(node).or_default().pop = pop;
@@ -134,11 +139,8 @@ impl World {
         if blocked.is_empty() {
             return;
         }
-        let (number, node) = blocked[self.rng.random_range(0..blocked.len())];
-        self.log(|| format!("the client of command {number} disconnects"));
-        self.count("blocked client disconnected");
-        self.pending.remove(&number);
-        self.step_groups(node, Event::Forget(RequestId(number as u64)));
+        let (number, _) = blocked[self.rng.random_range(0..blocked.len())];
+        self.disconnect(number);
     }
 
     /// Reads each queue and stream once more.

@@ -341,6 +341,7 @@ impl World {
         }
         self.fault_counts.record(node);
         self.count_steps(node);
+        self.clients_left(node);
         self.nodes[node].running = None;
         // Events deferred by a pause are lost with the process, but the periodic disk sync
         // continues.

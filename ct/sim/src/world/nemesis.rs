@@ -23,6 +23,8 @@ const RIGHT_FOR_MS: Range<u64> = 300..1_000;
 /// The earliest start and the duration of a long absence.
 const ABSENT_FROM_MS: u64 = 6_000;
 const ABSENT_MS: u64 = 18_000;
+/// How long a node is down after a graceful shutdown.
+const RESTART_AFTER_MS: u64 = 500;
 /// The bandwidth of a throttled link: from less than the cluster needs to just enough.
 const THROTTLED_BYTES_PER_S: Range<u64> = 1_500..20_000;
 
@@ -129,7 +131,9 @@ impl World {
 
     pub(super) fn all_run(&self) -> bool {
         let here = self.nodes.iter().filter(|node| !node.left);
-        here.into_iter().all(|node| node.running.is_some()) && self.paused.is_empty()
+        here.into_iter().all(|node| node.running.is_some())
+            && self.paused.is_empty()
+            && !self.departures.has_shutdown()
     }
 
     /// Returns whether a node may crash now. Volatile nodes crash one at a time, because a run that
@@ -143,9 +147,12 @@ impl World {
         self.observer.may_forget() && self.groups_may_forget() && self.damaged_nodes() == 0
     }
 
-    /// Crashes `node`, unless another node is down or paused.
+    /// Crashes or shuts down `node`, unless another node is down or paused.
     fn crash_one(&mut self, node: usize) {
         if !self.all_run() || self.nodes[node].left || !self.may_crash() {
+            return;
+        }
+        if self.try_shut_down(node, RESTART_AFTER_MS) {
             return;
         }
         let how = match self.rng.random_range(0..3) {

@@ -122,6 +122,10 @@ impl World {
             Message::Raft { message, body } => {
                 self.with(to, |engine| engine.hears_clock(&from, envelope.clock));
                 let message = *message;
+                if self.loses_cancellation(&message) {
+                    return self.count("cancellation lost");
+                }
+                self.observe_blocking_message(&message, &body);
                 let heard = Event::Heard {
                     from,
                     message,

@@ -81,6 +81,7 @@ impl World {
                 self.traffic = Traffic::OneNode(other);
                 "long pause"
             }
+            2 if self.all_run() && self.try_shut_down(node, lasts_ms) => "long shutdown",
             2 if self.all_run() && self.may_crash() => {
                 self.crash(node, Crash::Kill);
                 self.push(lasts_ms, SimEvent::Start { node });

@@ -108,6 +108,9 @@ impl World {
         };
         self.commands.now_ms = self.now();
         self.commands.ends(number, result);
+        if self.ended_by_shutdown(pending.node, number) {
+            return;
+        }
         let command = &self.commands.all[number];
         let (what, invariant, checked) = match result {
             _ if is_out_of_memory(result) => {

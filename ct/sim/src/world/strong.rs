@@ -270,14 +270,14 @@ impl World {
         self.is_reachable(node) && (is_bootstrap_node || self.is_joined(node))
     }
 
-    /// Sends a command to a node. Returns its number, or `None` if the node is down or paused.
+    /// Sends a command to a node. Returns its number, or `None` if the node takes none.
     pub(super) fn send_command(
         &mut self,
         node: usize,
         key: &str,
         deed: CommandOp,
     ) -> Option<usize> {
-        if !self.is_reachable(node) {
+        if !self.is_reachable(node) || self.departures.is_closed(node) {
             return None;
         }
         self.commands.now_ms = self.now();
@@ -305,7 +305,12 @@ impl World {
             request: request.into(),
             until_ms,
         };
-        self.step_groups(node, event);
+        let now_ms = self.now();
+        if let Some(strong) = self.strong(node) {
+            strong.groups.take(now_ms, event);
+            self.plan_disconnect(number);
+            self.settle_groups(node);
+        }
         Some(number)
     }
 
@@ -396,12 +401,14 @@ impl World {
         Ok(last.iter().all(|it| it.ended < u64::MAX))
     }
 
-    /// Checks that the replies so far are linearizable.
+    /// Checks that the replies so far are linearizable, and that departed clients consumed nothing.
     pub(super) fn check_linearizability(&self) -> Result<(), String> {
         match self.observer.groups_are_excused() {
             true => Ok(()),
             false => {
-                linearizability::all(&self.commands).map_err(|why| format!("14 linear: {why}"))
+                linearizability::all(&self.commands).map_err(|why| format!("14 linear: {why}"))?;
+                let departed = self.departures.departed.check(&self.commands);
+                departed.map_err(|why| format!("26 departed: {why}"))
             }
         }
     }
