@@ -8,6 +8,7 @@ mod alone;
 mod backup;
 mod backup_failures;
 mod backup_omissions;
+mod blocking;
 mod chaos;
 mod chunked_import;
 mod client_users;
