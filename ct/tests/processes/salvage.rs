@@ -29,14 +29,14 @@ struct Subject {
 
 impl Subject {
     fn new(backend: &str, environment: &[(&str, &str)]) -> Result<Subject> {
-        let has_field_ttls = !environment.contains(&("RKV_RING__FORMAT", "1"));
+        let has_format_2 = !environment.contains(&("RKV_RING__FORMAT", "1"));
         let environment = [environment, &[("RKV_REQUEST__TIMEOUT_MS", "30000")]].concat();
         let mut cluster = Processes::start_with(1, backend, "always", &environment)?;
         let temp = tempfile::tempdir()?;
         let model = fill(
             &mut cluster.nodes[0],
             &temp.path().join("model"),
-            has_field_ttls,
+            has_format_2,
         )?;
         let intact = files(cluster.nodes[0].data())?;
         Ok(Subject {

@@ -75,7 +75,7 @@ fn commands(round: u64, is_raft: bool, rng: &mut Rng) -> Vec<String> {
 
 /// Writes in three runs of the node, so that the data is in several tables and in the WAL. Then
 /// kills the node, and returns the contents of a backup that was taken before.
-pub(crate) fn fill(node: &mut Node, backup: &Path, has_field_ttls: bool) -> Result<Contents> {
+pub(crate) fn fill(node: &mut Node, backup: &Path, has_format_2: bool) -> Result<Contents> {
     let mut rng = Rng(1);
     node.cli(&[
         "keyspace",
@@ -101,7 +101,9 @@ pub(crate) fn fill(node: &mut Node, backup: &Path, has_field_ttls: bool) -> Resu
         }
         for keyspace in ["default"].into_iter().chain(RAFT_KEYSPACES) {
             let mut lines = commands(round, keyspace != "default", &mut rng);
-            lines.retain(|line| has_field_ttls || !line.starts_with("HPEXPIREAT"));
+            // Format 1 has no field TTLs, and its backups omit the details of consumer groups.
+            let is_old = |line: &String| !line.starts_with("HPEXPIREAT") && !line.contains("GROUP");
+            lines.retain(|line| has_format_2 || is_old(line));
             if round == 1 {
                 lines.splice(..0, ["SET flushed 1".to_owned(), "FLUSHDB".to_owned()]);
             }
