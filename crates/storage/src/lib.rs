@@ -8,6 +8,7 @@
 //! - [`key_encoding`]: key encoding and sort order.
 //! - [`error`]: error types.
 //! - [`backend`]: the engine interface. `page` has the direction and limit of a range read.
+//! - `page_cache`: makes reads of a file reach the disk.
 //! - [`layout`]: the versions of the disk layout.
 //! - [`memory`], [`sled`], [`fjall`]: the engines. `preimage` adds snapshots to those
 //!   without.
@@ -71,6 +72,7 @@ pub mod memory;
 mod memory_limits;
 pub mod open;
 mod page;
+mod page_cache;
 pub mod prefetch;
 mod preimage;
 pub mod problem;

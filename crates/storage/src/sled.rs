@@ -42,6 +42,9 @@ pub struct Sled {
     log: File,
     synced_blobs: Mutex<BTreeSet<OsString>>,
     sync_count: SyncCount,
+    /// The error of the first failed sync. That may leave a hole in the log, at which recovery
+    /// stops, so no later sync may report success.
+    sync_failure: Mutex<Option<Error>>,
 }
 
 struct Tree(sled::Tree);
@@ -78,6 +81,7 @@ impl Sled {
             dir: dir.to_owned(),
             log,
             synced_blobs: Mutex::default(),
+            sync_failure: Mutex::default(),
         };
         // Make the unsynced writes of a killed process durable.
         sled.sync()?;
@@ -210,13 +214,24 @@ impl Backend for Sled {
     }
 
     fn sync(&self) -> Result<(), Error> {
-        self.sync_count.record(&self.database, || {
+        let mut failure = self.sync_failure.lock();
+        if let Some(error) = &*failure {
+            return Err(error.clone());
+        }
+        let synced = self.sync_count.record(&self.database, || {
             self.push()?;
             let synced = self.sync_blobs().and_then(|()| self.log.sync_data());
             synced.map_err(|error| {
                 Error::Broken(format!("failed to sync {}: {error}", self.dir.display()))
             })
-        })
+        });
+        if let Err(error) = &synced {
+            // The page cache still has the lost writes, and would serve them to the next open.
+            let bytes = self.log.metadata().map_or(0, |metadata| metadata.len());
+            crate::page_cache::evict(&self.log, 0..bytes);
+            *failure = Some(error.clone());
+        }
+        synced
     }
 
     fn scan(&self, start: &[u8], end: &[u8]) -> Scan {

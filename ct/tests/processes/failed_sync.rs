@@ -77,7 +77,6 @@ fn fjall_keeps_writes_that_were_acknowledged_before_their_sync() -> Result<()> {
 }
 
 #[test]
-#[ignore = "fails: the node does not report the failed sync, or does not recover from it"]
 fn sled_keeps_synced_writes() -> Result<()> {
     fail_sync_after_writes("sled", "always", "/sled/db")
 }

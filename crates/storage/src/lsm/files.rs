@@ -128,15 +128,9 @@ impl Source {
 
     /// Asks the operating system to drop its cached pages of `start..end`.
     pub(super) fn evict(&self, start: u64, end: u64) {
-        #[cfg(target_os = "linux")]
-        if let (Some(file), Ok(offset), Ok(length @ 1..)) =
-            (&self.file, start.try_into(), (end - start).try_into())
-        {
-            use nix::fcntl::{PosixFadviseAdvice::POSIX_FADV_DONTNEED, posix_fadvise};
-            let _ = posix_fadvise(file, offset, length, POSIX_FADV_DONTNEED);
+        if let Some(file) = &self.file {
+            crate::page_cache::evict(file, start..end);
         }
-        #[cfg(not(target_os = "linux"))]
-        let _ = (start, end);
     }
 
     /// Returns the list of blob files of `table`, whose source this is, or `None` if the list is

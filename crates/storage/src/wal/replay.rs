@@ -9,7 +9,6 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 use super::files::Name;
 use super::log::{HEADER_BYTES, LENGTHS_BYTES, MARK, Mark, NONCE_AT, REFERENCE, VALUE};
@@ -123,9 +122,8 @@ pub(super) fn replay(
 /// Reads the first `bytes` of a segment from the disk, and returns the length of their valid prefix.
 pub(super) fn verify(path: &Path, nonce: u64, bytes: u64) -> io::Result<u64> {
     let mut log = Reader::open(path, nonce)?;
-    // Otherwise the page cache would answer. This only drops clean pages.
-    let advice = PosixFadviseAdvice::POSIX_FADV_DONTNEED;
-    let _ = posix_fadvise(log.file.get_ref(), 0, bytes as _, advice);
+    // Otherwise the page cache would answer.
+    crate::page_cache::evict(log.file.get_ref(), 0..bytes);
     while log.valid < bytes && log.next_payload()?.is_some() {}
     Ok(log.valid)
 }
