@@ -4,7 +4,7 @@
 //! guard sits below all of them, on whichever thread they run, so the replica learns of the error
 //! before it logs or replies with anything that was computed from it.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -18,6 +18,8 @@ pub(crate) struct ReadGuard {
     cause: OnceLock<String>,
     /// Whether a read has failed for a reason that leaves the state intact.
     has_failed_read: AtomicBool,
+    /// The number of such reads, also while the guard is not armed.
+    failed_reads: AtomicU64,
 }
 
 impl ReadGuard {
@@ -28,6 +30,7 @@ impl ReadGuard {
             is_armed: AtomicBool::new(false),
             cause: OnceLock::new(),
             has_failed_read: AtomicBool::new(false),
+            failed_reads: AtomicU64::new(0),
         })
     }
 
@@ -62,7 +65,15 @@ impl ReadGuard {
         flag.load(Ordering::Relaxed) && flag.swap(false, Ordering::Relaxed)
     }
 
+    /// Returns the number of reads that have failed although the state is intact.
+    pub(crate) fn failed_reads(&self) -> u64 {
+        self.failed_reads.load(Ordering::Relaxed)
+    }
+
     fn watch<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        if let Err(Error::Broken(_)) = &result {
+            self.failed_reads.fetch_add(1, Ordering::Relaxed);
+        }
         match &result {
             Err(_) if !self.is_armed.load(Ordering::Relaxed) => {}
             Err(Error::Corrupt(cause)) => self.trip(cause),

@@ -548,7 +548,9 @@ impl Replica {
             .and_then(|it| it.indexed_expiry.due);
         // A large entry waits for earlier writes, whose end settles the replica.
         let is_waiting = !self.apply_queue.effects.is_empty() && !self.write_queue.is_empty();
-        let can_apply = !self.has_ended && !self.apply_queue.is_busy() && !is_waiting;
+        let retry = self.apply_queue.retry_at();
+        let is_idle = !self.apply_queue.is_busy() && !is_waiting && retry.is_none();
+        let can_apply = !self.has_ended && is_idle;
         let backlog = (can_apply && self.group.has_backlog()).then_some(0);
         let leader_state = self.leader_state.as_ref();
         let all = [
@@ -559,6 +561,7 @@ impl Replica {
             expiry,
             self.leader_state.as_ref().and_then(|it| it.eviction.due),
             backlog,
+            retry,
             self.snapshots.due(),
             self.write_queue.due(),
         ];

@@ -28,6 +28,8 @@ const LONG_TASK_MS: u64 = 10;
 /// exceeds the timeout of a request, so that retries do not carry a hanging query to other
 /// replicas.
 const STALLED_MS: u64 = 15_000;
+/// The delay before a command is applied again after the store has failed to read its state.
+const RETRY_DELAY_MS: u64 = 200;
 
 /// The work that waits for the applied state.
 #[derive(Default)]
@@ -39,6 +41,8 @@ pub(super) struct ApplyQueue {
     pub(super) prepared: Option<Prepared>,
     pub(super) is_checkpoint_due: bool,
     pub(super) is_count_due: bool,
+    /// When to apply the next command again, after a failed read.
+    retry_at: Option<u64>,
     task: Option<ExclusiveTask>,
     /// The number of exclusive tasks so far.
     started: u64,
@@ -55,6 +59,16 @@ impl ApplyQueue {
     /// Returns whether an exclusive task is running.
     pub(super) fn is_busy(&self) -> bool {
         self.task.is_some()
+    }
+
+    /// Delays the next command, whose state the store has failed to read.
+    pub(super) fn retry_later(&mut self, now: u64) {
+        self.retry_at = Some(now + RETRY_DELAY_MS);
+    }
+
+    /// Returns the time until which commands are delayed, if they are.
+    pub(super) fn retry_at(&self) -> Option<u64> {
+        self.retry_at
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -138,6 +152,7 @@ impl Replica {
 
     /// Executes queued effects until one has to wait.
     pub(super) fn drain_apply_queue(&mut self, env: &mut ReplicaContext<'_>) {
+        self.apply_queue.retry_at.take_if(|at| *at <= env.now);
         while let Some(effect) = self.apply_queue.effects.pop_front() {
             if let Some(waiting) = self.try_execute(effect, env) {
                 self.apply_queue.effects.push_front(waiting);

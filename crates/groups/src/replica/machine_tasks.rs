@@ -134,7 +134,10 @@ impl Replica {
 
     /// Starts a task for the queued calls and commands, if there are any.
     pub(super) fn start_machine_task(&mut self, env: &mut ReplicaContext<'_>) {
-        let commands = self.next_commands();
+        let commands = match self.apply_queue.retry_at() {
+            Some(_) => Vec::new(),
+            None => self.next_commands(),
+        };
         if commands.is_empty() && self.apply_queue.calls.is_empty() {
             return;
         }
@@ -157,11 +160,19 @@ impl Replica {
             prefix_map: self.state.prefix_map.clone(),
             changed: BTreeMap::new(),
         };
+        let failed_reads = self.state.guard.failed_reads();
         self.spawn_exclusive(
             self.apply_queue.expected_length(),
             env,
             move |should_yield| task.run(&calls, &commands, should_yield),
-            Replica::machine_task_done,
+            move |replica, mut results, env| {
+                // The store recovers from an I/O error, so that is no reason to stop.
+                let has_failed = replica.state.guard.failed_reads() > failed_reads;
+                if has_failed && results.stop.take().is_some() {
+                    replica.apply_queue.retry_later(env.now);
+                }
+                replica.machine_task_done(results, env);
+            },
         );
     }
 

@@ -1,7 +1,9 @@
 //! Replicas whose state is corrupt.
 
+use rkv_groups::machine::{MachineCall, answered};
 use rkv_ring::Slot;
 
+use crate::counters::MACHINE;
 use crate::world::{MS, World};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
@@ -43,10 +45,38 @@ const CATCHES_ERROR: &str = "eval if(redis.pcall('get','n').err)then\t\
 fn leader_logs_nothing_that_it_computed_from_a_failed_read() {
     for (seed, command) in (0..).zip(["incr n", CATCHES_ERROR]) {
         let (mut world, [leader, ..]) = cluster(seed);
-        world.fail_next_read(leader);
+        world.fail_read(leader, 0);
         assert_eq!(world.call(leader, command), ":1001", "{command}");
         assert!(!has_lost_state(&world, leader));
         assert_repaired(&mut world, 1_001);
+    }
+}
+
+#[test]
+fn replica_applies_a_machine_command_again_after_a_failed_read() {
+    for (seed, nodes) in (0..).zip([&NODES[..], &NODES[..1]]) {
+        let mut world = World::with_machine(seed, nodes, nodes.len(), false).with_bad_disks();
+        world.pause();
+        let increment = || MachineCall::Write("n".into()).of(MACHINE, "key".into());
+        world.answer(increment());
+        world.run(8_000 * MS);
+        // The leader's first read validates the command, and a follower's applies it.
+        for name in nodes {
+            let is_leader = world.groups(name).led().count() > 0;
+            world.fail_read(name, u32::from(is_leader));
+        }
+        world.tell(increment());
+        world.run(8_000 * MS);
+        let applied = |name| {
+            world.groups(name).reports()[0]
+                .raft
+                .as_ref()
+                .unwrap()
+                .applied_index
+        };
+        assert!(nodes.iter().all(|name| applied(name) == applied("a")));
+        let read = MachineCall::Read("n".into()).of(MACHINE, "key".into());
+        assert_eq!(answered(&world.answer(read)).unwrap(), "2");
     }
 }
 

@@ -24,14 +24,14 @@ pub(super) struct Disk {
     memory: Memory,
     blocks: BadBlocks,
     losses: Arc<Losses>,
-    /// The number of reads that will fail with an I/O error.
-    failing_reads: AtomicU32,
+    /// The number of reads up to and including one that fails with an I/O error; 0 if none will.
+    reads_until_error: AtomicU32,
 }
 
 impl Disk {
     fn check(&self, start: &[u8], end: &[u8]) -> Result<(), Error> {
-        let reads = &self.failing_reads;
-        if (reads.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1))).is_ok() {
+        let reads = &self.reads_until_error;
+        if reads.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)) == Ok(1) {
             return Err(Error::Broken("input/output error".to_owned()));
         }
         self.blocks.check(start, end)?;
@@ -106,9 +106,10 @@ impl World {
         self.disks[name].blocks.add(start..end);
     }
 
-    /// Makes the next read of a node's store fail.
-    pub(crate) fn fail_next_read(&mut self, name: &str) {
-        self.disks[name].failing_reads.store(1, Relaxed);
+    /// Makes one read of a node's store fail, after `successes` others.
+    pub(crate) fn fail_read(&mut self, name: &str, successes: u32) {
+        let reads = &self.disks[name].reads_until_error;
+        reads.store(successes + 1, Relaxed);
     }
 
     /// Corrupts a random third of the slots on a random node.
