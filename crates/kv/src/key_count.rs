@@ -23,6 +23,7 @@ use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::node_core::{Done, NodeCore};
 use crate::replica::KV;
+use crate::replica_failure::ReplicaFailure;
 
 #[doc(hidden)]
 pub use crate::compat::key_count_names::*;
@@ -203,6 +204,7 @@ struct Search {
     asked: Vec<NodeName>,
     /// The time until which the search waits for suspected owners.
     until_ms: u64,
+    failure: ReplicaFailure,
     done: Done<Result<(u64, Vec<Bytes>), KvError>>,
 }
 
@@ -417,6 +419,7 @@ impl NodeCore {
             live: 0,
             keys: Vec::new(),
             pages: 0,
+            failure: ReplicaFailure::default(),
             asked: Vec::new(),
             until_ms: engine.now_ms() + engine.bounds().request_ms,
             done: Box::new(found),
@@ -451,6 +454,7 @@ impl NodeCore {
             live: 0,
             keys: Vec::new(),
             pages: 0,
+            failure: ReplicaFailure::default(),
             asked: Vec::new(),
             done,
         });
@@ -471,8 +475,8 @@ impl NodeCore {
                 search.asked.clear();
                 return self.later(Box::new(move |engine| engine.search(search)));
             }
-            let why = "no replica of the slot replied".to_owned();
-            return (search.done)(Err(KvError::NotListed { why }));
+            let error = search.failure.into_error("no replica of the slot replied");
+            return (search.done)(Err(error));
         };
         search.asked.push(place.node.clone());
         let left = search.named.saturating_sub(search.keys.len() as u32);
@@ -489,7 +493,8 @@ impl NodeCore {
             timeout_ms: PAGE_TIMEOUT_MS,
         };
         let engine = self.clone();
-        let on_reply = Box::new(move |reply| {
+        let on_reply = Box::new(move |reply: Option<Reply>| {
+            search.failure.record(reply.as_ref());
             search.take(reply);
             engine.search(search);
         });

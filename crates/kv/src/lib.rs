@@ -18,6 +18,7 @@
 //! - [`replica`]: the key-value vnode.
 //! - [`flush`]: the FLUSHALL command.
 //! - [`key_count`] and [`scan`]: count and iterate over the keys of the cluster.
+//!   `replica_failure` keeps the cause if they fail.
 //! - [`repair`]: starts anti-entropy and reports its status.
 //! - `vnode_call`: sends a command to one replica of a service.
 //! - `gather`: collects the replies of several members to one query.
@@ -51,6 +52,7 @@ pub mod node_core;
 pub mod per_thread;
 pub mod repair;
 pub mod replica;
+mod replica_failure;
 pub mod scan;
 mod service_call;
 mod service_each;

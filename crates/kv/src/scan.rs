@@ -27,6 +27,7 @@ use crate::key_count::{MAX_KEYS, PAGE_TIMEOUT_MS, next_in_keyspace};
 use crate::keyspace::Keyspace;
 use crate::node_core::{Done, NodeCore};
 use crate::replica::KV;
+use crate::replica_failure::ReplicaFailure;
 
 /// Number of key hash bits in a cursor.
 const HASH_BITS: u32 = 38;
@@ -69,6 +70,7 @@ struct PageRead {
     lists: Vec<List>,
     /// The time until which the read waits for suspected owners.
     until_ms: u64,
+    failure: ReplicaFailure,
     done: Done<Result<Page, KvError>>,
 }
 
@@ -141,6 +143,7 @@ impl NodeCore {
             listed_by: Vec::new(),
             lists: Vec::new(),
             until_ms: self.now_ms().saturating_add(defaults.timeout_ms),
+            failure: ReplicaFailure::default(),
             done,
         });
     }
@@ -163,8 +166,7 @@ impl NodeCore {
                 walk.asked.clone_from(&walk.listed_by);
                 return self.later(Box::new(move |engine| engine.ask_next(walk)));
             }
-            let why = "too few replicas replied".to_owned();
-            return (walk.done)(Err(KvError::NotListed { why }));
+            return (walk.done)(Err(walk.failure.into_error("too few replicas replied")));
         };
         walk.asked.push(place.node.clone());
         let held = preflist.places.iter().take(walk.n);
@@ -182,7 +184,8 @@ impl NodeCore {
             timeout_ms: PAGE_TIMEOUT_MS,
         };
         let engine = self.clone();
-        let on_reply = Box::new(move |reply| {
+        let on_reply = Box::new(move |reply: Option<Reply>| {
+            walk.failure.record(reply.as_ref());
             if let Some(list) = walk.list(reply) {
                 walk.lists.push(list);
                 walk.listed_by.extend(walk.asked.last().cloned());

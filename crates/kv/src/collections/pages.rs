@@ -29,6 +29,7 @@ use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::node_core::{Done, NodeCore};
 use crate::replica::KV;
+use crate::replica_failure::ReplicaFailure;
 
 /// Maximum number of elements per reply.
 pub(super) const MAX_PAGE_ELEMENTS: u32 = 4_096;
@@ -93,6 +94,7 @@ struct CollectionRead {
     head: Option<Object>,
     parts: BTreeMap<Bytes, Object>,
     bytes: usize,
+    failure: ReplicaFailure,
     done: Done<Result<KeyRead, KvError>>,
 }
 
@@ -218,6 +220,7 @@ impl NodeCore {
             head: None,
             parts: BTreeMap::new(),
             bytes: 0,
+            failure: ReplicaFailure::default(),
             done,
         });
     }
@@ -291,9 +294,10 @@ impl NodeCore {
         reply: Option<Reply>,
     ) {
         let mut state = round.lock();
-        let Some(reading) = &state.reading else {
+        let Some(reading) = &mut state.reading else {
             return;
         };
+        reading.failure.record(reply.as_ref());
         let failure = match reply.as_ref().map(|reply| &reply.answer) {
             Some(Answer::Busy) => Status::Busy,
             Some(Answer::NotOwner(_) | Answer::Behind(_)) => Status::Misrouted,
@@ -312,8 +316,7 @@ impl NodeCore {
     /// has passed.
     fn read_later(self: &Arc<Self>, reading: CollectionRead) {
         if self.now_ms() >= reading.until_ms {
-            let why = "too few replicas replied".to_owned();
-            return (reading.done)(Err(KvError::NotListed { why }));
+            return (reading.done)(Err(reading.failure.into_error("too few replicas replied")));
         }
         self.later(Box::new(move |engine| engine.read_next_page(reading)));
     }
