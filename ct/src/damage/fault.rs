@@ -185,9 +185,11 @@ impl Cell {
         }
     }
 
-    /// Returns whether every data directory has a file for this cell. The other files may be empty.
+    /// Returns whether every data directory has a file for this cell. The other files may be empty,
+    /// and only a program with services has their file.
     pub(super) fn is_required(self) -> bool {
-        self.target != Target::Other || !self.fault.needs_contents()
+        self.target != Target::Services
+            && (self.target != Target::Other || !self.fault.needs_contents())
     }
 
     /// Injects the fault into the data directory `data`. If it has no suitable file, injects the fault

@@ -1,5 +1,6 @@
 //! Recovers a sole copy as the manual describes: `rkv salvage`, then `rkv restore` into a new node.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
@@ -15,6 +16,8 @@ use crate::processes::{Node, PROCESS_TIMEOUT, binary, output_within};
 pub struct Salvage {
     /// The JSON output of the command.
     pub report: Value,
+    /// The suspect and lost keys, each after its keyspace. The report has only the first of them.
+    listed_keys: BTreeSet<(String, String)>,
     directory: TempDir,
 }
 
@@ -30,7 +33,17 @@ impl Salvage {
         ensure!(report["error"].is_null(), "the salvage failed: {report}");
         let is_unchanged = files::fingerprint(data)? == before;
         ensure!(is_unchanged, "the salvage changed the data directory");
-        Ok(Salvage { report, directory })
+        let lines = std::fs::read_to_string(directory.path().join("backup/salvage-keys.jsonl"))?;
+        let listed_keys = lines.lines().map(|line| {
+            let line: Value = serde_json::from_str(line)?;
+            let field = |name| line[name].as_str().unwrap_or_default().to_owned();
+            Ok((field("keyspace"), field("key")))
+        });
+        Ok(Salvage {
+            report,
+            listed_keys: listed_keys.collect::<Result<_>>()?,
+            directory,
+        })
     }
 
     /// Starts the stopped `node` on an empty data directory, and restores the salvaged keys.
@@ -50,8 +63,8 @@ impl Salvage {
         };
         let slot = Some(u64::from(Slot::of(key.as_bytes()).0));
         let has_slot = |range: &Value| (range[0].as_u64()..=range[1].as_u64()).contains(&slot);
-        let mut keys = elements(&report["suspect_keys"]).chain(elements(&report["lost_keys"]));
-        keys.any(|it| it["key"] == key)
+        let listed_key = (keyspace.to_owned(), key.to_owned());
+        self.listed_keys.contains(&listed_key)
             || is_absent && elements(&report["missing_slots"]).any(has_slot)
     }
 }

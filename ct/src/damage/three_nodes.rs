@@ -80,6 +80,7 @@ fn start_and_await_repair(
 
 /// Classifies a recovery by the log of the damaged node.
 fn outcome_of(log: &str) -> Outcome {
+    let log = log.replace("corruptions=0", "");
     if log.contains("was set aside") {
         Outcome::Rebuilt
     } else if ["corrupt", "damaged"].iter().any(|it| log.contains(it)) {
