@@ -12,6 +12,7 @@
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
 pub mod databases;
+#[cfg(feature = "json")]
 pub mod documents;
 pub mod live_import;
 pub mod maintenance;

@@ -8,6 +8,7 @@
 //! size, however large the key is.
 
 pub mod by_command;
+#[cfg(feature = "json")]
 pub mod json;
 pub mod service;
 mod stream;
@@ -21,6 +22,9 @@ pub use stream::{Consumer, Group, Pending, Stream};
 
 /// The approximate maximum size of a chunk. A single larger element gets a chunk of its own.
 pub const MAX_CHUNK_BYTES: usize = 1 << 20;
+
+/// The maximum size of a state of a Raft-backed machine that can be exported and restored.
+pub const MAX_STATE_BYTES: usize = 512 << 20;
 
 /// Returns the sort key of `key`. Records are exported in this order, which is the order of every
 /// store and independent of the ring.
@@ -222,6 +226,31 @@ fn cut<T>(all: &mut Vec<T>, bytes: impl Fn(&T) -> usize) -> Option<Vec<T>> {
     // Otherwise each chunk keeps the capacity for all later ones.
     all.shrink_to_fit();
     Some(rest)
+}
+
+/// The lowest values of `limits.key_bytes` and `limits.value_bytes` with which a node imports some
+/// records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct RequiredLimits {
+    /// `limits.key_bytes`.
+    pub key_bytes: usize,
+    /// `limits.value_bytes`.
+    pub value_bytes: usize,
+}
+
+impl RequiredLimits {
+    /// Raises the limits to those of `record`.
+    ///
+    /// In a Raft keyspace, scripts can write keys and elements of any size that fits in a request,
+    /// so only strings count, which are exported in chunks.
+    pub fn add(&mut self, record: &Record, is_raft: bool) {
+        if !is_raft {
+            self.key_bytes = self.key_bytes.max(record.key.len());
+        }
+        if !is_raft || matches!(record.content, Content::String(_) | Content::Siblings(_)) {
+            self.value_bytes = self.value_bytes.max(record.content.longest());
+        }
+    }
 }
 
 impl Record {

@@ -9,6 +9,7 @@
 //! - [`writer`]: writes a new layer
 //! - [`layers`]: reads all layers as one
 //! - [`contents`]: the count and the digest of the keys
+//! - [`restorable`]: the checks before a restore
 //! - [`point_in_time`]: Raft keyspaces from one snapshot
 //! - [`user_state`]: machines and services
 //! - [`offline`]: writes a backup without a node
@@ -20,6 +21,7 @@ mod layers;
 pub(crate) mod offline;
 mod omitted;
 mod point_in_time;
+mod restorable;
 mod user_state;
 mod writer;
 
@@ -40,8 +42,10 @@ use super::{Global, Outcome, table, time_format};
 use directory::{BackupDir, KeyspaceBackup};
 use layers::Layers;
 use omitted::Omission;
+use rkv_api::databases::Databases;
 use rkv_api::documents::{Keyspace, KeyspaceRequest, Keyspaces};
 use rkv_api::live_import::ImportPosition;
+use rkv_api::records::RequiredLimits;
 use user_state::{KeyOrder, is_user_state};
 use writer::{BackupWriter, CheckpointInterval};
 
@@ -304,31 +308,34 @@ fn selected_keyspaces(
     }
 }
 
-/// Verifies the files of a keyspace and their contents, and returns their total size in bytes.
-fn verify(global: &Global, dir: &BackupDir, name: &str) -> Result<u64, Failure> {
+/// Verifies the files of a keyspace and their contents. Returns their total size in bytes, and the
+/// limits that a restore needs.
+fn verify(global: &Global, dir: &BackupDir, name: &str) -> Result<(u64, RequiredLimits), Failure> {
     let (mut progress, mut read) = (Progress::of(global, format!("checked {name}")), 0);
     dir.verify(name, &mut |bytes| {
         read += bytes;
         progress.at(0, read);
     })?;
+    let mut required = RequiredLimits::default();
     if let Some(stored) = dir.manifest.keyspaces.get(name) {
-        contents::verify(dir, name, stored)?;
+        let mut check = |line: &[u8]| restorable::check_line((name, stored), line, &mut required);
+        contents::verify(dir, (name, stored), &mut check)?;
     }
-    Ok(read)
+    Ok((read, required))
 }
 
 fn check(global: &Global, args: &BackupArgs) -> Result<Outcome, Failure> {
     let dir = BackupDir::open_for_reading(&args.dir)?;
     let (mut text, mut results) = (String::new(), Vec::new());
     for (name, stored) in selected_keyspaces(&dir, args.keyspace.as_ref())? {
-        let bytes = verify(global, &dir, &name)?;
+        let (bytes, required) = verify(global, &dir, &name)?;
         let taken_at_ms = stored.taken_at_ms();
         let since = time_format::timestamp(taken_at_ms.unwrap_or(0));
         text.push_str(&format!(
             "{name}: {} as of {since} UTC, checksums ok\n",
             table::bytes(bytes)
         ));
-        results.push(json!({"name": name, "taken_at_ms": taken_at_ms, "bytes": bytes, "point_in_time": stored.is_point_in_time()}));
+        results.push(json!({"name": name, "taken_at_ms": taken_at_ms, "bytes": bytes, "point_in_time": stored.is_point_in_time(), "required_key_bytes": required.key_bytes, "required_value_bytes": required.value_bytes}));
     }
     let omitted = dir.omitted(args.keyspace.as_ref());
     report(global, &args.dir, (results, text), omitted)
@@ -349,8 +356,13 @@ pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Fa
     }
     // Verifying a large backup takes a long time.
     node.check_reachable()?;
+    // A node that does not report its limits still enforces them.
+    let limits = node.get_json::<Databases>("/v1/databases").ok();
     for (name, _) in &keyspaces {
-        verify(global, &dir, name)?;
+        let (_, required) = verify(global, &dir, name)?;
+        if let Some(limits) = &limits {
+            restorable::check_node(name, required, limits)?;
+        }
     }
     let to = |name: &String| args.name.clone().unwrap_or_else(|| name.clone());
     let listed: Keyspaces = node.get_json("/v1/keyspaces")?;

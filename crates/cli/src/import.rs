@@ -38,7 +38,7 @@ use file_type::FileType;
 use sender::{ImportTotals, Sender};
 
 /// Maximum length of an input line. The node would reject a longer one anyway.
-const MAX_LINE_BYTES: u64 = 256 << 20;
+const MAX_LINE_BYTES: u64 = 2 * rkv_api::records::MAX_STATE_BYTES as u64;
 /// The UTF-8 byte-order mark, which some editors write at the start of a file.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 

@@ -5,11 +5,14 @@
 //! will never have. When that side learns of the new generation, its replicas are exported and then
 //! deleted.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
+use rkv_api::records::by_command::{KeyReader, Kind, writes};
+use rkv_api::records::{MAX_CHUNK_BYTES, Record};
 use rkv_raft::GroupId;
 use rkv_resp::{Protocol, Reply, ReplyLimits, ReplyParser};
 use rkv_storage::Store;
@@ -22,9 +25,7 @@ use crate::overlay::StoredTable;
 use crate::prefix_map::PrefixMap;
 use crate::request::{Replies, Request};
 
-/// Target size of a page that is read from a collection, and of a command that is written.
-const PAGE_BYTES: usize = 1 << 20;
-/// Maximum number of elements in such a page.
+/// Maximum number of elements that are read from a collection at a time.
 const MAX_PAGE_ELEMENTS: usize = 256;
 
 /// A callback that stores a [`DivergedExport`] where operators can find it.
@@ -56,9 +57,9 @@ fn unreadable(error: impl std::fmt::Display) -> io::Error {
 }
 
 /// Writes a command in RESP.
-fn put(out: &mut dyn Write, args: &[Bytes]) -> io::Result<()> {
+fn put(out: &mut dyn Write, args: &[impl AsRef<[u8]>]) -> io::Result<()> {
     write!(out, "*{}\r\n", args.len())?;
-    for arg in args {
+    for arg in args.iter().map(AsRef::as_ref) {
         write!(out, "${}\r\n", arg.len())?;
         out.write_all(arg)?;
         out.write_all(b"\r\n")?;
@@ -66,11 +67,40 @@ fn put(out: &mut dyn Write, args: &[Bytes]) -> io::Result<()> {
     Ok(())
 }
 
-fn texts(reply: Reply) -> Vec<Bytes> {
-    match reply {
-        Reply::Bulk(text) => vec![text],
-        Reply::Array(all) => all.into_iter().flat_map(texts).collect(),
-        _ => Vec::new(),
+/// Writes a command of a restore in the form that a Redis client can send. `created_groups` has the
+/// consumer groups of the key so far.
+fn put_public(
+    out: &mut dyn Write,
+    command: &[Bytes],
+    created_groups: &mut BTreeSet<Bytes>,
+) -> io::Result<()> {
+    match command {
+        // The current generation may have added elements to the key.
+        [name, _] if name == "DEL" => Ok(()),
+        // Each chunk of a group creates it, and redis-cli would report an error.
+        [name, verb, _, group, ..]
+            if name == "XGROUP"
+                && verb == "CREATE"
+                && command.last().is_some_and(|it| it != "MKSTREAM")
+                && !created_groups.insert(group.clone()) =>
+        {
+            Ok(())
+        }
+        [name, key, group, consumers @ ..] if name == "RKV.CONSUMERS" => {
+            consumers.chunks_exact(3).try_for_each(|consumer| {
+                let args: [&[u8]; 5] = [b"XGROUP", b"CREATECONSUMER", key, group, &consumer[0]];
+                put(out, &args)
+            })
+        }
+        [name, key, group, pending @ ..] if name == "RKV.PENDING" => {
+            let (pending, _) = pending.as_chunks();
+            pending.iter().try_for_each(|[id, consumer, ms, count]| {
+                let claim: [&[u8]; 6] = [b"XCLAIM", key, group, consumer, b"0", id];
+                let how: [&[u8]; 6] = [b"TIME", ms, b"RETRYCOUNT", count, b"FORCE", b"JUSTID"];
+                put(out, &[claim, how].concat())
+            })
+        }
+        _ => put(out, command),
     }
 }
 
@@ -86,8 +116,9 @@ impl DivergedExport {
     }
 
     /// Writes commands that recreate the keys, in the format of `redis-cli --pipe`, and returns the
-    /// number of keys. Stream consumer groups are omitted. State machine states are exported in
-    /// serialized form, as string values.
+    /// number of keys. As in a rewritten append-only file of Redis, a stream loses the idle times
+    /// of its consumers and the pending entries that were deleted. State machine states are
+    /// exported in serialized form, as string values.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<u64> {
         self.held.write(out)
     }
@@ -125,11 +156,10 @@ impl ReplicaData {
     }
 
     /// Evaluates a read. Fails if the reply is an error.
-    fn ask(&self, args: &[&[u8]]) -> io::Result<Reply> {
-        let args = args.iter().map(|arg| Bytes::copy_from_slice(arg));
+    fn ask(&self, args: Vec<Bytes>) -> io::Result<Reply> {
         let request = Request {
             protocol: Protocol::Resp2,
-            commands: vec![args.collect()],
+            commands: vec![args],
             waits_ms: None,
         };
         let read = evaluate(&request, &[], &self.stored(), self.setting, None);
@@ -145,146 +175,43 @@ impl ReplicaData {
     }
 
     fn write_key(&self, out: &mut dyn Write, key: Bytes) -> io::Result<()> {
-        let kind = match self.ask(&[b"type", &key])? {
-            Reply::Simple(kind) => kind,
-            _ => return Ok(()),
-        };
-        match &*kind {
-            "string" => self.write_string(out, &key)?,
-            "hash" => self.write_scanned(out, &key, ("hscan", "HSET"), 2)?,
-            "set" => self.write_scanned(out, &key, ("sscan", "SADD"), 1)?,
-            "zset" => self.write_scanned(out, &key, ("zscan", "ZADD"), 2)?,
-            "list" => self.write_list(out, &key)?,
-            "stream" => self.write_stream(out, &key)?,
+        let mut reader = match Kind::of(&self.ask(vec!["TYPE".into(), key.clone()])?) {
+            Some(Kind::String) => KeyReader::chunked_string(self.setting.limits.value_bytes),
+            Some(kind) => KeyReader::begin(kind, true),
             // The key has expired.
-            _ => return Ok(()),
+            None => return Ok(()),
+        };
+        let (mut count, mut continues, mut created_groups) = (1, false, BTreeSet::new());
+        loop {
+            let reply = self.ask(reader.command(&key, count))?;
+            let read = reader.take(&reply, count, self.setting.now_ms);
+            let (content, next) = read.map_err(|error| unreadable(format!("{error:?}")))?;
+            count = next_count(count, content.bytes());
+            let record = Record {
+                key: key.clone(),
+                content,
+                ends_ms: None,
+                continues: std::mem::replace(&mut continues, true),
+            };
+            for command in record.in_pieces().flat_map(|piece| writes(&piece)) {
+                put_public(out, &command, &mut created_groups)?;
+            }
+            match next {
+                Some(next) => reader = next,
+                None => break,
+            }
         }
-        match self.ask(&[b"pexpiretime", &key])? {
+        match self.ask(vec!["PEXPIRETIME".into(), key.clone()])? {
             Reply::Integer(ms) if ms > 0 => {
                 put(out, &["PEXPIREAT".into(), key, ms.to_string().into()])
             }
             _ => Ok(()),
         }
     }
-
-    /// Writes a string, in several parts if it is longer than one argument may be.
-    fn write_string(&self, out: &mut dyn Write, key: &Bytes) -> io::Result<()> {
-        let (mut first, count) = (0, self.setting.limits.value_bytes.max(1));
-        loop {
-            let (start, stop) = (first.to_string(), (first + count - 1).to_string());
-            let part = texts(self.ask(&[b"getrange", key, start.as_bytes(), stop.as_bytes()])?);
-            let name = if first == 0 { "SET" } else { "APPEND" };
-            put_elements(out, name, key, &part, 1)?;
-            if total_bytes(&part) < count {
-                return Ok(());
-            }
-            first += count;
-        }
-    }
-
-    /// Writes a hash, set or sorted set, whose elements have `width` arguments each.
-    fn write_scanned(
-        &self,
-        out: &mut dyn Write,
-        key: &Bytes,
-        (scan, add): (&str, &'static str),
-        width: usize,
-    ) -> io::Result<()> {
-        let (mut cursor, mut count) = (Bytes::from_static(b"0"), 1);
-        loop {
-            let count_text = count.to_string();
-            let args = [
-                scan.as_bytes(),
-                key,
-                &cursor,
-                b"count",
-                count_text.as_bytes(),
-            ];
-            let mut reply = texts(self.ask(&args)?);
-            let Some((next, page)) = reply.split_first_mut() else {
-                return Err(unreadable("a scan returned no cursor"));
-            };
-            if add == "ZADD" {
-                // The score comes first.
-                page.chunks_exact_mut(2).for_each(|pair| pair.swap(0, 1));
-            }
-            put_elements(out, add, key, page, width)?;
-            if *next == "0" {
-                return Ok(());
-            }
-            (cursor, count) = (next.clone(), next_count(count, total_bytes(page)));
-        }
-    }
-
-    fn write_list(&self, out: &mut dyn Write, key: &Bytes) -> io::Result<()> {
-        let (mut first, mut count) = (0, 1);
-        loop {
-            let (start, stop) = (first.to_string(), (first + count - 1).to_string());
-            let page = texts(self.ask(&[b"lrange", key, start.as_bytes(), stop.as_bytes()])?);
-            put_elements(out, "RPUSH", key, &page, 1)?;
-            if page.len() < count {
-                return Ok(());
-            }
-            (first, count) = (first + count, next_count(count, total_bytes(&page)));
-        }
-    }
-
-    fn write_stream(&self, out: &mut dyn Write, key: &Bytes) -> io::Result<()> {
-        let (mut start, mut count) = (b"-".to_vec(), 1);
-        loop {
-            // One entry more than is written: its ID starts the next page.
-            let count_text = (count + 1).to_string();
-            let args: [&[u8]; 6] = [
-                b"xrange",
-                key,
-                &start,
-                b"+",
-                b"count",
-                count_text.as_bytes(),
-            ];
-            let Reply::Array(entries) = self.ask(&args)? else {
-                return Ok(());
-            };
-            let (mut entries, mut bytes) = (entries.into_iter().map(texts), 0);
-            for entry in entries.by_ref().take(count) {
-                bytes += total_bytes(&entry);
-                put(out, &[&["XADD".into(), key.clone()], &entry[..]].concat())?;
-            }
-            let Some(id) = entries.next().and_then(|entry| entry.into_iter().next()) else {
-                return Ok(());
-            };
-            (start, count) = (id.to_vec(), next_count(count, bytes));
-        }
-    }
-}
-
-fn total_bytes(args: &[Bytes]) -> usize {
-    args.iter().map(Bytes::len).sum()
 }
 
 /// Returns how many elements to read after a page of `count` elements that took `bytes`.
 fn next_count(count: usize, bytes: usize) -> usize {
-    let fitting = count * PAGE_BYTES / bytes.max(1);
+    let fitting = count * MAX_CHUNK_BYTES / bytes.max(1);
     fitting.clamp(1, (2 * count).min(MAX_PAGE_ELEMENTS))
-}
-
-/// Writes elements of `width` arguments each, in commands that are small enough to be accepted.
-fn put_elements(
-    out: &mut dyn Write,
-    name: &'static str,
-    key: &Bytes,
-    mut args: &[Bytes],
-    width: usize,
-) -> io::Result<()> {
-    while !args.is_empty() {
-        let mut bytes = 0;
-        let fitting = args.chunks(width).take_while(|element| {
-            bytes += total_bytes(element);
-            bytes <= PAGE_BYTES
-        });
-        let (batch, rest) = args.split_at((fitting.count().max(1) * width).min(args.len()));
-        put(out, &[&[name.into(), key.clone()], batch].concat())?;
-        args = rest;
-    }
-    Ok(())
 }

@@ -16,9 +16,9 @@ use super::error::ApiError;
 use super::input::{Params, Raw, discard_body};
 use super::keyspaces::apply_change;
 use crate::records::Dataset;
-use crate::records::keyspace::RecordError;
+use crate::records::keyspace::{Keyspace, RecordError};
 use crate::records::user_state::UserState;
-use rkv_api::records::Record;
+use rkv_api::records::{MAX_CHUNK_BYTES, MAX_STATE_BYTES, Record, RequiredLimits};
 
 /// Query parameters of an import.
 #[derive(Debug, Deserialize)]
@@ -61,8 +61,14 @@ pub(crate) async fn import(
     let name = params.keyspace.as_deref().unwrap_or(DEFAULT_NAME);
     let target = Dataset::named(&http, name, params.machine.as_deref());
     let is_user_state = matches!(target, Ok(Dataset::UserState(_)));
-    // A state is one line, however large it is.
-    let extra_bytes = 2 * http.engine.bounds().request_bytes * usize::from(is_user_state);
+    let is_raft = matches!(target, Ok(Dataset::Keyspace(Keyspace::Strong(_))));
+    // A state or an element is one line, however large it is. Escapes can double its size, and a
+    // field with a TTL is named twice.
+    let extra_bytes = match (is_user_state, is_raft) {
+        (true, _) => 2 * MAX_STATE_BYTES,
+        (_, true) => 4 * http.engine.bounds().request_bytes,
+        _ => 2 * MAX_CHUNK_BYTES,
+    };
     let Raw(body) = Raw::up_to(http.body_bytes() + extra_bytes, request, &http).await?;
     let (body, target) = (body.freeze(), target?);
     let (mut records, mut lines) = (Vec::new(), Vec::new());
@@ -82,7 +88,7 @@ pub(crate) async fn import(
                 if is_user_state {
                     Ok(it)
                 } else {
-                    http.check(it)
+                    http.check(it, is_raft)
                 }
             })
             .map_err(|error| error.at_line(at + 1))?;
@@ -124,13 +130,14 @@ pub(crate) async fn import(
 
 impl Http {
     /// Fails if the record's key or value exceeds this node's limits.
-    fn check(&self, record: Record) -> Result<Record, ApiError> {
-        let bounds = self.engine.bounds();
-        let (length, most) = (record.key.len(), bounds.key_bytes);
+    fn check(&self, record: Record, is_raft: bool) -> Result<Record, ApiError> {
+        let (bounds, mut required) = (self.engine.bounds(), RequiredLimits::default());
+        required.add(&record, is_raft);
+        let (length, most) = (required.key_bytes, bounds.key_bytes);
         if length > most {
             return Err(KvError::Key { length, most }.into());
         }
-        let (length, most) = (record.content.longest(), bounds.value_bytes);
+        let (length, most) = (required.value_bytes, bounds.value_bytes);
         match length > most {
             true => Err(KvError::Value { length, most }.into()),
             false => Ok(record),

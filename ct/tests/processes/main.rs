@@ -33,6 +33,7 @@ mod handoff;
 mod history;
 mod joining;
 mod keyspaces;
+mod limits;
 mod live_migration;
 mod log_output;
 mod membership;

@@ -18,6 +18,15 @@ const CALL: (u64, u64) = (1_000, u64::MAX);
 
 /// Starts nodes of the example program with this name.
 fn start(directory: &Path, program: &str, count: usize) -> Result<Processes> {
+    start_with(directory, program, count, &[])
+}
+
+fn start_with(
+    directory: &Path,
+    program: &str,
+    count: usize,
+    environment: &[(String, String)],
+) -> Result<Processes> {
     let link = directory.join(program);
     if !link.exists() {
         std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_rkv-example-node"), &link)?;
@@ -26,6 +35,7 @@ fn start(directory: &Path, program: &str, count: usize) -> Result<Processes> {
         backend: "memory".to_owned(),
         durability: "batch".to_owned(),
         binary: Some(link),
+        environment: environment.to_vec(),
         ..NodeOptions::default()
     };
     Processes::start_shaped(count, options)
@@ -189,4 +199,30 @@ fn machines_and_services_are_salvaged_by_their_own_program() -> Result<()> {
     target.nodes[0].cli(&["restore", text(&backup)])?;
     let client = runtime.block_on(connect(&target.nodes[0]))?;
     runtime.block_on(expect_all(&client, &["first", "second"]))
+}
+
+#[test]
+fn state_that_is_larger_than_a_request_is_restored() -> Result<()> {
+    let (directory, runtime) = (tempfile::tempdir()?, Runtime::new()?);
+    let backup = directory.path().join("backup");
+    let (backup, value) = (backup.to_string_lossy(), "x".repeat(4 << 20));
+    let keys = Vec::from_iter((0..20).map(|number| format!("key{number}")));
+    // The lowest default, which a small host has.
+    let limit = [("RKV_LIMITS__REQUEST_BYTES".into(), (64 << 20).to_string())];
+    let source = start_with(directory.path(), "user-state", 1, &limit)?;
+    let client = runtime.block_on(connect(&source.nodes[0]))?;
+    for key in &keys {
+        runtime.block_on(client.machine::<Store>("store").write(put(key, &value)))?;
+    }
+    source.nodes[0].cli(&["backup", &backup])?;
+    drop(source);
+
+    let target = start_with(directory.path(), "user-state", 1, &limit)?;
+    target.nodes[0].cli(&["restore", &backup])?;
+    let client = runtime.block_on(connect(&target.nodes[0]))?;
+    for key in keys {
+        let restored = runtime.block_on(client.machine::<Store>("store").read(key))?;
+        ensure!(restored.as_ref() == Some(&value));
+    }
+    Ok(())
 }

@@ -40,6 +40,8 @@ impl Kind {
 pub struct KeyReader {
     kind: Kind,
     at: ReadState,
+    /// Whether the key is in a strong keyspace of rkv.
+    is_rkv: bool,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -151,7 +153,11 @@ impl KeyReader {
             Kind::List => ReadState::Index(0),
             Kind::Stream => ReadState::Entries(word("-")),
         };
-        KeyReader { kind, at }
+        KeyReader {
+            kind,
+            at,
+            is_rkv: has_positions,
+        }
     }
 
     /// Creates a cursor that reads a string in chunks of `chunk_bytes`. A missing key reads as an
@@ -160,6 +166,7 @@ impl KeyReader {
         KeyReader {
             kind: Kind::String,
             at: ReadState::Offset(0, chunk_bytes.max(1)),
+            is_rkv: false,
         }
     }
 
@@ -201,6 +208,11 @@ impl KeyReader {
                 let to = word("+");
                 vec![word("XRANGE"), key, from.clone(), to, word("COUNT"), limit]
             }
+            // The short form has both the first and the last entry, which may not fit in a reply.
+            ReadState::LastId if count == 1 && self.is_rkv => {
+                let full = [word("FULL"), word("COUNT"), limit];
+                Vec::from_iter([word("XINFO"), word("STREAM"), key].into_iter().chain(full))
+            }
             ReadState::LastId => vec![word("XINFO"), word("STREAM"), key],
             ReadState::Groups => vec![word("XINFO"), word("GROUPS"), key],
             ReadState::Consumers(groups) => {
@@ -222,8 +234,8 @@ impl KeyReader {
         count: usize,
         now_ms: u64,
     ) -> Result<(Content, Option<KeyReader>), ReadError> {
-        let kind = self.kind;
-        let on = |at: ReadState| Some(KeyReader { kind, at });
+        let (kind, is_rkv) = (self.kind, self.is_rkv);
+        let on = |at: ReadState| Some(KeyReader { kind, at, is_rkv });
         if let Reply::Error(text) = reply {
             let is_other = |start: &str| text.starts_with(start);
             return match self.at {

@@ -50,23 +50,26 @@ impl Contents {
 }
 
 /// Fails unless the merged layers of a keyspace have the contents that the manifest records, if it
-/// records any.
-pub(super) fn verify(dir: &BackupDir, name: &str, stored: &KeyspaceBackup) -> Result<(), Failure> {
-    let Some(expected) = stored.layers.last().and_then(|layer| layer.contents) else {
-        return Ok(());
-    };
+/// records any. Passes each line to `check`.
+pub(super) fn verify(
+    dir: &BackupDir,
+    (name, stored): (&str, &KeyspaceBackup),
+    check: &mut dyn FnMut(&[u8]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let mut layers = Layers::open(dir, &stored.layers, 0, KeyOrder::of(&stored.rule))?;
     let mut found = Contents::default();
     while layers.place().is_some() {
         let mut key = KeyDigest::default();
         let exists = layers.take(&mut |line| {
             key.add(line);
-            Ok(())
+            check(line)
         })?;
         if exists {
             found.add(key);
         }
     }
+    let recorded = stored.layers.last().and_then(|layer| layer.contents);
+    let expected = recorded.unwrap_or(found);
     let why = match (found.keys, expected.keys) {
         _ if found == expected => return Ok(()),
         (found, expected) if found != expected => {

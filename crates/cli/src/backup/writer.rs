@@ -480,7 +480,7 @@ mod tests {
         dir.verify("default", &mut |_| {}).unwrap();
         let stored = &dir.manifest.keyspaces["default"];
         assert!(stored.layers.iter().all(|it| it.contents.is_some()));
-        contents::verify(&dir, "default", stored).unwrap();
+        contents::verify(&dir, ("default", stored), &mut |_| Ok(())).unwrap();
         let mut layers = Layers::open(&dir, &stored.layers, 0, KeyOrder::of("lww")).unwrap();
         let mut keys = Keys::new();
         while layers.place().is_some() {
@@ -513,7 +513,8 @@ mod tests {
         for (missing, expected) in [(1, "have 50 keys, expected 51"), (2, "another digest")] {
             let mut stored = dir.manifest.keyspaces["default"].clone();
             stored.layers.remove(missing);
-            let failure = contents::verify(&dir, "default", &stored).unwrap_err();
+            let failure =
+                contents::verify(&dir, ("default", &stored), &mut |_| Ok(())).unwrap_err();
             assert!(failure.message.contains(expected), "{}", failure.message);
         }
     }

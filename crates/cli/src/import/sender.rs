@@ -270,7 +270,7 @@ impl<'a> Sender<'a> {
         let line = self.body.split(|byte| *byte == b'\n').nth(at);
         let which = match (number, line.and_then(json::key_of)) {
             (Some(number), _) => format!("line {number}"),
-            (None, Some(key)) => format!("key '{}'", key.escape_ascii()),
+            (None, Some(key)) => format!("key '{}'", shown(&key)),
             (None, None) => return failure.clone(),
         };
         failure.about(&which, number)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_api::records::MAX_STATE_BYTES;
 use rkv_messages::groups::GroupReply;
 use rkv_raft::RequestId;
 use rkv_types::{BlockCache, Write};
@@ -194,8 +195,7 @@ impl Replica {
         let running = self.state.running.as_ref();
         let contents = match running.and_then(|it| Some(it.one.as_ref()?.state.clone())) {
             Some(single) => {
-                let max_bytes = env.limits.request_bytes;
-                let work = move |_: ShouldYield<'_>| single_page(single.serialize(), max_bytes);
+                let work = move |_: ShouldYield<'_>| single_page(single.serialize());
                 self.spawn_exclusive(TaskLength::Long, env, work, move |replica, page, _| {
                     let snapshot = replica.snapshots.open.get_mut(&id);
                     if let Some((_, contents)) = snapshot.and_then(|it| it.frozen.as_mut()) {
@@ -299,14 +299,14 @@ impl Replica {
     }
 }
 
-fn single_page(state: Result<Bytes, String>, max_bytes: usize) -> Contents {
+fn single_page(state: Result<Bytes, String>) -> Contents {
     match state {
-        Ok(state) if state.len() <= max_bytes => {
+        Ok(state) if state.len() <= MAX_STATE_BYTES => {
             let states = vec![(Bytes::new(), state)];
             Contents::Single(Page { states, next: None }.encode())
         }
         Ok(state) => Contents::Lost(format!(
-            "a state has {} bytes; raise limits.request_bytes",
+            "a state has {} bytes; the maximum is {MAX_STATE_BYTES}",
             state.len()
         )),
         Err(why) => Contents::Lost(format!("failed to serialize the machine: {why}")),

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_api::records::MAX_STATE_BYTES;
 use rkv_messages::groups::GroupReply;
 use rkv_ring::slot::SLOTS;
 
@@ -30,7 +31,6 @@ impl Replica {
         let single = running.and_then(|it| Some(it.one.as_ref()?.state.clone()));
         let location = single.is_none().then(|| self.state.prefix_map.clone());
         let (states, end) = (StateScan::of(&self.state), self.state.shard.end);
-        let max_bytes = env.limits.request_bytes;
         let read = move |_: ShouldYield<'_>| {
             let (mut page, mut bytes) = (Page::default(), 0);
             if let Some(single) = single {
@@ -47,9 +47,9 @@ impl Replica {
                 let next_shard = || (end < SLOTS).then(|| Cursor::at_slot(end));
                 page.next = next.map(Cursor).or_else(next_shard);
             }
-            match page.states.iter().find(|it| it.1.len() > max_bytes) {
+            match page.states.iter().find(|it| it.1.len() > MAX_STATE_BYTES) {
                 Some((_, state)) => Err(format!(
-                    "a state has {} bytes; raise limits.request_bytes",
+                    "a state has {} bytes; the maximum is {MAX_STATE_BYTES}",
                     state.len()
                 )),
                 None => Ok(page.encode()),

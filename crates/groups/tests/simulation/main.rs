@@ -239,16 +239,42 @@ fn writes_acknowledged_by_a_stale_generation_are_exported() {
         &["set", "own", "value"],
         &["hset", "hash", "field", "one"],
         &["zadd", "scores", "7", "ada"],
+        &[
+            "hpexpireat",
+            "hash",
+            "9000000000000",
+            "fields",
+            "1",
+            "field",
+        ],
         &["xadd", "items", "1-1", "k", "v"],
+        &["xgroup", "create", "items", "team", "0"],
+        &[
+            "xreadgroup",
+            "group",
+            "team",
+            "ada",
+            "streams",
+            "items",
+            ">",
+        ],
+        &["xgroup", "create", "empty", "idle", "7-7", "mkstream"],
     ]);
     for command in [
         "$3 SET $3 own $5 value",
         "$4 HSET $4 hash $5 field $3 one",
         "$4 ZADD $6 scores $1 7 $3 ada",
         "$4 XADD $5 items $3 1-1 $1 k $1 v",
+        "$10 HPEXPIREAT $4 hash $13 9000000000000 $6 FIELDS $1 1 $5 field",
+        "$6 CREATE $5 items $4 team $3 1-1",
+        "$6 XCLAIM $5 items $4 team $3 ada $1 0 $3 1-1 $4 TIME",
+        "$6 CREATE $5 empty $4 idle $3 7-7",
     ] {
         assert!(asides.contains(command), "{command}: {asides}");
     }
+    let replicas = 2;
+    assert_eq!(asides.matches("CREATE $5 items").count(), replicas);
+    assert!(!asides.contains("DEL"), "{asides}");
 }
 
 #[test]

@@ -2,7 +2,8 @@
 //! leaders.
 //!
 //! Each request is atomic, and a rejected request was not applied. A rejected multi-key request is
-//! retried in halves, because it may be too large or its keys may now be in different shards.
+//! retried in halves, because it may be too large or its keys may now be in different shards. A
+//! record is written in one request, unless its commands repeat a long key too often for that.
 
 use std::sync::Arc;
 
@@ -63,6 +64,20 @@ fn ends_ms(reply: Option<&Reply>) -> Option<u64> {
     }
 }
 
+fn command_bytes(command: impl AsRef<[Bytes]>) -> usize {
+    command.as_ref().iter().map(Bytes::len).sum()
+}
+
+/// Returns how many of the first items fit in `max_bytes`, and at least one.
+fn fitting(sizes: impl Iterator<Item = usize>, max_bytes: usize) -> usize {
+    let mut sum = 0;
+    let fits = |bytes: &usize| {
+        sum += bytes;
+        sum <= max_bytes
+    };
+    sizes.take_while(fits).count().max(1)
+}
+
 /// Divides the replies of a request among its keys.
 fn replies_per_key(of_keys: &[Commands], replies: Vec<Reply>) -> impl Iterator<Item = Vec<Reply>> {
     // With `split_off`, each part would keep the capacity for all later replies.
@@ -121,6 +136,11 @@ impl Strong {
         Ok(replies.into_iter().map(read).collect())
     }
 
+    /// Returns the size up to which commands share a request. Their writes and replies take more.
+    fn max_request_bytes(&self) -> usize {
+        self.engine.bounds().request_bytes / 4
+    }
+
     /// Executes the commands of each key, batching many keys per request. Returns the replies per
     /// key.
     async fn execute_per_key(
@@ -130,7 +150,9 @@ impl Strong {
         let (mut results, mut batch_keys) = (Vec::new(), MAX_BATCH_KEYS);
         while results.len() < of_keys.len() {
             let from = results.len();
-            let now = &of_keys[from..(from + batch_keys).min(of_keys.len())];
+            let next = &of_keys[from..(from + batch_keys).min(of_keys.len())];
+            let sizes = next.iter().map(|it| it.iter().map(command_bytes).sum());
+            let now = &next[..fitting(sizes, self.max_request_bytes())];
             match self.execute(now.concat()).await {
                 Ok(replies) => {
                     results.extend(replies_per_key(now, replies));
@@ -327,19 +349,31 @@ impl Strong {
         mut records: Vec<Record>,
     ) -> Result<Option<u64>, (usize, RecordError)> {
         records.iter_mut().for_each(|it| self.downgrade(it));
-        let (starts, of_keys) = write_commands(&records);
+        let (starts, of_keys) = write_commands(&records, self.max_request_bytes());
+        let is_first_run = |run: usize| run == 0 || starts[run - 1] != starts[run];
         let results = self.execute_per_key(&of_keys).await;
-        let results = results.map_err(|(at, failure)| (starts[at], failure.into()))?;
-        let mut missing_at_ms = None;
-        for (at, replies) in starts.into_iter().zip(results) {
-            if let (true, [Reply::Integer(0), time, ..]) = (records[at].continues, &replies[..]) {
+        let results = results.map_err(|(run, failure)| match failure {
+            Failure::Refused(_) => (starts[run], failure.into()),
+            _ if is_first_run(run) => (starts[run], failure.into()),
+            // A part of the record has been written.
+            _ => (starts[run], RecordError::Unknown),
+        })?;
+        let (mut missing_at_ms, mut is_missing) = (None, false);
+        for (run, replies) in results.into_iter().enumerate() {
+            let (at, record) = (starts[run], &records[starts[run]]);
+            is_missing &= !is_first_run(run);
+            if let [Reply::Integer(0), time, ..] = &replies[..]
+                && record.continues
+                && is_first_run(run)
+            {
                 missing_at_ms.get_or_insert(time_ms(time).unwrap_or_else(|| self.engine.wall_ms()));
-                // The commands that set a stream's metadata fail without its key.
-                if matches!(&records[at].content, Content::Stream(it) if it.entries.is_empty()) {
-                    continue;
-                }
+                is_missing = true;
             }
-            if let Some(text) = replies.iter().find_map(failed) {
+            // The commands that set a stream's metadata fail without its key.
+            let is_metadata =
+                matches!(&record.content, Content::Stream(it) if it.entries.is_empty());
+            let may_fail = is_missing && is_metadata;
+            if let Some(text) = replies.iter().find_map(failed).filter(|_| !may_fail) {
                 return Err((at, RecordError::Refused(text)));
             }
         }
@@ -349,8 +383,8 @@ impl Strong {
 
 /// Returns the commands that write runs of records, and the index at which each run starts. Strings
 /// of one slot without a TTL, which are adjacent in a backup, share an MSET. The run of a continuation
-/// starts with EXISTS and TIME.
-fn write_commands(records: &[Record]) -> (Vec<usize>, Vec<Commands>) {
+/// starts with EXISTS and TIME. A record whose commands exceed `max_bytes` takes several runs.
+fn write_commands(records: &[Record], max_bytes: usize) -> (Vec<usize>, Vec<Commands>) {
     let (mut starts, mut runs) = (Vec::new(), Vec::<Commands>::new());
     // The slot of the last run, if that is an MSET.
     let mut open = None;
@@ -360,13 +394,18 @@ fn write_commands(records: &[Record]) -> (Vec<usize>, Vec<Commands>) {
             Content::String(value) if is_plain && value.len() <= MAX_MSET_VALUE_BYTES => value,
             _ => {
                 open = None;
-                starts.push(at);
-                let mut run = writes(record);
+                let (commands, mut run) = (writes(record), Commands::new());
                 if record.continues {
                     let time = vec![Bytes::from_static(b"TIME")];
-                    run.splice(..0, [command(["EXISTS"], &record.key), time]);
+                    run = vec![command(["EXISTS"], &record.key), time];
                 }
-                runs.push(run);
+                let mut commands = commands.into_iter();
+                while commands.len() > 0 || !run.is_empty() {
+                    let count = fitting(commands.as_slice().iter().map(command_bytes), max_bytes);
+                    run.extend(commands.by_ref().take(count));
+                    starts.push(at);
+                    runs.push(std::mem::take(&mut run));
+                }
                 continue;
             }
         };
@@ -424,7 +463,7 @@ mod tests {
         };
         let keys = ["{a}1", "{a}2", "b", "b", "b"].into_iter();
         let records = keys.zip([None, None, None, Some(5), None]).map(string);
-        let (starts, runs) = write_commands(&Vec::from_iter(records));
+        let (starts, runs) = write_commands(&Vec::from_iter(records), 1 << 20);
         let lines = runs.concat().into_iter().map(|args| args.join(&b' '));
         let lines = Vec::from_iter(lines.map(|line| String::from_utf8(line).unwrap()));
         let expected = [

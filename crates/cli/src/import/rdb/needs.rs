@@ -82,6 +82,10 @@ impl Needs {
         keyspace: &str,
         is_strong: bool,
     ) -> Option<String> {
+        let (max_key_bytes, key_limit) = match is_strong && node.value_bytes > node.key_bytes {
+            true => (node.value_bytes, "value_bytes"),
+            false => (node.key_bytes, "key_bytes"),
+        };
         let is_long = self.string_bytes > node.value_bytes;
         let recent_features = [
             (self.has_field_ttls, "field TTLs"),
@@ -95,11 +99,8 @@ impl Needs {
             .or(recent);
         Some(match (&self.unsupported, strong_only, recent) {
             (Some(why @ (Unsupported::Module(_) | Unsupported::Array)), ..) => why.to_string(),
-            _ if self.key_bytes > node.key_bytes => {
-                format!(
-                    "the key is longer than {} bytes (limits.key_bytes)",
-                    node.key_bytes
-                )
+            _ if self.key_bytes > max_key_bytes => {
+                format!("the key is longer than {max_key_bytes} bytes (limits.{key_limit})")
             }
             (Some(why), ..) => format!("{why} (limits.value_bytes)"),
             _ if self.item_bytes > max_item_bytes(node) => {
@@ -132,10 +133,12 @@ mod tests {
         let group = || Item::Group(Box::default());
         for (key, item, is_strong, upgraded, expected) in [
             (10, Item::Chunk(text(100)), false, false, None),
+            (100, Item::Chunk(text(1)), true, true, None),
+            (101, Item::Chunk(text(1)), true, true, Some("value_bytes")),
             (
                 11,
                 Item::Chunk(text(1)),
-                true,
+                false,
                 true,
                 Some("limits.key_bytes"),
             ),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_api::records::MAX_STATE_BYTES;
 use rkv_groups::{Failure, Request, machine_backup as backup};
 use rkv_kv::{Done, KvError, NodeCore};
 use rkv_ring::KeyspaceChange;
@@ -110,11 +111,9 @@ impl RaftMachine {
         let (length, most) = (key.len(), bounds.key_bytes);
         if length > most {
             return Err(KvError::Key { length, most }.into());
-        } else if state.len() > bounds.request_bytes {
-            let text = format!(
-                "the state has {} bytes; raise limits.request_bytes",
-                state.len()
-            );
+        } else if state.len() > MAX_STATE_BYTES {
+            let bytes = state.len();
+            let text = format!("the state has {bytes} bytes; the maximum is {MAX_STATE_BYTES}");
             return Err(RecordError::Refused(text));
         }
         let decoded = backup::decode(&*machine, key, state).map(drop);
