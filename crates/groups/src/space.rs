@@ -10,6 +10,8 @@ pub(crate) struct Space {
     pub(crate) is_local_full: bool,
     /// The full voters, if no majority has space. Empty otherwise.
     pub(crate) exhausted_on: Vec<NodeName>,
+    /// Why this replica's store rejects values like a full one, if it does not lack space.
+    pub(crate) local_error: Option<String>,
 }
 
 impl Space {
@@ -23,6 +25,10 @@ impl Space {
         if !self.is_exhausted() {
             // Leadership is about to move to a node that has space.
             return self.is_local_full.then_some(GroupReply::Busy);
+        }
+        if let Some(error) = &self.local_error {
+            let text = format!("MISCONF {error}; nothing was applied");
+            return Some(GroupReply::Refused { text });
         }
         let nodes = Vec::from_iter(self.exhausted_on.iter().map(NodeName::as_str)).join(", ");
         let text = format!(

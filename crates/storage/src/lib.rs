@@ -8,6 +8,7 @@
 //! - [`key_encoding`]: key encoding and sort order.
 //! - [`error`]: error types.
 //! - [`backend`]: the engine interface. `page` has the direction and limit of a range read.
+//! - `dir_watch`: detects that the directory of an open store is gone.
 //! - `page_cache`: makes reads of a file reach the disk.
 //! - [`layout`]: the versions of the disk layout.
 //! - [`memory`], [`sled`], [`fjall`]: the engines. `preimage` adds snapshots to those
@@ -53,6 +54,7 @@ mod compat;
 pub mod contract;
 mod corruption;
 pub mod custom;
+mod dir_watch;
 pub mod direct;
 pub mod discard;
 mod disk_latency;

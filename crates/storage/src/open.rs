@@ -244,10 +244,7 @@ fn open_engine(
         }),
         true => layers.reopen(),
     });
-    let backend = Fenced::new(
-        Reopening::open(opener, space)?.with_ballast(&dir),
-        &corruption,
-    )?;
+    let backend = Fenced::new(Reopening::open(opener, space)?.in_dir(&dir), &corruption)?;
     if backend.get(MARK)?.is_some() {
         return Ok((Arc::new(backend), false));
     }

@@ -7,7 +7,7 @@
 //! other replicas. An engine that turns out to be corrupt stays closed.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -17,6 +17,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
 
 use crate::backend::{Backend, Batch, Scan, Stats};
+use crate::dir_watch::DirWatch;
 use crate::discard::Discard;
 use crate::error::Error;
 use crate::headroom::Headroom;
@@ -110,8 +111,8 @@ struct Shared {
     inline_bytes: AtomicU64,
     /// The bytes that may be written between two checks.
     check_every_bytes: AtomicU64,
-    /// The directory in which to keep a ballast.
-    ballast_dir: OnceLock<PathBuf>,
+    /// The store's directory, which also has the ballast.
+    dir: OnceLock<DirWatch>,
 }
 
 #[derive(Default)]
@@ -200,7 +201,7 @@ impl Shared {
         }
     }
 
-    /// Rejects a batch of values while the disk is nearly full.
+    /// Rejects a batch of values while the disk is nearly full, or the directory is gone.
     fn admit(&self, batch: &Batch) -> Result<(), Error> {
         if !batch.needs_room() {
             return Ok(());
@@ -213,16 +214,25 @@ impl Shared {
         if !is_fresh || space_check.written >= self.check_every_bytes.load(Ordering::Relaxed) {
             self.check_space(&mut space_check);
         }
-        match self.is_full() {
-            true => Err(Error::Full),
-            false => Ok(()),
-        }
+        self.refusal().map_or(Ok(()), Err)
+    }
+
+    fn refusal(&self) -> Option<Error> {
+        let full = || self.is_full().then_some(Error::Full);
+        self.dir_error().or_else(full)
+    }
+
+    fn dir_error(&self) -> Option<Error> {
+        self.dir.get()?.refusal()
     }
 
     fn check_space(&self, space_check: &mut SpaceCheck) {
         space_check.checked_at = Some(Instant::now());
         space_check.written = 0;
         self.inline_bytes.store(0, Ordering::Relaxed);
+        if let Some(dir) = self.dir.get() {
+            dir.check();
+        }
         let seen = (self.space)();
         if let Some((_, total)) = seen {
             let bytes = CHECK_EVERY_BYTES.min(reserve(total) / CHECKS_PER_RESERVE);
@@ -241,7 +251,7 @@ impl Shared {
     }
 
     fn grow_ballast(&self) {
-        if let Some(dir) = self.ballast_dir.get()
+        if let Some(dir) = self.dir.get().map(DirWatch::dir)
             && let Err(error) = crate::ballast::grow(dir, || self.store_bytes())
         {
             tracing::debug!(target: LOG_TARGET, %error, "failed to grow the ballast; will retry");
@@ -360,7 +370,7 @@ impl Reopening {
             is_full: AtomicBool::new(false),
             inline_bytes: AtomicU64::new(0),
             check_every_bytes: AtomicU64::new(CHECK_EVERY_BYTES),
-            ballast_dir: OnceLock::new(),
+            dir: OnceLock::new(),
         });
         let thread_shared = Arc::clone(&shared);
         let thread = std::thread::Builder::new()
@@ -373,9 +383,9 @@ impl Reopening {
         })
     }
 
-    /// Keeps a [`ballast`](crate::ballast) in the store's directory `dir`.
-    pub(crate) fn with_ballast(self, dir: &Path) -> Reopening {
-        self.shared.ballast_dir.get_or_init(|| dir.to_owned());
+    /// Watches the store's directory, and keeps a [`ballast`](crate::ballast) in it.
+    pub(crate) fn in_dir(self, dir: &Path) -> Reopening {
+        self.shared.dir.get_or_init(|| DirWatch::new(dir));
         self.shared.grow_ballast();
         self
     }
@@ -420,7 +430,8 @@ impl Backend for Reopening {
     fn apply_at_once(&self, make: &mut dyn FnMut() -> Batch) -> Option<Result<(), Error>> {
         let shared = &self.shared;
         let check_every_bytes = shared.check_every_bytes.load(Ordering::Relaxed);
-        if shared.is_full() || shared.inline_bytes.load(Ordering::Relaxed) >= check_every_bytes {
+        let is_check_due = shared.inline_bytes.load(Ordering::Relaxed) >= check_every_bytes;
+        if is_check_due || shared.refusal().is_some() {
             return None;
         }
         let guard = shared.engine().ok()?;
@@ -508,6 +519,8 @@ impl Backend for Reopening {
     }
 
     fn tidy(&self, live: u64, prepare: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
+        // A compaction would fail the engine, which could then not be reopened for reads.
+        self.shared.dir_error().map_or(Ok(()), Err)?;
         let guard = self.shared.engine()?;
         self.shared
             .watch(guard, |engine| engine.tidy(live, prepare))
@@ -572,11 +585,12 @@ impl Backend for Reopening {
         let full = full.map(|(free, total)| Problem::disk_full(free, total));
         let failing = self.shared.is_broken.load(Ordering::Relaxed);
         let failing = failing.then(|| Problem::disk_failing(&self.shared.failure.lock().what));
-        full.into_iter().chain(failing).collect()
+        let gone = self.shared.dir.get().and_then(DirWatch::problem);
+        full.into_iter().chain(failing.or(gone)).collect()
     }
 
     fn refusal(&self) -> Option<Error> {
-        self.shared.is_full().then_some(Error::Full)
+        self.shared.refusal()
     }
 
     fn is_congested(&self) -> bool {

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use rkv_ct::damage::files;
 use rkv_ct::damage::operator::{await_layout, start_cluster, start_or_refusal, sync};
 use rkv_ct::damage::salvage::Salvage;
-use rkv_ct::processes::{Processes, entries, expect_all, set_all};
+use rkv_ct::processes::{Processes, entries, eventually, expect_all, set_all};
 
 const KEYS: usize = 500;
 
@@ -52,4 +52,34 @@ fn stray_files_are_ignored() -> Result<()> {
     }
     node.start()?;
     expect_all(&mut node.redis()?, entries(0..KEYS))
+}
+
+#[test]
+fn node_whose_directory_is_deleted_rejects_writes_and_can_be_backed_up() -> Result<()> {
+    let mut cluster = stopped_node()?;
+    let node = &mut cluster.nodes[0];
+    node.start()?;
+    let mut redis = node.redis()?;
+    set_all(&mut redis, entries(KEYS..KEYS + 20))?;
+    std::fs::remove_dir_all(node.data())?;
+
+    let cause = "has been deleted or replaced";
+    eventually("an alarm names the cause", || {
+        let status = node.cli_raw(&["status"]);
+        status.is_ok_and(|(_, status)| status.to_string().contains(cause))
+    })?;
+    eventually("a Raft write is rejected", || {
+        let reply = redis.call(&["SET", "late", "value"]);
+        reply.is_ok_and(|reply| reply.text().contains(cause))
+    })?;
+    let (_, error) = node.cli_raw(&["put", "late", "value"])?;
+    ensure!(error.to_string().contains(cause), "{error}");
+
+    let backup = tempfile::tempdir()?;
+    let backup = backup.path().to_string_lossy();
+    node.cli(&["backup", &backup])?;
+    node.kill()?;
+    node.start()?;
+    node.cli(&["restore", &backup])?;
+    expect_all(&mut node.redis()?, entries(0..KEYS + 20))
 }

@@ -7,6 +7,7 @@
 
 use rkv_raft::{Fault, GroupId, ReplicaId};
 use rkv_ring::NodeName;
+use rkv_storage::Error;
 
 use super::Groups;
 use crate::space::Space;
@@ -56,7 +57,10 @@ impl Groups {
         let nodes = members.voters.iter().map(|id| &id.site.node);
         let full: Vec<NodeName> = nodes.filter(|it| self.is_node_full(it)).cloned().collect();
         let is_exhausted = !full.is_empty() && !members.has_majority(|id| self.has_space(id));
+        let refusal = self.store.refusal();
+        let local_error = refusal.filter(|error| matches!(error, Error::Folder { .. }));
         Space {
+            local_error: local_error.map(|error| error.to_string()),
             is_local_full: self.is_full,
             exhausted_on: if is_exhausted { full } else { Vec::new() },
         }
