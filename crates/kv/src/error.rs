@@ -111,8 +111,8 @@ pub enum KvError {
         /// The cause.
         why: String,
     },
-    /// Retryable: no replica of some partition has counted its keys since its node started.
-    #[error("the keys are still being counted after a restart; try again")]
+    /// Retryable: no replica of some partition has all its keys and has counted them.
+    #[error("the keys are still being counted after a restart or a loss of data; try again")]
     Counting,
     /// Retryable or unknown; see [`QuorumError`].
     #[error(transparent)]

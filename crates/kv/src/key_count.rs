@@ -102,10 +102,13 @@ impl KeyCounts {
             let counts = !matches!(copy.state, ReplicaState::Receiving | ReplicaState::Draining);
             counts.then_some(copy)
         };
+        let lacks_keys = |copy: &ReplicaReport| {
+            copy.counting || copy.state == ReplicaState::CatchingUp && !copy.whole
+        };
         let best = |partition| {
             let row = view.ring().row(partition).iter();
             let reported = row.filter_map(|node| of_copy(node, partition));
-            reported.min_by_key(|copy| (copy.state == ReplicaState::CatchingUp, copy.counting))
+            reported.min_by_key(|copy| (lacks_keys(copy), copy.state == ReplicaState::CatchingUp))
         };
         let replicas: Vec<_> = view.ring().partitions.partitions().map(best).collect();
         let live = |copy: &Option<&ReplicaReport>| copy.map_or(Vec::new(), by_keyspace);
@@ -133,7 +136,7 @@ impl KeyCounts {
         KeyCounts {
             at_ms,
             partitions: replicas.iter().map(live).collect(),
-            is_counting: replicas.iter().flatten().any(|copy| copy.counting),
+            is_counting: replicas.iter().flatten().any(|copy| lacks_keys(copy)),
             groups,
             mean_expiry_ms,
             hashes_with_ttls,
@@ -599,6 +602,15 @@ mod tests {
         assert!(receiver.try_recv().is_err() && !engine.local_counts().is_complete());
         (0..10).for_each(|_| engine.tick());
         assert_eq!(receiver.try_recv(), Ok(2_000));
+
+        // A replica that is being rebuilt has counted only the keys that it has left.
+        assert!(engine.local_counts().is_complete());
+        let mut report = engine.host().report();
+        for replica in &mut report.copies {
+            (replica.state, replica.whole) = (ReplicaState::CatchingUp, false);
+        }
+        let reports = BTreeMap::from([(engine.me().clone(), report)]);
+        assert!(!KeyCounts::of(&engine.view(), &reports, 0).is_complete());
     }
 
     #[test]
