@@ -133,6 +133,8 @@ pub(crate) fn identity(
     let mut batch = Batch::default();
     let bytes = rmp_serde::to_vec(&id).expect("a number");
     batch.put(key, bytes.into());
+    // A node must start on a full disk too.
+    batch.without_values = true;
     store.apply(&batch)?;
     Ok(id)
 }

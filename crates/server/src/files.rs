@@ -20,11 +20,18 @@ const HEADER_BYTES: usize = 4 + 8 + 32;
 /// Shared by writers. [`restore_pair`] excludes them, so that it overwrites no newer content.
 static WRITERS: parking_lot::RwLock<()> = parking_lot::RwLock::new(());
 
+fn remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::StorageFull => "free 256 MiB on the disk of node.data_dir",
+        _ => "check node.data_dir and its permissions",
+    }
+}
+
 /// A failure to read or write a small file.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     /// An I/O or permission error.
-    #[error("failed to access {}: {error}; check node.data_dir and its permissions", path.display())]
+    #[error("failed to access {}: {error}; {}", path.display(), remedy(error))]
     Io {
         /// The affected file or directory.
         path: PathBuf,

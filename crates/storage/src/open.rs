@@ -172,6 +172,9 @@ fn open_builtin(
     let opened = recovery.run(damage, |is_emptied| {
         strays::sweep(kind, dir, &contents)?;
         let layers = Layers::new(kind, dir, limits)?;
+        if is_emptied {
+            layers.corruption.note("the store was set aside");
+        }
         let survey = survey.take().filter(|_| !is_emptied);
         let expects_data = contents.is_complete && !is_emptied;
         Ok(open_engine(layers, &recovery, survey, expects_data)?)
@@ -297,6 +300,8 @@ pub(crate) fn record_unsynced(losses: &Losses, dir: &Path) {
 pub(crate) fn put_mark(backend: &dyn Backend) -> Result<(), Error> {
     let mut batch = Batch::default();
     batch.put(Bytes::from_static(MARK), Bytes::from_static(b"1"));
+    // A node must start on a full disk too.
+    batch.without_values = true;
     backend.apply(&batch)?;
     backend.sync()
 }

@@ -146,6 +146,29 @@ fn compaction_that_meets_corruption_starts_a_repair_and_works_again() -> Result<
 }
 
 #[test]
+fn damaged_member_starts_on_a_full_disk_and_reports_its_rebuild() -> Result<()> {
+    let disk = BadDisk::new()?;
+    let mut cluster = start_cluster(3, disk.environment())?;
+    fill(&cluster, "strong")?;
+    let node = &mut cluster.nodes[2];
+    compact_and_stop(node)?;
+    std::fs::write(node.data().join("storage/lsm/current"), "corrupt")?;
+    disk.set("free 3000000 /node3")?;
+    node.start()?;
+
+    let metrics = node.metrics()?;
+    ensure!(!metrics.contains("rkv_storage_damaged_total 0"));
+    retry(|| {
+        let alarms = node.document("status")?["troubles"].to_string();
+        let has_both = alarms.contains("data_corrupt") && alarms.contains("disk_full");
+        ensure!(has_both, "{alarms}");
+        Ok(())
+    })?;
+    disk.mend()?;
+    expect_repaired(&cluster, 2, "strong")
+}
+
+#[test]
 fn table_whose_reads_fail_is_replaced() -> Result<()> {
     let disk = BadDisk::new()?;
     let mut cluster = start_cluster(3, disk.environment())?;
