@@ -193,7 +193,7 @@ fn render(members: &[NodeScrub]) -> String {
     }
     let mut passes = members.iter().filter_map(|member| member.pass.as_ref());
     text + if passes.any(|pass| pass.corruptions > 0 || !pass.diverged.is_empty()) {
-        "Found damaged data; follow its repair: rkv status\n"
+        "Found damaged data; for its repair, see: rkv status\n"
     } else if members.iter().all(is_clean) {
         "Success: found no damage\n"
     } else {
@@ -304,7 +304,7 @@ a: not scrubbed: unreachable
 b: not scrubbed: it does not report the scrub
 c: not scrubbed: its version is too old
 d: read 2.0 kB, compared 0 shards
-Found damaged data; follow its repair: rkv status
+Found damaged data; for its repair, see: rkv status
 "
         );
     }

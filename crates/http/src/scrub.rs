@@ -10,6 +10,7 @@ use rkv_api::scrub::{
     ScrubRequest, ScrubStarted, ScrubState, Scrubs,
 };
 use rkv_messages::message::{ReplicaState, Report};
+use rkv_messages::raft_status::ReplicaRole;
 use rkv_messages::scrub::ScrubReport;
 use rkv_ring::{NodeName, Status};
 use rkv_vnode::ping::PING;
@@ -119,10 +120,15 @@ pub(crate) fn warnings(members: &[NodeScrub]) -> impl Iterator<Item = String> {
 pub(crate) fn rebuilding_on(node: &NodeName, report: &Report) -> Rebuilding {
     let replicas = report.copies.iter().filter(|it| it.copy.service != PING);
     let replicas = replicas.filter(|it| it.state == ReplicaState::CatchingUp);
+    let raft_replicas = report.groups.iter().filter(|group| {
+        // A node that has lost its store joins its groups again as a learner.
+        let role = group.raft.as_ref().map(|raft| raft.role);
+        group.has_lost_state || role == Some(ReplicaRole::Learner)
+    });
     Rebuilding {
         node: node.to_string(),
         partitions: BTreeSet::from_iter(replicas.map(|it| it.copy.partition)).len() as u64,
-        raft_replicas: report.groups.iter().filter(|it| it.has_lost_state).count() as u64,
+        raft_replicas: raft_replicas.count() as u64,
     }
 }
 

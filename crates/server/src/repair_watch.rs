@@ -55,6 +55,8 @@ struct Verdict {
 struct Repair {
     /// The cause of the latest corruption, until the node is whole.
     cause: Option<String>,
+    /// Whether a whole store was set aside since then. It may have been deleted for its space.
+    has_lost_store: bool,
     whole_polls: u32,
 }
 
@@ -71,18 +73,19 @@ impl Repair {
                 may_release: false,
             };
         };
+        self.has_lost_store |= seen.awaits_rebuild;
         // The other replicas may all be empty too, and then every rebuild completes.
         let is_unsure = seen.awaits_rebuild && !seen.groups.are_peers_intact;
         let is_whole = seen.unresolved.is_none()
             && seen.rebuilding_vnodes == 0
             && seen.groups.corrupt.is_empty()
-            && (seen.groups.is_whole || !seen.awaits_rebuild);
+            && (seen.groups.is_whole || !self.has_lost_store);
         self.whole_polls = match is_whole && !is_unsure {
             true => self.whole_polls + 1,
             false => 0,
         };
         if self.whole_polls >= WHOLE_POLLS {
-            self.cause = None;
+            *self = Repair::default();
             return Verdict {
                 alarm: None,
                 may_release: true,
@@ -123,7 +126,7 @@ impl RepairWatch {
         let mut awaits_rebuild = set_aside::awaits_rebuild(&self.storage_dir);
         let mut repair = Repair {
             cause,
-            whole_polls: 0,
+            ..Repair::default()
         };
         while let Some(may_release) = self.poll(&mut repair, awaits_rebuild) {
             if awaits_rebuild || may_release {
@@ -224,6 +227,17 @@ mod tests {
         }
         let verdict = repair.step(&healthy());
         assert!(verdict.alarm.is_none() && verdict.may_release);
+    }
+
+    #[test]
+    fn alarm_outlasts_a_store_that_was_deleted_for_its_space() {
+        let (mut repair, mut seen) = (Repair::default(), healthy());
+        (seen.awaits_rebuild, seen.groups.is_whole) = (true, false);
+        seen.is_full_beside_majority = true;
+        assert!(repair.step(&seen).may_release);
+        seen.awaits_rebuild = false;
+        assert!((0..2 * WHOLE_POLLS).all(|_| repair.step(&seen).alarm.is_some()));
+        assert!((0..WHOLE_POLLS).any(|_| repair.step(&healthy()).alarm.is_none()));
     }
 
     #[test]
