@@ -6,18 +6,22 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use rkv_testkit::Rng;
 use serde_json::json;
 
 use super::benchmark::{self, Workload};
 use super::servers::{self, Tool};
 use super::table::Line;
 use super::{RunSize, in_turns, lines};
-use crate::processes::{DEFAULT_TIMEOUT, Processes, binary, http_agent};
+use crate::processes::{DEFAULT_TIMEOUT, Processes, binary, http_agent, set_all};
 
 /// The default of `storage.scrub_bytes_per_s`.
 const DEFAULT_BYTES_PER_S: u64 = 2 << 20;
 /// How long a scrub at that rate may take to verify the stores.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The number of values of 4 KiB in database 0, which prolong the verification.
+const NOISE_KEYS: usize = 10_000;
 
 const FIGURES: [(&str, &str); 6] = [
     ("SET while the stores are verified", "/s"),
@@ -44,6 +48,13 @@ pub(super) fn against_no_scrub(case: u8, size: RunSize) -> Result<Vec<Line>> {
     for _ in 0..size.of(4, 1) {
         measure(&cluster, workload)?;
     }
+    // Those keys compress well, and would be verified before the load has ended.
+    let mut rng = Rng(1);
+    let noise = (0..size.of(NOISE_KEYS, 100)).map(|number| {
+        let words = (0..256).map(|_| format!("{:016x}", rng.draw()));
+        (format!("noise{number}"), words.collect())
+    });
+    set_all(&mut node.redis()?, noise)?;
     node.cli(&["cluster", "compact"])?;
     let measure_twice = |between: &dyn Fn() -> Result<()>| -> Result<[f64; 6]> {
         let [a, b, c] = measure(&cluster, workload)?;
