@@ -440,6 +440,7 @@ fn report(copy: VnodeId, totals: Totals) -> Report {
         }],
         groups: Vec::new(),
         store: None,
+        settings: Default::default(),
         redis: None,
         hints: vec![HintReport {
             copy,
