@@ -8,7 +8,7 @@ use axum::extract::State;
 use rkv_messages::alarm::AlarmKind;
 use rkv_ring::claimant::is_majority;
 use rkv_ring::{Epoch, NodeName, Status};
-use rkv_server::convergence::{obstacles, pending_joins};
+use rkv_server::convergence::{obstacles, pending_joins, replica_changes};
 use rkv_vnode::View;
 use serde::Serialize;
 
@@ -81,6 +81,7 @@ fn waits_for(cluster_report: &ClusterReport) -> Vec<String> {
             "the {now} partitions become {then} when no transfer is left"
         ));
     }
+    waits.extend(replica_changes(view));
     waits.extend(
         cluster_report
             .strong()

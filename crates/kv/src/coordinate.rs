@@ -15,10 +15,12 @@
 //!
 //! - `request`: the parameters of a request.
 //! - `in_flight`: the state of an in-flight request.
+//! - `joint_quorums`: additional write quorums while a keyspace's n changes.
 //! - `suspicion`: how long requests wait for suspected nodes.
 //! - `translate`: conversion to and from wire messages.
 
 mod in_flight;
+mod joint_quorums;
 mod request;
 mod suspicion;
 mod translate;
@@ -46,6 +48,7 @@ use crate::node_core::Done;
 use crate::replica::KV;
 
 use in_flight::{Event, InFlight, Machine, ONLY_ASK, Output, Table};
+use joint_quorums::JointQuorums;
 use suspicion::ClosedConnections;
 use translate::{number_and_ask, wire_id, wire_role, within};
 
@@ -84,6 +87,7 @@ pub struct Coordinator {
     /// Recently slow nodes, with the time until which each counts as slow.
     slow: ArcSwap<BTreeMap<NodeName, u64>>,
     closed: ClosedConnections,
+    joint: JointQuorums,
 }
 
 impl Coordinator {
@@ -100,6 +104,7 @@ impl Coordinator {
             max_bytes: MAX_REQUEST_BYTES,
             slow: ArcSwap::default(),
             closed: ClosedConnections::default(),
+            joint: JointQuorums::default(),
         }
     }
 
@@ -126,6 +131,10 @@ impl Coordinator {
     /// Returns the number of in-flight requests.
     pub fn in_flight(&self) -> usize {
         self.in_flight.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn joint_quorums(&self) -> &JointQuorums {
+        &self.joint
     }
 
     /// Returns the request counters.
@@ -161,6 +170,8 @@ impl Coordinator {
         };
         let bytes = place.key.len() + draft.bytes();
         let mut put = Put::new(policy, preflist, draft, stamp, self.me.clone());
+        self.joint
+            .impose(&mut put, &place.key, preflist, &self.clock, times.now.ms());
         put.await_suspects(|node| !self.closed.contains(node));
         let request = InFlight {
             machine: Machine::Put(put, Some(done)),
@@ -338,6 +349,10 @@ impl Coordinator {
         {
             let us = now.us().saturating_sub(times.now.us());
             self.counters.answered(node, us);
+        }
+        if let (Event::Preflist(preflist), Machine::Put(put, _)) = (&event, &mut request.machine) {
+            self.joint
+                .impose(put, &request.place.key, preflist, &self.clock, now.ms());
         }
         let mut output = Output::default();
         request.step(now.ms(), event, &self.clock, &mut output);

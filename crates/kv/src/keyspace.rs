@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_quorum::policy::{Defaults, majority};
+use rkv_quorum::policy::{Defaults, PutOptions, PutPolicy, majority};
 use rkv_ring::keyspace::{DEFAULT_NAME, Properties, Quorum, Rule};
 use rkv_ring::{DEFAULT_KEYSPACE, Keyspaces, Slot};
 use rkv_storage::{Space, StoreKey};
@@ -100,6 +100,8 @@ impl Keyspace {
 #[derive(Debug)]
 pub struct KeyspaceTable {
     listed: Keyspaces,
+    /// The node's `default.*` settings.
+    defaults: Defaults,
     all: Vec<Arc<Keyspace>>,
 }
 
@@ -112,7 +114,7 @@ impl KeyspaceTable {
             Arc::new(Keyspace {
                 id,
                 name: listed.name.clone(),
-                defaults: with(&listed.properties, defaults),
+                defaults: with(&listed.active_properties(), defaults),
                 ttl_ms: listed.properties.ttl_ms,
                 strings: match (listed.rule, listed.properties.counters) {
                     (Rule::Siblings, _) => StringMode::Siblings,
@@ -124,7 +126,19 @@ impl KeyspaceTable {
         KeyspaceTable {
             all: served.collect(),
             listed: listed.clone(),
+            defaults: *defaults,
         }
+    }
+
+    /// Returns the default write quorum of a keyspace and, while its n changes, the previous one.
+    pub(crate) fn write_quorums(&self, id: u32, ring_n: u8) -> Vec<PutPolicy> {
+        let listed = self.listed.0.get(&id).into_iter();
+        let properties = listed.flat_map(|it| [Some(it.properties), it.previous_properties()]);
+        let policy = |properties: Properties| {
+            let defaults = with(&properties, &self.defaults);
+            PutPolicy::new(&PutOptions::default(), &defaults, ring_n).ok()
+        };
+        properties.flatten().filter_map(policy).collect()
     }
 
     /// Returns whether the table was built from `listed`.

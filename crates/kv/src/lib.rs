@@ -52,6 +52,7 @@ pub mod node_core;
 pub mod per_thread;
 pub mod repair;
 pub mod replica;
+mod replica_change;
 mod replica_failure;
 pub mod scan;
 mod service_call;

@@ -179,7 +179,7 @@ impl NodeCore {
         let began_us = is_sampled().then(|| self.now_us());
         let slot = located.as_ref().map_or_else(|| Slot::of(key), |l| l.slot);
         let preflist = view.preflist(view.ring().partition_of(slot));
-        if !holds_all_replicas(&view, preflist, policy.n) {
+        if !holds_all_replicas(&view, preflist, policy.n) || self.is_joint(keyspace.id, policy.n) {
             return false;
         }
         let key = located.map_or_else(|| keyspace.entry(slot, key), |l| l.entry);
@@ -203,13 +203,16 @@ impl NodeCore {
     /// then write them all with a quorum, under new timestamps.
     pub(crate) fn put_all_inline(
         &self,
-        slot: Slot,
+        (keyspace, slot): (u32, Slot),
         objects: impl Iterator<Item = Option<(Bytes, Object)>>,
         policy: &PutPolicy,
     ) -> Option<Replicas> {
         let (host, view) = (self.host(), self.view());
         let preflist = view.preflist(view.ring().partition_of(slot));
-        if !holds_all_replicas(&view, preflist, policy.n) || !host.store().takes_at_once() {
+        if !holds_all_replicas(&view, preflist, policy.n)
+            || self.is_joint(keyspace, policy.n)
+            || !host.store().takes_at_once()
+        {
             return None;
         }
         let pending = self.landing();
@@ -236,6 +239,13 @@ impl NodeCore {
             result: ReplicaStatus::Ok,
         };
         Some((0..policy.n).map(replica).collect())
+    }
+
+    /// Returns whether a put with this n also needs the quorum of another n.
+    fn is_joint(&self, keyspace: u32, n: u8) -> bool {
+        self.coordinator()
+            .joint_quorums()
+            .applies(keyspace, n, || self.now_ms())
     }
 
     fn inline_route(&self, slot: Slot, preflist: &Preflist, timeout_ms: u64) -> Route {

@@ -31,7 +31,7 @@ use rkv_ring::cluster::{AdminReply, AdminRequest, ClusterMessage, Event, GossipS
 use rkv_ring::driver::RingIo;
 use rkv_ring::keyspace::DEFAULT_NAME;
 use rkv_ring::plan::AdminError;
-use rkv_ring::{Incarnation, NodeName, Partition, Ring, RingId, boot};
+use rkv_ring::{Incarnation, Keyspaces, NodeName, Partition, Ring, RingId, boot};
 use rkv_vnode::{Fault, Host, HostEvents, Router, View, World};
 
 use crate::admin_requests::AdminRequests;
@@ -47,6 +47,7 @@ use crate::keyspace::{Keyspace, KeyspaceTable};
 use crate::metrics::{Metrics, Op, RequestResult};
 use crate::newcomers::Newcomers;
 use crate::repair::RepairStatus;
+use crate::replica_change::ReplicaChangeDriver;
 use crate::untried::Untried;
 
 #[doc(hidden)]
@@ -161,6 +162,7 @@ pub struct NodeCore {
     /// The keyspace `default` according to this node's `default.*` settings.
     default: Keyspace,
     keyspaces: ArcSwap<KeyspaceTable>,
+    replica_changes: ReplicaChangeDriver,
     /// Counter increments in progress.
     numbers: CounterQueues,
     bounds: NodeLimits,
@@ -193,7 +195,7 @@ impl NodeCore {
     ) -> Arc<NodeCore> {
         let me = host.view().me().clone();
         let router = Router::new(host.clone(), world.clone());
-        let keyspaces = KeyspaceTable::new(&host.view().ring().keyspaces, &default.defaults);
+        let keyspaces = KeyspaceTable::new(&Keyspaces::default(), &default.defaults);
         let engine = Arc::new_cyclic(|myself| NodeCore {
             coordinator: Coordinator::new(me.clone(), router, clock.clone(), boot)
                 .with_max_bytes(bounds.in_flight_bytes),
@@ -217,10 +219,12 @@ impl NodeCore {
             watch: SharedHealthMonitor::default(),
             default,
             keyspaces: ArcSwap::from_pointee(keyspaces),
+            replica_changes: ReplicaChangeDriver::default(),
             numbers: CounterQueues::default(),
             bounds,
             myself: myself.clone(),
         });
+        engine.install_keyspaces(engine.view().ring(), true);
         engine.host.start(Arc::new(HostEventForwarder {
             engine: Arc::downgrade(&engine),
         }));
@@ -267,9 +271,27 @@ impl NodeCore {
 
     fn follow_keyspaces(&self, ring: &Ring) {
         if !self.keyspaces.load().is_of(&ring.keyspaces) {
-            let table = KeyspaceTable::new(&ring.keyspaces, &self.default.defaults);
-            self.keyspaces.store(Arc::new(table));
+            self.install_keyspaces(ring, false);
         }
+    }
+
+    fn install_keyspaces(&self, ring: &Ring, is_first: bool) {
+        let mut listed = ring.keyspaces.clone();
+        if self.host.fault() == Fault::NewReplicasCountAtOnce {
+            listed
+                .0
+                .values_mut()
+                .for_each(|it| it.replica_change = None);
+        }
+        let table = Arc::new(KeyspaceTable::new(&listed, &self.default.defaults));
+        let before = if is_first {
+            table.clone()
+        } else {
+            self.keyspaces()
+        };
+        let joint = self.coordinator.joint_quorums();
+        joint.follow(&before, &table, ring.replicas, self.now_ms());
+        self.keyspaces.store(table);
     }
 
     /// Returns a weak reference for use in callbacks.
@@ -644,6 +666,7 @@ impl NodeCore {
         self.reports.expire(now_ms);
         self.repairs.expire(now_ms);
         self.run_flushes();
+        self.replica_changes.tick(self, now_ms);
         self.admin_requests.fail_overdue(now_ms);
         self.world.tell_keeper(Event::Tick);
         if !self.view().serves() && self.host.is_drained() {

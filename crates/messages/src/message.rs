@@ -742,6 +742,10 @@ pub struct Report {
     /// members. Empty if its version does not report them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
+    /// Whether a keyspace's n is changing under `ring`, and the node has sent all entries of the
+    /// partitions that it owns to the other owners.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_backfilled: bool,
 }
 
 /// The maintenance of a node's store, in a [`Report`].

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::coverage::{EntryPage, PageRange};
-use crate::message::{Answer, Command};
+use crate::message::{Answer, Command, Totals};
 
 /// The service name in a [`Request::Custom`](crate::request::Request::Custom) whose command is a
 /// [`ServiceRequest`]. The body is the service's own command or query.
@@ -99,6 +99,20 @@ pub enum VnodeRequest {
         /// The same page as other replicas have read it.
         others: Vec<EntryPage>,
     },
+    /// Asks for the replica's [`WriteMark`], which [`Answer::Custom`] carries.
+    Mark,
+}
+
+/// Tells an owner whether another replica has stored writes that it may have missed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteMark {
+    /// The boot ID of the replica's node.
+    pub boot: u64,
+    /// The number of commands whose writes it has stored in this boot and under the current ring,
+    /// excluding those that the asking owner executed.
+    pub writes: u64,
+    /// The replica's totals, if they are exact.
+    pub totals: Option<Totals>,
 }
 
 impl VnodeRequest {

@@ -319,10 +319,23 @@ impl Put {
                     answer: Answer::Stored,
                 },
             ) => fast.stored(&node, ask, effects).map(Ok),
-            (Some(begun_ms), event) => {
-                self.state = State::Full(Box::new(fast.to_full(begun_ms, clock)));
+            (Some(_), event) => {
+                self.state = State::Full(Box::new(fast.to_full(clock)));
                 self.step(now_ms, event, clock, effects)
             }
+        }
+    }
+
+    /// Makes an undecided put also satisfy `policy`, unless it already has a quorum for that n.
+    /// Call this before [`Event::Begin`] or [`Event::Preflist`], with the same preference list.
+    pub fn require(&mut self, policy: PutPolicy, preflist: &Preflist, clock: &Clock) {
+        if let State::Fast(fast) = &self.state
+            && fast.policy.n != policy.n
+        {
+            self.state = State::Full(Box::new(fast.to_full(clock)));
+        }
+        if let State::Full(full) = &mut self.state {
+            full.require(policy, preflist);
         }
     }
 
@@ -440,9 +453,12 @@ impl FastPut {
 
     /// Builds the full state machine by replaying the events so far. The resulting effects were
     /// already performed and are discarded.
-    fn to_full(&self, begun_ms: u64, clock: &Clock) -> FullPut {
+    fn to_full(&self, clock: &Clock) -> FullPut {
         let (draft, me) = (self.draft.clone(), self.me.clone());
         let mut full = FullPut::new(self.policy, self.tracker.preflist(), draft, self.stamp, me);
+        let Some(begun_ms) = self.begun_ms else {
+            return full;
+        };
         let mut discarded = Effects::new();
         full.step(begun_ms, Event::Begin, clock, &mut discarded);
         for (node, ask) in self.tracker.answered() {

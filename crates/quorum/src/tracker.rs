@@ -330,6 +330,10 @@ impl<A> ReplicaTracker<A> {
         if preflist.ring == self.ring || self.ring.supersedes(&preflist.ring) {
             return;
         }
+        self.assign_places(preflist);
+    }
+
+    fn assign_places(&mut self, preflist: &Preflist) {
         self.ring = preflist.ring;
         for state in &mut self.states {
             match state.role {
@@ -345,9 +349,23 @@ impl<A> ReplicaTracker<A> {
     /// Such an owner may have received the former owner's data only after replying, so a read may
     /// have missed that data and a write may be ordered below it.
     pub(crate) fn reroute(&mut self, preflist: &Preflist) {
+        self.repeat_after(|tracker| tracker.follow(preflist));
+    }
+
+    /// Extends the request to the first `n` positions of `preflist`, unless that list is outdated.
+    /// The next ring then does.
+    pub(crate) fn widen(&mut self, n: u8, preflist: &Preflist) {
+        self.n = self.n.max(n.into());
+        if !self.ring.supersedes(&preflist.ring) {
+            self.repeat_after(|tracker| tracker.assign_places(preflist));
+        }
+    }
+
+    /// Applies `change`, and repeats the requests to the owners that gain positions from it.
+    fn repeat_after(&mut self, change: impl FnOnce(&mut Self)) {
         let before: SmallVec<[usize; 3]> =
             self.states.iter().map(|state| state.places.len()).collect();
-        self.follow(preflist);
+        change(self);
         for (state, places) in self.states.iter_mut().zip(before) {
             if state.places.len() > places {
                 state.repeat();
@@ -387,10 +405,13 @@ impl<A> ReplicaTracker<A> {
     }
 
     /// Checks before the first request that enough replicas are reachable for `places` replies, of
-    /// which `owners` come from owners.
-    pub(crate) fn reach(&self, places: usize, owners: usize) -> Reach {
+    /// which `owners` come from owners, among the first `n` positions.
+    pub(crate) fn reach(&self, n: u8, places: usize, owners: usize) -> Reach {
         let count = |is_up: &dyn Fn(&ReplicaState<A>) -> bool| {
-            let (up, down) = (self.tally(is_up).places, self.tally(|it| !is_up(it)).places);
+            let (up, down) = (
+                self.tally_first(n, is_up).places,
+                self.tally_first(n, |it| !is_up(it)).places,
+            );
             match up + down.min(self.fallbacks.len()) {
                 reachable if reachable < places => Some((up, (reachable, places))),
                 _ => (up < owners).then_some((up, (up, owners))),
@@ -399,7 +420,7 @@ impl<A> ReplicaTracker<A> {
         let Some((up, counted)) = count(&|state| !state.needs_fallback()) else {
             return Reach::Enough;
         };
-        let kind = match up <= self.n / 2 {
+        let kind = match up <= usize::from(n / 2) {
             true => ErrorKind::NoQuorum,
             false => ErrorKind::NoReplicas,
         };
@@ -579,13 +600,19 @@ impl<A> ReplicaTracker<A> {
     /// An owner that has recovered during the request and its fallback count once: the fallback
     /// deletes its copy when it has delivered the hint, which leaves only the owner's.
     pub(crate) fn tally(&self, good: impl Fn(&ReplicaState<A>) -> bool) -> Tally {
-        let counted = || self.states.iter().filter(|it| it.counts() && good(it));
+        self.tally_first(u8::MAX, good)
+    }
+
+    /// Like [`Self::tally`], for the first `n` positions only.
+    pub(crate) fn tally_first(&self, n: u8, good: impl Fn(&ReplicaState<A>) -> bool) -> Tally {
+        let places = |state: &ReplicaState<A>| state.places.iter().filter(|it| **it < n).count();
+        let counted = || self.states.iter().filter(|it| places(it) > 0 && good(it));
         let is_counted_owner =
             |node: &NodeName| counted().any(|it| it.role == Role::Owner && it.node == *node);
         let mut tally = Tally::default();
         for state in counted() {
             if !state.substitutes.as_ref().is_some_and(is_counted_owner) {
-                tally.count(state.role, state.places.len());
+                tally.count(state.role, places(state));
             }
         }
         tally

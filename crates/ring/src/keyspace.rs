@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::error::AdminError;
 use crate::member::NodeName;
 use crate::ring::{
-    WITH_COUNTERS, WITH_EVICTION, WITH_RAFT_CONTROL, WITH_REGISTERED_KEYSPACES, WITH_STRICT_QUORUMS,
+    WITH_COUNTERS, WITH_EVICTION, WITH_RAFT_CONTROL, WITH_REGISTERED_KEYSPACES,
+    WITH_REPLICA_CHANGES, WITH_STRICT_QUORUMS,
 };
 
 mod eviction;
@@ -22,6 +23,7 @@ mod members;
 pub mod policy;
 pub mod properties;
 mod raft_options;
+mod replica_change;
 pub mod shards;
 
 pub use eviction::{Eviction, EvictionPolicy};
@@ -30,6 +32,7 @@ pub use group::{Group, STANDALONE_DATABASES, STRONG_NAME, group_number, is_creat
 pub use policy::{Policy, Usage};
 pub use properties::{Properties, Quorum, Rule, Settings};
 pub use raft_options::RaftOptions;
+pub use replica_change::{ChangeStage, ReplicaChange};
 pub use shards::{ListedShard, Shard, ShardChange, ShardRequest, Shards};
 
 #[doc(hidden)]
@@ -67,6 +70,9 @@ pub struct Keyspace {
     /// Defaults for requests, and enabled features.
     #[serde(default, skip_serializing_if = "Properties::is_default")]
     pub properties: Properties,
+    /// The change of the property `n` that is in progress, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica_change: Option<ReplicaChange>,
     /// The first Raft group of a strong keyspace. `None` until the keyspace's first request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<Group>,
@@ -196,12 +202,20 @@ pub enum KeyspaceChange {
         /// The keyspace's name.
         name: String,
     },
+    /// Ends the current stage of a change of n.
+    EndStage {
+        /// The keyspace's name.
+        name: String,
+        /// The change whose stage is complete.
+        change: ReplicaChange,
+    },
 }
 
 impl KeyspaceChange {
     /// Returns the ring version that a node must support to handle this change.
     pub(crate) fn version(&self) -> u16 {
         match self {
+            KeyspaceChange::EndStage { .. } => WITH_REPLICA_CHANGES,
             KeyspaceChange::Members { .. } => WITH_RAFT_CONTROL,
             KeyspaceChange::Create { settings, .. }
             | KeyspaceChange::Set { settings, .. }
@@ -285,8 +299,10 @@ impl Keyspaces {
         let is_registered =
             |listed: &Keyspace| listed.machine.is_some() || listed.policy.is_tuned();
         let evicts = |listed: &Keyspace| !listed.policy.eviction.is_default();
+        let is_changing = |listed: &Keyspace| listed.replica_change.is_some();
         match self.is_plain() {
             true => 1,
+            false if self.0.values().any(is_changing) => WITH_REPLICA_CHANGES,
             false if self.0.values().any(is_controlled) => WITH_RAFT_CONTROL,
             false if self.0.values().any(evicts) => WITH_EVICTION,
             false if self.0.values().any(is_registered) => WITH_REGISTERED_KEYSPACES,
@@ -376,6 +392,7 @@ impl Keyspaces {
                 members,
             } => next.choose_members(name, (expected, members))?,
             KeyspaceChange::Drop { name } => next.remove(self.listed(name)?.0)?,
+            KeyspaceChange::EndStage { name, change } => next.end_stage(name, *change)?,
         }
         for (_, listed) in next.all() {
             listed.check_min_majority(replicas)?;

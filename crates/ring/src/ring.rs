@@ -37,7 +37,10 @@ pub use crate::compat::ring_names::*;
 /// 7. Keyspace events ([`WITH_EVENTS`]). The document is unchanged.
 /// 8. The keyspace property `quorum` ([`WITH_STRICT_QUORUMS`]).
 /// 9. Data format 2 ([`WITH_FORMAT_2`]); Raft options and chosen members ([`WITH_RAFT_CONTROL`]).
-pub const RING_VERSION: u16 = WITH_FORMAT_2;
+/// 10. Changes of a keyspace's n in stages ([`WITH_REPLICA_CHANGES`]).
+pub const RING_VERSION: u16 = WITH_REPLICA_CHANGES;
+/// The first version that keeps quorums intersecting while a keyspace's n changes.
+pub const WITH_REPLICA_CHANGES: u16 = 10;
 /// The first version that supports multi-element strings (counters and siblings). Older releases
 /// drop them.
 pub const WITH_COUNTERS: u16 = 4;
@@ -304,7 +307,7 @@ impl Ring {
     /// drop the unknown fields and compute a different digest.
     pub fn version(&self) -> u16 {
         if self.format_2 {
-            return WITH_FORMAT_2;
+            return WITH_FORMAT_2.max(self.keyspaces.version());
         }
         let is_resize = |change: &Change| matches!(change, Change::Resize { .. });
         match self.resized || self.shrinks_to.is_some() || self.staged.iter().any(is_resize) {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rkv_kv::NodeCore;
 use rkv_messages::groups::{GroupReport, LeaderReport};
 use rkv_messages::message::{HintReport, Report, TransferKind, TransferReport};
+use rkv_ring::keyspace::Keyspace;
 use rkv_ring::slot::SLOTS;
 use rkv_ring::{NodeName, Status};
 use rkv_vnode::View;
@@ -22,6 +23,7 @@ pub type Reports = BTreeMap<NodeName, Report>;
 /// - every reachable member has the same ring
 /// - no transfer is pending or active
 /// - no hint is held for a reachable member
+/// - no keyspace's n is changing
 /// - every leaving member is out of the ring
 /// - the replicas of strong keyspaces are where the ring places them, and have their state
 pub fn obstacles(view: &View, reports: &Reports) -> Vec<String> {
@@ -47,8 +49,24 @@ pub fn obstacles(view: &View, reports: &Reports) -> Vec<String> {
             found.push(format!("{node} has hints to deliver"));
         }
     }
+    found.extend(replica_changes(view));
     found.extend(shard_obstacles(view, reports));
     found
+}
+
+/// Returns one sentence for each keyspace whose n is changing.
+pub fn replica_changes(view: &View) -> Vec<String> {
+    let keyspaces = view.ring().keyspaces.all().map(|(_, keyspace)| keyspace);
+    let changing = keyspaces.filter(|keyspace| keyspace.replica_change.is_some());
+    let describe = |keyspace: &Keyspace| {
+        let cause = match view.peers().find(|node| !view.is_up(node)) {
+            Some(node) => format!("it needs {node}, which is not reachable"),
+            None if keyspace.is_copying() => "its keys are being copied".to_owned(),
+            None => "the members are switching to the new value".to_owned(),
+        };
+        format!("the n of keyspace {} is changing: {cause}", keyspace.name)
+    };
+    changing.map(describe).collect()
 }
 
 /// Returns the reasons to wait that the members' reports do not show.

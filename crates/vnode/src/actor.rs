@@ -12,6 +12,7 @@
 //! - `fast_path`: reads and writes that need no waiting.
 //! - `writes`: continuations of completed writes.
 //! - `replicate`: sends a command's write to the other owners.
+//! - `confirmation`: delays a command until the replica has the writes of other owners.
 //! - `service_requests`: quorum calls, batches and coverage of user-defined services.
 //! - `hints`: writes that owners missed.
 //! - `handoff_source`, `forwarding`: the source of a handoff.
@@ -21,6 +22,7 @@
 //! - `exchange`: both sides of anti-entropy exchanges.
 //! - `catch_up`: recovery after a restart or data loss.
 //! - `repair`: schedules routine anti-entropy.
+//! - `backfill`: sends all entries to the other owners while a keyspace's n changes.
 //! - `expiry`: frees expired values.
 //! - `collection_gc`: purges the elements of deleted collections.
 //! - `reaping`: removes tombstones.
@@ -32,10 +34,12 @@
 //! - `ids`: request IDs.
 //! - `step`: the current transfer steps, for the simulator.
 
+mod backfill;
 mod backoff;
 mod catch_up;
 mod collection_gc;
 mod commands;
+mod confirmation;
 mod drop_replica;
 mod event;
 mod exchange;
@@ -82,6 +86,8 @@ pub use writes::phase_key;
 
 pub(crate) use resize::Successor;
 
+use backfill::Backfill;
+use confirmation::Confirmation;
 use drop_replica::Leaving;
 use expiry::ExpiryScan;
 use forwarding::{Gate, Gated, Relay};
@@ -128,6 +134,7 @@ pub struct Actor {
     incoming: Option<HandoffIn>,
     /// Writes being replicated to the other owners.
     replications: Replications,
+    confirmation: Confirmation,
     pub(crate) hint_delivery: HintDelivery,
     pub(crate) leaving: Leaving,
     catch_up: Option<CatchUp>,
@@ -136,6 +143,7 @@ pub struct Actor {
     /// Held while a catch-up exchange runs.
     catch_up_permit: Option<TransferPermit>,
     pub(crate) repair: Repair,
+    pub(crate) backfill: Backfill,
     expiry_scan: ExpiryScan,
     /// The position in the collection that is being purged.
     purge_cursor: Option<Bytes>,
@@ -182,12 +190,14 @@ impl Actor {
             outgoing: OutgoingHandoff::new(seed),
             incoming: None,
             replications: Replications::default(),
+            confirmation: Confirmation::default(),
             hint_delivery: HintDelivery::default(),
             leaving: Leaving::default(),
             catch_up: None,
             recorded_losses: 0,
             catch_up_permit: None,
             repair: Repair::default(),
+            backfill: Backfill::default(),
             expiry_scan: ExpiryScan::default(),
             purge_cursor: None,
             reaping: Reaping::default(),
@@ -296,11 +306,13 @@ impl Actor {
             || self.outgoing.is_due()
             || self.hint_delivery.drain.is_some()
             || self.repair.is_in_progress()
+            || self.backfill.next_peer().is_some()
             || self.expiry_scan.is_in_progress()
             || self.holding.next_buried().is_some()
             || self.reaping.is_in_progress()
             || !self.gated.is_empty()
             || !self.replications.is_empty()
+            || self.confirmation.is_in_progress()
             || !self.relays.is_empty()
     }
 
@@ -324,6 +336,7 @@ impl Actor {
             Event::Command(asked) => self.command(cx, asked, effects),
             Event::Message { from, message } => self.message(cx, from, *message, effects),
             Event::Landed { token, result } => self.landed(cx, token, result, effects),
+            Event::Confirmed => self.execute_confirmed_call(cx, effects),
             Event::View => self.view_changed(cx, effects),
             Event::Tick => self.tick(cx, effects),
             Event::Repair | Event::MoveOn | Event::CompareOn if self.importing => {}
@@ -369,7 +382,8 @@ impl Actor {
             | Message::Fill { .. }
             | Message::Filled { .. } => self.handle_exchange_message(cx, from, message, effects),
             Message::Answer { id, answer, body }
-                if !self.handle_replication_reply(cx, id, &answer, effects) =>
+                if !self.handle_replication_reply(cx, id, &answer, effects)
+                    && !self.handle_mark_reply(cx, id, &answer, effects) =>
             {
                 self.relay_answered(id, answer, body, effects);
             }
@@ -393,10 +407,12 @@ impl Actor {
         self.abort_stale_repair(cx);
         self.pump_comparisons(cx, effects);
         self.end_repair(cx);
+        self.run_backfill(cx, effects);
         self.pump_hints(cx, effects);
         self.run_expiry_scan(cx, effects);
         self.run_collection_gc(cx, effects);
         self.run_replications(cx, effects);
+        self.run_confirmation(cx, effects);
     }
 
     /// Returns read access to the entries.

@@ -60,6 +60,8 @@ pub enum Fault {
     PartsOutliveDelete,
     /// A node expires keys by its own clock although its peers have found that clock to be wrong.
     OwnClockAlone,
+    /// Requests use a keyspace's new n before its replicas have the earlier writes.
+    NewReplicasCountAtOnce,
     /// A Raft replica votes before the vote is synced to disk.
     VoteNotSynced,
     /// A Raft replica acknowledges log entries before they are synced to disk.

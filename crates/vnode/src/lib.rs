@@ -26,6 +26,7 @@
 //! - [`anti_entropy`], [`merkle_diff`], [`range_diff`]: anti-entropy, its Merkle tree diff and its
 //!   key range diff.
 //! - [`catch_up`]: when a recovering replica counts towards read quorums again.
+//! - `read_barrier`: when an owner may execute a command of a user-defined service.
 //! - [`progress`]: the progress of a transfer.
 //! - [`transfer_limits`], [`budget`], [`throttle`]: limits on the concurrency, bandwidth and CPU
 //!   time of transfers.
@@ -70,6 +71,7 @@ pub mod phase;
 pub mod ping;
 pub mod progress;
 pub mod range_diff;
+mod read_barrier;
 pub mod replica_store;
 pub(crate) mod resize;
 pub mod router;

@@ -35,7 +35,7 @@ pub use world::{Outcome, World};
 use rkv_vnode::Fault;
 
 /// Every fault that the checks must catch.
-pub const FAULTS: [Fault; 20] = [
+pub const FAULTS: [Fault; 21] = [
     Fault::OverwriteInsteadOfMerge,
     Fault::AckBeforeForward,
     Fault::DeleteSourceEarly,
@@ -56,6 +56,7 @@ pub const FAULTS: [Fault; 20] = [
     Fault::UntriedTakenForDead,
     Fault::OwnClockAlone,
     Fault::PartsOutliveDelete,
+    Fault::NewReplicasCountAtOnce,
 ];
 
 /// Faults of strong groups that the checks must catch.

@@ -8,6 +8,7 @@
 //!     cargo run -p rkv-sim -- 2000 --strong      strong keyspace in all runs; --eventual: in none
 //!     cargo run -p rkv-sim -- 2000 --shards      also splits and merges it in all runs
 //!     cargo run -p rkv-sim -- 2000 --resize      resizes the ring in all runs that allow it
+//!     cargo run -p rkv-sim -- 2000 --change-n    changes a keyspace's n in all runs
 //!     cargo run -p rkv-sim -- 2000 --coverage    adds a user-defined service and coverage calls
 //!     cargo run -p rkv-sim -- 2000 --outages     long outages instead of the usual faults
 //!     cargo run -p rkv-sim -- 200 --splits       long network partitions instead of them
@@ -183,6 +184,9 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     options.strong &= !has("--eventual");
     if has("--format-1") {
         options = options.in_format_1();
+    }
+    if has("--change-n") {
+        options = options.with_replica_changes();
     }
     if has("--resize") {
         options = options.resizing();

@@ -56,6 +56,8 @@ pub struct Options {
     pub counters: bool,
     /// Whether clients write to a keyspace that keeps concurrent values as siblings.
     pub siblings: bool,
+    /// Whether clients use a keyspace whose n keeps changing.
+    pub replica_changes: bool,
     /// Whether clients scan the keyspaces.
     pub scans: bool,
     /// Whether the nodes run a user-defined service, on which a client makes coverage calls.
@@ -281,6 +283,8 @@ impl Options {
             collections: seed / 3 % 4 == 1,
             counters: seed / 5 % 4 == 3,
             siblings: seed / 5 % 8 == 5,
+            // With n = 1, a member that loses its data loses acknowledged writes.
+            replica_changes: seed % 19 == 18 && upheaval.is_none() && !volatile,
             scans: seed.is_multiple_of(11) || seed % 13 < 4,
             coverage_calls: false,
             cursor_fault: None,
@@ -340,6 +344,7 @@ impl Options {
             collections: false,
             counters: false,
             siblings: false,
+            replica_changes: false,
             upheaval: None,
             fidgets: false,
             resizes: false,
@@ -375,6 +380,7 @@ impl Options {
     pub fn with_storage_faults(self) -> Options {
         Options {
             storage_faults: true,
+            replica_changes: false,
             volatile: false,
             // A lost replica counts as rebuilt after six seconds at the earliest.
             trouble_ms: self.trouble_ms.max(20_000),
@@ -398,6 +404,18 @@ impl Options {
             lone_clock: false,
             long_absence: false,
             council: ConsensusOptions::CALM,
+            replica_changes: false,
+            ..self
+        }
+    }
+
+    /// Returns the same run with changes of n, and without the faults that destroy a member's data.
+    pub fn with_replica_changes(self) -> Options {
+        Options {
+            replica_changes: true,
+            volatile: false,
+            upheaval: None,
+            storage_faults: false,
             ..self
         }
     }
@@ -439,6 +457,7 @@ impl Options {
             collections: false,
             counters: false,
             siblings: false,
+            replica_changes: false,
             late_one_in: 200,
             council: ConsensusOptions::CALM,
             ..Options::of_seed(seed)
@@ -473,6 +492,7 @@ impl Options {
                 self.strong && !self.volatile && self.landing != Batching::Synced
             }
             Fault::PartsOutliveDelete => self.collections,
+            Fault::NewReplicasCountAtOnce => self.replica_changes,
             Fault::NoStones | Fault::NumberReused | Fault::SessionForgotten => self.strong,
             _ => true,
         }

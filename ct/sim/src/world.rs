@@ -19,6 +19,7 @@
 //! - `splits`: long network partitions
 //! - `operator`, `membership_faults`: joins and leaves; forced removals, replacements, restores
 //! - `client`, `collections`, `counters`, `siblings`, `keyspaces`: clients of quorum keyspaces
+//! - `replica_changes`: a keyspace whose n changes, and its clients
 //! - `coverage_calls`: a user-defined service and its coverage calls
 //! - `strong`, `shards`: the Raft groups and their clients; splits and merges
 //! - `blocking`, `scans`, `deposed`: queues, streams and leases; scans; reads at deposed leaders
@@ -49,6 +50,7 @@ mod nemesis;
 mod network;
 mod operator;
 mod outages;
+mod replica_changes;
 mod scans;
 mod service;
 mod shards;
@@ -77,6 +79,7 @@ use crate::check::collections::Fields;
 use crate::check::counters::Counts;
 use crate::check::full::FullStores;
 use crate::check::one_cluster::OneCluster;
+use crate::check::replica_changes::ReplicaChanges;
 use crate::check::siblings::SiblingHistory;
 use crate::check::writable::Writable;
 use crate::collections::Collections;
@@ -193,6 +196,8 @@ enum SimEvent {
     Counter,
     /// A client writes a sibling.
     Sibling,
+    /// A client uses the keyspace whose n changes.
+    ChangingKeyspace,
     /// A client uses the strong keyspace.
     Command,
     /// A step of a client's disconnect or of a graceful shutdown.
@@ -298,6 +303,7 @@ pub struct World {
     counts: Arc<Mutex<Counts>>,
     /// The history of siblings.
     carts: Arc<Mutex<SiblingHistory>>,
+    replica_changes: Arc<Mutex<ReplicaChanges>>,
     /// The long network partition in progress.
     split: Option<splits::Split>,
     writable: Arc<Mutex<Writable>>,
@@ -373,6 +379,7 @@ impl World {
             fields: Fields::default(),
             counts: Arc::default(),
             carts: Arc::default(),
+            replica_changes: Arc::default(),
             split: None,
             writable: Arc::default(),
             hash_reads_before: 0,
@@ -447,6 +454,9 @@ impl World {
         if world.options.siblings {
             world.push(500, SimEvent::Sibling);
         }
+        if world.options.replica_changes {
+            world.push(500, SimEvent::ChangingKeyspace);
+        }
         let alone_ms = world.plan_storage_faults();
         world.push(500 + alone_ms, SimEvent::Operator);
         if world.options.outages {
@@ -489,6 +499,7 @@ impl World {
                     let broken = self.observer.step(&self.nodes, &acted, at, &history);
                     drop(history);
                     let broken = broken.or_else(|| self.writable.lock().violation());
+                    let broken = broken.or_else(|| self.replica_changes.lock().violation());
                     broken.or_else(|| self.check_collections().err())
                 }
             };
@@ -742,6 +753,7 @@ impl World {
             SimEvent::Collection => self.use_collection(),
             SimEvent::Counter => self.use_counter(),
             SimEvent::Sibling => self.use_siblings(),
+            SimEvent::ChangingKeyspace => self.use_changing_keyspace(),
             SimEvent::Command => self.command(),
             SimEvent::Departure(event) => self.departure_event(event),
             SimEvent::Scan => self.use_scans(),

@@ -156,6 +156,7 @@ fn last_seen(fault: Fault) -> u64 {
         Fault::UntriedTakenForDead => 2,
         Fault::OwnClockAlone => 40,
         Fault::PartsOutliveDelete => 17,
+        Fault::NewReplicasCountAtOnce => 18,
         Fault::NumberReused => 3,
         Fault::EntryNotSynced => 288,
         Fault::NoStones => 12,

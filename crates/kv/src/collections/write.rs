@@ -228,7 +228,8 @@ impl NodeCore {
         });
         // A failed attempt repeats all elements, so it is worth it only for a few.
         if writing.change.parts.len() <= MAX_INLINE_ELEMENTS
-            && let Some(replicas) = self.put_all_inline(Slot::of(&key), objects, &policy)
+            && let Some(replicas) =
+                self.put_all_inline((space.id, Slot::of(&key)), objects, &policy)
         {
             writing.replicas.extend(replicas);
             return self.written(writing);

@@ -161,7 +161,10 @@ impl FullGet {
     /// unless suspected owners may return in time.
     fn start(&mut self, late: bool, effects: &mut Effects) -> Option<QuorumError> {
         let needed = self.policy.needed();
-        match self.tracker.reach(needed.places, needed.owners) {
+        match self
+            .tracker
+            .reach(self.policy.n, needed.places, needed.owners)
+        {
             Reach::Enough => {
                 self.phase = Phase::Collecting;
                 None

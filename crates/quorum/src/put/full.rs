@@ -19,6 +19,7 @@
 //! own first, and together with the value if the replica reports that it lacks the value.
 
 use rkv_ring::{NodeName, Preflist, RingId};
+use smallvec::{SmallVec, smallvec};
 
 use super::{Answer, Effect, Effects, Event, Extent, WriteOp};
 use crate::clock::{Clock, Timestamp};
@@ -68,6 +69,33 @@ struct Hint {
     carrier: Option<(NodeName, Role)>,
 }
 
+/// The acknowledgements that a put needs from the first `n` positions.
+#[derive(Debug, Clone, Copy)]
+struct WriteQuorum {
+    n: u8,
+    needed: Tally,
+}
+
+impl WriteQuorum {
+    fn of(policy: PutPolicy) -> WriteQuorum {
+        let needed = Tally {
+            places: policy.w.into(),
+            owners: policy.pw.into(),
+            nodes: 0,
+        };
+        WriteQuorum {
+            n: policy.n,
+            needed,
+        }
+    }
+
+    /// Requires w distinct nodes, or as many as are up.
+    fn require_distinct_nodes(&mut self, tracker: &ReplicaTracker<Reply>) {
+        let up = tracker.tally_first(self.n, |state| !state.needs_fallback());
+        self.needed.nodes = self.needed.places.min(up.nodes);
+    }
+}
+
 /// A quorum write that has left, or never entered, the fast path.
 #[derive(Debug, Clone)]
 pub(crate) struct FullPut {
@@ -84,7 +112,8 @@ pub(crate) struct FullPut {
     ordered: Vec<(NodeName, Role)>,
     /// Replicas that store a concurrent write with a higher timestamp than the current one.
     merging: Vec<(NodeName, Role)>,
-    needed: Tally,
+    /// The quorum of `policy`, and any that [`FullPut::require`] has added.
+    quorums: SmallVec<[WriteQuorum; 1]>,
     /// The number of restamps above a watermark.
     restamps: u8,
     /// Whether the write was below a watermark after the last allowed restamp, or is an element of
@@ -116,7 +145,7 @@ impl FullPut {
             lacking: Vec::new(),
             ordered: Vec::new(),
             merging: Vec::new(),
-            needed: Tally::default(),
+            quorums: smallvec![WriteQuorum::of(policy)],
             restamps: 0,
             is_superseded: false,
             deadline_ms: 0,
@@ -199,21 +228,45 @@ impl FullPut {
     /// Starts collecting if enough replicas are reachable for w and pw. Otherwise fails without
     /// sending anything, unless suspected owners may return in time.
     fn start(&mut self, late: bool, effects: &mut Effects) -> Option<QuorumError> {
-        let (w, pw) = (usize::from(self.policy.w), usize::from(self.policy.pw));
-        match self.tracker.reach(w, pw) {
-            Reach::Enough => {
-                let up = self.tracker.tally(|state| !state.needs_fallback());
-                self.needed = Tally {
-                    places: w,
-                    owners: pw,
-                    nodes: w.min(up.nodes),
-                };
-                self.phase = Phase::Collecting;
-                None
+        let mut awaits_suspects = false;
+        for WriteQuorum { n, needed } in self.quorums.clone() {
+            match self.tracker.reach(n, needed.places, needed.owners) {
+                Reach::Enough => {}
+                Reach::TooFew { may_recover, .. } if may_recover && !late => awaits_suspects = true,
+                Reach::TooFew { kind, counted, .. } => {
+                    return Some(self.fail(kind, counted, effects));
+                }
             }
-            Reach::TooFew { may_recover, .. } if may_recover && !late => None,
-            Reach::TooFew { kind, counted, .. } => Some(self.fail(kind, counted, effects)),
         }
+        if !awaits_suspects {
+            for quorum in &mut self.quorums {
+                quorum.require_distinct_nodes(&self.tracker);
+            }
+            self.phase = Phase::Collecting;
+        }
+        None
+    }
+
+    /// See [`super::Put::require`].
+    pub(crate) fn require(&mut self, policy: PutPolicy, preflist: &Preflist) {
+        let is_decided = matches!(self.phase, Phase::Lingering { .. } | Phase::Finished);
+        if is_decided || self.quorums.iter().any(|quorum| quorum.n == policy.n) {
+            return;
+        }
+        self.tracker.widen(policy.n, preflist);
+        self.forget_order();
+        let mut quorum = WriteQuorum::of(policy);
+        quorum.require_distinct_nodes(&self.tracker);
+        self.quorums.push(quorum);
+    }
+
+    /// Returns the received and required replies of the first quorum that the replicas which
+    /// satisfy `good` do not reach. `None` if they reach all.
+    fn shortfall(&self, good: impl Fn(&ReplicaState<Reply>) -> bool) -> Option<(usize, usize)> {
+        self.quorums.iter().find_map(|quorum| {
+            let tally = self.tracker.tally_first(quorum.n, &good);
+            (!tally.meets(&quorum.needed)).then(|| tally.of(&quorum.needed))
+        })
     }
 
     fn on_event(&mut self, now_ms: u64, event: Event, clock: &Clock) {
@@ -236,10 +289,14 @@ impl FullPut {
         let before = self.tracker.ring;
         self.tracker.reroute(preflist);
         if self.tracker.ring != before {
-            // An owner may have taken over earlier writes together with a position.
-            self.ordered.clear();
-            self.merging.clear();
+            self.forget_order();
         }
+    }
+
+    /// Called when positions change, because an owner may take over earlier writes with one.
+    fn forget_order(&mut self) {
+        self.ordered.clear();
+        self.merging.clear();
     }
 
     /// Handles a reply. A reply to a superseded request is for an earlier timestamp and is ignored.
@@ -343,15 +400,14 @@ impl FullPut {
         effects: &mut Effects,
     ) -> Option<Result<PutOutcome, QuorumError>> {
         let late = now_ms >= self.deadline_ms;
-        let stored = self.tracker.tally(is_stored);
-        if stored.meets(&self.needed) {
+        let Some(counted) = self.shortfall(is_stored) else {
             self.phase = Phase::Lingering { acked: true };
             return Some(Ok(PutOutcome {
                 reason: FINISHED,
                 stamp: self.stamp,
                 replicas: self.tracker.results(None, word, is_stored),
             }));
-        }
+        };
         let kind = if self.is_superseded {
             ErrorKind::QuorumNotMet
         } else if late && self.tracker.is_busy() {
@@ -361,9 +417,10 @@ impl FullPut {
         } else {
             self.add_fallback();
             let may_store = |state: &ReplicaState<Reply>| state.is_open() || is_stored(state);
-            let with_suspects = self.tracker.tally(|it| may_store(it) || it.is_suspected());
-            if self.tracker.tally(may_store).meets(&self.needed)
-                || with_suspects.meets(&self.needed)
+            if self.shortfall(may_store).is_none()
+                || self
+                    .shortfall(|it| may_store(it) || it.is_suspected())
+                    .is_none()
                 || self.tracker.is_misrouted()
             {
                 self.fail_at_ms = None;
@@ -374,7 +431,6 @@ impl FullPut {
             }
             ErrorKind::QuorumNotMet
         };
-        let counted = stored.of(&self.needed);
         Some(Err(self.fail(kind, counted, effects)))
     }
 

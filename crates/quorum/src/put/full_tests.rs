@@ -210,6 +210,36 @@ fn smaller_n_uses_only_the_first_positions() {
 }
 
 #[test]
+fn put_satisfies_the_quorums_of_both_values_of_n() {
+    for (own, other) in [
+        (policy(1, 1, 0), policy(3, 2, 0)),
+        (policy(3, 2, 0), policy(1, 1, 0)),
+    ] {
+        for (order, acknowledged_by) in [("bca", 2), ("abc", 1)] {
+            let mut t = Script::of(own, "abc", "");
+            t.put.require(other, &preflist(1, "abc", ""));
+            assert_eq!(t.begin(), "a@100, b@100, c@100");
+            let mut outputs = order.chars().map(|node| t.stored(&node.to_string()));
+            assert_eq!(
+                outputs.position(|it| it.starts_with("ok@")),
+                Some(acknowledged_by)
+            );
+        }
+    }
+}
+
+#[test]
+fn put_in_flight_takes_on_the_quorum_of_a_newer_ring() {
+    let mut t = Script::of(policy(1, 1, 0), "abc", "");
+    assert_eq!(t.begin(), "a@100");
+    let newer = preflist(2, "abc", "");
+    t.put.require(policy(3, 2, 0), &newer);
+    assert_eq!(t.step(Event::Preflist(newer)), "b@100, c@100");
+    assert_eq!(t.stored("a"), "");
+    assert_eq!(t.stored("c"), "ok@100 [a0:ok c2:ok]");
+}
+
+#[test]
 fn fallback_stores_hint_for_down_owner() {
     let mut t = Script::of(policy(3, 3, 0), "aBc", "de");
     assert_eq!(t.begin(), "a@100, c@100, d@100 for b");
@@ -837,7 +867,11 @@ proptest! {
                 11 if !output.is_empty() => output[which.index(output.len())].clone(),
                 12.. => Event::Liveness {
                     node: ["a", "b", "c", "d"][which.index(4)].into(),
-                    liveness: [Liveness::Up, Liveness::Suspected, Liveness::Disconnected][usize::from(kind - 12)],
+                    liveness: match kind {
+                        12 => Liveness::Up,
+                        13 => Liveness::Suspected,
+                        _ => Liveness::Disconnected,
+                    },
                 },
                 _ if world.in_flight.is_empty() => continue,
                 _ => {

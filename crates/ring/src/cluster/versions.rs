@@ -60,6 +60,12 @@ impl Cluster {
     ) -> Result<Ring, AdminError> {
         let mut draft = ring.clone();
         draft.keyspaces = ring.keyspaces.after(change, ring.replicas)?;
+        // A single node holds every position, so all of its quorums intersect.
+        if !ring.has_sole_member() {
+            draft
+                .keyspaces
+                .begin_replica_changes(&ring.keyspaces, ring.epoch)?;
+        }
         match self.cannot_read(ring, draft.version()) {
             Some(refusal) => Err(refusal),
             None => Ok(draft),

@@ -75,6 +75,9 @@ impl Actor {
         if VnodeRequest::is_carried_by(&asked.command) {
             return self.service_request(cx, asked, effects);
         }
+        if !cx.is_coordinated && cx.has_entries && matches!(asked.command, Command::Custom(_)) {
+            return self.confirm_call(cx, asked, CallScope::default(), effects);
+        }
         let writes = matches!(asked.command, Command::Put { .. } | Command::Repair { .. });
         if self.relays_reads() && !writes {
             return self.relay(cx, asked, effects);

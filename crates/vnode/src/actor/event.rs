@@ -60,6 +60,8 @@ pub enum Event {
         /// The result.
         result: Result<(), Error>,
     },
+    /// A command that has waited for the other owners may run.
+    Confirmed,
     /// The view changed.
     View,
     /// Time passed.

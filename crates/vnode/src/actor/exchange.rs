@@ -7,8 +7,6 @@ use bytes::Bytes;
 use rkv_messages::message::{Answer, Message, RequestId, SpanHash, VnodeId};
 use rkv_ring::NodeName;
 
-use super::drop_replica::Leaving;
-use super::repair::Repair;
 use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
 use crate::anti_entropy::{Compared, Exchange};
@@ -21,18 +19,16 @@ use crate::range_diff::{self, FILL_BYTES, RangeDiff, RangeRequest};
 use crate::replica_store::Contents;
 use crate::transfer_limits::{TransferClass, TransferPermit};
 
-/// Returns the replica's exchanges, except the one that belongs to a handoff session.
-fn own_exchanges<'a>(
-    leaving: &'a mut Leaving,
-    catch_up: &'a mut Option<CatchUp>,
-    repair: &'a mut Repair,
-) -> impl Iterator<Item = &'a mut Exchange> {
-    let catch_up = catch_up.as_mut().and_then(CatchUp::comparison_mut);
-    leaving
-        .proofs
-        .iter_mut()
-        .chain(catch_up)
-        .chain(repair.comparison_mut())
+/// Returns the replica's exchanges, except the one that belongs to a handoff session. Unlike a
+/// method, this leaves the actor's other fields available.
+macro_rules! own_exchanges {
+    ($actor:ident) => {
+        ($actor.leaving.proofs.iter_mut())
+            .chain($actor.catch_up.as_mut().and_then(CatchUp::comparison_mut))
+            .chain($actor.repair.comparison_mut())
+            .chain($actor.confirmation.exchange_mut())
+            .chain($actor.backfill.exchange.as_mut())
+    };
 }
 
 /// Returns the exchange if it holds a permit or can acquire one. Releases the permit if the
@@ -220,7 +216,7 @@ impl Actor {
             return;
         }
         let resumed = self.outgoing.resumed_mut();
-        let found = own_exchanges(&mut self.leaving, &mut self.catch_up, &mut self.repair)
+        let found = own_exchanges!(self)
             .chain(resumed)
             .find(|comparison| comparison.is_about(id));
         let Some(comparison) = found else {
@@ -390,7 +386,7 @@ impl Actor {
             ..compared
         };
         let resumed = self.outgoing.resumed_mut();
-        let found = own_exchanges(&mut self.leaving, &mut self.catch_up, &mut self.repair)
+        let found = own_exchanges!(self)
             .chain(resumed)
             .find(|comparison| comparison.is_about(compared.id));
         let Some(comparison) = found else {
@@ -427,7 +423,7 @@ impl Actor {
             drain.filled(cx.now_ms, id, answer);
         }
         let resumed = self.outgoing.resumed_mut();
-        let found = own_exchanges(&mut self.leaving, &mut self.catch_up, &mut self.repair)
+        let found = own_exchanges!(self)
             .chain(resumed)
             .find(|comparison| comparison.is_about(id));
         let Some(comparison) = found else {
@@ -455,6 +451,8 @@ impl Actor {
 
     fn comparisons_moved(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         self.end_repair(cx);
+        self.run_confirmation(cx, effects);
+        self.run_backfill(cx, effects);
         self.pump_comparisons(cx, effects);
         self.pump_out(cx, effects);
     }
@@ -477,7 +475,17 @@ impl Actor {
         let turn = self.repair.permit_kind();
         let repair = self.repair.exchange.as_mut().filter(|_| !is_paused);
         let repair = with_permit(repair, &mut self.repair.place, cx, (turn, self.id));
-        for comparison in proofs.chain(catch_up).chain(repair) {
+        let backfill = self.backfill.exchange.as_mut().filter(|_| !is_paused);
+        let class = (TransferClass::Repair, self.id);
+        let backfill = with_permit(backfill, &mut self.backfill.permit, cx, class);
+        // Commands wait for this exchange, so it needs no permit and is never paused.
+        let urgent = self.confirmation.exchange_mut().into_iter();
+        for comparison in urgent
+            .chain(proofs)
+            .chain(catch_up)
+            .chain(backfill)
+            .chain(repair)
+        {
             if let Err(error) = comparison.pump(cx, contents, &mut self.ids, effects) {
                 effects.push(Effect::Warn(error.to_string()));
             }

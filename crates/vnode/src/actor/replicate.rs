@@ -2,8 +2,8 @@
 //!
 //! The entries of a command travel in one message, and each owner stores them in one batch. By
 //! default the command is acknowledged once every reachable owner, and at least a majority, has
-//! them. The next command therefore sees the writes, whichever owner handles it. An owner that is
-//! down or times out gets a hint for each key.
+//! them. An owner that is down or times out gets a hint for each key, and finds out that it is
+//! behind before it handles a command (`confirmation`).
 
 use std::collections::BTreeMap;
 
@@ -14,6 +14,7 @@ use rkv_ring::{NodeName, RingId, Slot};
 use rkv_storage::StoreKey;
 
 use super::commands::{answer, failed, rejected};
+use super::confirmation::sender;
 use super::writes::{Continuation, PendingReply, is_writing};
 use super::{Actor, Cx, Effect};
 use crate::replica_store::{MAX_QUEUED_WRITES, Write};
@@ -132,6 +133,7 @@ impl Actor {
             if up.len() + 1 < needed || self.replications.open.len() >= MAX_QUEUED_WRITES {
                 return answer(due.to, Answer::Busy, effects);
             }
+            self.confirmation.writes.record(cx.view.me());
             self.replications.last += 1;
             let number = self.replications.last;
             let replication = Replication {
@@ -329,6 +331,7 @@ impl Actor {
         match self.merged_writes(cx, entries) {
             // Even without a change, the reply waits for the writes that are still in flight.
             Ok(writes) => {
+                self.confirmation.writes.record(sender(cx, &due.to));
                 let gate = self.forward_batch(&writes, effects);
                 self.write(cx, writes, false, Continuation::Answer(due, gate), effects);
             }

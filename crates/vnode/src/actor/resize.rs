@@ -8,6 +8,7 @@ use rkv_messages::message::{Answer, VnodeId};
 use rkv_ring::PartitionCount;
 use rkv_storage::Store;
 
+use super::backfill::Backfill;
 use super::commands::answer;
 use super::drop_replica::Leaving;
 use super::forwarding::Gated;
@@ -40,11 +41,13 @@ impl Actor {
         self.is_closed = true;
         self.set_started(false);
         self.applied_ring = None;
+        self.reset_confirmation(cx, effects);
         self.outgoing.take();
         self.incoming = None;
         self.catch_up = None;
         self.catch_up_permit = None;
         self.repair.forget();
+        self.backfill = Backfill::default();
         self.hint_delivery = HintDelivery::default();
         self.sweep = Sweep::default();
         self.leaving.begin_proof();

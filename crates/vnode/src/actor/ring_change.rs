@@ -42,6 +42,7 @@ impl Actor {
     /// Applies the current ring to the replica.
     pub(super) fn view_changed(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         self.applied_ring = Some(cx.view.id());
+        self.reset_confirmation(cx, effects);
         let cluster = cx.view.id().cluster;
         if !cx.has_entries {
             // Without entries there is nothing to hand off or lose, so ownership applies

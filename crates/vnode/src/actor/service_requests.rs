@@ -34,6 +34,7 @@ impl Actor {
                 let due = PendingReply::stored(asked.to.clone(), asked.until_ms(cx));
                 return self.merge_replicated(cx, entries, due, effects);
             }
+            VnodeRequest::Mark => return self.report_mark(cx, asked.to, effects),
             // The handoff target may already be the owner and have later writes.
             _ if self.relays_reads() => Err(Answer::Busy),
             VnodeRequest::Call {
@@ -46,7 +47,10 @@ impl Actor {
                     body: key,
                     ..asked
                 };
-                return self.decide(cx, call, scope, effects);
+                return match !cx.is_coordinated && cx.has_entries {
+                    true => self.confirm_call(cx, call, scope, effects),
+                    false => self.decide(cx, call, scope, effects),
+                };
             }
             VnodeRequest::Read(range) => self.read_page(cx, &range).map(|page| pack(&page)),
             VnodeRequest::Cover {

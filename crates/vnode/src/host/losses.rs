@@ -32,7 +32,9 @@ pub fn is_replicated(ring: &Ring, me: &NodeName, default_n: Option<u8>) -> bool 
     let mut n = usize::from(ring.replicas);
     for (_, keyspace) in ring.keyspaces.all() {
         if keyspace.rule.is_eventual() {
-            n = (keyspace.properties.n.or(default_n)).map_or(n, |own| n.min(own.into()));
+            for properties in [keyspace.properties, keyspace.active_properties()] {
+                n = (properties.n.or(default_n)).map_or(n, |own| n.min(own.into()));
+            }
         } else if keyspace.members.len() == 1 && keyspace.members.contains(me) {
             return false;
         }

@@ -430,7 +430,7 @@ impl Host {
                 self.budget.courtesy.asked();
                 None
             }
-            Event::Landed { .. } | Event::View | Event::Close => None,
+            Event::Landed { .. } | Event::Confirmed | Event::View | Event::Close => None,
             Event::Message { .. }
             | Event::Tick
             | Event::Repair
@@ -448,6 +448,8 @@ impl Host {
             } else if waiting.is_some() && actor.is_behind(view) {
                 waiting.take_if(|event| matches!(event, Event::View));
                 Some(Event::View)
+            } else if actor.has_confirmed_call() {
+                Some(Event::Confirmed)
             } else {
                 waiting.take()
             };

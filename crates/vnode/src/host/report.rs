@@ -29,6 +29,7 @@ impl Host {
             store: self.store_report(),
             redis: self.redis_report(),
             settings: self.settings_report(),
+            is_backfilled: view.ring().keyspaces.is_copying(),
             ..Report::default()
         };
         for running in &self.services {
@@ -74,6 +75,8 @@ impl Reporter<'_> {
             report.transfers.extend(self.draining());
             report.transfers.extend(self.catch_up());
             report.transfers.extend(self.exchange());
+            report.transfers.extend(self.backfill());
+            report.is_backfilled &= self.actor.backfill.is_complete(self.view);
         }
     }
 
@@ -268,6 +271,30 @@ impl Reporter<'_> {
 }
 
 impl Reporter<'_> {
+    /// Reports the entries that another owner needs because a keyspace's n is changing.
+    fn backfill(&self) -> Option<TransferReport> {
+        let backfill = &self.actor.backfill;
+        let Some(exchange) = backfill.exchange.as_ref().filter(|_| !self.is_paused()) else {
+            let to = backfill.next_peer()?;
+            let waiting_for = match self.view.is_up(to) {
+                _ if self.is_paused() => PAUSED.to_owned(),
+                true => format!("anti-entropy with {to} to start"),
+                false => format!("{to}, which is not reachable"),
+            };
+            return Some(TransferReport {
+                waiting_for: Some(waiting_for),
+                ..self.transfer(TransferKind::Repair, to)
+            });
+        };
+        let transfer = self.transfer(TransferKind::Repair, &exchange.with);
+        let per_s = exchange.progress.entries_per_s(self.now_ms);
+        Some(TransferReport {
+            active: true,
+            last_error: exchange.trouble.clone(),
+            ..with_progress(transfer, exchange.progress.done(), per_s)
+        })
+    }
+
     /// Reports an exchange that an operator requested or that found differences. Routine exchanges
     /// between equal replicas are omitted.
     fn exchange(&self) -> Option<TransferReport> {

@@ -33,6 +33,10 @@ pub fn settled(nodes: &[SimNode]) -> Result<(), String> {
         if view.ring().shrinks_to.is_some() {
             return Err(format!("{} has a pending resize", node.name));
         }
+        let mut keyspaces = view.ring().keyspaces.all();
+        if keyspaces.any(|(_, keyspace)| keyspace.replica_change.is_some()) {
+            return Err(format!("{} has a pending change of n", node.name));
+        }
         let mut members = view.ring().members.values();
         if members.any(|member| member.status == Status::Exiting) {
             return Err(format!("{} still lists an exiting member", node.name));

@@ -69,6 +69,7 @@ pub mod placement;
 pub mod quorum_intersection;
 pub mod read_latency;
 pub mod reaped;
+pub mod replica_changes;
 pub mod scans;
 pub mod siblings;
 pub mod single_owner;

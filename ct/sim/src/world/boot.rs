@@ -271,6 +271,7 @@ impl World {
                 self.epochs = self.epochs.max(ring.epoch.0);
                 let now_ms = self.now();
                 self.observer.adopted(&self.nodes[node].name, &ring, now_ms);
+                self.replica_changes.lock().ring_in_use(&ring);
             }
             NodeEffect::Superseded => self.rejoin(node),
             NodeEffect::Left => {
@@ -360,6 +361,9 @@ impl World {
         self.nodes[node].crashed(how);
         self.note_space(node);
         self.disturb();
+        if how != Crash::Kill {
+            self.replica_changes.lock().excuse_writes();
+        }
         self.observer
             .crashed(&self.nodes, node, how, &self.history.lock());
         self.gossip_round(node);

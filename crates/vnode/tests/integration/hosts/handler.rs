@@ -355,8 +355,10 @@ fn source_and_target_of_a_handoff_count_as_one_replica() {
     };
     begin(&ring, &source, &tag, &[put(&tag, 1)], scope);
     // The write is replicated to no node but the target.
-    let passes =
-        |to: &str, message: &Message| to == "d" || !matches!(message, Message::Command { .. });
+    let passes = |to: &str, message: &Message| match message {
+        Message::Command { body, .. } => to == "d" || *body == pack(&VnodeRequest::Mark),
+        _ => true,
+    };
     for _ in 0..100 {
         ring.tick();
         assert_eq!(deliver(&ring, passes), None);

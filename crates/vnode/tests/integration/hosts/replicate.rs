@@ -147,7 +147,7 @@ fn write_needs_a_majority_and_hints_the_rest() {
     suspect(&trial, &["a", "b"], "c", false);
     assert_eq!(add(&mut trial, "a", "x").as_deref(), Ok("x"));
     assert_eq!(add(&mut trial, "b", "").as_deref(), Ok("x"));
-    assert_eq!(add(&mut trial, "c", "").as_deref(), Ok(""));
+    assert!(!trial.host("a").report().hints.is_empty());
     suspect(&trial, &["a"], "b", false);
     assert_eq!(add(&mut trial, "a", "y"), Err(Answer::Busy));
     assert_eq!(
@@ -158,6 +158,9 @@ fn write_needs_a_majority_and_hints_the_rest() {
     suspect(&trial, &["a", "b"], "c", true);
     suspect(&trial, &["a"], "b", true);
     trial.pass(SETTINGS.anti_entropy_ms / 2);
+    assert!(trial.host("a").report().hints.is_empty());
+    suspect(&trial, &["c"], "a", false);
+    suspect(&trial, &["c"], "b", false);
     assert_eq!(add(&mut trial, "c", "").as_deref(), Ok("x"), "hinted");
 }
 
@@ -193,6 +196,20 @@ fn write_waits_for_a_suspected_owner_that_its_quorum_needs() {
     writes.into_iter().for_each(|write| trial.arrive(write));
     trial.pass(100);
     assert_eq!(trial.reply_to(id), Some(Answer::Custom("x".into())));
+}
+
+#[test]
+fn owner_that_was_skipped_sees_the_writes_of_its_stand_in() {
+    for is_stand_in_dead in [false, true] {
+        let mut trial = three();
+        assert_eq!(add(&mut trial, "a", "x").as_deref(), Ok("x"));
+        // Nothing tells `a` that the others have suspected it.
+        suspect(&trial, &["b", "c"], "a", false);
+        assert_eq!(add(&mut trial, "b", "y").as_deref(), Ok("xy"));
+        suspect(&trial, &["a", "c"], "b", !is_stand_in_dead);
+        assert_eq!(add(&mut trial, "a", "").as_deref(), Ok("xy"));
+        assert_eq!(add(&mut trial, "a", "z").as_deref(), Ok("xyz"));
+    }
 }
 
 #[test]

@@ -1,0 +1,76 @@
+//! Ends each stage of a change of n once the members' reports show that it is complete.
+//!
+//! The claimant does this. It keeps no state that matters, so a new claimant simply continues. See
+//! `Changing n` in `quorum/ALGORITHM.md`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use rkv_messages::message::Report;
+use rkv_ring::cluster::AdminRequest;
+use rkv_ring::{KeyspaceChange, NodeName, Ring, Status};
+
+use crate::node_core::NodeCore;
+
+/// The interval between two requests for reports.
+const POLL_INTERVAL_MS: u64 = 250;
+/// Timeout for the members' reports.
+const REPORT_TIMEOUT_MS: u64 = 2_000;
+
+/// Polls the members while a change is in progress.
+#[derive(Debug, Default)]
+pub(crate) struct ReplicaChangeDriver {
+    due_ms: AtomicU64,
+}
+
+impl ReplicaChangeDriver {
+    pub(crate) fn tick(&self, core: &Arc<NodeCore>, now_ms: u64) {
+        if now_ms < self.due_ms.load(Ordering::Relaxed) {
+            return;
+        }
+        self.due_ms
+            .store(now_ms + POLL_INTERVAL_MS, Ordering::Relaxed);
+        let ring = core.view().ring().clone();
+        let is_changing = ring
+            .keyspaces
+            .all()
+            .any(|(_, it)| it.replica_change.is_some());
+        if !is_changing || ring.claimant != *core.me() {
+            return;
+        }
+        let weak = Arc::downgrade(core);
+        let on_reports = move |reports: BTreeMap<NodeName, Report>| {
+            let Some(core) = weak.upgrade() else {
+                return;
+            };
+            for change in completed_stages(&ring, &reports) {
+                // After a failure, the next poll repeats the request if it is still needed.
+                core.admin(AdminRequest::Keyspace(change), Box::new(drop));
+            }
+        };
+        core.reports(REPORT_TIMEOUT_MS, Box::new(on_reports));
+    }
+}
+
+/// Returns the requests that end the stages which are complete. Every member must have reported
+/// under `ring`: one that is down may have the only copy of a write, or return with the old n.
+fn completed_stages(ring: &Ring, reports: &BTreeMap<NodeName, Report>) -> Vec<KeyspaceChange> {
+    let id = ring.id();
+    let members = ring.members.iter();
+    let members = members.filter(|(_, member)| member.status != Status::Joining);
+    let current = members.map(|(node, _)| reports.get(node).filter(|it| it.ring == Some(id)));
+    let Some(current) = current.collect::<Option<Vec<&Report>>>() else {
+        return Vec::new();
+    };
+    let is_copied = current.iter().all(|report| report.is_backfilled);
+    let complete = ring
+        .keyspaces
+        .all()
+        .filter(|(_, it)| is_copied || !it.is_copying());
+    let end = |(_, keyspace): (u32, &rkv_ring::keyspace::Keyspace)| {
+        let (name, change) = (keyspace.name.clone(), keyspace.replica_change?);
+        Some(KeyspaceChange::EndStage { name, change })
+    };
+    complete.filter_map(end).collect()
+}
