@@ -442,7 +442,6 @@ fn report(copy: VnodeId, totals: Totals) -> Report {
         store: None,
         settings: Default::default(),
         redis: None,
-        settings: Default::default(),
         is_backfilled: false,
         hints: vec![HintReport {
             copy,
