@@ -7,6 +7,7 @@
 //! - [`sentinel`]: nodes in standalone mode, and their master
 //! - [`prometheus`]: a server that scrapes them
 //! - [`clock`], [`disk`]: nodes with a wrong clock or a faulty disk
+//! - [`firewall`]: nodes whose peer port is blocked
 //! - [`chaos`]: failures and membership changes under load
 //! - [`damage`]: nodes whose files are corrupt or missing
 //! - [`netns`]: database 1 on a network that drops packets silently
@@ -25,6 +26,7 @@ pub mod crowd;
 pub mod damage;
 pub mod differential;
 pub mod disk;
+pub mod firewall;
 pub mod netns;
 pub mod processes;
 pub mod prometheus;

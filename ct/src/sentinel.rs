@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use crate::processes::{NodeOptions, Processes, Redis, Reply, eventually, free_ports};
+use crate::processes::{Node, NodeOptions, Processes, Redis, Reply, eventually, free_ports};
 
 /// The default of `sentinel.names`.
 pub const MASTER_NAME: &str = "mymaster";
@@ -23,6 +23,13 @@ pub struct SentinelCluster {
 impl SentinelCluster {
     /// Starts and joins the nodes. Database 0 does not exist yet.
     pub fn start() -> Result<SentinelCluster> {
+        SentinelCluster::start_with(|_| Ok(()))
+    }
+
+    /// Like [`SentinelCluster::start`], but calls `configure` on each node before it starts.
+    pub fn start_with(
+        mut configure: impl FnMut(&mut Node) -> Result<()>,
+    ) -> Result<SentinelCluster> {
         let options = NodeOptions {
             backend: "fjall".to_owned(),
             durability: "batch".to_owned(),
@@ -39,6 +46,7 @@ impl SentinelCluster {
                 "cluster.gossip_interval_ms=100".to_owned(),
                 format!("listen.sentinel=127.0.0.1:{port}"),
             ];
+            configure(&mut node)?;
             node.start()?;
             processes.nodes.push(node);
         }

@@ -237,6 +237,17 @@ impl Driver {
         self.inbox.send(Order::ClockOffset(offset));
     }
 
+    /// See [`Event::SilentPeers`].
+    pub fn silent_peers(&self, nodes: BTreeSet<NodeName>) {
+        self.tell(Event::SilentPeers(nodes));
+    }
+
+    /// Returns whether a shard of `keyspace` is among [`GroupsStatus::leaderless`].
+    pub fn is_unserved(&self, keyspace: &str) -> bool {
+        let status = lock(&self.shared.told);
+        status.leaderless.iter().any(|it| it.keyspace == keyspace)
+    }
+
     /// See [`Event::NotifyOf`].
     pub fn notify_of(&self, classes: EventClasses) {
         self.tell(Event::NotifyOf(classes));

@@ -127,6 +127,8 @@ pub enum Event {
     /// A wall clock reading in Unix milliseconds; `None` while it differs too much from the peers'
     /// clocks to be trusted.
     Clock(Option<u64>),
+    /// These nodes are reported up, but reply to no probe. Repeat it while that lasts.
+    SilentPeers(BTreeSet<NodeName>),
     /// A client request to a keyspace. Completes with [`Effect::Answer`].
     Ask {
         /// The request's ID.

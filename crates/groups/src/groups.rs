@@ -477,6 +477,7 @@ impl Groups {
             Event::Written { by, result } => self.written(now, by, &result),
             Event::Opened { by, to, entries } => self.opened(now, by, &to, entries),
             Event::View(view) => self.set_view(now, view),
+            Event::SilentPeers(nodes) => self.suspect_groups_on(now, &nodes),
             Event::Clock(unix_ms) => {
                 self.is_clock_trusted = unix_ms.is_some();
                 self.wall = unix_ms.map(|unix_ms| (now, unix_ms)).or(self.wall);

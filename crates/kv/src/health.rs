@@ -3,17 +3,18 @@
 //!
 //! Gossip also spreads liveness indirectly, so a member can be up although this node cannot connect
 //! to it. Such a link counts as cut once connection attempts have failed for a while without any
-//! success.
+//! success, or once [probes](crate::round_trips) get no reply.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 use rkv_messages::alarm::{AlarmKind, apart};
-use rkv_messages::message::{Message, NodeHealth, RequestId};
+use rkv_messages::message::NodeHealth;
 use rkv_ring::{NodeName, Status};
-use rkv_vnode::View;
+use rkv_vnode::{Fault, View};
 
 use crate::node_core::NodeCore;
+use crate::round_trips::{self, RoundTrips};
 
 /// Interval between health checks.
 const CHECK_INTERVAL_MS: u64 = 250;
@@ -35,6 +36,7 @@ pub(crate) struct HealthMonitor {
     gone: BTreeMap<NodeName, u64>,
     /// Nodes to which connections fail.
     failing: BTreeMap<NodeName, Failing>,
+    round_trips: RoundTrips,
     /// The time at which the majority was lost.
     alone_since_ms: Option<u64>,
     logged: BTreeMap<AlarmKind, Logged>,
@@ -92,14 +94,16 @@ impl HealthMonitor {
     }
 
     /// Returns the live members whose link is cut, with the time of the first failure.
-    fn cut(&self, now_ms: u64) -> BTreeMap<NodeName, u64> {
+    fn cut(&self, view: &View, now_ms: u64) -> BTreeMap<NodeName, u64> {
         let is_cut = |failing: &Failing| {
             now_ms.saturating_sub(failing.last_ms) <= MAX_REDIAL_MS
                 && failing.last_ms.saturating_sub(failing.first_ms) >= ALARM_DELAY_MS
         };
         let cut = self.failing.iter().filter(|(_, failing)| is_cut(failing));
-        cut.map(|(node, failing)| (node.clone(), failing.first_ms))
-            .collect()
+        let cut = cut.map(|(node, failing)| (node.clone(), failing.first_ms));
+        let silent = self.round_trips.silent(view);
+        let silent = silent.map(|(node, for_ms)| (node.clone(), now_ms.saturating_sub(for_ms)));
+        silent.chain(cut).collect()
     }
 
     /// Checks the peers in `view`. Returns the node health and one finding per cause.
@@ -111,7 +115,7 @@ impl HealthMonitor {
         }
         // Links are tracked only for live members. Tracking restarts when a member is up again.
         self.failing.retain(|node, _| view.is_up(node));
-        let cut = self.cut(now_ms);
+        let cut = self.cut(view, now_ms);
         let findings = vec![
             (AlarmKind::NoMajority, self.no_majority(view, &cut, now_ms)),
             (AlarmKind::CutLinks, cut_links(&cut)),
@@ -243,19 +247,35 @@ impl NodeCore {
         -self.clock_behind_ms()
     }
 
-    /// Sends this node's clock reading to all live peers, which check their own clocks against it.
-    /// Call it every few seconds. It also keeps connections open, so that a cut link is detected
-    /// before a request needs it.
+    /// Exchanges clock readings with all live peers now, without waiting for the next probes.
     pub fn tell_clock(&self) {
         for node in self.view().peers_up() {
-            // An unsolicited reply, which every version ignores.
-            let message = Message::HintsAre {
-                id: RequestId(0),
-                numbered: 0,
-                counted: Vec::new(),
-            };
-            self.send(node, message);
+            self.send(node, round_trips::probe());
         }
+    }
+
+    /// Sends the probes that are due.
+    pub(crate) fn probe_peers(&self, now_ms: u64) {
+        let due = self.watch().lock().round_trips.tick(now_ms, &self.view());
+        for node in due {
+            self.send(&node, round_trips::probe());
+            if self.host().fault() == Fault::ReadyByGossip {
+                self.probe_answered(&node);
+            }
+        }
+    }
+
+    /// Records that a round trip to `node` has completed.
+    pub(crate) fn probe_answered(&self, node: &NodeName) {
+        self.watch().lock().round_trips.replied(node);
+    }
+
+    /// Returns the members that gossip reports up, but with which no round trip has completed for
+    /// some seconds.
+    pub fn silent_peers(&self) -> BTreeSet<NodeName> {
+        let (watch, view) = (self.watch().lock(), self.view());
+        let silent = watch.round_trips.silent(&view);
+        silent.map(|(node, _)| node.clone()).collect()
     }
 
     /// Records that a connection to or from `node` has been established.

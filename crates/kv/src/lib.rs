@@ -27,6 +27,7 @@
 //! - `joining`: restricts requests while the node joins a cluster.
 //! - `newcomers`: recently admitted members.
 //! - `untried`: members whose liveness is still unknown.
+//! - `round_trips`: probes that find the peers that do not reply.
 //! - `health`: alarms for clock drift, broken links and loss of majority.
 //! - [`metrics`] and [`per_thread`]: counters for metrics.
 //! - [`error`]: request errors.
@@ -54,6 +55,7 @@ pub mod repair;
 pub mod replica;
 mod replica_change;
 mod replica_failure;
+mod round_trips;
 pub mod scan;
 mod service_call;
 mod service_each;

@@ -48,6 +48,7 @@ use crate::metrics::{Metrics, Op, RequestResult};
 use crate::newcomers::Newcomers;
 use crate::repair::RepairStatus;
 use crate::replica_change::ReplicaChangeDriver;
+use crate::round_trips::{self, PROBE_ID};
 use crate::untried::Untried;
 
 #[doc(hidden)]
@@ -429,10 +430,7 @@ impl NodeCore {
             self.clock.set_back(wall_ms);
         }
         if is_set {
-            for node in self.host.view_now().peers_up() {
-                let id = self.coordinator.fresh_id();
-                self.world.send(node, Message::AskHints { id });
-            }
+            self.tell_clock();
         }
     }
 
@@ -470,6 +468,8 @@ impl NodeCore {
                 self.repairs
                     .record_reply(from, id, RepairStatus { begun, copies });
             }
+            Message::AskHints { id: PROBE_ID } => self.send(from, round_trips::probe_reply()),
+            Message::HintsAre { id: PROBE_ID, .. } => self.probe_answered(from),
             message => self.host.message(from, message),
         }
     }
@@ -662,6 +662,7 @@ impl NodeCore {
         later.into_iter().for_each(|run| run(self));
         self.host.clock_fits(self.drift().1);
         self.host.tick();
+        self.probe_peers(now_ms);
         self.check_health(now_ms);
         self.reports.expire(now_ms);
         self.repairs.expire(now_ms);

@@ -154,6 +154,10 @@ impl Strong {
             } else if engine.now_ms() - before <= MAX_READING_MS || clock_sent_at == 0 {
                 self.driver.clock_at(before, unix_ms);
             }
+            let silent = engine.silent_peers();
+            if !silent.is_empty() {
+                self.driver.silent_peers(silent);
+            }
             report_leaderless(engine, &self.driver.told().leaderless);
             stopped_replicas::report(engine.host(), &self.driver.told().stopped);
             crate::diverged_replicas::report(engine.host(), &self.driver.told().comparisons);
@@ -205,6 +209,11 @@ impl Strong {
     /// See [`Driver::leader`].
     pub fn presumed_leader(&self, keyspace: &str, slot: u16) -> Option<NodeName> {
         self.driver.leader(keyspace, slot)
+    }
+
+    /// See [`Driver::is_unserved`].
+    pub fn is_unserved(&self, keyspace: &str) -> bool {
+        self.driver.is_unserved(keyspace)
     }
 
     /// See [`Driver::term`].

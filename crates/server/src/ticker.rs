@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use rkv_kv::NodeCore;
@@ -18,8 +18,6 @@ use crate::strong::Strong;
 pub(crate) const TICK: Duration = Duration::from_millis(25);
 /// Delay before transfers that yielded to requests are resumed.
 const RESUME_INTERVAL: Duration = Duration::from_millis(2);
-/// Maximum interval between clock readings sent to the peers.
-const CLOCK_BROADCAST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long the ring driver may spend on one event before the disk is reported as stalled.
 const STALL_THRESHOLD_MS: u64 = 5_000;
@@ -98,7 +96,6 @@ pub(crate) async fn tick(
 ) {
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut last_broadcast = Instant::now();
     let mut has_resumed = false;
     let mut was_serving = false;
     loop {
@@ -123,10 +120,6 @@ pub(crate) async fn tick(
         }
         if let Some(strong) = strong.upgrade() {
             strong.refresh(&engine);
-        }
-        if last_broadcast.elapsed() >= CLOCK_BROADCAST_INTERVAL {
-            last_broadcast = Instant::now();
-            engine.tell_clock();
         }
         watchdog.check(&engine);
     }

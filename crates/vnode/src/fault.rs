@@ -62,6 +62,8 @@ pub enum Fault {
     OwnClockAlone,
     /// Requests use a keyspace's new n before its replicas have the earlier writes.
     NewReplicasCountAtOnce,
+    /// A peer counts as reachable while gossip reports it up, even if it replies to no probe.
+    ReadyByGossip,
     /// A Raft replica votes before the vote is synced to disk.
     VoteNotSynced,
     /// A Raft replica acknowledges log entries before they are synced to disk.

@@ -13,7 +13,7 @@ use crate::world::OVERLAPPING_FAULTS;
 pub const ENOUGH_SEEDS: u64 = 2_000;
 
 /// Faults, membership changes and requests.
-const EVENTS: [&str; 60] = [
+const EVENTS: [&str; 62] = [
     "asked Cancel",
     "asked Clear",
     "asked Commit",
@@ -43,6 +43,8 @@ const EVENTS: [&str; 60] = [
     "cut both ways",
     "cut one way",
     "inbound links cut",
+    "inbound peer port cut",
+    "outbound peer port cut",
     "crashed before reporting a batch",
     "disk full",
     "disk rejects writes",

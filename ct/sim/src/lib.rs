@@ -60,11 +60,12 @@ pub const FAULTS: [Fault; 21] = [
 ];
 
 /// Faults of strong groups that the checks must catch.
-pub const STRONG_FAULTS: [Fault; 4] = [
+pub const STRONG_FAULTS: [Fault; 5] = [
     Fault::EntryNotSynced,
     Fault::NoStones,
     Fault::NumberReused,
     Fault::SessionForgotten,
+    Fault::ReadyByGossip,
 ];
 
 /// Faults of strong groups that the checks must catch in runs with long outages.

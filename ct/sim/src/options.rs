@@ -487,6 +487,7 @@ impl Options {
             Fault::DeadIdentityReused => self.upheaval == Some(MembershipFault::OldDisk),
             Fault::ReapDespiteHints => self.long_absence,
             Fault::OwnClockAlone => self.lone_clock,
+            Fault::ReadyByGossip => self.outages,
             Fault::ReadWithoutBarrier => self.strong && self.is_stormy(),
             Fault::VoteNotSynced | Fault::EntryNotSynced => {
                 self.strong && !self.volatile && self.landing != Batching::Synced

@@ -65,6 +65,10 @@ impl Strong {
             self.told_at_ms = Some(now_ms);
             let unix_ms = is_trusted.then(|| engine.wall_ms());
             self.groups.take(now_ms, Event::Clock(unix_ms));
+            let silent = engine.silent_peers();
+            if !silent.is_empty() {
+                self.groups.take(now_ms, Event::SilentPeers(silent));
+            }
             has_changed = true;
         }
         let view = engine.view();

@@ -42,6 +42,7 @@ mod deposed;
 mod discovery;
 mod disks;
 mod fault_overlap;
+mod isolation;
 mod keyspaces;
 mod landing;
 mod mass_join;
@@ -80,6 +81,7 @@ use crate::check::counters::Counts;
 use crate::check::full::FullStores;
 use crate::check::one_cluster::OneCluster;
 use crate::check::replica_changes::ReplicaChanges;
+use crate::check::round_trips::Isolation;
 use crate::check::siblings::SiblingHistory;
 use crate::check::writable::Writable;
 use crate::collections::Collections;
@@ -322,6 +324,7 @@ pub struct World {
     deposed: deposed::Deposed,
     traffic: outages::Traffic,
     availability: Availability,
+    isolation: Isolation,
     full_stores: FullStores,
     /// The last time at which a replica was seen asleep.
     asleep_ms: Option<u64>,
@@ -393,6 +396,7 @@ impl World {
             deposed: deposed::Deposed::default(),
             traffic: outages::Traffic::default(),
             availability: Availability::default(),
+            isolation: Isolation::default(),
             full_stores: FullStores::default(),
             asleep_ms: None,
             clock_offsets_ms: None,

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use rkv_ct::firewall::Firewall;
 use rkv_ct::processes::{Node, Processes, Redis, Reply, eventually};
 use rkv_ct::sentinel::{MASTER_NAME, SentinelCluster};
 
@@ -117,6 +118,37 @@ fn master_moves_on_request_on_partition_and_before_a_stop() -> Result<()> {
     ensure!(cluster.processes.nodes[master].stop()?.success());
     ensure!(expect_switch(&cluster, &mut subscriber, master)? != master);
     cluster.agreed_master(&others(master)).map(drop)
+}
+
+#[test]
+fn master_whose_peer_port_is_blocked_is_neither_ready_nor_named() -> Result<()> {
+    let mut firewalls = Vec::new();
+    let cluster = SentinelCluster::start_with(|node| {
+        let firewall = Firewall::before(node.peer)?;
+        node.sets
+            .push(format!("advertise.peer={}", firewall.address));
+        firewalls.push(firewall);
+        Ok(())
+    })?;
+    let master = cluster.leading_master(0)?;
+    let nodes = &cluster.processes.nodes;
+    firewalls[master].drop_tcp(true);
+    eventually("the master to be unready", || !is_ready(&nodes[master]))?;
+    eventually("the master to give up its role", || {
+        cluster.master_according_to(master).is_none() && !passes_proxy_check(&nodes[master])
+    })?;
+    for node in others(master) {
+        eventually("a master that serves", || {
+            let named = cluster.master_according_to(node).filter(|it| *it != master);
+            let write = |named: usize| nodes[named].redis()?.call(&["SET", "k", "v"]);
+            named.is_some_and(|it| write(it).is_ok_and(|reply| reply.text() == "OK"))
+        })?;
+        eventually("the others to be ready", || is_ready(&nodes[node]))?;
+    }
+    firewalls[master].drop_tcp(false);
+    eventually("the node to serve again", || {
+        passes_proxy_check(&nodes[master]) && is_ready(&nodes[master])
+    })
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! Tracks the groups whose leader this node cannot reach.
 //!
-//! An outage begins when a request finds no leader or the local replica knows none. It ends with
-//! any reply from the leader. Meanwhile a probe, a `PING` that passes the read barrier, is retried
-//! like a client request, so that the state is known without client traffic.
+//! An outage begins when a request finds no leader, the local replica knows none, or round trips to
+//! the leader's node fail. It ends with any reply from the leader. Meanwhile a probe, a `PING` that
+//! passes the read barrier, is retried like a client request, so that the state is known without
+//! client traffic.
 
 use rkv_raft::{Fault, GroupId};
 use rkv_resp::Protocol;

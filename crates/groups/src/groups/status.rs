@@ -133,6 +133,26 @@ impl Groups {
         self.coordinator.probe(now, &view.groups);
     }
 
+    /// Requires a new round trip of the groups whose leader or majority is on `silent` nodes. A
+    /// quiesced group would not notice before its next request.
+    pub(super) fn suspect_groups_on(&mut self, now: u64, silent: &BTreeSet<NodeName>) {
+        let Some(view) = self.view.clone() else {
+            return;
+        };
+        let is_lost =
+            |node: &&NodeName| silent.contains(*node) || view.others.get(*node) == Some(&false);
+        for listed in view.groups.iter().filter(|listed| !listed.is_expected) {
+            let replica = self.replicas.get(&listed.group).filter(|it| it.holds());
+            let leader = replica.and_then(Replica::leader_node);
+            let leader = leader.or_else(|| self.coordinator.leader(listed.group));
+            if leader.is_some_and(|node| silent.contains(node))
+                || 2 * listed.row.iter().filter(is_lost).count() >= listed.row.len()
+            {
+                self.coordinator.suspect(now, listed.group);
+            }
+        }
+    }
+
     fn leaderless_one(&self, view: &View, listed: &ListedGroup) -> Leaderless {
         let keyspace = listed.keyspace.clone();
         let replica = self.replicas.get(&listed.group).filter(|it| it.holds());

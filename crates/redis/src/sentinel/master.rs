@@ -40,7 +40,8 @@ pub(super) struct Announcement {
 
 /// The state of the cluster as this node sees it.
 pub(super) struct Observation {
-    /// This node's announcement; `None` if it is not a member yet, or is stopping.
+    /// This node's announcement; `None` if it is not a member yet, is stopping, or cannot serve
+    /// database 0.
     pub(super) own: Option<Announcement>,
     /// The other members, and whether each is reachable.
     pub(super) peers: BTreeMap<NodeName, bool>,

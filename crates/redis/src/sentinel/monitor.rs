@@ -26,7 +26,7 @@ struct Monitor<'a> {
     server: &'a Server,
     sentinel: &'a Sentinel,
     cutoff: CutoffTimer,
-    /// The members that gossip reaches but connections do not, and when that is checked next.
+    /// The members that gossip reaches but round trips do not, and when that is checked next.
     broken_links: (BTreeSet<NodeName>, u64),
     /// The group whose local replica is pinned, and when that is renewed.
     pinned: Option<(GroupId, u64)>,
@@ -100,7 +100,9 @@ impl Monitor<'_> {
         let has_majority = keyspace.is_none()
             || has_majority(view.ring().electorate().map(is_up))
             || has_majority(replicas.map(is_up));
+        let groups = server.config.strong.as_ref().zip(keyspace.as_ref());
         let serves = view.serves()
+            && !groups.is_some_and(|(groups, name)| groups.is_unserved(name))
             && !server.engine.awaits_join()
             && !self.sentinel.is_stopping.load(Ordering::Relaxed);
         let leadership = shard.as_ref().and_then(|it| self.leadership(now, it.group));

@@ -70,6 +70,7 @@ pub mod quorum_intersection;
 pub mod read_latency;
 pub mod reaped;
 pub mod replica_changes;
+pub mod round_trips;
 pub mod scans;
 pub mod siblings;
 pub mod single_owner;

@@ -128,11 +128,16 @@ impl World {
 
     /// Cuts all links of a node, in one direction or both, with or without its gossip.
     fn cut_off(&mut self, node: usize) {
-        let ports = match self.rng.random_range(0..3) {
+        let ports = match self.rng.random_range(0..2) {
             0 => &[Port::Peer],
             _ => Port::ALL,
         };
         let directions = self.rng.random_range(0..4);
+        match (ports, directions) {
+            ([_], 0) => self.count("inbound peer port cut"),
+            ([_], 1) => self.count("outbound peer port cut"),
+            _ => {}
+        }
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
             if directions != 0 {
                 self.cut_one_way(node, other, ports);

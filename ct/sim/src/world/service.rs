@@ -55,6 +55,7 @@ impl World {
         self.push(SAMPLE_MS, SimEvent::Sample);
         let now_ms = self.now();
         self.commands.now_ms = now_ms;
+        self.sample_isolation();
         let replicas = self.working_replicas();
         if replicas.iter().any(|(_, it)| it.status.is_asleep) {
             self.asleep_ms = Some(now_ms);
@@ -148,7 +149,12 @@ impl World {
         self.read_from_deposed_leader(number);
     }
 
-    fn report_node(&mut self, invariant: &str, node: usize, checked: Result<(), String>) {
+    pub(super) fn report_node(
+        &mut self,
+        invariant: &str,
+        node: usize,
+        checked: Result<(), String>,
+    ) {
         let checked = checked.map_err(|why| format!("at {}: {why}", self.nodes[node].name));
         self.observer.report_groups(invariant, checked);
     }

@@ -1,0 +1,125 @@
+//! A relay in front of a node's peer port, which can drop incoming TCP while UDP still passes.
+
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::io::{ErrorKind, Read, Write};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::processes::free_ports;
+
+/// Interval at which the threads check whether the relay has been dropped.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A relay from a free local port to a node's peer port. The node must advertise
+/// [`Firewall::address`].
+pub struct Firewall {
+    /// The address on which the relay listens.
+    pub address: SocketAddr,
+    state: Arc<State>,
+}
+
+#[derive(Default)]
+struct State {
+    drops_tcp: AtomicBool,
+    is_closed: AtomicBool,
+}
+
+impl Firewall {
+    /// Starts relaying TCP and UDP to the local port `target`.
+    pub fn before(target: u16) -> Result<Firewall> {
+        let [port, ..] = free_ports()?;
+        let [address, target] = [port, target].map(|it| (Ipv4Addr::LOCALHOST, it).into());
+        let state = Arc::<State>::default();
+        let (listener, shared) = (TcpListener::bind(address)?, state.clone());
+        thread::spawn(move || relay_connections(&listener, target, &shared));
+        let (socket, shared) = (UdpSocket::bind(address)?, state.clone());
+        thread::spawn(move || relay_datagrams(&socket, target, &shared));
+        Ok(Firewall { address, state })
+    }
+
+    /// Starts or stops discarding all data of the connections to the node.
+    pub fn drop_tcp(&self, drops: bool) {
+        self.state.drops_tcp.store(drops, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Firewall {
+    fn drop(&mut self) {
+        self.state.is_closed.store(true, Ordering::Relaxed);
+        // Wakes the thread that accepts connections.
+        drop(TcpStream::connect(self.address));
+    }
+}
+
+fn relay_connections(listener: &TcpListener, target: SocketAddr, state: &Arc<State>) {
+    for client in listener.incoming().flatten() {
+        if state.is_closed.load(Ordering::Relaxed) {
+            return;
+        }
+        let Ok(server) = TcpStream::connect(target) else {
+            continue;
+        };
+        let (client, server) = (Arc::new(client), Arc::new(server));
+        for (from, to) in [(client.clone(), server.clone()), (server, client)] {
+            let state = state.clone();
+            thread::spawn(move || copy(&from, &to, &state));
+        }
+    }
+}
+
+/// Copies one direction of a connection. It is closed instead of being resumed after a gap.
+fn copy(mut from: &TcpStream, mut to: &TcpStream, state: &State) {
+    let (mut buffer, mut has_gap) = ([0; 16 << 10], false);
+    let _ = to.set_nodelay(true);
+    while let Ok(length @ 1..) = from.read(&mut buffer) {
+        if state.drops_tcp.load(Ordering::Relaxed) {
+            has_gap = true;
+        } else if has_gap || to.write_all(&buffer[..length]).is_err() {
+            break;
+        }
+    }
+    let _ = to.shutdown(Shutdown::Both);
+}
+
+/// Relays each sender's datagrams through a socket of its own, on which the replies arrive.
+fn relay_datagrams(front: &UdpSocket, target: SocketAddr, state: &Arc<State>) -> Result<()> {
+    let mut sockets = BTreeMap::<SocketAddr, UdpSocket>::new();
+    receive(front, state, |datagram, sender| {
+        if let Entry::Vacant(entry) = sockets.entry(sender) {
+            let back = entry.insert(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?);
+            let (back, front, state) = (back.try_clone()?, front.try_clone()?, state.clone());
+            let reply = move |datagram: &[u8], _| {
+                let _ = front.send_to(datagram, sender);
+                Ok(())
+            };
+            thread::spawn(move || receive(&back, &state, reply));
+        }
+        // The node may not listen yet.
+        let _ = sockets[&sender].send_to(datagram, target);
+        Ok(())
+    })
+}
+
+/// Passes each datagram and its sender to `handle`, until the relay is dropped.
+fn receive(
+    socket: &UdpSocket,
+    state: &State,
+    mut handle: impl FnMut(&[u8], SocketAddr) -> Result<()>,
+) -> Result<()> {
+    let mut buffer = vec![0; 64 << 10];
+    socket.set_read_timeout(Some(POLL_INTERVAL))?;
+    while !state.is_closed.load(Ordering::Relaxed) {
+        match socket.recv_from(&mut buffer) {
+            Ok((length, sender)) => handle(&buffer[..length], sender)?,
+            Err(error)
+                if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
