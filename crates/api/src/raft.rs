@@ -32,6 +32,16 @@ pub enum MembersAction {
     Reset,
 }
 
+/// `POST /v1/raft/correct-time`. The response is a [`RaftStatus`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CorrectTimeRequest {
+    /// The keyspace's name.
+    pub keyspace: String,
+    /// How long to wait for the correction to be committed.
+    pub timeout_ms: Option<u64>,
+}
+
 /// `POST /v1/raft/elect`. The response is a [`RaftStatus`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -5,7 +5,9 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rkv_api::raft::{ElectRequest, GroupStatus, MembersAction, MembersRequest, RaftStatus};
+use rkv_api::raft::{
+    CorrectTimeRequest, ElectRequest, GroupStatus, MembersAction, MembersRequest, RaftStatus,
+};
 use rkv_ring::NodeName;
 use serde::Serialize;
 
@@ -37,6 +39,11 @@ pub(crate) enum Command {
         /// A hash slot of the shard
         #[arg(long, value_name = "SLOT", default_value_t = 0)]
         slot: u16,
+    },
+    /// Confirm that the clocks are right after the alarm log_time_ahead; keys keep their TTLs
+    CorrectTime {
+        #[command(flatten)]
+        target: Target,
     },
     /// Add a node to the members of all shards, which ends automatic placement
     AddServer {
@@ -95,6 +102,7 @@ pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure>
     let (target, action, mut nodes) = match command {
         Command::Status { keyspace } => return status(global, &keyspace),
         Command::Elect { target, name, slot } => return elect(global, &target, name, slot),
+        Command::CorrectTime { target } => return correct_time(global, &target),
         Command::AddServer { target, name } => (target, MembersAction::Add, vec![name]),
         Command::RemoveServer { target, name } => (target, MembersAction::Remove, vec![name]),
         Command::SetMembers { target, names } => (target, MembersAction::Set, names),
@@ -149,6 +157,16 @@ fn elect(
         let leader = known(group.and_then(|it| it.leader.as_ref()));
         let term = known(group.and_then(|it| it.term));
         format!("Success: {leader} is the leader in term {term}\n")
+    })
+}
+
+fn correct_time(global: &Global, target: &Target) -> Result<Outcome, Failure> {
+    let request = CorrectTimeRequest {
+        keyspace: target.keyspace.clone(),
+        timeout_ms: target.timeout_ms(),
+    };
+    post(global, "/v1/raft/correct-time", &request, target, |_| {
+        format!("Success: {} follows the clocks\n", target.keyspace)
     })
 }
 

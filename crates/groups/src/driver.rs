@@ -22,6 +22,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rkv_messages::clock::ClockReading;
 use rkv_messages::groups::{GroupMessage, GroupReport};
 use rkv_raft::{GroupId, StoreId};
 use rkv_ring::NodeName;
@@ -80,8 +81,6 @@ type Keys = Box<dyn FnOnce(Vec<String>) + Send>;
 
 enum Order {
     Event(Event),
-    /// The wall clock minus the monotonic clock, in milliseconds.
-    ClockOffset(u64),
     Keys(Keys),
     End,
 }
@@ -233,8 +232,17 @@ impl Driver {
     /// Reports a trusted wall clock that showed `unix_ms` when [`Environment::now_ms`] showed
     /// `at_ms`. Unlike with [`Driver::clock`], time in the queue does not distort the reading.
     pub fn clock_at(&self, at_ms: u64, unix_ms: u64) {
-        let offset = unix_ms.saturating_sub(at_ms);
-        self.inbox.send(Order::ClockOffset(offset));
+        self.clock_reading(ClockReading::agreed(at_ms, unix_ms));
+    }
+
+    /// See [`Event::ClockReading`].
+    pub fn clock_reading(&self, reading: ClockReading) {
+        self.tell(Event::ClockReading(reading));
+    }
+
+    /// See [`Event::CorrectTime`].
+    pub fn correct_time(&self, to: NodeName, group: GroupId) {
+        self.tell(Event::CorrectTime { to, group });
     }
 
     /// See [`Event::SilentPeers`].

@@ -34,6 +34,7 @@ use crate::watches::Token;
 pub(crate) struct EvalContext {
     /// The log's time.
     pub(crate) now_ms: u64,
+    pub(crate) clock_offset: rkv_types::ClockOffset,
     pub(crate) seed: u64,
     pub(crate) last_id: u64,
     /// The number of keys.
@@ -62,6 +63,7 @@ impl EvalContext {
     fn context(&self) -> Context {
         Context {
             now_ms: self.now_ms,
+            clock_offset: self.clock_offset,
             seed: self.seed,
             last_id: self.last_id,
             limits: self.limits,
@@ -452,7 +454,7 @@ impl<'a> Run<'a> {
                 Reply::Null
             }
             KeyspaceCommand::Time => {
-                let now_ms = self.setting.now_ms;
+                let now_ms = self.setting.context().unix_ms();
                 let parts = [now_ms / 1_000, now_ms % 1_000 * 1_000];
                 Reply::bulks(parts.map(|part| part.to_string()))
             }
@@ -588,7 +590,10 @@ impl<'a> Run<'a> {
             // A field that expires changes its key too.
             let field_end = self.on.next_field_expiry_ms(key)?;
             ends_ms.push(match end {
-                Reply::Integer(end @ 1..) => end.unsigned_abs().min(field_end.unwrap_or(u64::MAX)),
+                Reply::Integer(end @ 1..) => {
+                    let end_ms = self.setting.clock_offset.to_log(end.unsigned_abs());
+                    end_ms.min(field_end.unwrap_or(u64::MAX))
+                }
                 Reply::Integer(-2) => Token::ABSENT,
                 _ => field_end.unwrap_or(0),
             });
@@ -673,6 +678,7 @@ mod tests {
         };
         let setting = EvalContext {
             now_ms: 1_000,
+            clock_offset: Default::default(),
             seed: 1,
             last_id: 0,
             keys,

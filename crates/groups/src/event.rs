@@ -124,9 +124,19 @@ pub enum Event {
     },
     /// The ring or node liveness has changed.
     View(View),
-    /// A wall clock reading in Unix milliseconds; `None` while it differs too much from the peers'
-    /// clocks to be trusted.
+    /// Short for [`Event::ClockReading`] of an agreed clock, in Unix milliseconds. With `None`, the
+    /// log time continues by the monotonic clock.
     Clock(Option<u64>),
+    /// The node's wall clock, with the majority's evidence for it.
+    ClockReading(rkv_messages::clock::ClockReading),
+    /// An operator confirms the clocks: sends [`GroupMessage::CorrectTime`] to a node, or to this
+    /// one.
+    CorrectTime {
+        /// The leader's node.
+        to: NodeName,
+        /// The group.
+        group: GroupId,
+    },
     /// These nodes are reported up, but reply to no probe. Repeat it while that lasts.
     SilentPeers(BTreeSet<NodeName>),
     /// A client request to a keyspace. Completes with [`Effect::Answer`].

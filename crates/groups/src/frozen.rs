@@ -144,8 +144,11 @@ pub struct Position {
     pub slots: (u16, u16),
     /// The last log entry that it includes.
     pub index: u64,
-    /// The Unix time in milliseconds at which TTLs are evaluated.
+    /// The log time in milliseconds at which TTLs are evaluated.
     pub time_ms: u64,
+    /// The log time minus Unix time.
+    #[serde(default)]
+    pub clock_offset_ms: i64,
 }
 
 impl Position {

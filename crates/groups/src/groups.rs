@@ -38,6 +38,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::clock::ClockReading;
 use rkv_messages::groups::{GroupMessage, GroupReply, Hello, LARGE_BODY_BYTES, RaftEnvelope};
 use rkv_raft::{
     Delivery, Event as Happens, GroupId, Message, Options, PersistentState, ReplicaId,
@@ -168,9 +169,8 @@ pub struct Groups {
     due_of: BTreeMap<GroupId, u64>,
     /// Replicas that need to be settled.
     touched: BTreeSet<GroupId>,
-    is_clock_trusted: bool,
-    /// The last trusted wall clock reading, as monotonic time and Unix time.
-    wall: Option<(u64, u64)>,
+    /// The latest reading of the wall clock.
+    clock: Option<ClockReading>,
     maintenance_at: u64,
     lives: u64,
     seed: u64,
@@ -256,8 +256,7 @@ impl Groups {
             dues: BTreeSet::new(),
             due_of: BTreeMap::new(),
             touched: BTreeSet::new(),
-            is_clock_trusted: false,
-            wall: None,
+            clock: None,
             maintenance_at: now,
             lives: 0,
             seed: identity.seed,
@@ -314,17 +313,17 @@ impl Groups {
         }
     }
 
-    /// Returns the wall clock, extrapolated from its last trusted reading.
-    fn wall_ms(&self, now: u64) -> Option<u64> {
-        let (at, unix_ms) = self.wall?;
-        Some(unix_ms + now.saturating_sub(at))
+    fn set_clock(&mut self, now: u64, reading: Option<ClockReading>) {
+        self.clock = reading;
+        for (of, replica) in &mut self.replicas {
+            if replica.set_clock(now, reading) {
+                self.touched.insert(*of);
+            }
+        }
     }
 
     fn add(&mut self, mut replica: Replica, now: u64) {
-        // A stale reading would start the group's clock late, and keys would expire early when it
-        // is corrected.
-        let unix_ms = self.wall_ms(now).filter(|_| self.is_clock_trusted);
-        replica.take(now, Happens::Clock { unix_ms });
+        replica.set_clock(now, self.clock);
         for (node, is_up) in self.view.iter().flat_map(|view| &view.others) {
             if !is_up {
                 let (node, is_up) = (node.clone(), false);
@@ -464,7 +463,7 @@ impl Groups {
 
     /// Processes an event. [`Groups::settle`] produces the resulting effects.
     pub fn take(&mut self, now: u64, event: Event) {
-        if !matches!(event, Event::Clock(_)) {
+        if !matches!(event, Event::Clock(_) | Event::ClockReading(_)) {
             self.has_activity = true;
             self.maintenance_at = self.maintenance_at.min(now + MAINTENANCE_MS);
         }
@@ -479,11 +478,12 @@ impl Groups {
             Event::View(view) => self.set_view(now, view),
             Event::SilentPeers(nodes) => self.suspect_groups_on(now, &nodes),
             Event::Clock(unix_ms) => {
-                self.is_clock_trusted = unix_ms.is_some();
-                self.wall = unix_ms.map(|unix_ms| (now, unix_ms)).or(self.wall);
-                for replica in self.replicas.values_mut() {
-                    replica.take(now, Happens::Clock { unix_ms });
-                }
+                self.set_clock(now, unix_ms.map(|ms| ClockReading::agreed(now, ms)));
+            }
+            Event::ClockReading(reading) => self.set_clock(now, Some(reading)),
+            Event::CorrectTime { to, group } => {
+                let message = GroupMessage::CorrectTime { group };
+                self.out.send(to, message, Bytes::new());
             }
             Event::Ask {
                 ask,
@@ -709,6 +709,9 @@ impl Groups {
                 self.with(now, group, |replica, env| {
                     replica.elect(&candidate, term, env)
                 });
+            }
+            GroupMessage::CorrectTime { group } => {
+                self.with(now, group, |replica, _| replica.correct_time());
             }
             GroupMessage::Digest {
                 group,

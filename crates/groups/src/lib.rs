@@ -29,6 +29,7 @@
 //! - `overlay`, `state` and `write_queue`: pending writes, applied state, and writes to the store.
 //! - `read_guard`: detects corruption in a replica's state.
 //! - `entry_chunks`: large log entries in the store.
+//! - `timeline`: keeps the log time steady while wall clocks are wrong.
 //! - `expiry_index`: finds expired keys.
 //! - `eviction` and `memory_status`: enforce and report `maxmemory`.
 //! - `hot_keys`: finds the keys with the most commands.
@@ -94,6 +95,7 @@ mod space;
 mod state;
 mod state_scan;
 pub mod task;
+mod timeline;
 pub mod tracking;
 mod view;
 mod watches;

@@ -55,6 +55,7 @@ mod indexed_expiry;
 mod inline_eval;
 mod large_entries;
 mod leader;
+mod log_time;
 mod lost_state;
 mod machine;
 mod machine_lifecycle;
@@ -101,6 +102,7 @@ use crate::read_guard::ReadGuard;
 use crate::shard::Shard;
 use crate::space::Space;
 use crate::state::{Condition, State, corrupt, to_msgpack};
+use crate::timeline::Timeline;
 use crate::write_queue::{After, WriteQueue};
 
 use apply_queue::ApplyQueue;
@@ -167,6 +169,7 @@ pub(crate) struct Replica {
     pub(crate) life: u64,
     group: Group,
     state: State,
+    timeline: Timeline,
     apply_queue: ApplyQueue,
     write_queue: WriteQueue,
     chunks: EntryChunks,
@@ -271,6 +274,7 @@ impl Replica {
             life,
             group,
             state,
+            timeline: Timeline::default(),
             apply_queue: ApplyQueue::default(),
             write_queue: WriteQueue::default(),
             chunks: EntryChunks::default(),
@@ -563,6 +567,7 @@ impl Replica {
             backlog,
             retry,
             self.snapshots.due(),
+            leader_state.and(self.timeline.defers_until()),
             self.write_queue.due(),
         ];
         all.into_iter().flatten().min()
@@ -578,6 +583,7 @@ impl Replica {
         self.check_reads(env);
         self.drain_apply_queue(env);
         self.group.set_apply_budget(self.apply_queue.budget());
+        self.log_clock(env.now);
         self.follow_format(env);
         self.sweep(env);
         self.step_expiry(env);
@@ -702,6 +708,7 @@ impl Replica {
         if self.leader_state.is_none() {
             self.outgoing.clear();
         }
+        self.switch_timeline(env.now);
         self.follow_format(env);
         self.follow_eviction_settings(env.now);
         self.notify_role();

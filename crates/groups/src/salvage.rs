@@ -66,7 +66,12 @@ impl SalvagedShard {
         self.horizon.is_some()
     }
 
-    /// Returns the log's time in Unix milliseconds.
+    /// Returns the difference between the log's time and Unix time.
+    pub fn clock_offset(&self) -> rkv_types::ClockOffset {
+        rkv_types::ClockOffset(self.shard.clock.offset_ms)
+    }
+
+    /// Returns the log's time in milliseconds.
     pub fn time_ms(&self) -> u64 {
         self.time_ms
     }
@@ -77,6 +82,7 @@ impl SalvagedShard {
         let table = StoredTable::new(&*self.store, &self.prefix_map);
         let context = Context {
             now_ms,
+            clock_offset: self.clock_offset(),
             format: self.shard.format(),
             ..Context::default()
         };

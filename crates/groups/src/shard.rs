@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use rkv_messages::groups::SlotOwner;
-use rkv_raft::GroupId;
+use rkv_raft::{GroupId, LoggedClock};
 use rkv_ring::NodeName;
 use rkv_ring::slot::SLOTS;
 use rkv_types::Format;
@@ -46,6 +46,9 @@ pub(crate) struct Shard {
     /// `None` in format 1. In format 2, the expiry index is complete for all slots below this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     indexed_to: Option<u16>,
+    /// The relation of its log time, and thus of its stored expiry times, to Unix time.
+    #[serde(default, skip_serializing_if = "LoggedClock::is_unix")]
+    pub(crate) clock: LoggedClock,
 }
 
 /// The pending merge for which a group is sealed.
@@ -78,6 +81,7 @@ impl Shard {
             fates: BTreeMap::new(),
             was: BTreeSet::new(),
             indexed_to: None,
+            clock: LoggedClock::default(),
         }
     }
 
@@ -132,6 +136,7 @@ impl Shard {
         let upper = Shard {
             changed_ms: time_ms,
             indexed_to: self.indexed_to,
+            clock: self.clock,
             ..Shard::of(at..self.end)
         };
         self.gone.push(SlotOwner {

@@ -198,6 +198,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/raft/status/{name}", get(raft::status))
         .route("/raft/members", post(raft::members))
         .route("/raft/elect", post(raft::elect))
+        .route("/raft/correct-time", post(raft::correct_time))
         .route("/ping", post(ping::ping))
         .route("/kv/get", post(kv::get))
         .route("/kv/put", post(kv::put))

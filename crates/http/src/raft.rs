@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use rkv_api::raft::{ElectRequest, MembersAction, MembersRequest, RaftStatus};
+use rkv_api::raft::{CorrectTimeRequest, ElectRequest, MembersAction, MembersRequest, RaftStatus};
 use rkv_messages::raft_control::{ControlResult, MemberChange, RaftChange};
 use rkv_ring::NodeName;
 use rkv_server::raft_control::RaftControl;
@@ -55,6 +55,19 @@ pub(crate) async fn elect(
         candidate: request.node.map(|it| it.trim().into()),
     };
     apply(&http, request.keyspace, change, request.timeout_ms).await
+}
+
+/// `POST /v1/raft/correct-time`
+pub(crate) async fn correct_time(
+    State(http): State<Arc<Http>>,
+    Body(request): Body<CorrectTimeRequest>,
+) -> Response {
+    let timeout = (request.timeout_ms).map_or(DEFAULT_TIMEOUT, Duration::from_millis);
+    respond(
+        control(&http, request.keyspace)?
+            .correct_time(timeout)
+            .await,
+    )
 }
 
 async fn apply(

@@ -28,6 +28,7 @@
 //! - `newcomers`: recently admitted members.
 //! - `untried`: members whose liveness is still unknown.
 //! - `round_trips`: probes that find the peers that do not reply.
+//! - `majority_clock`: whether the wall clock agrees with a majority.
 //! - `health`: alarms for clock drift, broken links and loss of majority.
 //! - [`metrics`] and [`per_thread`]: counters for metrics.
 //! - [`error`]: request errors.
@@ -47,6 +48,7 @@ mod joining;
 pub mod key_count;
 pub mod keyspace;
 mod local_fast_path;
+mod majority_clock;
 pub mod metrics;
 mod newcomers;
 pub mod node_core;

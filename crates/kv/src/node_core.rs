@@ -25,6 +25,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use rkv_messages::alarm::AlarmKind;
+use rkv_messages::clock::ClockReading;
 use rkv_messages::message::{Answer, Envelope, Message, Report, RequestId};
 use rkv_quorum::clock::{Clock, Drift, Timestamp};
 use rkv_ring::cluster::{AdminReply, AdminRequest, ClusterMessage, Event, GossipState, Target};
@@ -44,6 +45,7 @@ use crate::health::SharedHealthMonitor;
 use crate::joining::Joining;
 use crate::key_count::KeyCountCache;
 use crate::keyspace::{Keyspace, KeyspaceTable};
+use crate::majority_clock::MajorityClock;
 use crate::metrics::{Metrics, Op, RequestResult};
 use crate::newcomers::Newcomers;
 use crate::repair::RepairStatus;
@@ -121,6 +123,9 @@ impl Default for NodeLimits {
     }
 }
 
+/// A reading of both clocks that takes longer is repeated.
+const MAX_CLOCK_READ_MS: u64 = 2;
+
 /// A callback that is called once with the result of a request.
 pub type Done<T> = Box<dyn FnOnce(T) + Send>;
 
@@ -134,6 +139,7 @@ pub struct NodeCore {
     world: Arc<dyn Environment>,
     clock: Arc<Clock>,
     drift: Mutex<Drift>,
+    majority_clock: Mutex<MajorityClock>,
     /// Lock-free copy of `drift.may_stamp()`.
     may_stamp: AtomicBool,
     coordinator: Coordinator,
@@ -205,6 +211,7 @@ impl NodeCore {
             world,
             clock,
             may_stamp: AtomicBool::new(drift.may_stamp()),
+            majority_clock: Mutex::new(MajorityClock::new(drift.max_drift_ms())),
             drift: Mutex::new(drift),
             admin_requests: AdminRequests::default(),
             joining: Joining::default(),
@@ -402,6 +409,42 @@ impl NodeCore {
         (drift.median_ms(), drift.may_coordinate())
     }
 
+    /// Returns the Unix time and the majority's evidence for it.
+    pub fn majority_time(&self) -> ClockReading {
+        let ((now_ms, wall_ms), view) = (self.read_clocks(), self.view());
+        if self.host.fault() == Fault::FirstClockTrusted
+            && !self.majority_clock.lock().was_confirmed()
+        {
+            return ClockReading::agreed(now_ms, wall_ms);
+        }
+        self.majority_clock.lock().read(now_ms, wall_ms, &view)
+    }
+
+    /// Returns the monotonic and the wall clock at one instant. A pause between the two readings
+    /// would look like a step of the wall clock.
+    fn read_clocks(&self) -> (u64, u64) {
+        let read = || {
+            (
+                self.world.now_ms(),
+                self.world.wall_ms(),
+                self.world.now_ms(),
+            )
+        };
+        let (before_ms, wall_ms, after_ms) = read();
+        if after_ms <= before_ms + MAX_CLOCK_READ_MS {
+            return (before_ms, wall_ms);
+        }
+        let (_, wall_ms, after_ms) = read();
+        (after_ms, wall_ms)
+    }
+
+    /// Tells the vnodes whether they may purge expired values and tombstones.
+    fn review_purging(&self) {
+        let ((now_ms, wall_ms), view) = (self.read_clocks(), self.view());
+        let is_confirmed = self.majority_clock.lock().tick(now_ms, wall_ms, &view);
+        self.host.clock_fits(is_confirmed && self.drift().1);
+    }
+
     /// Returns how far the peers' median is ahead of this node's wall clock.
     pub(crate) fn clock_behind_ms(&self) -> i64 {
         self.drift.lock().behind_ms()
@@ -450,6 +493,8 @@ impl NodeCore {
             let own = self.clock.reading(wall_ms);
             self.drifts(|drift| drift.observe(from, clock, own, wall_ms));
             self.clock.witness(clock, wall_ms);
+            let (now_ms, unix_ms) = (self.world.now_ms(), Timestamp::last_of(clock).wall_ms());
+            self.majority_clock.lock().observe(from, now_ms, unix_ms);
         }
     }
 
@@ -660,7 +705,7 @@ impl NodeCore {
         self.coordinator.tick(now_ms);
         let later = std::mem::take(&mut *self.later.lock());
         later.into_iter().for_each(|run| run(self));
-        self.host.clock_fits(self.drift().1);
+        self.review_purging();
         self.host.tick();
         self.probe_peers(now_ms);
         self.check_health(now_ms);

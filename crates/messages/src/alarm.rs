@@ -50,6 +50,8 @@ pub enum AlarmKind {
     Address,
     /// The node's TLS certificate has expired or expires soon, or its replacement is unusable.
     Certificate,
+    /// The log time of a strong keyspace is far ahead of the clocks, for no known reason.
+    LogTimeAhead,
     /// A cause that was added in a newer version.
     #[serde(other)]
     Other,
@@ -57,7 +59,7 @@ pub enum AlarmKind {
 
 impl AlarmKind {
     /// All causes known to this version, most urgent first.
-    pub const ALL: [AlarmKind; 21] = [
+    pub const ALL: [AlarmKind; 22] = [
         AlarmKind::NoLeader,
         AlarmKind::NoMajority,
         AlarmKind::ReplicaStopped,
@@ -73,6 +75,7 @@ impl AlarmKind {
         AlarmKind::OtherCluster,
         AlarmKind::NotJoined,
         AlarmKind::ClockOff,
+        AlarmKind::LogTimeAhead,
         AlarmKind::RingNotSaved,
         AlarmKind::CutLinks,
         AlarmKind::DiskSlow,
@@ -90,6 +93,7 @@ impl AlarmKind {
             AlarmKind::DataCorrupt => "data_corrupt",
             AlarmKind::MemoryFull => "memory_full",
             AlarmKind::ClockOff => "clock_off",
+            AlarmKind::LogTimeAhead => "log_time_ahead",
             AlarmKind::RingNotSaved => "ring_not_saved",
             AlarmKind::Cloned => "cloned",
             AlarmKind::NameTaken => "name_taken",

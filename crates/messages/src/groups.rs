@@ -140,6 +140,12 @@ pub enum GroupMessage {
         /// repeated.
         term: u64,
     },
+    /// Tells the leader that the clocks are right and its log time is not. Sent only to a node that
+    /// reports [`LeaderReport::log_ahead_ms`].
+    CorrectTime {
+        /// The Raft group.
+        group: GroupId,
+    },
     /// The digest of a replica, for the other replicas. Needs data format 2.
     Digest {
         /// The Raft group.
@@ -432,6 +438,9 @@ pub struct LeaderReport {
     /// The snapshots that the leader is sending.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub snapshots: Vec<SnapshotReport>,
+    /// How far the log time is ahead of the clocks, if that is far and has not been corrected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_ahead_ms: Option<u64>,
 }
 
 /// The progress of a snapshot transfer. Keys are sent in slot order, so those that were stored are

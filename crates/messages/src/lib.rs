@@ -18,11 +18,13 @@
 //! - [`raft_status`] and [`raft_control`]: inspection and control of those groups
 //! - [`redis`]: messages between the Redis listeners of different nodes
 //! - [`alarm`]: the alarms that a node reports
+//! - [`clock`]: a wall clock reading and the evidence for it
 //! - [`scrub`]: the state of a node's scrubber
 //! - [`codec`]: framing; `compact` is a fixed layout for the most frequent messages
 
 pub mod alarm;
 pub mod batch;
+pub mod clock;
 pub mod codec;
 mod compact;
 mod compat;

@@ -1,8 +1,25 @@
-//! The log time: a Unix time in milliseconds that never decreases, even across leader changes.
+//! The log time: a time in milliseconds that never decreases, even across leader changes.
 //!
-//! It advances from the last entry by the leader's monotonic clock, and follows the wall clock only
-//! while that is trusted. A leader whose wall clock is a year ahead therefore does not expire every
-//! key that has a TTL.
+//! It advances from the last entry by the leader's monotonic clock, and follows the driver's clock
+//! only while that is trusted. It is Unix time unless the driver has logged an offset.
+
+use serde::{Deserialize, Serialize};
+
+/// The relation of the log time to Unix time, as a leader has recorded it in the log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoggedClock {
+    /// The log time minus Unix time.
+    pub offset_ms: i64,
+    /// Whether the leader had no confirmed wall clock, so that the offset may be outdated.
+    pub is_detached: bool,
+}
+
+impl LoggedClock {
+    /// Returns whether the log time is Unix time.
+    pub fn is_unix(&self) -> bool {
+        *self == LoggedClock::default()
+    }
+}
 
 /// A replica's source of log time.
 #[derive(Debug, Clone, Copy, Default)]

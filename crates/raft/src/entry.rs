@@ -16,6 +16,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use rkv_ring::NodeName;
 use serde::{Deserialize, Serialize};
 
+use crate::clock::LoggedClock;
 use crate::members::Members;
 
 /// The entry format version that this release writes.
@@ -34,7 +35,7 @@ const END_SESSION: u8 = 5;
 pub struct Entry {
     /// The term of the leader that appended it.
     pub term: u64,
-    /// The log time in Unix milliseconds, which never decreases along the log.
+    /// The log time in milliseconds, which never decreases along the log.
     pub time_ms: u64,
     /// The payload.
     pub content: Content,
@@ -63,6 +64,8 @@ pub enum Proposal {
     },
     /// Only advances the log time.
     Time,
+    /// Records how the log time relates to Unix time. Older releases read it as [`Proposal::Time`].
+    Clock(LoggedClock),
     /// Closes the session of a node's boot. Later commands from that boot are not executed.
     EndLife {
         /// The node.
@@ -111,6 +114,10 @@ impl Entry {
         out.put_u64(self.time_ms);
         match &self.content {
             Content::Begin | Content::Proposal(Proposal::Time) => {}
+            Content::Proposal(Proposal::Clock(clock)) => {
+                out.put_i64(clock.offset_ms);
+                out.put_u8(clock.is_detached.into());
+            }
             Content::Members(members) => {
                 let members =
                     rmp_serde::to_vec_named(members).expect("a configuration is serializable");
@@ -148,7 +155,7 @@ impl Content {
             Content::Members(_) => MEMBERS,
             Content::Proposal(Proposal::Command { id: None, .. }) => COMMAND,
             Content::Proposal(Proposal::Command { id: Some(_), .. }) => COMMAND_WITH_ID,
-            Content::Proposal(Proposal::Time) => TIME,
+            Content::Proposal(Proposal::Time | Proposal::Clock(_)) => TIME,
             Content::Proposal(Proposal::EndLife { .. }) => END_SESSION,
         }
     }
@@ -218,7 +225,11 @@ fn read_content(kind: u8, rest: Bytes) -> Option<Content> {
             let body = rest.slice(rest.len() - left.len()..);
             Content::Proposal(Proposal::Command { id: Some(id), body })
         }
-        TIME => Content::Proposal(Proposal::Time),
+        TIME if rest.is_empty() => Content::Proposal(Proposal::Time),
+        TIME => Content::Proposal(Proposal::Clock(LoggedClock {
+            offset_ms: take_u64(&mut left)?.cast_signed(),
+            is_detached: *left.first()? != 0,
+        })),
         _ => {
             let (node, boot) = take_boot(&mut left)?;
             Content::Proposal(Proposal::EndLife { node, boot })
@@ -298,5 +309,20 @@ mod tests {
             let unknown = EntryError::Unknown { version, kind };
             assert_eq!(Entry::decode(&bytes), Err(unknown));
         }
+    }
+
+    #[test]
+    fn clock_entry_extends_the_time_entry_that_older_releases_read() {
+        let entry = |proposal| Entry {
+            term: 3,
+            time_ms: 1_000,
+            content: Content::Proposal(proposal),
+        };
+        let clock = entry(Proposal::Clock(LoggedClock {
+            offset_ms: -86_400_000,
+            is_detached: true,
+        }));
+        assert!(clock.encode().starts_with(&entry(Proposal::Time).encode()));
+        assert_eq!(Entry::decode(&clock.encode()), Ok(clock));
     }
 }

@@ -36,6 +36,7 @@ mod rng;
 pub mod session;
 pub mod tombstone;
 
+pub use clock::LoggedClock;
 #[doc(hidden)]
 pub use compat::*;
 pub use entry::{CommandId, Content, Entry, EntryError, Proposal};

@@ -126,6 +126,12 @@ impl Sessions {
         self.clients.evict(now_ms)
     }
 
+    /// Forgets client timestamps that are far ahead of `now_ms`, after the clocks were set back.
+    /// Returns the rows to write.
+    pub fn rewind_clients(&mut self, now_ms: u64) -> Vec<Change> {
+        self.clients.rewind(now_ms)
+    }
+
     /// Closes the sessions of a node up to and including `boot`, and returns the rows to write.
     ///
     /// This includes the node's auxiliary sessions for blocking commands ([`NodeName`]`~1` and so

@@ -90,6 +90,7 @@ mod keyspace_request;
 mod layout_upgrade;
 mod liveness;
 mod local_roles;
+mod log_time;
 mod machine_request;
 mod membership;
 pub mod memory_budget;

@@ -5,11 +5,13 @@
 //!
 //! - `members`: chooses the members.
 //! - `election`: forces an election.
+//! - `time`: corrects a log time that is far ahead.
 //! - `client_request`: decodes the requests of Rust clients.
 
 pub(crate) mod client_request;
 mod election;
 mod members;
+mod time;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

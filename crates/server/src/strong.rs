@@ -15,6 +15,7 @@ use rkv_groups::{
 };
 use rkv_kv::NodeCore;
 use rkv_messages::alarm::AlarmKind;
+use rkv_messages::clock::ClockReading;
 use rkv_messages::groups::{GroupMessage, GroupReport};
 use rkv_messages::message::Message;
 use rkv_raft::{GroupId, Options, StoreId};
@@ -35,11 +36,8 @@ use crate::stopped_replicas;
 use crate::ticker::TICK;
 use crate::world::RealWorld;
 
-/// Interval at which the wall clock is passed to the Raft groups.
-const CLOCK_INTERVAL_MS: u64 = 1_000;
-/// A reading of the wall clock that took longer is discarded. The process was paused in between,
-/// and the reading would advance the groups' clocks by the length of the pause.
-const MAX_READING_MS: u64 = 2;
+/// Interval at which the alarms of the Raft groups are updated.
+const ALARM_INTERVAL_MS: u64 = 1_000;
 
 /// A handler for the keyspace events of one keyspace.
 type Listener = Box<dyn Fn(&str, &[KeyEvent]) + Send + Sync>;
@@ -50,7 +48,9 @@ pub struct Strong {
     machines: Machines,
     /// The last view that was passed to the groups.
     seen: Mutex<Option<Arc<rkv_vnode::View>>>,
-    clock_sent_at: AtomicU64,
+    /// The last clock reading that was passed to them.
+    clock: Mutex<Option<ClockReading>>,
+    alarms_updated_at: AtomicU64,
     listener: OnceLock<Listener>,
     pub(crate) join_gate: JoinGate,
 }
@@ -123,7 +123,8 @@ impl Strong {
             driver: Driver::start(groups, store, environment)?,
             machines,
             seen: Mutex::new(None),
-            clock_sent_at: AtomicU64::new(0),
+            clock: Mutex::new(None),
+            alarms_updated_at: AtomicU64::new(0),
             listener: OnceLock::new(),
             join_gate: JoinGate::new(),
         });
@@ -142,18 +143,11 @@ impl Strong {
     /// Passes changes of the view and the clock to the groups. Call it about twenty times per
     /// second.
     pub(crate) fn refresh(&self, engine: &NodeCore) {
+        self.pass_clock(engine);
         let now = engine.now_ms();
-        let clock_sent_at = self.clock_sent_at.load(Ordering::Relaxed);
-        if now >= clock_sent_at + CLOCK_INTERVAL_MS {
-            self.clock_sent_at.store(now, Ordering::Relaxed);
-            // The first reading is always trusted, because there is nothing better to start with.
-            let is_trusted = clock_sent_at == 0 || engine.drift().1;
-            let (before, unix_ms) = (engine.now_ms(), engine.wall_ms());
-            if !is_trusted {
-                self.driver.clock(None);
-            } else if engine.now_ms() - before <= MAX_READING_MS || clock_sent_at == 0 {
-                self.driver.clock_at(before, unix_ms);
-            }
+        if now >= self.alarms_updated_at.load(Ordering::Relaxed) + ALARM_INTERVAL_MS {
+            self.alarms_updated_at.store(now, Ordering::Relaxed);
+            crate::log_time::report(engine, &self.reports());
             let silent = engine.silent_peers();
             if !silent.is_empty() {
                 self.driver.silent_peers(silent);
@@ -168,6 +162,14 @@ impl Strong {
         if seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &view)) {
             self.driver.sees(seen_by_groups(&view));
             *seen = Some(view);
+        }
+    }
+
+    fn pass_clock(&self, engine: &NodeCore) {
+        let mut last = self.clock.lock();
+        let reading = engine.majority_time();
+        if last.is_none_or(|last| reading.supersedes(&last)) {
+            self.driver.clock_reading(*last.insert(reading));
         }
     }
 
@@ -347,6 +349,11 @@ impl Strong {
     pub(crate) fn elect(&self, to: &NodeName, group: GroupId, candidate: &NodeName, term: u64) {
         self.driver
             .elect(to.clone(), group, candidate.clone(), term);
+    }
+
+    /// See [`Driver::correct_time`].
+    pub(crate) fn correct_time(&self, to: &NodeName, group: GroupId) {
+        self.driver.correct_time(to.clone(), group);
     }
 
     /// Returns the status of the replicas on this node.

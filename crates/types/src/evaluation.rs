@@ -35,8 +35,10 @@ use crate::{Budget, Changes, Format, KeyPrefix, ReadError, Spec, Table, Write, c
 pub struct Context {
     /// The store key prefix of the replica's data.
     pub place: KeyPrefix,
-    /// The log entry's time in Unix milliseconds, shared by all its commands.
+    /// The log entry's time in milliseconds, shared by all its commands.
     pub now_ms: u64,
+    /// The difference between that time and Unix time.
+    pub clock_offset: crate::ClockOffset,
     /// The seed for random selection. Should differ for each log entry.
     pub seed: u64,
     /// The [`Outcome::last_id`] of the previous evaluation, or 0 for the first.

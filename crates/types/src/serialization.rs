@@ -34,7 +34,11 @@ pub(crate) fn read(on: &mut Evaluation<'_>, key: &Bytes, head: Head) -> Result<V
                     Type::SortedSet => Item::Scored(name, score_of(value)),
                     _ => {
                         let expires_at_ms = members.expiry(on, &name)?;
-                        Item::Field(name, value, expires_at_ms)
+                        Item::Field(
+                            name,
+                            value,
+                            expires_at_ms.map(|ms| on.context.clock_offset.to_unix(ms)),
+                        )
                     }
                 })
             })
@@ -79,6 +83,7 @@ fn read_stream(on: &mut Evaluation<'_>, key: &Bytes) -> Result<Vec<Item>> {
 }
 
 fn read_group(on: &Evaluation<'_>, stream: &Stream, group: Group) -> Result<Item> {
+    let to_unix = |log_ms| on.context.clock_offset.to_unix(log_ms);
     let consumers = group.consumers(on, stream)?;
     let pending = group.pending_of(on, stream, (0, Id::MAX), usize::MAX, None)?;
     let pending = pending.into_iter().map(|(id, pending)| {
@@ -87,15 +92,15 @@ fn read_group(on: &Evaluation<'_>, stream: &Stream, group: Group) -> Result<Item
             id,
             // An index out of range makes the encoding fail.
             consumer: owner.unwrap_or(usize::MAX),
-            delivered_ms: pending.delivered_ms,
+            delivered_ms: to_unix(pending.delivered_ms),
             deliveries: pending.count,
         }
     });
     let pending = pending.collect();
     let consumers = consumers.into_iter().map(|(name, it)| rdb::Consumer {
         name,
-        seen_ms: it.seen_ms,
-        active_ms: it.active_ms,
+        seen_ms: to_unix(it.seen_ms),
+        active_ms: it.active_ms.map(to_unix),
     });
     Ok(Item::Group(Box::new(rdb::Group {
         name: group.name,
@@ -186,10 +191,11 @@ fn write_members(on: &mut Evaluation<'_>, key: &Bytes, kind: Type, items: &[Item
     for item in items {
         match item {
             Item::Member(name) => drop(members.put(on, name, Bytes::new())?),
-            Item::Field(name, value, at_ms)
-                if at_ms.is_none_or(|it| it > on.context.expiry_clock_ms()) =>
-            {
-                members.put_expiring(on, name, value.clone(), *at_ms)?;
+            Item::Field(name, value, at_ms) => {
+                let at_ms = at_ms.map(|ms| on.context.clock_offset.to_log(ms));
+                if at_ms.is_none_or(|it| it > on.context.expiry_clock_ms()) {
+                    members.put_expiring(on, name, value.clone(), at_ms)?;
+                }
             }
             _ => {}
         }
@@ -231,18 +237,20 @@ fn write_stream(on: &mut Evaluation<'_>, key: &Bytes, items: &[Item]) -> Result<
 }
 
 fn write_group(on: &mut Evaluation<'_>, stream: &Stream, source: &rdb::Group) -> Result<()> {
+    let offset = on.context.clock_offset;
     let mut group = Group::new(&source.name, source.last_id, source.entries_read);
     for consumer in &source.consumers {
         group.seen(on, stream, &consumer.name)?;
         if let Some(state) = group.consumer(on, stream, &consumer.name)? {
-            (state.seen_ms, state.active_ms) = (consumer.seen_ms, consumer.active_ms);
+            state.seen_ms = offset.to_log(consumer.seen_ms);
+            state.active_ms = consumer.active_ms.map(|ms| offset.to_log(ms));
         }
     }
     for pending in &source.pending {
         on.spend(1, 0)?;
         let state = Pending {
             consumer: source.consumers[pending.consumer].name.clone(),
-            delivered_ms: pending.delivered_ms,
+            delivered_ms: offset.to_log(pending.delivered_ms),
             count: pending.deliveries,
         };
         group.deliver(on, stream, pending.id, None, &state)?;

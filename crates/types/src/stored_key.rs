@@ -6,7 +6,7 @@ use crate::field_ttls::unpack_with_times;
 use crate::head::{Body, Head, Type};
 use crate::pack::unpack;
 use crate::sorted_set::score_of;
-use crate::{Entry, ReadError};
+use crate::{ClockOffset, Entry, ReadError};
 
 /// The contents of a metadata record at some time.
 #[derive(Debug, Clone, PartialEq)]
@@ -35,8 +35,19 @@ pub enum InlineValue {
 }
 
 impl StoredKey {
-    /// Decodes a record as of the Unix time `now_ms`. Fails if it is corrupt.
+    /// Decodes a record of a shard whose log time is Unix time. See [`StoredKey::decode_with`].
     pub fn decode(record: Bytes, now_ms: u64) -> Result<StoredKey, ReadError> {
+        StoredKey::decode_with(record, now_ms, ClockOffset::default())
+    }
+
+    /// Decodes a record as of the log time `now_ms`, and converts its expiry times to Unix time.
+    /// Fails if it is corrupt.
+    pub fn decode_with(
+        record: Bytes,
+        now_ms: u64,
+        offset: ClockOffset,
+    ) -> Result<StoredKey, ReadError> {
+        let to_unix = |log_ms: Option<u64>| log_ms.map(|ms| offset.to_unix(ms));
         let head = Head::decode(record)?;
         if head.ends_ms().is_some_and(|ms| ms <= now_ms) {
             return Ok(StoredKey::Expired);
@@ -53,7 +64,8 @@ impl StoredKey {
                 };
                 let if_live = |field: Entry| {
                     let time = times.get(&field.0).copied();
-                    time.is_none_or(|ms| ms > now_ms).then_some((field, time))
+                    time.is_none_or(|ms| ms > now_ms)
+                        .then_some((field, to_unix(time)))
                 };
                 InlineValue::Hash(fields.into_iter().filter_map(if_live).collect())
             }
@@ -68,7 +80,7 @@ impl StoredKey {
             }
             Type::Stream => return Ok(StoredKey::Split),
         };
-        Ok(StoredKey::Inline(value, head.expires_at_ms))
+        Ok(StoredKey::Inline(value, to_unix(head.expires_at_ms)))
     }
 }
 

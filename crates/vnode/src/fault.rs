@@ -64,6 +64,8 @@ pub enum Fault {
     NewReplicasCountAtOnce,
     /// A peer counts as reachable while gossip reports it up, even if it replies to no probe.
     ReadyByGossip,
+    /// The Raft groups trust a node's first clock reading without comparing it with the peers'.
+    FirstClockTrusted,
     /// A Raft replica votes before the vote is synced to disk.
     VoteNotSynced,
     /// A Raft replica acknowledges log entries before they are synced to disk.

@@ -13,7 +13,7 @@ use crate::world::OVERLAPPING_FAULTS;
 pub const ENOUGH_SEEDS: u64 = 2_000;
 
 /// Faults, membership changes and requests.
-const EVENTS: [&str; 62] = [
+const EVENTS: [&str; 65] = [
     "asked Cancel",
     "asked Clear",
     "asked Commit",
@@ -40,6 +40,9 @@ const EVENTS: [&str; 62] = [
     "crash Kill",
     "crash PowerCut",
     "crash Wiped",
+    "all clocks stepped",
+    "clock corrected",
+    "clock wrong at boot",
     "cut both ways",
     "cut one way",
     "inbound links cut",

@@ -60,12 +60,13 @@ pub const FAULTS: [Fault; 21] = [
 ];
 
 /// Faults of strong groups that the checks must catch.
-pub const STRONG_FAULTS: [Fault; 5] = [
+pub const STRONG_FAULTS: [Fault; 6] = [
     Fault::EntryNotSynced,
     Fault::NoStones,
     Fault::NumberReused,
     Fault::SessionForgotten,
     Fault::ReadyByGossip,
+    Fault::FirstClockTrusted,
 ];
 
 /// Faults of strong groups that the checks must catch in runs with long outages.

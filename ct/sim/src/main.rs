@@ -12,6 +12,7 @@
 //!     cargo run -p rkv-sim -- 2000 --coverage    adds a user-defined service and coverage calls
 //!     cargo run -p rkv-sim -- 2000 --outages     long outages instead of the usual faults
 //!     cargo run -p rkv-sim -- 200 --splits       long network partitions instead of them
+//!     cargo run -p rkv-sim -- 200 --clocks       wrong and stepped clocks instead of them
 //!     cargo run -p rkv-sim -- 2000 --storage     adds corruption and lost writes to all runs
 //!     cargo run -p rkv-sim -- 200 --empty        seeds and an empty restart in all runs
 //!     cargo run -p rkv-sim -- 2000 --format-1    data format 1 in all runs
@@ -165,6 +166,9 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     (options.fault, options.group_fault, options.storage_bug) = faults;
     if has("--outages") {
         options = options.with_outages();
+    }
+    if has("--clocks") {
+        options = options.with_clock_faults();
     }
     if has("--splits") {
         options = options.with_splits();

@@ -84,8 +84,9 @@ pub struct Options {
     pub pauses: bool,
     /// Whether clocks that jump are off by up to an hour.
     pub wrong_hours: bool,
-    /// Whether the nemesis only skews clocks, one at a time and by up to an hour. This tests a node
-    /// with a wrong clock while its peers are up and have correct ones.
+    /// Whether the nemesis only skews clocks, by up to an hour. This tests a node with a wrong
+    /// clock while its peers are up and have correct ones. With the strong keyspace, nodes also
+    /// boot with a wrong clock and then lead, and all clocks are stepped together.
     pub lone_clock: bool,
     /// Whether disks fill up, reject writes and stall for seconds.
     pub disks_fail: bool,
@@ -246,7 +247,7 @@ impl Options {
         };
         let long_absence = seed % 8 == 4 && upheaval.is_none();
         let leaves = seed % 4 == 1;
-        let lone_clock = seed.is_multiple_of(40);
+        let lone_clock = seed.is_multiple_of(40) || seed % 40 == 16;
         // Staging and clearing changes would interfere with a leaving node.
         let stormy = seed % 3 == 2 && !leaves && upheaval.is_none() && !lone_clock;
         let fidgets = seed % 4 == 2 && !volatile;
@@ -277,7 +278,7 @@ impl Options {
             flush_one_in: if seed % 7 < 3 { 40 } else { 0 },
             keyspaces: seed % 5 == 1 || seed % 7 == 4,
             // Only some runs of each kind, because these take longer.
-            strong: seed % 11 < 4,
+            strong: seed % 11 < 4 || seed % 40 == 16,
             shards: seed % 11 < 2,
             functions: matches!(seed % 23, 3 | 21),
             collections: seed / 3 % 4 == 1,
@@ -373,6 +374,21 @@ impl Options {
             keyspaces: false,
             flush_one_in: 0,
             ..self.with_outages()
+        }
+    }
+
+    /// Returns the same run with the strong keyspace, and with clock faults in place of the usual
+    /// ones.
+    pub fn with_clock_faults(self) -> Options {
+        Options {
+            lone_clock: true,
+            strong: true,
+            outages: false,
+            upheaval: None,
+            long_absence: false,
+            disks_fail: false,
+            council: ConsensusOptions::CALM,
+            ..self
         }
     }
 
@@ -487,6 +503,7 @@ impl Options {
             Fault::DeadIdentityReused => self.upheaval == Some(MembershipFault::OldDisk),
             Fault::ReapDespiteHints => self.long_absence,
             Fault::OwnClockAlone => self.lone_clock,
+            Fault::FirstClockTrusted => self.lone_clock && self.strong,
             Fault::ReadyByGossip => self.outages,
             Fault::ReadWithoutBarrier => self.strong && self.is_stormy(),
             Fault::VoteNotSynced | Fault::EntryNotSynced => {

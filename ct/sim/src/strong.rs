@@ -6,12 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rkv_groups::{Event, Groups, Identity, View};
 use rkv_kv::NodeCore;
+use rkv_messages::clock::ClockReading;
 use rkv_raft::{Fault, Options};
 use rkv_storage::{Error, Store};
 use rkv_types::Limits;
-
-/// The interval at which the groups receive the wall clock time.
-const CLOCK_MS: u64 = 1_000;
 
 /// The Raft groups of one boot.
 pub struct Strong {
@@ -23,7 +21,8 @@ pub struct Strong {
     holds: Arc<AtomicBool>,
     /// The view that was last passed to the groups.
     seen: Option<Arc<rkv_vnode::View>>,
-    told_at_ms: Option<u64>,
+    /// The clock reading that was last passed to them.
+    clock: Option<ClockReading>,
 }
 
 impl Strong {
@@ -49,7 +48,7 @@ impl Strong {
             due_ms: u64::MAX,
             holds: holds.clone(),
             seen: None,
-            told_at_ms: None,
+            clock: None,
         };
         strong.tell(false);
         Ok(strong)
@@ -59,12 +58,10 @@ impl Strong {
     /// either.
     pub fn look(&mut self, engine: &NodeCore, now_ms: u64) -> bool {
         let mut has_changed = false;
-        if self.told_at_ms.is_none_or(|at| now_ms >= at + CLOCK_MS) {
-            // The first reading is trusted, because there is no better one to start from.
-            let is_trusted = self.told_at_ms.is_none() || engine.drift().1;
-            self.told_at_ms = Some(now_ms);
-            let unix_ms = is_trusted.then(|| engine.wall_ms());
-            self.groups.take(now_ms, Event::Clock(unix_ms));
+        let reading = engine.majority_time();
+        if self.clock.is_none_or(|last| reading.supersedes(&last)) {
+            self.clock = Some(reading);
+            self.groups.take(now_ms, Event::ClockReading(reading));
             let silent = engine.silent_peers();
             if !silent.is_empty() {
                 self.groups.take(now_ms, Event::SilentPeers(silent));

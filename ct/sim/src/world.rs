@@ -32,6 +32,7 @@
 mod blocking;
 mod boot;
 mod client;
+mod clocks;
 mod collections;
 mod corruption;
 mod counters;
@@ -413,7 +414,12 @@ impl World {
         };
         for node in 0..world.options.nodes {
             // Accurate clocks leave the check of TTLs almost no tolerance.
-            let max_offset = if world.options.outages { 5 } else { 200 };
+            let is_accurate = world.options.outages || world.options.lone_clock;
+            let max_offset = if is_accurate {
+                clocks::ACCURATE_MS
+            } else {
+                200
+            };
             let offset = world.rng.random_range(-max_offset..max_offset);
             world.note_clock(offset);
             world.nodes.push(SimNode {

@@ -155,6 +155,8 @@ fn last_seen(fault: Fault) -> u64 {
         Fault::ReapDespiteHints => 52,
         Fault::UntriedTakenForDead => 2,
         Fault::OwnClockAlone => 40,
+        Fault::ReadyByGossip => 48,
+        Fault::FirstClockTrusted => 96,
         Fault::PartsOutliveDelete => 17,
         Fault::NewReplicasCountAtOnce => 18,
         Fault::NumberReused => 3,

@@ -33,7 +33,8 @@ pub(super) fn export(
     }
     for head in keyspace.heads(recovered) {
         let (shard, head) = head.map_err(failed)?;
-        let (key, now_ms) = (key_at(&head.key), input.now_ms.max(shard.time_ms()));
+        let now_ms = shard.clock_offset().to_log(input.now_ms);
+        let (key, now_ms) = (key_at(&head.key), now_ms.max(shard.time_ms()));
         let Some(value) = head.value.clone() else {
             tally.end_key(&key, true)?;
             continue;

@@ -99,8 +99,12 @@ impl<S: Environment> EventLoop<S> {
         let now = self.env.now_ms();
         self.groups.recorder.now_us = self.started.elapsed().as_micros() as u64;
         let mut asked = 0;
-        let is_news =
-            |order: &Order| !matches!(order, Order::Event(Event::Clock(_)) | Order::ClockOffset(_));
+        let is_news = |order: &Order| {
+            !matches!(
+                order,
+                Order::Event(Event::Clock(_) | Event::ClockReading(_))
+            )
+        };
         if orders.iter().any(is_news) {
             self.news_at = now;
         }
@@ -111,7 +115,6 @@ impl<S: Environment> EventLoop<S> {
                     asked += usize::from(matches!(event, Event::Ask { .. }));
                     self.groups.take(now, event);
                 }
-                Order::ClockOffset(ms) => self.groups.take(now, Event::Clock(Some(now + ms))),
                 Order::Keys(done) => self.asked_for_keys.push((now + KEYS_TIMEOUT_MS, done)),
                 Order::End => self.is_over = true,
             }

@@ -142,9 +142,8 @@ impl Groups {
             }
             // A store bootstraps a group only once, so its ID can serve as the replica number.
             if self.create(of, self.me.store.0, now) {
-                // The group's clock starts here. A late correction would expire every key with a
-                // TTL.
-                let unix_ms = self.wall_ms(now);
+                // The log has no time yet, so even an unconfirmed reading is the best there is.
+                let unix_ms = self.clock.map(|reading| reading.unix_ms_at(now));
                 self.with(now, of, |replica, env| {
                     replica.take(env.now, Happens::Clock { unix_ms });
                     let (first, end) = listed.slots;

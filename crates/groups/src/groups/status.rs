@@ -205,6 +205,7 @@ impl Replica {
             waits_for: None,
             hot_keys: Vec::new(),
             snapshots: Vec::new(),
+            log_ahead_ms: self.log_ahead_ms(),
         }
     }
 }

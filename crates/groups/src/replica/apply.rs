@@ -108,6 +108,9 @@ impl Replica {
                 let changes = self.state.sessions.end_life(&node, boot);
                 self.state.write_sessions(changes, &mut batch);
             }
+            Content::Proposal(Proposal::Clock(clock)) => {
+                self.apply_clock(env.now, clock, &mut batch)
+            }
             Content::Members(members) => self.notify_members(&members),
             Content::Begin | Content::Proposal(Proposal::Time) => {}
         }

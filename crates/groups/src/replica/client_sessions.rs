@@ -64,7 +64,7 @@ impl Replica {
         if writes.is_empty() || env.fault == Fault::SessionForgotten {
             return None;
         }
-        let now_ms = self.group.log_time_ms(env.now);
+        let now_ms = self.clock_offset().to_unix(self.group.log_time_ms(env.now));
         let format = self.appended_shard()?.format();
         writes.iter().find_map(|(id, _)| {
             let reason = match self.state.sessions.look_client(id) {
@@ -91,12 +91,13 @@ impl Replica {
         replies: &Bytes,
         batch: &mut Batch,
     ) {
+        let unix_ms = self.applied_unix_ms();
         let (sessions, mut replies) = (&mut self.state.sessions, replies.clone());
         let mut changes = Vec::with_capacity(writes.len());
         for (id, commands) in writes {
             changes.push(sessions.note_client(id, &take_replies(&mut replies, *commands)));
         }
-        changes.extend(sessions.evict_clients(self.state.applied.time_ms));
+        changes.extend(sessions.evict_clients(unix_ms));
         self.state.write_sessions(changes, batch);
     }
 }

@@ -288,7 +288,7 @@ impl Replica {
         let digests = &mut self.digests;
         let has_changed = digests.is_dirty || index != digests.index + 1;
         (digests.is_dirty, digests.index) = (has_changed && !window.from.is_empty(), index);
-        let is_recent = self.group.log_time_ms(env.now) < time_ms + MAX_ENTRY_AGE_MS;
+        let is_recent = self.log_time_ms(env.now) < time_ms + MAX_ENTRY_AGE_MS;
         // After a crash, the store may hold a part of a later entry.
         if !is_recent || index < self.partly_applied {
             return;

@@ -126,6 +126,7 @@ impl Replica {
             slots: (self.state.shard.first, self.state.shard.end),
             index: self.state.applied.index,
             time_ms: self.group.log_time_ms(now),
+            clock_offset_ms: self.clock_offset().0,
         }
     }
 

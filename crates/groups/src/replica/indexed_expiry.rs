@@ -84,7 +84,10 @@ impl Replica {
     /// Returns the mean expiry time of the keys with a TTL, if this leader has counted them.
     pub(crate) fn mean_expiry_ms(&self) -> Option<u64> {
         let index = &self.leader_state.as_ref()?.indexed_expiry.index;
-        index.totals()?.mean_expiry_ms()
+        Some(
+            self.clock_offset()
+                .to_unix(index.totals()?.mean_expiry_ms()?),
+        )
     }
 
     /// Returns the number of hashes with field TTLs, if this leader has counted them.

@@ -397,6 +397,9 @@ impl Replica {
         let Some(reads) = asked.request.as_ref().filter(|_| !asked.traits.is_logged) else {
             return self.log(asked, env);
         };
+        if self.awaits_clock() {
+            return asked.answer(GroupReply::Busy, Bytes::new(), env);
+        }
         if let Some(answer) = Replica::misses(&self.state.shard, Some(reads), asked.part) {
             return asked.answer(answer, Bytes::new(), env);
         }
@@ -432,6 +435,7 @@ impl Replica {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005) + 1;
         EvalContext {
             now_ms: self.group.log_time_ms(env.now),
+            clock_offset: self.clock_offset(),
             seed: self.seed,
             last_id,
             keys,
@@ -461,6 +465,9 @@ impl Replica {
             DedupResult::Done(replies) => return asked.answer(GroupReply::Done, replies, env),
             // The coordinator has already completed the request.
             DedupResult::Closed => return,
+        }
+        if self.awaits_clock() {
+            return asked.answer(GroupReply::Busy, Bytes::new(), env);
         }
         if let Some((reply, body)) = self.session_reply(&asked, env) {
             return asked.answer(reply, body, env);

@@ -26,6 +26,7 @@ use crate::overlay::StoredTable;
 use crate::shard::Shard;
 use crate::shard_entry::ShardEntry;
 use crate::task::{ShouldYield, TaskLength};
+use crate::timeline::MAX_SKEW_MS;
 
 /// Maximum size of an absorbed state, which must fit into one log entry.
 const MAX_BYTES: usize = 16 << 20;
@@ -193,11 +194,14 @@ impl Replica {
             return;
         };
         let is_behind = self.group.log_time_ms(env.now) < head.time_ms;
-        if leader_state.shard.fates.contains_key(&wish) || is_behind {
+        // Stored expiry times of one timeline would be wrong in another.
+        let is_other_timeline = head.shard.clock.is_detached
+            || self.clock_offset().0.abs_diff(head.shard.clock.offset_ms) > MAX_SKEW_MS;
+        if leader_state.shard.fates.contains_key(&wish) || is_behind && !is_other_timeline {
             // Time must not go back for its keys. The clock soon catches up, and the state is
             // resent.
             return;
-        } else if !leader_state.shard.can_absorb(wish, head.shard.first) {
+        } else if is_other_timeline || !leader_state.shard.can_absorb(wish, head.shard.first) {
             return self.decline(wish, env);
         }
         let Some((mut outcome, _)) = read(&head, &entries) else {

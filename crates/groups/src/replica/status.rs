@@ -54,9 +54,10 @@ impl Replica {
         self.observer.advance(last, commit, env.recorder);
     }
 
-    /// Returns the log's current time.
+    /// Returns the log's current time, or a follower's estimate of it.
     pub(crate) fn log_time_ms(&self, now: u64) -> u64 {
-        self.group.log_time_ms(now)
+        let estimate_ms = self.timeline.estimate_ms(now).unwrap_or(0);
+        self.group.log_time_ms(now).max(estimate_ms)
     }
 
     /// Returns the replica's data for export. The replica must have stopped.
@@ -77,6 +78,7 @@ impl Replica {
             prefix_map: self.state.prefix_map.clone(),
             setting: EvalContext {
                 now_ms: time_ms,
+                clock_offset: self.clock_offset(),
                 seed: self.seed,
                 last_id,
                 keys,

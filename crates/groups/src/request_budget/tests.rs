@@ -122,6 +122,7 @@ impl Data {
     fn run(&self, request: &Request, budget: &Budget) -> Result<Evaluated, String> {
         let setting = EvalContext {
             now_ms: 1_000,
+            clock_offset: Default::default(),
             seed: 1,
             last_id: self.last_id,
             keys: 0,

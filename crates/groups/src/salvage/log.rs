@@ -166,6 +166,9 @@ impl Replay<'_, '_> {
     fn apply(&mut self, index: u64, entry: &LogEntry) -> Result<bool, Error> {
         let state = &mut self.replica.state;
         state.time_ms = state.time_ms.max(entry.entry.time_ms);
+        if let rkv_raft::Content::Proposal(rkv_raft::Proposal::Clock(clock)) = entry.entry.content {
+            state.shard.clock = clock;
+        }
         match entry.body() {
             Some(body) if ShardEntry::is_one(body) => match ShardEntry::decode(body.clone()) {
                 Some((change, data)) => self.change_shard(index, change, data),

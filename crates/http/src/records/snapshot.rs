@@ -95,7 +95,7 @@ impl Snapshot {
                 generation: it.holder.group.generation,
                 slots: [it.slots.0, it.slots.1 - 1],
                 index: it.index,
-                time_ms: it.time_ms,
+                time_ms: rkv_types::ClockOffset(it.clock_offset_ms).to_unix(it.time_ms),
             });
             let name = source.keyspace.name.clone();
             header.snapshot.insert(name, positions.collect());

@@ -53,6 +53,11 @@ impl Drift {
         }
     }
 
+    /// Returns the maximum tolerated clock offset in milliseconds.
+    pub fn max_drift_ms(&self) -> u64 {
+        self.max_drift_ms
+    }
+
     /// Records the [reading](super::Clock::reading) in a message from `peer`, received at local
     /// hybrid time `own_time` and wall-clock time `wall_ms`. Transit time is indistinguishable from
     /// drift and makes the peer appear to lag.

@@ -192,6 +192,23 @@ impl ClientSessions {
         changes
     }
 
+    /// Forgets the timestamps that would close every new write until the clocks caught up. Their
+    /// writes are rejected as too far ahead for longer than a client retries them.
+    pub(super) fn rewind(&mut self, now_ms: u64) -> Vec<Change> {
+        let limit_ms = now_ms.saturating_add(2 * CLIENT_SESSION_TTL_MS);
+        let mut changes = Vec::new();
+        while let Some(&(_, id)) = self.by_age.last().filter(|(ms, _)| *ms > limit_ms) {
+            self.remove(id);
+            let key = session_key(id);
+            changes.push(Change { key, value: None });
+        }
+        if self.evicted_through_ms > limit_ms {
+            self.evicted_through_ms = now_ms.saturating_sub(CLIENT_SESSION_TTL_MS).max(1);
+            changes.extend(self.watermark_row());
+        }
+        changes
+    }
+
     pub(super) fn take_in(&mut self, other: ClientSessions) -> Vec<Change> {
         self.evicted_through_ms = self.evicted_through_ms.max(other.evicted_through_ms);
         let mut changes = Vec::from_iter(self.watermark_row());
@@ -325,5 +342,19 @@ mod tests {
             assert!(clients.reply_bytes <= MAX_REPLIES_BYTES);
             assert!(ids.clone().all(|id| clients.look(&id) != DedupResult::Open));
         }
+    }
+
+    #[test]
+    fn sessions_accept_new_writes_after_the_clocks_were_set_back() {
+        const NOW_MS: u64 = 1_000_000_000;
+        const WRONG_MS: u64 = NOW_MS + 86_400_000;
+        let mut sessions = ClientSessions::default();
+        sessions.note(&id(1, 1, WRONG_MS), b"evicted");
+        sessions.evict(WRONG_MS + 2 * CLIENT_SESSION_TTL_MS);
+        sessions.note(&id(2, 1, WRONG_MS + 2 * CLIENT_SESSION_TTL_MS), b"kept");
+        assert_eq!(sessions.look(&id(3, 1, NOW_MS)), DedupResult::Closed);
+        assert_eq!(sessions.rewind(WRONG_MS + CLIENT_SESSION_TTL_MS).len(), 0);
+        assert_eq!(sessions.rewind(NOW_MS).len(), 2);
+        assert_eq!(sessions.look(&id(3, 1, NOW_MS)), DedupResult::Open);
     }
 }

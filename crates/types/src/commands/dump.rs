@@ -69,7 +69,7 @@ pub(super) fn restore(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> 
     let expires_at_ms = match number(&args[2])? {
         ..0 => return reject("ERR Invalid TTL value, must be >= 0"),
         0 => None,
-        at_ms if options.is_absolute => Some(at_ms.unsigned_abs()),
+        at_ms if options.is_absolute => Some(on.context.clock_offset.to_log(at_ms.unsigned_abs())),
         ttl_ms => Some(
             ttl_ms
                 .saturating_add_unsigned(on.context.now_ms)

@@ -58,7 +58,7 @@ fn expire(
         in_seconds,
         from_now,
     };
-    let expires_at_ms = unit.at(&args[2])?.unix_ms(on.context.now_ms);
+    let expires_at_ms = on.context.log_time_of(unit.at(&args[2])?);
     let Some(head) = on.head(&args[1])? else {
         return Ok(Reply::Integer(0));
     };
@@ -103,7 +103,10 @@ fn time(on: &mut Evaluation<'_>, args: &[Bytes], of: fn(u64, u64) -> u64) -> Res
         Some(Head {
             expires_at_ms: Some(expires_at),
             ..
-        }) => i64::try_from(of(expires_at, on.context.ttl_ms(expires_at))).unwrap_or(i64::MAX),
+        }) => {
+            let unix_ms = on.context.clock_offset.to_unix(expires_at);
+            i64::try_from(of(unix_ms, on.context.ttl_ms(expires_at))).unwrap_or(i64::MAX)
+        }
     };
     Ok(Reply::Integer(time))
 }
@@ -130,7 +133,7 @@ pub(super) fn getex(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let expires_at_ms = match options {
         GetEx::Read => current,
         GetEx::Persist => None,
-        GetEx::Expire(at) => Some(at?.unix_ms(on.context.now_ms)),
+        GetEx::Expire(at) => Some(on.context.log_time_of(at?)),
     };
     if expires_at_ms != current
         && let Some(head) = on.head(&args[1])?

@@ -71,7 +71,10 @@ fn times(on: &mut Evaluation<'_>, args: &[Bytes], convert: fn(u64, u64) -> u64) 
     let reply = |field: &Bytes| {
         Ok(match hash.expiry(on, field)? {
             Some(ms) if on.has_passed(ms) => NO_FIELD,
-            Some(ms) => count(convert(ms, on.context.ttl_ms(ms))),
+            Some(ms) => count(convert(
+                on.context.clock_offset.to_unix(ms),
+                on.context.ttl_ms(ms),
+            )),
             None => hash.get(on, field)?.map_or(NO_FIELD, |_| NO_TTL),
         })
     };

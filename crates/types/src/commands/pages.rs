@@ -55,7 +55,10 @@ fn hash(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let (fields, next) = hash.scan(on, positive(&args[2])?, max_count)?;
     let mut page = Vec::with_capacity(3 * fields.len());
     for (name, value) in fields {
-        let time = hash.expiry(on, &name)?.map_or(Reply::Integer(-1), count);
+        let time = hash.expiry(on, &name)?;
+        let time = time.map_or(Reply::Integer(-1), |ms| {
+            count(on.context.clock_offset.to_unix(ms))
+        });
         page.extend([Reply::Bulk(name), Reply::Bulk(value), time]);
     }
     let cursor = Reply::bulk(next.to_string());

@@ -254,7 +254,8 @@ struct Claim {
 
 impl Claim {
     /// Parses the IDs to claim and the options.
-    fn parse(args: &[Bytes], now_ms: u64) -> Result<(Vec<Id>, Claim)> {
+    fn parse(args: &[Bytes], context: &crate::Context) -> Result<(Vec<Id>, Claim)> {
+        let now_ms = context.now_ms;
         let value = |argument: &[u8], option: &str| match integer::parse(argument) {
             Some(value) => Ok(value),
             None => reject(format!("ERR Invalid {option} argument for XCLAIM")),
@@ -287,7 +288,7 @@ impl Claim {
                             i64::try_from(now_ms).unwrap_or(i64::MAX)
                                 - value(ms, "IDLE option")?.clamp(0, i64::MAX)
                         }
-                        false => value(ms, "TIME option")?,
+                        false => value(ms, "TIME option")?.saturating_add(context.clock_offset.0),
                     };
                     let at = u64::try_from(at).ok().filter(|at| *at <= now_ms);
                     claim.delivered_ms = at.unwrap_or(now_ms);
@@ -316,7 +317,7 @@ pub(super) fn xclaim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         return no_group(&args[1], &args[2], "");
     };
     let now_ms = on.context.now_ms;
-    let (ids, claim) = Claim::parse(args, now_ms)?;
+    let (ids, claim) = Claim::parse(args, &on.context)?;
     // Redis 7.0 replicates XREADGROUP in this form, without the number of entries read.
     if on.context.is_importer && claim.last > group.last && ids == [claim.last] {
         super::stream_reads::advance(&stream, &mut group, claim.last);

@@ -122,11 +122,12 @@ pub(super) fn stream(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 /// Describes a group for XINFO STREAM FULL, with a limited number of pending entries.
 fn full(on: &Evaluation<'_>, stream: &Stream, group: &Group, max_count: usize) -> Result<Reply> {
     let all = (0, Id::MAX);
+    let time = |log_ms| count(on.context.clock_offset.to_unix(log_ms));
     let pending = group
         .pending_of(on, stream, all, max_count, None)?
         .into_iter();
     let shown_pending = |(id, pending): (Id, Pending)| {
-        let times = [count(pending.delivered_ms), count(pending.count)];
+        let times = [time(pending.delivered_ms), count(pending.count)];
         let parts = [shown(id), Reply::Bulk(pending.consumer)].into_iter();
         Reply::Array(parts.chain(times).collect())
     };
@@ -137,13 +138,13 @@ fn full(on: &Evaluation<'_>, stream: &Stream, group: &Group, max_count: usize) -
             max_count => group.pending_of(on, stream, all, max_count, Some(&name))?,
         };
         let own = own.into_iter().map(|(id, pending)| {
-            let times = [count(pending.delivered_ms), count(pending.count)];
+            let times = [time(pending.delivered_ms), count(pending.count)];
             Reply::Array([shown(id)].into_iter().chain(times).collect())
         });
         Ok(map([
             ("name", Reply::Bulk(name.clone())),
-            ("seen-time", count(consumer.seen_ms)),
-            ("active-time", consumer.active_ms.map_or(NEVER, count)),
+            ("seen-time", time(consumer.seen_ms)),
+            ("active-time", consumer.active_ms.map_or(NEVER, time)),
             ("pel-count", count(consumer.pending)),
             ("pending", Reply::Array(own.collect())),
         ]))

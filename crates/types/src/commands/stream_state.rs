@@ -41,8 +41,10 @@ fn rows<'a, const N: usize, T>(
 /// `RKV.CONSUMERS key group (name seen-ms active-ms)...`: creates or updates consumers. An active time
 /// of -1 means never.
 fn consumers(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
+    let to_log = |unix_ms| on.context.clock_offset.to_log(unix_ms);
     let rows = rows(args, |[name, seen, active]| {
-        Ok((name, positive(seen)?, u64::try_from(number(active)?).ok()))
+        let (seen_ms, active_ms) = (positive(seen)?, u64::try_from(number(active)?).ok());
+        Ok((name, to_log(seen_ms), active_ms.map(to_log)))
     })?;
     let (stream, mut group) = open(on, args)?;
     for (name, seen_ms, active_ms) in rows {
@@ -60,7 +62,7 @@ fn pending(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let rows = rows(args, |[id, consumer, delivered, count]| {
         let pending = Pending {
             consumer: consumer.clone(),
-            delivered_ms: positive(delivered)?,
+            delivered_ms: on.context.clock_offset.to_log(positive(delivered)?),
             count: positive(count)?,
         };
         Ok((id_of(id, 0)?, pending))

@@ -199,7 +199,7 @@ pub(super) fn xadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     }
     let id = match wanted {
         Wanted::Next => {
-            let ms = on.context.now_ms.max((last >> 64) as u64);
+            let ms = on.context.unix_ms().max((last >> 64) as u64);
             next_of(ms, last).or(last.checked_add(1))
         }
         Wanted::In(ms) if Id::from(ms) << 64 == 0 && last == 0 => Some(1),

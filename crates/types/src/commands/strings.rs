@@ -82,7 +82,7 @@ fn put_expiring(on: &mut Evaluation<'_>, key: &Bytes, value: &Bytes, expire: Exp
     let expires_at_ms = match expire {
         Expire::Never => None,
         Expire::Keep => on.head(key)?.and_then(|current| current.expires_at_ms),
-        Expire::At(ms) => Some(ms),
+        Expire::At(ms) => Some(on.context.clock_offset.to_log(ms)),
         Expire::In(ms) => Some(on.context.now_ms.saturating_add(ms)),
     };
     put(on, key, value, expires_at_ms)
@@ -135,7 +135,7 @@ fn set_for(
         in_seconds,
         from_now: true,
     };
-    let expires_at_ms = unit.positive(&args[2])?.unix_ms(on.context.now_ms);
+    let expires_at_ms = on.context.log_time_of(unit.positive(&args[2])?);
     put(on, &args[1], &args[3], Some(expires_at_ms))?;
     Ok(Reply::OK)
 }

@@ -1,4 +1,4 @@
-//! Invariant 26: a node that cannot complete a round trip with a majority of the members stops
+//! Invariant 28: a node that cannot complete a round trip with a majority of the members stops
 //! reporting that it reaches one, whatever gossip says. Readiness and Sentinel follow that report.
 
 use std::collections::BTreeMap;

@@ -393,7 +393,7 @@ impl World {
         self.gossip_round(node);
     }
 
-    fn index(&self, name: &NodeName) -> Option<usize> {
+    pub(super) fn index(&self, name: &NodeName) -> Option<usize> {
         self.nodes.iter().position(|node| node.name == *name)
     }
 }

@@ -8,7 +8,7 @@ impl World {
         for node in 0..self.nodes.len() {
             let (is_cut_off, reports_majority) = self.isolation_of(node).unwrap_or_default();
             let checked = (self.isolation).sample(node, is_cut_off, reports_majority, self.now());
-            self.report_node("26 round trips", node, checked);
+            self.report_node("28 round trips", node, checked);
         }
     }
 

@@ -1,25 +1,14 @@
 //! Injects the random faults of a simulated run.
 
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 
 use rand::RngExt;
 
-use super::boot::MAX_DRIFT_MS;
+use super::clocks::{DRIFT_MS, HOUR_MS, JUMP_MS};
 use super::{SimEvent, World};
 use crate::disk::Crash;
 use crate::links::Port;
-use crate::node::SimNode;
 
-/// The maximum clock offset for tolerated drift, and for a clock jump.
-const DRIFT_MS: i64 = 400;
-const JUMP_MS: i64 = 3_000;
-/// The maximum clock jump in runs that simulate a wrong time zone.
-const HOUR_MS: i64 = 3_600_000;
-/// In runs with only clock faults: how long one clock is wrong, and how long all are correct
-/// afterwards.
-const OFF_FOR_MS: Range<u64> = 2_000..5_000;
-const RIGHT_FOR_MS: Range<u64> = 300..1_000;
 /// The earliest start and the duration of a long absence.
 const ABSENT_FROM_MS: u64 = 6_000;
 const ABSENT_MS: u64 = 18_000;
@@ -36,7 +25,7 @@ impl World {
         }
         let node = self.rng.random_range(0..self.nodes.len());
         if self.options.lone_clock {
-            return self.set_lone_clock(node);
+            return self.change_clocks(node);
         }
         if self.options.long_absence && self.absence.is_none() && self.now() >= ABSENT_FROM_MS {
             self.begin_long_absence(node);
@@ -59,23 +48,6 @@ impl World {
             _ => {}
         }
         let after = self.rng.random_range(100..2_500);
-        self.push(after, SimEvent::Nemesis);
-    }
-
-    /// Corrects the wrong clock or, if there is none, skews the clock of `node`.
-    fn set_lone_clock(&mut self, node: usize) {
-        let is_off = |node: &SimNode| node.offset_ms().abs() > DRIFT_MS;
-        let for_ms = match self.nodes.iter().position(is_off) {
-            Some(off) => {
-                self.set_clock(off, DRIFT_MS);
-                RIGHT_FOR_MS
-            }
-            None => {
-                self.set_clock(node, HOUR_MS);
-                OFF_FOR_MS
-            }
-        };
-        let after = self.rng.random_range(for_ms);
         self.push(after, SimEvent::Nemesis);
     }
 
@@ -161,6 +133,9 @@ impl World {
             _ => Crash::Kill,
         };
         self.crash(node, how);
+        if self.options.wrong_hours && self.rng.random_range(0..4) == 0 {
+            self.set_clock(node, HOUR_MS);
+        }
         let after = self.rng.random_range(300..4_000);
         self.push(after, SimEvent::Start { node });
     }
@@ -210,36 +185,6 @@ impl World {
         for (from, to) in self.links.restore() {
             self.disturb();
             self.observe(to, from);
-        }
-    }
-
-    /// Widens the clock skew that the check of TTLs allows to include a clock's offset.
-    pub(super) fn note_clock(&mut self, offset_ms: i64) {
-        let (min_ms, max_ms) = self.clock_offsets_ms.unwrap_or((offset_ms, offset_ms));
-        let (min_ms, max_ms) = (min_ms.min(offset_ms), max_ms.max(offset_ms));
-        self.clock_offsets_ms = Some((min_ms, max_ms));
-        self.commands.skew_ms = max_ms.abs_diff(min_ms);
-    }
-
-    fn set_clock(&mut self, node: usize, max_ms: i64) {
-        let offset = self.rng.random_range(-max_ms..max_ms);
-        self.count(if max_ms > DRIFT_MS {
-            "clock jump"
-        } else {
-            "clock drift"
-        });
-        self.log(|| {
-            format!(
-                "the clock of {} is off by {offset} ms",
-                self.nodes[node].name
-            )
-        });
-        let clock = &self.nodes[node].wall_offset_ms;
-        clock.store(offset, Ordering::Relaxed);
-        self.note_clock(offset);
-        self.observer.clocks_disturbed(self.now());
-        if offset.unsigned_abs() > MAX_DRIFT_MS {
-            self.fault_counts.record(node);
         }
     }
 

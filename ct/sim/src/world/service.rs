@@ -56,6 +56,7 @@ impl World {
         let now_ms = self.now();
         self.commands.now_ms = now_ms;
         self.sample_isolation();
+        self.check_log_times();
         let replicas = self.working_replicas();
         if replicas.iter().any(|(_, it)| it.status.is_asleep) {
             self.asleep_ms = Some(now_ms);

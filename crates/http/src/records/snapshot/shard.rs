@@ -43,7 +43,7 @@ pub(super) async fn export(
         let mut lines = Vec::with_capacity(page.len() + page.len() / 2);
         let corrupt = || RecordError::Refused("a replica sent a corrupt page".to_owned());
         let page = Page::decode(page).ok_or_else(corrupt)?;
-        let keys = decode(source, page.states, position.time_ms)?;
+        let keys = decode(source, page.states, position)?;
         let unread = Vec::from_iter(keys.iter().filter_map(|key| match key {
             Key::Whole(_) => None,
             Key::Unread(key) => Some(key.clone()),
@@ -81,18 +81,19 @@ pub(super) async fn export(
     Ok(())
 }
 
-/// Returns the keys of a page that exist at `now_ms`.
+/// Returns the keys of a page that exist at the time of the snapshot.
 fn decode(
     source: &Source,
     page: Vec<(Bytes, Bytes)>,
-    now_ms: u64,
+    position: &Position,
 ) -> Result<Vec<Key>, RecordError> {
+    let offset = rkv_types::ClockOffset(position.clock_offset_ms);
     let max_bytes = source.keyspace.engine.bounds().value_bytes;
     let mut keys = Vec::with_capacity(page.len());
     for (key, stored) in page {
         let (content, ends_ms) = match source.is_machine {
             true => (Content::String(stored), None),
-            false => match StoredKey::decode(stored, now_ms) {
+            false => match StoredKey::decode_with(stored, position.time_ms, offset) {
                 Ok(StoredKey::Expired) => continue,
                 // A longer string must be sent in chunks.
                 Ok(StoredKey::Inline(value, ends_ms)) if !matches!(&value, InlineValue::String(it) if it.len() > max_bytes) => {

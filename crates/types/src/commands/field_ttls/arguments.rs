@@ -14,7 +14,7 @@ use crate::{Context, Evaluation};
 pub(super) enum NewTtl {
     Keep,
     Remove,
-    /// Sets this expiry time, in Unix milliseconds.
+    /// Sets this expiry time, in log time.
     At(u64),
     /// Deletes the field, because this expiry time has passed.
     Past(u64),
@@ -27,12 +27,12 @@ impl NewTtl {
             return reject("ERR invalid expire time, must be >= 0");
         };
         let scale = if unit.starts_with(b"p") { 1 } else { 1_000 };
-        let base_ms = if unit.ends_with(b"at") {
-            0
-        } else {
-            context.now_ms
+        let time_ms = time.saturating_mul(scale);
+        let expires_at_ms = match unit.ends_with(b"at") {
+            true => context.clock_offset.to_log(time_ms),
+            false => time_ms.saturating_add(context.now_ms),
         };
-        match time.saturating_mul(scale).saturating_add(base_ms) {
+        match expires_at_ms {
             ms if ms > MAX_FIELD_EXPIRY_MS => {
                 let command = String::from_utf8_lossy(command).to_ascii_lowercase();
                 reject(format!("ERR invalid expire time in '{command}' command"))

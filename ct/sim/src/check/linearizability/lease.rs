@@ -2,7 +2,8 @@
 //! and an expired value never returns.
 //!
 //! One leader may set the expiry time and another one enforce it, so the TTL may be off by the
-//! difference between their clocks. The check allows the skew that the run has had, and no more.
+//! difference between their clocks. The check allows the skew that correct clocks have had, and no
+//! more. A wrong clock counts only if another was wrong at the same time.
 
 use crate::commands::{Command, CommandOp};
 

@@ -1,0 +1,165 @@
+//! Sets the nodes' wall clocks, and derives the skew that the check of TTLs allows.
+
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
+use rand::RngExt;
+use rkv_groups::{Event, Groups};
+use rkv_raft::Entry;
+
+use super::boot::MAX_DRIFT_MS;
+use super::{SimEvent, World};
+use crate::disk::Crash;
+use crate::node::{SimNode, WALL_START_MS};
+
+/// The maximum clock offset for tolerated drift, and for a clock jump.
+pub(super) const DRIFT_MS: i64 = 400;
+pub(super) const JUMP_MS: i64 = 3_000;
+/// The maximum clock jump in runs that simulate a wrong time zone.
+pub(super) const HOUR_MS: i64 = 3_600_000;
+/// A clock that is further off cannot pass for a correct one, even with hybrid time's lead.
+const PLAINLY_WRONG_MS: i64 = 2_000;
+/// How far a log may be ahead of true time. Slightly wrong clocks can cause this much.
+const MAX_LOG_LEAD_MS: u64 = 5_000;
+/// The maximum offset of a correct clock in runs with only clock faults.
+pub(super) const ACCURATE_MS: i64 = 5;
+/// In those runs: how long a clock is wrong, and how long all are correct afterwards.
+const OFF_FOR_MS: Range<u64> = 2_000..5_000;
+const RIGHT_FOR_MS: Range<u64> = 300..1_000;
+/// How long a node is down before it boots with a wrong clock.
+const DOWN_FOR_MS: Range<u64> = 100..600;
+/// The time from that boot until the node is asked to lead.
+const ELECTED_AFTER_MS: Range<u64> = 300..1_500;
+
+impl World {
+    /// In runs with only clock faults: corrects the wrong clocks or, if there are none, steps the
+    /// clock of `node` or of all nodes, or reboots `node` with a wrong clock.
+    pub(super) fn change_clocks(&mut self, node: usize) {
+        let all = 0..self.nodes.len();
+        let is_off = |node: &usize| self.nodes[*node].offset_ms().abs() > DRIFT_MS;
+        let wrong = Vec::from_iter(all.clone().filter(is_off));
+        let for_ms = if wrong.is_empty() {
+            OFF_FOR_MS
+        } else {
+            RIGHT_FOR_MS
+        };
+        let after = self.rng.random_range(for_ms);
+        self.push(after, SimEvent::Nemesis);
+        if !wrong.is_empty() {
+            self.count("clock corrected");
+            return (wrong.into_iter()).for_each(|node| self.set_clock(node, ACCURATE_MS));
+        }
+        match self.rng.random_range(0..5) {
+            0..3 if self.options.strong && self.all_run() && self.may_crash() => {
+                self.crash(node, Crash::Kill);
+                self.set_clock(node, HOUR_MS);
+                let down_ms = self.rng.random_range(DOWN_FOR_MS);
+                self.push(down_ms, SimEvent::Start { node });
+                let after = down_ms + self.rng.random_range(ELECTED_AFTER_MS);
+                self.elect_later(node, after);
+            }
+            3 if self.options.strong && self.all_run() => {
+                // Every replica sees this step, so it excuses nothing.
+                self.count("all clocks stepped");
+                let offset_ms = self.rng.random_range(PLAINLY_WRONG_MS..HOUR_MS);
+                let offset_ms = offset_ms * [-1, 1][self.rng.random_range(0..2)];
+                all.for_each(|node| self.store_clock(node, offset_ms));
+                let after = self.rng.random_range(ELECTED_AFTER_MS);
+                self.elect_later(node, after);
+            }
+            _ => self.set_clock(node, HOUR_MS),
+        }
+    }
+
+    /// Has the leaders transfer leadership to `candidate` after a while.
+    fn elect_later(&mut self, candidate: usize, after_ms: u64) {
+        for node in (0..self.nodes.len()).filter(|node| *node != candidate) {
+            let replicas = self.nodes[node]
+                .groups()
+                .into_iter()
+                .flat_map(Groups::glances);
+            for group in Vec::from_iter(replicas.map(|it| it.group)) {
+                let event = Box::new(Event::Elect {
+                    to: self.nodes[node].name.clone(),
+                    group,
+                    candidate: self.nodes[candidate].name.clone(),
+                    term: u64::MAX,
+                });
+                let boot = self.nodes[node].boot;
+                self.push(after_ms, SimEvent::Groups { node, boot, event });
+            }
+        }
+    }
+
+    /// Invariant 27: in runs with only clock faults, no wrong clock enters a log.
+    pub(super) fn check_log_times(&mut self) {
+        if !self.options.lone_clock {
+            return;
+        }
+        for node in 0..self.nodes.len() {
+            let latest_ms = self.nodes[node].groups().and_then(latest_log_time_ms);
+            let ahead_ms = (latest_ms.unwrap_or(0)).saturating_sub(WALL_START_MS + self.now());
+            if ahead_ms > MAX_LOG_LEAD_MS {
+                let why = format!("the log time is {ahead_ms} ms ahead");
+                self.report_node("27 log time", node, Err(why));
+            }
+        }
+    }
+
+    /// Sets the clock of `node` to a random offset of at most `max_ms`.
+    pub(super) fn set_clock(&mut self, node: usize, max_ms: i64) {
+        let offset_ms = self.rng.random_range(-max_ms..max_ms);
+        self.count(match max_ms > DRIFT_MS {
+            true if self.nodes[node].running.is_none() => "clock wrong at boot",
+            true => "clock jump",
+            false => "clock drift",
+        });
+        self.store_clock(node, offset_ms);
+        let is_wrong = |node: &&SimNode| node.offset_ms().abs() > DRIFT_MS;
+        let wrong = Vec::from_iter(self.nodes.iter().filter(is_wrong).map(SimNode::offset_ms));
+        if offset_ms.abs() <= PLAINLY_WRONG_MS {
+            self.note_clock(offset_ms);
+        }
+        match wrong[..] {
+            _ if max_ms <= DRIFT_MS => {}
+            // A single wrong clock only pulls the hybrid time of its peers.
+            [] | [_] => self.note_clock(MAX_DRIFT_MS as i64 + self.max_correct_ms()),
+            _ => wrong.into_iter().for_each(|ms| self.note_clock(ms)),
+        }
+    }
+
+    /// Returns the maximum offset of a correct clock in this run.
+    fn max_correct_ms(&self) -> i64 {
+        match self.options.lone_clock {
+            true => ACCURATE_MS,
+            false => DRIFT_MS,
+        }
+    }
+
+    fn store_clock(&mut self, node: usize, offset_ms: i64) {
+        let name = &self.nodes[node].name;
+        self.log(|| format!("the clock of {name} is off by {offset_ms} ms"));
+        let clock = &self.nodes[node].wall_offset_ms;
+        clock.store(offset_ms, Ordering::Relaxed);
+        self.observer.clocks_disturbed(self.now());
+        if offset_ms.unsigned_abs() > MAX_DRIFT_MS {
+            self.fault_counts.record(node);
+        }
+    }
+
+    /// Widens the clock skew that the check of TTLs allows to include a clock's offset.
+    pub(super) fn note_clock(&mut self, offset_ms: i64) {
+        let (min_ms, max_ms) = self.clock_offsets_ms.unwrap_or((offset_ms, offset_ms));
+        let (min_ms, max_ms) = (min_ms.min(offset_ms), max_ms.max(offset_ms));
+        self.clock_offsets_ms = Some((min_ms, max_ms));
+        self.commands.skew_ms = max_ms.abs_diff(min_ms);
+    }
+}
+
+/// Returns the latest time of the entries that a node's replicas have applied last.
+fn latest_log_time_ms(groups: &Groups) -> Option<u64> {
+    let replicas = groups.glances().filter(|it| it.shown > 0);
+    let entries = replicas.filter_map(|it| groups.entry(it.group, it.shown).ok()?);
+    let entries = entries.filter_map(|bytes| Entry::decode(&bytes).ok());
+    entries.map(|entry| entry.time_ms).max()
+}
