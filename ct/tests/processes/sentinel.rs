@@ -125,8 +125,12 @@ fn master_whose_peer_port_is_blocked_is_neither_ready_nor_named() -> Result<()> 
     let mut firewalls = Vec::new();
     let cluster = SentinelCluster::start_with(|node| {
         let firewall = Firewall::before(node.peer)?;
-        node.sets
-            .push(format!("advertise.peer={}", firewall.address));
+        // A node keeps the connection of its join, so that must pass through the relay too.
+        node.sets.extend([
+            format!("listen.peer={}", node.peer_address()),
+            format!("advertise.peer={}", firewall.address),
+        ]);
+        node.peer = firewall.address.port();
         firewalls.push(firewall);
         Ok(())
     })?;
