@@ -331,6 +331,9 @@ pub struct World {
     asleep_ms: Option<u64>,
     /// The lowest and the highest offset that any wall clock has had.
     clock_offsets_ms: Option<(i64, i64)>,
+    /// Whether several clocks have been wrong at once. If they were a majority, their correction
+    /// pauses the purge of expired values.
+    may_pause_purging: bool,
     observer: Observer,
     operator: operator::Operator,
     upheaval: membership_faults::Stage,
@@ -401,6 +404,7 @@ impl World {
             full_stores: FullStores::default(),
             asleep_ms: None,
             clock_offsets_ms: None,
+            may_pause_purging: false,
             observer: Observer::default(),
             operator: operator::Operator::default(),
             upheaval: membership_faults::Stage::default(),
@@ -626,6 +630,10 @@ impl World {
         let gone = self
             .observer
             .let_go(&self.nodes, &self.history.lock(), now_ms);
+        if gone.is_err() && self.may_pause_purging {
+            // The replicas differ in their expired values for up to an hour, so the run ends here.
+            return Ok(true);
+        }
         if !gone? {
             return Ok(false);
         }

@@ -50,6 +50,8 @@ impl World {
         self.observer.started(node);
         self.note_space(node);
         self.observer.clocks_disturbed(self.now());
+        // A restarted peer counts as reachable until its first probes have gone unanswered.
+        self.isolation = Default::default();
         let sim = &mut self.nodes[node];
         // The boot count stands in for a random number: it differs for every boot.
         sim.folder_boot = boot::next(sim.folder_boot, sim.boot as u16);

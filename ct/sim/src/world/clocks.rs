@@ -124,7 +124,10 @@ impl World {
             _ if max_ms <= DRIFT_MS => {}
             // A single wrong clock only pulls the hybrid time of its peers.
             [] | [_] => self.note_clock(MAX_DRIFT_MS as i64 + self.max_correct_ms()),
-            _ => wrong.into_iter().for_each(|ms| self.note_clock(ms)),
+            _ => {
+                self.may_pause_purging = true;
+                wrong.into_iter().for_each(|ms| self.note_clock(ms));
+            }
         }
     }
 
