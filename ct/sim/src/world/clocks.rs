@@ -59,8 +59,9 @@ impl World {
                 self.elect_later(node, after);
             }
             3 if self.options.strong && self.all_run() => {
-                // Every replica sees this step, so it excuses nothing.
+                // Every replica sees this step, so it excuses no early expiry.
                 self.count("all clocks stepped");
+                self.may_pause_purging = true;
                 let offset_ms = self.rng.random_range(PLAINLY_WRONG_MS..HOUR_MS);
                 let offset_ms = offset_ms * [-1, 1][self.rng.random_range(0..2)];
                 all.for_each(|node| self.store_clock(node, offset_ms));
