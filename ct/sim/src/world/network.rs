@@ -44,9 +44,12 @@ impl World {
         };
         let envelope = Envelope { clock, message };
         // Forwarded Raft requests are never duplicated. Real links deliver at most once, and a
-        // caller relies on a reply that its attempt had no effect.
+        // caller relies on a reply that its attempt had no effect. A relayed message may be one.
         let is_ask = match &envelope.message {
-            Message::Raft { message, .. } => matches!(**message, GroupMessage::Ask { .. }),
+            Message::Raft { message, .. } => matches!(
+                **message,
+                GroupMessage::Ask { .. } | GroupMessage::Relayed { .. }
+            ),
             _ => false,
         };
         let is_unreliable = !self.healed && !self.options.outages;
