@@ -1,7 +1,7 @@
 //! A leader's in-memory view of the expiry index, and the bounded steps that it takes on it.
 //!
 //! ```text
-//! load        a new leader reads the first entry of each slot into the schedule
+//! load        a new leader reads the first entry of each used slot into the schedule
 //! expire      deletes the keys of the entries that are due, earliest slot first
 //! backfill    indexes the TTLs that were set in format 1
 //! count       totals the entries once, for INFO
@@ -22,6 +22,7 @@ use rkv_storage::key_encoding::after;
 use rkv_types::expiry_index::{IndexCursor, TtlChange, TtlChangeKind, lower_bound, position};
 use rkv_types::{Context, Counts, Evaluation, EventClasses, KeyEvent, ReadError, Table};
 
+use crate::slot_scan::visit_used;
 use schedule::{Progress, Schedule};
 use totals::Counter;
 pub(crate) use totals::Totals;
@@ -123,15 +124,21 @@ impl ExpiryIndex {
         self.counter.is_complete()
     }
 
-    /// Reads the first entries of the next slots.
-    pub(crate) fn load(&mut self, table: &dyn Table, slots: Range<u16>) -> Result<(), ReadError> {
+    /// Reads the first entries of the next slots. See [`visit_used`] for `next_used`.
+    pub(crate) fn load(
+        &mut self,
+        table: &dyn Table,
+        next_used: impl Fn(u16) -> Result<u16, ReadError>,
+        slots: Range<u16>,
+    ) -> Result<(), ReadError> {
         let next = self.loaded_to.max(slots.start)..slots.end;
-        for slot in next.take(STEP_BUDGET / SEEK_COST) {
+        self.loaded_to = visit_used(next, STEP_BUDGET / SEEK_COST, next_used, |slot| {
             if let Some(first) = first_time(table, slot, 0, u64::MAX)? {
                 self.schedule.add(slot, first, u64::MAX);
             }
             self.loaded_to = slot + 1;
-        }
+            Ok(())
+        })?;
         Ok(())
     }
 

@@ -30,7 +30,7 @@
 //! - `read_guard`: detects corruption in a replica's state.
 //! - `entry_chunks`: large log entries in the store.
 //! - `timeline`: keeps the log time steady while wall clocks are wrong.
-//! - `expiry_index`: finds expired keys.
+//! - `expiry_index`: finds expired keys. `slot_scan` lets a new leader skip unused slots.
 //! - `eviction` and `memory_status`: enforce and report `maxmemory`.
 //! - `hot_keys`: finds the keys with the most commands.
 //! - `import`: the state of a keyspace that mirrors a running Redis server.
@@ -91,6 +91,7 @@ mod script_slots;
 mod script_trace;
 mod shard;
 mod shard_entry;
+mod slot_scan;
 mod space;
 mod state;
 mod state_scan;

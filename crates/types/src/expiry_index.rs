@@ -18,7 +18,7 @@ use bytes::Bytes;
 use rkv_ring::Slot;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::commands::walk::{read_all, scan_from};
+use crate::commands::walk::{read_within, scan_from};
 use crate::error::Stop;
 use crate::key_layout::{ID, Tag, slot_of};
 use crate::{Entry, Evaluation, EventClasses, Format, KeyEvent, KeyPrefix, ReadError};
@@ -28,6 +28,9 @@ const TIME: Range<usize> = ID.end + 1..ID.end + 9;
 
 /// A longer key is the entry's value, and its hash takes its place in the store key.
 const MAX_INLINE_KEY_BYTES: usize = 128;
+
+/// The number of searches without a result after which [`Evaluation::index_ttls`] returns.
+const MAX_EMPTY_SEARCHES: usize = 16;
 
 /// A change to the index.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -177,7 +180,7 @@ impl Evaluation<'_> {
         })
     }
 
-    /// Writes the entries of about `max_count` keys of `slots`, from `cursor` on, whether or not
+    /// Writes the entries of up to about `max_count` keys of `slots`, from `cursor` on, whether or not
     /// they have one. Returns the next cursor.
     pub fn index_ttls(
         &mut self,
@@ -188,7 +191,8 @@ impl Evaluation<'_> {
         // Flushes the cached record, which the scan must see.
         self.table();
         let from = cursor.0.max(scan_from(slots.start));
-        let (found, next) = read_all(self, from, max_count).map_err(unreadable)?;
+        let page = read_within(self, from, max_count, MAX_EMPTY_SEARCHES);
+        let (found, next) = page.map_err(unreadable)?;
         for (key, head) in found {
             let slot = Slot::of(&key).0;
             if slots.contains(&slot) {

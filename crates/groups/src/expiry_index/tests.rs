@@ -14,6 +14,8 @@ use super::*;
 struct CountingTable {
     entries: BTreeMap<Bytes, Option<Bytes>>,
     visited: Cell<usize>,
+    /// Whether another keyspace uses every slot, so that none can be skipped.
+    is_shared: bool,
 }
 
 impl CountingTable {
@@ -26,7 +28,20 @@ impl CountingTable {
     }
 }
 
+impl CountingTable {
+    fn next_used_slot(&self, slot: u16) -> Result<u16, ReadError> {
+        let (from, _) = KeyPrefix::default().heads(slot, 0);
+        let first = self.live(&from, &[u8::MAX]).next();
+        let own = first.map_or(u16::MAX, |(key, _)| slot_of(&key).0);
+        Ok(if self.is_shared { slot } else { own })
+    }
+}
+
 impl Table for CountingTable {
+    fn next_slot(&self, _: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
+        Ok(Some(self.next_used_slot(slot)?).filter(|slot| *slot < SLOTS))
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         self.visited.update(|count| count + 1);
         Ok(self.entries.get(key).cloned().flatten())
@@ -103,7 +118,8 @@ impl Leader {
     fn take_over(&mut self) {
         self.index = ExpiryIndex::default();
         while !self.index.is_loaded(&(0..SLOTS)) {
-            self.index.load(&self.table, 0..SLOTS).unwrap();
+            let next_used = |slot| self.table.next_used_slot(slot);
+            self.index.load(&self.table, next_used, 0..SLOTS).unwrap();
         }
     }
 
@@ -202,6 +218,31 @@ fn ttls_of_format_1_are_backfilled_and_counted_once() {
     assert_eq!((totals.keys, totals.mean_expiry_ms()), (500, Some(1_100)));
     assert_eq!(leader.advance(100).concat().len(), 500);
     assert_eq!(leader.live(), (501, 0));
+}
+
+#[test]
+fn backfill_of_a_small_keyspace_beside_a_large_one_takes_bounded_steps() {
+    let mut leader = Leader::new(Format::V1);
+    (0..10).for_each(|at| leader.run(&format!("set {at} v px 100")));
+    (leader.context.format, leader.table.is_shared) = (Format::V2, true);
+    while leader.index.backfilled_to() < SLOTS {
+        leader.table.visited.take();
+        leader.step(Some(0..SLOTS));
+        let visited = leader.table.visited.take();
+        assert!(visited <= STEP_BUDGET, "{visited}");
+    }
+    assert_eq!(leader.advance(100).concat().len(), 10);
+}
+
+#[test]
+fn new_leader_skips_unused_slots() {
+    let mut leader = Leader::new(Format::V2);
+    (0..10).for_each(|at| leader.run(&format!("set {at} v px 100")));
+    leader.table.visited.take();
+    leader.take_over();
+    let visited = leader.table.visited.take();
+    assert!(visited <= STEP_BUDGET, "{visited}");
+    assert_eq!(leader.advance(100).concat().len(), 10);
 }
 
 #[test]

@@ -154,7 +154,8 @@ impl Replica {
         let table = Layered { layers, stored };
         let index = &mut leader_state.indexed_expiry.index;
         if !index.is_loaded(&slots) {
-            return index.load(&table, slots).map(|()| 0);
+            let next_used = |slot| table.next_used_slot(slot);
+            return index.load(&table, next_used, slots).map(|()| 0);
         } else if unindexed.is_none() && !index.is_counted() {
             index.count(&table)?;
         }

@@ -11,11 +11,12 @@ use super::{Replica, ReplicaContext};
 use crate::outcome::Outcome;
 use crate::overlay::Layered;
 use crate::shard::Shard;
+use crate::slot_scan::visit_used;
 
 /// Maximum number of elements deleted by one log entry.
 const PAGE: usize = 256;
 /// Number of slots per step in which a new leader looks for unfinished purges.
-const MAX_SLOTS_PER_STEP: u16 = 1_024;
+const MAX_SLOTS_PER_STEP: usize = 1_024;
 
 /// The pending purges.
 #[derive(Default)]
@@ -112,17 +113,19 @@ impl Replica {
         };
         let slots = leader_state.shard.slots();
         let first = leader_state.sweep.slot.max(slots.start);
-        let end = first.saturating_add(MAX_SLOTS_PER_STEP).min(slots.end);
-        for slot in first..end {
+        let (layers, stored) = (&[&self.state.fresh], self.state.table());
+        let next_used = |slot| Layered { layers, stored }.next_used_slot(slot);
+        let end = visit_used(first..slots.end, MAX_SLOTS_PER_STEP, next_used, |slot| {
             let (from, to) = rkv_types::notes(KeyPrefix::default(), slot);
-            let found = self.state.table().range(&from, &to, PAGE)?;
+            let found = stored.range(&from, &to, PAGE)?;
             let known = &mut leader_state.sweep.notes;
             for (note, _) in found {
                 if !known.contains(&note) {
                     known.push_back(note);
                 }
             }
-        }
+            Ok(())
+        })?;
         leader_state.sweep.slot = end;
         Ok(())
     }

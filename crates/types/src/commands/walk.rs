@@ -81,13 +81,20 @@ fn read(on: &mut Evaluation<'_>, position: u64, limit: usize) -> Result<(Vec<(By
 /// Reads at least the requested number of keys from `position`, unless fewer remain. Includes
 /// expired keys, and omits the records' bodies. Also returns the next position, which is 0 at the
 /// end.
-pub(crate) fn read_all(
+fn read_all(on: &Evaluation<'_>, position: u64, limit: usize) -> Result<(Vec<(Bytes, Head)>, u64)> {
+    read_within(on, position, limit, usize::MAX)
+}
+
+/// Like [`read_all`], but also stops after `max_empty` searches that found no key. Those occur
+/// where the store's slots hold the keys of other keyspaces.
+pub(crate) fn read_within(
     on: &Evaluation<'_>,
     position: u64,
     limit: usize,
+    max_empty: usize,
 ) -> Result<(Vec<(Bytes, Head)>, u64)> {
     let place = on.context.place;
-    let (mut found, mut position) = (Vec::new(), position);
+    let (mut found, mut position, mut empty) = (Vec::new(), position, 0);
     loop {
         let slot = u16::try_from(position >> HASH_BITS).unwrap_or(SLOTS);
         let next = match slot < SLOTS {
@@ -125,6 +132,7 @@ pub(crate) fn read_all(
                 }
             }
         };
+        empty += usize::from(heads.is_empty());
         for (head, value) in heads {
             // Keep no value, which may be large.
             let body = Body::Inline(Bytes::new());
@@ -136,7 +144,7 @@ pub(crate) fn read_all(
                 },
             ));
         }
-        if found.len() >= limit {
+        if found.len() >= limit || empty >= max_empty {
             let is_over = position >> HASH_BITS >= u64::from(SLOTS);
             return Ok((found, if is_over { 0 } else { position }));
         }
