@@ -26,6 +26,7 @@
 //! - `lost_state`: a replica that votes without an applied state
 //! - `quiesce`: suspending idle groups
 //! - `min_majority`: a write quorum above the majority
+//! - `step_down`: the reasons why a leader steps down
 //! - `inspect`: the role and progress, for operators
 
 mod archive;
@@ -41,6 +42,7 @@ mod min_majority;
 mod output;
 mod quiesce;
 mod reads;
+mod step_down;
 
 use std::collections::BTreeSet;
 
@@ -66,6 +68,7 @@ pub use inspect::ReplicaRole;
 use leader::LeaderState;
 use lease::Promises;
 use output::Backlog;
+pub use step_down::StepDown;
 
 /// One replica of a Raft group.
 #[derive(Debug)]
@@ -92,6 +95,7 @@ pub struct Group {
     /// The highest index that all members have stored.
     everywhere: u64,
     leader: Option<ReplicaId>,
+    stepped_down: Option<StepDown>,
     /// When the last message from the leader arrived.
     last_contact_at: Option<u64>,
     /// The latest read round received from the leader.
@@ -212,6 +216,7 @@ impl Group {
             synced: last_applied,
             everywhere: 0,
             leader: None,
+            stepped_down: None,
             last_contact_at: None,
             read_round: 0,
             promises: Promises::default(),

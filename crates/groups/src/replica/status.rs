@@ -42,6 +42,13 @@ impl Replica {
     /// Updates the metrics after a change of role.
     pub(super) fn observe_role(&mut self, role: &Role, env: &mut ReplicaContext<'_>) {
         let Status { term, last, .. } = self.group.status();
+        let group = self.of.number;
+        if let Some(reason) = self.group.take_step_down() {
+            tracing::info!(group, %reason, "stepped down as the leader of a Raft group");
+        }
+        if *role == Role::Leader {
+            tracing::info!(group, "became the leader of a Raft group");
+        }
         match role {
             Role::Leader => self.observer.lead(term, last, env.recorder),
             Role::Follower { leader } => self.observer.follow(term, leader.is_some(), env.recorder),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use rkv_ring::NodeName;
 
-use super::Group;
+use super::{Group, StepDown};
 use crate::event::{Effect, Role};
 use crate::id::{Position, ReplicaId};
 use crate::message::Message;
@@ -84,7 +84,7 @@ impl Group {
     pub fn resign(&mut self, now: u64) {
         self.now = self.now.max(now);
         if self.leading.is_some() {
-            self.core.observe_term(self.core.term() + 1);
+            self.abdicate(StepDown::Resigned);
             self.handle_core_actions();
         }
     }

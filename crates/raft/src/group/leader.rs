@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::Group;
 use super::lease::Lease;
 use super::reads::Reads;
+use super::{Group, StepDown};
 use crate::event::{Effect, Rejection};
 use crate::id::{Position, ReplicaId, RequestId};
 use crate::message::{Append, Message};
@@ -30,6 +30,8 @@ pub(super) struct LeaderState {
     pub(super) reads: Reads,
     pub(super) lease: Lease,
     pub(super) transfer: Option<Transfer>,
+    /// Why this leader has ended its own term.
+    pub(super) abdication: Option<StepDown>,
     /// When the group last had work to do.
     pub(super) busy_at: u64,
     /// Whether the configuration needs to be compared with the target placement.
@@ -58,6 +60,7 @@ impl Group {
             reads: Reads::default(),
             lease: Lease::default(),
             transfer: None,
+            abdication: None,
             busy_at: self.now,
             must_review: true,
         });
@@ -67,6 +70,12 @@ impl Group {
 
     pub(super) fn step_down(&mut self) {
         let leading = self.leading.take().expect("this replica was the leader");
+        self.stepped_down = Some(match leading.abdication {
+            Some(reason) => reason,
+            None if leading.transfer.is_some() => StepDown::Transferred,
+            None if !self.log.members().is_voter(&self.me) => StepDown::Removed,
+            None => StepDown::LaterTerm,
+        });
         self.release_archive(u64::MAX);
         self.lose_leader();
         self.is_asleep = false;
@@ -129,8 +138,10 @@ impl Group {
             .members()
             .has_majority(|id| *id == self.me || is_active(id));
         let stall_ms = timeout.max(self.options.min_disk_stall_ms) + self.disk_allowance_ms;
-        if !has_quorum || self.disk.oldest_write_age_ms(now) > stall_ms {
-            self.core.observe_term(self.core.term() + 1);
+        if self.disk.oldest_write_age_ms(now) > stall_ms {
+            self.abdicate(StepDown::DiskStalled);
+        } else if !has_quorum {
+            self.abdicate(StepDown::NoQuorum);
         }
     }
 

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use rkv_raft::{
     Append, Content, Effect, Entry, Event, Group, Members, Message, Options, PersistentState,
-    Position, Proposal, Rejection, ReplicaId, RequestId, Role, SnapshotMeta, StoreAddress, StoreId,
-    Vote,
+    Position, Proposal, Rejection, ReplicaId, RequestId, Role, SnapshotMeta, StepDown,
+    StoreAddress, StoreId, Vote,
 };
 use rkv_ring::NodeName;
 
@@ -201,6 +201,24 @@ fn read_waits_for_a_majority() {
     cluster.wait(|cluster| !cluster.refused.is_empty());
     let why = Rejection::NotLeader { leader: None };
     assert_eq!(cluster.refused, [(RequestId(2), why)]);
+}
+
+#[test]
+fn leader_reports_once_why_it_stepped_down() {
+    let mut cluster = Cluster::of_three();
+    let first = cluster.leader();
+    let second = cluster.groups.keys().find(|id| **id != first);
+    let second = second.unwrap().clone();
+    let reason = |cluster: &mut Cluster, id| cluster.groups.get_mut(id).unwrap().take_step_down();
+    cluster.step(&first, Event::Transfer { to: second.clone() });
+    cluster.wait(|cluster| cluster.leaders.last() == Some(&second));
+    assert_eq!(reason(&mut cluster, &first), Some(StepDown::Transferred));
+    assert_eq!(reason(&mut cluster, &first), None);
+
+    cluster.groups.retain(|id, _| *id == second);
+    cluster.propose(&second, 1, b"one");
+    cluster.wait(|cluster| !cluster.refused.is_empty());
+    assert_eq!(reason(&mut cluster, &second), Some(StepDown::NoQuorum));
 }
 
 #[test]
