@@ -132,7 +132,7 @@ pub(crate) struct ReplicaContext<'a> {
     pub(crate) out: &'a mut Outbox,
     pub(crate) disk_load: &'a mut DiskLoad,
     /// Groups created by splits that are ready to be opened.
-    pub(crate) ready_children: &'a mut Vec<GroupId>,
+    pub(crate) ready_children: &'a mut Vec<(GroupId, Timeline)>,
     pub(crate) limits: Limits,
     /// The cluster's format according to this node's ring. Evaluation uses the shard's format.
     pub(crate) format: Format,
@@ -680,9 +680,6 @@ impl Replica {
         };
         self.hosting.leader = self.new_leader.clone();
         self.observe_role(role, env);
-        if *role == Role::Leader {
-            tracing::info!(group = self.of.number, "became the leader of a Raft group");
-        }
         let leader_state = match role {
             Role::Leader => Some(LeaderState {
                 has_machine: self.state.running.is_some(),
@@ -775,7 +772,10 @@ impl Replica {
                 After::Saved(prefix) => self.page_is_saved(prefix),
                 After::Abandoned(piece) => env.frozen.abandoned(piece),
                 After::MarkedLost(prefix) => self.marked_lost(prefix),
-                After::ChildWritten(group) => env.ready_children.push(group),
+                After::ChildWritten(group) => {
+                    let timeline = self.timeline.for_child(env.now, self.log_state(env.now));
+                    env.ready_children.push((group, timeline));
+                }
             }
         }
     }

@@ -124,14 +124,27 @@ impl Timeline {
 
     /// Records that the replica is a follower.
     pub(crate) fn follow(&mut self, now: u64, log: LogState) {
-        self.role = Role::Follower(match &self.role {
+        self.role = Role::Follower(self.estimate(now, log));
+    }
+
+    /// Returns the timeline for a group that has split off from this one. A new timeline would
+    /// take a step of the clocks that is not in its log for downtime.
+    pub(crate) fn for_child(&self, now: u64, log: LogState) -> Timeline {
+        Timeline {
+            reading: None,
+            role: Role::Follower(self.estimate(now, log)),
+        }
+    }
+
+    fn estimate(&self, now: u64, log: LogState) -> Option<Estimate> {
+        match &self.role {
             Role::Follower(estimate) | Role::Starting { estimate, .. } => *estimate,
             Role::Leader(leader) => Some(Estimate {
                 at: now,
                 time_ms: log.time_ms,
                 offset_ms: leader.clock.offset_ms,
             }),
-        });
+        }
     }
 
     /// Evaluates the latest reading. Returns the time that a leader's log must follow from `now`.

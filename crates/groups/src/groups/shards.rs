@@ -16,6 +16,7 @@ use crate::event::{Effect, ListedGroup, ShardPlan, View};
 use crate::opening;
 use crate::replica::{Replica, SealedState};
 use crate::state::corrupt;
+use crate::timeline::Timeline;
 
 /// Interval between steps of a pending split or merge.
 const STEP_MS: u64 = 50;
@@ -36,7 +37,7 @@ pub(super) struct Shards {
     /// Groups that are being created, with their buffered messages.
     founded: BTreeMap<GroupId, Vec<RaftEnvelope>>,
     /// Groups that are on disk and can be opened.
-    pub(super) ready_children: Vec<GroupId>,
+    pub(super) ready_children: Vec<(GroupId, Timeline)>,
     /// The successors of merged groups.
     heirs: BTreeMap<GroupId, SlotOwner>,
     /// For each pending merge: its start time, and the number of requests for the neighbour's
@@ -122,27 +123,27 @@ impl Groups {
     /// Opens the new groups that have been written. Returns whether there were any.
     pub(super) fn open_children(&mut self, now: u64) -> bool {
         let is_written = |of: &GroupId| self.replicas.get(of).is_none_or(Replica::is_written);
-        let ready = self
-            .shards
-            .ready_children
-            .iter()
-            .copied()
-            .filter(is_written);
-        let ready: Vec<GroupId> = ready.collect();
-        self.shards.ready_children.retain(|of| !ready.contains(of));
-        for of in &ready {
-            if let Err(error) = self.open_one(*of, now) {
+        let children = &mut self.shards.ready_children;
+        let ready = Vec::from_iter(children.extract_if(.., |(of, _)| is_written(of)));
+        let is_any = !ready.is_empty();
+        for (of, timeline) in ready {
+            if let Err(error) = self.open_one(of, timeline, now) {
                 tracing::error!(group = of.number, %error, "failed to open a new shard");
             }
-            let letters = self.shards.founded.remove(of);
+            let letters = self.shards.founded.remove(&of);
             for letter in letters.unwrap_or_default() {
                 self.read_whole(now, letter);
             }
         }
-        !ready.is_empty()
+        is_any
     }
 
-    fn open_one(&mut self, of: GroupId, now: u64) -> Result<(), rkv_storage::Error> {
+    fn open_one(
+        &mut self,
+        of: GroupId,
+        timeline: Timeline,
+        now: u64,
+    ) -> Result<(), rkv_storage::Error> {
         let found = opening::group(&self.store, of)?;
         let which = found
             .which
@@ -150,6 +151,7 @@ impl Groups {
         let opening = self.opening(of, which, found.saved);
         let mut replica = Replica::open(self.store.clone(), opening, now)?;
         replica.set_chunks(found.chunks);
+        replica.inherit_timeline(timeline);
         self.replicas.remove(&of);
         self.forget_log(of);
         self.is_due(of, None);

@@ -1,4 +1,4 @@
-//! Connects a replica's [`Timeline`](crate::timeline::Timeline) to its log.
+//! Connects a replica's [`Timeline`] to its log.
 
 use rkv_messages::clock::ClockReading;
 use rkv_raft::{Event, LoggedClock, Proposal, RequestId};
@@ -6,7 +6,7 @@ use rkv_storage::Batch;
 use rkv_types::ClockOffset;
 
 use super::Replica;
-use crate::timeline::LogState;
+use crate::timeline::{LogState, Timeline};
 
 impl Replica {
     /// Passes the node's clock. Returns whether the replica must be settled.
@@ -14,6 +14,11 @@ impl Replica {
         self.timeline.set_reading(reading);
         self.step_timeline(now);
         self.timeline.unlogged().is_some()
+    }
+
+    /// Continues the timeline of the group from which this one has split off.
+    pub(crate) fn inherit_timeline(&mut self, timeline: Timeline) {
+        self.timeline = timeline;
     }
 
     /// Handles [`GroupMessage::CorrectTime`](rkv_messages::groups::GroupMessage::CorrectTime).
@@ -96,7 +101,7 @@ impl Replica {
         }
     }
 
-    fn log_state(&self, now: u64) -> LogState {
+    pub(super) fn log_state(&self, now: u64) -> LogState {
         LogState {
             time_ms: self.group.log_time_ms(now),
             clock: self.state.shard.clock,

@@ -67,6 +67,17 @@ fn downtime_counts_once_the_clock_is_confirmed() {
 }
 
 #[test]
+fn step_during_a_split_does_not_move_the_log_time_of_the_new_group() {
+    for mut parent in [Replica::open(0, 0), Replica::open(0, 0).leading()] {
+        assert_eq!(parent.read(Agreed, 0), 0);
+        let timeline = parent.timeline.for_child(parent.now, parent.log);
+        let mut child = Replica { timeline, ..parent }.leading();
+        assert_eq!(child.read(Agreed, HOUR), 0);
+        assert_eq!(child.log.clock.offset_ms, -HOUR);
+    }
+}
+
+#[test]
 fn steps_change_the_offset_and_not_the_log_time() {
     let mut replica = Replica::open(0, 0).leading();
     for error_ms in [0, DAY, -HOUR, 0] {
