@@ -84,6 +84,11 @@ impl World {
             }
             StorageEvent::TearWal { node, before } => {
                 self.damage.is_tearing = false;
+                // A voter that has exited since the fault was planned is a lost disk already.
+                let has_exit = self.nodes.iter().any(|it| it.left);
+                if has_exit && self.options.strong && !self.groups_tolerate_disk_loss() {
+                    return;
+                }
                 self.count("hole in the WAL");
                 self.crash(node, Crash::Kill);
                 self.damage.wal_holes.insert(node, before);
