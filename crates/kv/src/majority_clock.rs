@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use rkv_messages::clock::{ClockReading, ClockSource};
-use rkv_ring::NodeName;
+use rkv_ring::{ClusterId, NodeName};
 use rkv_vnode::View;
 
 /// A peer's reading is ignored after this long.
@@ -21,6 +21,8 @@ const MAX_PROBATION_MS: u64 = 3_600_000;
 pub(crate) struct MajorityClock {
     max_drift_ms: u64,
     peers: BTreeMap<NodeName, ClockReading>,
+    /// The cluster whose majority `agreed` and `probation` refer to.
+    cluster: Option<ClusterId>,
     /// The latest reading of the local clock that agreed with a majority.
     agreed: Option<ClockReading>,
     /// The last agreed reading before a step, and the time until which the step may prove wrong.
@@ -32,6 +34,7 @@ impl MajorityClock {
         MajorityClock {
             max_drift_ms,
             peers: BTreeMap::new(),
+            cluster: None,
             agreed: None,
             probation: None,
         }
@@ -87,6 +90,11 @@ impl MajorityClock {
     /// majority has confirmed it since its last step, and no forward step is on probation.
     pub(crate) fn tick(&mut self, now_ms: u64, wall_ms: u64, view: &View) -> bool {
         (self.peers).retain(|_, it| now_ms <= it.at_ms + MAX_READING_AGE_MS);
+        let cluster = view.id().cluster;
+        if self.cluster.replace(cluster) != Some(cluster) {
+            // Before it joined, the node was a majority by itself.
+            (self.agreed, self.probation) = (None, None);
+        }
         let tolerance_ms = 2 * self.max_drift_ms;
         let step_ms = |since: &ClockReading| wall_ms.saturating_sub(since.unix_ms_at(now_ms));
         let reading = self.read(now_ms, wall_ms, view);
@@ -175,6 +183,22 @@ mod tests {
         assert!(may_purge(&mut clock, 61_000, 0));
         assert!(!may_purge(&mut clock, 62_000, DAY_MS));
         assert!(may_purge(&mut clock, 62_000 + MAX_PROBATION_MS, DAY_MS));
+    }
+
+    #[test]
+    fn clock_before_a_join_counts_for_nothing() {
+        let mut alone = ring_of_three();
+        alone.members.retain(|name, _| *name == "a".into());
+        alone.cluster.0 += 1;
+        let alone = View::new("a".into(), Arc::new(alone));
+
+        let mut clock = MajorityClock::new(500);
+        assert!(clock.tick(0, TRUE_MS - DAY_MS, &alone));
+        assert!(may_purge(&mut clock, 1_000, 0), "after its correction");
+
+        let mut clock = MajorityClock::new(500);
+        assert!(clock.tick(0, TRUE_MS + DAY_MS, &alone));
+        assert!(!clock.tick(1_000, TRUE_MS + DAY_MS + 1_000, &view()));
     }
 
     #[test]

@@ -58,7 +58,7 @@ fn requests_that_start_during_a_suspicion_wait_for_its_end() {
 }
 
 #[test]
-fn put_that_waited_in_vain_fails_at_its_deadline_as_not_applied() {
+fn put_that_no_suspect_answers_fails_at_its_deadline_as_not_applied() {
     let mut cluster = one_dead_and_one_stalled(&[]);
     cluster.pass(1_500);
     let put = put(&cluster);
