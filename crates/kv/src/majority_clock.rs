@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use rkv_messages::clock::{ClockReading, ClockSource};
-use rkv_ring::{ClusterId, NodeName};
+use rkv_ring::NodeName;
 use rkv_vnode::View;
 
 /// A peer's reading is ignored after this long.
@@ -21,8 +21,8 @@ const MAX_PROBATION_MS: u64 = 3_600_000;
 pub(crate) struct MajorityClock {
     max_drift_ms: u64,
     peers: BTreeMap<NodeName, ClockReading>,
-    /// The cluster whose majority `agreed` and `probation` refer to.
-    cluster: Option<ClusterId>,
+    /// Whether the node was the only member at the last tick.
+    was_alone: bool,
     /// The latest reading of the local clock that agreed with a majority.
     agreed: Option<ClockReading>,
     /// The last agreed reading before a step, and the time until which the step may prove wrong.
@@ -34,7 +34,7 @@ impl MajorityClock {
         MajorityClock {
             max_drift_ms,
             peers: BTreeMap::new(),
-            cluster: None,
+            was_alone: false,
             agreed: None,
             probation: None,
         }
@@ -90,9 +90,9 @@ impl MajorityClock {
     /// majority has confirmed it since its last step, and no forward step is on probation.
     pub(crate) fn tick(&mut self, now_ms: u64, wall_ms: u64, view: &View) -> bool {
         (self.peers).retain(|_, it| now_ms <= it.at_ms + MAX_READING_AGE_MS);
-        let cluster = view.id().cluster;
-        if self.cluster.replace(cluster) != Some(cluster) {
-            // Before it joined, the node was a majority by itself.
+        let is_alone = view.ring().electorate().all(|it| it == view.me());
+        if std::mem::replace(&mut self.was_alone, is_alone) && !is_alone {
+            // Until now no other clock has been compared with this one.
             (self.agreed, self.probation) = (None, None);
         }
         let tolerance_ms = 2 * self.max_drift_ms;
@@ -186,10 +186,9 @@ mod tests {
     }
 
     #[test]
-    fn clock_before_a_join_counts_for_nothing() {
+    fn agreement_of_a_sole_member_is_forgotten_once_it_has_peers() {
         let mut alone = ring_of_three();
         alone.members.retain(|name, _| *name == "a".into());
-        alone.cluster.0 += 1;
         let alone = View::new("a".into(), Arc::new(alone));
 
         let mut clock = MajorityClock::new(500);
