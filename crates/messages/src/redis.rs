@@ -57,6 +57,13 @@ pub enum RedisMessage {
         /// The request number, echoed in the reply.
         number: u64,
     },
+    /// Queries one node about its own state. Needs ring version 10 on the receiver.
+    Query {
+        /// The request number, echoed in the reply.
+        number: u64,
+        /// The subject.
+        query: ListenerQuery,
+    },
     /// Announces a node in standalone mode. The body holds its Redis address, its Sentinel address
     /// and its run ID.
     Sentinel {
@@ -91,6 +98,48 @@ pub enum RedisMessage {
         number: u64,
         /// Number of subscribers reached, or of scripts found, cached or killed.
         count: u64,
+    },
+}
+
+/// The subject of a [`RedisMessage::Query`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ListenerQuery {
+    /// A command about the receiver's connections.
+    Clients {
+        /// Restricts the command to the connections of this user.
+        user: Option<String>,
+        /// The command.
+        op: ClientOp,
+    },
+}
+
+/// A command about connections. The count of its reply is the number of connections that it found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClientOp {
+    /// CLIENT LIST, with its filter in the body. The reply holds the ID and the line of each
+    /// connection of one page. The page after the last is empty.
+    List {
+        /// The last ID of the previous page, or 0.
+        after: u64,
+    },
+    /// CLIENT KILL, with its filters in the body.
+    Kill,
+    /// CLIENT UNBLOCK. The reply's body is empty unless the client was unblocked.
+    Unblock {
+        /// The client's ID.
+        id: u64,
+        /// Whether the client gets an error instead of a timeout.
+        is_error: bool,
+    },
+    /// Looks up a client to which the sender will redirect invalidations.
+    Redirect {
+        /// The client's ID.
+        id: u64,
+    },
+    /// Sends a client the invalidation of the keys in the body, or of all keys if it is empty.
+    Invalidate {
+        /// The client's ID.
+        id: u64,
     },
 }
 

@@ -22,8 +22,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use super::output::{MAX_SLICES, Output};
 use super::pipeline::Pipeline;
 use super::prefetch::{LookAhead, ParsedRequest};
+use super::reply_queue::ReplyOptions;
 use super::server::{Admitted, FREE_BYTES};
-use super::session::Session;
+use super::session::{Continuation, Session};
 use super::slow_clients::TransferTimer;
 use super::socket::{ByteStream, Socket};
 use super::strong::Watches;
@@ -78,6 +79,8 @@ pub(crate) struct Connection {
     /// The number of replies up to the last element of the latest reply to EXEC.
     exec_end: u64,
     pause: observed::PauseState,
+    /// The second step of the command in flight, and the options of its reply.
+    continuation: Option<(ReplyOptions, Continuation)>,
     input: BytesMut,
     /// The size of the next read.
     read_bytes: usize,
@@ -154,6 +157,7 @@ impl Connection {
             is_committed: false,
             exec_end: 0,
             pause: observed::PauseState::default(),
+            continuation: None,
             session,
             admitted,
             input: BytesMut::new(),
@@ -421,6 +425,11 @@ impl Connection {
     /// Starts the next request. Returns `false` if there is none.
     #[inline]
     fn begin_next_request(&mut self) -> bool {
+        if let Some((reply_options, continuation)) = self.continuation.take() {
+            let reply = continuation(&mut self.session);
+            self.submit_session_reply(reply_options, reply);
+            return true;
+        }
         if self.transaction.is_some() && self.execute_next_queued() {
             self.exec_end = self.pipeline.started();
             return true;

@@ -8,6 +8,7 @@ use rkv_resp::acl::{Denied, Rules, event_channel_suffix};
 use rkv_resp::{Reply, Spec};
 
 use super::client::Client;
+use super::cluster_clients::VisibleClients;
 use super::commands::{self, Handler};
 use super::credentials::RUST_CLIENT_USER;
 use super::server::{RedisConfig, Server};
@@ -98,11 +99,13 @@ impl RedisConfig {
 }
 
 impl Session {
-    /// Returns whether CLIENT LIST and CLIENT KILL of this session include `client`.
-    pub(crate) fn may_see_client(&self, client: &Client) -> bool {
-        let user = |client: &Client| client.shown.lock().user.clone();
-        !self.rules().is_some_and(|rules| rules.has_keyspaces())
-            || user(client) == user(&self.client)
+    /// Returns the connections that the CLIENT commands of this session include.
+    pub(crate) fn visible_clients(&self) -> VisibleClients {
+        let is_confined = self.rules().is_some_and(|rules| rules.has_keyspaces());
+        VisibleClients {
+            server: self.server.clone(),
+            user: is_confined.then(|| self.client.shown.lock().user.clone()),
+        }
     }
 }
 

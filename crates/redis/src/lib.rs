@@ -30,6 +30,7 @@
 //!   requests to both, and `mailbox` carries their messages to other connections
 //! - `handle` gives the HTTP API access to the databases and function libraries
 //! - `pause` and `unblock` implement CLIENT PAUSE and CLIENT UNBLOCK
+//! - `cluster_clients` finds connections on all nodes, by the IDs from `client_ids`
 //!
 //! `server` holds the state that connections share: `client`, `stats`, `command_stats`,
 //! `latency_stats`, `hot_keys`, `slow_log` and `acl_log`, without the secrets that `redact`
@@ -43,6 +44,8 @@ mod batch;
 mod blocking_command;
 mod blocking_keys;
 mod client;
+mod client_ids;
+mod cluster_clients;
 mod command_stats;
 mod commands;
 mod connection;

@@ -1,5 +1,7 @@
 //! Requests between the Redis listeners of a cluster, for Pub/Sub, scripts and keyspace events.
 
+pub(crate) mod query;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -110,6 +112,7 @@ impl Peers {
                 let known: Vec<Bytes> = known.collect();
                 answer(number, known.len() as u64, &known);
             }
+            RedisMessage::Query { number, query } => self.serve(server, from, number, query, texts),
             RedisMessage::Sentinel { leadership } => {
                 if let Some(sentinel) = &server.config.sentinel {
                     sentinel.receive(server.engine.now_ms(), from, leadership, &texts);

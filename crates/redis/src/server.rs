@@ -18,6 +18,7 @@ use rkv_types::EventClasses;
 
 use super::acl_log::AclLog;
 use super::client::{Client, NO_SOCKET};
+use super::client_ids::ClientIds;
 use super::commands::{Saves, Snapshots};
 use super::credentials::DEFAULT_USER;
 use super::events;
@@ -170,7 +171,7 @@ pub(crate) struct Server {
     pub(crate) busy_threshold: BusyThreshold,
     pub(crate) peers: Option<Peers>,
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,
-    next_id: AtomicU64,
+    client_ids: ClientIds,
     is_stopping: AtomicBool,
 }
 
@@ -212,7 +213,7 @@ impl Server {
             acl_log: AclLog::default(),
             snapshots: Snapshots::default(),
             clients: Mutex::new(BTreeMap::new()),
-            next_id: AtomicU64::new(1),
+            client_ids: ClientIds::default(),
             is_stopping: AtomicBool::new(false),
         }
     }
@@ -343,7 +344,13 @@ impl Server {
         }
         self.stats.connections.fetch_add(1, Ordering::Relaxed);
         self.stats.open.fetch_add(1, Ordering::Relaxed);
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let id = match self.config.is_standalone {
+            true => {
+                let (view, wall_ms) = (self.engine.view(), self.engine.wall_ms());
+                (self.client_ids).next_in_cluster(wall_ms, view.me(), view.ring().members.keys())
+            }
+            false => self.client_ids.next_local(),
+        };
         let client = Arc::new(Client::new(id, addr, fd));
         clients.insert(client.id, client.clone());
         Some(Admitted {

@@ -26,6 +26,9 @@ use super::users::Identity;
 /// Maximum length of each client-supplied field in CLIENT LIST.
 const MAX_SHOWN_BYTES: usize = 1024;
 
+/// The second step of a command; see [`Session::continue_after`].
+pub(crate) type Continuation = Box<dyn FnOnce(&mut Session) -> Reply + Send + Sync>;
+
 /// The session state of one client.
 pub(crate) struct Session {
     pub(crate) server: Arc<Server>,
@@ -53,6 +56,7 @@ pub(crate) struct Session {
     pub(crate) monitor: Option<Monitor>,
     /// See [`Session::defer_reply`].
     deferred: Option<KeyOp>,
+    continuation: Option<Continuation>,
     /// The client closed its own connection with QUIT or CLIENT KILL.
     is_over: bool,
 }
@@ -78,6 +82,7 @@ impl Session {
             tracking: None,
             monitor: None,
             deferred: None,
+            continuation: None,
             is_over: false,
         }
     }
@@ -240,10 +245,38 @@ impl Session {
         self.deferred.take()
     }
 
-    /// Returns the client with this ID, if this session may see it.
-    pub(crate) fn find_client(&self, id: i64) -> Option<Arc<Client>> {
-        let client = self.server.client(id.try_into().ok()?)?;
-        (!client.is_closed() && self.may_see_client(&client)).then_some(client)
+    /// Like [`Session::defer_reply`], for a future that results in the reply or an error reply.
+    pub(crate) fn reply_later<F>(&mut self, start: impl FnOnce() -> F + Send + Sync + 'static)
+    where
+        F: Future<Output = Result<Reply, Reply>> + Send + 'static,
+    {
+        self.defer_reply(|handle| {
+            let reply = start();
+            tokio::spawn(async { handle.reply(reply.await.unwrap_or_else(|error| error)) });
+        });
+    }
+
+    /// Splits the current command in two steps: awaits a future as [`Session::reply_later`] does,
+    /// and then makes `finish` produce the reply from its result.
+    pub(crate) fn continue_after<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &mut self,
+        start: impl FnOnce() -> F + Send + Sync + 'static,
+        finish: impl FnOnce(&mut Session, T) -> Reply + Send + Sync + 'static,
+    ) {
+        let (sender, mut receiver) = tokio::sync::oneshot::channel();
+        self.reply_later(|| async {
+            // The connection may have closed.
+            let _ = sender.send(start().await);
+            Ok(Reply::OK)
+        });
+        self.continuation = Some(Box::new(move |session| match receiver.try_recv() {
+            Ok(result) => finish(session, result),
+            Err(_) => Reply::error("TRYAGAIN the node aborted the request"),
+        }));
+    }
+
+    pub(crate) fn take_continuation(&mut self) -> Option<Continuation> {
+        self.continuation.take()
     }
 
     /// Makes tracking follow the current keyspace and user.

@@ -2,10 +2,12 @@
 //!
 //! - `options`: the arguments of CLIENT TRACKING.
 //! - `session`: the tracking state of one connection, and the delivery of its invalidations.
+//! - `remote`: their delivery to a connection on another node.
 //!
 //! [`super::observer`] reports the requests to strong keyspaces here.
 
 mod options;
+pub(crate) mod remote;
 mod session;
 
 use std::collections::BTreeMap;
@@ -22,7 +24,7 @@ use rkv_groups::tracking::{
 use super::client::Client;
 use super::server::Server;
 pub(crate) use options::{Mode, Options};
-pub(crate) use session::ClientTracking;
+pub(crate) use session::{ClientTracking, Target};
 
 const TICK_MS: u64 = 100;
 
@@ -35,6 +37,7 @@ pub(crate) struct Tracking {
     ticked_at: AtomicU64,
     /// Starts at a random value, so that IDs differ from those of other nodes.
     next_id: AtomicU64,
+    sources: remote::Sources,
 }
 
 #[derive(Default)]
@@ -61,6 +64,7 @@ impl Tracking {
             has_clients: AtomicBool::new(false),
             ticked_at: AtomicU64::new(0),
             next_id: AtomicU64::new((seed >> 1) + 1),
+            sources: remote::Sources::default(),
         }
     }
 

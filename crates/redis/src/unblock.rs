@@ -6,7 +6,7 @@
 
 use rkv_resp::Reply;
 
-use super::inbox::{Answer, ReplyHandle};
+use super::inbox::Answer;
 
 /// Returns whether the result of a blocking command says that it has timed out.
 pub(crate) fn is_timeout(answer: &Answer) -> bool {
@@ -15,20 +15,20 @@ pub(crate) fn is_timeout(answer: &Answer) -> bool {
 }
 
 /// A pending CLIENT UNBLOCK. Dropping it sends its reply.
-#[derive(Debug)]
 pub(crate) struct Unblock {
     /// Whether the blocked client gets an error instead of the reply for a timeout.
     is_error: bool,
     has_unblocked: bool,
-    handle: Option<ReplyHandle>,
+    done: Option<Box<dyn FnOnce(bool) + Send + Sync>>,
 }
 
 impl Unblock {
-    pub(crate) fn new(is_error: bool, handle: ReplyHandle) -> Unblock {
+    /// `done` is called with whether the client was unblocked.
+    pub(crate) fn new(is_error: bool, done: impl FnOnce(bool) + Send + Sync + 'static) -> Unblock {
         Unblock {
             is_error,
             has_unblocked: false,
-            handle: Some(handle),
+            done: Some(Box::new(done)),
         }
     }
 
@@ -44,14 +44,14 @@ impl Unblock {
 
 impl Drop for Unblock {
     fn drop(&mut self) {
-        if let Some(handle) = self.handle.take() {
-            handle.reply(Reply::Integer(self.has_unblocked.into()));
+        if let Some(done) = self.done.take() {
+            done(self.has_unblocked);
         }
     }
 }
 
 /// The progress of a CLIENT UNBLOCK at the blocked connection.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) enum Unblocking {
     #[default]
     None,

@@ -63,6 +63,8 @@ pub const WITH_FUNCTIONS: u16 = 9;
 pub const WITH_TELEMETRY: u16 = 9;
 /// The first version that supports CLIENT PAUSE, CLIENT UNBLOCK and traces of scripts.
 pub const WITH_CLIENT_CONTROL: u16 = 9;
+/// The first version that answers queries about its Redis connections and Raft replicas.
+pub const WITH_LISTENER_QUERIES: u16 = 10;
 /// The version whose members serve snapshots of Raft keyspaces to backups.
 pub const WITH_BACKUP_SNAPSHOTS: u16 = 9;
 /// The first version that supports a keyspace's Raft options and chosen members.

@@ -8,7 +8,7 @@ use rkv_kv::NodeCore;
 use rkv_messages::message::Message;
 use rkv_messages::redis::RedisMessage;
 use rkv_resp::acl::Account;
-use rkv_ring::{NodeName, WITH_CLIENT_CONTROL, WITH_EVENTS, WITH_SENTINEL};
+use rkv_ring::{NodeName, WITH_CLIENT_CONTROL, WITH_EVENTS, WITH_LISTENER_QUERIES, WITH_SENTINEL};
 use rkv_vnode::World;
 
 use crate::redis_tunnel::TunnelHandler;
@@ -87,11 +87,18 @@ impl RedisPeers {
         })
     }
 
+    /// Returns whether `node` supports [`WITH_LISTENER_QUERIES`]; `None` if its version is unknown.
+    pub fn supports_queries(&self, node: &NodeName) -> Option<bool> {
+        let is_known = self.world.reads(node, 0);
+        is_known.then(|| self.world.reads(node, WITH_LISTENER_QUERIES))
+    }
+
     /// Sends a message. Delivery is at most once, and in order per destination. A message is not
     /// sent to versions that cannot decode it.
     pub fn send(&self, to: &NodeName, message: RedisMessage, body: Bytes) {
         let min_version = match message {
             RedisMessage::Events | RedisMessage::EventClasses { .. } => Some(WITH_EVENTS),
+            RedisMessage::Query { .. } => Some(WITH_LISTENER_QUERIES),
             RedisMessage::Sentinel { .. } => Some(WITH_SENTINEL),
             _ => None,
         };
@@ -103,6 +110,13 @@ impl RedisPeers {
     pub(crate) fn hear(&self, from: &NodeName, message: RedisMessage, body: Bytes) {
         if let Some(heard) = self.heard.get() {
             heard(from, message, body);
+        } else if let RedisMessage::Query { number, .. } = message {
+            // Without a front end, this node has no connections to report.
+            self.send(
+                from,
+                RedisMessage::Answer { number, count: 0 },
+                Bytes::new(),
+            );
         }
     }
 }

@@ -14,6 +14,7 @@ mod chunked_import;
 mod client_users;
 mod clocks;
 mod clones;
+mod cluster_clients;
 mod corrected_clocks;
 mod corruption;
 mod crowd;

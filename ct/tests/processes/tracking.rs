@@ -9,7 +9,7 @@ use rkv_resp::Protocol;
 use super::messages::strong;
 
 /// Formats a reply or a push message as words.
-fn words(reply: &Reply) -> String {
+pub(super) fn words(reply: &Reply) -> String {
     match reply {
         Reply::Array(all) => Vec::from_iter(all.iter().map(words)).join(" "),
         Reply::Bulk(None) => "nil".to_owned(),
@@ -24,7 +24,7 @@ fn send(redis: &mut Redis, commands: &str) -> Result<()> {
 }
 
 /// Sends the commands, and checks the next replies and push messages.
-fn expect(redis: &mut Redis, commands: &str, expected: &str) -> Result<()> {
+pub(super) fn expect(redis: &mut Redis, commands: &str, expected: &str) -> Result<()> {
     send(redis, commands)?;
     for expected in expected.split("; ") {
         let got = words(&redis.reply()?);
@@ -44,7 +44,7 @@ fn tracking(port: u16, options: &str) -> Result<Redis> {
     Ok(redis)
 }
 
-fn wait_for_blocked(redis: &mut Redis, count: usize) -> Result<()> {
+pub(super) fn wait_for_blocked(redis: &mut Redis, count: usize) -> Result<()> {
     eventually("the clients are blocked", || {
         let info = redis.call(&["INFO", "clients"]);
         info.is_ok_and(|it| it.text().contains(&format!("blocked_clients:{count}\r")))

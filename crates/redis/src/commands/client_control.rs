@@ -1,5 +1,6 @@
 //! Commands that act on other clients: MONITOR, CLIENT UNBLOCK, PAUSE and UNPAUSE.
 
+use rkv_messages::redis::ClientOp;
 use rkv_resp::{Arguments, CommandError, Reply, integer};
 
 use super::super::monitor::Monitor;
@@ -49,9 +50,24 @@ fn start_unblock(session: &mut Session, args: &Arguments) -> Result<(), Reply> {
             ));
         }
     };
-    if let Some(target) = session.find_client(args.integer(2)?) {
+    let Ok(id) = u64::try_from(args.integer(2)?) else {
+        return Ok(());
+    };
+    let clients = session.visible_clients();
+    if let Some(target) = clients.find_local(id) {
         check_version(session)?;
-        session.defer_reply(move |handle| target.unblock(Unblock::new(is_error, handle)));
+        session.defer_reply(move |handle| {
+            let done = |has_unblocked: bool| handle.reply(Reply::Integer(has_unblocked.into()));
+            target.unblock(Unblock::new(is_error, done));
+        });
+    } else if !session.server.standalone_peers().is_empty() {
+        check_version(session)?;
+        session.reply_later(move || async move {
+            let op = ClientOp::Unblock { id, is_error };
+            let found = clients.on_other_nodes(op, &[], true).await?;
+            let has_unblocked = found.iter().any(|(_, it)| !it.texts.is_empty());
+            Ok(Reply::Integer(has_unblocked.into()))
+        });
     }
     Ok(())
 }

@@ -1,10 +1,8 @@
 //! HELLO, AUTH, CLIENT and other commands about the connection.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
+use rkv_messages::redis::ClientOp;
 use rkv_resp::connection::{
     Attribute, ClientFilter, auth, client_filter, client_info, client_name, hello, reply_mode,
     select,
@@ -14,6 +12,7 @@ use rkv_resp::node::{on_or_off, unknown_user};
 use rkv_resp::{Arguments, CommandError, REDIS_VERSION, Reply};
 
 use super::super::client::{Client, ClientInfo};
+use super::super::cluster_clients::Lines;
 use super::super::credentials::DEFAULT_USER;
 use super::super::server::Server;
 use super::super::session::Session;
@@ -49,13 +48,6 @@ pub(super) fn client_info_command(
 ) -> Result<Reply, CommandError> {
     show_current_command(session, args);
     Ok(Reply::Verbatim(line(session, &session.client).into()))
-}
-
-pub(super) fn client_kill(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
-    kill(session, &Kill::parse(args.from(2))?)
 }
 
 pub(super) fn client_no_evict(
@@ -165,56 +157,51 @@ fn set_flag(
 }
 
 /// A client that kills itself receives the reply before its connection closes.
-fn kill(session: &mut Session, kill: &Kill) -> Result<Reply, CommandError> {
+pub(super) fn client_kill(
+    session: &mut Session,
+    args: &mut Arguments,
+) -> Result<Reply, CommandError> {
+    let kill = Kill::parse(args.from(2))?;
     if let Some(user) = &kill.user
         && !is_user(&session.server, user)
     {
         return Err(unknown_user(user));
     }
-    let mut killed = 0;
-    let mut clients = session.server.clients();
-    clients.retain(|client| session.may_see_client(client));
-    for client in clients {
-        let is_me = client.id == session.client.id;
-        if !matches_kill(kill, &client, session.server.local) || (is_me && kill.skips_me) {
-            continue;
+    let (clients, mut killed) = (session.visible_clients(), 0);
+    for client in clients.to_kill(&kill) {
+        match client.id == session.client.id {
+            true if kill.skips_me => continue,
+            true => session.end(),
+            false => client.kill(),
         }
         killed += 1;
-        if is_me {
-            session.end();
-        } else {
-            client.kill();
-        }
     }
-    match kill.is_by_address {
-        false => Ok(Reply::Integer(killed)),
-        true if killed > 0 => Ok(Reply::OK),
-        true => Err(CommandError::NoSuchClient),
+    let (is_single, is_by_address) = (kill.id.is_some(), kill.is_by_address);
+    let reply = move |killed: u64| match is_by_address {
+        false => count(killed),
+        true if killed > 0 => Reply::OK,
+        true => CommandError::NoSuchClient.into(),
+    };
+    let is_complete = kill
+        .id
+        .is_some_and(|id| session.server.client(id).is_some());
+    if !is_complete && !session.server.standalone_peers().is_empty() {
+        let args = args.from(2).to_vec();
+        session.reply_later(move || async move {
+            let others = clients
+                .on_other_nodes(ClientOp::Kill, &args, is_single)
+                .await?;
+            Ok(reply(
+                killed + others.iter().map(|(_, it)| it.count).sum::<u64>(),
+            ))
+        });
     }
+    Ok(reply(killed))
 }
 
 fn is_user(server: &Server, name: &[u8]) -> bool {
     let names = server.users.names();
     name == DEFAULT_USER.as_bytes() || names.iter().any(|known| known.as_bytes() == name)
-}
-
-/// Returns whether `client` matches the filters of CLIENT KILL.
-fn matches_kill(kill: &Kill, client: &Client, local: SocketAddr) -> bool {
-    let is = |wanted: &Option<Bytes>, has: &str| {
-        let wanted = wanted.as_ref();
-        wanted.is_none_or(|wanted| wanted == has.as_bytes())
-    };
-    !kill.is_of_absent_kind
-        && kill
-            .is_subscriber
-            .is_none_or(|wanted| client.is_subscriber() == wanted)
-        && kill.id.is_none_or(|id| id == client.id)
-        && kill
-            .min_age_s
-            .is_none_or(|age| client.since.elapsed().as_secs() >= age)
-        && is(&kill.address, &client.addr.to_string())
-        && is(&kill.local_address, &local.to_string())
-        && is(&kill.user, &client.shown.lock().user)
 }
 
 /// Updates the caller's own line, which the connection otherwise does only after its turn.
@@ -230,14 +217,21 @@ fn line(session: &Session, client: &Client) -> String {
 pub(super) fn list(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
     let filter = client_filter(args.from(2))?;
     show_current_command(session, args);
-    let is_shown = |client: &Arc<Client>| match &filter {
-        ClientFilter::All => true,
-        ClientFilter::Ids(ids) => ids.contains(&client.id),
-        ClientFilter::Subscribed(wanted) => client.is_subscriber() == *wanted,
-        ClientFilter::None => false,
+    let clients = session.visible_clients();
+    let mut lines: Lines = clients.local_lines(&filter, 0).collect();
+    let reply = |lines: Lines| Reply::Verbatim(Vec::from_iter(lines.into_values()).concat().into());
+    let is_complete = match &filter {
+        ClientFilter::Ids(ids) => ids.iter().all(|id| lines.contains_key(id)),
+        ClientFilter::None => true,
+        ClientFilter::All | ClientFilter::Subscribed(_) => false,
     };
-    let mut clients = session.server.clients();
-    clients.retain(|client| is_shown(client) && session.may_see_client(client));
-    let lines: String = clients.iter().map(|client| line(session, client)).collect();
-    Ok(Reply::Verbatim(lines.into()))
+    if is_complete || session.server.standalone_peers().is_empty() {
+        return Ok(reply(lines));
+    }
+    let args = args.from(2).to_vec();
+    session.reply_later(move || async move {
+        lines.extend(clients.remote_lines(&args).await?);
+        Ok(reply(lines))
+    });
+    Ok(Reply::OK)
 }

@@ -1,14 +1,16 @@
 //! CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO.
 
+use rkv_messages::redis::ClientOp;
 use rkv_resp::{Arguments, CommandError, Reply};
 
 use super::super::session::Session;
-use super::super::tracking::{ClientTracking, Mode, Options};
+use super::super::tracking::remote::RemoteTarget;
+use super::super::tracking::{ClientTracking, Mode, Options, Target};
 
 pub(super) fn tracking(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
     let current = session.tracking.as_ref().map(|it| &it.options);
     let result = match Options::parse(args.from(2), current) {
-        Ok(Some(options)) => enable(session, options),
+        Ok(Some(options)) => find_target(session, options),
         Ok(None) => {
             session.tracking = None;
             Ok(())
@@ -18,12 +20,38 @@ pub(super) fn tracking(session: &mut Session, args: &mut Arguments) -> Result<Re
     Ok(result.err().unwrap_or(Reply::OK))
 }
 
-fn enable(session: &mut Session, options: Options) -> Result<(), Reply> {
-    let target = options.redirect.map(|id| {
-        let missing = || Reply::error("ERR The client ID you want redirect to does not exist");
-        session.find_client(id).ok_or_else(missing)
-    });
-    let target = target.transpose()?;
+/// Looks up the client that REDIRECT names, if any, and then enables tracking.
+fn find_target(session: &mut Session, options: Options) -> Result<(), Reply> {
+    let missing = || Reply::error("ERR The client ID you want redirect to does not exist");
+    let Some(id) = options.redirect else {
+        return enable(session, options, None);
+    };
+    let (id, clients) = (
+        id.try_into().map_err(|_| missing())?,
+        session.visible_clients(),
+    );
+    if let Some(client) = clients.find_local(id) {
+        return enable(session, options, Some(Target::Local(client)));
+    }
+    session.continue_after(
+        move || async move {
+            clients
+                .on_other_nodes(ClientOp::Redirect { id }, &[], true)
+                .await
+        },
+        move |session, found| {
+            let result = found.and_then(|mut found| {
+                let (node, _) = found.pop().ok_or_else(missing)?;
+                let target = RemoteTarget::start(&session.server, &session.client, node, id);
+                enable(session, options, Some(Target::Remote(target)))
+            });
+            result.err().unwrap_or(Reply::OK)
+        },
+    );
+    Ok(())
+}
+
+fn enable(session: &mut Session, options: Options, target: Option<Target>) -> Result<(), Reply> {
     let (server, keyspace) = (session.server.clone(), session.scope().strong.clone());
     if options.mode == Mode::Broadcast && keyspace.is_none() {
         return Err(Reply::error(

@@ -339,12 +339,21 @@ impl Connection {
         if let Some(is_silent) = self.session.take_own_silence() {
             reply_options.is_silent = is_silent;
         }
+        self.submit_session_reply(reply_options, reply);
+        if self.session.is_authenticated() != was_authenticated {
+            self.parser.set_limits(self.session.limits());
+        }
+    }
+
+    /// Queues the reply of a session handler, or the operation that replaces it.
+    pub(super) fn submit_session_reply(&mut self, mut reply_options: ReplyOptions, reply: Reply) {
+        if let Some(continuation) = self.session.take_continuation() {
+            self.continuation = Some((reply_options, continuation));
+            reply_options.is_silent = true;
+        }
         match self.session.take_deferred() {
             Some(op) => self.pipeline.submit_exclusive(reply_options, op),
             None => self.pipeline.answered(reply_options, reply),
-        }
-        if self.session.is_authenticated() != was_authenticated {
-            self.parser.set_limits(self.session.limits());
         }
     }
 }

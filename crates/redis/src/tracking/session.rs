@@ -9,6 +9,7 @@ use rkv_resp::acl::Rules;
 use rkv_resp::reply::{write_bulk, write_length};
 use rkv_resp::{Protocol, Reply};
 
+use super::remote::RemoteTarget;
 use super::{Mode, Options, Recipient};
 use crate::client::Client;
 use crate::output::Output;
@@ -17,6 +18,12 @@ use crate::server::Server;
 
 /// The channel on which RESP2 clients receive invalidations.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
+
+/// The client that receives redirected invalidations.
+pub(crate) enum Target {
+    Local(Arc<Client>),
+    Remote(RemoteTarget),
+}
 
 /// A connection's tracking. Dropping it turns tracking off.
 pub(crate) struct ClientTracking {
@@ -27,7 +34,7 @@ pub(crate) struct ClientTracking {
     /// CLIENT CACHING applies to the next command or transaction.
     pub(crate) has_caching_flag: bool,
     /// The client that `options.redirect` names.
-    target: Option<Arc<Client>>,
+    target: Option<Target>,
     /// An invalidation was lost because that client had disconnected.
     pub(crate) is_redirect_broken: bool,
     /// The ACL rules of the user. A broadcast client is told only of keys that they allow.
@@ -57,7 +64,7 @@ impl ClientTracking {
     }
 
     /// Applies the options of CLIENT TRACKING ON.
-    pub(crate) fn configure(&mut self, options: Options, target: Option<Arc<Client>>) {
+    pub(crate) fn configure(&mut self, options: Options, target: Option<Target>) {
         self.server.track(|tracker, _, _| {
             tracker.enable(self.id, &options.prefixes, options.skips_own_writes);
         });
@@ -127,8 +134,12 @@ impl ClientTracking {
             }
             let push = match &self.target {
                 None => invalidation(keys, protocol),
-                Some(target) if !target.is_closed() => {
+                Some(Target::Local(target)) if !target.is_closed() => {
                     redirect(target, keys);
+                    continue;
+                }
+                Some(Target::Remote(target)) if !target.is_closed() => {
+                    target.push(keys);
                     continue;
                 }
                 Some(_) if std::mem::replace(&mut has_reported_loss, true) => continue,
@@ -195,7 +206,7 @@ fn register(
 }
 
 /// Sends an invalidation to another client. In RESP2, only a subscriber can receive it.
-fn redirect(target: &Client, keys: Option<Vec<Bytes>>) {
+pub(super) fn redirect(target: &Client, keys: Option<Vec<Bytes>>) {
     let protocol = target.shown.lock().protocol;
     if protocol == Protocol::Resp3 || target.is_subscriber() {
         target.push(&invalidation(keys, protocol));

@@ -921,7 +921,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         docs("6.2.0", "", "Returns information about this connection.")
         .tips(&["nondeterministic_output"]);
     "client|list" -2 [admin noscript loading stale] [admin slow dangerous connection] session(connection::list)
-        docs("2.4.0", "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID client-id [client-id ...]]", "Returns information about this node's connections.")
+        docs("2.4.0", "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID client-id [client-id ...]]", "Returns information about this node's connections, or in standalone mode those of all nodes.")
         .tips(&["nondeterministic_output"])
         .differs("`fd`, buffers and `tot-mem` describe the connection; fields that do not apply are shown as unused.");
     "client|getname" 2 [noscript loading stale] [slow connection] session(connection::name)
@@ -934,7 +934,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "client|kill" -3 [admin noscript loading stale] [admin slow dangerous connection] session(connection::client_kill)
         docs("2.4.0", "ip:port|[ID client-id] [TYPE NORMAL|MASTER|REPLICA|PUBSUB] [USER username] [ADDR ip:port] [LADDR ip:port] [SKIPME YES|NO] [MAXAGE seconds] [...]", "Closes connections.");
     "client|unblock" -3 [admin noscript loading stale] [admin slow dangerous connection] session(client_control::unblock)
-        docs("5.0.0", "client-id [TIMEOUT|ERROR]", "Ends the blocking command of a connection to this node.");
+        docs("5.0.0", "client-id [TIMEOUT|ERROR]", "Ends the blocking command of another connection.");
     "client|pause" -3 [admin noscript loading stale] [admin slow dangerous connection] session(client_control::pause)
         docs("3.0.0", "timeout [WRITE|ALL]", "Holds back writes or all commands for a number of milliseconds.")
         .differs("Pauses all nodes; see [CONNECTIONS.md](CONNECTIONS.md#pause-clients).");
