@@ -82,6 +82,7 @@ type Keys = Box<dyn FnOnce(Vec<String>) + Send>;
 enum Order {
     Event(Event),
     Keys(Keys),
+    Statuses(Box<dyn FnOnce(Vec<crate::ReplicaStatus>) + Send>),
     End,
 }
 
@@ -299,6 +300,14 @@ impl Driver {
             return done(Vec::new());
         }
         self.inbox.send(Order::Keys(Box::new(done)));
+    }
+
+    /// Calls `done` with the current status of each replica, on the driver thread. If that thread
+    /// exits first, `done` is never called.
+    pub fn replica_statuses(&self, done: impl FnOnce(Vec<crate::ReplicaStatus>) + Send + 'static) {
+        if !self.has_ended() {
+            self.inbox.send(Order::Statuses(Box::new(done)));
+        }
     }
 
     /// Reports that the ring cannot list this keyspace's group. See [`Event::CannotBegin`].

@@ -65,7 +65,7 @@ pub enum RedisMessage {
         query: ListenerQuery,
     },
     /// Announces a node in standalone mode. The body holds its Redis address, its Sentinel address
-    /// and its run ID.
+    /// and its run ID. From ring version 10 on, the commit indexes of its replicas follow.
     Sentinel {
         /// The generation and term in which it leads the first shard of database 0, if it does.
         leadership: Option<(u32, u64)>,
@@ -111,6 +111,9 @@ pub enum ListenerQuery {
         /// The command.
         op: ClientOp,
     },
+    /// The commit index of each Raft replica of the receiver, for WAIT. The reply's count is 1 if
+    /// its store is on disk.
+    CommitIndexes,
 }
 
 /// A command about connections. The count of its reply is the number of connections that it found.

@@ -38,8 +38,8 @@ pub(crate) struct Client {
     unblock: (Mutex<Option<Unblock>>, AtomicBool),
     /// The last epoch of CLIENT PAUSE whose earlier requests have completed.
     drained: AtomicU64,
-    /// Whether it is executing CLIENT PAUSE.
-    is_pausing: AtomicBool,
+    /// Whether it is executing a command that CLIENT PAUSE does not wait for, such as itself.
+    is_exempt_from_drain: AtomicBool,
     /// The connection's task.
     task: AtomicWaker,
 }
@@ -150,7 +150,7 @@ impl Client {
             mailbox: Mailbox::default(),
             unblock: Default::default(),
             drained: AtomicU64::new(u64::MAX),
-            is_pausing: AtomicBool::new(false),
+            is_exempt_from_drain: AtomicBool::new(false),
             task: AtomicWaker::new(),
         }
     }
@@ -232,15 +232,17 @@ impl Client {
 
     /// Returns whether the requests from before this epoch of CLIENT PAUSE have completed.
     pub(crate) fn has_drained(&self, epoch: u64) -> bool {
-        self.drained.load(Ordering::SeqCst) >= epoch || self.is_pausing.load(Ordering::SeqCst)
+        self.drained.load(Ordering::SeqCst) >= epoch
+            || self.is_exempt_from_drain.load(Ordering::SeqCst)
     }
 
     pub(crate) fn set_drained(&self, epoch: u64) {
         self.drained.store(epoch, Ordering::SeqCst);
     }
 
-    pub(crate) fn set_pausing(&self, is_pausing: bool) {
-        self.is_pausing.store(is_pausing, Ordering::SeqCst);
+    pub(crate) fn set_exempt_from_drain(&self, is_exempt_from_drain: bool) {
+        self.is_exempt_from_drain
+            .store(is_exempt_from_drain, Ordering::SeqCst);
     }
 
     /// Records the size of the input that the next turn starts with.

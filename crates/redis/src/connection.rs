@@ -22,6 +22,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use super::output::{MAX_SLICES, Output};
 use super::pipeline::Pipeline;
 use super::prefetch::{LookAhead, ParsedRequest};
+use super::replication::wait::WaitContext;
 use super::reply_queue::ReplyOptions;
 use super::server::{Admitted, FREE_BYTES};
 use super::session::{Continuation, Session};
@@ -36,6 +37,7 @@ mod dispatch;
 mod observed;
 mod transactions;
 mod tunnelled;
+mod wait;
 
 /// Maximum number of requests (or keys of a multi-key request) per turn. The connection then writes
 /// its replies and yields.
@@ -79,6 +81,7 @@ pub(crate) struct Connection {
     /// The number of replies up to the last element of the latest reply to EXEC.
     exec_end: u64,
     pause: observed::PauseState,
+    wait_context: WaitContext,
     /// The second step of the command in flight, and the options of its reply.
     continuation: Option<(ReplyOptions, Continuation)>,
     input: BytesMut,
@@ -158,6 +161,7 @@ impl Connection {
             exec_end: 0,
             pause: observed::PauseState::default(),
             continuation: None,
+            wait_context: WaitContext::default(),
             session,
             admitted,
             input: BytesMut::new(),
@@ -463,6 +467,7 @@ impl Connection {
     /// Switches the pipeline to the session's current keyspace.
     fn follow_session(&mut self) {
         if !Arc::ptr_eq(self.session.scope(), self.pipeline.scope()) {
+            self.wait_context.add(self.pipeline.scope().strong.as_ref());
             self.pipeline.switch_keyspace(self.session.scope().clone());
             self.ahead.clear_locations();
             self.session.update_tracking();

@@ -9,8 +9,10 @@ use bytes::Bytes;
 use rkv_messages::message::TransferKind;
 use rkv_resp::{REDIS_VERSION, Reply};
 
+use super::address;
 use super::blocking_keys;
 use super::pubsub::Kind;
+use super::replication::table::ReplicationStatus;
 use super::scope::Scope;
 use super::server::Server;
 use rkv_server::process::{cpu_seconds, resident_bytes};
@@ -218,15 +220,25 @@ fn stats_fields(server: &Server) -> Fields {
     ]
 }
 
-/// The ring handles replication, so in Redis terms every node is a master without replicas.
+/// Every node accepts writes, so each is a master. In cluster mode it has no replicas.
 fn replication_fields(server: &Server) -> Fields {
-    vec![
+    let status = ReplicationStatus::of_this_node(server);
+    let mut fields = vec![
         field("role", "master"),
-        field("connected_slaves", 0),
+        field("connected_slaves", status.replicas.len()),
+    ];
+    for (number, replica) in status.replicas.iter().enumerate() {
+        let (host, port) = address::split(&replica.address);
+        let (offset, lag) = (replica.offset, replica.lag_s);
+        let text = format!("ip={host},port={port},state=online,offset={offset},lag={lag}");
+        fields.push(field(&format!("slave{number}"), text));
+    }
+    fields.extend([
         field("master_failover_state", "no-failover"),
         field("master_replid", &server.run_id),
-        field("master_repl_offset", 0),
-    ]
+        field("master_repl_offset", status.offset),
+    ]);
+    fields
 }
 
 fn cpu_fields(_: &Server) -> Fields {

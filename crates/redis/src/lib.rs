@@ -28,6 +28,7 @@
 //! - `sentinel` tells clients in standalone mode which node to use; `address` formats its address
 //! - `tracking` implements client-side caching and `monitor` MONITOR; `observer` reports strong
 //!   requests to both, and `mailbox` carries their messages to other connections
+//! - `replication` reports the other members as replicas, for WAIT, ROLE, INFO and Sentinel
 //! - `handle` gives the HTTP API access to the databases and function libraries
 //! - `pause` and `unblock` implement CLIENT PAUSE and CLIENT UNBLOCK
 //! - `cluster_clients` finds connections on all nodes, by the IDs from `client_ids`
@@ -81,6 +82,7 @@ mod pipeline;
 mod prefetch;
 mod pubsub;
 mod redact;
+mod replication;
 mod reply_queue;
 mod running_scripts;
 mod scope;

@@ -114,6 +114,7 @@ impl Peers {
             }
             RedisMessage::Query { number, query } => self.serve(server, from, number, query, texts),
             RedisMessage::Sentinel { leadership } => {
+                server.replicas.record(server.engine.now_ms(), from, &texts);
                 if let Some(sentinel) = &server.config.sentinel {
                     sentinel.receive(server.engine.now_ms(), from, leadership, &texts);
                 }

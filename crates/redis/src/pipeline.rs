@@ -815,9 +815,10 @@ impl Pipeline {
         if note.raft_commands != [0; Op::ALL.len()] {
             self.count_raft_commands(&note, reply, us);
         }
-        // WAIT is slow by design.
+        // WAIT and WAITAOF are slow by design.
         if let Some((args, count)) = note.args.as_deref()
             && name != Name::WAIT
+            && name != const { Name::of("waitaof") }
             && self.server.slow_log.is_slow(us)
         {
             self.log_slow(us, args, *count);

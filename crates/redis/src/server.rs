@@ -27,6 +27,7 @@ use super::monitor::Monitors;
 use super::pause::Pause;
 use super::peers::{Done, Peers};
 use super::pubsub::PubSub;
+use super::replication::table::ReplicaTable;
 use super::running_scripts::BusyThreshold;
 use super::scripts::ScriptCache;
 use super::settings::RememberedValues;
@@ -162,6 +163,7 @@ pub(crate) struct Server {
     pub(crate) tracking: Tracking,
     pub(crate) monitors: Monitors,
     pub(crate) pause: Pause,
+    pub(crate) replicas: ReplicaTable,
     /// The runtime for timers and for work that must leave the thread of the Raft groups.
     pub(crate) runtime: tokio::runtime::Handle,
     /// Whether a Rust client has ever asked for keyspace events.
@@ -197,6 +199,7 @@ impl Server {
             tracking: Tracking::new(xxhash_rust::xxh3::xxh3_64(&id)),
             monitors: Monitors::default(),
             pause: Pause::default(),
+            replicas: ReplicaTable::default(),
             runtime: tokio::runtime::Handle::current(),
             has_named_events: AtomicBool::new(false),
             scripts: ScriptCache::default(),

@@ -361,6 +361,14 @@ impl Strong {
         self.driver.told().reports
     }
 
+    /// See [`Driver::replica_statuses`].
+    pub fn replica_statuses(
+        &self,
+        done: impl FnOnce(Vec<rkv_groups::ReplicaStatus>) + Send + 'static,
+    ) {
+        self.driver.replica_statuses(done);
+    }
+
     /// Returns the number of keys in the replicas on this node.
     pub fn keys(&self) -> i64 {
         self.driver.keys()

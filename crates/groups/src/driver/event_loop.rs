@@ -116,6 +116,7 @@ impl<S: Environment> EventLoop<S> {
                     self.groups.take(now, event);
                 }
                 Order::Keys(done) => self.asked_for_keys.push((now + KEYS_TIMEOUT_MS, done)),
+                Order::Statuses(done) => done(self.groups.glances().collect()),
                 Order::End => self.is_over = true,
             }
         }

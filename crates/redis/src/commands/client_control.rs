@@ -94,9 +94,9 @@ fn start_pause(session: &mut Session, args: &Arguments) -> Result<(), Reply> {
     let (server, client) = (session.server.clone(), session.client.clone());
     session.defer_reply(move |handle| {
         // This command is the only one that the client has in flight.
-        client.set_pausing(true);
+        client.set_exempt_from_drain(true);
         server.pause_cluster(ms, is_all, move |reply| {
-            client.set_pausing(false);
+            client.set_exempt_from_drain(false);
             handle.reply(reply);
         });
     });

@@ -45,6 +45,7 @@ pub(crate) use self::persistence::Saves;
 use super::key_order::Access;
 use super::multi_key::Each;
 use super::operation::KeyOp;
+use super::replication::wait::Wait;
 use super::scope::Scope;
 use super::session::Session;
 use super::transaction::Step;
@@ -110,6 +111,8 @@ pub(super) enum Work {
     Each(Each, Args),
     /// A keyspace-wide operation, which runs while the connection has nothing else in flight.
     Exclusive(KeyOp),
+    /// WAIT or WAITAOF on Raft keyspaces, which runs like [`Work::Exclusive`].
+    Wait(Wait),
 }
 
 /// The result of a read.

@@ -9,10 +9,11 @@ use super::super::inbox::ReplyHandle;
 use super::super::key_order::Access;
 use super::super::maxmemory::STATUS_TIMEOUT;
 use super::super::operation::KeyOp;
+use super::super::replication::table::ReplicationStatus;
 use super::super::scope::Scope;
 use super::super::session::Session;
-use super::super::{info, settings};
-use super::Work;
+use super::super::{address, info, settings};
+use super::{Work, count};
 
 /// If the database has a limit, waits for its leaders to report the usage.
 pub(super) fn info_command(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
@@ -72,9 +73,14 @@ pub(super) fn reset_stats(session: &mut Session, _: &mut Arguments) -> Result<Re
     Ok(Reply::OK)
 }
 
-pub(super) fn role(_: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
-    let role = Reply::bulk("master");
-    Ok(Reply::Array(vec![role, Reply::Integer(0), Reply::EMPTY]))
+pub(super) fn role(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+    let status = ReplicationStatus::of_this_node(&session.server);
+    let replicas = status.replicas.iter().map(|replica| {
+        let (host, port) = address::split(&replica.address);
+        Reply::bulks([host, port.to_string(), replica.offset.to_string()])
+    });
+    let (role, replicas) = (Reply::bulk("master"), Reply::Array(replicas.collect()));
+    Ok(Reply::Array(vec![role, count(status.offset), replicas]))
 }
 
 pub(super) fn lolwut(_: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {

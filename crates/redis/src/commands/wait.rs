@@ -1,8 +1,10 @@
 //! WAIT and WAITAOF: count the nodes that store a connection's last write.
 //!
-//! The owners of the key are polled until enough of them have the newest version or the timeout
-//! expires. One owner is not counted, just as Redis does not count the master. Fallbacks are not
-//! counted, because their hints have yet to reach an owner.
+//! On a quorum keyspace, the owners of the key are polled until enough of them have the newest
+//! version or the timeout expires. One owner is not counted, just as Redis does not count the
+//! master. Fallbacks are not counted, because their hints have yet to reach an owner.
+//!
+//! For a Raft keyspace, standalone mode uses [`Wait`], and cluster mode reports a majority.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,6 +20,7 @@ use tokio::time::Instant;
 use super::super::inbox::ReplyHandle;
 use super::super::key_order::Access;
 use super::super::operation::KeyOp;
+use super::super::replication::wait::{MAX_TIMEOUT, Wait};
 use super::super::scope::Scope;
 use super::{Work, count, failed};
 
@@ -25,12 +28,17 @@ use super::{Work, count, failed};
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// An owner that does not reply within this time counts as lacking the write for that poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
-/// Upper bound on the client's timeout.
-const MAX_WAIT: Duration = Duration::from_secs(60);
 
 pub(super) fn wait(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     let (nodes, timeout_ms) = node::wait(&args.take(1)?, &args.take(2)?)?;
-    if server.strong.is_some() {
+    if server.strong.is_some() && server.measures_replicas() {
+        return Ok(Work::Wait(Wait {
+            nodes: usize::try_from(nodes).map_or(0, |others| others.saturating_add(1)),
+            needs_disk: false,
+            timeout_ms,
+            reply: |nodes| count(nodes.saturating_sub(1)),
+        }));
+    } else if server.strong.is_some() {
         return Ok(after_earlier_writes(|scope| {
             count(majority_size(scope) - 1)
         }));
@@ -56,15 +64,25 @@ pub(super) fn wait_aof(server: &Scope, args: &mut Arguments) -> Result<Work, Com
     } else if !matches!(nodes, Ok(0..)) {
         return error("ERR value is out of range, must be positive");
     }
-    node::wait(&args.take(2)?, &args.take(3)?)?;
+    let (others, timeout_ms) = node::wait(&args.take(2)?, &args.take(3)?)?;
     if is_volatile && local == 1 {
         return error(
             "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
         );
     }
+    let reply =
+        |synced: usize| Reply::Array(vec![count(synced.min(1)), count(synced.saturating_sub(1))]);
+    // Without a disk, a request for no node would otherwise wait for the first one.
+    if server.measures_replicas() && !(is_volatile && others == 0) {
+        return Ok(Work::Wait(Wait {
+            nodes: usize::try_from(others).map_or(0, |others| others.saturating_add(1)),
+            needs_disk: true,
+            timeout_ms,
+            reply,
+        }));
+    }
     Ok(after_earlier_writes(move |scope| {
-        let synced = if is_volatile { 0 } else { majority_size(scope) };
-        Reply::Array(vec![count(synced.min(1)), count(synced.saturating_sub(1))])
+        reply(if is_volatile { 0 } else { majority_size(scope) })
     }))
 }
 
@@ -95,7 +113,7 @@ fn begin(server: Arc<Scope>, key: Bytes, nodes: i64, timeout_ms: u64, handle: Re
         0 => server.keyspace.defaults.timeout_ms,
         given => given,
     };
-    let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(MAX_WAIT);
+    let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(MAX_TIMEOUT);
     tokio::spawn(async move {
         loop {
             let holding = match ask(&server, &key, deadline).await {

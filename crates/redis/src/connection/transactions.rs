@@ -61,7 +61,11 @@ impl Connection {
         self.transaction.take_if(|it| it.len() == 0);
         match (raft_reply, allowed) {
             (Some(reply), _) => self.relay(reply_options, name, &request, command_reply(reply)),
-            (None, Ok(())) => self.execute(reply_options, name, request, None),
+            (None, Ok(())) => {
+                self.wait_context.is_in_transaction = true;
+                self.execute(reply_options, name, request, None);
+                self.wait_context.is_in_transaction = false;
+            }
             (None, Err(reply)) => self.pipeline.answered(reply_options, reply),
         }
         true

@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Peers, PendingQuery};
 use crate::cluster_clients;
+use crate::replication::progress;
 use crate::server::Server;
 
 /// Timeout of a query. The failure detector usually reports a hung node before then.
@@ -136,6 +137,7 @@ impl Peers {
         self.runtime.spawn(async move {
             let reply = async {
                 match query {
+                    ListenerQuery::CommitIndexes => progress::serve(&server).await,
                     ListenerQuery::Clients { user, op } => {
                         cluster_clients::serve(&server, &from, user.as_deref(), op, texts).await
                     }

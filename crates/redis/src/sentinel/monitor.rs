@@ -13,6 +13,7 @@ use rkv_vnode::View;
 use super::master::{Announcement, Effect, Event, Leadership, Observation};
 use super::{Sentinel, replies};
 use crate::minority::{CutoffTimer, has_majority};
+use crate::replication::progress::Progress;
 use crate::server::Server;
 
 /// Interval between observations.
@@ -161,7 +162,13 @@ impl Monitor<'_> {
         let messages = match effect {
             Effect::Announce(own) => {
                 let leadership = own.leadership;
-                let texts = [own.redis, own.sentinel, own.run_id].map(Bytes::from);
+                let progress = Progress::reported(self.server).encode();
+                let texts = [
+                    own.redis.into(),
+                    own.sentinel.into(),
+                    own.run_id.into(),
+                    progress,
+                ];
                 if let Some(peers) = &self.server.peers {
                     peers.broadcast(&RedisMessage::Sentinel { leadership }, &texts);
                 }

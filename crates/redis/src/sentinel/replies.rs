@@ -8,6 +8,7 @@ use super::failover::FAILOVER_TIMEOUT;
 use super::master::{Announcement, Topology};
 use super::subscriptions::Message;
 use crate::address::split;
+use crate::replication::table::ListedReplica;
 use rkv_resp::REDIS_VERSION;
 
 /// The time after which a hung master is replaced, with the default timeouts.
@@ -27,7 +28,7 @@ pub(super) fn master_address(topology: &Topology) -> Reply {
 
 /// The record of SENTINEL MASTER and MASTERS. Without a live master it is flagged as down, since
 /// redis-py does not handle an error here. `own` stands in if there has never been a master.
-pub(super) fn master(name: &str, topology: &Topology, own: &str) -> Reply {
+pub(super) fn master(name: &str, topology: &Topology, own: &str, replicas: usize) -> Reply {
     let master = topology.master.as_ref();
     let (address, run_id) = master.map_or((own, ""), |it| (&it.redis, &it.run_id));
     let flags = match topology.is_master_up {
@@ -39,7 +40,7 @@ pub(super) fn master(name: &str, topology: &Topology, own: &str) -> Reply {
     let details = [
         ("role-reported", "master".to_owned()),
         ("config-epoch", term.to_string()),
-        ("num-slaves", "0".to_owned()),
+        ("num-slaves", replicas.to_string()),
         ("num-other-sentinels", others.to_string()),
         ("quorum", quorum(topology).to_string()),
         ("down-after-milliseconds", DOWN_AFTER_MS.to_string()),
@@ -47,6 +48,25 @@ pub(super) fn master(name: &str, topology: &Topology, own: &str) -> Reply {
         ("parallel-syncs", "1".to_owned()),
     ];
     record([name, address, run_id, flags], details)
+}
+
+/// SENTINEL REPLICAS
+pub(super) fn replicas(topology: &Topology, replicas: &[ListedReplica]) -> Reply {
+    let (host, port) = split(topology.master.as_ref().map_or("", |it| &it.redis));
+    let link_status = if topology.is_master_up { "ok" } else { "err" };
+    let replica = |it: &ListedReplica| {
+        let details = [
+            ("role-reported", "slave".to_owned()),
+            ("master-link-status", link_status.to_owned()),
+            ("master-host", host.clone()),
+            ("master-port", port.to_string()),
+            ("slave-priority", "100".to_owned()),
+            ("slave-repl-offset", it.offset.to_string()),
+            ("replica-announced", "1".to_owned()),
+        ];
+        record([&it.address, &it.address, &it.run_id, "slave"], details)
+    };
+    Reply::Array(replicas.iter().map(replica).collect())
 }
 
 /// SENTINEL SENTINELS
@@ -103,6 +123,7 @@ pub(super) fn info(
     process: &Process<'_>,
     names: &[String],
     topology: &Topology,
+    replicas: usize,
     is_requested: impl Fn(&str) -> bool,
 ) -> Reply {
     let mut sections = Vec::new();
@@ -128,8 +149,8 @@ pub(super) fn info(
             // Writing to a String cannot fail.
             let _ = write!(
                 text,
-                "master{number}:name={name},status={status},address={host}:{port},slaves=0,\
-                 sentinels={sentinels}\r\n"
+                "master{number}:name={name},status={status},address={host}:{port},\
+                 slaves={replicas},sentinels={sentinels}\r\n"
             );
         }
         sections.push(text);
@@ -204,11 +225,14 @@ mod tests {
             let values = ["m", "::1", "6379", "id-[::1]", flags].map(Reply::bulk);
             Vec::from_iter(names.into_iter().zip(values))
         };
-        assert_eq!(first_fields(master("m", &topology, "")), expected("master"));
+        assert_eq!(
+            first_fields(master("m", &topology, "", 0)),
+            expected("master")
+        );
         assert_eq!(master_address(&topology), Reply::bulks(["::1", "6379"]));
 
         topology.is_master_up = false;
-        let record = master("m", &topology, "");
+        let record = master("m", &topology, "", 0);
         assert_eq!(first_fields(record), expected("master,s_down"));
         let address = master_address(&topology);
         assert!(matches!(address, Reply::Error(text) if text.starts_with("IDONTKNOW ")));

@@ -16,6 +16,7 @@ use super::subscriptions::{Kind, Message, Subscriptions};
 use super::{Sentinel, replies};
 use crate::acl_log::Denial;
 use crate::address::split;
+use crate::replication::table::{ListedReplica, ReplicationStatus};
 use crate::server::Server;
 use crate::users::Identity;
 use rkv_resp::REDIS_VERSION;
@@ -192,23 +193,35 @@ impl Session {
             }
             ("masters", _) => {
                 let topology = self.topology().await;
-                let record = |name: &String| replies::master(name, &topology, own);
+                let replicas = self.replicas(&topology).len();
+                let record = |name: &String| replies::master(name, &topology, own, replicas);
                 Reply::Array(names.iter().map(record).collect())
             }
             ("get-master-addr-by-name", None) => Reply::NullArray,
             (_, None) => Reply::error("ERR No such master with that name"),
             ("get-master-addr-by-name", _) => replies::master_address(&self.topology().await),
-            ("master", Some(name)) => replies::master(name, &self.topology().await, own),
+            ("master", Some(name)) => {
+                let topology = self.topology().await;
+                replies::master(name, &topology, own, self.replicas(&topology).len())
+            }
             ("ckquorum", _) => replies::check_quorum(&self.topology().await),
             ("sentinels", _) => replies::sentinels(&self.sentinel.topology.borrow()),
             ("failover", _) => match self.check_failover() {
                 Ok(()) => self.sentinel.fail_over(&self.server).await,
                 Err(denial) => denial,
             },
-            // REPLICAS and SLAVES. Every node reports the role `master`, so clients would reject
-            // any node that was listed here.
-            _ => Reply::EMPTY,
+            // REPLICAS and SLAVES.
+            _ => {
+                let topology = self.topology().await;
+                replies::replicas(&topology, &self.replicas(&topology))
+            }
         }
+    }
+
+    fn replicas(&self, topology: &Topology) -> Vec<ListedReplica> {
+        let own = &self.server.config.announced;
+        let master = topology.master.as_ref().map_or(own, |it| &it.redis);
+        ReplicationStatus::of_master(&self.server, master).replicas
     }
 
     /// Returns the topology once it has a live master, or after a timeout.
@@ -298,7 +311,8 @@ impl Session {
             uptime_s: self.server.started.elapsed().as_secs(),
         };
         let topology = self.sentinel.topology.borrow();
-        replies::info(&process, &config.names, &topology, is_requested)
+        let replicas = self.replicas(&topology).len();
+        replies::info(&process, &config.names, &topology, replicas, is_requested)
     }
 }
 

@@ -179,12 +179,12 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         docs("3.0.0", "numreplicas timeout", "Waits until numreplicas additional nodes have this connection's last write; returns how many do.")
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .differs("Checks only the last key written, on its owners and not on fallbacks; Redis covers all earlier writes. A timeout of 0 means the request timeout.")
-        .differs_on_raft("Replies immediately with the number of other members in a majority, which already has every acknowledged write.");
+        .differs_on_raft("In standalone mode, [counts the replicas](SENTINEL.md#replicas). Otherwise replies immediately with the number of other members in a majority, which already has every acknowledged write.");
     "waitaof" 4 [noscript] [slow connection] quorum(wait::wait_aof)
         docs("7.2.0", "numlocal numreplicas timeout", "Returns how many nodes have this connection's writes on disk.")
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .differs("Rejected: `storage.durability` decides when a quorum keyspace syncs.")
-        .differs_on_raft("Replies as soon as the earlier writes have, with the majority that has synced them.");
+        .differs_on_raft("In standalone mode, [counts the replicas](SENTINEL.md#replicas). Otherwise replies as soon as the earlier writes have, with the majority that has synced them.");
     "object" -2 [] [slow]
         docs("2.2.3", "", "A container for object introspection commands.");
     "object|encoding" 3 [readonly] [keyspace read slow] keys(Second, [RO]) quorum(diagnostics::encoding) raft(objects::object_encoding)
@@ -713,7 +713,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         .differs("Lists only the supported subcommands.");
     "role" 1 [noscript loading stale fast] [admin fast dangerous] session(server::role)
         docs("2.8.12", "", "Returns the role of this node: master.")
-        .differs("Always a master with no replicas and offset 0, because the ring handles replication.");
+        .differs("Every node is a master. Only in standalone mode does it have [replicas and an offset](SENTINEL.md#replicas).");
     "lolwut" -1 [readonly fast] [read fast] session(server::lolwut)
         docs("5.0.0", "[VERSION version]", "Returns the version of rkv, and the version of Redis that it implements.")
         .differs("No artwork.");

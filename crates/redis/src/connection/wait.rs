@@ -1,0 +1,30 @@
+//! Starts WAIT and WAITAOF with the state of their connection.
+
+use std::sync::Arc;
+
+use super::super::inbox::ReplyHandle;
+use super::super::key_order::Access;
+use super::super::operation::KeyOp;
+use super::super::replication::wait::Wait;
+use super::super::reply_queue::ReplyOptions;
+use super::super::scope::Scope;
+use super::Connection;
+
+impl Connection {
+    /// Runs `wait` once the earlier requests have completed.
+    pub(super) fn submit_wait(&mut self, reply_options: ReplyOptions, wait: Wait) {
+        let (client, mut context) = (self.admitted.client.clone(), self.wait_context.clone());
+        context.add(self.pipeline.scope().strong.as_ref());
+        let start = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
+            let server = scope.server().clone();
+            tokio::spawn(async move {
+                client.set_exempt_from_drain(!context.is_in_transaction);
+                let reply = wait.run(&server, &client, context).await;
+                client.set_exempt_from_drain(false);
+                handle.reply(reply);
+            });
+        };
+        let op = KeyOp::run(Access::Read, start);
+        self.pipeline.submit_exclusive(reply_options, op);
+    }
+}

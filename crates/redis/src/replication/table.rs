@@ -1,0 +1,143 @@
+//! The replicas that ROLE, INFO and Sentinel list.
+//!
+//! Each node adds its progress to the announcement that it sends every second, so no reply waits for
+//! another node. An offset counts log entries: the master's is the sum of the commit indexes of all
+//! databases, and a replica's is lower by the number of entries that it lacks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rkv_ring::NodeName;
+use rkv_server::ShardPlacement;
+
+use super::progress::Progress;
+use crate::server::Server;
+
+/// A node is no longer listed if it has not announced itself for this long.
+const EXPIRY_MS: u64 = 3_000;
+
+/// The latest announcement of each other node.
+#[derive(Default)]
+pub(crate) struct ReplicaTable(Mutex<BTreeMap<NodeName, Announced>>);
+
+#[derive(Clone)]
+struct Announced {
+    at_ms: u64,
+    address: String,
+    run_id: String,
+    progress: Progress,
+}
+
+/// A live node with a working replica of database 0.
+#[derive(Debug)]
+pub(crate) struct ListedReplica {
+    node: NodeName,
+    /// The advertised address of its Redis listener.
+    pub(crate) address: String,
+    pub(crate) run_id: String,
+    pub(crate) offset: u64,
+    /// The seconds since its last announcement.
+    pub(crate) lag_s: u64,
+}
+
+/// The replication status in Redis's terms. It is empty in cluster mode.
+#[derive(Debug, Default)]
+pub(crate) struct ReplicationStatus {
+    /// The master's offset.
+    pub(crate) offset: u64,
+    pub(crate) replicas: Vec<ListedReplica>,
+}
+
+impl ReplicaTable {
+    /// Records the body of a Sentinel announcement. That of an older version has no progress.
+    pub(crate) fn record(&self, now_ms: u64, from: &NodeName, texts: &[Bytes]) {
+        let mut all = self.0.lock();
+        all.retain(|node, it| node != from && now_ms < it.at_ms + EXPIRY_MS);
+        if let [address, _, run_id, progress, ..] = texts {
+            let announced = Announced {
+                at_ms: now_ms,
+                address: String::from_utf8_lossy(address).into_owned(),
+                run_id: String::from_utf8_lossy(run_id).into_owned(),
+                progress: Progress::decode(progress),
+            };
+            all.insert(from.clone(), announced);
+        }
+    }
+}
+
+impl ReplicationStatus {
+    /// Returns the status with this node as the master. It lists as many replicas as WAIT can count.
+    pub(crate) fn of_this_node(server: &Server) -> ReplicationStatus {
+        let mut status = ReplicationStatus::of_all_nodes(server);
+        let position = |node: &NodeName| status.replicas.iter().position(|it| it.node == *node);
+        // Without a replica of its own, this node stands for the leader.
+        let leader = || {
+            let strong = server.config.strong.as_ref()?;
+            position(&strong.presumed_leader(server.config.first_database(), 0)?)
+        };
+        let master = position(server.engine.me()).or_else(leader).unwrap_or(0);
+        if !status.replicas.is_empty() {
+            status.replicas.remove(master);
+        }
+        status
+    }
+
+    /// Returns the status with the node at this Redis address as the master.
+    pub(crate) fn of_master(server: &Server, address: &str) -> ReplicationStatus {
+        let mut status = ReplicationStatus::of_all_nodes(server);
+        status.replicas.retain(|it| it.address != address);
+        status
+    }
+
+    fn of_all_nodes(server: &Server) -> ReplicationStatus {
+        if !server.config.is_standalone {
+            return ReplicationStatus::default();
+        }
+        let (view, now_ms) = (server.engine.view(), server.engine.now_ms());
+        let mut nodes = server.replicas.0.lock().clone();
+        nodes.retain(|node, it| now_ms < it.at_ms + EXPIRY_MS && !server.is_down(node));
+        let own = Announced {
+            at_ms: now_ms,
+            address: server.config.announced.clone(),
+            run_id: server.run_id.clone(),
+            progress: Progress::reported(server),
+        };
+        nodes.insert(view.me().clone(), own);
+
+        let databases = BTreeSet::from_iter(&server.config.databases);
+        let shards = databases
+            .iter()
+            .flat_map(|it| ShardPlacement::all(&view, it));
+        let mut offset = 0;
+        let mut missing_entries = BTreeMap::<NodeName, u64>::new();
+        for shard in shards {
+            let index_of = |it: &Announced| it.progress.index(shard.group);
+            let committed = nodes.values().map(index_of).max().unwrap_or(0);
+            offset += committed;
+            for node in &shard.nodes {
+                let missing = committed - nodes.get(node).map_or(0, index_of);
+                *missing_entries.entry(node.clone()).or_default() += missing;
+            }
+        }
+
+        let first = ShardPlacement::first(&view, server.config.first_database());
+        let max_replicas = match &first {
+            Some(shard) => {
+                let is_host = |node: &NodeName| shard.nodes.contains(node);
+                nodes.retain(|node, it| is_host(node) && it.progress.index(shard.group) > 0);
+                shard.nodes.len()
+            }
+            None => view.ring().replicas.into(),
+        };
+        let listed = |(node, it): (NodeName, Announced)| ListedReplica {
+            offset: offset - missing_entries.get(&node).unwrap_or(&0),
+            lag_s: now_ms.saturating_sub(it.at_ms) / 1_000,
+            address: it.address,
+            run_id: it.run_id,
+            node,
+        };
+        let replicas = nodes.into_iter().take(max_replicas).map(listed).collect();
+        ReplicationStatus { offset, replicas }
+    }
+}
