@@ -3,7 +3,6 @@
 //! - [`rdb`]: writes an RDB file instead of JSON lines, each key through [`spooled_key`]
 
 pub(crate) mod rdb;
-mod spooled_key;
 
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};

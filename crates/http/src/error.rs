@@ -49,6 +49,21 @@ fn status(kind: &str) -> StatusCode {
 }
 
 impl ApiError {
+    /// Returns whether the request may succeed if it is repeated.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self.document.kind, "busy" | "timeout")
+    }
+
+    /// Returns the error as the text of a Redis error reply.
+    pub(crate) fn redis_text(&self) -> String {
+        let code = if self.is_transient() {
+            "TRYAGAIN"
+        } else {
+            "ERR"
+        };
+        format!("{code} {}", self.document.message)
+    }
+
     fn new(
         kind: &'static str,
         reason: impl Into<Cow<'static, str>>,

@@ -23,6 +23,7 @@
 //! - `scrub`: the members' scrubs, and the replicas that they rebuild
 //! - `databases`: the keyspaces of the Redis databases, and the function libraries
 //! - `export`, `import`: all keys of a keyspace, read and written through `records`
+//! - `rdb_export`: a snapshot of the Redis databases as an RDB file, for the Redis listener
 //! - `history`, `slow_log`: the last hour and the slow commands of all members, which `telemetry`
 //!   records and exchanges
 //! - `metrics`, `dashboard`: Prometheus metrics and the web page
@@ -59,6 +60,7 @@ mod metrics;
 mod ping;
 mod plan;
 mod raft;
+mod rdb_export;
 mod readiness;
 mod records;
 mod redis_settings;
@@ -89,6 +91,7 @@ pub use health::NodeState;
 pub use hosts::AllowedHosts;
 pub use listener::{Timeouts, serve};
 pub use metrics::NodeParts;
+pub use rdb_export::serve_rdb_exports;
 pub use telemetry::run_telemetry;
 
 use error::ApiError;

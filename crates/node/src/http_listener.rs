@@ -41,6 +41,7 @@ pub(crate) fn serve(
         parts,
         Timeouts::default(),
     );
+    rkv_http::serve_rdb_exports(&http, config.node.data_dir.clone());
     tasks.spawn(rkv_http::run_telemetry(
         http.clone(),
         context.stopped.clone(),

@@ -35,6 +35,7 @@ use super::transaction::Transaction;
 pub(crate) mod acl;
 mod dispatch;
 mod observed;
+mod sync;
 mod transactions;
 mod tunnelled;
 mod wait;
@@ -195,6 +196,10 @@ impl Connection {
             End::Migrates => return self.leave(stream),
             End::Lost => {}
             End::Over => {
+                if self.session.sync_options.is_requested {
+                    // Boxed, so that it does not enlarge every connection's task.
+                    Box::pin(self.send_rdb(&mut stream)).await;
+                }
                 let linger = match (self.closes_after_error, self.is_stopping()) {
                     (true, _) => Some(LINGER),
                     (false, true) => Some(LINGER_AT_STOP),

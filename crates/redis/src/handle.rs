@@ -3,14 +3,19 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
+use tokio::sync::mpsc;
 
 use super::functions::{Catalog, Update};
+use super::rdb_transfer::{RdbContents, RdbExport, RdbExporter};
 use super::server::Server;
 
 /// A handle to the front end that is started with the [`RedisConfig`](crate::RedisConfig) which
 /// contains it. It does not keep that front end alive.
 #[derive(Clone, Debug, Default)]
-pub struct RedisHandle(Arc<OnceLock<Weak<Server>>>);
+pub struct RedisHandle {
+    server: Arc<OnceLock<Weak<Server>>>,
+    rdb_exporter: Arc<OnceLock<RdbExporter>>,
+}
 
 /// The databases and function libraries of a running front end. Fallible methods fail with the
 /// text of the error reply that FUNCTION would send.
@@ -29,12 +34,28 @@ pub enum LibraryState {
 
 impl RedisHandle {
     pub(crate) fn attach(&self, server: &Arc<Server>) {
-        self.0.get_or_init(|| Arc::downgrade(server));
+        self.server.get_or_init(|| Arc::downgrade(server));
     }
 
     /// Returns `None` before the front end starts, and after it stops.
     pub fn data(&self) -> Option<RedisData> {
-        self.0.get()?.upgrade().map(RedisData)
+        self.server.get()?.upgrade().map(RedisData)
+    }
+
+    /// Registers the function that writes RDB files for SYNC. Only the first call has an effect.
+    ///
+    /// Its future sends the file in chunks, and may be dropped at any time. It succeeds only if the
+    /// file is complete, and otherwise fails with the text of an error reply.
+    pub fn set_rdb_exporter(
+        &self,
+        export: impl Fn(RdbContents, mpsc::Sender<Bytes>) -> RdbExport + Send + Sync + 'static,
+    ) {
+        self.rdb_exporter
+            .get_or_init(|| RdbExporter(Box::new(export)));
+    }
+
+    pub(crate) fn rdb_exporter(&self) -> Option<&RdbExporter> {
+        self.rdb_exporter.get()
     }
 }
 

@@ -33,6 +33,7 @@ const GLOBAL_COMMANDS: &[&str] = &[
     "script|kill",
     "slowlog|get",
     "slowlog|reset",
+    "sync",
 ];
 
 /// Checks that a request stays within the keyspaces of `rules` on a connection that has selected

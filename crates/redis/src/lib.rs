@@ -29,6 +29,7 @@
 //! - `tracking` implements client-side caching and `monitor` MONITOR; `observer` reports strong
 //!   requests to both, and `mailbox` carries their messages to other connections
 //! - `replication` reports the other members as replicas, for WAIT, ROLE, INFO and Sentinel
+//! - `rdb_transfer` produces the RDB file for SYNC, which `connection/sync` sends
 //! - `handle` gives the HTTP API access to the databases and function libraries
 //! - `pause` and `unblock` implement CLIENT PAUSE and CLIENT UNBLOCK
 //! - `cluster_clients` finds connections on all nodes, by the IDs from `client_ids`
@@ -81,6 +82,7 @@ mod peers;
 mod pipeline;
 mod prefetch;
 mod pubsub;
+mod rdb_transfer;
 mod redact;
 mod replication;
 mod reply_queue;
@@ -112,6 +114,7 @@ pub use front_end::FrontEnd;
 pub use handle::{LibraryState, RedisData, RedisHandle};
 pub use listener::{Listeners, serve};
 pub use metrics::{RedisMetrics, RedisMetricsSnapshot};
+pub use rdb_transfer::{RdbContents, RdbExport};
 pub use rkv_types::EventClasses;
 pub use sentinel::{Sentinel, SentinelConfig};
 pub use server::RedisConfig;

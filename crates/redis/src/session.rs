@@ -16,6 +16,7 @@ use super::key_order::Access;
 use super::monitor::Monitor;
 use super::operation::KeyOp;
 use super::pubsub::{Kind, Subscriber};
+use super::rdb_transfer::SyncOptions;
 use super::reply_queue::ReplyOptions;
 use super::scope::Scope;
 use super::server::Server;
@@ -54,6 +55,7 @@ pub(crate) struct Session {
     pub(crate) tracking: Option<Box<ClientTracking>>,
     /// Set while the client is a monitor.
     pub(crate) monitor: Option<Monitor>,
+    pub(crate) sync_options: SyncOptions,
     /// See [`Session::defer_reply`].
     deferred: Option<KeyOp>,
     continuation: Option<Continuation>,
@@ -81,6 +83,7 @@ impl Session {
             subscription: None,
             tracking: None,
             monitor: None,
+            sync_options: SyncOptions::default(),
             deferred: None,
             continuation: None,
             is_over: false,
@@ -300,6 +303,14 @@ impl Session {
     /// Closes the connection once its replies have been sent.
     pub(crate) fn end(&mut self) {
         self.is_over = true;
+    }
+
+    /// Replies to the current command with an RDB file, and then closes the connection.
+    pub(crate) fn request_rdb(&mut self) {
+        self.sync_options.is_requested = true;
+        self.own_silence = Some(true);
+        self.stop_pushes();
+        self.end();
     }
 
     /// Authenticates the client. On failure, it keeps its current user.

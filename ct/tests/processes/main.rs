@@ -52,6 +52,7 @@ mod own_services;
 mod point_in_time;
 mod quorum_requests;
 mod raft_control;
+mod rdb_transfer;
 mod redis_replicas;
 mod redis_semantics;
 mod redis_states;

@@ -4,10 +4,9 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use rkv_api::documents::Keyspaces;
-use rkv_api::records::{Content, Record, place};
+use rkv_api::rdb::{Assembler, SpooledKey};
 use rkv_rdb::{Dialect, FileWriter};
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
 use rkv_ring::keyspace::is_created_on_first_use;
@@ -15,7 +14,6 @@ use rkv_server::permissions;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use super::spooled_key::SpooledKey;
 use super::{ExportItem, ExportStream, Progress};
 use crate::api::Node;
 use crate::failure::{Failure, Kind};
@@ -187,13 +185,13 @@ impl Export<'_> {
         file: &mut FileWriter<impl Write>,
     ) -> Result<u64, Failure> {
         let mut progress = Progress::of(self.global, format!("exported from database {database}"));
-        let (mut assembler, mut keys, mut bytes) = (Assembler::default(), 0, 0);
+        let (mut assembler, mut keys, mut bytes) = (Assembler::new(std::env::temp_dir()), 0, 0);
         loop {
             let item = stream.next_item()?;
             if let ExportItem::Record(line) = item {
                 bytes += line.len() as u64;
             }
-            if let Some(key) = assembler.accept(&item)? {
+            if let Some(key) = accept(&mut assembler, &item)? {
                 self.check_key(database, &key)?;
                 let is_written = key.write(database, file);
                 keys += u64::from(is_written.map_err(|why| self.unwritable(&why))?);
@@ -285,105 +283,16 @@ fn create(path: &Path) -> io::Result<(Box<dyn Write>, Option<Replacement>)> {
     Ok((out, Some(Replacement { temporary, path })))
 }
 
-/// Turns an export stream into complete keys. Redis rejects a file with a duplicate key, so it
-/// drops the records that a retry repeats.
-#[derive(Default)]
-struct Assembler {
-    current: Option<SpooledKey>,
-    last_completed: Option<Bytes>,
-    /// After a retry, the sort key up to which records are repetitions.
-    repeated_up_to: Option<Bytes>,
-}
-
-impl Assembler {
-    /// Returns the key that `item` shows to be complete, if any.
-    fn accept(&mut self, item: &ExportItem<'_>) -> Result<Option<SpooledKey>, Failure> {
-        let completed = match item {
-            ExportItem::Record(line) => self.accept_line(line).map_err(|why| {
-                Failure::internal(format!("failed to buffer an exported key: {why}"))
-            })?,
-            ExportItem::Next(_) => self.current.take(),
-            ExportItem::Retry => {
-                self.repeated_up_to = self.last_completed.as_deref().map(place);
-                self.current = None;
-                None
-            }
-        };
-        if let Some(key) = &completed {
-            self.last_completed = Some(key.name().clone());
+/// Returns the key that `item` shows to be complete, if any.
+fn accept(assembler: &mut Assembler, item: &ExportItem<'_>) -> Result<Option<SpooledKey>, Failure> {
+    match item {
+        ExportItem::Record(line) => assembler
+            .accept(line)
+            .map_err(|why| Failure::internal(format!("failed to buffer an exported key: {why}"))),
+        ExportItem::Next(_) => Ok(assembler.complete()),
+        ExportItem::Retry => {
+            assembler.retry();
+            Ok(None)
         }
-        Ok(completed)
-    }
-
-    fn accept_line(&mut self, line: &[u8]) -> io::Result<Option<SpooledKey>> {
-        let record = Record::read_line(line).map_err(io::Error::other)?;
-        self.repeated_up_to
-            .take_if(|last| place(&record.key) > *last);
-        if self.repeated_up_to.is_some() {
-            return Ok(None);
-        }
-        // Of concurrent values, only the last is kept.
-        let is_appended = record.continues && !matches!(record.content, Content::Siblings(_));
-        let earlier = self.current.take_if(|it| *it.name() != record.key);
-        match &mut self.current {
-            Some(current) if is_appended => current.append(record, line)?,
-            // A key that is replaced while it is read starts again.
-            current => *current = Some(SpooledKey::start(record)?),
-        }
-        Ok(earlier)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use rkv_rdb::{Entry, FileReader, Item, Limits};
-
-    use super::*;
-
-    #[test]
-    fn each_key_is_written_once_despite_retries_and_replacements() {
-        let mut names = ["a", "b", "c", "d"];
-        names.sort_by_key(|name| place(name.as_bytes()));
-        let line = |at: usize, rest: &str| format!("{{\"key\":\"{}\",{rest}}}\n", names[at]);
-        let (mut assembler, mut file) = (
-            Assembler::default(),
-            FileWriter::start(Vec::new(), Dialect::Common).unwrap(),
-        );
-        for line in [
-            line(0, r#""list":["1"]"#),
-            line(1, r#""list":["lost"]"#),
-            "retry".to_owned(),
-            line(0, r#""list":["repeated"]"#),
-            line(0, r#""list":["repeated"],"continued":true"#),
-            line(1, r#""list":["2"]"#),
-            line(1, r#""list":["3"],"continued":true"#),
-            line(2, r#""list":["gone"]"#),
-            line(2, r#""deleted":true"#),
-            line(3, r#""set":["replaced"]"#),
-            line(3, r#""list":["4"]"#),
-            "end".to_owned(),
-        ] {
-            let item = match line.as_str() {
-                "retry" => ExportItem::Retry,
-                "end" => ExportItem::Next(None),
-                line => ExportItem::Record(line.as_bytes()),
-            };
-            if let Some(key) = assembler.accept(&item).unwrap() {
-                key.write(0, &mut file).unwrap();
-            }
-        }
-        let (bytes, mut found) = (file.finish().unwrap(), Vec::new());
-        let mut file = FileReader::open(&bytes[..], Limits::default()).unwrap();
-        while let Some(Entry::Key(key)) = file.next_entry().unwrap() {
-            let keep = |item| {
-                found.push((key.name.clone(), item));
-                Ok::<(), ()>(())
-            };
-            file.read_value(keep).unwrap().unwrap();
-        }
-        let expected = [(0, "1"), (1, "2"), (1, "3"), (3, "4")];
-        let expected =
-            expected.map(|(at, text)| (Bytes::from(names[at]), Item::Element(text.into())));
-        assert_eq!(found, expected);
     }
 }

@@ -1,7 +1,8 @@
 //! Adjusts the numbers that some servers store, but Redis 7.4 and rkv reject.
 
+pub(crate) use rkv_api::rdb::parse_stream_id as parse_id;
 use rkv_api::records::Content;
-use rkv_rdb::{Item, StreamId};
+use rkv_rdb::Item;
 
 /// The latest expiry time of a field. Valkey allows later ones.
 const MAX_FIELD_EXPIRY_MS: u64 = (1 << 46) - 1;
@@ -43,13 +44,6 @@ pub(super) fn content(content: &mut Content) -> Option<&'static str> {
 fn expiry(at_ms: &mut Option<u64>) -> Option<&'static str> {
     *at_ms.as_mut().filter(|it| **it > MAX_FIELD_EXPIRY_MS)? = MAX_FIELD_EXPIRY_MS;
     Some(LATE_FIELD_EXPIRY)
-}
-
-/// Parses a complete stream ID, such as `5-1`.
-pub(crate) fn parse_id(text: &[u8]) -> Option<StreamId> {
-    let (ms, sequence) = str::from_utf8(text).ok()?.split_once('-')?;
-    let number = |text: &str| text.parse::<u64>().ok().map(StreamId::from);
-    Some(number(ms)? << 64 | number(sequence)?)
 }
 
 #[cfg(test)]

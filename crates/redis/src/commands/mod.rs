@@ -26,6 +26,7 @@ mod rkv;
 mod scripts;
 mod server;
 mod strings;
+mod sync;
 mod tracking;
 mod wait;
 

@@ -866,12 +866,14 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         docs("5.0.0", "host port|NO ONE", "");
     "slaveof" 3 [admin noscript stale no_async_loading] [admin slow dangerous] rejected(REPLICATION)
         docs("1.0.0", "host port|NO ONE", "");
-    "sync" 1 [admin noscript no_async_loading no_multi] [admin slow dangerous] rejected(REPLICATION)
-        docs("1.0.0", "", "");
+    "sync" 1 [admin noscript no_async_loading no_multi] [admin slow dangerous] session(sync::sync)
+        docs("1.0.0", "", "Sends an RDB file of all databases, and closes the connection.")
+        .differs("Only in standalone mode, for [`redis-cli --rdb`](../../rel/MIGRATION.md#fetch-an-rdb-file-with-redis-cli). No replication stream follows.");
     "psync" -3 [admin noscript no_async_loading no_multi] [admin slow dangerous] rejected(REPLICATION)
         docs("2.8.0", "replicationid offset", "");
-    "replconf" -1 [admin noscript loading stale allow_busy] [admin slow dangerous] rejected(REPLICATION)
-        docs("3.0.0", "", "");
+    "replconf" -1 [admin noscript loading stale allow_busy] [admin slow dangerous] session(sync::replconf)
+        docs("3.0.0", "", "Sets options for SYNC.")
+        .differs("Accepts only `capa`, `rdb-only` and `rdb-filter-only functions`.");
     "failover" -1 [admin noscript stale] [admin slow dangerous] rejected(REPLICATION)
         docs("6.2.0", "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]", "");
     "shutdown" -1 [admin noscript loading stale no_multi allow_busy] [admin slow dangerous] rejected(SHUTDOWN)

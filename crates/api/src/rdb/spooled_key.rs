@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Seek, Write};
+use std::path::Path;
 
 use bytes::Bytes;
-use rkv_api::records::{Content, Group, Record, Stream};
 use rkv_rdb::{self as rdb, FileWriter, Item, Key, Outline, StreamId};
+
+use crate::records::{Content, Group, Record, Stream};
 
 /// The lengths of stream fields and values that Redis 7 and later servers encode differently.
 const AMBIGUOUS_LENGTHS: [usize; 2] = [16_378, 2_097_146];
 
 /// A key whose first record is in memory, and whose continuations are in a temporary file.
-pub(super) struct SpooledKey {
+pub struct SpooledKey {
     first: Record,
     continuations: Option<File>,
     outline: Outline,
@@ -35,10 +37,15 @@ impl SpooledKey {
     }
 
     /// Adds a continuation. `line` is its encoding, with a newline.
-    pub(super) fn append(&mut self, record: Record, line: &[u8]) -> io::Result<()> {
+    pub(super) fn append(
+        &mut self,
+        record: Record,
+        line: &[u8],
+        spool_dir: &Path,
+    ) -> io::Result<()> {
         let file = match &mut self.continuations {
             Some(file) => file,
-            none => none.insert(tempfile::tempfile()?),
+            none => none.insert(tempfile::tempfile_in(spool_dir)?),
         };
         file.write_all(line)?;
         self.first.ends_ms = record.ends_ms;
@@ -70,25 +77,23 @@ impl SpooledKey {
         Ok(())
     }
 
-    pub(super) fn name(&self) -> &Bytes {
+    /// Returns the key's name.
+    pub fn name(&self) -> &Bytes {
         &self.first.key
     }
 
-    pub(super) fn has_field_ttls(&self) -> bool {
+    /// Returns whether it is a hash with field TTLs.
+    pub fn has_field_ttls(&self) -> bool {
         self.outline.has_field_ttls()
     }
 
     /// Returns the way in which the file will fall short of the key, if any.
-    pub(super) fn warning(&self) -> Option<&'static str> {
+    pub fn warning(&self) -> Option<&'static str> {
         self.warning
     }
 
     /// Writes the key. Returns `false` if it has no value, because it was deleted while being read.
-    pub(super) fn write(
-        mut self,
-        database: u64,
-        file: &mut FileWriter<impl Write>,
-    ) -> io::Result<bool> {
+    pub fn write(mut self, database: u64, file: &mut FileWriter<impl Write>) -> io::Result<bool> {
         let metadata = match self.metadata {
             Content::Stream(stream) => metadata_items(stream)?,
             _ => Vec::new(),
@@ -118,7 +123,7 @@ impl SpooledKey {
 }
 
 fn parse_id(text: &[u8]) -> io::Result<StreamId> {
-    let id = crate::import::clamp::parse_id(text);
+    let id = super::parse_stream_id(text);
     id.ok_or_else(|| io::Error::other(format!("invalid stream ID '{}'", text.escape_ascii())))
 }
 
