@@ -9,7 +9,7 @@ use clap::Parser as _;
 use crate::command_line::Cli;
 use crate::repair;
 
-const PAGES: [&str; 21] = [
+const PAGES: [&str; 22] = [
     "README.md",
     "config/README.md",
     "crates/CONSISTENCY.md",
@@ -29,6 +29,7 @@ const PAGES: [&str; 21] = [
     "rel/OPERATING.md",
     "rel/PACKAGES.md",
     "rel/README.md",
+    "rel/REPLACING-REDIS.md",
     "rel/SECURITY.md",
     "scripts/README.md",
 ];

@@ -14,6 +14,13 @@ use toml::{Table, Value};
 use super::keys::{self, KEYS, Kind};
 use super::{Config, Secret, User, coerce, text, user};
 
+/// The default of `limits.request_ms` in standalone mode.
+const STANDALONE_REQUEST_MS: u64 = 60_000;
+/// The default of `limits.value_bytes` in standalone mode.
+const STANDALONE_VALUE_BYTES: u32 = 64 << 20;
+/// The smallest memory budget for that default. A write takes about nine times its size.
+const LARGE_VALUES_BUDGET_BYTES: u64 = 768 << 20;
+
 /// The inputs of the layers above the defaults.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
@@ -275,12 +282,20 @@ impl Layers {
         }
     }
 
-    /// Selects the sixteen databases of standalone mode, unless `redis.databases` is set.
+    /// Applies the defaults of standalone mode: sixteen databases, and higher limits.
     fn apply_redis_mode(&mut self, config: &mut Config) {
-        let redis = &mut config.redis;
-        if !redis.is_standalone() {
+        if !config.redis.is_standalone() {
             return;
         }
+        if !self.values.contains_key("limits.request_ms") {
+            config.limits.request_ms = STANDALONE_REQUEST_MS;
+        }
+        if !self.values.contains_key("limits.value_bytes")
+            && config.memory_budget_bytes() >= LARGE_VALUES_BUDGET_BYTES
+        {
+            config.limits.value_bytes = STANDALONE_VALUE_BYTES;
+        }
+        let redis = &mut config.redis;
         match self.values.get("redis.databases") {
             None => redis.databases = STANDALONE_DATABASES.map(str::to_owned).into(),
             Some((_, origin)) if redis.databases.iter().any(|it| it == DEFAULT_NAME) => {
@@ -662,6 +677,20 @@ mod tests {
         let listed = loaded(&["redis.mode=standalone", "redis.databases=default,strong"]);
         assert_eq!(listed.config.redis.databases, ["default", "strong"]);
         assert!(listed.notes[0].contains("remove redis.databases"));
+
+        let limits = |set| {
+            let sets = [
+                "redis.mode=standalone",
+                "limits.memory_budget_bytes=1GiB",
+                set,
+            ];
+            let limits = loaded(&sets).config.limits;
+            (limits.value_bytes >> 20, limits.request_ms)
+        };
+        assert_eq!(limits("limits.request_ms=5000"), (64, 5_000));
+        assert_eq!(limits("limits.value_bytes=8MiB"), (8, 60_000));
+        assert_eq!(limits("limits.memory_budget_bytes=512MiB"), (8, 60_000));
+        assert_eq!(limits("redis.mode=cluster"), (8, 5_000));
     }
 
     #[test]

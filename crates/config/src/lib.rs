@@ -440,11 +440,13 @@ pub struct Limits {
     /// The maximum key size. Default 65536, since keys are stored in every index.
     pub key_bytes: u32,
     /// The maximum value size. Default 8388608: one value must not block a connection for long.
+    /// Standalone mode raises it to 64 MiB if the memory budget is at least 768 MiB.
     pub value_bytes: u32,
     /// The maximum size of the writes and replies of one request to a strong keyspace. See
     /// [`Config::request_bytes`] for the default.
     pub request_bytes: Option<u64>,
-    /// The maximum evaluation time of one request to a strong keyspace. Default 5000.
+    /// The maximum evaluation time of one request to a strong keyspace. Default 5000, or 60000 in
+    /// standalone mode.
     pub request_ms: u64,
     /// The memory for caches, memtables, Raft logs, queues and requests. See
     /// [`Config::memory_budget_bytes`] for the default.

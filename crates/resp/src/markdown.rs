@@ -234,9 +234,9 @@ EVAL, EVALSHA and their read-only forms run Lua 5.1 on strong keyspaces, with Re
 - A script is atomic. It may use undeclared keys if the keyspace cannot split, as on database 1. If
   `shards` allows more than one shard, a script that leaves the slot of its declared keys is aborted
   without effect, even while there is only one shard.
-- A script is aborted after `limits.request_ms` (5 seconds, shared by a transaction), after
-  2,000,000,000 steps, at `limits.request_bytes` (64 MiB) of memory or writes, or by SCRIPT KILL.
-  Its writes are discarded, and the error names the cause.
+- A script is aborted after `limits.request_ms` (5 seconds, or 60 in standalone mode, shared by a
+  transaction), after 2,000,000,000 steps, at `limits.request_bytes` of memory or writes, or by
+  SCRIPT KILL. Its writes are discarded, and the error names the cause.
 - While a script runs, other writes to its keyspace wait. Reads do not. `busy-reply-threshold` is 0
   by default, so no client gets `BUSY`. If CONFIG SET gives it a value below `limits.request_ms`,
   that node replies `BUSY` while a script that it runs as a leader has taken longer.

@@ -154,7 +154,7 @@ fn write_string(on: &mut Evaluation<'_>, key: &Bytes, items: &[Item]) -> Result<
     }));
     let length = chunks.iter().map(|chunk| chunk.len()).sum();
     if length <= on.context.limits.value_bytes {
-        return on.replace(key, Head::string(chunks.concat().into()));
+        return on.replace_with_string(key, chunks.concat().into(), None);
     }
     let (mut string, mut offset) = (StringValue::of(key.clone(), None)?, 0);
     string.grow(on, length)?;

@@ -3,7 +3,8 @@
 //! A *plain* string is stored in its metadata record. Under [`Format::V2`], a partial write to a
 //! long string converts it to *segments* of a fixed size, each a separate entry keyed by its number.
 //! Trailing zeros of a segment are not stored, and neither is a segment of only zeros, so bitmaps
-//! are sparse. A command that replaces the whole value makes it plain again.
+//! are sparse. A command that replaces the whole value makes it plain again, unless the value is so
+//! large that storing it in one piece would delay the other writes of the node.
 
 use std::ops::Range;
 
@@ -19,6 +20,10 @@ use crate::{Evaluation, Format};
 const MAX_BYTES: usize = 512 << 20;
 /// A string stays plain while it would have at most this many segments.
 const MAX_PLAIN_SEGMENTS: usize = 4;
+/// A string that is written whole is segmented above this multiple of the segment size: 8 MiB.
+const MAX_WHOLE_SEGMENTS: usize = 8 << 10;
+/// Its segments are larger by this factor, because it is usually read whole too.
+const LARGE_SEGMENT_FACTOR: usize = 256;
 
 /// A string opened for reading or writing. Empty if the key does not exist.
 pub(crate) struct StringValue {
@@ -90,14 +95,7 @@ impl StringValue {
         }
         let body = match self.contents {
             Contents::Plain(value) => Body::Inline(value),
-            Contents::Segmented(segments) => {
-                let fits = |bytes| u32::try_from(bytes).expect("a string is shorter than 4 GiB");
-                let ends = Ends::Segments {
-                    length: fits(segments.length),
-                    segment_bytes: fits(segments.segment_bytes),
-                };
-                Body::Split(segments.elements.split(segments.count, ends))
-            }
+            Contents::Segmented(segments) => segments.body(),
         };
         let head = Head {
             kind: Type::String,
@@ -193,20 +191,7 @@ impl StringValue {
         match &mut self.contents {
             Contents::Segmented(segments) => segments.length = length,
             Contents::Plain(value) if may_segment && is_long => {
-                let mut segments = Segments {
-                    elements: Elements::create(on, &self.key),
-                    count: 0,
-                    length,
-                    segment_bytes,
-                };
-                for (number, segment) in value.chunks(segment_bytes).enumerate() {
-                    segments.put(
-                        on,
-                        segments.key(on, number),
-                        value.slice_ref(segment),
-                        false,
-                    );
-                }
+                let segments = Segments::create(on, &self.key, value, length, segment_bytes);
                 (self.contents, self.is_changed) = (Contents::Segmented(segments), true);
             }
             Contents::Plain(value) if length > value.len() => {
@@ -255,6 +240,40 @@ impl StringValue {
 }
 
 impl Segments {
+    /// Stores `value`, padded with zeros to `length`, as new segments of `key`.
+    fn create(
+        on: &mut Evaluation<'_>,
+        key: &[u8],
+        value: &Bytes,
+        length: usize,
+        segment_bytes: usize,
+    ) -> Segments {
+        let mut segments = Segments {
+            elements: Elements::create(on, key),
+            count: 0,
+            length,
+            segment_bytes,
+        };
+        for (number, segment) in value.chunks(segment_bytes).enumerate() {
+            segments.put(
+                on,
+                segments.key(on, number),
+                value.slice_ref(segment),
+                false,
+            );
+        }
+        segments
+    }
+
+    fn body(&self) -> Body {
+        let fits = |bytes| u32::try_from(bytes).expect("a string is shorter than 4 GiB");
+        let ends = Ends::Segments {
+            length: fits(self.length),
+            segment_bytes: fits(self.segment_bytes),
+        };
+        Body::Split(self.elements.split(self.count, ends))
+    }
+
     fn key(&self, on: &Evaluation<'_>, number: usize) -> Bytes {
         let number = u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes();
         self.elements.key(on, Tag::Segment, &[&number])
@@ -304,6 +323,29 @@ pub(crate) fn check_in_memory(on: &Evaluation<'_>, bytes: usize) -> Result<()> {
 }
 
 impl Evaluation<'_> {
+    /// Replaces the key, whatever its type, with a string.
+    pub(crate) fn replace_with_string(
+        &mut self,
+        key: &[u8],
+        value: Bytes,
+        expires_at_ms: Option<u64>,
+    ) -> Result<()> {
+        let unit = self.context.limits.segment_bytes.max(1);
+        let is_large = value.len() > unit.saturating_mul(MAX_WHOLE_SEGMENTS);
+        let body = if is_large && self.context.format >= Format::V2 {
+            Segments::create(self, key, &value, value.len(), unit * LARGE_SEGMENT_FACTOR).body()
+        } else {
+            Body::Inline(value)
+        };
+        let head = Head {
+            kind: Type::String,
+            expires_at_ms,
+            field_expiry: None,
+            body,
+        };
+        self.replace(key, head)
+    }
+
     /// Returns the whole value of the key with this metadata record, or `None` for a collection.
     pub(crate) fn value_of(&self, key: &[u8], head: Head) -> Result<Option<Bytes>> {
         match (head.kind, head.body) {

@@ -18,6 +18,9 @@ use crate::head::Split;
 use crate::key_layout::{ID, Tag};
 use crate::{Context, Evaluation, KeyPrefix, ReadError, Table, Write, hidden};
 
+/// Approximate maximum size of the values that one step of a sweep reads.
+const SWEEP_PAGE_BYTES: usize = 2 << 20;
+
 /// The byte range of the collection ID in a marker's store key.
 const MARKED_ID: std::ops::Range<usize> = ID.end + 1..ID.end + 9;
 
@@ -122,6 +125,10 @@ pub fn sweep(table: &dyn Table, note: &Bytes, max_count: usize) -> Result<Vec<Wr
     } else {
         reached
     };
+    // A page is read with its values. The first one serves as an estimate of their size.
+    let first = table.range(&from, &under(id + 1), 1)?;
+    let value_bytes = first.first().map_or(0, |(_, value)| value.len());
+    let max_count = max_count.min(SWEEP_PAGE_BYTES / value_bytes.max(1) + 1);
     let page = table.range(&from, &under(id + 1), max_count)?;
     let progress = match page.last() {
         Some((last, _)) if page.len() == max_count => Some(after(last)),

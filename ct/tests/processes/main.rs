@@ -35,6 +35,7 @@ mod handoff;
 mod history;
 mod joining;
 mod keyspaces;
+mod large_requests;
 mod limits;
 mod live_migration;
 mod log_output;

@@ -11,7 +11,6 @@ use super::expiry::is_past;
 use super::{count, number, pairs};
 use crate::Evaluation;
 use crate::error::{Result, reject};
-use crate::head::Head;
 use crate::string::StringValue;
 
 pub(super) fn get(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -101,11 +100,7 @@ fn put(
         }
         return Ok(());
     }
-    let head = Head {
-        expires_at_ms,
-        ..Head::string(value.clone())
-    };
-    on.replace(key, head)
+    on.replace_with_string(key, value.clone(), expires_at_ms)
 }
 
 pub(super) fn setnx(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {

@@ -68,6 +68,37 @@ fn partial_access_to_a_long_string_touches_few_segments() {
 }
 
 #[test]
+fn large_value_is_stored_in_segments() {
+    let mut keyspace = Keyspace::new(Limits::default());
+    keyspace.context.format = Format::V2;
+    let mut value = Vec::from_iter((0..9 << 20).map(|at: u32| (at % 251) as u8));
+    value[8 << 20..].fill(0);
+    let value = bytes::Bytes::from(value);
+    let run = |keyspace: &mut Keyspace, args| keyspace.run(&[args]).remove(0);
+    run(&mut keyspace, words("RPUSH k element"));
+    for options in ["PX 9000", "KEEPTTL"] {
+        let set = [words("SET k"), vec![value.clone()], words(options)].concat();
+        assert_eq!(run(&mut keyspace, set), Reply::OK);
+        assert!(keyspace.table.values().all(|it| it.len() <= 256 << 10));
+        assert!(run(&mut keyspace, words("GET k")) == Reply::Bulk(value.clone()));
+        assert!(matches!(
+            run(&mut keyspace, words("PTTL k")),
+            Reply::Integer(1..)
+        ));
+    }
+    for line in ["COPY k copy", "SETRANGE copy 262143 ab", "SET k small"] {
+        run(&mut keyspace, words(line));
+    }
+    assert_eq!(
+        run(&mut keyspace, words("GETRANGE copy 262143 262144")),
+        Reply::bulk("ab")
+    );
+    run(&mut keyspace, words("DEL copy"));
+    while keyspace.sweep_page(100) {}
+    assert!(keyspace.table.values().all(|it| it.len() < 100));
+}
+
+#[test]
 fn bitmaps_are_sparse_and_reach_the_redis_limit() {
     let mut keyspace = Metered::new(Format::V2, limits());
     for (line, expected) in [
