@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::error::ErrorKind;
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use rkv_storage::BackendKind;
 
@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::{
     Global, Outcome, backup, bench, cluster, completions, configuration, export, import, keyspace,
-    kv, maintenance, raft, repair, salvage, show, top,
+    kv, maintenance, paths, raft, repair, salvage, show, top,
 };
 use rkv_api::documents::HandoffRequest;
 use rkv_config::{Config, Sources};
@@ -526,10 +526,15 @@ pub fn main(run_node: RunNode) -> ExitCode {
 
 /// Like [`main`], for a program with its own services, machines or storage backend.
 pub fn main_with(services: &Services, run_node: RunNode) -> ExitCode {
-    let code = match Cli::try_parse_from(repair::rewrite_member_flag(std::env::args_os())) {
-        Ok(cli) => {
+    let mut command = Cli::command();
+    let parsed = command
+        .try_get_matches_from_mut(repair::rewrite_member_flag(std::env::args_os()))
+        .and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
+    let code = match parsed {
+        Ok((cli, matches)) => {
             let output = cli.global.output();
-            match run(cli, services, run_node) {
+            let checked = paths::reject_urls(&command, &matches);
+            match checked.and_then(|()| run(cli, services, run_node)) {
                 Ok(end) => end.exit_code(),
                 Err(failure) => output.failure(&failure),
             }

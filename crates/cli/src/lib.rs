@@ -6,7 +6,7 @@
 //!
 //! In reading order:
 //!
-//! - `command_line`: all commands and flags, and their dispatch
+//! - `command_line`: all commands and flags, and their dispatch; `paths`: checks their paths
 //! - `api`: the HTTP client; `trust`: its TLS setup
 //! - `output`: JSON or text output; `table` and `status` render text
 //! - `failure`: errors and the exit codes that scripts rely on
@@ -39,6 +39,7 @@ mod maintenance;
 mod output;
 #[cfg(test)]
 mod packaging_tests;
+mod paths;
 mod port;
 mod raft;
 mod repair;

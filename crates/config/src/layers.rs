@@ -12,7 +12,7 @@ use rkv_server::identity;
 use toml::{Table, Value};
 
 use super::keys::{self, KEYS, Kind};
-use super::{Config, Secret, User, coerce, text, user};
+use super::{Config, Secret, User, coerce, text, url, user};
 
 /// The default of `limits.request_ms` in standalone mode.
 const STANDALONE_REQUEST_MS: u64 = 60_000;
@@ -251,11 +251,24 @@ impl Layers {
         let is_path = keys::find(key).is_some_and(|key| key.kind == Kind::Path);
         let value = match value {
             Some(Value::String(path)) if is_path => {
+                self.reject_url(key, Path::new(&path));
                 Some(Value::String(self.expand_home(key, path)))
             }
             value => value,
         };
         self.values.insert(key, (value, origin));
+    }
+
+    /// Reports a URL as an error, or as a note if an earlier version has created it as a path.
+    fn reject_url(&mut self, key: &str, path: &Path) {
+        match url::reject(path) {
+            Ok(()) => {}
+            Err(_) if path.exists() => self.notes.push(format!(
+                "{key} looks like a URL, but exists in the working directory and is used as a \
+                 local path"
+            )),
+            Err(problem) => self.errors.push(format!("{key} {problem}")),
+        }
     }
 
     /// Expands a leading `~` or `$HOME`. If the literal path exists, because an earlier version

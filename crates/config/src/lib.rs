@@ -9,6 +9,7 @@
 //! - [`keys`]: the table of keys and the validation of single values
 //! - [`layers`]: merges defaults, file, environment and `--set`
 //! - `coerce`, [`duration`], [`text`]: accepted spellings of values, and file encodings
+//! - [`url`]: URLs in place of paths
 //! - [`secret`], `user`: secrets and Redis users
 //! - [`listener_auth`], `strength`, `exposure`, `tls`, `certificates`: security checks of the
 //!   listeners
@@ -36,6 +37,7 @@ pub mod show;
 mod strength;
 pub mod text;
 mod tls;
+pub mod url;
 mod user;
 
 use std::collections::BTreeMap;

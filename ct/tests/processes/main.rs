@@ -50,6 +50,7 @@ mod no_node;
 mod outages;
 mod overload;
 mod own_services;
+mod paths;
 mod point_in_time;
 mod quorum_requests;
 mod raft_control;
