@@ -2,6 +2,7 @@
 //!
 //! - [`sender`]: sends records to a node in batches
 //! - [`chunked_key`]: notices that a key was lost between two of its chunks
+//! - [`compression`]: decompresses an input file
 //! - [`file_type`]: recognises the type of an input file
 //! - [`follow`]: replicates from a running Redis server, and cuts over
 //! - [`clamp`]: adjusts numbers that only other servers accept
@@ -10,6 +11,7 @@
 
 mod chunked_key;
 pub(crate) mod clamp;
+mod compression;
 mod file_type;
 mod follow;
 pub(crate) mod rdb;
@@ -34,6 +36,7 @@ use super::api::Node;
 use super::export::Progress;
 use super::failure::{Failure, Kind};
 use super::{Global, Outcome};
+use compression::{Decompressed, DecompressionError};
 use file_type::FileType;
 use sender::{ImportTotals, Sender};
 
@@ -46,6 +49,7 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 pub(crate) const HELP: &str = "\
 Imported keys overwrite existing keys; --rdb needs --overwrite for that. Database N of Redis goes to
 the keyspace that SELECT N selects. Lists, streams and field TTLs require a strong keyspace.
+Files may be compressed with gzip or zstd.
 
 Examples:
   rkv import keys.jsonl
@@ -191,6 +195,8 @@ fn import_lines(global: &Global, keyspace: &str, file: &Path) -> Result<Outcome,
     if file != Path::new("-") && file.is_file() {
         // A wrong file is reported even if the node is down.
         FileType::JsonLines.require(open(file)?, file)?;
+        let verified = Decompressed::new(open(file)?).and_then(Decompressed::verify);
+        verified.map_err(|why| unreadable(file, &why).nothing_written())?;
     }
     node.check_reachable()?;
     // A pipe cannot be read twice, so only each of its batches is checked as a whole.
@@ -244,6 +250,9 @@ fn is_user_state(node: &Node, name: &str) -> bool {
 }
 
 fn unreadable(path: &Path, why: &io::Error) -> Failure {
+    if let Some(error) = DecompressionError::inside(why) {
+        return error.failure(path);
+    }
     let text = format!("cannot read {}: {why}", path.display());
     Failure::new(Kind::Usage, "input", text)
 }

@@ -15,6 +15,7 @@ mod client_users;
 mod clocks;
 mod clones;
 mod cluster_clients;
+mod compressed_import;
 mod corrected_clocks;
 mod corruption;
 mod crowd;

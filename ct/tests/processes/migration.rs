@@ -205,7 +205,7 @@ fn each_import_error_has_its_exit_code_and_writes_nothing() -> Result<()> {
             "type byte 99 at byte 14, in key 'key'",
         ),
         (b"{\"key\":\"a\",\"value\":\"1\"}\n", 2, "has JSON lines"),
-        (b"\x1f\x8b\x08", 2, "gzip -dc"),
+        (b"BZh9", 2, "bzip2 -dc"),
         (&with_commands, 2, "append-only file"),
         (b"", 2, "is empty"),
     ];

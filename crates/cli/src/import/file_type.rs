@@ -1,13 +1,16 @@
 //! Recognises the type of an input file by its first bytes.
 
-use std::io::{Cursor, Read};
+use std::io::{Chain, Cursor, Read};
 use std::path::Path;
 
+use super::compression::{Compression, Decompressed};
 use super::{BYTE_ORDER_MARK, unreadable};
 use crate::failure::{Failure, Kind};
 
 /// The number of bytes by which a file's type is recognised.
-pub(super) const START_BYTES: u64 = 64;
+pub(super) const START_BYTES: u64 = 512;
+/// The offset of the magic string in a tar archive.
+const TAR_MAGIC_OFFSET: usize = 257;
 /// How to import an append-only file.
 pub(super) const AOF_REMEDY: &str =
     "load it into Redis, run SAVE and import the resulting dump.rdb";
@@ -21,6 +24,8 @@ pub(super) enum FileType {
     AppendOnly,
     /// A compressed file, with the name of the program that decompresses it.
     Compressed(&'static str),
+    /// A tar or zip archive.
+    Archive,
     Empty,
     Unknown,
 }
@@ -29,15 +34,20 @@ impl FileType {
     pub(super) fn of(start: &[u8]) -> FileType {
         // A file may be truncated within its header.
         let is_header = |magic: &[u8]| start.starts_with(magic) || magic.starts_with(start);
+        if let Some(compression) = Compression::of(start) {
+            return FileType::Compressed(compression.name());
+        }
+        let tar_magic = start.get(TAR_MAGIC_OFFSET..).unwrap_or_default();
+        let is_tar = tar_magic.starts_with(b"ustar\0") || tar_magic.starts_with(b"ustar  \0");
         match start {
             [] => FileType::Empty,
-            [0x1f, 0x8b, ..] => FileType::Compressed("gzip"),
-            [0x28, 0xb5, 0x2f, 0xfd, ..] => FileType::Compressed("zstd"),
+            [0x04, 0x22, 0x4d, 0x18, ..] => FileType::Compressed("lz4"),
             [0xfd, b'7', b'z', b'X', b'Z', ..] => FileType::Compressed("xz"),
             [b'B', b'Z', b'h', ..] => FileType::Compressed("bzip2"),
             [b'*', b'1'..=b'9', ..] => FileType::AppendOnly,
             _ if start.starts_with(b"#TS:") || start.starts_with(b"file ") => FileType::AppendOnly,
             _ if is_header(b"REDIS0") || is_header(b"VALKEY") => FileType::Rdb,
+            _ if is_tar || start.starts_with(b"PK\x03\x04") => FileType::Archive,
             _ => match start
                 .strip_prefix(BYTE_ORDER_MARK)
                 .unwrap_or(start)
@@ -49,15 +59,17 @@ impl FileType {
         }
     }
 
-    /// Fails if the start of `input` shows that it does not have this type. Returns all its bytes.
-    pub(super) fn require<R: Read>(
+    /// Fails if the start of `input` shows that it does not have this type. Returns all its bytes,
+    /// decompressed.
+    pub(super) fn require<'a>(
         self,
-        mut input: R,
+        input: impl Read + 'a,
         path: &Path,
-    ) -> Result<impl Read + use<R>, Failure> {
-        let mut start = Vec::new();
+    ) -> Result<Chain<Cursor<Vec<u8>>, Decompressed<'a>>, Failure> {
+        let cannot = |why| unreadable(path, &why).nothing_written();
+        let (mut input, mut start) = (Decompressed::new(input).map_err(cannot)?, Vec::new());
         let read = input.by_ref().take(START_BYTES).read_to_end(&mut start);
-        read.map_err(|why| unreadable(path, &why))?;
+        read.map_err(cannot)?;
         match FileType::of(&start).mismatch(self, path) {
             None => Ok(Cursor::new(start).chain(input)),
             Some(problem) => {
@@ -81,6 +93,7 @@ impl FileType {
             }
             FileType::JsonLines => format!("has JSON lines, not RDB: use `rkv import {path}`"),
             FileType::AppendOnly => format!("is part of an append-only file (AOF): {AOF_REMEDY}"),
+            FileType::Archive => "is an archive: extract the file to import".to_owned(),
             FileType::Compressed(program) => {
                 let flag = if is_rdb { " --rdb" } else { "" };
                 format!("is compressed: use `{program} -dc {path} | rkv import{flag} -`")
@@ -104,18 +117,16 @@ mod tests {
     #[test]
     fn wrong_file_types_are_named_with_a_remedy() {
         let (rdb, lines) = (FileType::Rdb, FileType::JsonLines);
-        let cases: [(&[u8], _, _); 10] = [
+        let tar = [&[b'x'; TAR_MAGIC_OFFSET][..], b"ustar\0"].concat();
+        let cases: [(&[u8], _, _); 11] = [
             (b"REDIS0012", rdb, None),
             (b"VALKEY080", lines, Some("rkv import --rdb f")),
             (b"\xef\xbb\xbf\r\n{\"key\"", rdb, Some("`rkv import f`")),
             (b"*2\r\n$6\r\nSELECT", rdb, Some("AOF")),
             (b"file appendonly.aof.1.base.rdb", lines, Some("AOF")),
-            (
-                b"\x1f\x8b\x08",
-                rdb,
-                Some("gzip -dc f | rkv import --rdb -"),
-            ),
-            (b"\x1f\x8b\x08", lines, Some("gzip -dc f | rkv import -")),
+            (b"BZh9", rdb, Some("bzip2 -dc f | rkv import --rdb -")),
+            (b"BZh9", lines, Some("bzip2 -dc f | rkv import -")),
+            (&tar, rdb, Some("is an archive")),
             (b"", rdb, Some("is empty")),
             (b"", lines, None),
             (b"hello", rdb, Some("not an RDB file")),

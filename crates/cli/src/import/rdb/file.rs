@@ -9,6 +9,7 @@ use rkv_rdb::{Entry, Error, FileReader, Item, Limits, Remarks};
 use serde_json::json;
 
 use crate::failure::{Failure, Kind};
+use crate::import::compression::{Decompressed, DecompressionError};
 use crate::import::file_type::{AOF_REMEDY, FileType, START_BYTES, name_of};
 use crate::import::{shown, unreadable};
 
@@ -50,12 +51,13 @@ impl RdbFile {
         RdbFile { path, file }
     }
 
-    /// Starts a pass over the file.
+    /// Starts a pass over the file. Each pass decompresses it again, which needs no disk space.
     pub(super) fn reader(&self, limits: Limits) -> Result<Reader<'_>, Failure> {
-        (&self.file)
+        let contents = (&self.file)
             .rewind()
+            .and_then(|()| Decompressed::new(&self.file))
             .map_err(|why| unreadable(&self.path, &why))?;
-        let file = FileReader::open(BufReader::with_capacity(1 << 16, &self.file), limits);
+        let file = FileReader::open(BufReader::with_capacity(1 << 16, contents), limits);
         let file = file.map_err(|error| match self.file.metadata().map(|it| it.len()) {
             Ok(length @ ..HEADER_BYTES) => describe(Error::Truncated, &self.path, length, None),
             _ => describe(error, &self.path, 0, None),
@@ -73,6 +75,9 @@ fn spool(pipe: impl Read, path: &Path) -> Result<File, Failure> {
     let mut pipe = FileType::Rdb.require(pipe, path)?;
     let copy = |mut file: File| io::copy(&mut pipe, &mut file).map(|_| file);
     tempfile::tempfile().and_then(copy).map_err(|why| {
+        if let Some(error) = DecompressionError::inside(&why) {
+            return error.failure(path);
+        }
         let text = format!("cannot copy the input to a temporary file (see TMPDIR): {why}");
         Failure::new(Kind::Internal, "input", text)
     })
