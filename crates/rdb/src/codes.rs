@@ -37,12 +37,17 @@ pub(crate) const STREAM_IDEMPOTENCY: u8 = 26;
 pub(crate) const STREAM_RELEASED: u8 = 27;
 pub(crate) const ARRAY: u8 = 28;
 
+/// The only opcode below [`FIRST_OPCODE`]: Redis Enterprise's access time of the next key.
+pub(crate) const ENTERPRISE_ACCESS_TIME: u8 = 107;
+
 /// Bytes from here on are opcodes, which no key follows.
 pub(crate) const FIRST_OPCODE: u8 = 240;
 /// Redis only: data that modules attach to the next key.
 pub(crate) const KEY_METADATA: u8 = 243;
 pub(crate) const SLOT_SIZES: u8 = 244;
 pub(crate) const FUNCTION: u8 = 245;
+/// Written by the release candidates of Redis 7.0.
+pub(crate) const PRE_RELEASE_FUNCTION: u8 = 246;
 pub(crate) const MODULE_DATA: u8 = 247;
 pub(crate) const IDLE_TIME: u8 = 248;
 pub(crate) const FREQUENCY: u8 = 249;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::input::Input;
 use super::{Limits, Remarks, opaque, value};
 use crate::error::{Error, Result};
-use crate::{Item, codes};
+use crate::{Item, Unsupported, codes};
 
 /// The first format version that ends with a checksum.
 const CHECKSUM_VERSION: u16 = 5;
@@ -94,11 +94,14 @@ impl<'a> FileReader<'a> {
                     expires_at_ms = Some(1_000 * u64::from(u32::from_le_bytes(input.array()?)));
                 }
                 codes::FREQUENCY => input.feed(1, |_| {})?,
-                codes::IDLE_TIME => input.skip_numbers(1)?,
+                codes::IDLE_TIME | codes::ENTERPRISE_ACCESS_TIME => input.skip_numbers(1)?,
                 codes::DATABASE_SIZES => input.skip_numbers(2)?,
                 codes::SLOT_SIZES => input.skip_numbers(3)?,
                 codes::KEY_METADATA if !input.is_valkey() => skip_key_metadata(input)?,
                 codes::FUNCTION => return Ok(Some(Entry::Function(input.library()?))),
+                codes::PRE_RELEASE_FUNCTION => {
+                    return Ok(Some(Entry::Function(pre_release_library(input)?)));
+                }
                 codes::PROPERTY => {
                     let (name, value) = (input.element()?, input.element()?);
                     if input.remarks.unsupported.take().is_none() {
@@ -155,6 +158,25 @@ fn verify_checksum(input: &mut Input<'_>) -> Result<()> {
     match stored == 0 || Some(stored) == computed {
         true => Ok(()),
         false => Err(Error::Checksum),
+    }
+}
+
+/// Reads a library whose name and engine are stored apart from its code, and returns the code with
+/// a shebang. Its description is dropped, because released versions have none.
+fn pre_release_library(input: &mut Input<'_>) -> Result<Bytes> {
+    let (name, engine) = (input.element()?, input.element()?);
+    if input.number()? != 0 {
+        input.skip_string()?;
+    }
+    let body = input.library()?;
+    let code = [b"#!", &*engine, b" name=", &name, b"\n", &body].concat();
+    let (bytes, limit) = (code.len() as u64, input.limits.element_bytes);
+    match code.len() <= limit {
+        true => Ok(code.into()),
+        false => Err(Error::Unsupported(Unsupported::LargeElement {
+            bytes,
+            limit,
+        })),
     }
 }
 

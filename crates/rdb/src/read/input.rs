@@ -45,6 +45,11 @@ impl<'a> Input<'a> {
         self.version >= codes::VALKEY_VERSION
     }
 
+    /// Returns whether this is a file. The checksum of a payload is verified beforehand.
+    pub(super) fn is_file(&self) -> bool {
+        self.crc.is_some()
+    }
+
     /// Marks the current value as unsupported. The first reason is kept.
     pub(super) fn reject(&mut self, reason: Unsupported) {
         self.remarks.unsupported.get_or_insert(reason);

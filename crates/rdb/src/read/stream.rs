@@ -37,8 +37,13 @@ pub(super) fn decode(input: &mut Input<'_>, code: u8, sink: &mut Sink<'_>) -> Re
     for _ in 0..input.number()? {
         node(input, &mut entries, sink)?;
     }
-    let length = input.number()?;
-    ensure(length == entries.count, "a stream has the wrong length")?;
+    let length = entries.count;
+    if input.number()? != length {
+        // Redis loads such a file. A payload is rejected, because its remarks reach no caller.
+        ensure(input.is_file(), "a stream has the wrong length")?;
+        let loss = "the recorded length of the stream is wrong; its entries are counted instead";
+        input.remarks.note_loss(loss);
+    }
     let mut counters = Counters {
         last_id: id(input)?,
         max_deleted_id: 0,

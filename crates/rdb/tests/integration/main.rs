@@ -3,4 +3,5 @@
 mod common;
 mod damaged;
 mod fixtures;
+mod irregular;
 mod round_trip;
