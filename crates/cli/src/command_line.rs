@@ -230,7 +230,7 @@ Examples:
         #[command(flatten)]
         args: Box<bench::BenchArgs>,
     },
-    /// Validate or show the configuration
+    /// Validate or show the configuration, or convert that of Redis
     #[command(subcommand, name = "config")]
     Configuration(Configuration),
     /// Print a completion script for a shell
@@ -486,6 +486,17 @@ enum Configuration {
         #[command(flatten)]
         layers: Layers,
     },
+    /// Convert a redis.conf, and list the directives that have no equivalent
+    #[command(after_help = "\
+Prints the configuration, including its passwords, to stdout. The list and the steps that remain go
+to stderr.
+
+Example:
+  rkv config from-redis /etc/redis/redis.conf > rkv.toml")]
+    FromRedis {
+        /// Configuration file of Redis or Valkey
+        file: PathBuf,
+    },
 }
 
 /// The configuration sources other than the environment.
@@ -602,6 +613,9 @@ fn run(cli: Cli, services: &Services, run_node: RunNode) -> Result<Outcome, Fail
         }
         Command::Configuration(Configuration::Show { layers }) => {
             configuration::show(global, &layers.sources())
+        }
+        Command::Configuration(Configuration::FromRedis { file }) => {
+            configuration::from_redis(global, &file)
         }
         Command::Completions { shell } => completions::completions(global, shell, Cli::command()),
     }

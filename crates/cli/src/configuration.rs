@@ -1,9 +1,13 @@
-//! The commands `rkv config check` and `rkv config show`.
+//! The commands `rkv config check`, `show` and `from-redis`.
+
+use std::collections::BTreeMap;
+use std::path::Path;
 
 use serde_json::json;
 
 use super::failure::Failure;
 use super::{Global, Outcome};
+use rkv_config::redis_conf::{self, Conversion};
 use rkv_config::{Config, Loaded, Sources};
 
 /// `rkv config check`.
@@ -36,4 +40,30 @@ pub(crate) fn show(global: &Global, sources: &Sources) -> Result<Outcome, Failur
         .output()
         .result(&loaded.document().to_string(), || loaded.text())?;
     Ok(Outcome::Done)
+}
+
+/// `rkv config from-redis FILE`.
+pub(crate) fn from_redis(global: &Global, file: &Path) -> Result<Outcome, Failure> {
+    let conversion = redis_conf::convert_file(file).map_err(Failure::usage)?;
+    let output = global.output();
+    let mut document = json!(conversion);
+    document["ok"] = true.into();
+    output.result(&document.to_string(), || conversion.toml.clone())?;
+    if !output.is_json() {
+        report(&conversion).iter().for_each(|it| output.note(it));
+    }
+    Ok(Outcome::Done)
+}
+
+/// Returns the omitted directives, grouped by reason, and then the notes.
+fn report(conversion: &Conversion) -> Vec<String> {
+    let mut groups = BTreeMap::<&str, String>::new();
+    for omitted in &conversion.omitted {
+        let (name, file, line) = (&omitted.directive, &omitted.file, omitted.line);
+        *groups.entry(omitted.reason).or_default() += &format!("\n  {name} ({file}:{line})");
+    }
+    let groups = groups.into_iter();
+    let groups = groups.map(|(reason, list)| format!("not converted: {reason}{list}"));
+    let notes = conversion.notes.iter().map(|it| format!("note: {it}"));
+    groups.chain(notes).collect()
 }

@@ -12,7 +12,7 @@ use rkv_server::identity;
 use toml::{Table, Value};
 
 use super::keys::{self, KEYS, Kind};
-use super::{Config, Secret, User, coerce, text, url, user};
+use super::{Config, Secret, User, coerce, redis_conf, text, url, user};
 
 /// The default of `limits.request_ms` in standalone mode.
 const STANDALONE_REQUEST_MS: u64 = 60_000;
@@ -167,6 +167,10 @@ impl Layers {
         };
         match text.parse::<Table>() {
             Ok(table) => self.table("", table, path),
+            Err(_) if redis_conf::is_redis_conf(&text) => self.errors.push(format!(
+                "{shown} is a configuration file of Redis, not TOML: convert it with \
+                 `rkv config from-redis {shown} > rkv.toml`"
+            )),
             Err(why) => self
                 .errors
                 .push(format!("{shown}: {}", syntax_error(&text, &why))),

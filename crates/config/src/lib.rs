@@ -16,6 +16,7 @@
 //! - `sentinel`: the addresses of the Sentinel listener
 //! - `memory`: the defaults that depend on the machine's memory
 //! - [`show`]: the output of `rkv config show`
+//! - [`redis_conf`]: converts the configuration file of Redis
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
@@ -30,6 +31,7 @@ pub mod listener_auth;
 mod memory;
 #[cfg(test)]
 mod property;
+pub mod redis_conf;
 pub mod secret;
 mod sentinel;
 #[cfg(feature = "show")]

@@ -6,7 +6,7 @@ use proptest::test_runner::RngSeed;
 use super::keys::{KEYS, Kind};
 use super::{Config, Loaded, Sources};
 
-fn seeded(cases: u32) -> ProptestConfig {
+pub(crate) fn seeded(cases: u32) -> ProptestConfig {
     ProptestConfig {
         failure_persistence: None,
         rng_seed: RngSeed::Fixed(2026),

@@ -8,7 +8,12 @@ use std::path::Path;
 
 /// Reads the file at `path` as text, without its byte-order mark.
 pub fn read(path: &Path) -> io::Result<String> {
-    let text = decode(&std::fs::read(path)?).map_err(io::Error::other)?;
+    from_bytes(&std::fs::read(path)?)
+}
+
+/// Like [`read`], for the contents of a file.
+pub(crate) fn from_bytes(bytes: &[u8]) -> io::Result<String> {
+    let text = decode(bytes).map_err(io::Error::other)?;
     // Some editors still use the classic Mac OS line ending, a bare CR.
     Ok(match text.contains('\n') {
         true => text,

@@ -56,6 +56,7 @@ mod point_in_time;
 mod quorum_requests;
 mod raft_control;
 mod rdb_transfer;
+mod redis_conf;
 mod redis_replicas;
 mod redis_semantics;
 mod redis_states;

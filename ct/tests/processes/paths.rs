@@ -23,6 +23,7 @@ fn url_is_never_taken_for_a_path() -> Result<()> {
         "status --token-file URL",
         "--ca-file URL status",
         "config check --config URL",
+        "config from-redis URL",
         "config check --set node.data_dir=URL",
         "config check --set listen.redis_socket=URL",
     ] {

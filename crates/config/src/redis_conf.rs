@@ -1,0 +1,55 @@
+//! Recognises the configuration files of Redis and Valkey, and converts them.
+//!
+//! **Invariant:** every directive is converted, or named in the result. Errors and notes quote no
+//! password.
+//!
+//! - [`syntax`]: splits a file into directives
+//! - [`directives`]: the known directives, and why they have no equivalent
+//! - `includes`: reads a file and those that it includes
+//! - `converter`: the state of a conversion, which `listener`, `users` and `server` fill
+
+#[cfg(feature = "from-redis")]
+mod converter;
+pub mod directives;
+#[cfg(feature = "from-redis")]
+mod includes;
+#[cfg(feature = "from-redis")]
+mod listener;
+#[cfg(feature = "from-redis")]
+mod server;
+pub mod syntax;
+#[cfg(all(test, feature = "from-redis"))]
+mod tests;
+#[cfg(feature = "from-redis")]
+mod users;
+
+use std::path::Path;
+
+#[cfg(feature = "from-redis")]
+pub use converter::{Conversion, Omitted};
+
+/// Returns whether `text` starts with a directive of Redis.
+pub(crate) fn is_redis_conf(text: &str) -> bool {
+    let first = syntax::parse(text, Path::new("")).next();
+    matches!(first, Some(Ok(it)) if directives::reason(&it.name).is_some())
+}
+
+/// Converts the file at `path` and those that it includes. The error names the file and the line.
+#[cfg(feature = "from-redis")]
+pub fn convert_file(path: &Path) -> Result<Conversion, String> {
+    convert(includes::read(path)?)
+}
+
+/// Converts directives whose includes have been expanded.
+#[cfg(feature = "from-redis")]
+pub fn convert(directives: Vec<syntax::Directive>) -> Result<Conversion, String> {
+    let is_empty = directives.is_empty();
+    let mut converter = converter::Converter::new(directives);
+    if is_empty {
+        converter.note("the file has no directives, so the defaults of Redis were converted");
+    }
+    server::convert(&mut converter)?;
+    let needs_password = users::convert(&mut converter)?;
+    listener::convert(&mut converter, needs_password)?;
+    Ok(converter.finish())
+}

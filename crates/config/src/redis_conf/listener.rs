@@ -1,0 +1,150 @@
+//! Converts the directives for addresses, TLS and the Unix socket.
+
+use super::converter::Converter;
+use super::syntax::Directive;
+use crate::listener_auth::{is_loopback, is_unspecified};
+
+const DEFAULT_PORT: u16 = 6379;
+const LOOPBACK: &str = "127.0.0.1";
+
+/// Unless `needs_password` is set, the listener is restricted to loopback.
+pub(super) fn convert(converter: &mut Converter, needs_password: bool) -> Result<(), String> {
+    unix_socket(converter)?;
+    let plain_port = converter.parse("port", Directive::port)?;
+    let plain_port = plain_port.unwrap_or(DEFAULT_PORT);
+    let tls_port = converter.parse("tls-port", Directive::port)?.unwrap_or(0);
+    if tls_port != 0 {
+        tls(converter, plain_port)?;
+    }
+    let Some(port) = [tls_port, plain_port].into_iter().find(|it| *it != 0) else {
+        converter.note("port 0 has no equivalent: the node listens on 127.0.0.1:6379 too");
+        return Ok(());
+    };
+    let address = bind(converter, port, needs_password)?;
+    advertise(converter, &address, port, tls_port != 0)
+}
+
+fn address(host: &str, port: u16) -> String {
+    // A leading `-` marks an address that may be unavailable.
+    match host.strip_prefix('-').unwrap_or(host) {
+        "*" => format!("0.0.0.0:{port}"),
+        "::*" => format!("[::]:{port}"),
+        host if host.contains(':') => format!("[{host}]:{port}"),
+        host => format!("{host}:{port}"),
+    }
+}
+
+/// Sets `listen.redis` to the address of `bind` that reaches the most clients, and returns it.
+fn bind(converter: &mut Converter, port: u16, needs_password: bool) -> Result<String, String> {
+    let directive = converter.take("bind");
+    let hosts = match &directive {
+        Some(bind) if bind.args.iter().any(|it| it.starts_with(b"#")) => {
+            return Err(bind.error("is followed by a comment: give the comment its own line"));
+        }
+        Some(bind) if bind.args == [b""] => vec![LOOPBACK],
+        Some(bind) => bind.words()?,
+        None => vec!["*"],
+    };
+    let addresses = Vec::from_iter(hosts.iter().map(|host| address(host, port)));
+    let external = addresses.iter().find(|it| !is_loopback(it));
+    let chosen = match external {
+        Some(external) if needs_password => external.clone(),
+        Some(external) => {
+            converter.note(format!(
+                "the node listens on loopback instead of {external}, which needs a password for \
+                 every user: set redis.password_file, then listen.redis"
+            ));
+            address(LOOPBACK, port)
+        }
+        None => addresses[0].clone(),
+    };
+    if addresses.len() > 1 {
+        converter.note(format!(
+            "bind has several addresses, but the node listens only on {chosen}"
+        ));
+    }
+    match &directive {
+        Some(bind) => converter.set_from(bind, "listen.redis", &*chosen)?,
+        None => converter.set("listen.redis", &*chosen),
+    }
+    Ok(chosen)
+}
+
+fn advertise(
+    converter: &mut Converter,
+    listen: &str,
+    port: u16,
+    is_tls: bool,
+) -> Result<(), String> {
+    let mut hosts = converter.take_all(&[
+        "cluster-announce-ip",
+        "replica-announce-ip",
+        "slave-announce-ip",
+    ]);
+    let Some(host) = hosts.pop().filter(|it| it.args != [b""]) else {
+        if is_unspecified(listen) {
+            converter.note(format!(
+                "the node listens on {listen} and starts only with advertise.redis: set it to the \
+                 address at which clients reach this host"
+            ));
+        }
+        return Ok(());
+    };
+    let cluster_port = match is_tls {
+        true => "cluster-announce-tls-port",
+        false => "cluster-announce-port",
+    };
+    let names = [cluster_port, "replica-announce-port", "slave-announce-port"];
+    let announced = converter.take_all(&names).pop();
+    let announced = announced.as_ref().map(Directive::port).transpose()?;
+    let port = announced.filter(|it| *it != 0).unwrap_or(port);
+    converter.set_from(&host, "advertise.redis", address(host.text()?, port))
+}
+
+fn tls(converter: &mut Converter, plain_port: u16) -> Result<(), String> {
+    let has_certificate = converter.path("tls-cert-file", "tls.cert_file")?;
+    if !(has_certificate && converter.path("tls-key-file", "tls.key_file")?) {
+        return Err("tls-port needs tls-cert-file and tls-key-file".to_owned());
+    }
+    let has_ca = converter.path("tls-ca-cert-file", "tls.ca_file")?;
+    let modes = [("yes", Some(true)), ("no", Some(false)), ("optional", None)];
+    let mode = converter.parse("tls-auth-clients", |it| it.choice(&modes))?;
+    match mode.unwrap_or(Some(true)) {
+        Some(true) => {
+            converter.set("tls.auth_clients", "yes");
+            if !has_ca {
+                converter.note("the node starts only with tls.ca_file: put the CAs in one file");
+            }
+        }
+        Some(false) => {}
+        None => converter.note("tls-auth-clients is optional: the node requests no certificate"),
+    }
+    // The HTTP listener stays on loopback, where the command line expects plaintext by default.
+    converter.set("tls.http", "off");
+    if plain_port != 0 {
+        converter.set("tls.redis", "optional");
+        converter.note(format!(
+            "the node accepts TLS and plaintext on tls-port: move the clients of port {plain_port} \
+             there"
+        ));
+    }
+    Ok(())
+}
+
+fn unix_socket(converter: &mut Converter) -> Result<(), String> {
+    if !converter.path("unixsocket", "listen.redis_socket")? {
+        return Ok(());
+    }
+    let Some(permissions) = converter.take("unixsocketperm") else {
+        return Ok(());
+    };
+    // Connecting needs the permission to write.
+    let access = match u32::from_str_radix(permissions.text()?, 8) {
+        Ok(mode) if mode & 0o002 != 0 => "all",
+        Ok(mode) if mode & 0o020 != 0 => "group",
+        Ok(_) => "owner",
+        Err(_) => return Err(permissions.error("must be an octal mode such as 770")),
+    };
+    converter.set("listen.redis_socket_access", access);
+    Ok(())
+}
