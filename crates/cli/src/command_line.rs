@@ -15,6 +15,7 @@ use rkv_storage::BackendKind;
 use crate::demo;
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::target::Target;
 use crate::{
     Global, Outcome, backup, bench, cluster, completions, configuration, export, import, keyspace,
     kv, maintenance, paths, raft, repair, salvage, show, top,
@@ -207,9 +208,13 @@ Examples:
         file: PathBuf,
         #[command(flatten)]
         args: export::rdb::RdbExportArgs,
-        /// Keyspace to export [default: `default`; with --rdb, those of all databases]
+        /// Keyspace to export [default: `default`; in standalone mode, that of database 0; with
+        /// --rdb, those of all databases]
         #[arg(long, value_name = "K")]
         keyspace: Option<String>,
+        /// Redis database to export, instead of a keyspace
+        #[arg(long, value_name = "N", conflicts_with = "keyspace")]
+        database: Option<u64>,
     },
     /// Import keys from JSON lines, an RDB file or a running Redis server
     #[command(after_help = import::HELP)]
@@ -220,7 +225,8 @@ Examples:
         access: import::RedisAccess,
         #[command(flatten)]
         options: import::ImportOptions,
-        /// Keyspace to import into [default: `default`; for Redis data, that of each database]
+        /// Keyspace to import into [default: `default`; in standalone mode, that of database 0; for
+        /// Redis data, that of each database]
         #[arg(long, value_name = "K")]
         keyspace: Option<String>,
     },
@@ -597,10 +603,15 @@ fn run(cli: Cli, services: &Services, run_node: RunNode) -> Result<Outcome, Fail
             file,
             args,
             keyspace,
-        } => match args.rdb {
-            Some(path) => export::rdb::export(global, keyspace, &path, args.server),
-            None => export::export(global, keyspace.as_deref().unwrap_or("default"), &file),
-        },
+            database,
+        } => {
+            let keyspace = keyspace.as_deref();
+            let target = Target { keyspace, database };
+            match args.rdb {
+                Some(path) => export::rdb::export(global, target, &path, args.server),
+                None => export::export(global, target, &file),
+            }
+        }
         Command::Import {
             from,
             access,

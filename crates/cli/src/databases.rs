@@ -17,10 +17,13 @@ pub(crate) fn fetch_if_listed(node: &Node) -> Result<Option<Databases>, Failure>
 
 /// Returns the node's databases and limits.
 pub(crate) fn fetch(node: &Node) -> Result<Databases, Failure> {
-    fetch_if_listed(node)?.ok_or_else(|| {
-        let text = "the node's version does not list its Redis databases: upgrade it";
-        Failure::new(Kind::Refused, "too_old", text)
-    })
+    fetch_if_listed(node)?.ok_or_else(not_listed)
+}
+
+/// Returns the failure for a node whose version does not list its databases.
+pub(crate) fn not_listed() -> Failure {
+    let text = "the node's version does not list its Redis databases: upgrade it";
+    Failure::new(Kind::Refused, "too_old", text)
 }
 
 /// Returns the keyspace of database `number`, or the reason that it has none.

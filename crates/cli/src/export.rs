@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::api::Node;
 use super::failure::{Failure, Kind};
+use super::target::Target;
 use super::{Global, Outcome, snapshot, table};
 use rkv_api::records::json;
 
@@ -251,9 +252,10 @@ impl Progress<'_> {
 }
 
 /// `rkv export [FILE]`; `-` is standard output.
-pub(crate) fn export(global: &Global, keyspace: &str, file: &Path) -> Result<Outcome, Failure> {
+pub(crate) fn export(global: &Global, target: Target<'_>, file: &Path) -> Result<Outcome, Failure> {
     let node = global.node()?;
     node.check_reachable()?;
+    let keyspace = &*retry(|| target.resolve(&node, global.output()))?;
     // Lines that have been written to a pipe or a device cannot be taken back.
     let is_pipe = file == Path::new("-") || file.metadata().is_ok_and(|it| !it.is_file());
     snapshot::read(global, &node, &[keyspace], |source| {

@@ -33,8 +33,9 @@ use rkv_tls::client::Files;
 use serde_json::json;
 
 use super::api::Node;
-use super::export::Progress;
+use super::export::{Progress, retry};
 use super::failure::{Failure, Kind};
+use super::target::Target;
 use super::{Global, Outcome};
 use compression::{Decompressed, DecompressionError};
 use file_type::FileType;
@@ -89,8 +90,9 @@ pub(crate) struct ImportOptions {
     /// Import the RDB file even if the target has keys; those in the file are replaced
     #[arg(long, conflicts_with_all = ["file", "redis"])]
     overwrite: bool,
-    /// The only database of the RDB file to import [default: all, and the functions]
-    #[arg(long, value_name = "N", conflicts_with_all = ["file", "redis"])]
+    /// The only database of the RDB file to import [default: all, and the functions]; for JSON
+    /// lines, the database to import into
+    #[arg(long, value_name = "N", conflicts_with = "redis")]
     database: Option<u64>,
     #[command(flatten)]
     live: Box<follow::FollowArgs>,
@@ -186,10 +188,11 @@ pub(crate) fn import(
         );
     }
     let file = from.file.unwrap_or_else(|| PathBuf::from("-"));
-    import_lines(global, keyspace.as_deref().unwrap_or(DEFAULT_NAME), &file)
+    let (keyspace, database) = (keyspace.as_deref(), options.database);
+    import_lines(global, Target { keyspace, database }, &file)
 }
 
-fn import_lines(global: &Global, keyspace: &str, file: &Path) -> Result<Outcome, Failure> {
+fn import_lines(global: &Global, target: Target<'_>, file: &Path) -> Result<Outcome, Failure> {
     let node = global.node()?;
     let input = open(file)?;
     if file != Path::new("-") && file.is_file() {
@@ -199,6 +202,7 @@ fn import_lines(global: &Global, keyspace: &str, file: &Path) -> Result<Outcome,
         verified.map_err(|why| unreadable(file, &why).nothing_written())?;
     }
     node.check_reachable()?;
+    let keyspace = &*retry(|| target.resolve(&node, global.output()))?;
     // A pipe cannot be read twice, so only each of its batches is checked as a whole.
     if file != Path::new("-") && file.is_file() && is_user_state(&node, keyspace) {
         let mut checker = Sender::checking(&node, keyspace);

@@ -8,9 +8,11 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
+use serde_json::{Map, Value};
 
-use super::api::{RESPONSE_TIMEOUT, TIMEOUT_MARGIN};
+use super::api::{Node, RESPONSE_TIMEOUT, Response, TIMEOUT_MARGIN};
 use super::failure::{Failure, Kind};
+use super::target::Target;
 use super::{Global, Outcome, table};
 use rkv_api::documents::{GetResponse, KvRequest, PutResponse};
 use rkv_config::duration::parse_millis;
@@ -18,9 +20,12 @@ use rkv_config::duration::parse_millis;
 /// The flags shared by get, put and delete.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct CommonArgs {
-    /// Keyspace to use [default: default]
+    /// Keyspace to use [default: `default`; in standalone mode, that of database 0]
     #[arg(long, value_name = "K")]
     keyspace: Option<String>,
+    /// Redis database to use, instead of a keyspace
+    #[arg(long, value_name = "N", conflicts_with = "keyspace")]
+    database: Option<u64>,
     /// Number of replicas to send the request to
     #[arg(long, value_name = "N")]
     n: Option<u32>,
@@ -77,11 +82,19 @@ impl CommonArgs {
         KvRequest {
             key,
             key_base64,
-            keyspace: self.keyspace.clone(),
             n: self.n,
             timeout_ms: self.timeout.map(|timeout| timeout.as_millis() as u64),
             ..KvRequest::default()
         }
+    }
+
+    /// Returns the name of the keyspace that the flags select on `node`.
+    fn keyspace(&self, global: &Global, node: &Node) -> Result<String, Failure> {
+        let target = Target {
+            keyspace: self.keyspace.as_deref(),
+            database: self.database,
+        };
+        target.resolve_within(node, global.output(), self.response_timeout())
     }
 
     fn response_timeout(&self) -> Duration {
@@ -109,22 +122,23 @@ impl WriteArgs {
 /// `rkv get KEY`. Prints the value to stdout, or nothing if the key is not found.
 pub(crate) fn get(global: &Global, key: OsString, args: &ReadArgs) -> Result<Outcome, Failure> {
     let output = global.output();
+    let node = global.node()?;
+    let keyspace = args.common.keyspace(global, &node)?;
     let request = KvRequest {
+        keyspace: Some(keyspace.clone()),
         r: args.r,
         pr: args.pr,
         context: args.context.clone(),
         ..args.common.request(key)
     };
-    let answer = global
-        .node()?
-        .query("/v1/kv/get", &request, args.common.response_timeout())?;
+    let answer = node.query("/v1/kv/get", &request, args.common.response_timeout())?;
     let got: GetResponse = answer.read()?;
     let absent = match args.exit_code {
         true => Outcome::Failed,
         false => Outcome::Done,
     };
     if output.is_json() {
-        output.result(&answer.0, String::new)?;
+        output.result(&document(&answer, &keyspace)?, String::new)?;
         return Ok(if got.found { Outcome::Done } else { absent });
     }
     let has_quorum_flags = args.common.n.or(args.r).or(args.pr).is_some();
@@ -150,6 +164,13 @@ pub(crate) fn get(global: &Global, key: OsString, args: &ReadArgs) -> Result<Out
         output.note(list.trim_end());
     }
     Ok(Outcome::Done)
+}
+
+/// Returns the node's response with the field `keyspace` added.
+fn document(response: &Response, keyspace: &str) -> Result<String, Failure> {
+    let mut fields: Map<String, Value> = response.read()?;
+    fields.insert("keyspace".to_owned(), keyspace.into());
+    Ok(Value::Object(fields).to_string())
 }
 
 fn value(got: &GetResponse) -> Result<Vec<u8>, Failure> {
@@ -186,26 +207,27 @@ pub(crate) fn put(
         value_base64: Some(STANDARD.encode(value)),
         ..args.request(key)
     };
-    write(global, "/v1/kv/put", &request, args)
+    write(global, "/v1/kv/put", request, args)
 }
 
 /// `rkv delete KEY`.
 pub(crate) fn delete(global: &Global, key: OsString, args: &WriteArgs) -> Result<Outcome, Failure> {
-    write(global, "/v1/kv/delete", &args.request(key), args)
+    write(global, "/v1/kv/delete", args.request(key), args)
 }
 
 fn write(
     global: &Global,
     path: &str,
-    request: &KvRequest,
+    mut request: KvRequest,
     args: &WriteArgs,
 ) -> Result<Outcome, Failure> {
     let output = global.output();
-    let answer = global
-        .node()?
-        .post(path, request, args.common.response_timeout())?;
+    let node = global.node()?;
+    let keyspace = args.common.keyspace(global, &node)?;
+    request.keyspace = Some(keyspace.clone());
+    let answer = node.post(path, &request, args.common.response_timeout())?;
     let put: PutResponse = answer.read()?;
-    output.result(&answer.0, || {
+    output.result(&document(&answer, &keyspace)?, || {
         let list = if args.has_quorum_flags() || output.is_verbose() {
             table::replicas(&put.replicas)
         } else {

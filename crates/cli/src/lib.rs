@@ -11,6 +11,7 @@
 //! - `output`: JSON or text output; `table` and `status` render text
 //! - `failure`: errors and the exit codes that scripts rely on
 //! - `databases`, `libraries`: the Redis databases and functions that imports and exports transfer
+//! - `target`: chooses a keyspace by `--keyspace`, `--database` or the node's mode
 //! - `snapshot`: reads several keyspaces at one point in time
 //! - one module per group of commands: `cluster`, `show` (read-only commands), `top`, `repair`,
 //!   `kv`, `keyspace`, `configuration`, `export`, `import`, `backup`, `bench`, `completions`,
@@ -49,6 +50,7 @@ mod show;
 mod snapshot;
 mod status;
 mod table;
+mod target;
 mod time_format;
 mod top;
 mod trust;

@@ -41,6 +41,8 @@ applies to all of them, and nothing that it says about database 0 does.
 - Set the same mode on all nodes. Changing it moves no data: the keys of the former database 0 stay
   in their keyspace, which `RKV.USE` selects by name.
 - `rkv status` warns if members disagree on the mode or the databases.
+- `rkv get`, `put`, `delete`, `export` and `import` use database 0 unless `--database` or
+  `--keyspace` is given. They name the keyspace on stderr, and warn if `default` has keys.
 - The Rust client and the HTTP API reach a database by its keyspace's name. Without a name they use
   `default`, which is not a database in this mode.
 - `redis.databases` replaces the list of databases. On a keyspace that is not in the list, FLUSHALL

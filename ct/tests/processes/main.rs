@@ -11,6 +11,7 @@ mod backup_omissions;
 mod blocking;
 mod chaos;
 mod chunked_import;
+mod cli_databases;
 mod client_users;
 mod clocks;
 mod clones;

@@ -19,6 +19,7 @@ use crate::api::Node;
 use crate::failure::{Failure, Kind};
 use crate::import::shown;
 use crate::snapshot::{self, Source};
+use crate::target::Target;
 use crate::{Global, Outcome, databases, libraries};
 
 /// The arguments of `rkv export --rdb`.
@@ -65,15 +66,17 @@ struct Totals {
     libraries: usize,
 }
 
-/// `rkv export --rdb FILE`; `-` is standard output. `keyspace` is exported alone, as database 0.
+/// `rkv export --rdb FILE`; `-` is standard output. A keyspace is exported alone as database 0,
+/// and a database alone under its own number.
 pub(crate) fn export(
     global: &Global,
-    keyspace: Option<String>,
+    target: Target<'_>,
     path: &Path,
     server: Option<Server>,
 ) -> Result<Outcome, Failure> {
     let node = global.node()?;
     node.check_reachable()?;
+    let is_whole = target.keyspace.is_none() && target.database.is_none();
     let export = Export {
         global,
         node: &node,
@@ -83,10 +86,13 @@ pub(crate) fn export(
             Some(Server::Redis) => Dialect::Redis,
             Some(Server::Valkey) => Dialect::Valkey,
         },
-        has_libraries: keyspace.is_none(),
-        databases: match keyspace {
-            Some(name) => vec![(0, name)],
-            None => all_databases(global, &node)?,
+        has_libraries: is_whole,
+        databases: match is_whole {
+            true => all_databases(global, &node)?,
+            false => {
+                let name = super::retry(|| target.resolve(&node, global.output()))?;
+                vec![(target.database.unwrap_or(0), name)]
+            }
         },
     };
     let names = Vec::from_iter(export.databases.iter().map(|(_, name)| name.as_str()));
