@@ -243,6 +243,8 @@ end
 for name, library in next, base do
   if type(library) == 'table' and library ~= globals then base[name] = readonly(library) end
 end
+-- Valkey's name for the same table.
+base.server = base.redis
 
 function base.rawset(into, key, value)
   if closed[into] then refuse() end
@@ -267,8 +269,9 @@ end
 
 getmetatable('').__metatable = readonly({ __index = base.string })
 closed[globals] = strict(base)
--- The only global of a library's top-level code.
-local loading = strict({ redis = readonly(strict(for_libraries)) })
+-- The only globals of a library's top-level code.
+local loading_api = readonly(strict(for_libraries))
+local loading = strict({ redis = loading_api, server = loading_api })
 for name in next, globals do rawset(globals, name, nil) end
 -- Allocate these table slots now, before the memory limit applies.
 globals.KEYS, globals.ARGV = {}, {}

@@ -1,4 +1,4 @@
-//! The `redis` table.
+//! The `redis` table, which is also named `server`.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -59,8 +59,13 @@ pub(crate) fn common(lua: &Lua) -> Result<Table> {
     for (level, name) in LOG_LEVELS.into_iter().enumerate() {
         library.raw_set(name, level)?;
     }
-    library.raw_set("REDIS_VERSION_NUM", REDIS_VERSION_NUMBER)?;
-    library.raw_set("REDIS_VERSION", REDIS_VERSION)?;
+    // Valkey defines `VALKEY_VERSION`, and its manual calls that `SERVER_VERSION`.
+    for product in ["REDIS", "VALKEY", "SERVER"] {
+        library.raw_set(format!("{product}_VERSION_NUM"), REDIS_VERSION_NUMBER)?;
+        library.raw_set(format!("{product}_VERSION"), REDIS_VERSION)?;
+    }
+    // The same name as in the reply to HELLO.
+    library.raw_set("SERVER_NAME", "redis")?;
     Ok(library)
 }
 

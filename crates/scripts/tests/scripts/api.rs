@@ -98,6 +98,33 @@ fn api_replies_as_redis_does() {
     thread.spawn(check).unwrap().join().unwrap();
 }
 
+#[test]
+fn server_is_an_alias_of_redis_as_in_valkey() {
+    let (mut scripts, mut host) = (scripts(60_000), Recorder::default());
+    for (source, expected) in [
+        ("return server.call('info')", "$3 a:1"),
+        ("return server == redis", ":1"),
+        ("return server.SERVER_NAME", "$5 redis"),
+        ("return server.SERVER_VERSION", "$5 7.4.0"),
+        ("return server.VALKEY_VERSION", "$5 7.4.0"),
+        ("return server.SERVER_VERSION_NUM == 0x070400", ":1"),
+        ("return server.VALKEY_VERSION_NUM == 0x070400", ":1"),
+        ("server.call = 1", "readonly table"),
+        ("rawset(server, 'call', 1)", "readonly table"),
+    ] {
+        let reply = reply(&mut scripts, source, None, &mut host);
+        assert!(reply.contains(expected), "{source}: {reply}");
+    }
+    let library = "#!lua name=valkey
+        local name = server.SERVER_NAME
+        server.register_function('f', function() return name .. server.call('info') end)";
+    let reply = reply(&mut scripts, library, Some("f"), &mut host);
+    assert_eq!(reply, "$8 redisa:1 ");
+    let calls_while_loading = "#!lua name=x\nserver.call('ping')".into();
+    let error = scripts.describe(&calls_while_loading).unwrap_err();
+    assert!(error.contains("variable 'call'"), "{error}");
+}
+
 const LIBRARY: &str = "#!lua name=library
     local calls, api = 0, redis
     redis.register_function('count', function(keys, args)
