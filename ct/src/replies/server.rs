@@ -10,6 +10,8 @@ use tempfile::TempDir;
 use crate::processes::{eventually, free_ports, processor_seconds, resident_bytes};
 use crate::redis::Redis;
 
+const INSTALL: &str = "on Debian, run: apt-get install redis-server";
+
 /// A local redis-server, which is killed on drop.
 pub struct RedisServer {
     /// Its port.
@@ -23,6 +25,13 @@ impl RedisServer {
     pub fn is_installed() -> bool {
         let version = Command::new("redis-server").arg("--version").output();
         version.is_ok_and(|output| output.status.success())
+    }
+
+    /// Fails unless redis-server is installed.
+    pub fn require() -> Result<()> {
+        let is_installed = RedisServer::is_installed();
+        ensure!(is_installed, "redis-server is not installed; {INSTALL}");
+        Ok(())
     }
 
     /// Starts a server on a free port in a temporary directory, standalone or in cluster mode with
@@ -47,6 +56,7 @@ impl RedisServer {
     /// Starts a server with additional command-line options. Persistence is off unless they enable
     /// it.
     pub fn start_with(options: &[&str]) -> Result<RedisServer> {
+        RedisServer::require()?;
         RedisServer::start_program(Path::new("redis-server"), options)
     }
 

@@ -55,11 +55,8 @@ fn next(listener: &mut Redis) -> Result<String> {
 }
 
 #[test]
+#[cfg_attr(not(has_redis), ignore = "needs redis-server")]
 fn events_match_those_of_redis() -> Result<()> {
-    if !RedisServer::is_installed() {
-        eprintln!("skipped: redis-server is not installed");
-        return Ok(());
-    }
     let cluster = Processes::start(1, "memory", "batch")?;
     let redis = RedisServer::start_with(&[])?;
     let mut listener = strong(cluster.nodes[0].redis)?;

@@ -141,10 +141,10 @@ fn invalid_keyspace_commands_give_a_reason_and_change_nothing() -> Result<()> {
 
 /// The old member could no longer take part in ring agreement afterwards.
 #[test]
+#[ignore = "needs a release without keyspaces in RKV_OLD_BIN"]
 fn keyspace_creation_is_rejected_while_a_member_is_too_old() -> Result<()> {
     let Some(released) = std::env::var_os("RKV_OLD_BIN") else {
-        println!("skipped: RKV_OLD_BIN names no released binary");
-        return Ok(());
+        anyhow::bail!("RKV_OLD_BIN names no released binary");
     };
     let shape = NodeOptions {
         backend: "fjall".to_owned(),

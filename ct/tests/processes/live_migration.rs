@@ -59,12 +59,8 @@ struct Migration {
 }
 
 impl Migration {
-    fn start(nodes: usize, settings: &[(&str, &str)]) -> Result<Option<Migration>> {
+    fn start(nodes: usize, settings: &[(&str, &str)]) -> Result<Migration> {
         let program = std::env::var_os("RKV_SOURCE").map(PathBuf::from);
-        if program.is_none() && !RedisServer::is_installed() {
-            eprintln!("skipped: redis-server is not installed");
-            return Ok(None);
-        }
         let options = [
             "--repl-diskless-sync-delay",
             "0",
@@ -83,12 +79,12 @@ impl Migration {
             cluster.join()?;
         }
         let source = Redis::connect(server.port)?;
-        Ok(Some(Migration {
+        Ok(Migration {
             cluster,
             server,
             source,
             node: 0,
-        }))
+        })
     }
 
     fn url(&self, login: &str) -> String {
@@ -216,10 +212,9 @@ impl Migration {
 }
 
 #[test]
+#[cfg_attr(not(has_redis), ignore = "needs redis-server")]
 fn job_queue_is_migrated_although_the_importer_is_killed() -> Result<()> {
-    let Some(mut migration) = Migration::start(3, &[])? else {
-        return Ok(());
-    };
+    let mut migration = Migration::start(3, &[])?;
     migration.load_library("old")?;
     let queue = Queue::start(Redis::connect(migration.server.port)?)?;
     migration.check_refusals()?;
@@ -257,14 +252,13 @@ fn job_queue_is_migrated_although_the_importer_is_killed() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(not(has_redis), ignore = "needs redis-server")]
 fn failed_command_leaves_a_running_import_intact() -> Result<()> {
     let limits = [
         ("RKV_LIMITS__VALUE_BYTES", "64KiB"),
         ("RKV_LIMITS__REQUEST_BYTES", "1MiB"),
     ];
-    let Some(mut migration) = Migration::start(1, &limits)? else {
-        return Ok(());
-    };
+    let mut migration = Migration::start(1, &limits)?;
     let _importer = migration.spawn(&["--follow"])?;
     migration.await_replication()?;
 
@@ -297,10 +291,9 @@ fn failed_command_leaves_a_running_import_intact() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(not(has_redis), ignore = "needs redis-server")]
 fn abandoned_importer_claims_no_further_database() -> Result<()> {
-    let Some(mut migration) = Migration::start(1, &[])? else {
-        return Ok(());
-    };
+    let mut migration = Migration::start(1, &[])?;
     let mut importer = migration.spawn(&["--follow"])?;
     // The first marker may come from the snapshot.
     migration.await_replication()?;
@@ -318,9 +311,7 @@ fn abandoned_importer_claims_no_further_database() -> Result<()> {
 #[test]
 #[ignore = "takes minutes"]
 fn migration_survives_faults_of_either_side() -> Result<()> {
-    let Some(mut migration) = Migration::start(3, &[])? else {
-        return Ok(());
-    };
+    let mut migration = Migration::start(3, &[])?;
     let queue = Queue::start(Redis::connect(migration.server.port)?)?;
     let delay = "CONFIG SET repl-diskless-sync-delay 2";
     run(&mut migration.source, delay)?;

@@ -100,6 +100,25 @@ fn check_export_is_one_point_in_time(from: &Node, to: &Node, path: &Path) -> Res
 }
 
 #[test]
+#[cfg_attr(not(has_redis), ignore = "needs redis-server")]
+fn redis_loads_an_exported_file() -> Result<()> {
+    let cluster = Processes::start(0, "memory", "batch")?;
+    let settings = ["redis.mode=standalone", "listen.sentinel=off"];
+    let (node, directory) = (start(&cluster, "one", &settings)?, tempfile::tempdir()?);
+    node.cli(&["import", "--rdb", &fixture("redis-7.0")])?;
+    node.cli(&["export", "--rdb", text(&directory.path().join("dump.rdb"))?])?;
+
+    let server = RedisServer::start_with(&["--dir", text(directory.path())?])?;
+    let mut real = Redis::connect(server.port)?;
+    rkv_ct::processes::eventually("Redis has loaded the file", || {
+        call(&mut real, "DBSIZE").is_ok()
+    })?;
+    ensure!(contents(&mut real)? == contents(&mut node.redis()?)?);
+    ensure!(call(&mut real, "FCALL hello 0")?.text() == "hello");
+    Ok(())
+}
+
+#[test]
 fn redis_data_moves_in_and_out_completely() -> Result<()> {
     let (cluster, directory) = (
         Processes::start(0, "memory", "batch")?,
@@ -122,15 +141,6 @@ fn redis_data_moves_in_and_out_completely() -> Result<()> {
     let expected = contents(&mut redis)?;
     ensure!(expected[1] == Reply::Integer(FUTURE_MS), "{expected:?}");
     one.cli(&["export", "--rdb", exported])?;
-    if RedisServer::is_installed() {
-        let server = RedisServer::start_with(&["--dir", text(directory.path())?])?;
-        let mut real = Redis::connect(server.port)?;
-        rkv_ct::processes::eventually("Redis has loaded the file", || {
-            call(&mut real, "DBSIZE").is_ok()
-        })?;
-        ensure!(contents(&mut real)? == expected);
-        ensure!(call(&mut real, "FCALL hello 0")?.text() == "hello");
-    }
 
     let field_ttls = "HPEXPIRETIME ttl:large FIELDS 3 a b c";
     let times = Reply::Array([FUTURE_MS, -1, FUTURE_MS + 5].map(Reply::Integer).into());

@@ -141,8 +141,7 @@ fn metrics_follow_events_and_cover_all_shipped_queries() -> Result<()> {
         result.is_ok()
     });
     result.and(waited)?;
-    top_finds_a_hot_key_in_database_0(&cluster)?;
-    redis_cli_finds_a_hot_key(&cluster)
+    top_finds_a_hot_key_in_database_0(&cluster)
 }
 
 fn counts_commits_elections_and_compactions(cluster: &Processes) -> Result<()> {
@@ -226,7 +225,13 @@ fn top_finds_a_hot_key_in_database_0(cluster: &Processes) -> Result<()> {
     })
 }
 
-fn redis_cli_finds_a_hot_key(cluster: &Processes) -> Result<()> {
+#[test]
+#[cfg_attr(not(has_redis), ignore = "needs redis-cli")]
+fn redis_cli_finds_a_hot_key() -> Result<()> {
+    // redis-cli is installed with redis-server.
+    RedisServer::require()?;
+    let certificate = Certificate::new(90 * DAY_S)?;
+    let cluster = start(&certificate, Vec::new())?;
     for line in [
         "CONFIG SET maxmemory-policy allkeys-lfu",
         "MSET hot 1 cold 1",
@@ -234,10 +239,6 @@ fn redis_cli_finds_a_hot_key(cluster: &Processes) -> Result<()> {
         eventually(line, || {
             call(&cluster.nodes[0], line).is_ok_and(|it| it == "OK")
         })?;
-    }
-    // redis-cli is installed with redis-server.
-    if !RedisServer::is_installed() {
-        return Ok(());
     }
     let reads = vec![vec!["GET".to_owned(), "hot".to_owned()]; 500];
     for node in &cluster.nodes {

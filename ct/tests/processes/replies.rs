@@ -8,11 +8,8 @@ use rkv_ct::replies::server::RedisServer;
 use rkv_ct::{differential, replies};
 
 #[test]
+#[cfg_attr(not(has_redis), ignore = "needs redis-server")]
 fn replies_match_redis_server_byte_for_byte() -> Result<()> {
-    if !RedisServer::is_installed() {
-        eprintln!("skipped: redis-server is not installed");
-        return Ok(());
-    }
     let node = Processes::start(1, "memory", "batch")?;
     let mut differences = Vec::new();
     for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/replies"))? {
@@ -36,11 +33,8 @@ fn replies_match_redis_server_byte_for_byte() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(not(has_redis), ignore = "needs redis-server")]
 fn generated_commands_give_the_results_of_redis_server() -> Result<()> {
-    if !RedisServer::is_installed() {
-        eprintln!("skipped: redis-server is not installed");
-        return Ok(());
-    }
     let redis = RedisServer::start(false, None)?;
     let node = Processes::start(1, "memory", "batch")?;
     let report = differential::run(redis.port, node.nodes[0].redis, 0, 20_000)?;

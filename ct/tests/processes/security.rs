@@ -124,11 +124,8 @@ fn data_backups_and_exports_are_private() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(not(has_redis), ignore = "needs redis-server")]
 fn import_reads_the_redis_password_from_a_file_or_the_environment() -> Result<()> {
-    if !RedisServer::is_installed() {
-        eprintln!("skipped: redis-server is not installed");
-        return Ok(());
-    }
     let source = RedisServer::start_with(&["--requirepass", "hunter2"])?;
     let mut redis = Redis::connect(source.port)?;
     redis.call(&["AUTH", "hunter2"])?;

@@ -49,7 +49,7 @@ struct Measurement {
 }
 
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {
-    ensure!(RedisServer::is_installed(), "redis-server is not installed");
+    RedisServer::require()?;
     let keys = (4 * options.maxmemory / options.value_bytes).max(1);
     let trace = zipf(keys, options.exponent, options.requests);
     println!(

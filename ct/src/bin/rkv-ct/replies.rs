@@ -1,8 +1,7 @@
 //! `rkv-ct replies [FILE...]`: compares rkv's replies with those of redis-server. Runs all of
 //! `ct/replies` if no file is named.
 //!
-//! Exits with 0 if all replies agree and with 1 otherwise. If redis-server is not installed, prints
-//! a notice and exits with 0.
+//! Exits with 0 if all replies agree and with 1 otherwise. Fails without redis-server.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -14,10 +13,7 @@ use rkv_ct::replies::server::RedisServer;
 use rkv_ct::replies::{self, Outcome};
 
 pub(crate) fn run(files: Vec<PathBuf>) -> Result<ExitCode> {
-    if !RedisServer::is_installed() {
-        println!("skipped: redis-server is not installed (apt-get install redis-server)");
-        return Ok(ExitCode::SUCCESS);
-    }
+    RedisServer::require()?;
     let files = if files.is_empty() { scripts()? } else { files };
     let scripts = files.iter().map(|path| Script::read(path));
     let scripts = scripts.collect::<Result<Vec<Script>>>()?;
