@@ -194,3 +194,21 @@ fn limits_do_not_apply_to_the_setup_of_the_interpreter() {
     let Aborted(text) = run(&mut scripts, "while true do end").unwrap_err();
     assert!(text.contains("after 1 steps"), "{text}");
 }
+
+/// Lua's own hash function reads only every 17th byte of these strings.
+#[test]
+fn similar_long_strings_cost_no_more_than_distinct_ones() {
+    let time = |document: &str| {
+        let source = format!(
+            "local padding, all = ('x'):rep(520), {{}} \
+             for id = 10000, 39999 do all[#all + 1] = {document} end return #all"
+        );
+        let mut scripts = scripts(600_000);
+        let started = Instant::now();
+        assert!(run(&mut scripts, &source).is_ok());
+        started.elapsed()
+    };
+    let (similar, distinct) = ("'{id:' .. id .. padding", "(id .. ''):rep(106)");
+    // A pause of this process may spoil a measurement, but not every one.
+    assert!((0..3).any(|_| time(similar) < 5 * time(distinct)));
+}
