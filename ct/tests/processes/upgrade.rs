@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
@@ -75,6 +76,13 @@ fn has_strong(cluster: &Processes) -> Result<Reply> {
         Reply::Error(error) => Ok(Reply::Error(error)),
         _ => redis.call(&["SET", "is there", "yes"]),
     }
+}
+
+/// Returns whether `program` has data format 2, in which it then bootstraps its clusters.
+fn supports_format_2(program: &Path) -> Result<bool> {
+    let mut command = Command::new(program);
+    command.args(["config", "check", "--set", "ring.format=2"]);
+    Ok(command.output()?.status.success())
 }
 
 /// Switches the nodes one by one to the new binary, back to the old one, and to the new one again.
@@ -180,7 +188,8 @@ fn upgrade_and_rollback_under_load_lose_nothing() -> Result<()> {
     let status = cluster.nodes[0].cli(&["status"])?;
     ensure!(status["ring_version"].as_u64() >= Some(2), "{status}");
 
-    ensure!(status["format"]["upgrade_pending"] == true, "{status}");
+    let is_pending = status["format"]["upgrade_pending"] == true;
+    ensure!(is_pending != supports_format_2(&old)?, "{status}");
     cluster.nodes[1].cli(&["cluster", "upgrade"])?;
     await_migration(&cluster.nodes[0])?;
     expect(&cluster, "0", &written)?;
@@ -202,18 +211,34 @@ fn new_node_that_joins_an_old_cluster_can_be_downgraded() -> Result<()> {
         node.start()?;
         cluster.nodes.push(node);
     }
-    let new = cluster.nodes[2].peer_address();
-    let (_, rejected) = cluster.nodes[1].cli_raw(&["cluster", "join", &new])?;
-    ensure!(rejected.to_string().contains("data format 2"), "{rejected}");
+    let lacks_format_2 = !supports_format_2(&old)?;
+    if lacks_format_2 {
+        let new = cluster.nodes[2].peer_address();
+        let (_, rejected) = cluster.nodes[1].cli_raw(&["cluster", "join", &new])?;
+        ensure!(rejected.to_string().contains("data format 2"), "{rejected}");
+    }
 
     cluster.join()?;
     let mut written = Written::new();
     write(&cluster, 0, &mut written)?;
-    eventually("the upgrade is rejected", || {
-        let result = cluster.nodes[2].cli_raw(&["cluster", "upgrade"]);
-        result.is_ok_and(|(_, rejected)| rejected["error"]["reason"] == "too_old")
-    })?;
+    if lacks_format_2 {
+        eventually("the upgrade is rejected", || {
+            let result = cluster.nodes[2].cli_raw(&["cluster", "upgrade"]);
+            result.is_ok_and(|(_, rejected)| rejected["error"]["reason"] == "too_old")
+        })?;
+    }
     restart(&mut cluster, 2, Some(&old))?;
     cluster.settle()?;
     expect(&cluster, "0", &written)
+}
+
+#[test]
+fn upgrade_script_covers_every_archived_release() -> Result<()> {
+    let script = include_str!("../../../scripts/upgrade");
+    for archive in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/released"))? {
+        let name = archive?.file_name().to_string_lossy().into_owned();
+        let commit = name.trim_end_matches(".tar.gz");
+        ensure!(script.contains(commit), "scripts/upgrade omits {commit}");
+    }
+    Ok(())
 }
