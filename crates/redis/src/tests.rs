@@ -573,6 +573,15 @@ async fn commands_require_authentication() {
 }
 
 #[tokio::test]
+async fn client_capa_accepts_any_capability() {
+    let config = RedisConfig::default();
+    let running = start(BackendKind::Memory, config, NodeLimits::default()).await;
+    let mut client = running.client().await;
+    let replies = client.say("CLIENT CAPA redirect future").await;
+    assert_eq!(replies, ["+OK"]);
+}
+
+#[tokio::test]
 async fn connection_setup_commands_work() {
     let config = RedisConfig {
         databases: vec!["default".to_owned(), "other".to_owned()],

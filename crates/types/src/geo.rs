@@ -2,6 +2,9 @@
 //! 26 bits of longitude, so nearby locations fall into a few score ranges.
 
 mod order;
+mod polygon;
+
+pub(crate) use polygon::Polygon;
 
 /// The maximum latitude, which is the limit of the Web Mercator projection.
 const LATITUDE: f64 = 85.05112878;
@@ -21,11 +24,19 @@ pub(crate) struct Point {
     pub(crate) latitude: f64,
 }
 
-/// A search area around a point, in metres.
-#[derive(Debug, Clone, Copy, PartialEq)]
+/// A search area around a point. Sizes are in metres.
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Area {
     Circle { radius: f64 },
     Box { width: f64, height: f64 },
+    Polygon(Polygon),
+}
+
+/// The lowest and highest coordinates of an area in degrees. They may be out of range.
+#[derive(Debug, Clone, Copy)]
+struct Bounds {
+    longitudes: [f64; 2],
+    latitudes: [f64; 2],
 }
 
 /// Spreads the bits of `number` to the even positions. The maximum coordinate needs one bit more
@@ -103,9 +114,9 @@ impl Point {
 
 impl Area {
     /// Returns the distance from the centre to `point`, or `None` if it is outside the area.
-    pub(crate) fn distance(self, middle: Point, point: Point) -> Option<f64> {
+    pub(crate) fn distance(&self, middle: Point, point: Point) -> Option<f64> {
         let distance = middle.distance(point);
-        let is_inside = match self {
+        let is_inside = match *self {
             Area::Circle { radius } => distance <= radius,
             Area::Box { width, height } => {
                 let up =
@@ -116,40 +127,53 @@ impl Area {
                 };
                 up <= height / 2.0 && beside.distance(point) <= width / 2.0
             }
+            Area::Polygon(ref polygon) => polygon.contains(point),
         };
         is_inside.then_some(distance)
     }
 
-    /// Returns the distances from the centre to the eastern and the northern edge.
-    fn extent(self) -> (f64, f64) {
-        match self {
-            Area::Circle { radius } => (radius, radius),
-            Area::Box { width, height } => (width / 2.0, height / 2.0),
-        }
-    }
-
     /// Returns half-open score ranges that cover the area.
-    pub(crate) fn scores(self, middle: Point) -> Vec<(u64, u64)> {
-        let (width, height) = self.extent();
-        let up = (height / EARTH_M).to_degrees();
+    pub(crate) fn scores(&self, middle: Point) -> Vec<(u64, u64)> {
+        let bounds = match *self {
+            Area::Circle { radius } => Bounds::covering(middle, radius, radius),
+            Area::Box { width, height } => Bounds::covering(middle, width / 2.0, height / 2.0),
+            Area::Polygon(ref polygon) => polygon.bounds(),
+        };
+        bounds.scores()
+    }
+}
+
+impl Bounds {
+    /// Returns bounds that cover `east_m` to the east and west of `middle`, and `north_m` to its
+    /// north and south.
+    fn covering(middle: Point, east_m: f64, north_m: f64) -> Bounds {
+        let up = (north_m / EARTH_M).to_degrees();
         let [south, north] = [-up, up].map(|up| {
             let latitude = middle.latitude + up;
             latitude.clamp(-LATITUDE, LATITUDE)
         });
         // A degree of longitude is shortest at the area's edge nearest to a pole.
         let shortest = south.abs().max(north.abs()).to_radians().cos();
-        let chord = (width / EARTH_M / 2.0)
+        let chord = (east_m / EARTH_M / 2.0)
             .min(std::f64::consts::FRAC_PI_2)
             .sin();
         let across = 2.0 * (chord / shortest).min(1.0).asin().to_degrees();
+        Bounds {
+            longitudes: [middle.longitude - across, middle.longitude + across],
+            latitudes: [south, north],
+        }
+    }
+
+    /// Returns half-open score ranges that cover the bounds.
+    fn scores(self) -> Vec<(u64, u64)> {
         for bits in (1..=BITS).rev() {
             let all = 1_u64 << bits;
-            let (first, last) = (cell(south, LATITUDE, bits), cell(north, LATITUDE, bits));
+            let [first, last] = self.latitudes.map(|it| cell(it, LATITUDE, bits));
             // Add a full turn so that longitudes wrap around at the antimeridian.
-            let west = cell(middle.longitude - across + 2.0 * LONGITUDE, LONGITUDE, bits);
-            let east = cell(middle.longitude + across + 2.0 * LONGITUDE, LONGITUDE, bits);
+            let column = |longitude: f64| cell(longitude + 2.0 * LONGITUDE, LONGITUDE, bits);
+            let [west, east] = self.longitudes.map(column);
             let columns = (east - west + 1).min(all);
-            if columns * (last.min(all - 1) - first + 1) > CELLS {
+            if columns * (last.min(all - 1) + 1 - first) > CELLS {
                 continue;
             }
             let mut ranges = Vec::new();
@@ -175,6 +199,24 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn score_ranges_cover_every_point_in_a_polygon(
+            middle in (-180.0..180.0_f64, -85.0..85.0_f64),
+            offsets in prop::collection::vec((-1.0..1.0_f64, -1.0..1.0_f64), 4..9),
+            size in prop::sample::select(vec![0.001, 1.0, 30.0, 400.0]),
+        ) {
+            let mut vertices = Vec::from_iter(offsets.iter().map(|(east, north)| Point {
+                longitude: (middle.0 + east * size).clamp(-LONGITUDE, LONGITUDE),
+                latitude: (middle.1 + north * size).clamp(-LATITUDE, LATITUDE),
+            }));
+            let score = vertices.pop().unwrap().score();
+            let polygon = Polygon { vertices };
+            let (middle, area) = (polygon.centre(), Area::Polygon(polygon));
+            let ranges = area.scores(middle);
+            let is_in = ranges.iter().any(|(from, to)| (*from..*to).contains(&score));
+            prop_assert!(is_in || area.distance(middle, Point::of(score as f64)).is_none());
+        }
+
         #[test]
         fn score_ranges_cover_every_point_in_the_area(
             middle in (-180.0..180.0, -85.0..85.0),

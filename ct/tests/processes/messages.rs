@@ -113,6 +113,22 @@ fn subscribers_on_all_nodes_receive_messages_from_any_node() -> Result<()> {
 }
 
 #[test]
+fn script_show_returns_the_source_on_every_node() -> Result<()> {
+    let cluster = Processes::start(2, "memory", "batch")?;
+    cluster.join()?;
+    let mut first = cluster.nodes[0].redis()?;
+    let digest = first.call(&["SCRIPT", "LOAD", "return 1"])?.text();
+    for node in &cluster.nodes {
+        let mut redis = node.redis()?;
+        let source = redis.call(&["SCRIPT", "SHOW", &digest.to_uppercase()])?;
+        ensure!(source.text() == "return 1", "{source:?}");
+        let unknown = redis.call(&["SCRIPT", "SHOW", &"0".repeat(40)])?;
+        ensure!(unknown.text().starts_with("NOSCRIPT"), "{unknown:?}");
+    }
+    Ok(())
+}
+
+#[test]
 fn loaded_script_survives_the_loss_of_its_node() -> Result<()> {
     let mut cluster = Processes::start(3, "fjall", "batch")?;
     cluster.join()?;

@@ -50,6 +50,11 @@ pub(super) fn client_info_command(
     Ok(Reply::Verbatim(line(session, &session.client).into()))
 }
 
+/// Valkey ignores unknown capabilities, and its only known one concerns read-only replicas.
+pub(super) fn client_capa(_: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+    Ok(Reply::OK)
+}
+
 pub(super) fn client_no_evict(
     session: &mut Session,
     args: &mut Arguments,

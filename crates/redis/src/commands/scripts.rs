@@ -63,6 +63,22 @@ pub(super) fn exists(_: &Scope, args: &mut Arguments) -> Result<Work, CommandErr
     Ok(Work::Key(Bytes::new(), KeyOp::run(Access::Read, run)))
 }
 
+pub(super) fn show(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+    let digest = Bytes::from(args.take(2)?.to_ascii_lowercase());
+    let run = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
+        let server = scope.server().clone();
+        let wanted = [digest.clone()];
+        let then = Box::new(move || {
+            handle.reply(match server.scripts.find(&digest) {
+                Some(source) => Reply::Bulk(source),
+                None => Reply::error("NOSCRIPT No matching script."),
+            });
+        });
+        scope.server().find_scripts(&wanted, then);
+    };
+    Ok(Work::Key(Bytes::new(), KeyOp::run(Access::Read, run)))
+}
+
 pub(super) fn kill(_: &Scope, _: &mut Arguments) -> Result<Work, CommandError> {
     Ok(kill_kind(false))
 }

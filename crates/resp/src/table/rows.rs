@@ -569,9 +569,9 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "geopos" -2 [readonly] [read geo slow] keys(First(1), [RO access]) rejected(GEO) raft(geo::geopos)
         docs("3.2.0", "key member [member ...]", "Returns longitude and latitude of locations.");
     "geosearch" -7 [readonly] [read geo slow] keys(First(1), [RO access]) rejected(GEO) raft(geo::geosearch)
-        docs("6.2.0", "key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius M|KM|FT|MI|BYBOX width height M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]", "Returns the locations within a circle or a box.");
+        docs("6.2.0", "key [FROMMEMBER member|FROMLONLAT longitude latitude] BYRADIUS radius M|KM|FT|MI|BYBOX width height M|KM|FT|MI|BYPOLYGON num-vertices longitude latitude [longitude latitude ...] [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]", "Returns the locations within a circle, a box or, as in Valkey, a polygon.");
     "geosearchstore" -8 [write denyoom] [write geo slow] keys(First(2), [OW update], [RO access]) rejected(GEO) raft(geo::geosearchstore)
-        docs("6.2.0", "destination source FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius M|KM|FT|MI|BYBOX width height M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [STOREDIST]", "Stores the locations within a circle or a box.");
+        docs("6.2.0", "destination source [FROMMEMBER member|FROMLONLAT longitude latitude] BYRADIUS radius M|KM|FT|MI|BYBOX width height M|KM|FT|MI|BYPOLYGON num-vertices longitude latitude [longitude latitude ...] [ASC|DESC] [COUNT count [ANY]] [STOREDIST]", "Stores the locations within a circle, a box or, as in Valkey, a polygon.");
     "georadius" -6 [write denyoom] [write geo slow] keys(AndStored, [RO access], [OW update]) rejected(GEO) raft(geo::georadius)
         docs("3.2.0", "key longitude latitude radius M|KM|FT|MI [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC|DESC] [STORE key] [STOREDIST key]", "Returns or stores the locations within a circle.");
     "georadius_ro" -6 [readonly] [read geo slow] keys(First(1), [RO access]) rejected(GEO) raft(geo::georadius_ro)
@@ -644,6 +644,9 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "script|exists" -3 [noscript] [slow scripting] node(scripts::exists)
         docs("2.6.0", "sha1 [sha1 ...]", "Returns whether each script is cached on any live node.")
         .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
+        .differs_on_raft("the same");
+    "script|show" 3 [noscript stale] [slow scripting] node(scripts::show)
+        docs("8.0.0", "sha1", "Returns the source of a cached script. From Valkey.")
         .differs_on_raft("the same");
     "script|kill" 2 [noscript allow_busy] [slow scripting] node(scripts::kill)
         docs("2.6.0", "", "Aborts running scripts.")
@@ -933,6 +936,9 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "client|setinfo" 4 [noscript loading stale] [slow connection] session(connection::set_info)
         docs("7.2.0", "LIB-NAME libname|LIB-VER libver", "Records the name or version of the client library.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]);
+    "client|capa" -3 [noscript loading stale] [slow connection] session(connection::client_capa)
+        docs("8.0.0", "capability [capability ...]", "Declares the capabilities of the client. From Valkey.")
+        .differs("No effect: every node accepts writes, so there is no `REDIRECT` error.");
     "client|kill" -3 [admin noscript loading stale] [admin slow dangerous connection] session(connection::client_kill)
         docs("2.4.0", "ip:port|[ID client-id] [TYPE NORMAL|MASTER|REPLICA|PUBSUB] [USER username] [ADDR ip:port] [LADDR ip:port] [SKIPME YES|NO] [MAXAGE seconds] [...]", "Closes connections.");
     "client|unblock" -3 [admin noscript loading stale] [admin slow dangerous connection] session(client_control::unblock)

@@ -7,10 +7,13 @@ use super::sorted_ranges::store;
 use super::sorted_sets::zadd;
 use crate::Evaluation;
 use crate::error::{Result, reject};
-use crate::geo::{Area, Point};
+use crate::geo::{Area, Point, Polygon};
 use crate::ranking::Window;
 use crate::score::{self, encode};
 use crate::sorted_set::{Scored, SortedSet};
+
+/// The edges of a polygon that one step of the budget tests.
+const EDGES_PER_STEP: usize = 64;
 
 pub(super) fn geopos(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     each(on, args, |location| {
@@ -220,6 +223,21 @@ fn rectangle(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Area, f64)> {
     Ok((Area::Box { width, height }, unit))
 }
 
+/// Parses `count` vertices from the start of `args`. Returns them and the remaining arguments.
+fn polygon<'a>(count: &[u8], args: &'a [Bytes]) -> Result<(Polygon, &'a [Bytes])> {
+    let Some(count) = integer::parse(count).and_then(|it| i32::try_from(it).ok()) else {
+        return reject("ERR invalid number of vertices");
+    };
+    let count = usize::try_from(count).ok().filter(|it| *it >= 3);
+    let Some((coordinates, rest)) = count.and_then(|it| args.split_at_checked(2 * it)) else {
+        return reject("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices");
+    };
+    let pairs = coordinates.as_chunks::<2>().0.iter();
+    let vertices = pairs.map(|[longitude, latitude]| point(longitude, latitude));
+    let vertices = vertices.collect::<Result<_>>()?;
+    Ok((Polygon { vertices }, rest))
+}
+
 impl Search {
     fn parse(
         on: &mut Evaluation<'_>,
@@ -241,6 +259,9 @@ impl Search {
             // An option may be repeated, but not combined with its alternative.
             let by_box = matches!(search.area, Some(Area::Box { .. }));
             let by_radius = matches!(search.area, Some(Area::Circle { .. }));
+            let by_polygon = matches!(search.area, Some(Area::Polygon(_)));
+            let takes_centre = searches && !by_polygon;
+            let takes_polygon = searches && !(from_member || from_point || by_box || by_radius);
             rest = tail;
             match tail {
                 _ if is("WITHDIST") => search.with_distances = true,
@@ -262,26 +283,32 @@ impl Search {
                     search.target = Some((target.clone(), is("STOREDIST")));
                     rest = tail;
                 }
-                [name, tail @ ..] if searches && !from_point && is("FROMMEMBER") => {
+                [name, tail @ ..] if takes_centre && !from_point && is("FROMMEMBER") => {
                     search.from = member(on, key, name)?;
                     from_member = true;
                     rest = tail;
                 }
                 [longitude, latitude, tail @ ..]
-                    if searches && !from_member && is("FROMLONLAT") =>
+                    if takes_centre && !from_member && is("FROMLONLAT") =>
                 {
                     search.from = Some(point(longitude, latitude)?);
                     from_point = true;
                     rest = tail;
                 }
-                [radius, unit, tail @ ..] if searches && !by_box && is("BYRADIUS") => {
+                [radius, unit, tail @ ..] if takes_centre && !by_box && is("BYRADIUS") => {
                     let (area, unit) = circle(radius, unit)?;
                     (search.area, search.unit) = (Some(area), unit);
                     rest = tail;
                 }
-                [width, height, unit, tail @ ..] if searches && !by_radius && is("BYBOX") => {
+                [width, height, unit, tail @ ..] if takes_centre && !by_radius && is("BYBOX") => {
                     let (area, unit) = rectangle(width, height, unit)?;
                     (search.area, search.unit) = (Some(area), unit);
+                    rest = tail;
+                }
+                [count, tail @ ..] if takes_polygon && !tail.is_empty() && is("BYPOLYGON") => {
+                    let (polygon, tail) = polygon(count, tail)?;
+                    search.from = Some(polygon.centre());
+                    search.area = Some(Area::Polygon(polygon));
                     rest = tail;
                 }
                 _ => return Err(CommandError::Syntax.into()),
@@ -297,7 +324,7 @@ impl Search {
             return reject(format!(
                 "ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             ));
-        } else if searches && !from_member && !from_point {
+        } else if searches && !from_member && search.from.is_none() {
             return reject(format!(
                 "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}"
             ));
@@ -314,7 +341,7 @@ impl Search {
     /// Returns the matching members with their scores and distances.
     fn find(&self, on: &mut Evaluation<'_>) -> Result<Vec<(Scored, f64)>> {
         let set = SortedSet::open(on, &self.key)?;
-        let (Some(middle), Some(area)) = (self.from, self.area) else {
+        let (Some(middle), Some(area)) = (self.from, &self.area) else {
             return Ok(Vec::new());
         };
         let mut found = Vec::new();
@@ -325,11 +352,16 @@ impl Search {
         for (from, to) in area.scores(middle) {
             let [from, to] = [from, to].map(|score| encode(score as f64).to_be_bytes());
             let members = set.read(on, (&from, &to), Window::ALL)?;
-            let near = members.into_iter().filter_map(|(member, score)| {
-                let distance = area.distance(middle, Point::of(score))?;
-                Some(((member, score), distance))
-            });
-            found.extend(near.take(enough - found.len()));
+            for (member, score) in members {
+                if let Area::Polygon(polygon) = area {
+                    on.spend((polygon.vertices.len() / EDGES_PER_STEP) as u64, 0)?;
+                }
+                let distance = area.distance(middle, Point::of(score));
+                found.extend(distance.map(|distance| ((member, score), distance)));
+                if found.len() == enough {
+                    break;
+                }
+            }
             if found.len() == enough {
                 break;
             }
