@@ -8,26 +8,30 @@ use super::settings;
 pub(crate) const REDACTED: &str = "(redacted)";
 
 /// Replaces the arguments of a command that may be secrets. `args` starts with the command name.
-pub(crate) fn redact(args: &mut [Bytes]) {
-    let word = |at: usize| {
-        args.get(at)
-            .map_or(Vec::new(), |arg| arg.to_ascii_lowercase())
-    };
+pub(crate) fn redact(mut args: &mut [Bytes]) {
     let hidden = || Bytes::from_static(REDACTED.as_bytes());
-    match (&word(0)[..], &word(1)[..]) {
-        (b"auth" | b"hello" | b"migrate", _) => args[1..].fill_with(hidden),
-        (b"acl", b"setuser") => args[2..].fill_with(hidden),
-        // The value of a parameter that is unknown or cannot be changed may be a secret.
-        (b"config", b"set") => {
-            for [name, value] in args[2..].as_chunks_mut().0 {
-                if !settings::is_loggable(name) {
-                    *value = hidden();
+    loop {
+        let word = |at: usize| {
+            args.get(at)
+                .map_or(Vec::new(), |arg| arg.to_ascii_lowercase())
+        };
+        let inner_start = match (&word(0)[..], &word(1)[..]) {
+            (b"auth" | b"hello" | b"migrate", _) => return args[1..].fill_with(hidden),
+            (b"acl", b"setuser") => return args[2..].fill_with(hidden),
+            // The value of a parameter that is unknown or cannot be changed may be a secret.
+            (b"config", b"set") => {
+                for [name, value] in args[2..].as_chunks_mut().0 {
+                    if !settings::is_loggable(name) {
+                        *value = hidden();
+                    }
                 }
+                return;
             }
-        }
-        // These take another command as their arguments.
-        (b"acl", b"dryrun") => redact(args.get_mut(3..).unwrap_or_default()),
-        (b"command", b"getkeys" | b"getkeysandflags") => redact(&mut args[2..]),
-        _ => {}
+            // These take another command as their arguments, nested to any depth.
+            (b"acl", b"dryrun") => 3,
+            (b"command", b"getkeys" | b"getkeysandflags") => 2,
+            _ => return,
+        };
+        args = args.get_mut(inner_start..).unwrap_or_default();
     }
 }

@@ -26,6 +26,7 @@ mod counters;
 mod isolation;
 mod keyspaces;
 mod migration;
+mod nesting;
 mod prefetch;
 mod secrets;
 mod sentinel;
