@@ -30,3 +30,14 @@ async fn deeply_nested_commands_are_rejected_while_monitored() {
     let line = shown(&monitor.reply().await.unwrap());
     assert!(line.ends_with(r#""AUTH" "(redacted)""#), "{line}");
 }
+
+#[tokio::test]
+async fn set_operations_accept_many_keys() {
+    let running = memory().await;
+    let mut client = running.client().await;
+    client.say("SADD s a").await;
+    for (command, expected) in [("SUNION", "['a']"), ("SINTER", "[]"), ("SDIFF", "['a']")] {
+        let request = format!("{command} s{}", " missing".repeat(10_000));
+        assert_eq!(call(&mut client, &request).await, expected);
+    }
+}

@@ -23,6 +23,7 @@ use rkv_quorum::object::Collection;
 use rkv_resp::frame::detach;
 use rkv_resp::scan::{Options, Scanned, cursor};
 use rkv_resp::{Arguments, CommandError, Reply};
+use tokio::sync::oneshot;
 
 use super::super::inbox::ReplyHandle;
 use super::super::key_order::Access;
@@ -129,32 +130,33 @@ pub(super) fn zadd(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandE
 pub(super) fn run_on_several(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     reject_if_siblings(server, args)?;
     let command = Command::of(args);
-    let ask = KeyOp::run(Access::Read, move |scope, _, handle| {
-        let left = command.args[1..].to_vec();
-        read_each(scope.clone(), command, (left, Vec::new()), handle);
+    let op = KeyOp::run(Access::Read, move |scope, _, handle| {
+        let scope = scope.clone();
+        // Reads may complete inline, so a chain of callbacks would recurse once for each key.
+        tokio::spawn(async move {
+            handle.reply(match read_each(&scope, &command.args[1..]).await {
+                Ok(reads) => command.evaluate(&scope, &reads),
+                Err(error) => failed(&error),
+            });
+        });
     });
-    Ok(Work::Exclusive(ask))
+    Ok(Work::Exclusive(op))
 }
 
-fn read_each(
-    scope: Arc<Scope>,
-    command: Command,
-    (mut left, mut keys): (Vec<Bytes>, Vec<(Bytes, KeyRead)>),
-    handle: ReplyHandle,
-) {
-    let Some(key) = left.pop() else {
-        return handle.reply(command.evaluate(&scope, &keys));
-    };
-    let (of, name) = (scope.clone(), key.clone());
-    let done = Box::new(move |held: Result<KeyRead, KvError>| match held {
-        Ok(held) => {
-            keys.push((name, held));
-            read_each(of, command, (left, keys), handle);
-        }
-        Err(error) => handle.reply(failed(&error)),
-    });
-    let (engine, keyspace) = (&scope.engine, &scope.keyspace);
-    engine.parts(keyspace, &key, ElementSelection::Names, done);
+/// Reads the names of the elements of each key, one key at a time.
+async fn read_each(scope: &Scope, keys: &[Bytes]) -> Result<Vec<(Bytes, KeyRead)>, KvError> {
+    let mut reads = Vec::with_capacity(keys.len());
+    for key in keys {
+        let (sender, result) = oneshot::channel();
+        let done = Box::new(move |read| drop(sender.send(read)));
+        let (engine, keyspace) = (&scope.engine, &scope.keyspace);
+        engine.parts(keyspace, key, ElementSelection::Names, done);
+        let read = result.await.map_err(|_| KvError::NotListed {
+            why: "the node is shutting down".to_owned(),
+        })?;
+        reads.push((key.clone(), read?));
+    }
+    Ok(reads)
 }
 
 /// HSCAN, SSCAN and ZSCAN. The cursor is the hash of the next element's name.
