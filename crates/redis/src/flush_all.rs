@@ -10,6 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_groups::{EncodedRequest, Replies};
 use rkv_resp::{Protocol, Reply};
+use rkv_server::internal_keyspaces::is_internal;
 
 use super::inbox::ReplyHandle;
 use super::key_order::Access;
@@ -27,7 +28,7 @@ pub(crate) fn operation(except: Option<Arc<str>>) -> KeyOp {
         });
         let names = BTreeSet::from_iter(scope.config.databases.iter().map(String::as_str));
         for name in names {
-            if except.as_deref() != Some(name) {
+            if except.as_deref() != Some(name) && !is_internal(name) {
                 flush(scope, name, outcome.clone());
             }
         }

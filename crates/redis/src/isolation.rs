@@ -1,4 +1,5 @@
-//! Confines a user with a `keyspace=` rule to those keyspaces.
+//! Confines a user with a `keyspace=` rule to those keyspaces, and keeps all users out of the
+//! internal ones.
 //!
 //! A command that reads or writes data is checked against the keyspace that it runs on. A command
 //! whose effect or reply spans all keyspaces is either denied or has its reply filtered.
@@ -6,6 +7,7 @@
 use bytes::Bytes;
 use rkv_resp::acl::{Denied, Rules, event_channel_suffix};
 use rkv_resp::{Reply, Spec};
+use rkv_server::internal_keyspaces::{denial_text, is_internal};
 
 use super::client::Client;
 use super::cluster_clients::VisibleClients;
@@ -54,10 +56,22 @@ pub(crate) fn check(
     if let Some(name) = named_keyspace(spec, args) {
         return rules.check_keyspace(&String::from_utf8_lossy(name));
     }
-    // ACL categories are not enough: CLUSTER GETKEYSINSLOT is only `@slow`, for example.
-    let uses_store = matches!(commands::handler(spec.name), Some(Handler::Quorum(_)));
-    match has_keys || uses_store || spec.is_about_keys() {
+    match has_keys || uses_keyspace(spec) {
         true => rules.check_keyspace(selected),
+        false => Ok(()),
+    }
+}
+
+/// Returns whether a command accesses the data of the selected keyspace.
+pub(crate) fn uses_keyspace(spec: &Spec) -> bool {
+    // ACL categories are not enough: CLUSTER GETKEYSINSLOT is only `@slow`, for example.
+    matches!(commands::handler(spec.name), Some(Handler::Quorum(_))) || spec.is_about_keys()
+}
+
+/// Fails with the error reply if `keyspace` is internal.
+pub(crate) fn check_not_internal(keyspace: &str) -> Result<(), Reply> {
+    match is_internal(keyspace) {
+        true => Err(Reply::error(denial_text(keyspace))),
         false => Ok(()),
     }
 }

@@ -10,7 +10,9 @@ use std::sync::Arc;
 use rkv_kv::{Keyspace, KeyspaceTable, KvError};
 use rkv_resp::Reply;
 use rkv_resp::acl::Rules;
+use rkv_server::internal_keyspaces::is_internal;
 
+use super::isolation::check_not_internal;
 use super::server::Server;
 
 /// The server together with one keyspace.
@@ -20,6 +22,8 @@ pub(crate) struct Scope {
     pub(crate) keyspace: Keyspace,
     /// The name of the keyspace if it is strong. Requests then go to its Raft groups.
     pub(crate) strong: Option<Arc<str>>,
+    /// Whether the keyspace is internal. The scope then leads to no data.
+    pub(crate) is_internal: bool,
     /// The table in which the keyspace was looked up.
     table: Arc<KeyspaceTable>,
     /// The rules of the connection's user; `None` allows everything.
@@ -36,6 +40,9 @@ impl Scope {
 
     /// Returns the scope of the named keyspace. Fails if it does not exist.
     pub(crate) fn of(server: &Arc<Server>, name: &str) -> Result<Arc<Scope>, KvError> {
+        if is_internal(name) {
+            return Ok(Scope::with(server, Keyspace::missing(name), None));
+        }
         if let Some(strong) = server.strong(name) {
             return Ok(Scope::with(server, Keyspace::missing(name), Some(strong)));
         }
@@ -56,6 +63,7 @@ impl Scope {
 
     /// Returns the scope of the quorum keyspace that a KEYSPACE option names, or the error reply.
     pub(crate) fn elsewhere(&self, name: &str) -> Result<Arc<Scope>, Reply> {
+        check_not_internal(name)?;
         if self.server.strong(name).is_some() {
             return Err(Reply::error(format!(
                 "ERR '{name}' is a strong keyspace, which does not support this command; use RKV.USE and plain Redis commands"
@@ -82,6 +90,7 @@ impl Scope {
         Arc::new(Scope {
             table: server.engine.keyspaces(),
             server: server.clone(),
+            is_internal: is_internal(&keyspace.name),
             keyspace,
             strong,
             rules: None,

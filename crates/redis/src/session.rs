@@ -12,6 +12,7 @@ use super::acl_log::Denial;
 use super::client::{Client, ClientInfo};
 use super::credentials::DEFAULT_USER;
 use super::inbox::ReplyHandle;
+use super::isolation::check_not_internal;
 use super::key_order::Access;
 use super::monitor::Monitor;
 use super::operation::KeyOp;
@@ -134,6 +135,9 @@ impl Session {
         {
             self.log_denial(&denied, false);
             return denied.reply();
+        }
+        if let Err(denial) = check_not_internal(keyspace) {
+            return denial;
         }
         match Scope::of(&self.server, keyspace) {
             Ok(scope) => {

@@ -20,6 +20,7 @@ use rkv_messages::request::Remedy;
 use rkv_messages::tunnel::{EVENTS_DISABLED, TunnelMode, TunnelRequest};
 use rkv_ring::NodeName;
 use rkv_ring::keyspace::DEFAULT_NAME;
+use rkv_server::internal_keyspaces::{denial_text, is_internal};
 use rkv_server::redis_tunnel::{TunnelCall, TunnelError, TunnelHandler};
 use tokio::runtime::Handle;
 
@@ -181,6 +182,10 @@ impl Tunnels {
         }
         if mode != TunnelMode::Events {
             return Ok(());
+        }
+        if is_internal(keyspace) {
+            let text = denial_text(keyspace);
+            return Err(rejection(Remedy::Yours, "no_permission", text));
         }
         if user.is_some_and(|user| !server.users.may_access(user, keyspace)) {
             let text = format!("NOPERM this user has no access to the keyspace '{keyspace}'");

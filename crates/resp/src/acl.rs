@@ -21,8 +21,8 @@ use crate::{CommandError, Reply, Spec, table};
 pub use account::{Account, PasswordHash};
 pub use modifiers::HashFn;
 
-/// The keyspace that stores function libraries. A user with rules can access it directly only if
-/// they name it, because writing to it would bypass the permissions of FUNCTION LOAD.
+/// The keyspace that stores function libraries. No client can access it directly, because writing
+/// to it would bypass the permissions of FUNCTION LOAD.
 pub const FUNCTIONS_KEYSPACE: &str = "redis-functions";
 
 /// Redis's error text for an unknown name in a rule.

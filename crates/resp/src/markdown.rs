@@ -272,7 +272,7 @@ on every node and in every strong keyspace. A function runs like a script, with 
 
 - The libraries are stored in the strong keyspace `redis-functions`, which the first FUNCTION or
   FCALL command creates. They survive FLUSHALL and whatever else that keyspace survives, and
-  `rkv backup` includes them. Do not write to it directly.
+  `rkv backup` includes them. Clients cannot select it.
 - FCALL first checks with that keyspace's leader that the node's copy of the libraries is current.
   It therefore takes one more read than EVALSHA, shared by pipelined calls, and needs a majority
   of that keyspace's replicas too.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rkv_kv::NodeCore;
 use rkv_messages::message::Report;
+use rkv_messages::raft_control::STATUS_VERB;
 use rkv_messages::request::{Remedy, Reply};
 use rkv_resp::{Protocol, Reply as Answer};
 use rkv_ring::cluster::AdminRequest;
@@ -14,6 +15,7 @@ use rkv_ring::keyspace::{Rule, Settings, is_created_on_first_use};
 use rkv_ring::slot::SLOTS;
 use rkv_ring::{AdminError, KeyspaceChange, Keyspaces, NodeName, Slot};
 
+use crate::internal_keyspaces;
 use crate::keyspace_registry as registry;
 use crate::raft_control::client_request as raft_request;
 use crate::request::{Done, refusal};
@@ -42,7 +44,13 @@ pub(crate) fn begin(
     done: Done,
 ) {
     let name = String::from_utf8_lossy(&keyspace).into_owned();
-    match args.get(1).map(|what| &what[..]) {
+    let verb = args.get(1).map(|verb| &verb[..]);
+    let only_inspects = matches!(verb, Some(b"shards" | b"describe" | b"list"))
+        || verb == Some(STATUS_VERB.as_bytes());
+    if !only_inspects && let Err(denial) = internal_keyspaces::check(&name) {
+        return done(*denial, Bytes::new());
+    }
+    match verb {
         Some(verb) if raft_request::handles(verb) => {
             raft_request::begin(engine, world, (name, &args[1..]), done);
         }

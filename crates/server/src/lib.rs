@@ -49,6 +49,7 @@
 //! - `diverged_replicas`: the alarm for Raft replicas that differ.
 //! - `redis_peers`: messages between the Redis listeners.
 //! - [`clients`] and [`users`]: admission control and ACLs for Rust clients.
+//! - [`internal_keyspaces`]: the keyspaces that no client may access.
 //! - `client_sessions`: the writes that those clients may retry through any node.
 //! - `request`: executes their requests on eventual keyspaces and services.
 //! - `strong_request` and [`plain_values`]: commands, gets and puts on strong keyspaces.
@@ -84,6 +85,7 @@ pub mod gossip;
 mod gossip_events;
 pub mod identity;
 mod inbox;
+pub mod internal_keyspaces;
 mod join_gate;
 mod keyspace_registry;
 mod keyspace_request;

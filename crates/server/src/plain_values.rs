@@ -12,6 +12,7 @@ use rkv_quorum::outcome::Replicas;
 use rkv_resp::{Protocol, Reply as Answer, ReplyLimits, ReplyParser};
 use rkv_ring::keyspace::{Rule, is_created_on_first_use};
 
+use crate::internal_keyspaces;
 use crate::request::{refusal, refused};
 use crate::request_metrics;
 use crate::strong::Strong;
@@ -64,6 +65,9 @@ pub(crate) fn begin_in(
         Ok(command) => command,
         Err(refusal) => return done(*refusal, Bytes::new()),
     };
+    if let Err(denial) = internal_keyspaces::check(&name) {
+        return done(*denial, Bytes::new());
+    }
     let Some(strong) = strong else {
         let text = "this node is shutting down; use another node";
         let stopping = refusal(Remedy::Elsewhere, "refused", "draining", text);

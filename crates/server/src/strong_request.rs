@@ -11,6 +11,7 @@ use rkv_resp::Protocol;
 use rkv_ring::Slot;
 use rkv_ring::keyspace::{Rule, is_created_on_first_use};
 
+use crate::internal_keyspaces;
 use crate::request::{Done, refusal, refused};
 use crate::request_metrics;
 use crate::strong::Strong;
@@ -79,6 +80,7 @@ fn check(
     command: &Bytes,
 ) -> Result<(String, Vec<Bytes>), Box<Reply>> {
     let name = String::from_utf8_lossy(keyspace).into_owned();
+    internal_keyspaces::check(&name)?;
     let view = engine.view();
     match view.ring().keyspaces.named(&name) {
         Some((_, listed)) if listed.rule == Rule::Strong => {}

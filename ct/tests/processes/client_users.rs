@@ -5,7 +5,7 @@ use rkv_client::{Client, Error};
 use rkv_ct::processes::{Processes, Redis};
 use tokio::runtime::Runtime;
 
-fn is_denied<T>(result: Result<T, Error>) -> bool {
+pub(crate) fn is_denied<T>(result: Result<T, Error>) -> bool {
     matches!(result, Err(Error::Invalid { reason, .. }) if reason == "no_permission")
 }
 

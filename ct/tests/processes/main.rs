@@ -35,6 +35,7 @@ mod full_disk;
 mod functions;
 mod handoff;
 mod history;
+mod internal_keyspaces;
 mod joining;
 mod keyspaces;
 mod large_requests;

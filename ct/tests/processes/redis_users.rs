@@ -14,7 +14,7 @@ fn start(users: &str, settings: &[(&str, &str)]) -> Result<Processes> {
     Processes::start_with(1, "memory", "batch", &settings)
 }
 
-fn expect(redis: &mut Redis, line: &str, prefix: &str) -> Result<()> {
+pub(crate) fn expect(redis: &mut Redis, line: &str, prefix: &str) -> Result<()> {
     let reply = redis.call(&Vec::from_iter(line.split(' ')))?.text();
     ensure!(reply.starts_with(prefix), "{line}: {reply:?}");
     Ok(())

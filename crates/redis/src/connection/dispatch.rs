@@ -16,6 +16,7 @@ use rkv_resp::{Arguments, CommandError, Name, Reply, Request, Spec, integer, tab
 
 use super::super::batch::{Batchable, Kind, slices};
 use super::super::commands::{self, Handler, SessionHandler, Work};
+use super::super::isolation;
 use super::super::prefetch::ParsedRequest;
 use super::super::reply_queue::ReplyOptions;
 use super::super::strong::{RequestKind, StrongRequest};
@@ -134,6 +135,11 @@ impl Connection {
             login.check(spec)?;
         }
         self.check_acl(spec, args)?;
+        // A login or a Rust client can select a keyspace without SELECT or RKV.USE.
+        let scope = self.session.scope();
+        if scope.is_internal && isolation::uses_keyspace(spec) {
+            isolation::check_not_internal(&scope.keyspace.name)?;
+        }
         if self.transaction.is_some() && spec.has_flag("no_multi") {
             return Err(Reply::error("ERR Command not allowed inside a transaction"));
         }

@@ -40,7 +40,7 @@ pub(super) struct Store<'a> {
 }
 
 fn corrupt() -> String {
-    format!("ERR keyspace '{FUNCTIONS_KEYSPACE}' has unexpected contents: delete its keys")
+    format!("ERR keyspace '{FUNCTIONS_KEYSPACE}' has unexpected contents: restore or drop it")
 }
 
 impl<'a> Store<'a> {
