@@ -19,6 +19,7 @@
 //!   scripts for EVALSHA
 //! - `functions` stores function libraries, `running_scripts` reports and aborts scripts, and
 //!   `script_node` executes their commands about the node
+//! - `internal_store` accesses the keyspaces that hold the front end's own state
 //! - `pipeline` tracks requests in flight: `key_order` orders them per key, `inbox` collects
 //!   results, `reply_queue` orders the replies, and `output` buffers them
 //! - `slow_clients` enforces a minimum transfer rate
@@ -60,6 +61,7 @@ mod handle;
 mod hot_keys;
 mod inbox;
 mod info;
+mod internal_store;
 mod isolation;
 mod key_order;
 mod keyspace_stats;

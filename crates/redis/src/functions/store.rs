@@ -3,22 +3,14 @@
 //! A field named after each library holds its source and describes its functions, so that a node
 //! can resolve calls without running Lua. The field `:version` holds a random token.
 
-use std::sync::Arc;
-
-use bytes::{Bytes, BytesMut};
-use rkv_groups::{EncodedRequest, Failure, Replies, Request};
+use bytes::Bytes;
 use rkv_messages::redis::{join, split};
+use rkv_resp::Reply;
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
-use rkv_resp::{Protocol, Reply, ReplyLimits, ReplyParser};
-use rkv_ring::AdminError;
-use rkv_ring::cluster::AdminRequest;
-use rkv_ring::keyspace::{KeyspaceChange, Settings};
 use rkv_scripts::{Flags, Function, Library};
-use rkv_server::Strong;
-use tokio::sync::oneshot;
 
+use super::super::internal_store::{InternalStore, random_version};
 use super::super::server::Server;
-use super::super::strong::{text_of, until_ms};
 use super::catalog::{Catalog, Change};
 
 const KEY: Bytes = Bytes::from_static(b"libraries");
@@ -27,95 +19,51 @@ const VERSION: Bytes = Bytes::from_static(b":version");
 
 /// Identifies the contents of the hash.
 pub(super) struct Version {
-    /// Random instead of increasing, because a backup may be restored over a later state.
+    /// Replaced by each change.
     pub(super) token: Option<Bytes>,
     /// Distinguishes the states of a restore that writes the hash in several steps.
     pub(super) libraries: usize,
 }
 
 /// The keyspace of the libraries. All methods fail with the text of the error reply.
-pub(super) struct Store<'a> {
-    server: &'a Server,
-    strong: &'a Arc<Strong>,
-}
-
-fn corrupt() -> String {
-    format!("ERR keyspace '{FUNCTIONS_KEYSPACE}' has unexpected contents: restore or drop it")
-}
+pub(super) struct Store<'a>(InternalStore<'a>);
 
 impl<'a> Store<'a> {
     /// Creates the keyspace unless it exists. A read needs it too, because this node's ring may be
     /// outdated.
     pub(super) async fn open(server: &'a Server) -> Result<Store<'a>, String> {
-        let strong = server.config.strong.as_ref().ok_or_else(corrupt)?;
-        let store = Store { server, strong };
-        if server.strong(FUNCTIONS_KEYSPACE).is_some() {
-            return Ok(store);
-        }
-        let request = AdminRequest::Keyspace(KeyspaceChange::Create {
-            name: FUNCTIONS_KEYSPACE.to_owned(),
-            settings: Settings::of(&[("rule", "strong")]),
-        });
-        let (sender, result) = oneshot::channel();
-        let done = Box::new(move |result| drop(sender.send(result)));
-        server.engine.admin(request, done);
-        match result.await {
-            Ok(Ok(_) | Err(AdminError::KeyspaceExists { .. })) => Ok(store),
-            Ok(Err(error)) => Err(format!(
-                "TRYAGAIN failed to create keyspace '{FUNCTIONS_KEYSPACE}': {}",
-                error.message()
-            )),
-            Err(_) => Err(text_of(&Failure::NoLeader)),
-        }
-    }
-
-    /// Executes commands atomically. Fails if any of them does.
-    async fn run(&self, commands: Vec<Vec<Bytes>>) -> Result<Vec<Reply>, String> {
-        let request = Request {
-            protocol: Protocol::Resp2,
-            commands,
-            waits_ms: None,
-        };
-        let request = EncodedRequest::from(request).without_touching(true);
-        let (sender, result) = oneshot::channel();
-        let done = move |result| drop(sender.send(result));
-        let until_ms = until_ms(self.server);
-        self.strong.ask(FUNCTIONS_KEYSPACE, request, until_ms, done);
-        let result = result.await.unwrap_or(Err(Failure::Unknown));
-        let replies = result.map_err(|failure| text_of(&failure))?;
-        let parse = |reply: &[u8]| {
-            let mut parser = ReplyParser::new(ReplyLimits::default());
-            match parser.next(&mut BytesMut::from(reply)) {
-                Ok(Some(Reply::Error(text))) => Err(text.into_owned()),
-                Ok(Some(reply)) => Ok(reply),
-                _ => Err(corrupt()),
-            }
-        };
-        Replies::each(&replies).map(parse).collect()
+        let store = InternalStore::new(server, FUNCTIONS_KEYSPACE)?;
+        store.create().await?;
+        Ok(Store(store))
     }
 
     /// Returns the current version.
     pub(super) async fn version(&self) -> Result<Version, String> {
-        parse_version(&self.run(read_version().into()).await?)
+        let replies = self.0.run(read_version().into()).await?;
+        parse_version(&replies).ok_or_else(|| self.0.corrupt())
     }
 
     /// Returns a token for [`Store::commit`], and the current version.
     pub(super) async fn watch(&self) -> Result<(Bytes, Version), String> {
         let [token, length] = read_version();
         match &self
+            .0
             .run(vec![vec!["watch".into(), KEY], token, length])
             .await?[..]
         {
-            [Reply::Bulk(watch), rest @ ..] => Ok((watch.clone(), parse_version(rest)?)),
-            _ => Err(corrupt()),
+            [Reply::Bulk(watch), rest @ ..] => {
+                let version = parse_version(rest).ok_or_else(|| self.0.corrupt())?;
+                Ok((watch.clone(), version))
+            }
+            _ => Err(self.0.corrupt()),
         }
     }
 
     /// Reads all libraries.
     pub(super) async fn fetch(&self) -> Result<Catalog, String> {
-        let replies = self.run(vec![vec!["hgetall".into(), KEY]]).await?;
+        let replies = self.0.run(vec![vec!["hgetall".into(), KEY]]).await?;
         let [Reply::Array(items)] = &replies[..] else {
-            return Err(corrupt());
+            return Err(self.0.corrupt());
         };
         let (mut token, mut libraries) = (None, Vec::new());
         for pair in items.chunks(2) {
@@ -124,9 +72,9 @@ impl<'a> Store<'a> {
                     token = Some(Bytes::copy_from_slice(value));
                 }
                 [Reply::Bulk(name), Reply::Bulk(value)] => {
-                    libraries.push(decode(name, value).ok_or_else(corrupt)?);
+                    libraries.push(decode(name, value).ok_or_else(|| self.0.corrupt())?);
                 }
-                _ => return Err(corrupt()),
+                _ => return Err(self.0.corrupt()),
             }
         }
         Ok(Catalog::new(token, libraries))
@@ -139,8 +87,7 @@ impl<'a> Store<'a> {
         watch: Bytes,
         change: &Change<'_>,
     ) -> Result<Option<Bytes>, String> {
-        let token = getrandom::u64().map_err(|error| format!("ERR no random number: {error}"))?;
-        let token = Bytes::from(format!("{token:016x}"));
+        let token = Bytes::from(format!("{:016x}", random_version()?));
         let mut commands = Vec::new();
         if change.removes_all {
             commands.push(vec!["del".into(), KEY]);
@@ -153,9 +100,8 @@ impl<'a> Store<'a> {
             write.extend([library.name.clone().into(), encode(library)]);
         }
         commands.push(write);
-        let commands = Request::unless_changed(&[(watch, vec![KEY])], commands);
-        let replies = self.run(commands).await?;
-        Ok((replies.first() == Some(&Reply::OK)).then_some(token))
+        let is_stored = self.0.run_unless_changed((KEY, watch), commands).await?;
+        Ok(is_stored.then_some(token))
     }
 }
 
@@ -163,14 +109,14 @@ fn read_version() -> [Vec<Bytes>; 2] {
     [vec!["hget".into(), KEY, VERSION], vec!["hlen".into(), KEY]]
 }
 
-fn parse_version(replies: &[Reply]) -> Result<Version, String> {
+fn parse_version(replies: &[Reply]) -> Option<Version> {
     let (token, fields) = match replies {
         [Reply::Bulk(token), Reply::Integer(fields)] => (Some(token.clone()), fields - 1),
         [Reply::Null, Reply::Integer(fields)] => (None, *fields),
-        _ => return Err(corrupt()),
+        _ => return None,
     };
-    let libraries = usize::try_from(fields).map_err(|_| corrupt())?;
-    Ok(Version { token, libraries })
+    let libraries = usize::try_from(fields).ok()?;
+    Some(Version { token, libraries })
 }
 
 /// Returns an upper bound for the size of a library's field and value.
