@@ -124,7 +124,7 @@ fn list(global: &Global) -> Result<Outcome, Failure> {
 
 /// Fails for an invalid name, which must not become part of a URL path.
 pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
-    if !rkv_ring::keyspace::is_name(name) {
+    if !rkv_ring::keyspace::is_name(name) && name != rkv_ring::keyspace::USERS_NAME {
         let text =
             format!("there is no keyspace {name:?}: `rkv keyspace list` lists all keyspaces");
         return Err(Failure::usage(text));

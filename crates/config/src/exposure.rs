@@ -6,7 +6,7 @@ use rkv_resp::acl::Account;
 use rkv_server::users::LoginScope;
 
 use crate::listener_auth::is_loopback;
-use crate::{AuthClients, Config, SocketAccess, TlsMode};
+use crate::{AuthClients, Config, SocketAccess, StoredUsers, TlsMode};
 
 impl Config {
     /// Returns a warning for each listener that is less protected than the rest of the
@@ -14,6 +14,13 @@ impl Config {
     pub fn security_warnings(&self) -> Vec<String> {
         let mut warnings = self.missing_secrets();
         warnings.extend(self.unchecked_certificates());
+        if self.redis.stored_users == StoredUsers::Ignore {
+            warnings.push(
+                "redis.stored_users is `ignore`, so this node accepts users and passwords that \
+                 have been revoked: set redis.stored_users to `enforce`"
+                    .to_owned(),
+            );
+        }
         warnings
     }
 

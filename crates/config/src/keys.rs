@@ -111,6 +111,7 @@ pub const KEYS: &[Key] = &[
     optional("redis.password_file", Kind::Path),
     optional("redis.users", Kind::Users),
     optional("redis.users_file", Kind::Path),
+    required("redis.stored_users", Kind::Word(&["enforce", "ignore"])),
     required("sentinel.names", Kind::Names),
     required("sentinel.auth", Kind::Word(&["password", "none"])),
     optional("http.token", Kind::Secret),

@@ -336,6 +336,8 @@ pub struct Redis {
     pub users: BTreeMap<String, User>,
     /// A file of users, with one `name:password` or `user name rules` per line.
     pub users_file: Option<PathBuf>,
+    /// Whether the node enforces the users that ACL SETUSER has stored. Default `enforce`.
+    pub stored_users: StoredUsers,
 }
 
 impl Default for Redis {
@@ -348,6 +350,7 @@ impl Default for Redis {
             password_file: None,
             users: BTreeMap::new(),
             users_file: None,
+            stored_users: StoredUsers::Enforce,
         }
     }
 }
@@ -367,6 +370,16 @@ pub enum RedisMode {
     Cluster,
     /// A single Redis server with sixteen strongly consistent databases.
     Standalone,
+}
+
+/// How a node treats the Redis users that are stored in the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StoredUsers {
+    /// They take precedence over the configured users.
+    Enforce,
+    /// Only the configured users apply, so that an operator who is locked out can log in.
+    Ignore,
 }
 
 /// `[http]`: the HTTP listener.

@@ -24,7 +24,7 @@ const CACHE_TTL: Duration = Duration::from_millis(500);
 /// The reason why this node is not ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NotReady {
-    /// `no_quorum`, `not_member`, or the name of an [`AlarmKind`].
+    /// `no_quorum`, `not_member`, `loading_users`, or the name of an [`AlarmKind`].
     pub(crate) reason: &'static str,
     /// The problem and its remedy.
     pub(crate) message: String,
@@ -41,6 +41,11 @@ pub(crate) async fn check(http: &Http) -> Option<NotReady> {
         let message = "this node cannot reach a majority, and rejects Redis clients: start the \
                        others, or fix the network to them";
         return Some(because(AlarmKind::NoMajority.as_str(), message.to_owned()));
+    }
+    if http.watched.redis.awaits_users() {
+        let message = "this node has not loaded the stored users, and rejects Redis clients: \
+                       start a majority of the replicas of the keyspace redis:users";
+        return Some(because("loading_users", message.to_owned()));
     }
     if is_healthy(http) {
         return None;

@@ -92,6 +92,12 @@ pub enum RedisMessage {
         /// The request number, echoed in the reply.
         number: u64,
     },
+    /// Announces a change of the stored state that the body names. Answered with count 1 once the
+    /// receiver has applied it. Needs ring version 10.
+    Reload {
+        /// The request number, echoed in the reply.
+        number: u64,
+    },
     /// The reply to one of the other messages.
     Answer {
         /// The number of the request.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rkv_config::{Config, Secret, SentinelAuth};
+use rkv_config::{Config, Secret, SentinelAuth, StoredUsers};
 use rkv_redis::{FrontEnd, RedisConfig, RedisHandle, RedisMetrics, Runtimes, SentinelConfig};
 use rkv_ring::Addresses;
 use tokio::net::{TcpListener, UnixListener};
@@ -101,6 +101,7 @@ fn redis_config(config: &Config, addresses: &Addresses) -> RedisConfig {
         users: users
             .map(|(name, user)| (name.clone(), user.account()))
             .collect(),
+        ignores_stored_users: config.redis.stored_users == StoredUsers::Ignore,
         is_standalone: config.redis.is_standalone(),
         databases: config.redis.databases.clone(),
         connections: config.limits.connections as usize,

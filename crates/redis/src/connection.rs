@@ -411,6 +411,7 @@ impl Connection {
     fn take_turn(&mut self) -> Turn {
         if !self.input.is_empty() || self.ahead.bytes() > 0 {
             self.pipeline.update_clock();
+            self.session.follow_cluster();
             self.session.refresh_scope();
             self.follow_session();
         }
@@ -434,6 +435,8 @@ impl Connection {
     /// Starts the next request. Returns `false` if there is none.
     #[inline]
     fn begin_next_request(&mut self) -> bool {
+        // The previous request may have changed the client's own user.
+        self.follow_user();
         if let Some((reply_options, continuation)) = self.continuation.take() {
             let reply = continuation(&mut self.session);
             self.submit_session_reply(reply_options, reply);

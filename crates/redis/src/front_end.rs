@@ -19,7 +19,7 @@ use super::tunnel::Tunnels;
 pub struct FrontEnd {
     pub(crate) server: Arc<Server>,
     tunnels: Arc<Tunnels>,
-    tasks: [JoinHandle<()>; 3],
+    tasks: [JoinHandle<()>; 4],
 }
 
 impl FrontEnd {
@@ -53,6 +53,7 @@ impl FrontEnd {
         let tunnels = Tunnels::start(server.clone());
         let tasks = [
             events,
+            server.start_user_replication(),
             tokio::spawn(minority::watch(Arc::downgrade(&server))),
             tokio::spawn(Tunnels::maintain(Arc::downgrade(&tunnels))),
         ];

@@ -12,7 +12,7 @@
 //! - `prefetch` looks ahead at requests that are already buffered
 //! - `connection/dispatch` looks up each command and chooses its executor
 //! - `session` holds per-connection state; `credentials` authenticates the client as one of
-//!   the `users`, and `isolation` confines it to the keyspaces of its user
+//!   the replicated `users`, and `isolation` confines it to the keyspaces of its user
 //! - `commands` implements the commands, using `operation` for one key, `multi_key` for several
 //!   keys, `flush_all` for all databases and `transaction` for commands queued until EXEC
 //! - `strong` sends requests to strong keyspaces, `batch` batches them, and `scripts` caches

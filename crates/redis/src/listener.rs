@@ -68,7 +68,7 @@ pub async fn serve(
             () = async { drop(shutdown.wait_for(|stop| *stop).await) } => break,
             () = &mut sentinel => {}
             Some(ended) = connections.join_next() => handle_exit(ended, &threads, &mut connections),
-            accepted = listener.accept() => match accepted {
+            accepted = server.after_users(listener.accept()) => match accepted {
                 Ok((stream, addr)) => {
                     let Some(connection) = admit(server, &stream, addr) else {
                         reject(stream, server);
@@ -84,7 +84,7 @@ pub async fn serve(
                 }
                 Err(error) => accept_failed(&error).await,
             },
-            accepted = accept_unix(unix.as_ref()) => match accepted {
+            accepted = server.after_users(accept_unix(unix.as_ref())) => match accepted {
                 Ok(stream) => {
                     if let Some((connection, stream)) = admit_unix(server, stream) {
                         connections.spawn_on(connection.run(stream), &threads.calls);

@@ -49,6 +49,11 @@ impl RedisMetrics {
         self.stats.is_cut_off.load(Relaxed)
     }
 
+    /// Returns whether the listener serves no client because the stored users are not loaded.
+    pub fn awaits_users(&self) -> bool {
+        self.stats.awaits_users.load(Relaxed)
+    }
+
     /// Returns the current values.
     pub fn read(&self) -> RedisMetricsSnapshot {
         let stats = &self.stats;

@@ -65,6 +65,9 @@ impl Server {
             true => {
                 b"-LOADING this node cannot reach a majority of its cluster; use another node\r\n"
             }
+            false if !self.has_users() => {
+                b"-LOADING this node cannot read the stored users; use another node\r\n"
+            }
             false => b"-ERR max number of clients reached\r\n",
         }
     }

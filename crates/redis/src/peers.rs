@@ -1,4 +1,4 @@
-//! Requests between the Redis listeners of a cluster, for Pub/Sub, scripts and keyspace events.
+//! Requests between the Redis listeners of a cluster, for Pub/Sub, scripts, users and events.
 
 pub(crate) mod query;
 
@@ -14,6 +14,7 @@ use rkv_ring::NodeName;
 use rkv_server::RedisPeers;
 use rkv_types::EventClasses;
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 
 use super::pubsub::Kind;
 use super::server::Server;
@@ -23,6 +24,11 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(100);
 /// Timeout for script lookups. It is longer because a missed reply makes the node report an
 /// existing script as unknown.
 const SCRIPTS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for peers to apply a change of stored state.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The name of the users in [`RedisMessage::Reload`].
+pub(crate) const STORED_USERS: &[u8] = b"users";
 
 /// Called with the sum of the peers' counts and the strings that they returned.
 pub(crate) type Done = Box<dyn FnOnce(u64, Vec<Bytes>) + Send>;
@@ -136,6 +142,17 @@ impl Peers {
                 server.unpause_node();
                 answer(number, 1, &[]);
             }
+            RedisMessage::Reload { number } => {
+                let (link, from, server) = (self.link.clone(), from.clone(), server.clone());
+                self.runtime.spawn(async move {
+                    let is_applied = match texts.first().map(|name| &name[..]) {
+                        Some(STORED_USERS) => server.reload_users().await.is_ok(),
+                        _ => false,
+                    };
+                    let count = is_applied.into();
+                    link.send(&from, RedisMessage::Answer { number, count }, Bytes::new());
+                });
+            }
             RedisMessage::FlushScripts => server.scripts.flush(),
             RedisMessage::KillScript { number } => {
                 let (count, texts) = server.kill_local_script(&texts);
@@ -196,6 +213,20 @@ impl Peers {
         let peers = self.link.live().len() as u64;
         let done = Box::new(move |count, _| done(count >= peers));
         self.ask_with_limits((within, u64::MAX), message, &[], done);
+    }
+
+    /// Announces a change of the named stored state to all live peers. Returns whether each has
+    /// applied it in time.
+    pub(crate) async fn announce_change(&self, name: &'static [u8]) -> bool {
+        let message = |number| RedisMessage::Reload { number };
+        let peers = self.link.live().len() as u64;
+        let (sender, count) = oneshot::channel();
+        let done = Box::new(move |count, _| {
+            // The front end may have stopped.
+            let _ = sender.send(count);
+        });
+        self.ask_with_limits((RELOAD_TIMEOUT, u64::MAX), message, &[name.into()], done);
+        count.await.is_ok_and(|count| count >= peers)
     }
 
     /// Requests the scripts with these digests from all live peers.

@@ -34,7 +34,7 @@ use super::settings::RememberedValues;
 use super::slow_log::SlowLog;
 use super::stats::Stats;
 use super::tracking::Tracking;
-use super::users::Users;
+use super::users::{UserReplication, Users};
 
 use super::metrics::RedisMetrics;
 use super::sentinel::Sentinel;
@@ -58,8 +58,10 @@ const OUTPUT_BYTES: usize = 32 << 20;
 pub struct RedisConfig {
     /// `redis.password`: the password of the user `default`.
     pub password: Option<String>,
-    /// `redis.users`, by name. ACL SETUSER changes a copy.
+    /// `redis.users`, by name. Stored users take precedence.
     pub users: BTreeMap<String, Account>,
+    /// Whether `redis.stored_users` is `ignore`.
+    pub ignores_stored_users: bool,
     /// Whether `redis.mode` is `standalone`.
     pub is_standalone: bool,
     /// Refers to the front end once it has started.
@@ -95,6 +97,7 @@ impl Default for RedisConfig {
         RedisConfig {
             password: None,
             users: BTreeMap::new(),
+            ignores_stored_users: false,
             is_standalone: false,
             handle: crate::RedisHandle::default(),
             databases: vec!["default".to_owned()],
@@ -154,6 +157,7 @@ pub(crate) struct Server {
     idle_timeout_s: AtomicU64,
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) users: Users,
+    pub(crate) user_replication: UserReplication,
     pub(crate) acl_log: AclLog,
     /// The ring as reported to cluster clients.
     pub(crate) snapshots: Snapshots,
@@ -188,6 +192,7 @@ impl Server {
         let is_local = local.ip().is_loopback() && !sentinel.is_some_and(|it| it.has_remote_logins);
         Server {
             users: Users::new(&config, is_local),
+            user_replication: UserReplication::default(),
             saves: Saves::since(engine.wall_ms()),
             idle_timeout_s: AtomicU64::new(0),
             engine,
@@ -338,10 +343,11 @@ impl Server {
     // Connected clients.
 
     /// Registers a connection until the returned guard is dropped. `None` at the connection limit,
-    /// and for a socket while the node is cut off.
+    /// and for a socket while the node is cut off or does not know its users.
     pub(crate) fn admit(self: &Arc<Self>, addr: SocketAddr, fd: i32) -> Option<Admitted> {
+        let is_unavailable = fd != NO_SOCKET && (self.is_cut_off() || !self.has_users());
         let mut clients = self.clients.lock();
-        if clients.len() >= self.config.connections || fd != NO_SOCKET && self.is_cut_off() {
+        if clients.len() >= self.config.connections || is_unavailable {
             self.stats.rejected.fetch_add(1, Ordering::Relaxed);
             return None;
         }

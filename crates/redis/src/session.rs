@@ -7,6 +7,7 @@ use rkv_resp::acl::{Denied, Rules};
 use rkv_resp::connection::{Credentials, ReplyMode};
 use rkv_resp::frame::detach;
 use rkv_resp::{CommandError, Limits, Protocol, Reply};
+use rkv_ring::ClusterId;
 
 use super::acl_log::Denial;
 use super::client::{Client, ClientInfo};
@@ -42,6 +43,10 @@ pub(crate) struct Session {
     identity: Identity,
     /// The version of the node's users that `identity` is known to reflect.
     pub(crate) users_version: u64,
+    /// The cluster to which the node belonged when the users were last checked.
+    cluster: ClusterId,
+    /// The client has sent ACL DELUSER for its own user, and gets the reply before it is closed.
+    pub(crate) deletes_own_user: bool,
     /// CLIENT REPLY OFF.
     is_silent: bool,
     /// CLIENT REPLY SKIP: the next reply is not sent.
@@ -74,6 +79,8 @@ impl Session {
             scope: scope.for_user(identity.rules.clone()),
             identity,
             users_version,
+            cluster: server.engine.view().id().cluster,
+            deletes_own_user: false,
             server,
             client,
             protocol: Protocol::Resp2,
@@ -113,6 +120,15 @@ impl Session {
     pub(crate) fn refresh_scope(&mut self) {
         if let Some(scope) = self.scope.renewed() {
             self.scope = scope;
+        }
+    }
+
+    /// Revokes all logins if the node has joined a cluster that has its own users.
+    #[inline]
+    pub(crate) fn follow_cluster(&mut self) {
+        let cluster = self.server.engine.view().id().cluster;
+        if std::mem::replace(&mut self.cluster, cluster) != cluster {
+            self.server.has_users();
         }
     }
 

@@ -20,6 +20,7 @@ use self::parameters::PARAMETERS;
 use self::syntax::Syntax;
 use super::inbox::ReplyHandle;
 use super::scope::Scope;
+use super::users::Change;
 
 /// Maximum length of a parameter name that is echoed in an error.
 const MAX_SHOWN_BYTES: usize = 128;
@@ -106,8 +107,7 @@ impl Parameter {
     fn set(&self, scope: &Scope, value: String) {
         match self.binding {
             Binding::Remembered { .. } => scope.remembered.set(self.name, value),
-            Binding::Fixed(_) | Binding::Keyspace(_) => {}
-            Binding::Password => scope.set_requirepass(value),
+            Binding::Fixed(_) | Binding::Keyspace(_) | Binding::Password => {}
             Binding::Live { set, .. } => set(scope, &value),
         }
     }
@@ -142,21 +142,33 @@ pub(crate) fn set(scope: &Arc<Scope>, settings: &[(Bytes, Bytes)], handle: Reply
     let first = of_keyspace.clone().next().map(|(it, _)| it.name);
     let properties = of_keyspace.map(|(it, value)| (it.name.replace('-', "_"), value.clone()));
     let properties = Settings(properties.collect());
+    let password = changes.iter().find_map(|(parameter, modifier)| {
+        matches!(parameter.binding, Binding::Password).then(|| Change::requirepass(modifier))
+    });
     let apply = move |scope: &Scope| {
         for (parameter, value) in changes {
             parameter.set(scope, value);
         }
         Reply::OK
     };
-    let Some((name, keyspace)) = first.zip(scope.strong.clone()) else {
+    let eviction = first.zip(scope.strong.clone());
+    if eviction.is_none() && password.is_none() {
         return handle.reply(apply(scope));
-    };
+    }
+    // These two are stored in the cluster, so they can fail after the validation.
     let scope = scope.clone();
     tokio::spawn(async move {
-        handle.reply(match scope.set_eviction(&keyspace, properties).await {
-            Ok(()) => apply(&scope),
-            Err(why) => failed(name, &why),
-        });
+        if let Some((name, keyspace)) = eviction
+            && let Err(why) = scope.set_eviction(&keyspace, properties).await
+        {
+            return handle.reply(failed(name, &why));
+        }
+        if let Some(change) = password
+            && let Err(text) = scope.change_users(&change).await
+        {
+            return handle.reply(Reply::error(text));
+        }
+        handle.reply(apply(&scope));
     });
 }
 

@@ -22,6 +22,8 @@ pub(crate) struct Stats {
     pub(crate) rejected: AtomicU64,
     /// Whether connections are rejected because the node has no majority.
     pub(crate) is_cut_off: std::sync::atomic::AtomicBool,
+    /// Whether connections are rejected because the stored users are not loaded.
+    pub(crate) awaits_users: std::sync::atomic::AtomicBool,
     pub(crate) by_command: CommandStats,
     traffic: PerThread<Counters>,
     /// The totals at the last CONFIG RESETSTAT.

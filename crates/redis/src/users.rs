@@ -1,32 +1,49 @@
-//! The users of this node: those of the configuration, as ACL SETUSER, ACL DELUSER and CONFIG SET
-//! `requirepass` have changed them since the node started.
+//! The users that this node enforces.
+//!
+//! They come from two layers. A user's record in the upper one takes precedence:
+//!
+//! ```text
+//! stored   ACL SETUSER, ACL DELUSER and CONFIG SET requirepass; replicated and durable
+//! local    the configuration, and those commands while a member is too old to store users
+//! ```
 //!
 //! A connection keeps a copy of its user's rules in an [`Identity`]. Each change increments the
-//! table's version and wakes all connections, which compare the version once per turn.
+//! table's version and wakes all connections, which compare the version once per request.
+//!
+//! - `record`: the stored form of the users.
+//! - `change`: the effect of a command on either layer.
+//! - `store`: reads and writes the records.
+//! - `replication`: keeps the table current on all nodes.
 
-use std::collections::BTreeMap;
+mod change;
+mod record;
+mod replication;
+mod store;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rkv_resp::acl::{Account, PasswordHash, Rules, User};
 use rkv_server::RedisPeers;
 use tokio::sync::watch;
 
+pub(crate) use self::change::Change;
+use self::record::{Record, Records};
+pub(crate) use self::replication::UserReplication;
 use super::credentials::{DEFAULT_USER, RUST_CLIENT_USER, hash};
-use super::server::{RedisConfig, Server};
-
-/// ACL SETUSER creates no user beyond this number.
-const MAX_USERS: usize = 4096;
-const MAX_NAME_BYTES: usize = 256;
+use super::server::RedisConfig;
 
 const NEEDS_PASSWORD: &str =
     "every user needs a password, because other hosts can reach this node's listeners";
 
 /// The users of a node.
 pub(crate) struct Users {
+    /// The users in force, which follow from `layers`.
     pub(super) entries: RwLock<BTreeMap<String, Entry>>,
+    /// Locked before `entries`.
+    layers: Mutex<Layers>,
     /// The number of changes.
     version: AtomicU64,
     changes: watch::Sender<()>,
@@ -40,7 +57,16 @@ pub(crate) struct Users {
     peers: Option<Arc<RedisPeers>>,
 }
 
+struct Layers {
+    local: BTreeMap<String, Entry>,
+    /// `None` while the stored users are unknown. No user is in force then.
+    stored: Option<Records>,
+    /// The highest ID of a local user.
+    last_id: u64,
+}
+
 /// One user.
+#[derive(Clone)]
 pub(super) struct Entry {
     /// Distinguishes the user from a deleted one with the same name.
     id: u64,
@@ -81,6 +107,11 @@ impl Identity {
 }
 
 impl Entry {
+    fn new(id: u64, user: User) -> Entry {
+        let rules = (user.rules != Rules::everything()).then(|| Arc::new(user.rules.clone()));
+        Entry { id, user, rules }
+    }
+
     fn configured(account: &Account) -> Entry {
         let hashes = account.passwords.iter().map(|it| hash(it.as_bytes()));
         let rules = account.rules.as_deref();
@@ -124,7 +155,12 @@ impl Users {
             |(name, it): (&String, &Entry)| (name.clone(), it.user.password_hashes.clone());
         Users {
             configured: entries.iter().map(hashes).collect(),
-            entries: RwLock::new(entries),
+            entries: RwLock::new(entries.clone()),
+            layers: Mutex::new(Layers {
+                local: entries,
+                stored: Some(Records::default()),
+                last_id: 0,
+            }),
             version: AtomicU64::new(0),
             changes: watch::Sender::default(),
             is_configured,
@@ -200,49 +236,84 @@ impl Users {
         self.configured.get(name).map_or(&[], |it| it)
     }
 
-    /// Applies all modifiers or none, and creates the user if necessary.
-    fn set(&self, name: &[u8], modifiers: &[Bytes]) -> Result<(), String> {
-        let name = check_name(name)?;
-        let mut entries = self.entries.write();
-        let before = entries.get(name);
-        if before.is_none() && entries.len() >= MAX_USERS {
-            return Err(format!("A node can have at most {MAX_USERS} users"));
-        }
-        let user = before.map_or_else(User::disabled, |it| it.user.clone());
-        let user = user.modified(modifiers, hash)?;
-        let entry = Entry {
-            id: before.map_or(self.version() + 1, |it| it.id),
-            rules: match before {
-                Some(before) if before.user.rules == user.rules => before.rules.clone(),
-                _ => (user.rules != Rules::everything()).then(|| Arc::new(user.rules.clone())),
-            },
-            user,
+    /// Returns whether the table reflects the stored users of this version.
+    fn has_stored_version(&self, version: &[u8]) -> bool {
+        let layers = self.layers.lock();
+        (layers.stored.as_ref()).is_some_and(|stored| stored.version() == version)
+    }
+
+    /// Puts the stored users into force.
+    fn install(&self, records: Records) {
+        let mut layers = self.layers.lock();
+        let changed: BTreeSet<String> = match &layers.stored {
+            Some(before) => before.differences(&records).cloned().collect(),
+            None => layers
+                .local
+                .keys()
+                .chain(records.names())
+                .cloned()
+                .collect(),
         };
-        if entry.is_open() && !self.allows_nopass {
-            return Err(format!("'nopass' is not allowed: {NEEDS_PASSWORD}"));
+        let is_overridden = |name: &&String| {
+            self.is_configured
+                && self.configured.contains_key(*name)
+                && records.get(name).is_some_and(Record::overrides_passwords)
+        };
+        for name in changed.iter().filter(is_overridden) {
+            tracing::info!(user = %name, "a stored user overrides the configured passwords");
         }
-        entries.insert(name.to_owned(), entry);
-        self.publish(name, entries.get(name));
-        Ok(())
+        layers.stored = Some(records);
+        self.update_entries(&layers, &changed);
     }
 
-    /// Deletes the users and returns how many existed.
-    fn delete(&self, names: &[Bytes]) -> Result<usize, String> {
-        if names.iter().any(|name| name == DEFAULT_USER) {
-            return Err("The 'default' user cannot be removed".to_owned());
+    /// Revokes all logins, and admits no user until [`Users::install`].
+    fn suspend(&self) {
+        let layers = &mut *self.layers.lock();
+        layers.stored = None;
+        // A connection may not run again before the users are back.
+        layers.last_id += 1;
+        for entry in layers.local.values_mut() {
+            entry.id = layers.last_id;
         }
-        let (mut entries, mut deleted) = (self.entries.write(), 0);
-        for name in names.iter().filter_map(|name| str::from_utf8(name).ok()) {
-            if entries.remove(name).is_some() {
-                self.publish(name, None);
-                deleted += 1;
-            }
-        }
-        Ok(deleted)
+        self.update_entries(layers, &self.names());
     }
 
-    /// Announces a change. The caller holds the write lock, so announcements keep their order.
-    fn publish(&self, name: &str, entry: Option<&Entry>) {
+    /// Derives the named users from the layers again, and announces the change.
+    fn update_entries<'a>(&self, layers: &Layers, names: impl IntoIterator<Item = &'a String>) {
+        let resolve = |name: &'a String| (name, self.resolve(layers, name));
+        let resolved = Vec::from_iter(names.into_iter().map(resolve));
+        let mut entries = self.entries.write();
+        for (name, entry) in resolved {
+            self.update_account(name, entry.as_ref());
+            match entry {
+                Some(entry) => entries.insert(name.clone(), entry),
+                None => entries.remove(name),
+            };
+        }
+        self.version.fetch_add(1, Ordering::Release);
+        self.changes.send_replace(());
+    }
+
+    /// Returns the user that is in force under this name, if any.
+    fn resolve(&self, layers: &Layers, name: &str) -> Option<Entry> {
+        let local = layers.local.get(name);
+        let stored = match layers.stored.as_ref()?.get(name) {
+            None => return local.cloned(),
+            Some(Record::Deleted) => return None,
+            Some(Record::User(stored)) => stored,
+        };
+        let mut user = stored.user(name, local.map(|it| &it.user));
+        // The change may have come from a node that only its own host can reach.
+        if user.needs_no_password && !user.is_off && !self.allows_nopass {
+            user.needs_no_password = false;
+            user.password_hashes = self.configured_hashes(name).to_vec();
+        }
+        let id = stored.id.or(local.map(|it| it.id));
+        Some(Entry::new(id.unwrap_or(0), user))
+    }
+
+    /// Passes a change to the peer listener.
+    fn update_account(&self, name: &str, entry: Option<&Entry>) {
         if let Some(peers) = &self.peers
             && self.configured.contains_key(name)
         {
@@ -253,8 +324,6 @@ impl Users {
             });
             peers.set_account(name, account);
         }
-        self.version.fetch_add(1, Ordering::Release);
-        self.changes.send_replace(());
     }
 
     /// Returns the modifier that gives the user `default` this password, or none if it is empty.
@@ -271,115 +340,5 @@ impl Users {
     }
 }
 
-fn check_name(name: &[u8]) -> Result<&str, String> {
-    match str::from_utf8(name) {
-        Ok(name) if name.contains(|it: char| it.is_whitespace() || it == '\0') => {
-            Err("Usernames can't contain spaces or null characters".to_owned())
-        }
-        Ok(RUST_CLIENT_USER) => Err(format!("The username '{RUST_CLIENT_USER}' is reserved")),
-        Ok(name) if name.len() <= MAX_NAME_BYTES => Ok(name),
-        _ => Err(format!(
-            "Usernames must be at most {MAX_NAME_BYTES} bytes of UTF-8"
-        )),
-    }
-}
-
-impl Server {
-    /// ACL SETUSER. Fails with the text of the error reply, without its code.
-    pub(crate) fn set_user(&self, name: &[u8], modifiers: &[Bytes]) -> Result<(), String> {
-        self.users.set(name, modifiers)?;
-        self.clients().iter().for_each(|client| client.wake());
-        Ok(())
-    }
-
-    /// ACL DELUSER. Returns the number of deleted users, and fails like [`Server::set_user`].
-    pub(crate) fn delete_users(&self, names: &[Bytes]) -> Result<usize, String> {
-        let deleted = self.users.delete(names)?;
-        self.clients().iter().for_each(|client| client.wake());
-        Ok(deleted)
-    }
-
-    /// CONFIG SET `requirepass`, with the result of [`Users::requirepass_modifier`].
-    pub(crate) fn set_requirepass(&self, modifier: String) {
-        let modifiers = ["resetpass".into(), modifier.into()];
-        if let Err(why) = self.set_user(DEFAULT_USER.as_bytes(), &modifiers) {
-            tracing::error!("failed to set requirepass: {why}");
-        }
-    }
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn set(users: &Users, name: &str, modifiers: &'static str) -> Result<(), String> {
-        let modifiers = Vec::from_iter(modifiers.split(' ').map(Bytes::from));
-        users.set(name.as_bytes(), &modifiers)
-    }
-
-    fn with_ann(allows_nopass: bool) -> Users {
-        let config = RedisConfig {
-            password: Some("secret".to_owned()),
-            users: [("ann".to_owned(), "hers".into())].into(),
-            ..RedisConfig::default()
-        };
-        Users::new(&config, allows_nopass)
-    }
-
-    #[test]
-    fn reachable_node_has_no_enabled_user_without_a_password() {
-        let users = with_ann(false);
-        assert!(set(&users, "ann", "nopass").is_err());
-        assert!(users.requirepass_modifier(b"").is_err());
-        assert_eq!(set(&users, "bob", "nopass"), Ok(()));
-        assert!(set(&users, "bob", "on").is_err());
-        assert!(!users.entries.read().values().any(Entry::is_open));
-        assert_eq!(set(&with_ann(true), "ann", "nopass"), Ok(()));
-    }
-
-    #[test]
-    fn recreated_user_does_not_inherit_connections() {
-        let users = with_ann(true);
-        let ann = users.identity("ann");
-        set(&users, "ann", "-get").unwrap();
-        assert!(users.refresh(&ann).unwrap().rules.is_some());
-        assert_eq!(users.delete(&["ann".into(), "ann".into()]), Ok(1));
-        assert_eq!(users.identity("ann").rules, Some(Arc::default()));
-        set(&users, "ann", "on >hers ~* &* +@all").unwrap();
-        assert!(users.refresh(&ann).is_none());
-        assert!(
-            users.identity("ann").rules.is_none(),
-            "takes the fast paths"
-        );
-    }
-
-    #[test]
-    fn rust_clients_need_all_configured_passwords_of_an_enabled_user() {
-        let users = with_ann(true);
-        for (modifiers, is_served) in [
-            (">new -get", true),
-            ("off", false),
-            ("on", true),
-            ("<hers", false),
-            ("nopass", false),
-        ] {
-            set(&users, "ann", modifiers).unwrap();
-            assert_eq!(users.serves_rust_clients("ann"), is_served, "{modifiers}");
-        }
-        set(&users, "bob", "on >his +@all").unwrap();
-        assert!(!users.serves_rust_clients("bob"));
-    }
-
-    #[test]
-    fn names_and_the_number_of_users_are_limited() {
-        let users = with_ann(true);
-        for name in ["a b", "a\0", RUST_CLIENT_USER, &"a".repeat(257)] {
-            assert!(set(&users, name, "on").is_err(), "{name}");
-        }
-        for number in users.names().len()..MAX_USERS {
-            set(&users, &number.to_string(), "on").unwrap();
-        }
-        assert!(set(&users, "bob", "on").is_err());
-        assert_eq!(set(&users, "ann", "on"), Ok(()));
-    }
-}
+mod tests;

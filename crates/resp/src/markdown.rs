@@ -52,12 +52,11 @@ applies to all of them, and nothing that it says about database 0 does.
   with DB, and a SELECT of another database inside MULTI are rejected. FLUSHALL empties the
   databases one by one, and in a script only the script's own. EXEC fails with an error if a key in
   another database is being watched.
-- As in Redis, ACL SETUSER, ACL DELUSER and CONFIG SET `requirepass` change only the node that
-  receives them, until it stops. Users that must survive a failover belong in the configuration; see
-  [SECURITY.md](../../rel/SECURITY.md#changing-users-at-run-time).
 
 ## General differences from Redis
 
+- ACL SETUSER, ACL DELUSER and CONFIG SET `requirepass` apply to all nodes and are durable; see
+  [SECURITY.md](../../rel/SECURITY.md#changing-users-at-run-time).
 - Any node serves any key, so `MOVED` and `ASK` are never sent. `CROSSSLOT` is sent only by strong
   keyspaces with several shards.
 - Database 0 rejects commands that require consensus (NX, XX, GETSET, APPEND, scripts and others),
@@ -341,7 +340,7 @@ parameters or none. Unless noted, it changes only the node that receives it, unt
 | `notify-keyspace-events` | takes effect on all nodes |
 | `maxmemory`, `maxmemory-policy`, `maxmemory-samples` | changes the connection's strong database on all nodes, and is stored |
 | `busy-reply-threshold`, `latency-tracking`, `latency-tracking-info-percentiles`, `slowlog-log-slower-than`, `slowlog-max-len`, `timeout`, `tracking-table-max-keys` | takes effect |
-| `requirepass` | takes effect, but only a user without restrictions may set it; CONFIG GET always shows an empty value |
+| `requirepass` | takes effect on all nodes and is durable, but only a user without restrictions may set it; CONFIG GET always shows an empty value |
 | `stream-node-max-entries` | a value below 100 sets the batch size of approximate trimming, in the shards that this node leads |
 | encoding thresholds: `hash-max-*`, `list-max-*`, `set-max-*`, `zset-max-*`, `stream-node-max-bytes`, `list-compress-depth`, `hll-sparse-max-bytes` | is remembered and has no effect: rkv has its own encodings |
 | `save`, `rdbcompression`, `stop-writes-on-bgsave-error` | is remembered and has no effect: rkv writes no RDB snapshots |

@@ -12,7 +12,7 @@ use crate::error::AdminError;
 use crate::member::NodeName;
 use crate::ring::{
     WITH_COUNTERS, WITH_EVICTION, WITH_RAFT_CONTROL, WITH_REGISTERED_KEYSPACES,
-    WITH_REPLICA_CHANGES, WITH_STRICT_QUORUMS,
+    WITH_REPLICA_CHANGES, WITH_SERVER_STATE, WITH_STRICT_QUORUMS,
 };
 
 mod eviction;
@@ -42,6 +42,9 @@ pub use crate::compat::keyspace_names::*;
 pub const DEFAULT_KEYSPACE: u32 = 0;
 /// The name of the default keyspace.
 pub const DEFAULT_NAME: &str = "default";
+/// The name of the strong keyspace that stores the Redis users. It is not a valid [name](is_name),
+/// so no application has a keyspace that could be mistaken for it.
+pub const USERS_NAME: &str = "redis:users";
 /// Count of numbers skipped after a forced recovery. It exceeds what a lost majority could
 /// plausibly have assigned.
 const RECOVERY_GAP: u32 = 1_000;
@@ -216,6 +219,7 @@ impl KeyspaceChange {
     pub(crate) fn version(&self) -> u16 {
         match self {
             KeyspaceChange::EndStage { .. } => WITH_REPLICA_CHANGES,
+            KeyspaceChange::Create { name, .. } if name == USERS_NAME => WITH_SERVER_STATE,
             KeyspaceChange::Members { .. } => WITH_RAFT_CONTROL,
             KeyspaceChange::Create { settings, .. }
             | KeyspaceChange::Set { settings, .. }
@@ -302,6 +306,7 @@ impl Keyspaces {
         let is_changing = |listed: &Keyspace| listed.replica_change.is_some();
         match self.is_plain() {
             true => 1,
+            false if self.has_users() => WITH_SERVER_STATE,
             false if self.0.values().any(is_changing) => WITH_REPLICA_CHANGES,
             false if self.0.values().any(is_controlled) => WITH_RAFT_CONTROL,
             false if self.0.values().any(evicts) => WITH_EVICTION,
@@ -327,6 +332,11 @@ impl Keyspaces {
     /// Returns the number and entry of the keyspace called `name`, or `None` if there is none.
     pub fn named(&self, name: &str) -> Option<(u32, &Keyspace)> {
         self.all().find(|(_, listed)| listed.name == name)
+    }
+
+    /// Returns whether the table lists the keyspace [`USERS_NAME`].
+    pub fn has_users(&self) -> bool {
+        self.named(USERS_NAME).is_some()
     }
 
     /// Raises a keyspace's flush watermark to at least `floor`. Returns whether the keyspace
@@ -408,8 +418,15 @@ impl Keyspaces {
     }
 
     fn create(&mut self, name: &str, settings: &Settings, replicas: u8) -> Result<(), AdminError> {
-        let name = self.free(name)?;
+        let is_for_users = name == USERS_NAME;
+        let name = match is_for_users {
+            true => self.unused(name)?,
+            false => self.free(name)?,
+        };
         let (rule, settings) = Rule::taken_from(settings)?;
+        if is_for_users && rule != Rule::Strong {
+            return Err(AdminError::BadName { name });
+        }
         let (mut properties, mut policy) = (Properties::default(), Policy::default());
         match rule {
             Rule::Strong => policy.change(&settings)?,
@@ -429,13 +446,19 @@ impl Keyspaces {
 
     /// Returns `name` if it is valid and unused.
     fn free(&self, name: &str) -> Result<String, AdminError> {
-        let name = name.to_owned();
-        if !is_name(&name) {
+        if !is_name(name) {
+            let name = name.to_owned();
             return Err(AdminError::BadName { name });
-        } else if self.named(&name).is_some() {
-            return Err(AdminError::KeyspaceExists { name });
         }
-        Ok(name)
+        self.unused(name)
+    }
+
+    fn unused(&self, name: &str) -> Result<String, AdminError> {
+        let name = name.to_owned();
+        match self.named(&name) {
+            Some(_) => Err(AdminError::KeyspaceExists { name }),
+            None => Ok(name),
+        }
     }
 
     fn add(&mut self, created: Keyspace) {
@@ -569,6 +592,17 @@ mod tests {
         assert_eq!(version(machines), (3, 3));
         assert_eq!(version(create(&[("counters", "true")])), (4, 4));
         assert_eq!(version(create(&[("rule", "siblings")])), (4, 4));
+    }
+
+    #[test]
+    fn keyspace_of_the_users_is_strong_and_raises_the_version_while_it_exists() {
+        let empty = Keyspaces::default();
+        assert!(empty.after(&create(USERS_NAME, &[]), 3).is_err());
+        let change = create(USERS_NAME, &[("rule", "strong")]);
+        let all = empty.after(&change, 3).unwrap();
+        assert_eq!((change.version(), all.version()), (10, 10));
+        assert_eq!(all.after(&change, 3).unwrap_err().word(), "keyspace_exists");
+        assert_eq!(all.after(&drop_it(USERS_NAME), 3).unwrap().version(), 2);
     }
 
     #[test]

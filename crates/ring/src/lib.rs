@@ -64,6 +64,7 @@ pub use plan::{MemberShare, Plan};
 pub use preflist::{Preflist, ReplicaPosition, preflist};
 pub use ring::WITH_LISTENER_QUERIES;
 pub use ring::WITH_SENTINEL;
+pub use ring::WITH_SERVER_STATE;
 pub use ring::WITH_TELEMETRY;
 pub use ring::{
     ClusterId, Epoch, Move, RING_VERSION, ReplicaSet, Ring, RingDigest, RingId,

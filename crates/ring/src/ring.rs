@@ -37,8 +37,12 @@ pub use crate::compat::ring_names::*;
 /// 7. Keyspace events ([`WITH_EVENTS`]). The document is unchanged.
 /// 8. The keyspace property `quorum` ([`WITH_STRICT_QUORUMS`]).
 /// 9. Data format 2 ([`WITH_FORMAT_2`]); Raft options and chosen members ([`WITH_RAFT_CONTROL`]).
-/// 10. Changes of a keyspace's n in stages ([`WITH_REPLICA_CHANGES`]).
+/// 10. Changes of a keyspace's n in stages ([`WITH_REPLICA_CHANGES`]); stored Redis users
+///     ([`WITH_SERVER_STATE`]).
 pub const RING_VERSION: u16 = WITH_REPLICA_CHANGES;
+/// The first version that stores Redis users in the cluster. Older releases would admit revoked
+/// ones.
+pub const WITH_SERVER_STATE: u16 = 10;
 /// The first version that keeps quorums intersecting while a keyspace's n changes.
 pub const WITH_REPLICA_CHANGES: u16 = 10;
 /// The first version that supports multi-element strings (counters and siblings). Older releases

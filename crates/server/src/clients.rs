@@ -30,6 +30,7 @@ use crate::request::{begin, refusal, refused};
 use crate::scan_request;
 use crate::siblings_request;
 use crate::strong_request;
+use crate::user_gate::UserGate;
 use crate::users::Users;
 use crate::world::RealWorld;
 
@@ -43,6 +44,7 @@ pub(crate) struct Clients {
     world: Arc<RealWorld>,
     /// The Redis front end replaces them when a user changes at run time.
     users: Arc<ArcSwap<Users>>,
+    user_gate: Arc<UserGate>,
     /// Set during shutdown, when clients are redirected to other nodes.
     draining: AtomicBool,
     /// The load of each connection that has requests in flight.
@@ -69,10 +71,15 @@ impl Load {
 }
 
 impl Clients {
-    pub(crate) fn new(world: Arc<RealWorld>, users: Arc<ArcSwap<Users>>) -> Clients {
+    pub(crate) fn new(
+        world: Arc<RealWorld>,
+        users: Arc<ArcSwap<Users>>,
+        user_gate: Arc<UserGate>,
+    ) -> Clients {
         Clients {
             world,
             users,
+            user_gate,
             draining: AtomicBool::new(false),
             loads: Mutex::default(),
         }
@@ -122,6 +129,11 @@ impl Clients {
             let text = "this node belongs to a different cluster; use another node";
             let other = refusal(Remedy::Elsewhere, "refused", "other_cluster", text);
             return reply(other, Bytes::new());
+        }
+        if from.user.is_some() && !self.user_gate.is_open(engine.view().ring()) {
+            let text = "this node has not loaded the stored users yet; use another node";
+            let loading = refusal(Remedy::Elsewhere, "refused", "loading_users", text);
+            return reply(loading, Bytes::new());
         }
         let (session, request) = session::unwrap(request);
         let is_raft_machine = |name: &str| machine_request::is_raft_machine(engine, name);

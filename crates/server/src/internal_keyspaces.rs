@@ -6,12 +6,13 @@
 
 use rkv_messages::request::{Remedy, Reply};
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
+use rkv_ring::keyspace::USERS_NAME;
 
 use crate::request::refusal;
 
 /// Returns whether `name` is that of an internal keyspace, whether or not it exists.
 pub fn is_internal(name: &str) -> bool {
-    name == FUNCTIONS_KEYSPACE
+    name == FUNCTIONS_KEYSPACE || name == USERS_NAME
 }
 
 /// Returns the error text for a client that has named an internal keyspace.

@@ -49,6 +49,7 @@
 //! - `diverged_replicas`: the alarm for Raft replicas that differ.
 //! - `redis_peers`: messages between the Redis listeners.
 //! - [`clients`] and [`users`]: admission control and ACLs for Rust clients.
+//! - [`user_gate`]: rejects users until the stored ones are loaded.
 //! - [`internal_keyspaces`]: the keyspaces that no client may access.
 //! - `client_sessions`: the writes that those clients may retry through any node.
 //! - `request`: executes their requests on eventual keyspaces and services.
@@ -128,6 +129,7 @@ mod strong;
 mod strong_request;
 mod telemetry;
 mod ticker;
+pub mod user_gate;
 pub mod users;
 mod vnodes_request;
 mod world;

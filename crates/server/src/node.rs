@@ -29,6 +29,7 @@ use crate::startup::{Components, open};
 use crate::strong::Strong;
 use crate::telemetry::TelemetryPeers;
 use crate::ticker::{TICK, tick};
+use crate::user_gate::UserGate;
 
 #[doc(hidden)]
 pub use crate::compat::node_names::*;
@@ -93,9 +94,14 @@ impl Node {
         let (end, ending) = watch::channel(None);
         let components = open(settings, &listener, switches, end).await?;
         let users = Arc::new(arc_swap::ArcSwap::from_pointee(settings.users.clone()));
-        let clients = Arc::new(Clients::new(components.world.clone(), users.clone()));
+        let (world, user_gate) = (&components.world, Arc::new(UserGate::default()));
+        let clients = Arc::new(Clients::new(
+            world.clone(),
+            users.clone(),
+            user_gate.clone(),
+        ));
         let engine = Arc::downgrade(&components.engine);
-        let redis = Arc::new(RedisPeers::new(components.world.clone(), engine, users));
+        let redis = Arc::new(RedisPeers::new(world.clone(), engine, users, user_gate));
         let compactor = Arc::new(Compactor::new(&components.engine, &components.world));
         let scrubber = Arc::new(Scrubber::spawn(settings, &components)?);
         let telemetry = Arc::new(TelemetryPeers::new(&components.world));

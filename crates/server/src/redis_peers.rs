@@ -8,10 +8,14 @@ use rkv_kv::NodeCore;
 use rkv_messages::message::Message;
 use rkv_messages::redis::RedisMessage;
 use rkv_resp::acl::Account;
-use rkv_ring::{NodeName, WITH_CLIENT_CONTROL, WITH_EVENTS, WITH_LISTENER_QUERIES, WITH_SENTINEL};
+use rkv_ring::{
+    NodeName, WITH_CLIENT_CONTROL, WITH_EVENTS, WITH_LISTENER_QUERIES, WITH_SENTINEL,
+    WITH_SERVER_STATE,
+};
 use rkv_vnode::World;
 
 use crate::redis_tunnel::TunnelHandler;
+use crate::user_gate::UserGate;
 use crate::users::Users;
 use crate::world::RealWorld;
 
@@ -24,6 +28,7 @@ pub struct RedisPeers {
     engine: Weak<NodeCore>,
     heard: OnceLock<Heard>,
     users: Arc<ArcSwap<Users>>,
+    user_gate: Arc<UserGate>,
 }
 
 impl RedisPeers {
@@ -31,12 +36,14 @@ impl RedisPeers {
         world: Arc<RealWorld>,
         engine: Weak<NodeCore>,
         users: Arc<ArcSwap<Users>>,
+        user_gate: Arc<UserGate>,
     ) -> RedisPeers {
         RedisPeers {
             world,
             engine,
             heard: OnceLock::new(),
             users,
+            user_gate,
         }
     }
 
@@ -62,6 +69,23 @@ impl RedisPeers {
             };
             users
         });
+    }
+
+    /// Returns the gate that the front end opens once it has loaded the stored users.
+    pub fn user_gate(&self) -> &UserGate {
+        &self.user_gate
+    }
+
+    /// Returns whether a member is known to lack support for [`WITH_SERVER_STATE`].
+    pub fn has_member_without_server_state(&self) -> bool {
+        let is_old = |node: &NodeName| {
+            self.world.reads(node, 1) && !self.world.reads(node, WITH_SERVER_STATE)
+        };
+        let Some(view) = self.engine.upgrade().map(|engine| engine.view()) else {
+            return false;
+        };
+        let mut others = view.ring().members.keys().filter(|it| *it != view.me());
+        others.any(is_old)
     }
 
     /// Returns the other members that are not known to be down and support these messages.
@@ -100,6 +124,7 @@ impl RedisPeers {
             RedisMessage::Events | RedisMessage::EventClasses { .. } => Some(WITH_EVENTS),
             RedisMessage::Query { .. } => Some(WITH_LISTENER_QUERIES),
             RedisMessage::Sentinel { .. } => Some(WITH_SENTINEL),
+            RedisMessage::Reload { .. } => Some(WITH_SERVER_STATE),
             _ => None,
         };
         if min_version.is_none_or(|version| self.world.reads(to, version)) {

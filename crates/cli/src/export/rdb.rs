@@ -8,8 +8,8 @@ use clap::{Args, ValueEnum};
 use rkv_api::documents::Keyspaces;
 use rkv_api::rdb::{Assembler, SpooledKey};
 use rkv_rdb::{Dialect, FileWriter};
-use rkv_resp::acl::FUNCTIONS_KEYSPACE;
 use rkv_ring::keyspace::is_created_on_first_use;
+use rkv_server::internal_keyspaces::is_internal;
 use rkv_server::permissions;
 use serde_json::json;
 use tempfile::NamedTempFile;
@@ -105,7 +105,7 @@ pub(crate) fn export(
 fn all_databases(global: &Global, node: &Node) -> Result<Vec<(u64, String)>, Failure> {
     let names = databases::fetch(node)?.keyspaces;
     let mut listed = node.get_json::<Keyspaces>("/v1/keyspaces")?.keyspaces;
-    listed.retain(|it| it.rule != "machine" && it.name != FUNCTIONS_KEYSPACE);
+    listed.retain(|it| it.rule != "machine" && !is_internal(&it.name));
     for other in listed
         .iter()
         .filter(|it| it.keys > 0 && !names.contains(&it.name))

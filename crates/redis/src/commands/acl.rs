@@ -7,6 +7,7 @@ use rkv_resp::{Arguments, CommandError, Reply, integer, table};
 
 use super::super::connection::acl::check;
 use super::super::session::Session;
+use super::super::users::Change;
 use super::count;
 
 /// The default and the maximum size of a password from ACL GENPASS, as in Redis.
@@ -18,18 +19,29 @@ pub(super) fn whoami(session: &mut Session, _: &mut Arguments) -> Result<Reply, 
 }
 
 pub(super) fn setuser(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
-    let name = args.take(2)?;
-    let result = session.server.set_user(&name, args.from(3));
-    Ok(result.map_or_else(failed, |()| Reply::OK))
+    let (name, modifiers) = (args.take(2)?, args.from(3).to_vec());
+    defer_change(session, Change::Set { name, modifiers }, |_| Reply::OK)
 }
 
 pub(super) fn deluser(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
-    let result = session.server.delete_users(args.from(2));
-    // A user that deletes itself still gets the reply.
-    if session.server.users.refresh(session.identity()).is_none() {
-        session.end();
-    }
-    Ok(result.map_or_else(failed, count))
+    let names = args.from(2).to_vec();
+    session.deletes_own_user = names.iter().any(|name| *name == session.identity().name);
+    defer_change(session, Change::Delete(names), count)
+}
+
+/// Applies `change` after the connection's earlier requests, and replies with `to_reply` of the
+/// number of users that it has changed.
+fn defer_change(
+    session: &mut Session,
+    change: Change,
+    to_reply: fn(usize) -> Reply,
+) -> Result<Reply, CommandError> {
+    let server = session.server.clone();
+    session.reply_later(move || async move {
+        let result = server.change_users(&change).await;
+        result.map(to_reply).map_err(Reply::error)
+    });
+    Ok(Reply::OK)
 }
 
 fn failed(why: String) -> Reply {

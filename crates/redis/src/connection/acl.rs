@@ -53,6 +53,9 @@ impl Connection {
         let identity = identity
             .filter(|it| self.login != Some(Login::User) || users.serves_rust_clients(&it.name));
         let Some(identity) = identity else {
+            if self.session.deletes_own_user {
+                self.session.end();
+            }
             return self.revoke();
         };
         let before = self.session.rules().cloned();

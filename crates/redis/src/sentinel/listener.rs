@@ -47,8 +47,8 @@ pub(super) async fn serve(server: &Arc<Server>, sentinel: &Arc<Sentinel>) {
             biased;
             Ok(()) = is_cut_off.changed() => connections.abort_all(),
             Some(_) = connections.join_next() => {}
-            accepted = listener.accept() => match accepted {
-                Ok(_) if *is_cut_off.borrow() => {}
+            accepted = server.after_users(listener.accept()) => match accepted {
+                Ok(_) if *is_cut_off.borrow() || !server.has_users() => {}
                 Ok((stream, _)) if connections.len() >= server.config.connections => {
                     reject(stream, server);
                 }

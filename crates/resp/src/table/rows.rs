@@ -816,13 +816,13 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         docs("6.0.0", "username", "Returns a user's rules.")
         .differs("The hashes of configured passwords are not shown.");
     "acl|setuser" -3 [admin noscript loading stale] [admin slow dangerous] session(acl::setuser)
-        docs("6.0.0", "username [rule [rule ...]]", "Creates or changes a user on this node, until the node stops.")
+        docs("6.0.0", "username [rule [rule ...]]", "Creates or changes a user on all nodes, durably.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .differs("Only for users without restrictions. `nopass` requires a loopback listener. Rules other than passwords must be UTF-8.");
     "acl|deluser" -3 [admin noscript loading stale] [admin slow dangerous] session(acl::deluser)
-        docs("6.0.0", "username [username ...]", "Deletes users on this node and closes their connections.")
+        docs("6.0.0", "username [username ...]", "Deletes users on all nodes and closes their connections.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .differs("Only for users without restrictions. A configured user returns when the node restarts.");
+        .differs("Only for users without restrictions. A configured user stays deleted after a restart.");
     "acl|genpass" -2 [noscript loading stale] [slow] session(acl::genpass)
         docs("6.0.0", "[bits]", "Returns a random password.");
     "acl|users" 2 [admin noscript loading stale] [admin slow dangerous] session(acl::users)

@@ -66,10 +66,14 @@ impl Cluster {
                 .keyspaces
                 .begin_replica_changes(&ring.keyspaces, ring.epoch)?;
         }
-        match self.cannot_read(ring, draft.version()) {
-            Some(refusal) => Err(refusal),
-            None => Ok(draft),
+        if let Some(refusal) = self.cannot_read(ring, draft.version()) {
+            return Err(refusal);
         }
+        // A member that missed this ring would restart without looking for stored users.
+        if draft.keyspaces.has_users() && !ring.keyspaces.has_users() {
+            self.check_all_reachable(ring)?;
+        }
+        Ok(draft)
     }
 
     /// Returns `ring` with a new partition count staged.
@@ -90,17 +94,23 @@ impl Cluster {
         if let Some(refusal) = self.cannot_read(ring, WITH_FORMAT_2) {
             return Err(refusal);
         }
-        // A member that is down may have been downgraded since it last reported its version. A
-        // staged joiner does not take part in failure detection yet.
+        // A member that is down may have been downgraded since it last reported its version.
+        if !ring.format_2 {
+            self.check_all_reachable(ring)?;
+        }
+        Ok(Ring {
+            format_2: true,
+            ..ring.clone()
+        })
+    }
+
+    /// Fails if a member is unreachable. A staged joiner does not take part in failure detection.
+    fn check_all_reachable(&self, ring: &Ring) -> Result<(), AdminError> {
         let members = ring.members.iter();
         let mut members = members.filter(|(_, member)| member.status != Status::Joining);
-        let lost = members.find(|(node, _)| self.is_lost(ring, node));
-        match lost.filter(|_| !ring.format_2) {
+        match members.find(|(node, _)| self.is_lost(ring, node)) {
             Some((node, _)) => Err(AdminError::NotReachable { node: node.clone() }),
-            None => Ok(Ring {
-                format_2: true,
-                ..ring.clone()
-            }),
+            None => Ok(()),
         }
     }
 
