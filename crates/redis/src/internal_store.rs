@@ -32,19 +32,30 @@ impl<'a> InternalStore<'a> {
         })
     }
 
+    /// Like [`InternalStore::new`], but returns `None` unless this node's ring lists the keyspace.
+    pub(crate) fn existing(
+        server: &'a Server,
+        keyspace: &'static str,
+    ) -> Result<Option<Self>, String> {
+        let listed = server.strong(keyspace);
+        listed.map(|_| Self::new(server, keyspace)).transpose()
+    }
+
     /// Creates the keyspace unless it exists.
     pub(crate) async fn create(&self) -> Result<(), String> {
         let keyspace = self.keyspace;
         if self.server.strong(keyspace).is_some() {
             return Ok(());
         }
+        let engine = &self.server.engine;
+        engine.check_joined().map_err(|it| it.redis_text())?;
         let request = AdminRequest::Keyspace(KeyspaceChange::Create {
             name: keyspace.to_owned(),
             settings: Settings::of(&[("rule", "strong")]),
         });
         let (sender, result) = oneshot::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
-        self.server.engine.admin(request, done);
+        engine.admin(request, done);
         match result.await {
             Ok(Ok(_) | Err(AdminError::KeyspaceExists { .. })) => Ok(()),
             Ok(Err(error)) => Err(format!(
@@ -95,6 +106,16 @@ impl<'a> InternalStore<'a> {
     ) -> Result<bool, String> {
         let commands = Request::unless_changed(&[(watch, vec![key])], commands);
         Ok(self.run(commands).await?.first() == Some(&Reply::OK))
+    }
+}
+
+impl Server {
+    /// Returns whether the cluster supports storing server state beside the function libraries.
+    ///
+    /// Earlier releases ignore those keys, so storing them does not prevent a rollback.
+    pub(crate) fn stores_server_state(&self) -> bool {
+        let peers = self.config.peers.as_ref();
+        self.supports_functions() && peers.is_some_and(|it| !it.has_member_without_server_state())
     }
 }
 

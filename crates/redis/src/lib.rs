@@ -15,8 +15,8 @@
 //!   the replicated `users`, and `isolation` confines it to the keyspaces of its user
 //! - `commands` implements the commands, using `operation` for one key, `multi_key` for several
 //!   keys, `flush_all` for all databases and `transaction` for commands queued until EXEC
-//! - `strong` sends requests to strong keyspaces, `batch` batches them, and `scripts` caches
-//!   scripts for EVALSHA
+//! - `strong` sends requests to strong keyspaces, and `batch` batches them
+//! - `scripts` caches scripts for EVALSHA, and `loaded_scripts` stores those from SCRIPT LOAD
 //! - `functions` stores function libraries, `running_scripts` reports and aborts scripts, and
 //!   `script_node` executes their commands about the node
 //! - `internal_store` accesses the keyspaces that hold the front end's own state
@@ -67,6 +67,7 @@ mod key_order;
 mod keyspace_stats;
 mod latency_stats;
 mod listener;
+mod loaded_scripts;
 #[cfg(test)]
 #[path = "../../tls/tests/made/mod.rs"]
 mod made;

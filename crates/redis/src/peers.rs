@@ -91,9 +91,7 @@ impl Peers {
             }
             RedisMessage::KeepScript { number } => {
                 for source in &texts {
-                    if server.scripts.load(source).is_none() {
-                        server.scripts.note(source);
-                    }
+                    server.scripts.keep(source);
                 }
                 answer(number, texts.len() as u64, &[]);
             }

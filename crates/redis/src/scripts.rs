@@ -11,10 +11,10 @@ use rkv_scripts::sha1_hex;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The maximum total size of the pinned scripts, and separately that of the evictable ones.
-const MAX_BYTES: usize = 64 << 20;
+pub(crate) const MAX_BYTES: usize = 64 << 20;
 
 /// The approximate size of an entry, apart from its source.
-const ENTRY_BYTES: usize = 200;
+pub(crate) const ENTRY_BYTES: usize = 200;
 
 /// Maximum size of a script that is copied into batches.
 const SHORT_BYTES: usize = 2 << 10;
@@ -124,6 +124,13 @@ impl ScriptCache {
         cache.evictable_bytes -= cached_bytes;
         cache.pinned_bytes += cached_bytes;
         Some(digest)
+    }
+
+    /// Pins a script, or caches it as evictable if the pinned scripts are at their limit.
+    pub(crate) fn keep(&self, source: &[u8]) {
+        if self.load(source).is_none() {
+            self.note(source);
+        }
     }
 
     /// Returns the script with this digest, in any letter case, and marks it as used.

@@ -23,6 +23,7 @@ use super::commands::{Saves, Snapshots};
 use super::credentials::DEFAULT_USER;
 use super::events;
 use super::functions::Functions;
+use super::loaded_scripts::LoadedScripts;
 use super::monitor::Monitors;
 use super::pause::Pause;
 use super::peers::{Done, Peers};
@@ -173,6 +174,7 @@ pub(crate) struct Server {
     /// Whether a Rust client has ever asked for keyspace events.
     pub(crate) has_named_events: AtomicBool,
     pub(crate) scripts: ScriptCache,
+    pub(crate) loaded_scripts: LoadedScripts,
     pub(crate) functions: Functions,
     pub(crate) busy_threshold: BusyThreshold,
     pub(crate) peers: Option<Peers>,
@@ -208,6 +210,7 @@ impl Server {
             runtime: tokio::runtime::Handle::current(),
             has_named_events: AtomicBool::new(false),
             scripts: ScriptCache::default(),
+            loaded_scripts: LoadedScripts::default(),
             functions: Functions::default(),
             busy_threshold: BusyThreshold::default(),
             peers: config.peers.clone().map(Peers::new),
@@ -224,27 +227,6 @@ impl Server {
             client_ids: ClientIds::default(),
             is_stopping: AtomicBool::new(false),
         }
-    }
-
-    /// Fetches the scripts that this node lacks from its peers, then calls `then`.
-    pub(crate) fn find_scripts(
-        self: &Arc<Self>,
-        digests: &[Bytes],
-        then: Box<dyn FnOnce() + Send>,
-    ) {
-        let missing = digests.iter().filter(|it| self.scripts.find(it).is_none());
-        let missing: Vec<Bytes> = missing.cloned().collect();
-        let Some(peers) = self.peers.as_ref().filter(|_| !missing.is_empty()) else {
-            return then();
-        };
-        let server = self.clone();
-        let done = Box::new(move |_, sources: Vec<Bytes>| {
-            for source in &sources {
-                server.scripts.note(source);
-            }
-            then();
-        });
-        peers.find_scripts(&missing, done);
     }
 
     /// Publishes a message on all nodes, then calls `then` with the number of receivers.

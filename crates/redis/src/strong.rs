@@ -470,18 +470,24 @@ async fn resolve_functions(server: Arc<Server>, mut all: Requests) {
 
 /// Attaches their sources to the calls of scripts, and sends the requests.
 fn send_with_scripts(server: &Arc<Server>, mut all: Requests) -> Option<RequestId> {
-    let until_ms = until_ms(server);
     let missing = resolve_scripts(server, &mut all);
     if missing.is_empty() {
-        return send_by_shard(server, all, until_ms);
+        return send_by_shard(server, all, until_ms(server));
     }
-    // Another node may have the missing scripts.
     let then = {
         let server = server.clone();
-        Box::new(move || {
-            resolve_scripts(&server, &mut all);
-            send_by_shard(&server, all, until_ms);
-        })
+        move |result: Result<(), String>| {
+            let still_missing = |request: &mut _| {
+                !resolve_scripts(&server, std::slice::from_mut(request)).is_empty()
+            };
+            match result {
+                Ok(()) => drop(resolve_scripts(&server, &mut all)),
+                // NOSCRIPT would deny a script that may be stored.
+                Err(text) => (all.extract_if(.., still_missing))
+                    .for_each(|(handle, _)| handle.reply(Reply::error(text.clone()))),
+            }
+            send_by_shard(&server, all, until_ms(&server));
+        }
     };
     server.find_scripts(&missing, then);
     None
@@ -519,7 +525,7 @@ fn send_by_shard(server: &Arc<Server>, all: Requests, until_ms: u64) -> Option<R
 
 /// Replaces script digests with their sources, and caches the scripts sent by EVAL. Returns the
 /// digests that this node does not know.
-fn resolve_scripts(server: &Server, all: &mut Requests) -> Vec<Bytes> {
+fn resolve_scripts(server: &Server, all: &mut [(ReplyHandle, StrongRequest)]) -> Vec<Bytes> {
     let mut missing = Vec::new();
     let commands = all
         .iter_mut()

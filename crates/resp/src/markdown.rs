@@ -243,10 +243,12 @@ EVAL, EVALSHA and their read-only forms run Lua 5.1 on strong keyspaces, with Re
   that node replies `BUSY` while a script that it runs as a leader has taken longer.
 - If the leader fails, the script is resent to the next leader and is executed exactly once. If that
   leader also fails, as it would if the script itself crashes nodes, the caller's connection closes.
-- Any node can run a script that another node has cached. SCRIPT LOAD sends it to all live nodes, so
-  it survives the loss of the node that received it. A script that arrived only by EVAL may be lost
-  with its node or evicted: each node caches the most recently used 64 MiB of them. Clients resend a
-  script automatically on `NOSCRIPT`.
+- SCRIPT LOAD stores a script beside the [functions](#functions) until SCRIPT FLUSH. It survives
+  restarts, and `rkv backup` includes it. Both commands need a majority, and so does looking up a
+  script that no node has cached.
+- Any node can run a script that another node has cached. A script that arrived only by EVAL may be
+  lost with its node or evicted: each node caches the most recently used 64 MiB of them. Clients
+  resend a script automatically on `NOSCRIPT`.
 
 The Lua API and the `#!lua` flags are those of Redis 7.4, with these differences:
 
@@ -269,9 +271,9 @@ The Lua API and the `#!lua` flags are those of Redis 7.4, with these differences
 FUNCTION LOAD stores a library for the whole cluster. Once it has replied, FCALL finds the functions
 on every node and in every strong keyspace. A function runs like a script, with the same limits.
 
-- The libraries are stored in the strong keyspace `redis-functions`, which the first FUNCTION or
-  FCALL command creates. They survive FLUSHALL and whatever else that keyspace survives, and
-  `rkv backup` includes them. Clients cannot select it.
+- The libraries are stored in the strong keyspace `redis-functions`, which is created on first use.
+  They survive FLUSHALL and whatever else that keyspace survives, and `rkv backup` includes them.
+  Clients cannot select it.
 - FCALL first checks with that keyspace's leader that the node's copy of the libraries is current.
   It therefore takes one more read than EVALSHA, shared by pipelined calls, and needs a majority
   of that keyspace's replicas too.

@@ -82,6 +82,7 @@ mod signals;
 mod small_disk;
 mod snapshot_space;
 mod sole_copy;
+mod stored_scripts;
 mod stored_users;
 mod strangers;
 mod strict_quorum;

@@ -1,15 +1,13 @@
-//! SCRIPT: manages the script caches of the nodes. Strong keyspaces execute EVAL itself.
+//! SCRIPT: manages the loaded scripts. Strong keyspaces execute EVAL itself.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::redis::RedisMessage;
 use rkv_resp::{Arguments, CommandError, Reply, node};
 
 use super::super::inbox::ReplyHandle;
 use super::super::key_order::Access;
 use super::super::operation::KeyOp;
-use super::super::peers::Done;
 use super::super::scope::Scope;
 use super::super::session::Session;
 use super::Work;
@@ -19,28 +17,24 @@ pub(super) fn load(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError
     if let Err(text) = rkv_scripts::check(&source) {
         return Ok(Work::Reply(Reply::error(text)));
     }
-    let keep = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
-        let Some(digest) = scope.scripts.load(&source) else {
-            return handle.reply(Reply::error(
-                "OOM the scripts from SCRIPT LOAD would exceed 64 MiB; remove them with SCRIPT FLUSH, or use EVAL",
-            ));
-        };
-        let done: Done = Box::new(move |_, _| handle.reply(Reply::bulk(digest)));
-        scope.query_peers(
-            |number| RedisMessage::KeepScript { number },
-            &[source],
-            done,
-        );
+    let load = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
+        let server = scope.server().clone();
+        tokio::spawn(async move {
+            let result = server.load_script(source).await;
+            handle.reply(result.map_or_else(Reply::error, Reply::bulk));
+        });
     };
-    Ok(Work::Key(Bytes::new(), KeyOp::run(Access::Read, keep)))
+    // A pipelined EVALSHA must wait for the script.
+    Ok(Work::Exclusive(KeyOp::run(Access::Read, load)))
 }
 
 pub(super) fn flush(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
     node::flush(args.from(2), CommandError::ScriptFlush)?;
-    session.server.scripts.flush();
-    if let Some(peers) = &session.server.peers {
-        peers.broadcast(&RedisMessage::FlushScripts, &[]);
-    }
+    let server = session.server.clone();
+    session.reply_later(|| async move {
+        server.flush_scripts().await.map_err(Reply::error)?;
+        Ok(Reply::OK)
+    });
     Ok(Reply::OK)
 }
 
@@ -53,11 +47,11 @@ pub(super) fn exists(_: &Scope, args: &mut Arguments) -> Result<Work, CommandErr
     let run = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let server = scope.server().clone();
         let wanted = digests.clone();
-        let then = Box::new(move || {
+        let then = move |result: Result<(), String>| {
             let is_known = |digest: &Bytes| server.scripts.find(digest).is_some();
             let known = digests.iter().map(|it| Reply::Integer(is_known(it).into()));
-            handle.reply(Reply::Array(known.collect()));
-        });
+            handle.reply(result.map_or_else(Reply::error, |()| Reply::Array(known.collect())));
+        };
         scope.server().find_scripts(&wanted, then);
     };
     Ok(Work::Key(Bytes::new(), KeyOp::run(Access::Read, run)))
@@ -68,12 +62,13 @@ pub(super) fn show(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError
     let run = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let server = scope.server().clone();
         let wanted = [digest.clone()];
-        let then = Box::new(move || {
-            handle.reply(match server.scripts.find(&digest) {
-                Some(source) => Reply::Bulk(source),
-                None => Reply::error("NOSCRIPT No matching script."),
+        let then = move |result: Result<(), String>| {
+            handle.reply(match (server.scripts.find(&digest), result) {
+                (Some(source), _) => Reply::Bulk(source),
+                (None, Ok(())) => Reply::error("NOSCRIPT No matching script."),
+                (None, Err(text)) => Reply::error(text),
             });
-        });
+        };
         scope.server().find_scripts(&wanted, then);
     };
     Ok(Work::Key(Bytes::new(), KeyOp::run(Access::Read, run)))

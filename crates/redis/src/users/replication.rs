@@ -188,7 +188,6 @@ impl Server {
             if self.change_records(&mut Records::default(), change)? == 0 {
                 return Ok(0);
             }
-            self.engine.check_joined().map_err(|it| it.redis_text())?;
             store.create().await?;
         }
         let count = self.store_change(&store, change).await?;

@@ -637,12 +637,12 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "script" -2 [] [slow]
         docs("2.6.0", "", "A container for script commands.");
     "script|load" 3 [noscript stale] [slow scripting] node(scripts::load)
-        docs("2.6.0", "script", "Caches a script and returns its SHA-1 digest.")
+        docs("2.6.0", "script", "Stores a script and returns its SHA-1 digest.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .differs("All live nodes cache it; the others fetch it when they need to run it. It is never evicted. Fails with `OOM` once the loaded scripts take 64 MiB.")
+        .differs("The script is durable, and never evicted. It may take `limits.value_bytes`. Fails with `OOM` once the loaded scripts take 64 MiB.")
         .differs_on_raft("the same");
     "script|exists" -3 [noscript] [slow scripting] node(scripts::exists)
-        docs("2.6.0", "sha1 [sha1 ...]", "Returns whether each script is cached on any live node.")
+        docs("2.6.0", "sha1 [sha1 ...]", "Returns whether each script is stored, or cached on any live node.")
         .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
         .differs_on_raft("the same");
     "script|show" 3 [noscript stale] [slow scripting] node(scripts::show)
@@ -654,7 +654,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         .differs("Applies to all nodes, and also to scripts that have written: their writes are discarded.")
         .differs_on_raft("the same");
     "script|flush" -2 [noscript] [slow scripting] session(scripts::flush)
-        docs("2.6.0", "[ASYNC|SYNC]", "Removes all cached scripts from all nodes.")
+        docs("2.6.0", "[ASYNC|SYNC]", "Removes all stored and cached scripts from all nodes.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .differs_on_raft("the same");
     "script|help" 2 [loading stale] [slow scripting] session(help)
