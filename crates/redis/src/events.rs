@@ -2,7 +2,7 @@
 //!
 //! A Raft group's leader generates the events, and any node may be a leader. CONFIG SET therefore
 //! applies to the whole cluster: the latest setting wins, and is gossiped for nodes that restart or
-//! were partitioned.
+//! were partitioned. In standalone mode, a stored setting takes precedence.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,6 +17,7 @@ use tokio::task::JoinHandle;
 
 use super::client::Client;
 use super::server::Server;
+use super::settings::EVENT_CLASSES;
 
 /// The interval at which the setting is sent to one random peer.
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(250);
@@ -24,7 +25,7 @@ const GOSSIP_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_EVENTS_PER_MESSAGE: usize = 256;
 
 /// The Unix time in milliseconds of the last CONFIG SET, and the value of `notify-keyspace-events`.
-/// Time 0 means that the value comes from the configuration.
+/// Time 0 means that the value comes from the configuration or is stored, and is not gossiped.
 #[derive(Default)]
 pub(crate) struct Setting(Mutex<(u64, EventClasses)>);
 
@@ -69,6 +70,9 @@ impl Server {
 
     /// CONFIG SET
     pub(crate) fn set_event_classes(&self, classes: EventClasses) {
+        if self.shares_settings() {
+            return self.replace_event_classes(&mut self.events.0.lock(), (0, classes));
+        }
         let set_ms = self.engine.wall_ms().max(self.events.0.lock().0 + 1);
         self.adopt_event_classes(set_ms, classes);
         if let Some(peers) = &self.peers {
@@ -79,14 +83,18 @@ impl Server {
         }
     }
 
-    /// Adopts the event classes, unless the current ones were set later.
+    /// Adopts the event classes, unless the current ones are stored or were set later.
     pub(crate) fn adopt_event_classes(&self, set_ms: u64, classes: EventClasses) {
         let mut setting = self.events.0.lock();
-        if (set_ms, classes) > *setting {
-            *setting = (set_ms, classes);
-            if let Some(strong) = &self.config.strong {
-                strong.notify_of(classes);
-            }
+        if (set_ms, classes) > *setting && !self.has_stored_setting(EVENT_CLASSES) {
+            self.replace_event_classes(&mut setting, (set_ms, classes));
+        }
+    }
+
+    fn replace_event_classes(&self, setting: &mut (u64, EventClasses), new: (u64, EventClasses)) {
+        *setting = new;
+        if let Some(strong) = &self.config.strong {
+            strong.notify_of(new.1);
         }
     }
 

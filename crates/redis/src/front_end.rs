@@ -19,7 +19,7 @@ use super::tunnel::Tunnels;
 pub struct FrontEnd {
     pub(crate) server: Arc<Server>,
     tunnels: Arc<Tunnels>,
-    tasks: [JoinHandle<()>; 4],
+    tasks: [JoinHandle<()>; 5],
 }
 
 impl FrontEnd {
@@ -54,6 +54,7 @@ impl FrontEnd {
         let tasks = [
             events,
             server.start_user_replication(),
+            tokio::spawn(server.clone().poll_settings()),
             tokio::spawn(minority::watch(Arc::downgrade(&server))),
             tokio::spawn(Tunnels::maintain(Arc::downgrade(&tunnels))),
         ];

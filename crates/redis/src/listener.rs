@@ -68,7 +68,7 @@ pub async fn serve(
             () = async { drop(shutdown.wait_for(|stop| *stop).await) } => break,
             () = &mut sentinel => {}
             Some(ended) = connections.join_next() => handle_exit(ended, &threads, &mut connections),
-            accepted = server.after_users(listener.accept()) => match accepted {
+            accepted = after_loading(server, listener.accept()) => match accepted {
                 Ok((stream, addr)) => {
                     let Some(connection) = admit(server, &stream, addr) else {
                         reject(stream, server);
@@ -84,7 +84,7 @@ pub async fn serve(
                 }
                 Err(error) => accept_failed(&error).await,
             },
-            accepted = server.after_users(accept_unix(unix.as_ref())) => match accepted {
+            accepted = after_loading(server, accept_unix(unix.as_ref())) => match accepted {
                 Ok(stream) => {
                     if let Some((connection, stream)) = admit_unix(server, stream) {
                         connections.spawn_on(connection.run(stream), &threads.calls);
@@ -105,6 +105,12 @@ pub async fn serve(
 async fn accept_failed(error: &io::Error) {
     tracing::warn!(target: "rkv_node::redis::listener", "failed to accept a Redis connection: {error}; retrying");
     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+}
+
+/// Runs `accept` once the stored settings and users are loaded, or the wait has timed out.
+async fn after_loading<T>(server: &Server, accept: impl Future<Output = T>) -> T {
+    server.await_settings().await;
+    server.after_users(accept).await
 }
 
 /// Never completes if there is no listener.

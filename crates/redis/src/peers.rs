@@ -29,6 +29,8 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The name of the users in [`RedisMessage::Reload`].
 pub(crate) const STORED_USERS: &[u8] = b"users";
+/// The name of the values of CONFIG SET in that message.
+pub(crate) const STORED_SETTINGS: &[u8] = b"settings";
 
 /// Called with the sum of the peers' counts and the strings that they returned.
 pub(crate) type Done = Box<dyn FnOnce(u64, Vec<Bytes>) + Send>;
@@ -145,6 +147,7 @@ impl Peers {
                 self.runtime.spawn(async move {
                     let is_applied = match texts.first().map(|name| &name[..]) {
                         Some(STORED_USERS) => server.reload_users().await.is_ok(),
+                        Some(STORED_SETTINGS) => server.reload_settings().await.is_ok(),
                         _ => false,
                     };
                     let count = is_applied.into();

@@ -31,7 +31,7 @@ use super::pubsub::PubSub;
 use super::replication::table::ReplicaTable;
 use super::running_scripts::BusyThreshold;
 use super::scripts::ScriptCache;
-use super::settings::RememberedValues;
+use super::settings::{RememberedValues, SharedSettings};
 use super::slow_log::SlowLog;
 use super::stats::Stats;
 use super::tracking::Tracking;
@@ -151,6 +151,7 @@ pub(crate) struct Server {
     pub(crate) stats: Arc<Stats>,
     pub(crate) hot_keys: Mutex<rkv_groups::HotKeys>,
     pub(crate) remembered: RememberedValues,
+    pub(crate) shared_settings: SharedSettings,
     pub(crate) activity_baseline: super::keyspace_stats::ActivityBaseline,
     pub(crate) full_keyspaces: super::maxmemory::FullKeyspaces,
     pub(crate) saves: Mutex<Saves>,
@@ -219,6 +220,7 @@ impl Server {
             run_id: id.iter().map(|byte| format!("{byte:02x}")).collect(),
             started: Instant::now(),
             remembered: RememberedValues::default(),
+            shared_settings: SharedSettings::default(),
             activity_baseline: Default::default(),
             full_keyspaces: Default::default(),
             acl_log: AclLog::default(),

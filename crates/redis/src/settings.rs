@@ -1,10 +1,11 @@
 //! CONFIG GET and CONFIG SET.
 //!
 //! Applications and tools query and change Redis's parameters, and get the values that apply to
-//! rkv. `parameters` has one row for each, and `syntax` validates values. rkv's own configuration is
-//! read at startup and shown by `rkv config show`.
+//! rkv. `parameters` has one row for each, `syntax` validates values, and `shared` replicates them
+//! in standalone mode. rkv's own configuration is read at startup and shown by `rkv config show`.
 
 mod parameters;
+mod shared;
 mod syntax;
 
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ use rkv_resp::glob::matches_ignoring_case;
 use rkv_ring::keyspace::Settings;
 
 use self::parameters::PARAMETERS;
+pub(crate) use self::shared::SharedSettings;
 use self::syntax::Syntax;
 use super::inbox::ReplyHandle;
 use super::scope::Scope;
@@ -24,6 +26,11 @@ use super::users::Change;
 
 /// Maximum length of a parameter name that is echoed in an error.
 const MAX_SHOWN_BYTES: usize = 128;
+/// Maximum size of a value that is stored for all nodes, which poll it.
+const MAX_STORED_BYTES: usize = 4 << 10;
+
+/// The name of the parameter that selects keyspace events.
+pub(crate) const EVENT_CLASSES: &str = "notify-keyspace-events";
 
 /// A parameter of CONFIG GET and CONFIG SET.
 struct Parameter {
@@ -36,7 +43,7 @@ struct Parameter {
 
 /// Where the value of a parameter comes from. The scope is that of the calling connection.
 enum Binding {
-    /// It has no meaning in rkv. The node remembers the value until it stops.
+    /// It has no meaning in rkv. The value is only remembered.
     Remembered { default: &'static str },
     /// It follows from rkv's configuration, and can be set only to its current value.
     Fixed(fn(&Scope) -> String),
@@ -79,6 +86,14 @@ impl Parameter {
         })
     }
 
+    /// Returns whether each node keeps a value of its own, unless a stored one overrides it.
+    fn is_shareable(&self) -> bool {
+        matches!(
+            self.binding,
+            Binding::Remembered { .. } | Binding::Live { .. }
+        )
+    }
+
     fn get(&self, scope: &Scope) -> String {
         match self.binding {
             Binding::Remembered { default } => scope.remembered.get(self.name, default),
@@ -99,6 +114,9 @@ impl Parameter {
             ),
             Binding::Keyspace(get) if scope.strong.is_none() && get(scope) != value => {
                 Err("eviction requires a strong keyspace, such as database 1".into())
+            }
+            _ if value.len() > MAX_STORED_BYTES && scope.shares_settings() => {
+                Err(format!("argument must be at most {MAX_STORED_BYTES} bytes"))
             }
             _ => Ok(value),
         }
@@ -132,7 +150,7 @@ pub(crate) fn get(scope: &Scope, patterns: &[Bytes]) -> Reply {
 
 /// CONFIG SET. Applies all settings, or none if one is invalid.
 pub(crate) fn set(scope: &Arc<Scope>, settings: &[(Bytes, Bytes)], handle: ReplyHandle) {
-    let changes = match validate(scope, settings) {
+    let mut changes = match validate(scope, settings) {
         Ok(changes) => changes,
         Err(reply) => return handle.reply(reply),
     };
@@ -145,6 +163,9 @@ pub(crate) fn set(scope: &Arc<Scope>, settings: &[(Bytes, Bytes)], handle: Reply
     let password = changes.iter().find_map(|(parameter, modifier)| {
         matches!(parameter.binding, Binding::Password).then(|| Change::requirepass(modifier))
     });
+    let is_shared = scope.shares_settings();
+    let shared = changes.extract_if(.., |(parameter, _)| is_shared && parameter.is_shareable());
+    let shared = Vec::from_iter(shared.map(|(parameter, value)| (parameter.name, value)));
     let apply = move |scope: &Scope| {
         for (parameter, value) in changes {
             parameter.set(scope, value);
@@ -152,10 +173,10 @@ pub(crate) fn set(scope: &Arc<Scope>, settings: &[(Bytes, Bytes)], handle: Reply
         Reply::OK
     };
     let eviction = first.zip(scope.strong.clone());
-    if eviction.is_none() && password.is_none() {
+    if eviction.is_none() && password.is_none() && shared.is_empty() {
         return handle.reply(apply(scope));
     }
-    // These two are stored in the cluster, so they can fail after the validation.
+    // These are stored in the cluster, so they can fail after the validation.
     let scope = scope.clone();
     tokio::spawn(async move {
         if let Some((name, keyspace)) = eviction
@@ -165,6 +186,11 @@ pub(crate) fn set(scope: &Arc<Scope>, settings: &[(Bytes, Bytes)], handle: Reply
         }
         if let Some(change) = password
             && let Err(text) = scope.change_users(&change).await
+        {
+            return handle.reply(Reply::error(text));
+        }
+        if !shared.is_empty()
+            && let Err(text) = scope.server().store_settings(shared).await
         {
             return handle.reply(Reply::error(text));
         }

@@ -240,7 +240,7 @@ EVAL, EVALSHA and their read-only forms run Lua 5.1 on strong keyspaces, with Re
   SCRIPT KILL. Its writes are discarded, and the error names the cause.
 - While a script runs, other writes to its keyspace wait. Reads do not. `busy-reply-threshold` is 0
   by default, so no client gets `BUSY`. If CONFIG SET gives it a value below `limits.request_ms`,
-  that node replies `BUSY` while a script that it runs as a leader has taken longer.
+  a node replies `BUSY` while a script that it runs as a leader has taken longer.
 - If the leader fails, the script is resent to the next leader and is executed exactly once. If that
   leader also fails, as it would if the script itself crashes nodes, the caller's connection closes.
 - SCRIPT LOAD stores a script beside the [functions](#functions) until SCRIPT FLUSH. It survives
@@ -298,8 +298,9 @@ writes.
 - A user with a `keyspace=` rule receives only the events of those keyspaces.
 - An event is sent at most once. It may be lost during a leader change or a network partition. Nodes
   that run a version without events publish none.
-- CONFIG SET applies to all nodes and lasts as long as one of them keeps running. A node that starts
-  learns the setting within seconds. `redis.notify_keyspace_events` sets it at startup.
+- CONFIG SET applies to all nodes. In standalone mode it is [stored](#configuration). Otherwise it
+  lasts as long as one node keeps running, and a node that starts learns it within seconds.
+  `redis.notify_keyspace_events` sets the initial value.
 - `expired` is published when the key is deleted, either by the next write to it or by the leader's
   sweep. In data format 2, the sweep follows an index of expiry times and runs up to ten times a
   second. In format 1, it checks 1,000 keys a second, or 10,000 when many have expired.
@@ -335,7 +336,14 @@ executes them. However:
 ## Configuration
 
 CONFIG GET and CONFIG SET use Redis's parameter names, syntax and errors. CONFIG SET applies all its
-parameters or none. Unless noted, it changes only the node that receives it, until that node stops.
+parameters or none, unless the cluster fails while it stores them.
+
+- In [standalone mode](#standalone-mode), a change applies to all nodes and needs a majority. It is
+  stored beside the [functions](#functions), survives restarts and is part of a backup. A stored
+  value takes precedence over `redis.notify_keyspace_events`. A node that starts waits up to 5
+  seconds for the stored values, and otherwise serves with its defaults until it has read them.
+- In the default mode, a change applies only to the node that receives it, until that node stops.
+  The table notes the exceptions.
 
 | parameters | CONFIG SET |
 |---|---|
@@ -343,7 +351,7 @@ parameters or none. Unless noted, it changes only the node that receives it, unt
 | `maxmemory`, `maxmemory-policy`, `maxmemory-samples` | changes the connection's strong database on all nodes, and is stored |
 | `busy-reply-threshold`, `latency-tracking`, `latency-tracking-info-percentiles`, `slowlog-log-slower-than`, `slowlog-max-len`, `timeout`, `tracking-table-max-keys` | takes effect |
 | `requirepass` | takes effect on all nodes and is durable, but only a user without restrictions may set it; CONFIG GET always shows an empty value |
-| `stream-node-max-entries` | a value below 100 sets the batch size of approximate trimming, in the shards that this node leads |
+| `stream-node-max-entries` | a value below 100 sets the batch size of approximate trimming, in the shards that the node leads |
 | encoding thresholds: `hash-max-*`, `list-max-*`, `set-max-*`, `zset-max-*`, `stream-node-max-bytes`, `list-compress-depth`, `hll-sparse-max-bytes` | is remembered and has no effect: rkv has its own encodings |
 | `save`, `rdbcompression`, `stop-writes-on-bgsave-error` | is remembered and has no effect: rkv writes no RDB snapshots |
 | `hz`, `dynamic-hz`, `lazyfree-*`, `active-expire-effort`, `activedefrag`, `activerehashing`, `sanitize-dump-payload`, `repl-backlog-size`, `replica-read-only`, `replica-serve-stale-data` | is remembered and has no effect |

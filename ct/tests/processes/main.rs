@@ -83,6 +83,7 @@ mod small_disk;
 mod snapshot_space;
 mod sole_copy;
 mod stored_scripts;
+mod stored_settings;
 mod stored_users;
 mod strangers;
 mod strict_quorum;

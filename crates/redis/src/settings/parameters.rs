@@ -9,7 +9,7 @@ use rkv_types::{EventClasses, Limits};
 use super::super::scope::Scope;
 use super::super::{latency_stats, listener, slow_log};
 use super::syntax::{self, Syntax};
-use super::{Binding, Parameter};
+use super::{Binding, EVENT_CLASSES, Parameter};
 
 const COUNT: Syntax = Syntax::Integer(0, i64::MAX);
 const SMALL_COUNT: Syntax = Syntax::Integer(0, i32::MAX as i64);
@@ -28,7 +28,7 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     live("latency-tracking-info-percentiles", Syntax::Custom(latency_stats::normalize_percentiles),
         |scope| scope.stats.by_command.latency.percentiles_text(),
         |scope, value| scope.stats.by_command.latency.set_percentiles(value)),
-    live("notify-keyspace-events", Syntax::Custom(syntax::event_classes),
+    live(EVENT_CLASSES, Syntax::Custom(syntax::event_classes),
         |scope| scope.event_classes().to_string(),
         |scope, value| scope.set_event_classes(EventClasses::parse(value.as_bytes()).unwrap_or_default())),
     Parameter::new("requirepass", Syntax::Text, Binding::Password),
