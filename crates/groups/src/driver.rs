@@ -96,6 +96,7 @@ struct Shared {
     stats: Arc<crate::LeaderStats>,
     has_ended: AtomicBool,
     workers: Arc<Workers>,
+    subscribers: std::sync::OnceLock<Arc<dyn crate::Subscribers>>,
     told: Mutex<GroupsStatus>,
     /// Whether any caller may run the driver inline.
     allows_inline: AtomicBool,
@@ -398,6 +399,13 @@ impl Driver {
     /// Lets scripts run commands about the node. Only the first call has an effect.
     pub fn serve_scripts(&self, node: Arc<dyn crate::ScriptNode>) {
         let _ = self.shared.workers.node.set(node);
+    }
+
+    /// Connects the leaders on this node to Pub/Sub. Only the first call has an effect.
+    pub fn serve_subscribers(&self, subscribers: Arc<dyn crate::Subscribers>) {
+        if self.shared.subscribers.set(subscribers.clone()).is_ok() {
+            self.tell(Event::Subscribers(subscribers));
+        }
     }
 
     /// Lowers the number of threads that evaluate long requests. Each may use the memory of one.

@@ -21,6 +21,7 @@ use crate::import::{self, ImportRole, READ_ONLY};
 use crate::keyspace_commands::KeyspaceCommand;
 use crate::leader_stats::ScriptCalls;
 use crate::memory_status::{MemoryStatus, OUT_OF_MEMORY};
+use crate::notifications::Subscribers;
 use crate::outcome::{HEAD_BYTES, Outcome};
 use crate::overlay::{Layer, Layered, StoredTable};
 use crate::request::{Published, ReplyBuffer, Request};
@@ -87,6 +88,8 @@ pub(crate) struct Evaluated {
     pub(crate) changed: Vec<Bytes>,
     /// Events to publish after the commit.
     pub(crate) events: Vec<KeyEvent>,
+    /// Messages to publish after the commit, each with the number of events that precede it.
+    pub(crate) messages: Vec<(usize, Published)>,
     /// The change in the number of keys, by slot.
     pub(crate) moved: Vec<(u16, i64)>,
     /// See [`rkv_types::Outcome::ttls`].
@@ -124,6 +127,8 @@ pub(crate) struct Source<'a> {
     pub(crate) accesses: Option<&'a AccessTable>,
     /// The node, for scripts on a worker thread.
     pub(crate) node: Option<&'a dyn ScriptNode>,
+    /// The subscribers, if the result is appended to the log.
+    pub(crate) subscribers: Option<&'a dyn Subscribers>,
 }
 
 impl<'a> Source<'a> {
@@ -135,6 +140,7 @@ impl<'a> Source<'a> {
             blocks,
             accesses: None,
             node: None,
+            subscribers: None,
         }
     }
 
@@ -160,6 +166,7 @@ struct Run<'a> {
     protocol: Protocol,
     /// See [`Source::node`].
     node: Option<&'a dyn ScriptNode>,
+    subscribers: Option<&'a dyn Subscribers>,
     /// The index of the current command; `None` within a script.
     at: Option<usize>,
     /// The number of following commands to skip because a watched key has changed.
@@ -177,7 +184,8 @@ struct Done {
     changed: Vec<Bytes>,
     /// The length of `changed` after repeated keys were last removed.
     distinct: usize,
-    published: Vec<Published>,
+    /// See [`Evaluated::messages`].
+    published: Vec<(usize, Published)>,
     events: Vec<KeyEvent>,
     counts: Counts,
     script_calls: ScriptCalls,
@@ -290,6 +298,7 @@ fn run_commands(
     let mut places = places(request, &source.stored).into_iter();
     let mut run = Run::new(source.table, setting, budget, source.accesses);
     (run.protocol, run.node) = (request.protocol, source.node);
+    run.subscribers = source.subscribers;
     run.tracer = Tracer::of(request);
     run.on.knows_blocks(source.blocks);
     run.on.expect_writes(request.commands.len());
@@ -331,7 +340,13 @@ fn run_commands(
         None => setting.import == ImportRole::Reader,
     };
     let blocks = on.take_blocks();
-    replies.push_published(done.published);
+    // A request that cannot write may be evaluated twice, so the client's node publishes for it.
+    let mut messages = done.published;
+    if !messages.is_empty()
+        && (request.only_reads() || !source.subscribers.is_some_and(|it| it.supports_barriers()))
+    {
+        replies.push_published(messages.drain(..).map(|(_, it)| it).collect());
+    }
     let (keys, made) = (on.keys(), on.finish());
     let outcome = Outcome {
         empties: done.empties,
@@ -359,6 +374,7 @@ fn run_commands(
         adds_data: done.adds_data,
         is_importing: Some(is_importing),
         events: done.events,
+        messages,
         moved: made.moved,
         ttls: made.ttls,
         next_args,
@@ -411,6 +427,7 @@ impl<'a> Run<'a> {
             next_args: None,
             protocol: Protocol::default(),
             node: None,
+            subscribers: None,
             at: None,
             void: 0,
             tracer: None,
@@ -458,18 +475,19 @@ impl<'a> Run<'a> {
                 let parts = [now_ms / 1_000, now_ms % 1_000 * 1_000];
                 Reply::bulks(parts.map(|part| part.to_string()))
             }
-            // The number of receivers is known only after publishing.
             KeyspaceCommand::Publish { is_sharded } => {
                 let bytes = size_of::<Published>() + args[1].len() + args[2].len();
                 self.budget.add_output(bytes)?;
                 self.budget.spend_on(1, bytes)?;
-                self.done.published.push(Published {
+                let message = Published {
                     command: self.at,
                     is_sharded,
                     channel: args[1].clone(),
                     text: args[2].clone(),
-                });
-                Reply::Integer(0)
+                };
+                self.done.published.push((self.done.events.len(), message));
+                let receivers = self.subscribers.map(|it| it.count(is_sharded, &args[1]));
+                Reply::Integer(receivers.unwrap_or(0).cast_signed())
             }
             KeyspaceCommand::Trace | KeyspaceCommand::Changes => match (&self.tracer, self.at) {
                 (Some(tracer), Some(_)) => tracer.reply(),
@@ -576,7 +594,9 @@ impl<'a> Run<'a> {
         self.done.adds_data |= done.adds_data;
         self.done.ended_ms = self.done.ended_ms.max(done.ended_ms);
         self.done.changed.extend(done.changed);
-        self.done.published.extend(done.published);
+        let events = self.done.events.len();
+        let published = done.published.into_iter();
+        (self.done.published).extend(published.map(|(preceding, it)| (events + preceding, it)));
         self.done.events.extend(done.events);
         self.done.counts += done.counts;
         self.done.script_calls.add(&done.script_calls);

@@ -177,6 +177,10 @@ pub enum Event {
     Scrub(crate::ScrubRequest),
     /// From now on leaders on this node report these keyspace events.
     NotifyOf(EventClasses),
+    /// Lets the leaders on this node count subscribers and publish messages.
+    Subscribers(Arc<dyn crate::Subscribers>),
+    /// The notifications for which these replies waited have been delivered.
+    Delivered(Vec<(NodeName, GroupMessage, Bytes)>),
     /// Sets [`rkv_types::Limits::trim_batch`] for the leaders on this node.
     TrimBatch(u64),
     /// This node is about to stop and lose its store, so its groups should remove it first.
@@ -264,6 +268,10 @@ pub enum Effect {
         /// The events, in order.
         events: Vec<KeyEvent>,
     },
+    /// Publish a message of a committed entry.
+    Publish(crate::Published),
+    /// Deliver the event once the subscribers' nodes have everything that was published so far.
+    AfterDelivery(Box<Event>),
     /// Delete an unreferenced range of the store.
     DropRange(Bytes, Bytes),
     /// Send a message to another node, at most once.

@@ -177,6 +177,7 @@ pub struct Groups {
     options: Options,
     limits: Limits,
     classes: EventClasses,
+    subscribers: Option<Arc<dyn crate::Subscribers>>,
     expiry: NodeExpiry,
     eviction: NodeEviction,
     pub(crate) stats: Arc<crate::LeaderStats>,
@@ -263,6 +264,7 @@ impl Groups {
             options,
             limits,
             classes: EventClasses::default(),
+            subscribers: None,
             expiry: NodeExpiry::default(),
             eviction: NodeEviction::default(),
             stats: Arc::default(),
@@ -497,6 +499,12 @@ impl Groups {
                 until_ms,
             }),
             Event::NotifyOf(classes) => self.classes = classes,
+            Event::Subscribers(subscribers) => self.subscribers = Some(subscribers),
+            Event::Delivered(replies) => {
+                for (to, message, body) in replies {
+                    self.out.send(to, message, body);
+                }
+            }
             Event::TrimBatch(entries) => self.limits.trim_batch = entries,
             Event::Forget(ask) => self.coordinator.forget(now, ask, &mut self.out),
             Event::Unblock(ask) => self.coordinator.unblock(now, ask),
@@ -582,6 +590,7 @@ impl Groups {
             limits: self.limits,
             format: self.view.as_ref().map(|it| it.format).unwrap_or_default(),
             classes: self.classes,
+            subscribers: self.subscribers.as_ref(),
             expiry: &mut self.expiry,
             eviction: &mut self.eviction,
             stats: &self.stats,

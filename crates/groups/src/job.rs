@@ -90,6 +90,8 @@ pub struct Job {
     pub(crate) accesses: Option<Arc<AccessTable>>,
     /// Set by the worker that runs the job.
     pub(crate) node: Option<Arc<dyn ScriptNode>>,
+    /// Set by the driver.
+    pub(crate) subscribers: Option<Arc<dyn crate::Subscribers>>,
 }
 
 /// The result of a [`Job`].
@@ -159,6 +161,7 @@ impl Job {
                     blocks,
                     accesses,
                     node: None,
+                    subscribers: None,
                 };
                 let result = evaluate_within(request, source, setting, None, &budget);
                 (!view.has_conflict()).then_some(result)
@@ -168,6 +171,7 @@ impl Job {
                 let table = Layered { layers, stored };
                 let mut source = Source::of(&table, blocks).recording(accesses);
                 source.node = self.node.as_deref();
+                source.subscribers = self.subscribers.as_deref();
                 Some(
                     match evaluate_within(request, source, setting, Some(scripts), &budget) {
                         Ok(mut evaluated) => {

@@ -8,12 +8,12 @@ use rkv_messages::groups::{GroupMessage, RaftEnvelope};
 use rkv_raft::{GroupId, Message, ReplicaId, TrafficClass};
 use rkv_ring::NodeName;
 use rkv_storage::Batch;
-use rkv_types::KeyEvent;
 
-use crate::event::{Effect, View, Writer};
+use crate::event::{Effect, Event, View, Writer};
 use crate::job::Job;
 use crate::layout;
 use crate::machine::SideEffect;
+use crate::notifications::Notification;
 use crate::routes::same_keyspace;
 use crate::task::Task;
 
@@ -31,7 +31,9 @@ pub(crate) struct Outbox {
     jobs: Vec<(Writer, Job)>,
     tasks: Vec<Task>,
     later: Vec<SideEffect>,
-    events: Vec<(GroupId, Vec<KeyEvent>)>,
+    notifications: Vec<(GroupId, Notification)>,
+    /// Replies that wait for the delivery of `notifications`.
+    delayed: Vec<(NodeName, GroupMessage, Bytes)>,
 }
 
 impl Outbox {
@@ -99,9 +101,14 @@ impl Outbox {
         self.later.extend(later);
     }
 
-    /// Queues keyspace events for publishing.
-    pub(crate) fn notify(&mut self, of: GroupId, events: Vec<KeyEvent>) {
-        self.events.push((of, events));
+    /// Queues keyspace events and messages for publishing.
+    pub(crate) fn notify(&mut self, of: GroupId, all: impl IntoIterator<Item = Notification>) {
+        (self.notifications).extend(all.into_iter().map(|it| (of, it)));
+    }
+
+    /// Makes the last message passed to [`Outbox::send`] wait for the delivery of notifications.
+    pub(crate) fn delay_last_message(&mut self) {
+        self.delayed.extend(self.messages.pop());
     }
 
     /// Moves the collected effects to `effects`, and messages for this node to `local`.
@@ -127,13 +134,21 @@ impl Outbox {
         }));
         effects.extend(out.tasks.into_iter().map(Effect::Task));
         effects.extend(out.later.into_iter().map(Effect::Run));
-        for (of, events) in out.events {
-            // The ring may not list a newly split group yet, so match any group of its keyspace.
-            let mut listed = view.iter().flat_map(|view| &view.groups);
-            if let Some(listed) = listed.find(|it| same_keyspace(it.group, of)) {
-                let keyspace = listed.keyspace.clone();
-                effects.push(Effect::Notify { keyspace, events });
-            }
+        for (of, notification) in out.notifications {
+            effects.extend(match notification {
+                Notification::Message(message) => Some(Effect::Publish(message)),
+                Notification::Events(events) => {
+                    // The ring may not list a newly split group yet, so match any group of its
+                    // keyspace.
+                    let mut listed = view.iter().flat_map(|view| &view.groups);
+                    let listed = listed.find(|it| same_keyspace(it.group, of));
+                    let keyspace = listed.map(|it| it.keyspace.clone());
+                    keyspace.map(|keyspace| Effect::Notify { keyspace, events })
+                }
+            });
+        }
+        if !out.delayed.is_empty() {
+            effects.push(Effect::AfterDelivery(Event::Delivered(out.delayed).into()));
         }
         for inquiry in out.inquiries {
             for node in view.iter().flat_map(|view| view.others.keys()) {

@@ -137,6 +137,7 @@ pub(crate) struct ReplicaContext<'a> {
     /// The cluster's format according to this node's ring. Evaluation uses the shard's format.
     pub(crate) format: Format,
     pub(crate) classes: EventClasses,
+    pub(crate) subscribers: Option<&'a Arc<dyn crate::Subscribers>>,
     pub(crate) expiry: &'a mut NodeExpiry,
     pub(crate) eviction: &'a mut NodeEviction,
     pub(crate) stats: &'a crate::LeaderStats,
@@ -608,6 +609,9 @@ impl Replica {
         self.make_space_for_snapshot(env);
         self.read_archive(env);
         self.answer_polls(env);
+        if let Some(leader_state) = &mut self.leader_state {
+            (leader_state.changed).advance(env.now, self.state.applied.index);
+        }
         self.step_down_if_stopped(env);
         self.report_lifecycle(env);
         self.check_long_read();

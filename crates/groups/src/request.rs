@@ -53,6 +53,8 @@ pub(crate) struct RequestTraits {
     pub(crate) is_logged: bool,
     /// Whether any replica may serve it.
     pub(crate) is_stale: bool,
+    /// Whether it contains a WATCH.
+    pub(crate) has_watch: bool,
     /// Whether it has WATCH conditions.
     pub(crate) is_conditional: bool,
     /// See [`EncodedRequest::into_batch`].
@@ -70,6 +72,7 @@ impl RequestTraits {
         self.is_write |= writes(own, args);
         self.is_long |= is_long_one(own, args);
         self.is_stale |= is_stale_one(own);
+        self.has_watch |= own == Some(KeyspaceCommand::Watch);
         self.is_conditional |= own == Some(KeyspaceCommand::Watched);
         self.is_logged |= self.is_write || self.is_long;
         own
@@ -309,8 +312,8 @@ fn is_stale_one(own: Option<KeyspaceCommand>) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Replies(pub Vec<Bytes>);
 
-/// A message from PUBLISH or SPUBLISH. The client's node delivers it to subscribers once the
-/// commands have taken effect.
+/// A message from PUBLISH or SPUBLISH. It is delivered once the commands have taken effect: by
+/// the leader if they may write, and otherwise by the client's node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Published {
     /// The index of the command in the request; `None` if a script published it.
@@ -390,6 +393,14 @@ impl Request {
         };
         let scripts = self.commands.iter().filter(is_script);
         scripts.filter_map(|args| args.get(1))
+    }
+
+    /// Returns the keys of its WATCH commands.
+    pub(crate) fn keys_to_watch(&self) -> impl Iterator<Item = &Bytes> {
+        let commands = self.commands.iter();
+        let watches =
+            commands.filter(|it| KeyspaceCommand::find(it) == Some(KeyspaceCommand::Watch));
+        watches.flat_map(|args| &args[1..])
     }
 
     /// Returns whether it consists of a single script.

@@ -1,13 +1,15 @@
 //! Determines for EXEC whether watched keys have changed.
 //!
-//! WATCH stores nothing. The client's node keeps a token with the log index at which the keys were
-//! seen. The leader hashes keys into 4,096 cells and records the last entry that changed a key in
-//! each. A false positive only makes the client retry.
+//! The client's node keeps a token with the log index at which the keys were seen. The leader
+//! records the last entry that changed each watched key (`watched_keys`). For a key that this table
+//! lacks, because it is full or a lease has expired, the leader also hashes all changed keys into
+//! 4,096 cells. A false positive there only makes the client retry.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use rkv_types::key_layout;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::change_log::ChangeLog;
+use crate::watched_keys::{KeyHash, WatchedKeys};
 
 const CELLS: usize = 4_096;
 
@@ -19,6 +21,7 @@ pub(crate) struct Changed {
     /// The last entry that deleted all keys.
     flushed: u64,
     cells: Vec<u64>,
+    watched: WatchedKeys,
     /// The exact changes, while some node's clients cache keys.
     pub(crate) log: Option<ChangeLog>,
 }
@@ -30,14 +33,33 @@ impl Changed {
             since: index,
             flushed: 0,
             cells: vec![0; CELLS],
+            watched: WatchedKeys::new(index),
             log: None,
         }
     }
 
     /// Records that an entry changes a key.
     pub(crate) fn note(&mut self, key: &[u8], index: u64) {
-        self.cells[cell(key)] = index;
+        let hash = xxh3_64(key);
+        self.cells[cell(hash)] = index;
+        self.watched.note(hash, index);
         self.record(index, Some(key));
+    }
+
+    /// Records that an entry deletes expired data of a key. A token has the expiry time, so this is
+    /// no change for a client that watched the key after that time.
+    pub(crate) fn note_expiry(&mut self, key: &[u8], index: u64) {
+        self.record(index, Some(key));
+    }
+
+    /// Starts tracking the keys of a WATCH. Call this before its token is issued.
+    pub(crate) fn watch<'a>(&mut self, keys: impl Iterator<Item = &'a Bytes>) {
+        self.watched.watch(keys.map(|key| xxh3_64(key)));
+    }
+
+    /// See [`WatchedKeys::advance`].
+    pub(crate) fn advance(&mut self, now_ms: u64, applied: u64) {
+        self.watched.advance(now_ms, applied);
     }
 
     /// Records a flush, which does not change absent keys.
@@ -60,13 +82,14 @@ impl Changed {
     }
 
     fn is_above(&self, key: &[u8], index: u64) -> bool {
-        index < self.since || index < self.cells[cell(key)]
+        let hash = xxh3_64(key);
+        index < self.since
+            || index < self.cells[cell(hash)] && !self.watched.is_unchanged(hash, index)
     }
 }
 
-fn cell(key: &[u8]) -> usize {
-    let [a, b, ..] = key_layout::hash(key);
-    usize::from(u16::from_be_bytes([a, b])) % CELLS
+fn cell(hash: KeyHash) -> usize {
+    hash as usize % CELLS
 }
 
 /// The reply to WATCH.
@@ -129,6 +152,19 @@ pub(crate) fn have_changed(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn changes_of_other_keys_do_not_affect_a_watched_key() {
+        let (mut changed, keys) = (Changed::since(10), [Bytes::from_static(b"a")]);
+        changed.watch(keys.iter());
+        for number in 0..100_000 {
+            changed.note(format!("other{number}").as_bytes(), 11);
+        }
+        assert!(!changed.is_above(b"a", 10));
+        assert!(changed.is_above(b"unwatched", 10));
+        changed.note(b"a", 12);
+        assert!(changed.is_above(b"a", 10));
+    }
 
     #[test]
     fn changes_since_the_token_are_detected() {

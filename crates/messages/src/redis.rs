@@ -16,6 +16,21 @@ pub enum RedisMessage {
         /// Whether this is `SPUBLISH`, which reaches the subscribers of `SSUBSCRIBE`.
         is_sharded: bool,
     },
+    /// Answered when the receiver has handled all earlier messages. Needs ring version 10.
+    Barrier {
+        /// The request number, echoed in the reply.
+        number: u64,
+    },
+    /// The sender's subscriber counts. Each string of the body has the kind of subscription in one
+    /// byte, the count as a big-endian `u64`, and the name. Needs ring version 10.
+    Subscribers {
+        /// One more than that of the previous message, unless `is_first`.
+        sequence: u64,
+        /// Whether the receiver must drop the sender's earlier counts.
+        is_first: bool,
+    },
+    /// Requests all subscriber counts of the receiver. Needs ring version 10.
+    ResendSubscribers,
     /// Caches a script that a client has loaded, so that it outlives the node that received it.
     KeepScript {
         /// The request number, echoed in the reply.

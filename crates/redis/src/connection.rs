@@ -28,9 +28,9 @@ use super::server::{Admitted, FREE_BYTES};
 use super::session::{Continuation, Session};
 use super::slow_clients::TransferTimer;
 use super::socket::{ByteStream, Socket};
-use super::strong::Watches;
 use super::threads::{self, Migration, PatternDetector, TrafficPattern};
 use super::transaction::Transaction;
+use super::watches::Watches;
 
 pub(crate) mod acl;
 mod dispatch;

@@ -112,6 +112,7 @@ mod transaction;
 mod tunnel;
 mod unblock;
 mod users;
+mod watches;
 
 pub use front_end::FrontEnd;
 pub use handle::{LibraryState, RedisData, RedisHandle};

@@ -2,7 +2,7 @@
 
 pub(crate) mod query;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -21,6 +21,8 @@ use super::server::Server;
 
 /// Timeout for the replies of peers. Later replies are ignored.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(100);
+/// Timeout for the delivery of Pub/Sub messages. A peer that misses it is lagging.
+const DELIVERY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for script lookups. It is longer because a missed reply makes the node report an
 /// existing script as unknown.
 const SCRIPTS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,10 +44,13 @@ pub(crate) struct Peers {
     runtime: Handle,
     last: AtomicU64,
     open: Arc<Mutex<BTreeMap<u64, PendingQuery>>>,
+    /// The peers that have missed [`DELIVERY_TIMEOUT`] and not replied since.
+    lagging: Arc<Mutex<BTreeSet<NodeName>>>,
 }
 
 struct PendingQuery {
-    missing: usize,
+    /// The peers whose replies it waits for.
+    missing: Vec<NodeName>,
     /// The request completes early once `count` reaches this value.
     enough: u64,
     count: u64,
@@ -54,14 +59,17 @@ struct PendingQuery {
 }
 
 impl Peers {
+    /// The request number of a message whose reply is not needed.
+    pub(crate) const NO_REPLY: u64 = 0;
+
     /// Must be called within a Tokio runtime.
     pub(crate) fn new(link: Arc<RedisPeers>) -> Peers {
         Peers {
             link,
             runtime: Handle::current(),
-            // Number 0 is reserved for messages that expect no reply.
-            last: AtomicU64::new(1),
+            last: AtomicU64::new(Peers::NO_REPLY + 1),
             open: Arc::default(),
+            lagging: Arc::default(),
         }
     }
 
@@ -88,9 +96,20 @@ impl Peers {
             RedisMessage::Publish { number, is_sharded } => {
                 if let [channel, text] = &texts[..] {
                     let count = server.messages.publish(is_sharded, channel, text);
-                    answer(number, count, &[]);
+                    if number != Peers::NO_REPLY {
+                        answer(number, count, &[]);
+                    }
                 }
             }
+            RedisMessage::Barrier { number } => {
+                // It may be about to confirm a subscription, which the next PUBLISH must count.
+                self.lagging.lock().remove(from);
+                answer(number, 0, &[]);
+            }
+            RedisMessage::Subscribers { sequence, is_first } => {
+                (server.cluster_counts).receive(from, sequence, is_first, &texts);
+            }
+            RedisMessage::ResendSubscribers => server.resend_subscribers(from),
             RedisMessage::KeepScript { number } => {
                 for source in &texts {
                     server.scripts.keep(source);
@@ -162,24 +181,40 @@ impl Peers {
             RedisMessage::RunningFunctions { number } => {
                 answer(number, 0, &server.local_functions());
             }
-            RedisMessage::Answer { number, count } => self.answered(number, count, texts),
+            RedisMessage::Answer { number, count } => self.answered(from, number, count, texts),
         }
     }
 
-    fn answered(&self, number: u64, count: u64, texts: Vec<Bytes>) {
+    fn answered(&self, from: &NodeName, number: u64, count: u64, texts: Vec<Bytes>) {
+        self.lagging.lock().remove(from);
         let mut open = self.open.lock();
         let Some(query) = open.get_mut(&number) else {
             return;
         };
-        query.missing -= 1;
+        query.missing.retain(|it| it != from);
         query.count += count;
         query.texts.extend(texts);
-        if (query.missing == 0 || query.count >= query.enough)
+        if (query.missing.is_empty() || query.count >= query.enough)
             && let Some(query) = open.remove(&number)
         {
             drop(open);
             (query.done)(query.count, query.texts);
         }
+    }
+
+    /// See [`RedisPeers::live`].
+    pub(crate) fn live(&self) -> Vec<NodeName> {
+        self.link.live()
+    }
+
+    /// See [`RedisPeers::live_supporting`].
+    pub(crate) fn supporting(&self, version: u16) -> Vec<NodeName> {
+        self.link.live_supporting(version)
+    }
+
+    /// Sends a one-way message.
+    pub(crate) fn send(&self, to: &NodeName, message: RedisMessage, texts: &[Bytes]) {
+        self.link.send(to, message, join(texts));
     }
 
     /// Sends a one-way message to all live peers.
@@ -202,6 +237,37 @@ impl Peers {
     /// Sends a request to all live peers and calls `done` when all have replied or on timeout.
     pub(crate) fn ask(&self, message: impl Fn(u64) -> RedisMessage, texts: &[Bytes], done: Done) {
         self.ask_with_limits((REPLY_TIMEOUT, u64::MAX), message, texts, done);
+    }
+
+    /// Sends a request to `nodes`, and calls `done` when those that are not lagging have replied or
+    /// on timeout. A peer that hangs therefore delays only the requests of its first moments.
+    pub(crate) fn ask_responsive(
+        &self,
+        nodes: Vec<NodeName>,
+        message: impl Fn(u64) -> RedisMessage,
+        texts: &[Bytes],
+        done: Done,
+    ) {
+        let lagging = self.lagging.lock();
+        let (skipped, awaited): (Vec<_>, _) =
+            nodes.into_iter().partition(|it| lagging.contains(it));
+        drop(lagging);
+        for node in &skipped {
+            self.send(node, message(Peers::NO_REPLY), texts);
+        }
+        self.ask_nodes(awaited, (DELIVERY_TIMEOUT, u64::MAX), message, texts, done);
+    }
+
+    /// Sends the lagging peers a request, so that their recovery is noticed.
+    pub(crate) fn probe_lagging(&self) {
+        let live = self.link.live();
+        let mut lagging = self.lagging.lock();
+        lagging.retain(|it| live.contains(it));
+        for node in lagging.iter() {
+            // Every version answers this message.
+            let number = Peers::NO_REPLY;
+            self.send(node, RedisMessage::Patterns { number }, &[]);
+        }
     }
 
     /// Sends a request to all live peers, and calls `done` with whether each has confirmed it.
@@ -240,18 +306,28 @@ impl Peers {
 
     fn ask_with_limits(
         &self,
+        limits: (Duration, u64),
+        message: impl Fn(u64) -> RedisMessage,
+        texts: &[Bytes],
+        done: Done,
+    ) {
+        self.ask_nodes(self.link.live(), limits, message, texts, done);
+    }
+
+    fn ask_nodes(
+        &self,
+        others: Vec<NodeName>,
         (within, enough): (Duration, u64),
         message: impl Fn(u64) -> RedisMessage,
         texts: &[Bytes],
         done: Done,
     ) {
-        let others = self.link.live();
         if others.is_empty() {
             return done(0, Vec::new());
         }
         let number = self.last.fetch_add(1, Ordering::Relaxed);
         let query = PendingQuery {
-            missing: others.len(),
+            missing: others.clone(),
             enough,
             count: 0,
             texts: Vec::new(),
@@ -262,11 +338,14 @@ impl Peers {
         for node in &others {
             self.link.send(node, message(number), body.clone());
         }
-        let open = self.open.clone();
+        let (open, lagging) = (self.open.clone(), self.lagging.clone());
         self.runtime.spawn(async move {
             tokio::time::sleep(within).await;
             let query = open.lock().remove(&number);
             if let Some(query) = query {
+                if within >= DELIVERY_TIMEOUT {
+                    lagging.lock().extend(query.missing);
+                }
                 (query.done)(query.count, query.texts);
             }
         });

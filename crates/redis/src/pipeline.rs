@@ -620,6 +620,10 @@ impl Pipeline {
         if self.strong_queue.is_empty() || is_full() || self.blocking.is_cancelled() {
             return;
         }
+        // The leader's messages must not overtake those of an earlier PUBLISH, which has no key.
+        if !self.key_order.is_free(xxh3_64(b""), Access::Write) {
+            return;
+        }
         let handle = |ticket| ReplyHandle::new(self.inbox.clone(), ticket);
         match self.strong_queue.next(self.is_in_memory()) {
             None => {}

@@ -3,7 +3,10 @@
 //! As in Redis, a slow subscriber is disconnected when its backlog exceeds a hard limit, or a soft
 //! limit for more than a minute.
 
-use std::collections::{BTreeMap, VecDeque};
+pub(crate) mod cluster;
+mod directory;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,6 +15,7 @@ use parking_lot::Mutex;
 use rkv_resp::reply::{write_bulk, write_length};
 use rkv_resp::{Protocol, glob};
 
+use self::directory::Count;
 use super::client::Client;
 
 /// Hard limit on a subscriber's backlog, as in Redis's `client-output-buffer-limit pubsub 32mb 8mb
@@ -24,7 +28,7 @@ const SOFT_LIMIT_DURATION: Duration = Duration::from_secs(60);
 const OVERHEAD_BYTES: usize = 128;
 
 /// The kind of a subscription.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     /// SUBSCRIBE: a channel.
     Channel,
@@ -52,6 +56,8 @@ type Listeners = BTreeMap<Bytes, BTreeMap<u64, Arc<Subscriber>>>;
 #[derive(Default)]
 pub(crate) struct PubSub {
     all: Mutex<[Listeners; 3]>,
+    /// The subscriptions whose counts have changed since the peers were last told.
+    changed: Mutex<BTreeSet<(Kind, Bytes)>>,
 }
 
 /// A message queued for a subscriber.
@@ -215,6 +221,7 @@ impl PubSub {
         let mut all = self.all.lock();
         let listeners = all[kind as usize].entry(name.clone()).or_default();
         listeners.insert(subscriber.client.id, subscriber.clone());
+        self.changed.lock().insert((kind, name.clone()));
     }
 
     pub(crate) fn unsubscribe(&self, kind: Kind, name: &Bytes, subscriber: &Subscriber) {
@@ -224,7 +231,44 @@ impl PubSub {
             if listeners.is_empty() {
                 all[kind as usize].remove(name);
             }
+            self.changed.lock().insert((kind, name.clone()));
         }
+    }
+
+    /// Returns the number of subscribers that a message on `channel` would reach.
+    fn receivers(&self, is_sharded: bool, channel: &Bytes) -> u64 {
+        let all = self.all.lock();
+        let named = all[Kind::named(is_sharded) as usize].get(channel);
+        let patterns = all[Kind::Pattern as usize].iter();
+        let matching = patterns.filter(|(it, _)| !is_sharded && glob::matches(it, channel));
+        let listeners = matching.map(|(_, listeners)| listeners).chain(named);
+        listeners.map(|it| it.len() as u64).sum()
+    }
+
+    /// Returns the counts of all channels and patterns that have subscribers.
+    fn counts(&self) -> Vec<Count> {
+        let all = self.all.lock();
+        let of_kind = |kind| {
+            all[kind as usize]
+                .iter()
+                .map(move |(name, listeners)| Count {
+                    kind,
+                    name: name.clone(),
+                    subscribers: listeners.len() as u64,
+                })
+        };
+        Kind::ALL.into_iter().flat_map(of_kind).collect()
+    }
+
+    /// Returns the counts that have changed since the last call.
+    fn take_changed_counts(&self) -> Vec<Count> {
+        let changed = std::mem::take(&mut *self.changed.lock());
+        let count = |(kind, name)| Count {
+            subscribers: self.listeners(kind, &name) as u64,
+            kind,
+            name,
+        };
+        changed.into_iter().map(count).collect()
     }
 
     /// Returns the channels that have subscribers and match `pattern`.

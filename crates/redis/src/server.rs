@@ -28,6 +28,7 @@ use super::monitor::Monitors;
 use super::pause::Pause;
 use super::peers::{Done, Peers};
 use super::pubsub::PubSub;
+use super::pubsub::cluster::ClusterCounts;
 use super::replication::table::ReplicaTable;
 use super::running_scripts::BusyThreshold;
 use super::scripts::ScriptCache;
@@ -165,6 +166,7 @@ pub(crate) struct Server {
     pub(crate) snapshots: Snapshots,
     /// Pub/Sub subscriptions.
     pub(crate) messages: PubSub,
+    pub(crate) cluster_counts: ClusterCounts,
     pub(crate) events: events::Setting,
     pub(crate) tracking: Tracking,
     pub(crate) monitors: Monitors,
@@ -203,6 +205,7 @@ impl Server {
             hot_keys: Mutex::default(),
             slow_log: config.figures.slow_log.clone(),
             messages: PubSub::default(),
+            cluster_counts: ClusterCounts::new(xxhash_rust::xxh3::xxh3_64(&id)),
             events: events::Setting::default(),
             tracking: Tracking::new(xxhash_rust::xxh3::xxh3_64(&id)),
             monitors: Monitors::default(),
@@ -231,18 +234,6 @@ impl Server {
         }
     }
 
-    /// Publishes a message on all nodes, then calls `then` with the number of receivers.
-    pub(crate) fn publish(
-        &self,
-        is_sharded: bool,
-        message: &[Bytes; 2],
-        then: impl FnOnce(u64) + Send + 'static,
-    ) {
-        let [channel, text] = message;
-        let here = self.messages.publish(is_sharded, channel, text);
-        let done: Done = Box::new(move |there, _| then(here + there));
-        let publish = |number| RedisMessage::Publish { number, is_sharded };
-        self.query_peers(publish, message, done);
     }
 
     /// Sends a request to the listeners of all other nodes, if there are any.

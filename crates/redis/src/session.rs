@@ -382,7 +382,8 @@ impl Session {
         self.own_silence = Some(false);
         let new = || Box::new(Subscription::new(self.server.clone(), self.client.clone()));
         let subscription = self.subscription.get_or_insert_with(new);
-        subscription.add(kind, names, self.protocol)
+        let reply = subscription.add(kind, names, self.protocol);
+        self.confirm_subscriptions(reply)
     }
 
     /// UNSUBSCRIBE, PUNSUBSCRIBE and SUNSUBSCRIBE.
@@ -393,6 +394,15 @@ impl Session {
         let subscription = self.subscription.get_or_insert_with(new);
         let reply = subscription.remove(kind, names, self.protocol);
         self.subscription.take_if(|it| it.is_over());
+        self.confirm_subscriptions(reply)
+    }
+
+    /// Delays `reply` until the other nodes have the new subscriber counts.
+    fn confirm_subscriptions(&mut self, reply: Reply) -> Reply {
+        if self.server.announce_subscribers() {
+            let (server, reply) = (self.server.clone(), reply.clone());
+            self.defer_reply(move |handle| server.after_barrier(|| handle.reply(reply)));
+        }
         reply
     }
 

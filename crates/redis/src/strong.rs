@@ -12,7 +12,6 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -21,7 +20,6 @@ use rkv_groups::{
     script_flags, slot_of,
 };
 use rkv_resp::acl::Rules;
-use rkv_resp::frame::detach;
 use rkv_resp::reply::write_length;
 use rkv_resp::{Protocol, Reply, table};
 use rkv_types::command::waits_ms;
@@ -34,6 +32,7 @@ use super::reply_queue::ReplyOptions;
 use super::server::Server;
 use super::stats::TurnStats;
 use super::transaction::PartialReplies;
+use super::watches::Watches;
 
 /// The `part` of the ticket for a strong request, which bypasses per-key ordering.
 pub(crate) const PART: u32 = u32::MAX;
@@ -90,43 +89,6 @@ pub(crate) enum RequestKind {
     },
     /// A WATCH. Its result is stored for EXEC.
     Watch(Arc<Watches>),
-}
-
-/// A client's watches on one keyspace.
-#[derive(Debug)]
-pub(crate) struct Watches {
-    pub(crate) keyspace: Arc<str>,
-    /// The token and the keys of each WATCH.
-    tokens: Mutex<Vec<(Bytes, Vec<Bytes>)>>,
-    /// The number of keys that WATCH commands have named.
-    pub(crate) keys: AtomicUsize,
-}
-
-impl Watches {
-    pub(crate) fn new(keyspace: Arc<str>) -> Watches {
-        let tokens = Mutex::default();
-        let keys = AtomicUsize::new(0);
-        Watches {
-            keyspace,
-            tokens,
-            keys,
-        }
-    }
-
-    fn record(&self, reply: &Bytes, keys: &[Bytes]) -> Reply {
-        let (token, reply) = match reply.first() {
-            Some(b'$') => {
-                let begin = reply.iter().position(|byte| *byte == b'\n');
-                let begin = begin.map_or(reply.len(), |at| at + 1);
-                (reply.slice(begin..reply.len() - 2), Reply::OK)
-            }
-            // The WATCH failed. An empty token makes the next transaction abort.
-            _ => (Bytes::new(), command_reply(reply.clone())),
-        };
-        let keys = keys.iter().map(detach).collect();
-        self.tokens.lock().push((token, keys));
-        reply
-    }
 }
 
 /// Converts the encoded reply to one command.
@@ -197,7 +159,7 @@ impl StrongRequest {
         } = &mut self.kind
             && let Some(watches) = watches.take()
         {
-            let tokens = std::mem::take(&mut *watches.tokens.lock());
+            let tokens = watches.take_tokens();
             *conditions = tokens.len();
             let commands = std::mem::take(&mut self.commands);
             self.commands = Request::unless_changed(&tokens, commands);

@@ -131,5 +131,8 @@ impl Drop for Subscription {
             }
         }
         self.client.shown.lock().subscriptions = [0; 3];
+        if !self.is_over() {
+            self.server.announce_subscribers();
+        }
     }
 }

@@ -258,7 +258,7 @@ The Lua API and the `#!lua` flags are those of Redis 7.4, with these differences
 | `allow-stale`, `allow-cross-slot-keys` | No effect. |
 | INFO, COMMAND, PUBSUB and similar | They run on the leader, which may not be the client's node. Administrative commands are not allowed. |
 | SELECT | It succeeds, but commands on the keys of another database fail. |
-| PUBLISH, WAIT, WAITAOF | They return 0, because the script's effects have not committed yet. |
+| WAIT, WAITAOF | They return 0, because the script's effects have not committed yet. |
 | `server` | Another name for `redis`, as in Valkey. `SERVER_NAME` is `redis`. `SERVER_VERSION`, `VALKEY_VERSION` and their `_NUM` forms equal `REDIS_VERSION` and its number. |
 | `redis.set_repl` | No effect: all writes are replicated. |
 | `redis.log` | Logs at level `debug` with the target `rkv_scripts`, whatever its own level. |

@@ -63,6 +63,7 @@ pub use moves::Transfer;
 pub use plan::{MemberShare, Plan};
 pub use preflist::{Preflist, ReplicaPosition, preflist};
 pub use ring::WITH_LISTENER_QUERIES;
+pub use ring::WITH_ORDERED_PUBSUB;
 pub use ring::WITH_SENTINEL;
 pub use ring::WITH_SERVER_STATE;
 pub use ring::WITH_TELEMETRY;

@@ -102,6 +102,13 @@ impl RedisPeers {
             .collect()
     }
 
+    /// Returns those of [`RedisPeers::live`] that are known to support a ring version.
+    pub fn live_supporting(&self, version: u16) -> Vec<NodeName> {
+        let mut nodes = self.live();
+        nodes.retain(|node| self.world.reads(node, version));
+        nodes
+    }
+
     /// Returns whether all other members are known to support [`WITH_CLIENT_CONTROL`].
     pub fn all_support_client_control(&self) -> bool {
         self.engine.upgrade().is_some_and(|engine| {

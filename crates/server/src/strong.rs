@@ -278,6 +278,11 @@ impl Strong {
         self.driver.running_scripts()
     }
 
+    /// See [`Driver::serve_subscribers`].
+    pub fn serve_subscribers(&self, subscribers: Arc<dyn rkv_groups::Subscribers>) {
+        self.driver.serve_subscribers(subscribers);
+    }
+
     /// See [`Driver::serve_scripts`].
     pub fn serve_scripts(&self, node: Arc<dyn rkv_groups::ScriptNode>) {
         self.driver.serve_scripts(node);

@@ -256,7 +256,10 @@ impl<S: Environment> EventLoop<S> {
 
     fn execute(&mut self, effect: Effect) {
         match effect {
-            Effect::Evaluate { by, job } => self.evaluate(by, job),
+            Effect::Evaluate { by, mut job } => {
+                job.subscribers = self.shared.subscribers.get().cloned();
+                self.evaluate(by, job);
+            }
             Effect::Write { by, batch, sync } => self.write(by, Arc::unwrap_or_clone(batch), sync),
             Effect::Snapshot { by, to, range } => {
                 let inbox = self.inbox.clone();
@@ -270,6 +273,21 @@ impl<S: Environment> EventLoop<S> {
                 self.store.drop_range(from, to, Box::new(|_| {}));
             }
             Effect::Notify { keyspace, events } => self.env.notify(&keyspace, &events),
+            Effect::Publish(message) => {
+                if let Some(subscribers) = self.shared.subscribers.get() {
+                    subscribers.publish(message);
+                }
+            }
+            Effect::AfterDelivery(event) => {
+                let inbox = self.inbox.clone();
+                let done: Box<dyn FnOnce() + Send> = Box::new(move || {
+                    inbox.send(Order::Event(*event));
+                });
+                match self.shared.subscribers.get() {
+                    Some(subscribers) => subscribers.after_delivery(done),
+                    None => done(),
+                }
+            }
             Effect::Task(task) => self.tasks.submit(task),
             Effect::Run(later) => self.env.run(later),
             Effect::Send { to, message, body } => self.env.send(&to, message, body),

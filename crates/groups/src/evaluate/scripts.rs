@@ -78,6 +78,7 @@ impl Run<'_> {
             unreadable: None,
         };
         host.run.tracer = self.tracer.clone();
+        host.run.subscribers = self.subscribers;
         let script = Script {
             source: call.source,
             keys: call.keys,

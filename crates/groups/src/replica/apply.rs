@@ -10,6 +10,7 @@ use rkv_types::key_layout::{put_replotted, slot_of};
 use super::digests::Window;
 use super::{Replica, ReplicaContext};
 use crate::client_writes;
+use crate::notifications;
 use crate::outcome::Outcome;
 use crate::prefix_map::PrefixMap;
 use crate::shard_entry::ShardEntry;
@@ -57,7 +58,7 @@ impl Replica {
         self.state.applied.index = index;
         self.state.applied.time_ms = entry.time_ms;
         let mut batch = Batch::default();
-        let mut replies = None;
+        let (mut replies, mut delays_reply) = (None, false);
         match entry.content {
             Content::Proposal(Proposal::Command { body, .. }) if ShardEntry::is_one(&body) => {
                 let Some((step, entries)) = ShardEntry::decode(body) else {
@@ -96,12 +97,11 @@ impl Replica {
                 }
                 replies = Some(outcome.replies.clone());
                 self.make(index, outcome, &mut batch, env);
-                if let Some(events) = self
-                    .leader_state
-                    .as_mut()
-                    .and_then(|it| it.events.remove(&index))
-                {
-                    env.out.notify(self.of, events);
+                let leader_state = self.leader_state.as_mut();
+                if let Some(all) = leader_state.and_then(|it| it.notifications.remove(&index)) {
+                    delays_reply = (env.subscribers)
+                        .is_some_and(|it| notifications::delays_reply(&all, &**it));
+                    env.out.notify(self.of, all);
                 }
             }
             Content::Proposal(Proposal::EndLife { node, boot }) => {
@@ -122,6 +122,9 @@ impl Replica {
         let asked = request.and_then(|request| self.asked.remove(&request));
         if let Some(asked) = asked {
             asked.done(replies.unwrap_or_default(), env);
+            if delays_reply {
+                env.out.delay_last_message();
+            }
         }
     }
 

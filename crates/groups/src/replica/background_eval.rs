@@ -138,6 +138,7 @@ impl Replica {
             setting,
             accesses: self.accesses().cloned(),
             node: None,
+            subscribers: None,
         }
     }
 

@@ -283,6 +283,7 @@ impl Replica {
                 blocks: BlockCache::default(),
                 accesses: None,
                 node: None,
+                subscribers: None,
             };
             evaluate_within(&reads, source, context, None, &budget).map(|it| it.outcome.replies)
         };

@@ -10,6 +10,7 @@ use super::leader::LeaderState;
 use super::{Replica, ReplicaContext};
 use crate::expiry_index::{ExpiryIndex, Step};
 use crate::leader_stats::ScriptCalls;
+use crate::notifications::Notification;
 use crate::outcome::Outcome;
 use crate::overlay::Layered;
 use crate::state::State;
@@ -68,11 +69,12 @@ impl LeaderState {
         self.has_swept(index, outcome, state);
         self.eviction.forget(&step.keys);
         for key in &step.keys {
-            self.changed.note(key, index);
+            self.changed.note_expiry(key, index);
             self.waiting.note(key);
         }
         if !step.events.is_empty() {
-            self.events.insert(index, step.events);
+            let events = Notification::Events(step.events);
+            self.notifications.insert(index, vec![events]);
         }
         self.sweep.notes.extend(step.outcome.dropped);
         self.stats.note(&step.outcome.moved);

@@ -11,7 +11,7 @@ use rkv_messages::groups::{GroupMessage, GroupReply};
 use rkv_raft::{CommandId, DedupResult, Event, Fault, Proposal, Rejection, ReplicaId, RequestId};
 use rkv_ring::NodeName;
 use rkv_scripts::Scripts;
-use rkv_types::{BlockCache, Budget, KeyEvent};
+use rkv_types::{BlockCache, Budget};
 
 use super::background_eval::BackgroundEval;
 use super::blocked_clients::BlockedClients;
@@ -32,6 +32,7 @@ use crate::evaluate::{EvalContext, Evaluated, Source, evaluate_within};
 use crate::hot_keys::HotKeys;
 use crate::import::ImportRole;
 use crate::job::Unapplied;
+use crate::notifications::{self, Notification};
 use crate::outcome::Outcome;
 use crate::overlay::{Layer, Layered};
 use crate::request::{Request, RequestTraits};
@@ -48,8 +49,8 @@ pub(super) struct LeaderState {
     pub(super) blocks: BlockCache,
     pub(super) changed: Changed,
     pub(super) change_polls: ChangePolls,
-    /// Keyspace events of entries that are not applied yet, by index. The log does not have them.
-    pub(super) events: BTreeMap<u64, Vec<KeyEvent>>,
+    /// The notifications of entries that are not applied yet, by index. The log does not have them.
+    pub(super) notifications: BTreeMap<u64, Vec<Notification>>,
     pub(super) sweep: Sweep,
     pub(super) relocation: Relocation,
     pub(super) background: BackgroundEval,
@@ -85,7 +86,7 @@ impl LeaderState {
             blocks: BlockCache::default(),
             changed: Changed::since(applied.index),
             change_polls: ChangePolls::default(),
-            events: BTreeMap::new(),
+            notifications: BTreeMap::new(),
             sweep: Sweep::default(),
             relocation: Relocation::default(),
             background: BackgroundEval::default(),
@@ -143,8 +144,9 @@ impl LeaderState {
             self.changed.note(key, index);
             self.waiting.note(key);
         }
-        if !evaluated.events.is_empty() {
-            self.events.insert(index, evaluated.events);
+        if !evaluated.events.is_empty() || !evaluated.messages.is_empty() {
+            let all = notifications::in_order(evaluated.events, evaluated.messages);
+            self.notifications.insert(index, all);
         }
         self.sweep.notes.extend(evaluated.dropped);
         self.stats.note(&evaluated.moved);
@@ -319,10 +321,13 @@ impl Replica {
         if self.state.running.is_none() {
             self.commands += request.as_ref().map_or(0, |it| it.commands.len() as u64);
         }
+        let traits = request.as_ref().map(Request::traits).unwrap_or_default();
         if let Some((leader_state, request)) = self.leader_state.as_mut().zip(request.as_ref()) {
             leader_state.hot_keys.record(env.now, &request.commands);
+            if traits.has_watch {
+                leader_state.changed.watch(request.keys_to_watch());
+            }
         }
-        let traits = request.as_ref().map(Request::traits).unwrap_or_default();
         let traits = RequestTraits {
             is_batch,
             is_no_touch,
@@ -661,7 +666,8 @@ impl Replica {
         let layers = &[&self.leader_state.as_ref()?.above.layer, &self.state.fresh];
         let stored = self.state.table().metered(budget);
         let table = Layered { layers, stored };
-        let source = Source::of(&table, blocks).recording(self.accesses().map(|it| &**it));
+        let mut source = Source::of(&table, blocks).recording(self.accesses().map(|it| &**it));
+        source.subscribers = env.subscribers.map(|it| &**it);
         Some(evaluate_within(request, source, setting, scripts, budget))
     }
 

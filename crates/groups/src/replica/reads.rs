@@ -19,6 +19,7 @@ use super::leader::LeaderRequest;
 use super::{Replica, ReplicaContext};
 use crate::evaluate::{EvalContext, Evaluated, Source, evaluate_within};
 use crate::job::{JobRequest, JobResult, Visibility};
+use crate::notifications::Notification;
 use crate::overlay::Layered;
 use crate::prefix_map::PrefixMap;
 use crate::read_view::WrittenSlots;
@@ -150,7 +151,7 @@ impl Replica {
             (Ok(read), _) => {
                 self.memory.count(&read, env);
                 if !read.events.is_empty() {
-                    env.out.notify(self.of, read.events);
+                    env.out.notify(self.of, [Notification::Events(read.events)]);
                 }
                 asked.answer(GroupReply::Done, read.outcome.replies, env);
             }

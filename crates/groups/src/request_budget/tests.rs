@@ -143,6 +143,7 @@ impl Data {
         let source = Source {
             accesses: None,
             node: None,
+            subscribers: None,
             table: &Counted(stored, &self.read),
             stored,
             blocks: BlockCache::default(),

@@ -668,7 +668,9 @@ impl World {
             Effect::DropRange(from, to) => {
                 self.nodes[name].store.drop_now(&from, &to).unwrap();
             }
-            Effect::Notify { .. } => unreachable!("keyspace events are disabled"),
+            Effect::Notify { .. } | Effect::Publish(_) | Effect::AfterDelivery(_) => {
+                unreachable!("simulated nodes have no subscribers")
+            }
             Effect::Run(later) => counters::run(later),
             Effect::Send { to, message, body } => self.send(name, to.as_str(), message, body),
             Effect::Answer { ask, result } if self.probe.replies.contains_key(&ask) => {

@@ -24,8 +24,9 @@ use super::super::output::Output;
 use super::super::reply_queue::ReplyOptions;
 use super::super::scope::Scope;
 use super::super::server::FREE_BYTES;
-use super::super::strong::{RequestKind, Watches, command_reply};
+use super::super::strong::{RequestKind, command_reply};
 use super::super::transaction::{Step, Transaction, array_header, may_select};
+use super::super::watches::Watches;
 use super::{CLOSE_TIMEOUT, Connection, Turn};
 
 const WATCH_ELSEWHERE: &str = "EXECABORT Transaction discarded because a key in another database is \
@@ -257,7 +258,7 @@ impl Connection {
         };
         // A watch on another keyspace cannot be honoured, so it aborts the next transaction.
         self.has_dropped_watch |= self.watches.take_if(|it| it.keyspace != keyspace).is_some();
-        let new = || Arc::new(Watches::new(keyspace.clone()));
+        let new = || Watches::start(&self.admitted.server, keyspace.clone());
         let watches = self.watches.get_or_insert_with(new);
         watches
             .keys

@@ -80,7 +80,7 @@ impl Server {
     ) -> Result<QueryReply, QueryError> {
         let peers = self.peers.as_ref().ok_or(QueryError::Unavailable)?;
         let (sender, mut receiver) = oneshot::channel();
-        let registration = peers.register(sender);
+        let registration = peers.register(node, sender);
         let (number, deadline) = (registration.number, Instant::now() + TIMEOUT);
         let mut unsent = Some(RedisMessage::Query { number, query });
         while Instant::now() < deadline {
@@ -107,10 +107,10 @@ impl Server {
 }
 
 impl Peers {
-    fn register(&self, sender: oneshot::Sender<QueryReply>) -> Registration<'_> {
+    fn register(&self, node: &NodeName, sender: oneshot::Sender<QueryReply>) -> Registration<'_> {
         let number = self.last.fetch_add(1, Ordering::Relaxed);
         let pending = PendingQuery {
-            missing: 1,
+            missing: vec![node.clone()],
             enough: u64::MAX,
             count: 0,
             texts: Vec::new(),

@@ -595,7 +595,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "watch" -2 [noscript loading stale fast allow_busy] [fast transaction] keys(All, [RO]) transaction(Step::Watch) raft_group(Watch)
         docs("2.2.0", "key [key ...]", "Makes the next EXEC abort if another client modifies one of the keys first.")
         .differs("Rejected, as is the following transaction, until UNWATCH, DISCARD, EXEC or RESET.")
-        .differs_on_raft("EXEC may return null spuriously, after a leader change or a write to another key with a similar hash.");
+        .differs_on_raft("EXEC also returns null if the leader has changed, or the shard has been split or merged.");
     "unwatch" 1 [noscript loading stale fast allow_busy] [fast transaction] transaction(Step::Unwatch) raft_group(Unwatch)
         docs("2.2.0", "", "Stops watching all keys.");
 }
@@ -1075,11 +1075,11 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
 
 "pubsub" {
     "publish" 3 [pubsub loading stale fast] [pubsub fast] node(pubsub::publish_command) raft_group(Publish { is_sharded: false })
-        docs("2.0.0", "channel message", "Publishes to subscribers on all nodes; returns the number reached within 100 ms.")
-        .differs("Delivery is at most once; subscribers on a partitioned node miss the message. In a transaction or script it is sent after the commit, and a script gets the reply 0.");
+        docs("2.0.0", "channel message", "Publishes to subscribers on all nodes; returns their number.")
+        .differs("Delivery is at most once; subscribers on a partitioned node miss the message. In a transaction or script it is sent after the commit.");
     "spublish" 3 [pubsub loading stale fast] [pubsub fast] keys(First(1), [not_key]) node(pubsub::spublish) raft_group(Publish { is_sharded: true })
-        docs("7.0.0", "shardchannel message", "Publishes to SSUBSCRIBE subscribers on all nodes; returns the number reached within 100 ms.")
-        .differs("Delivery is at most once; subscribers on a partitioned node miss the message. In a transaction or script it is sent after the commit, and a script gets the reply 0.");
+        docs("7.0.0", "shardchannel message", "Publishes to SSUBSCRIBE subscribers on all nodes; returns their number.")
+        .differs("Delivery is at most once; subscribers on a partitioned node miss the message. In a transaction or script it is sent after the commit.");
     "subscribe" -2 [pubsub noscript loading stale] [pubsub slow] session(pubsub::subscribe)
         docs("2.0.0", "channel [channel ...]", "Subscribes to channels, for messages published on any node.");
     "unsubscribe" -1 [pubsub noscript loading stale] [pubsub slow] session(pubsub::unsubscribe)

@@ -168,7 +168,9 @@ impl World {
                 let event = Box::new(task.run(&|| false));
                 self.push(1, SimEvent::Groups { node, boot, event });
             }
-            Effect::Notify { .. } => unreachable!("keyspace events are disabled"),
+            Effect::Notify { .. } | Effect::Publish(_) | Effect::AfterDelivery(_) => {
+                unreachable!("simulated nodes have no subscribers")
+            }
             Effect::Run(_) => unreachable!("simulated nodes run no user-defined state machines"),
             Effect::Snapshot { by, to, range } => {
                 let (tell, told) = mpsc::channel();

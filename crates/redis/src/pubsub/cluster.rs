@@ -1,0 +1,185 @@
+//! Pub/Sub across nodes: sends messages and subscriber counts to the peers.
+//!
+//! The messages to one peer arrive in order. A reply to a barrier therefore proves that the peer
+//! has handled everything that this node sent before it.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use rkv_groups::{Published, Subscribers};
+use rkv_messages::redis::RedisMessage;
+use rkv_ring::{NodeName, WITH_ORDERED_PUBSUB};
+
+use super::directory::{Count, Directory, Streams, Update};
+use crate::peers::Peers;
+use crate::server::Server;
+
+/// The interval at which missing counts are requested, and lagging peers are probed.
+const TICK: Duration = Duration::from_millis(250);
+/// The number of ticks between the empty updates from which peers detect a loss.
+const TICKS_PER_HEARTBEAT: u64 = 4;
+
+/// The subscriber counts that this node exchanges with its peers.
+pub(crate) struct ClusterCounts {
+    /// Locked while updates are sent, which keeps them in order.
+    streams: Mutex<Streams>,
+    directory: RwLock<Directory>,
+}
+
+impl ClusterCounts {
+    /// See [`Streams::new`] for `seed`.
+    pub(crate) fn new(seed: u64) -> ClusterCounts {
+        ClusterCounts {
+            streams: Mutex::new(Streams::new(seed)),
+            directory: RwLock::default(),
+        }
+    }
+
+    /// Handles a [`RedisMessage::Subscribers`].
+    pub(crate) fn receive(&self, from: &NodeName, sequence: u64, is_first: bool, body: &[Bytes]) {
+        // The next update reveals a malformed one as a gap.
+        if let Some(counts) = body.iter().map(|it| Count::decode(it)).collect() {
+            let update = Update {
+                sequence,
+                is_first,
+                counts,
+            };
+            self.directory.write().receive(from, update);
+        }
+    }
+}
+
+impl Server {
+    /// Publishes a message on all nodes, then calls `then` with the number of receivers.
+    pub(crate) fn publish(
+        &self,
+        is_sharded: bool,
+        message: &[Bytes; 2],
+        then: impl FnOnce(u64) + Send + 'static,
+    ) {
+        let [channel, text] = message;
+        let here = self.messages.publish(is_sharded, channel, text);
+        let Some(peers) = &self.peers else {
+            return then(here);
+        };
+        let publish = |number| RedisMessage::Publish { number, is_sharded };
+        let done = Box::new(move |there, _| then(here + there));
+        peers.ask_responsive(peers.live(), publish, message, done);
+    }
+
+    /// Calls `done` once the responsive peers have handled all that this node has sent them.
+    pub(crate) fn after_barrier(&self, done: impl FnOnce() + Send + 'static) {
+        let Some(peers) = &self.peers else {
+            return done();
+        };
+        let barrier = |number| RedisMessage::Barrier { number };
+        let nodes = peers.supporting(WITH_ORDERED_PUBSUB);
+        peers.ask_responsive(nodes, barrier, &[], Box::new(|_, _| done()));
+    }
+
+    /// Sends the peers the subscriber counts that have changed. Returns whether there are peers.
+    pub(crate) fn announce_subscribers(&self) -> bool {
+        let mut streams = self.cluster_counts.streams.lock();
+        let changes = self.messages.take_changed_counts();
+        let Some(peers) = &self.peers else {
+            return false;
+        };
+        let nodes = peers.supporting(WITH_ORDERED_PUBSUB);
+        streams.retain(|it| nodes.contains(it));
+        for node in &nodes {
+            for update in streams.updates(node, &changes, || self.messages.counts()) {
+                let message = RedisMessage::Subscribers {
+                    sequence: update.sequence,
+                    is_first: update.is_first,
+                };
+                let body = Vec::from_iter(update.counts.iter().map(Count::encode));
+                peers.send(node, message, &body);
+            }
+        }
+        !nodes.is_empty()
+    }
+
+    /// Handles a [`RedisMessage::ResendSubscribers`].
+    pub(crate) fn resend_subscribers(&self, to: &NodeName) {
+        self.cluster_counts.streams.lock().retain(|it| it != to);
+        self.announce_subscribers();
+    }
+
+    fn request_missing_counts(&self, peers: &Peers) {
+        let mut nodes = peers.supporting(WITH_ORDERED_PUBSUB);
+        let mut directory = self.cluster_counts.directory.write();
+        directory.retain(|it| nodes.contains(it));
+        nodes.retain(|it| !directory.knows(it));
+        drop(directory);
+        for node in &nodes {
+            peers.send(node, RedisMessage::ResendSubscribers, &[]);
+        }
+    }
+}
+
+/// Connects the Raft groups to the subscribers, and keeps the counts current while `server` exists.
+pub(crate) fn serve(server: &Arc<Server>) -> impl Future<Output = ()> + use<> {
+    let weak = Arc::downgrade(server);
+    if let Some(strong) = &server.config.strong {
+        strong.serve_subscribers(Arc::new(ServerSubscribers(weak.clone())));
+    }
+    async move {
+        for tick in 0.. {
+            if let Some(server) = weak.upgrade()
+                && let Some(peers) = &server.peers
+            {
+                if tick % TICKS_PER_HEARTBEAT == 0 {
+                    server.announce_subscribers();
+                }
+                server.request_missing_counts(peers);
+                peers.probe_lagging();
+            } else {
+                return;
+            }
+            tokio::time::sleep(TICK).await;
+        }
+    }
+}
+
+struct ServerSubscribers(Weak<Server>);
+
+impl Subscribers for ServerSubscribers {
+    fn count(&self, is_sharded: bool, channel: &Bytes) -> u64 {
+        self.0.upgrade().map_or(0, |server| {
+            let local = server.messages.receivers(is_sharded, channel);
+            let directory = server.cluster_counts.directory.read();
+            local + directory.receivers(is_sharded, channel)
+        })
+    }
+
+    fn supports_barriers(&self) -> bool {
+        let all_do = |peers: &Peers| peers.supporting(WITH_ORDERED_PUBSUB) == peers.live();
+        (self.0.upgrade()).is_some_and(|server| server.peers.as_ref().is_none_or(all_do))
+    }
+
+    fn has_remote(&self) -> bool {
+        (self.0.upgrade()).is_some_and(|it| it.cluster_counts.directory.read().has_subscribers())
+    }
+
+    fn publish(&self, message: Published) {
+        let Some(server) = self.0.upgrade() else {
+            return;
+        };
+        let is_sharded = message.is_sharded;
+        (server.messages).publish(is_sharded, &message.channel, &message.text);
+        if let Some(peers) = &server.peers {
+            let number = Peers::NO_REPLY;
+            let publish = RedisMessage::Publish { number, is_sharded };
+            peers.broadcast(&publish, &[message.channel, message.text]);
+        }
+    }
+
+    fn after_delivery(&self, done: Box<dyn FnOnce() + Send>) {
+        match self.0.upgrade() {
+            Some(server) => server.after_barrier(done),
+            None => done(),
+        }
+    }
+}
