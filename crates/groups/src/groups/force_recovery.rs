@@ -40,7 +40,7 @@ impl Groups {
         let is_removed = |id: &&ReplicaId| {
             let node = &id.site.node;
             let is_member = *node == self.me.node || view.others.contains_key(node);
-            !is_member && !self.removed_nodes.still_runs(node)
+            !is_member && !self.removed_nodes.still_runs(&id.site)
         };
         let is_gone = |id: &&ReplicaId| {
             let node = &id.site.node;

@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rkv_messages::groups::HostedReplica;
+use rkv_messages::groups::{Hello, HostedReplica};
+use rkv_raft::{StoreAddress, StoreId};
 use rkv_ring::NodeName;
 
 use super::Groups;
@@ -26,6 +27,8 @@ struct RemovedNode {
     is_silent: bool,
     /// Its replicas; `None` if it has not reported them since its removal.
     holds: Option<Vec<HostedReplica>>,
+    /// The store that it has reported with its replicas.
+    store: Option<StoreId>,
 }
 
 /// The removed nodes that the ring still records.
@@ -42,6 +45,7 @@ impl RemovedNodes {
                 heard_at: now,
                 is_silent: false,
                 holds: None,
+                store: None,
             };
             self.0.entry(node.clone()).or_insert_with(removed);
         }
@@ -52,9 +56,11 @@ impl RemovedNodes {
         self.0.is_empty()
     }
 
-    /// Returns whether a node was removed and has responded recently.
-    pub(super) fn still_runs(&self, node: &NodeName) -> bool {
-        self.0.get(node).is_some_and(|removed| !removed.is_silent)
+    /// Returns whether the node of a store was removed and has responded recently. A node of that
+    /// name with another store, such as a recreated one, does not count.
+    pub(super) fn still_runs(&self, address: &StoreAddress) -> bool {
+        let removed = self.0.get(&address.node);
+        removed.is_some_and(|it| !it.is_silent && it.store.is_none_or(|id| id == address.store))
     }
 
     /// Records a message from a node. Returns whether the node had been considered lost.
@@ -66,10 +72,11 @@ impl RemovedNodes {
         std::mem::take(&mut removed.is_silent)
     }
 
-    /// Records the replicas that a node reports.
-    pub(super) fn holds(&mut self, node: &NodeName, holds: &[HostedReplica]) {
+    /// Records the store and the replicas that a node reports.
+    pub(super) fn record_hello(&mut self, node: &NodeName, hello: &Hello) {
         if let Some(removed) = self.0.get_mut(node) {
-            removed.holds = Some(holds.to_vec());
+            removed.holds = Some(hello.holds.clone());
+            removed.store = Some(hello.store);
         }
     }
 

@@ -88,7 +88,7 @@ impl Groups {
             self.out.send(from.clone(), answer, Bytes::new());
         }
         if !view.others.contains_key(&from) {
-            self.removed_nodes.holds(&from, &hello.holds);
+            self.removed_nodes.record_hello(&from, &hello);
             return;
         }
         if hello.ring == view.ring {
