@@ -53,7 +53,8 @@ pub(crate) fn document(cluster_report: &ClusterReport, node: NodeName) -> CanSto
     keyspaces.dedup();
     let lacking = (!keyspaces.is_empty()).then(|| {
         format!(
-            "without {node} no majority of the replicas of keyspace {} is up and caught up",
+            "without {node} no majority of the replicas of keyspace {}, or fewer than its \
+             min_majority, is up and caught up",
             keyspaces.join(", ")
         )
     });

@@ -131,7 +131,8 @@ impl ShardStatus<'_> {
             || alarms.any(|it| it.cause == AlarmKind::DataCorrupt)
     }
 
-    /// Returns whether the shard needs `node` for its majority. Always true without a leader.
+    /// Returns whether the shard needs `node` for its majority or its `min_majority`. Always true
+    /// without a leader.
     pub(crate) fn needs(&self, node: &NodeName) -> bool {
         let leader = self.leader.as_ref();
         leader.is_none_or(|(_, _, led)| {
@@ -140,7 +141,10 @@ impl ShardStatus<'_> {
             let is_last_of_majority = healthy().count() < led.voters.len()
                 && healthy().any(|voter| voter == node)
                 && healthy().count() <= led.voters.len() / 2 + 1;
-            is_last_of_majority || led.needs.contains(node)
+            let min_majority = self.keyspace.policy.raft.min_majority.unwrap_or(0);
+            let others = healthy().filter(|it| *it != node && self.is_up(it));
+            let is_required = led.voters.contains(node) && (others.count() as u64) < min_majority;
+            is_last_of_majority || is_required || led.needs.contains(node)
         })
     }
 
