@@ -82,7 +82,10 @@ fn is_healthy(http: &Http) -> bool {
 fn fails_requests(cause: AlarmKind) -> bool {
     matches!(
         cause,
-        AlarmKind::ClockOff | AlarmKind::RingNotSaved | AlarmKind::NoLeader
+        AlarmKind::ClockOff
+            | AlarmKind::RingNotSaved
+            | AlarmKind::NoLeader
+            | AlarmKind::DatabaseConflict
     )
 }
 

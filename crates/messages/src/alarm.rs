@@ -52,6 +52,8 @@ pub enum AlarmKind {
     Certificate,
     /// The log time of a strong keyspace is far ahead of the clocks, for no known reason.
     LogTimeAhead,
+    /// A Redis database number selects another keyspace than on a majority of the members.
+    DatabaseConflict,
     /// A cause that was added in a newer version.
     #[serde(other)]
     Other,
@@ -59,13 +61,14 @@ pub enum AlarmKind {
 
 impl AlarmKind {
     /// All causes known to this version, most urgent first.
-    pub const ALL: [AlarmKind; 22] = [
+    pub const ALL: [AlarmKind; 23] = [
         AlarmKind::NoLeader,
         AlarmKind::NoMajority,
         AlarmKind::ReplicaStopped,
         AlarmKind::MachineMissing,
         AlarmKind::StateDiverged,
         AlarmKind::ServiceConflict,
+        AlarmKind::DatabaseConflict,
         AlarmKind::DataCorrupt,
         AlarmKind::DiskFailing,
         AlarmKind::DiskFull,
@@ -105,6 +108,7 @@ impl AlarmKind {
             AlarmKind::MachineMissing => "machine_missing",
             AlarmKind::StateDiverged => "state_diverged",
             AlarmKind::ServiceConflict => "service_conflict",
+            AlarmKind::DatabaseConflict => "database_conflict",
             AlarmKind::CutLinks => "cut_links",
             AlarmKind::Address => "address",
             AlarmKind::Certificate => "certificate",

@@ -31,6 +31,8 @@ pub enum RedisMessage {
     },
     /// Requests all subscriber counts of the receiver. Needs ring version 10.
     ResendSubscribers,
+    /// The body has the keyspace of each of the sender's databases. Needs ring version 10.
+    Databases,
     /// Caches a script that a client has loaded, so that it outlives the node that received it.
     KeepScript {
         /// The request number, echoed in the reply.

@@ -19,7 +19,7 @@ use super::tunnel::Tunnels;
 pub struct FrontEnd {
     pub(crate) server: Arc<Server>,
     tunnels: Arc<Tunnels>,
-    tasks: [JoinHandle<()>; 6],
+    tasks: [JoinHandle<()>; 7],
 }
 
 impl FrontEnd {
@@ -55,6 +55,7 @@ impl FrontEnd {
             events,
             server.start_user_replication(),
             tokio::spawn(server.clone().poll_settings()),
+            tokio::spawn(super::database_agreement::announce(Arc::downgrade(&server))),
             tokio::spawn(super::pubsub::cluster::serve(&server)),
             tokio::spawn(minority::watch(Arc::downgrade(&server))),
             tokio::spawn(Tunnels::maintain(Arc::downgrade(&tunnels))),

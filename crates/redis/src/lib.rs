@@ -53,6 +53,7 @@ mod command_stats;
 mod commands;
 mod connection;
 mod credentials;
+mod database_agreement;
 mod events;
 mod flush_all;
 mod front_end;

@@ -62,6 +62,10 @@ impl Server {
     /// Returns the error for a connection that was not admitted.
     pub(crate) fn rejection(&self) -> &'static [u8] {
         match self.is_cut_off() {
+            _ if self.database_agreement.is_outvoted() => {
+                b"-LOADING redis.mode or redis.databases differs from the other members; use \
+                  another node\r\n"
+            }
             true => {
                 b"-LOADING this node cannot reach a majority of its cluster; use another node\r\n"
             }

@@ -109,6 +109,7 @@ impl Peers {
             RedisMessage::Subscribers { sequence, is_first } => {
                 (server.cluster_counts).receive(from, sequence, is_first, &texts);
             }
+            RedisMessage::Databases => server.compare_databases(from, &texts),
             RedisMessage::ResendSubscribers => server.resend_subscribers(from),
             RedisMessage::KeepScript { number } => {
                 for source in &texts {

@@ -167,6 +167,7 @@ pub(crate) struct Server {
     /// Pub/Sub subscriptions.
     pub(crate) messages: PubSub,
     pub(crate) cluster_counts: ClusterCounts,
+    pub(crate) database_agreement: super::database_agreement::DatabaseAgreement,
     pub(crate) events: events::Setting,
     pub(crate) tracking: Tracking,
     pub(crate) monitors: Monitors,
@@ -205,6 +206,7 @@ impl Server {
             hot_keys: Mutex::default(),
             slow_log: config.figures.slow_log.clone(),
             messages: PubSub::default(),
+            database_agreement: Default::default(),
             cluster_counts: ClusterCounts::new(xxhash_rust::xxh3::xxh3_64(&id)),
             events: events::Setting::default(),
             tracking: Tracking::new(xxhash_rust::xxh3::xxh3_64(&id)),
@@ -232,8 +234,6 @@ impl Server {
             client_ids: ClientIds::default(),
             is_stopping: AtomicBool::new(false),
         }
-    }
-
     }
 
     /// Sends a request to the listeners of all other nodes, if there are any.
@@ -318,9 +318,11 @@ impl Server {
     // Connected clients.
 
     /// Registers a connection until the returned guard is dropped. `None` at the connection limit,
-    /// and for a socket while the node is cut off or does not know its users.
+    /// and for a socket while the node is cut off, does not know its users or has the wrong
+    /// databases.
     pub(crate) fn admit(self: &Arc<Self>, addr: SocketAddr, fd: i32) -> Option<Admitted> {
-        let is_unavailable = fd != NO_SOCKET && (self.is_cut_off() || !self.has_users());
+        let is_unavailable = fd != NO_SOCKET
+            && (self.is_cut_off() || !self.has_users() || self.database_agreement.is_outvoted());
         let mut clients = self.clients.lock();
         if clients.len() >= self.config.connections || is_unavailable {
             self.stats.rejected.fetch_add(1, Ordering::Relaxed);

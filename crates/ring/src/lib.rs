@@ -62,6 +62,7 @@ pub use member::{Addresses, Incarnation, Member, NodeName, Status};
 pub use moves::Transfer;
 pub use plan::{MemberShare, Plan};
 pub use preflist::{Preflist, ReplicaPosition, preflist};
+pub use ring::WITH_DATABASE_CHECK;
 pub use ring::WITH_LISTENER_QUERIES;
 pub use ring::WITH_ORDERED_PUBSUB;
 pub use ring::WITH_SENTINEL;

@@ -79,6 +79,8 @@ pub(crate) const WITH_EVICTION: u16 = 9;
 pub const WITH_SENTINEL: u16 = 9;
 /// The first version that exchanges subscriber counts and replies to Pub/Sub barriers.
 pub const WITH_ORDERED_PUBSUB: u16 = 10;
+/// The first version that compares its Redis databases with those of its peers.
+pub const WITH_DATABASE_CHECK: u16 = 10;
 /// The first version that supports keyspaces named differently from their state machine, and the
 /// properties `missing_key_load`, `stats_interval_s`, `check_interval_s` and `cooldown_s`.
 pub(crate) const WITH_REGISTERED_KEYSPACES: u16 = 9;

@@ -254,3 +254,57 @@ fn only_a_node_without_data_adopts_another_shape() -> Result<()> {
     recreate(&mut node)?;
     commit_and_read(&cluster.nodes[0], &node)
 }
+
+#[test]
+fn survivor_recovers_while_the_lost_members_run_with_empty_directories() -> Result<()> {
+    let mut cluster = seeded(&["cluster.expect=3", "redis.mode=standalone"])?;
+    cluster.nodes.iter_mut().try_for_each(Node::start)?;
+    await_formed(&cluster)?;
+    write_key(&cluster.nodes[2])?;
+    cluster.nodes[..2].iter_mut().try_for_each(Node::kill)?;
+    cluster.nodes[..2].iter_mut().try_for_each(recreate)?;
+    let survivor = &cluster.nodes[2];
+    let recover = "cluster recover --without node1 node2 --accept-data-loss";
+    let recover = Vec::from_iter(recover.split(' '));
+    eventually("the recovery", || survivor.cli(&recover).is_ok())?;
+    eventually("the key is readable", || {
+        call(survivor, "0", "GET key").is_ok_and(|reply| reply.text() == "value")
+    })
+}
+
+#[test]
+fn node_that_has_lost_its_mode_does_not_answer_from_another_keyspace() -> Result<()> {
+    let mut cluster = seeded(&["cluster.expect=3", "redis.mode=standalone"])?;
+    cluster.nodes.iter_mut().try_for_each(Node::start)?;
+    await_formed(&cluster)?;
+    write_key(&cluster.nodes[0])?;
+    let node = &mut cluster.nodes[2];
+    node.kill()?;
+    let mode = node.sets.remove(1);
+    node.start()?;
+    await_alarm(node, "database_conflict")?;
+    ensure!(!is_ready(node));
+    let reply = node.redis()?.reply()?.text();
+    ensure!(reply.contains("redis.mode"), "{reply}");
+
+    node.kill()?;
+    node.sets.push(mode);
+    node.start()?;
+    eventually("the key is readable", || {
+        call(node, "0", "GET key").is_ok_and(|reply| reply.text() == "value")
+    })
+}
+
+#[test]
+fn node_cannot_stop_if_a_keyspace_requires_all_replicas() -> Result<()> {
+    let cluster = Processes::start(3, "fjall", "batch")?;
+    cluster.join()?;
+    let node = &cluster.nodes[0];
+    write_key(node)?;
+    let can_stop = || node.cli(&["cluster", "can-stop"]).is_ok();
+    eventually("the node can stop", can_stop)?;
+    node.cli(&["keyspace", "set", "strong", "min_majority=3"])?;
+    let (_, verdict) = node.cli_raw(&["cluster", "can-stop"])?;
+    ensure!(verdict["keyspaces"][0] == "strong", "{verdict}");
+    Ok(())
+}

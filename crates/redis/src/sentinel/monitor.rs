@@ -105,6 +105,7 @@ impl Monitor<'_> {
         let serves = view.serves()
             && !groups.is_some_and(|(groups, name)| groups.is_unserved(name))
             && !server.engine.awaits_join()
+            && !server.database_agreement.is_outvoted()
             && !self.sentinel.is_stopping.load(Ordering::Relaxed);
         let leadership = shard.as_ref().and_then(|it| self.leadership(now, it.group));
         let own = serves.then(|| Announcement {
