@@ -6,9 +6,10 @@
 //!
 //! In reading order: `peer` (the version of redis-server), `grammar` (the command templates),
 //! `generator` (mutation and transactions), `value` (parsed replies), `compare` (the differences
-//! that are allowed).
+//! that are allowed). `connections` is a separate mode, with several connections to three nodes.
 
 mod compare;
+pub mod connections;
 mod generator;
 mod grammar;
 #[cfg(test)]

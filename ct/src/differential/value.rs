@@ -31,7 +31,7 @@ impl Value {
             }
             // Keeps the null bulk string distinct from the string "-1".
             (b'$', None) => return Value::take(&mut &b"_-1\r\n"[..]),
-            (b'*' | b'~', Some(length)) => length,
+            (b'*' | b'~' | b'>', Some(length)) => length,
             (b'%', Some(length)) => 2 * length,
             _ => 0,
         };

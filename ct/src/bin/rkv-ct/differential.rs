@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use rkv_ct::differential;
+use rkv_ct::differential::{self, connections};
 use rkv_ct::processes::Processes;
 use rkv_ct::replies::server::RedisServer;
+use rkv_ct::sentinel::SentinelCluster;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -22,10 +23,19 @@ pub(crate) struct Options {
     /// Server to compare with: a build of Redis 7.0 or later, or of Valkey
     #[arg(long, default_value = "redis-server")]
     server: PathBuf,
+    /// Use several connections to three standalone nodes on disk
+    #[arg(long, conflicts_with = "backend")]
+    connections: bool,
 }
 
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     let redis = RedisServer::start_program(&options.server, &[])?;
+    if options.connections {
+        let cluster = SentinelCluster::start()?;
+        let report = connections::run(redis.port, &cluster, options.seed, options.commands)?;
+        println!("{report}");
+        return Ok(ExitCode::from(u8::from(!report.failures.is_empty())));
+    }
     let cluster = Processes::start(1, &options.backend, "batch")?;
     let rkv = cluster.nodes[0].redis;
     let report = differential::run(redis.port, rkv, options.seed, options.commands)?;

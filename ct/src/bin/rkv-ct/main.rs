@@ -10,6 +10,7 @@ mod differential;
 mod eviction;
 mod replies;
 mod stalls;
+mod tcl;
 
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
@@ -53,6 +54,8 @@ enum Tool {
         /// Scenarios to run [default: all]
         names: Vec<String>,
     },
+    /// Run the Tcl test suite of Redis or Valkey against standalone nodes
+    Tcl(tcl::Options),
 }
 
 fn main() -> Result<ExitCode> {
@@ -77,6 +80,7 @@ fn main() -> Result<ExitCode> {
         Tool::Eviction(options) => eviction::run(&options),
         Tool::Replies { files } => replies::run(files),
         Tool::Stalls { names } => stalls::run(&names),
+        Tool::Tcl(options) => tcl::run(&options),
     }
 }
 
