@@ -137,6 +137,8 @@ pub enum ListenerQuery {
     /// The commit index of each Raft replica of the receiver, for WAIT. The reply's count is 1 if
     /// its store is on disk.
     CommitIndexes,
+    /// The numbers of blocked, tracking and subscribed clients, each as a big-endian `u64`.
+    ClientCounts,
 }
 
 /// A command about connections. The count of its reply is the number of connections that it found.

@@ -11,6 +11,7 @@ use rkv_resp::{REDIS_VERSION, Reply};
 
 use super::address;
 use super::blocking_keys;
+use super::client_counts::ClientCounts;
 use super::pubsub::Kind;
 use super::replication::table::ReplicationStatus;
 use super::scope::Scope;
@@ -23,8 +24,8 @@ type Section = (&'static str, fn(&Server) -> Fields);
 /// The sections in reply order: those of Redis first, then those of rkv.
 const SECTIONS: [Section; 16] = [
     ("Server", server_fields),
-    ("Clients", client_fields),
-    // It depends on the connection's database; see `info`.
+    // These two depend on other nodes; see `info`.
+    ("Clients", |_| Vec::new()),
     ("Memory", |_| Vec::new()),
     ("Persistence", persistence_fields),
     ("Stats", stats_fields),
@@ -45,8 +46,14 @@ const SECTIONS: [Section; 16] = [
 const ON_REQUEST: [&str; 2] = ["Commandstats", "Latencystats"];
 
 /// Returns the requested sections, or the default ones if none is named. `used_bytes` is the usage
-/// of a database with a limit, if its leaders have reported it.
-pub(crate) fn info(scope: &Scope, requested: &[Bytes], used_bytes: Option<u64>) -> Reply {
+/// of a database with a limit, if its leaders have reported it. `clients` default to those of this
+/// node.
+pub(crate) fn info(
+    scope: &Scope,
+    requested: &[Bytes],
+    used_bytes: Option<u64>,
+    clients: Option<ClientCounts>,
+) -> Reply {
     scope.collect_script_calls();
     let mut text = String::new();
     for (title, fields) in SECTIONS
@@ -57,6 +64,9 @@ pub(crate) fn info(scope: &Scope, requested: &[Bytes], used_bytes: Option<u64>) 
             text.push_str("\r\n");
         }
         let fields = match *title {
+            "Clients" => {
+                client_fields(scope, clients.unwrap_or_else(|| ClientCounts::local(scope)))
+            }
             "Memory" => memory_fields(scope, used_bytes),
             _ => fields(scope),
         };
@@ -115,17 +125,14 @@ fn server_fields(server: &Server) -> Fields {
     ]
 }
 
-fn client_fields(server: &Server) -> Fields {
-    let clients = server.clients();
-    let blocked = clients.iter().filter(|client| client.is_blocked());
-    let subscribers = clients.iter().filter(|client| client.is_subscriber());
-    let (blocking_keys, on_missing_key) = blocking_keys::count(&clients);
+fn client_fields(server: &Server, counts: ClientCounts) -> Fields {
+    let (blocking_keys, on_missing_key) = blocking_keys::count(&server.clients());
     vec![
         field("connected_clients", server.connected()),
         field("maxclients", server.config.connections),
-        field("blocked_clients", blocked.count()),
-        field("tracking_clients", server.tracking.stats().clients),
-        field("pubsub_clients", subscribers.count()),
+        field("blocked_clients", counts.blocked),
+        field("tracking_clients", counts.tracking),
+        field("pubsub_clients", counts.subscribed),
         field("total_blocking_keys", blocking_keys),
         field("total_blocking_keys_on_nokey", on_missing_key),
     ]

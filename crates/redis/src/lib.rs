@@ -47,6 +47,7 @@ mod batch;
 mod blocking_command;
 mod blocking_keys;
 mod client;
+mod client_counts;
 mod client_ids;
 mod cluster_clients;
 mod command_stats;

@@ -181,3 +181,15 @@ fn invalidations_are_redirected_to_another_node_and_never_lost_silently() -> Res
     source.pause()?;
     await_invalidation(&mut subscriber, "nil")
 }
+
+#[test]
+fn info_counts_the_blocked_clients_of_all_nodes() -> Result<()> {
+    let cluster = start()?;
+    let nodes = &cluster.processes.nodes;
+    let mut workers = [nodes[1].redis()?, nodes[2].redis()?];
+    (workers.iter_mut()).try_for_each(|it| it.send(&["BLPOP", "jobs", "0"]))?;
+    let mut redis = nodes[0].redis()?;
+    eventually("two blocked clients", || {
+        (redis.call(&["INFO"])).is_ok_and(|it| it.text().contains("blocked_clients:2\r"))
+    })
+}

@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rkv_resp::{Arguments, CommandError, Reply, node};
 
+use super::super::client_counts::ClientCounts;
 use super::super::inbox::ReplyHandle;
 use super::super::key_order::Access;
 use super::super::maxmemory::STATUS_TIMEOUT;
@@ -19,17 +20,26 @@ use super::{Work, count};
 pub(super) fn info_command(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     let sections = args.from(1).to_vec();
     let keyspace = scope.limited_keyspace().cloned();
-    let Some(keyspace) = keyspace.filter(|_| info::is_requested(&sections, "Memory")) else {
-        return Ok(Work::Reply(
-            scope.filter_info(info::info(scope, &sections, None)),
-        ));
-    };
+    let keyspace = keyspace.filter(|_| info::is_requested(&sections, "Memory"));
+    let counts_peers =
+        info::is_requested(&sections, "Clients") && !scope.standalone_peers().is_empty();
+    if keyspace.is_none() && !counts_peers {
+        let info = info::info(scope, &sections, None, None);
+        return Ok(Work::Reply(scope.filter_info(info)));
+    }
     let query = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let scope = scope.clone();
         tokio::spawn(async move {
-            let shards = scope.memory_status(&keyspace, STATUS_TIMEOUT).await;
-            let used_bytes = shards.map(|all| all.iter().map(|it| it.used_bytes).sum());
-            handle.reply(scope.filter_info(info::info(&scope, &sections, used_bytes)));
+            let (mut used_bytes, mut clients) = (None, None);
+            if let Some(keyspace) = &keyspace {
+                let shards = scope.memory_status(keyspace, STATUS_TIMEOUT).await;
+                used_bytes = shards.map(|all| all.iter().map(|it| it.used_bytes).sum());
+            }
+            if counts_peers {
+                clients = Some(ClientCounts::total(&scope).await);
+            }
+            let info = info::info(&scope, &sections, used_bytes, clients);
+            handle.reply(scope.filter_info(info));
         });
     };
     Ok(Work::Exclusive(KeyOp::run(Access::Read, query)))

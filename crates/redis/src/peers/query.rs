@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::{Peers, PendingQuery};
+use crate::client_counts::ClientCounts;
 use crate::cluster_clients;
 use crate::replication::progress;
 use crate::server::Server;
@@ -138,6 +139,7 @@ impl Peers {
             let reply = async {
                 match query {
                     ListenerQuery::CommitIndexes => progress::serve(&server).await,
+                    ListenerQuery::ClientCounts => Some(ClientCounts::local(&server).reply()),
                     ListenerQuery::Clients { user, op } => {
                         cluster_clients::serve(&server, &from, user.as_deref(), op, texts).await
                     }
