@@ -5,6 +5,7 @@ use anyhow::{Result, ensure};
 use rkv_ct::processes::Processes;
 use rkv_ct::replies::script::Script;
 use rkv_ct::replies::server::RedisServer;
+use rkv_ct::sentinel::SentinelCluster;
 use rkv_ct::{differential, replies};
 
 #[test]
@@ -39,5 +40,18 @@ fn generated_commands_give_the_results_of_redis_server() -> Result<()> {
     let node = Processes::start(1, "memory", "batch")?;
     let report = differential::run(redis.port, node.nodes[0].redis, 0, 20_000)?;
     ensure!(report.failures == 0, "{report}");
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(not(has_redis), ignore = "needs redis-server")]
+fn connections_to_three_nodes_behave_like_connections_to_one_redis_server() -> Result<()> {
+    let redis = RedisServer::start(false, None)?;
+    let cluster = SentinelCluster::start()?;
+    let report = differential::connections::run(redis.port, &cluster, 0, 1_500)?;
+    ensure!(
+        report.failures.is_empty() && report.messages > 0,
+        "{report}"
+    );
     Ok(())
 }
