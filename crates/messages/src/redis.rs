@@ -69,7 +69,7 @@ pub enum RedisMessage {
         /// Whether to query shard channels (`SPUBLISH`) instead of global ones.
         is_sharded: bool,
     },
-    /// Counts the subscribed patterns.
+    /// Counts the subscribed patterns. Since ring version 10, the reply also lists them.
     Patterns {
         /// The request number, echoed in the reply.
         number: u64,

@@ -129,7 +129,8 @@ impl Peers {
                 answer(number, 0, &counts);
             }
             RedisMessage::Patterns { number } => {
-                answer(number, server.messages.patterns() as u64, &[]);
+                let patterns = server.messages.channels(Kind::Pattern, None);
+                answer(number, patterns.len() as u64, &patterns);
             }
             RedisMessage::FindScripts { number } => {
                 let known = texts
@@ -266,8 +267,8 @@ impl Peers {
         lagging.retain(|it| live.contains(it));
         for node in lagging.iter() {
             // Every version answers this message.
-            let number = Peers::NO_REPLY;
-            self.send(node, RedisMessage::Patterns { number }, &[]);
+            let (number, is_sharded) = (Peers::NO_REPLY, false);
+            self.send(node, RedisMessage::Listeners { number, is_sharded }, &[]);
         }
     }
 

@@ -18,6 +18,8 @@ use crate::processes::{Node, eventually};
 use crate::sentinel::SentinelCluster;
 
 const STEPS_PER_EPISODE: usize = 400;
+/// A run ends after this many episodes with differences.
+const MAX_FAILURES: usize = 5;
 /// The number of steps that a failure report shows.
 const SHOWN_STEPS: usize = 25;
 /// The fields of CLIENT LIST that are compared.
@@ -81,7 +83,7 @@ pub fn run(
                 report.interrupted += 1;
             }
         }
-        if report.commands >= commands {
+        if report.commands >= commands || report.failures.len() == MAX_FAILURES {
             break;
         }
     }

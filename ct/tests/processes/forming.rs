@@ -264,6 +264,10 @@ fn survivor_recovers_while_the_lost_members_run_with_empty_directories() -> Resu
     cluster.nodes[..2].iter_mut().try_for_each(Node::kill)?;
     cluster.nodes[..2].iter_mut().try_for_each(recreate)?;
     let survivor = &cluster.nodes[2];
+    for node in &cluster.nodes[..2] {
+        await_alarm(node, "other_cluster")?;
+    }
+    await_alarm(survivor, "no_leader")?;
     let recover = "cluster recover --without node1 node2 --accept-data-loss";
     let recover = Vec::from_iter(recover.split(' '));
     eventually("the recovery", || survivor.cli(&recover).is_ok())?;

@@ -115,9 +115,9 @@ fn query(
             found.extend(others);
             handle.reply(answer(count + more, arguments, found));
         });
-        match is_cluster_wide {
-            true => scope.query_peers(message, &texts, done),
-            false => done(0, Vec::new()),
+        match scope.peers.as_ref().filter(|_| is_cluster_wide) {
+            Some(peers) => peers.ask_responsive(peers.live(), message, &texts, done),
+            None => done(0, Vec::new()),
         }
     };
     Work::Key(Bytes::new(), KeyOp::run(Access::Read, run))
@@ -175,7 +175,14 @@ pub(super) fn patterns(scope: &Scope, _: &mut Arguments) -> Result<Work, Command
         scope,
         Vec::new(),
         |number| RedisMessage::Patterns { number },
-        |scope, _| (scope.messages.patterns() as u64, Vec::new()),
-        |patterns, _, _| count(patterns),
+        |scope, _| {
+            let patterns = scope.messages.channels(Kind::Pattern, None);
+            (patterns.len() as u64, patterns)
+        },
+        // A pattern counts once for all nodes. Older versions send their count without names.
+        |sum, _, names| {
+            let unnamed = sum.saturating_sub(names.len() as u64);
+            count(unnamed + BTreeSet::from_iter(names).len() as u64)
+        },
     ))
 }
