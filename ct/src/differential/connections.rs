@@ -120,6 +120,8 @@ struct Connection {
     gets_pushes: bool,
     is_tracking: bool,
     is_blocked: bool,
+    /// Whether it has logged in as the user whose rules change.
+    is_restricted: bool,
     /// Whether its watches predate a change of the leader.
     must_unwatch: bool,
 }
@@ -132,6 +134,7 @@ impl Connection {
             gets_pushes: false,
             is_tracking: false,
             is_blocked: false,
+            is_restricted: false,
             must_unwatch: false,
         })
     }
@@ -251,12 +254,25 @@ impl<'a> Episode<'a> {
                 self.change_leader()?;
                 report.leader_changes += 1;
             }
-            if !self.connections[step.connection].is_blocked {
+            if self.may_run(&step) {
                 self.step(&step, report)?;
                 self.finish_unblocked()?;
             }
         }
         Ok(())
+    }
+
+    /// Excludes two differences that SECURITY.md lists: a restricted user may not change users, and
+    /// a blocked client that loses a permission is disconnected.
+    fn may_run(&self, step: &Step) -> bool {
+        let connection = &self.connections[step.connection];
+        let is_at_risk = |it: &Connection| it.is_restricted && it.is_blocked;
+        !connection.is_blocked
+            && match step.commands[0].get(1).map(String::as_str) {
+                Some("SETUSER") if self.connections.iter().any(is_at_risk) => false,
+                Some("SETUSER" | "DELUSER") => !connection.is_restricted,
+                _ => true,
+            }
     }
 
     fn step(&mut self, step: &Step, report: &mut Report) -> Result<()> {
@@ -292,6 +308,9 @@ impl<'a> Episode<'a> {
             if is_closed(&reply) {
                 self.connections[step.connection] = self.connect(step.connection)?;
                 break;
+            }
+            if args[0] == "AUTH" && !reply.is_error() {
+                connection.is_restricted = args[1] != "default";
             }
             if connection.is_tracking && text.starts_with("GET") && !reply.is_error() {
                 connection.redis.cached.insert(args[1].clone().into());

@@ -262,11 +262,13 @@ fn survivor_recovers_while_the_lost_members_run_with_empty_directories() -> Resu
     await_formed(&cluster)?;
     write_key(&cluster.nodes[2])?;
     cluster.nodes[..2].iter_mut().try_for_each(Node::kill)?;
-    cluster.nodes[..2].iter_mut().try_for_each(recreate)?;
-    let survivor = &cluster.nodes[2];
-    for node in &cluster.nodes[..2] {
+    for node in &mut cluster.nodes[..2] {
+        // Without seeds it does not join the survivor, but still replies to it.
+        node.sets = vec!["redis.mode=standalone".to_owned()];
+        recreate(node)?;
         await_alarm(node, "other_cluster")?;
     }
+    let survivor = &cluster.nodes[2];
     await_alarm(survivor, "no_leader")?;
     let recover = "cluster recover --without node1 node2 --accept-data-loss";
     let recover = Vec::from_iter(recover.split(' '));
