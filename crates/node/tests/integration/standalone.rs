@@ -183,7 +183,7 @@ async fn databases_of_a_single_node_are_replicated_to_members_that_join() {
         node.wait_settled(TIMEOUT).await.unwrap();
         eventually(|| node.status().unwrap().replicas.len() == 2);
     }
-    assert_eq!(connect(c).say("SELECT 3; INCR n; WAIT 1 0"), "OK; 1; 1");
+    assert_eq!(connect(c).say("SELECT 3; INCR n; WAIT 2 0"), "OK; 1; 2");
     let mut redis = connect(b);
     eventually(|| {
         let info = redis.say("INFO keyspace");
