@@ -30,6 +30,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
+use rkv_resp::acl::FUNCTIONS_KEYSPACE;
 use rkv_ring::keyspace::STRONG_NAME;
 use serde_json::{Value, json};
 
@@ -38,7 +39,7 @@ use super::export::{ExportItem, ExportStream, Progress, retry};
 use super::failure::{Failure, Kind};
 use super::import::sender::{ImportTotals, Sender};
 use super::snapshot::is_too_old;
-use super::{Global, Outcome, table, time_format};
+use super::{Global, Outcome, libraries, table, time_format};
 use directory::{BackupDir, KeyspaceBackup};
 use layers::Layers;
 use omitted::Omission;
@@ -427,6 +428,8 @@ fn prepare(
     }
     match overwrite {
         true => Ok(()),
+        // Loaded scripts and parameters, which clients set when they connect, are no obstacle.
+        false if name == FUNCTIONS_KEYSPACE && libraries::fetch(node)?.is_empty() => Ok(()),
         false => ensure_empty(node, name),
     }
 }

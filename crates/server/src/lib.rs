@@ -87,6 +87,7 @@ mod gossip_events;
 pub mod identity;
 mod inbox;
 pub mod internal_keyspaces;
+mod join_data;
 mod join_gate;
 mod keyspace_registry;
 mod keyspace_request;
@@ -138,6 +139,7 @@ pub use clone_detection::CloneDetected;
 pub use compaction::Compactor;
 #[doc(hidden)]
 pub use compat::*;
+pub use join_data::LIBRARIES_KEY;
 pub use local_roles::LocalRole;
 pub use node::{Node, StopReason};
 pub use redis_peers::RedisPeers;

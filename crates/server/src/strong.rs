@@ -320,9 +320,16 @@ impl Strong {
     }
 
     /// Calls `done` with the keyspaces in which this node has keys, taking all earlier requests
-    /// into account.
-    pub(crate) fn keyspaces_with_keys(&self, done: impl FnOnce(Vec<String>) + Send + 'static) {
-        self.driver.keyspaces_with_keys(done);
+    /// into account. Keys that a join may discard do not count if they are read by `until_ms`.
+    pub(crate) fn keyspaces_with_keys(
+        self: Arc<Self>,
+        until_ms: u64,
+        done: impl FnOnce(Vec<String>) + Send + 'static,
+    ) {
+        let strong = self.clone();
+        self.driver.keyspaces_with_keys(move |keyspaces| {
+            crate::join_data::without_replaceable_state(&strong.driver, keyspaces, until_ms, done);
+        });
     }
 
     /// Returns the number of in-flight requests.

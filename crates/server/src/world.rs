@@ -31,6 +31,9 @@ use crate::node::StopReason;
 use crate::redis_tunnel::TunnelHandler;
 use crate::strong::Strong;
 
+/// Timeout for reading the keys that a join would discard.
+const JOIN_CHECK_TIMEOUT_MS: u64 = 5_000;
+
 /// The initial value of the monotonic clock. It is not 0, so that times before startup can be
 /// represented.
 const BEFORE_START_US: u64 = 10_000_000;
@@ -363,7 +366,7 @@ impl Environment for RealWorld {
 
     fn strong_keys(&self, done: Done<Vec<String>>) {
         match self.strong() {
-            Some(strong) => strong.keyspaces_with_keys(done),
+            Some(strong) => strong.keyspaces_with_keys(self.now_ms() + JOIN_CHECK_TIMEOUT_MS, done),
             None => done(Vec::new()),
         }
     }

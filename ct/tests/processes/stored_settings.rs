@@ -104,3 +104,28 @@ fn values_stay_on_their_node_in_the_default_mode() -> Result<()> {
     ensure!(value(&cluster.nodes[1], "hz")? == "10");
     Ok(())
 }
+
+#[test]
+fn only_libraries_keep_a_node_from_joining_or_from_being_restored() -> Result<()> {
+    let cluster = Processes::start_with(2, "fjall", "batch", &[STANDALONE])?;
+    let (member, joiner) = (&cluster.nodes[0], &cluster.nodes[1]);
+    expect_first(member, "CONFIG SET hz 20", "OK")?;
+    expect_first(joiner, "CONFIG SET hz 30", "OK")?;
+    let mut redis = joiner.redis()?;
+    redis.call(&["SCRIPT", "LOAD", "return 1"])?;
+    let library = "#!lua name=l\nredis.register_function('f', function() return 1 end)";
+    ensure!(redis.call(&["FUNCTION", "LOAD", library])?.text() == "l");
+    let dir = tempfile::tempdir()?;
+    let backup = dir.path().join("backup").display().to_string();
+    joiner.cli(&["backup", &backup])?;
+    let join = ["cluster", "join", &member.peer_address()];
+    ensure!(joiner.cli(&join).is_err() && joiner.cli(&["restore", &backup]).is_err());
+
+    expect_first(joiner, "FUNCTION FLUSH", "OK")?;
+    cluster.join()?;
+    eventually("the joiner has the cluster's value", || {
+        value(joiner, "hz").is_ok_and(|it| it == "20")
+    })?;
+    member.cli(&["restore", &backup])?;
+    expect_first(member, "FCALL f 0", "1")
+}

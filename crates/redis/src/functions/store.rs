@@ -13,7 +13,7 @@ use super::super::internal_store::{InternalStore, random_version};
 use super::super::server::Server;
 use super::catalog::{Catalog, Change};
 
-const KEY: Bytes = Bytes::from_static(b"libraries");
+const KEY: Bytes = rkv_server::LIBRARIES_KEY;
 /// No library can have this name.
 const VERSION: Bytes = Bytes::from_static(b":version");
 
