@@ -93,7 +93,7 @@ fn is_redis_command(words: &[&str]) -> bool {
             "-p" | "-h" | "-a" | "-n" | "--cacert" => {
                 words.next();
             }
-            "--cluster" | "--scan" => return true,
+            "--cluster" | "--functions-rdb" | "--rdb" | "--scan" => return true,
             option if option.starts_with('-') => {}
             name => {
                 return rkv_resp::command::by_text(name.as_bytes()).is_some();
