@@ -298,7 +298,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "hgetex" -5 [write fast] [write hash fast] keys(First(1), [RW access update]) rejected(FIELD_TTLS) raft(field_ttls::hgetex)
         docs("8.0.0", "key [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT unix-milliseconds|PERSIST] FIELDS numfields field [field ...]", "Returns fields of a hash, and optionally changes their TTL.");
     "hsetex" -6 [write denyoom fast] [write hash fast] keys(First(1), [RW update]) rejected(FIELD_TTLS) raft(field_ttls::hsetex)
-        docs("8.0.0", "key [FNX|FXX] [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT unix-milliseconds|KEEPTTL] FIELDS numfields field value [field value ...]", "Sets fields of a hash, with an optional TTL.");
+        docs("8.0.0", "key [NX|XX] [FNX|FXX] [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT unix-milliseconds|KEEPTTL] FIELDS numfields field value [field value ...]", "Sets fields of a hash, with an optional TTL. NX and XX are from Valkey.");
     "hgetdel" -5 [write fast] [write hash fast] keys(First(1), [RW access delete]) rejected(FIELD_UPDATE) raft(field_ttls::hgetdel)
         docs("8.0.0", "key FIELDS numfields field [field ...]", "Returns and deletes fields of a hash.").event("hdel");
 }

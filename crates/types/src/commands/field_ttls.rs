@@ -133,6 +133,10 @@ pub(super) fn hsetex(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let options = Options::of_hsetex(args, &on.context)?;
     let mut hash = open(on, args)?;
     options.ttl.check(on)?;
+    // A hash whose fields have all expired is opened as an empty one.
+    if options.key_must_exist == Some(hash.len() == 0) {
+        return Ok(Reply::Integer(0));
+    }
     let (pairs, _) = options.fields.as_chunks::<2>();
     if let Some(must_exist) = options.must_exist {
         for [field, _] in pairs {

@@ -112,6 +112,8 @@ pub(super) struct Options<'a> {
     pub(super) ttl: NewTtl,
     /// `true` for FXX, and `false` for FNX.
     pub(super) must_exist: Option<bool>,
+    /// Valkey's conditions on the key: `true` for XX, and `false` for NX.
+    pub(super) key_must_exist: Option<bool>,
     /// For HSETEX, each field is followed by its value.
     pub(super) fields: &'a [Bytes],
 }
@@ -131,6 +133,7 @@ impl<'a> Options<'a> {
             false => (NewTtl::Keep, NewTtl::Remove, "PERSIST"),
         };
         let (mut ttl, mut must_exist, mut fields, mut rest) = (None, None, None, &args[2..]);
+        let mut key_must_exist = None;
         while let Some(word) = rest.split_off_first() {
             let is_other = word.eq_ignore_ascii_case(other_name.as_bytes());
             let lowercase = word.to_ascii_lowercase();
@@ -156,6 +159,12 @@ impl<'a> Options<'a> {
                         return reject("ERR Only one of FXX or FNX arguments can be specified");
                     }
                 }
+                b"nx" | b"xx" if has_values => {
+                    let is_xx = lowercase == b"xx";
+                    if key_must_exist.replace(is_xx) == Some(!is_xx) {
+                        return Err(rkv_resp::CommandError::Syntax.into());
+                    }
+                }
                 _ if (is_other || has_time) && ttl.is_some() => {
                     return reject(format!(
                         "ERR Only one of EX, PX, EXAT, PXAT or {other_name} arguments can be specified"
@@ -179,6 +188,7 @@ impl<'a> Options<'a> {
         Ok(Options {
             ttl: ttl.unwrap_or(default),
             must_exist,
+            key_must_exist,
             fields,
         })
     }
