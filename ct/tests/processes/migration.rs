@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use rkv_ct::clock::WrongClock;
 use rkv_ct::processes::{Node, Processes, Redis, Reply, binary};
 use rkv_ct::replies::server::RedisServer;
 use serde_json::Value;
@@ -293,5 +294,25 @@ fn each_import_error_has_its_exit_code_and_writes_nothing() -> Result<()> {
             .text()
             == "hello"
     );
+    Ok(())
+}
+
+#[test]
+fn import_from_a_host_whose_clock_is_ahead_keeps_live_keys() -> Result<()> {
+    const DAY_MS: i64 = 86_400_000;
+    // The node is a day behind, so this host is a day ahead of it.
+    let clock = WrongClock::new()?;
+    clock.set(&[("node1", -DAY_MS)])?;
+    let mut environment = clock.environment();
+    environment.push(("RKV_REDIS__MODE".to_owned(), "standalone".to_owned()));
+    let environment = Vec::from_iter(environment.iter().map(|(name, it)| (&**name, &**it)));
+    let cluster = Processes::start_with(1, "fjall", "batch", &environment)?;
+    let (node, dir) = (&cluster.nodes[0], tempfile::tempdir()?);
+    let (mut redis, path) = (node.redis()?, dir.path().join("dump.rdb"));
+    call(&mut redis, "SET key value EX 3600")?;
+    node.cli(&["export", "--rdb", text(&path)?])?;
+    call(&mut redis, "DEL key")?;
+    node.cli(&["import", "--rdb", text(&path)?])?;
+    ensure!(call(&mut redis, "GET key")?.text() == "value");
     Ok(())
 }

@@ -120,6 +120,14 @@ pub(crate) fn examine(
     checker.finish(node)
 }
 
+/// Returns the time up to which keys are skipped as expired: the earlier of this host's and the
+/// cluster's. The cluster drops the other expired keys itself.
+fn expiry_cutoff_ms(node: &Node) -> u64 {
+    let status = node.get_json::<rkv_api::documents::Status>("/v1/status");
+    let cluster_ms = status.ok().map(|it| it.now_ms).filter(|ms| *ms > 0);
+    cluster_ms.unwrap_or(u64::MAX).min(now_ms())
+}
+
 /// Fails with [`Kind::NotEmpty`] if the keyspace has a key.
 pub(crate) fn ensure_empty(node: &Node, keyspace: &str) -> Result<(), Failure> {
     let mut keys = ExportStream::from(node, keyspace, 0);
@@ -198,7 +206,7 @@ impl<'a> Checker<'a> {
             problems: Problems::default(),
             limits: needs::limits(&targets.node),
             value_bytes: targets.node.value_bytes,
-            now_ms: (!options.keep_expired).then(now_ms),
+            now_ms: (!options.keep_expired).then(|| expiry_cutoff_ms(node)),
             omitted: Vec::new(),
         };
         Ok(Checker {
