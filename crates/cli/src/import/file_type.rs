@@ -1,6 +1,6 @@
 //! Recognises the type of an input file by its first bytes.
 
-use std::io::{Chain, Cursor, Read};
+use std::io::{self, Chain, Cursor, Read};
 use std::path::Path;
 
 use super::compression::{Compression, Decompressed};
@@ -67,9 +67,8 @@ impl FileType {
         path: &Path,
     ) -> Result<Chain<Cursor<Vec<u8>>, Decompressed<'a>>, Failure> {
         let cannot = |why| unreadable(path, &why).nothing_written();
-        let (mut input, mut start) = (Decompressed::new(input).map_err(cannot)?, Vec::new());
-        let read = input.by_ref().take(START_BYTES).read_to_end(&mut start);
-        read.map_err(cannot)?;
+        let mut input = Decompressed::new(input).map_err(cannot)?;
+        let start = read_start(&mut input).map_err(cannot)?;
         match FileType::of(&start).mismatch(self, path) {
             None => Ok(Cursor::new(start).chain(input)),
             Some(problem) => {
@@ -100,6 +99,18 @@ impl FileType {
             }
         })
     }
+}
+
+/// Reads the bytes by which the type of `input` is recognised. Stops after a line of JSON, because
+/// the writer of a pipe may send the next one much later.
+fn read_start(input: impl Read) -> io::Result<Vec<u8>> {
+    let (mut input, mut start) = (input.take(START_BYTES), Vec::new());
+    while input.by_ref().take(1).read_to_end(&mut start)? > 0 {
+        if start.ends_with(b"\n") && FileType::of(&start) == FileType::JsonLines {
+            break;
+        }
+    }
+    Ok(start)
 }
 
 /// Returns the name of an input for a message.
