@@ -119,7 +119,9 @@ fn first_change_needs_all_members_and_later_ones_a_majority() -> Result<()> {
     expect(&mut root, "ACL SETUSER app on >one", "TRYAGAIN")?;
     cluster.nodes[2].start()?;
     cluster.settle()?;
-    expect(&mut root, "ACL SETUSER app on >one", "OK")?;
+    eventually("the node has reconnected to the restarted member", || {
+        expect(&mut root, "ACL SETUSER app on >one", "OK").is_ok()
+    })?;
     cluster.settle()?;
 
     cluster.nodes[2].kill()?;
