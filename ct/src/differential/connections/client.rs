@@ -60,16 +60,33 @@ impl Client {
 
     /// Reads one frame. Returns `None` if it was a message or an invalidation.
     pub(super) fn receive(&mut self) -> Result<Option<Value>> {
-        let frame = Value::parse(&self.redis.say(b"")?);
+        let mut frame = Value::parse(&self.redis.say(b"")?);
+        if self.record_push(&frame) {
+            return Ok(None);
+        }
+        // Redis 7.0 writes the pushes that a transaction causes for its own client into the reply
+        // of EXEC, which moves as many results behind that reply.
+        let length = frame.items.len();
+        frame.items.retain(|item| !self.record_push(item));
+        while frame.items.len() < length {
+            frame.items.push(self.reply()?);
+        }
+        Ok(Some(frame))
+    }
+
+    /// Records a message or an invalidation. Returns false for any other frame.
+    fn record_push(&mut self, frame: &Value) -> bool {
         match (frame.kind, &frame.items[..]) {
             (b'>', [kind, keys]) if kind.text == b"invalidate" => {
                 let is_named = |key: &Vec<u8>| keys.items.iter().any(|it| it.text == *key);
                 (self.cached).retain(|key| !keys.items.is_empty() && !is_named(key));
             }
-            (b'>', [kind, ..]) if kind.text.ends_with(b"message") => self.messages.push(frame),
-            _ => return Ok(Some(frame)),
+            (b'>', [kind, ..]) if kind.text.ends_with(b"message") => {
+                self.messages.push(frame.clone());
+            }
+            _ => return false,
         }
-        Ok(None)
+        true
     }
 }
 
