@@ -125,7 +125,7 @@ fn check(set: &FaultSet, me: &NodeName) -> Result<(), ApiError> {
 mod tests {
     use serde_json::json;
 
-    use super::super::cluster_report::fixture::json;
+    use super::super::report::fixture::json;
     use super::*;
 
     #[test]

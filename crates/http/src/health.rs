@@ -1,5 +1,7 @@
 //! The health checks for load balancers and supervisors. They need no token.
 
+pub(crate) mod readiness;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,10 +14,10 @@ use serde::Serialize;
 use tokio::sync::watch;
 
 use super::Http;
-use super::alarms::alarms;
-use super::cluster_report::ClusterReport;
 use super::error::ApiError;
-use super::readiness::{self, NotReady};
+use super::health::readiness::NotReady;
+use super::report::ClusterReport;
+use super::report::alarms::alarms;
 use super::status::{Health, Partitions, health, partitions};
 
 /// The lifecycle state of a node, as the health checks report it.

@@ -23,10 +23,10 @@ use serde_json::Value;
 
 use super::Http;
 use super::awaited::change;
-use super::cluster_report::ClusterReport;
 use super::error::ApiError;
 use super::input::Body;
-use super::strong::ShardStatus;
+use super::report::ClusterReport;
+use super::report::shards::ShardStatus;
 
 /// Maximum wait for reachable members to adopt a change.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -351,7 +351,7 @@ pub(crate) async fn apply_change(
 
 #[cfg(test)]
 mod tests {
-    use super::super::cluster_report::fixture::{cluster, healthy_report, json};
+    use super::super::report::fixture::{cluster, healthy_report, json};
     use super::*;
 
     #[test]

@@ -336,7 +336,7 @@ mod tests {
     use rkv_ring::Partition;
     use serde_json::json;
 
-    use super::super::cluster_report::fixture::json;
+    use super::super::report::fixture::json;
     use super::*;
 
     const STAMP: &str = "0000000000000001-0000000000000002-00000003";

@@ -7,77 +7,39 @@
 //!
 //! Modules in reading order:
 //!
-//! - `listener`, `stream`: accept connections and time them out
-//! - `hosts`, `auth`: the `Host` check and authentication
+//! - `listener`: accepts connections, and checks the `Host` header and the token
 //! - `input`, `error`: request parsing and the error format
 //! - `awaited`: waits for the node core's callbacks
-//! - `cluster_report`: collects the members' reports; `strong`, `alarms`, `busiest` and `hot_keys`
-//!   derive shard status, alarms and request rates from them
-//! - `health`, `readiness`: the health checks
-//! - `status`, `members`, `settled`, `plan`, `ring`, `transfers`, `can_stop`, `repair`: one
-//!   document each
-//! - `change`: membership changes; `bootstrap`: confirms a new cluster
-//! - `handoff`, `ping`, `kv`, `keyspaces`, `raft`, `faults`: the routes of those names
-//! - `live_import`: the replication stream of a Redis server
-//! - `upgrade`, `compact`: the data format, and compaction of the members' stores
-//! - `scrub`: the members' scrubs, and the replicas that they rebuild
-//! - `databases`: the keyspaces of the Redis databases, and the function libraries
-//! - `export`, `import`: all keys of a keyspace, read and written through `records`
-//! - `rdb_export`: a snapshot of the Redis databases as an RDB file, for the Redis listener
-//! - `history`, `slow_log`: the last hour and the slow commands of all members, which `telemetry`
-//!   records and exchanges
+//! - `report`: collects the members' reports, and derives shard status and alarms from them
+//! - `cluster`: membership, the ring, transfers and maintenance
+//! - `status`, `health`: the summary of the cluster, and the health checks
+//! - `kv`, `keyspaces`, `raft`, `ping`, `faults`: the routes of those names
+//! - `bulk`: export and import, through `records`
+//! - `telemetry`: the last hour and the slow commands of all members
 //! - `metrics`, `dashboard`: Prometheus metrics and the web page
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
-mod alarms;
-mod auth;
 mod awaited;
-mod bootstrap;
-mod busiest;
-mod can_stop;
-mod change;
-mod cluster_report;
-mod compact;
+mod bulk;
+mod cluster;
 mod dashboard;
-mod databases;
 mod error;
-mod export;
 mod faults;
-mod handoff;
 mod health;
-mod history;
-mod hosts;
-mod hot_keys;
-mod import;
 mod input;
 mod keyspaces;
 mod kv;
 mod listener;
-mod live_import;
-mod members;
 mod metrics;
 mod ping;
-mod plan;
 mod raft;
-mod rdb_export;
-mod readiness;
 mod records;
-mod redis_settings;
-mod repair;
-mod ring;
-mod scrub;
-mod settings_drift;
-mod settled;
-mod slow_log;
+mod report;
 mod status;
-mod stream;
-mod strong;
 mod telemetry;
 #[cfg(test)]
 mod tests;
-mod transfers;
-mod upgrade;
 
 use std::sync::Arc;
 
@@ -86,16 +48,25 @@ use axum::routing::{get, post};
 use rkv_kv::NodeCore;
 use tokio::sync::Semaphore;
 
+pub use bulk::rdb_export::serve_rdb_exports;
 pub use faults::FaultsHandle;
 pub use health::NodeState;
-pub use hosts::AllowedHosts;
+pub use listener::hosts::AllowedHosts;
 pub use listener::{Timeouts, serve};
 pub use metrics::NodeParts;
-pub use rdb_export::serve_rdb_exports;
 pub use telemetry::run_telemetry;
 
+use bulk::{databases, export, import, live_import};
+use cluster::{
+    bootstrap, can_stop, change, compact, handoff, members, plan, repair, ring, scrub, settled,
+    transfers, upgrade,
+};
 use error::ApiError;
+use health::readiness::ReadinessCache;
+use listener::{auth, hosts};
 use records::admission::Admission;
+use report::busiest::Busiest;
+use telemetry::{history, slow_log};
 
 /// Maximum number of cluster reports collected concurrently. Each one queries every member.
 const MAX_CONCURRENT_REPORTS: usize = 4;
@@ -113,8 +84,8 @@ pub struct Http {
     report_permits: Semaphore,
     imports: Admission,
     exports: Admission,
-    readiness: readiness::ReadinessCache,
-    busiest: busiest::Busiest,
+    readiness: ReadinessCache,
+    busiest: Busiest,
     telemetry: telemetry::Telemetry,
 }
 
@@ -138,9 +109,9 @@ impl Http {
             watched,
             patience,
             report_permits: Semaphore::new(MAX_CONCURRENT_REPORTS),
-            busiest: busiest::Busiest::default(),
+            busiest: Busiest::default(),
             telemetry: telemetry::Telemetry::default(),
-            readiness: readiness::ReadinessCache::default(),
+            readiness: ReadinessCache::default(),
         })
     }
 

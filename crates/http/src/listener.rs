@@ -3,6 +3,10 @@
 //! The number of connections is limited; further clients wait in the accept backlog. A client that
 //! is too slow to send its request or read the response is disconnected, which frees its permit.
 
+pub(crate) mod auth;
+pub(crate) mod hosts;
+pub(crate) mod stream;
+
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,7 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 
 use super::error::ApiError;
-use super::stream::Stream;
+use super::listener::stream::Stream;
 use rkv_tls::gate::{Accepted, TlsGate};
 
 /// Maximum number of open connections.

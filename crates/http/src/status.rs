@@ -16,14 +16,14 @@ use rkv_ring::{Epoch, NodeName, Partition};
 use serde::Serialize;
 
 use super::Http;
-use super::alarms::{NodeAlarm, alarms};
-use super::busiest::PartitionRate;
-use super::cluster_report::ClusterReport;
+use super::cluster::members::{Member, members};
+use super::cluster::transfers::{Transfer, transfers};
+use super::cluster::upgrade::format_status;
 use super::error::ApiError;
-use super::members::{Member, members};
-use super::strong::Shards;
-use super::transfers::{Transfer, transfers};
-use super::upgrade::format_status;
+use super::report::ClusterReport;
+use super::report::alarms::{NodeAlarm, alarms};
+use super::report::busiest::PartitionRate;
+use super::report::shards::Shards;
 
 /// The health of a partition or of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -130,7 +130,7 @@ pub(crate) struct Overview {
     busiest: Vec<PartitionRate>,
     /// The keys of quorum keyspaces with the most Redis commands.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    hot_keys: Vec<super::hot_keys::QuorumHotKey>,
+    hot_keys: Vec<super::report::hot_keys::QuorumHotKey>,
     /// The peer through which this node has requested to join another cluster. An operator must
     /// commit the join there.
     joining: Option<String>,
@@ -144,7 +144,7 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
     let ring = cluster_report.ring();
     let (partitions, troubles) = (partitions(cluster_report), alarms(cluster_report));
     let (traces, reaping_waits_for) = cluster_report.traces();
-    let scrubs = super::scrub::latest(cluster_report);
+    let scrubs = super::cluster::scrub::latest(cluster_report);
     Overview {
         traces,
         reaping_waits_for,
@@ -166,7 +166,7 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
         members: members(cluster_report),
         transfers: transfers(cluster_report),
         busiest: Vec::new(),
-        hot_keys: super::hot_keys::hottest(cluster_report),
+        hot_keys: super::report::hot_keys::hottest(cluster_report),
         warnings: cluster_report
             .reports
             .iter()
@@ -174,13 +174,13 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
                 let alarm = report.warnings.iter();
                 alarm.map(move |warning| format!("{node}: {warning}"))
             })
-            .chain(super::alarms::warnings(cluster_report))
-            .chain(super::redis_settings::disagreement(cluster_report))
-            .chain(super::settings_drift::warnings(cluster_report))
-            .chain(super::scrub::warnings(&scrubs))
+            .chain(super::report::alarms::warnings(cluster_report))
+            .chain(super::report::redis_settings::disagreement(cluster_report))
+            .chain(super::report::settings_drift::warnings(cluster_report))
+            .chain(super::cluster::scrub::warnings(&scrubs))
             .collect(),
         scrubs,
-        rebuilding: super::scrub::rebuilding(cluster_report),
+        rebuilding: super::cluster::scrub::rebuilding(cluster_report),
     }
 }
 
@@ -200,7 +200,7 @@ pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Overview>
 mod tests {
     use rkv_messages::message::{HintReport, ReplicaState};
 
-    use super::super::cluster_report::fixture::*;
+    use super::super::report::fixture::*;
     use super::*;
 
     fn counts(cluster_report: &ClusterReport) -> (Health, [usize; 3]) {

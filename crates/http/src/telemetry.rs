@@ -4,6 +4,9 @@
 //! Messages are JSON in the body of `Message::Telemetry`. Any of them may be lost: the next round
 //! requests the same records again.
 
+pub(crate) mod history;
+pub(crate) mod slow_log;
+
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,12 +21,12 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Http;
 use super::error::ApiError;
-use super::history::archive::{Archive, Coverage, Records};
-use super::history::events::Detector;
-use super::history::fetch_plan::plan;
-use super::history::observe::{Meter, cluster_time_ms, observation};
-use super::history::sample::{INTERVAL_MS, Reading, Sample};
-use super::slow_log::{self, Entry};
+use super::telemetry::history::archive::{Archive, Coverage, Records};
+use super::telemetry::history::events::Detector;
+use super::telemetry::history::fetch_plan::plan;
+use super::telemetry::history::observe::{Meter, cluster_time_ms, observation};
+use super::telemetry::history::sample::{INTERVAL_MS, Reading, Sample};
+use super::telemetry::slow_log::Entry;
 
 /// The time between observations.
 const TICK_MS: u64 = 1_000;

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
-use super::cluster_report::fixture::identity;
+use super::report::fixture::identity;
 use super::*;
 use rkv_api::documents;
 

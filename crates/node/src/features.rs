@@ -1,6 +1,6 @@
 //! Rejects settings that need a Cargo feature which the program has left out.
 //!
-//! The files in `features/` replace the modules of the same name in such a build.
+//! The files in `features/` replace the listeners and `tls` in such a build.
 
 use rkv_config::Config;
 

@@ -1,5 +1,9 @@
 //! The handle of an embedded node.
 
+pub(crate) mod events;
+pub(crate) mod membership;
+pub(crate) mod status;
+
 use std::fmt;
 
 use rkv_client::{Builder, Client};
@@ -10,9 +14,9 @@ use tokio::runtime::Handle;
 use crate::Node;
 use crate::config::Config;
 use crate::error::NodeError;
-use crate::events::NodeEvents;
+use crate::handle::events::NodeEvents;
+use crate::handle::status::NodeStatus;
 use crate::start::Launch;
-use crate::status::NodeStatus;
 use crate::supervisor::{StopReason, Supervisor, supervise};
 
 impl Node {

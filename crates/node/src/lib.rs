@@ -5,57 +5,35 @@
 //! This crate assembles a node from `rkv-server`, `rkv-redis` and `rkv-http`, and runs the command
 //! line of `rkv-cli`. A panic in user code must not crash the node. Modules in reading order:
 //!
-//! - `handle`: [`Node::start`] and its handle; `config`, `membership`, `status`, `events` and
-//!   `error` complete the API
-//! - `program`: [`Node::main`]; `log` and `signals` support it
+//! - `handle`: [`Node::start`] and its handle; `config` and `error` complete the API
+//! - `program`: [`Node::main`], with logging and signals
 //! - `supervisor`: the task that restarts or stops a node
 //! - `start`: starts and stops one run of a node
-//! - `listeners`: binds its sockets; `redis_listener`, `http_listener` and `tls` serve them
+//! - `listeners`: binds its sockets, and serves Redis and HTTP on them; `tls` secures them
 //! - `features`: rejects the settings of parts that the program has left out
-//! - `raft_machine`, `merging_machine`: host user-defined state machines; `codec` encodes their
-//!   types, and `hooks` defines their init argument
-//! - `isolated`: contains the panics of user-defined services
+//! - `machines`: hosts user-defined state machines and services
 
 // Shared code has fields and helpers that only the optional parts use.
 #![cfg_attr(not(feature = "cli"), allow(dead_code))]
 
-mod codec;
 mod compat;
 mod config;
 mod error;
-mod events;
 mod features;
 mod handle;
-mod hooks;
-#[cfg_attr(not(feature = "http"), path = "features/http_listener.rs")]
-mod http_listener;
-mod isolated;
 mod listeners;
-#[cfg(feature = "cli")]
-mod log;
-#[cfg(feature = "cli")]
-mod log_queue;
+mod machines;
 #[cfg(all(test, feature = "cli"))]
 #[path = "../../tls/tests/made/mod.rs"]
 mod made;
-mod membership;
-mod merging_machine;
 pub mod prelude;
 #[cfg(feature = "cli")]
 mod program;
-mod raft_machine;
-#[cfg_attr(not(feature = "redis"), path = "features/redis_listener.rs")]
-mod redis_listener;
-mod settings_report;
-#[cfg(feature = "cli")]
-mod signals;
 mod start;
-mod status;
 pub mod storage;
 mod supervisor;
 #[cfg_attr(not(feature = "tls"), path = "features/tls.rs")]
 mod tls;
-mod unix_socket;
 
 use std::sync::Arc;
 
@@ -65,10 +43,11 @@ pub use bytes::Bytes;
 pub use compat::*;
 pub use config::Config;
 pub use error::NodeError;
-pub use events::{NodeEvent, NodeEvents};
 pub use handle::NodeHandle;
+pub use handle::events::{NodeEvent, NodeEvents};
+pub use handle::status::{LocalReplica, MemberStatus, NodeStatus};
 #[doc(inline)]
-pub use hooks::{Hooks, QueryEvent};
+pub use machines::hooks::{Hooks, QueryEvent};
 #[doc(no_inline)]
 pub use rkv_client::Client;
 #[doc(inline)]
@@ -93,12 +72,12 @@ use rkv_server::{Services, Unnumbered};
 pub use rkv_storage::{Space, StoreKey};
 #[doc(inline)]
 pub use rkv_vnode::{Context, Decision, EntryMeta, Merged, Service, Vnode};
-pub use status::{LocalReplica, MemberStatus, NodeStatus};
 pub use supervisor::StopReason;
 
-use hooks::InitArg;
-use isolated::Isolated;
-use merging_machine::MergingMachine;
+use machines::hooks::InitArg;
+use machines::isolated::Isolated;
+use machines::merging::MergingMachine;
+use machines::raft::{Advertisement, RaftMachine};
 
 /// A builder for a custom node program.
 ///
@@ -192,8 +171,8 @@ impl Node {
     ) -> Node {
         self.services
             .unnumbered
-            .push(raft_machine::Advertisement::unnumbered(name));
-        let machine = Arc::new(raft_machine::RaftMachine::new(policy, init));
+            .push(Advertisement::unnumbered(name));
+        let machine = Arc::new(RaftMachine::new(policy, init));
         self.services.machines.add(name, machine);
         self
     }

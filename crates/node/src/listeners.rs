@@ -1,5 +1,11 @@
 //! Binds a node's sockets, and runs the optional Redis and HTTP listeners.
 
+#[cfg_attr(not(feature = "http"), path = "features/http_listener.rs")]
+pub(crate) mod http;
+#[cfg_attr(not(feature = "redis"), path = "features/redis_listener.rs")]
+pub(crate) mod redis;
+pub(crate) mod unix_socket;
+
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +18,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::error::NodeError;
+use crate::listeners::unix_socket::SocketFile;
 use crate::start::Launch;
 use crate::tls::Certificates;
-use crate::unix_socket::{self, SocketFile};
-use crate::{http_listener, redis_listener};
 
 /// Maximum number of attempts to get a port that is free for both TCP and UDP.
 const MAX_PORT_ATTEMPTS: usize = 50;
@@ -98,8 +103,8 @@ impl Listeners {
             stopped,
         };
         let mut tasks = JoinSet::new();
-        let sentinel = redis_listener::Sentinel::new(self.sentinel, &context);
-        let metrics = redis_listener::serve(
+        let sentinel = redis::Sentinel::new(self.sentinel, &context);
+        let metrics = redis::serve(
             self.redis,
             self.redis_socket,
             &sentinel,
@@ -107,7 +112,7 @@ impl Listeners {
             &mut tasks,
         );
         let http = self.http;
-        let health = http.map(|it| http_listener::serve(it, &context, metrics, &mut tasks));
+        let health = http.map(|it| http::serve(it, &context, metrics, &mut tasks));
         Serving {
             stop,
             tasks,
@@ -121,8 +126,8 @@ impl Listeners {
 pub(crate) struct Serving {
     stop: watch::Sender<bool>,
     tasks: JoinSet<()>,
-    pub(crate) sentinel: redis_listener::Sentinel,
-    health: Arc<http_listener::NodeState>,
+    pub(crate) sentinel: redis::Sentinel,
+    health: Arc<http::NodeState>,
 }
 
 impl Serving {

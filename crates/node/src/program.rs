@@ -3,6 +3,10 @@
 //! Everything that affects the whole process is here: arguments, logging, signals, the umask, the
 //! open file limit, the runtimes and stdout.
 
+pub(crate) mod log;
+pub(crate) mod log_queue;
+pub(crate) mod signals;
+
 use std::io::Write as _;
 use std::process::ExitCode;
 
@@ -12,10 +16,10 @@ use rkv_ring::Addresses;
 use rkv_server::process;
 use tokio::runtime::Runtime;
 
-use crate::signals::{Signals, ignore_sighup};
+use crate::Node;
+use crate::program::signals::{Signals, ignore_sighup};
 use crate::start::Launch;
 use crate::supervisor::{LOG_TARGET, supervise};
-use crate::{Node, log};
 
 impl Node {
     /// Runs the `rkv` command line. The `start` subcommand runs the node until it is stopped.

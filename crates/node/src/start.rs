@@ -3,6 +3,8 @@
 //! Startup binds the sockets, starts the node ([`rkv_server`]), and finally serves clients.
 //! Shutdown runs in reverse order, and each part completes its in-flight work.
 
+pub(crate) mod settings_report;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use tokio::runtime::Handle;
 
 use crate::error::NodeError;
 use crate::listeners::{Listeners, Serving};
-use crate::{Node, settings_report, tls};
+use crate::{Node, tls};
 
 /// Maximum wait for in-flight requests during shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);

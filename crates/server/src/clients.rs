@@ -3,6 +3,21 @@
 //! A node accepts requests only while it is a member and is not shutting down. Each connection has
 //! a limit on in-flight requests. Requests beyond it are rejected rather than queued.
 
+pub(crate) mod batch;
+pub(crate) mod keyspace_command;
+pub(crate) mod keyspace_registry;
+pub(crate) mod machine_call;
+pub mod plain_values;
+pub(crate) mod raft_control;
+pub mod redis_tunnel;
+pub(crate) mod request;
+pub(crate) mod scan;
+pub(crate) mod service_call;
+pub(crate) mod service_checks;
+pub(crate) mod sessions;
+pub(crate) mod siblings;
+pub(crate) mod strong_command;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,19 +35,10 @@ use rkv_messages::tunnel::TUNNEL_SERVICE;
 use rkv_ring::{ClusterId, NodeName};
 use rkv_wire::handshake::PeerInfo;
 
-use crate::batch_request;
-use crate::client_sessions;
-use crate::keyspace_request;
-use crate::machine_request;
-use crate::plain_values;
-use crate::redis_tunnel;
-use crate::request::{begin, refusal, refused};
-use crate::scan_request;
-use crate::siblings_request;
-use crate::strong_request;
-use crate::user_gate::UserGate;
-use crate::users::Users;
-use crate::world::RealWorld;
+use crate::access::user_gate::UserGate;
+use crate::access::users::Users;
+use crate::clients::request::{begin, refusal, refused};
+use crate::env::RealWorld;
 
 /// Maximum number of in-flight requests per client connection.
 pub const MAX_REQUESTS: usize = 1024;
@@ -136,7 +142,7 @@ impl Clients {
             return reply(loading, Bytes::new());
         }
         let (session, request) = session::unwrap(request);
-        let is_raft_machine = |name: &str| machine_request::is_raft_machine(engine, name);
+        let is_raft_machine = |name: &str| machine_call::is_raft_machine(engine, name);
         if let Some(user) = &from.user
             && let Err(text) = self
                 .users
@@ -153,8 +159,7 @@ impl Clients {
         {
             return reply(refused(&error), Bytes::new());
         }
-        if let Some(no) = session.and_then(|_| client_sessions::rejection(engine, &request, &body))
-        {
+        if let Some(no) = session.and_then(|_| sessions::rejection(engine, &request, &body)) {
             return reply(no, Bytes::new());
         }
         let bytes = body.len();
@@ -176,12 +181,12 @@ impl Clients {
                 key,
                 command,
             } if service == STRONG_SERVICE => {
-                if let Some(args) = keyspace_request::read(&body) {
+                if let Some(args) = keyspace_command::read(&body) {
                     let call = (command, args);
-                    return keyspace_request::begin(engine, &self.world, call, done);
+                    return keyspace_command::begin(engine, &self.world, call, done);
                 }
                 let call = (command, key, body);
-                strong_request::begin(engine, self.world.strong(), call, session, within_ms, done);
+                strong_command::begin(engine, self.world.strong(), call, session, within_ms, done);
             }
             Request::Custom {
                 service, command, ..
@@ -194,12 +199,12 @@ impl Clients {
                     None => Ok(()),
                 };
                 let (strong, call) = (self.world.strong(), (command, body));
-                batch_request::begin(engine, strong, call, authorize, within_ms, done);
+                batch::begin(engine, strong, call, authorize, within_ms, done);
             }
             Request::Custom {
                 service, command, ..
             } if service == SCAN_SERVICE => {
-                scan_request::begin(engine, self.world.strong(), &command, within_ms, done);
+                scan::begin(engine, self.world.strong(), &command, within_ms, done);
             }
             Request::Custom {
                 service, command, ..
@@ -211,19 +216,19 @@ impl Clients {
                 key,
                 command,
             } if service == SIBLINGS_SERVICE => {
-                siblings_request::begin(engine, (key, command, body), within_ms, done);
+                siblings::begin(engine, (key, command, body), within_ms, done);
             }
             Request::Custom {
                 service,
                 key,
                 command,
-            } if machine_request::is_raft_machine(engine, &service) => {
+            } if machine_call::is_raft_machine(engine, &service) => {
                 let call = (
                     service,
                     key,
                     if command.is_empty() { body } else { command },
                 );
-                machine_request::begin(engine, self.world.strong(), call, session, within_ms, done);
+                machine_call::begin(engine, self.world.strong(), call, session, within_ms, done);
             }
             request if plain_values::is_strong_value_request(engine, &request) => {
                 let call = (request, body);

@@ -2,6 +2,34 @@
 
 #[doc(hidden)]
 pub use crate::StopReason as Ending;
+#[doc(hidden)]
+pub use crate::access::internal_keyspaces;
+#[doc(hidden)]
+pub use crate::access::user_gate;
+#[doc(hidden)]
+pub use crate::access::users;
+#[doc(hidden)]
+pub use crate::clients::plain_values;
+#[doc(hidden)]
+pub use crate::clients::redis_tunnel;
+#[doc(hidden)]
+pub use crate::data_dir::files;
+#[doc(hidden)]
+pub use crate::data_dir::identity;
+#[doc(hidden)]
+pub use crate::data_dir::permissions;
+#[doc(hidden)]
+pub use crate::data_dir::ring_file;
+#[doc(hidden)]
+pub use crate::membership::convergence;
+#[doc(hidden)]
+pub use crate::raft::control as raft_control;
+#[doc(hidden)]
+pub use crate::raft::request_metrics;
+#[doc(hidden)]
+pub use crate::settings::drift as settings_drift;
+#[doc(hidden)]
+pub use crate::settings::memory_budget;
 
 #[doc(hidden)]
 #[deprecated(note = "use `FaultSwitches`")]

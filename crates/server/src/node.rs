@@ -3,6 +3,10 @@
 //! Startup order: data directory, ring, store, vnodes, ring driver, gossip and finally the peer
 //! listener. Shutdown runs in reverse, and each component completes the work that it has started.
 
+pub(crate) mod inbox;
+pub(crate) mod startup;
+pub(crate) mod ticker;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,22 +18,22 @@ use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
+use crate::access::user_gate::UserGate;
 use crate::clients::Clients;
-use crate::clone_detection::CloneDetected;
-use crate::compaction::Compactor;
-use crate::inbox::Inbox;
-use crate::membership::confirm_membership;
-use crate::reachability::probe_members;
-use crate::redis_peers::RedisPeers;
-use crate::repair_watch::RepairWatch;
-use crate::scrubber::Scrubber;
-use crate::seeds::SeedDriver;
+use crate::maintenance::compaction::Compactor;
+use crate::maintenance::repair_watch::RepairWatch;
+use crate::maintenance::scrubber::Scrubber;
+use crate::membership::clone_detection::CloneDetected;
+use crate::membership::confirmation::confirm_membership;
+use crate::membership::reachability::probe_members;
+use crate::membership::seeds::SeedDriver;
+use crate::node::inbox::Inbox;
+use crate::node::startup::{Components, open};
+use crate::node::ticker::{TICK, tick};
+use crate::peers::redis::RedisPeers;
+use crate::peers::telemetry::TelemetryPeers;
+use crate::raft::Strong;
 use crate::settings::{FaultSwitches, Settings};
-use crate::startup::{Components, open};
-use crate::strong::Strong;
-use crate::telemetry::TelemetryPeers;
-use crate::ticker::{TICK, tick};
-use crate::user_gate::UserGate;
 
 #[doc(hidden)]
 pub use crate::compat::node_names::*;
@@ -177,7 +181,7 @@ impl Node {
     }
 
     #[cfg(test)]
-    pub(crate) fn world(&self) -> &crate::world::RealWorld {
+    pub(crate) fn world(&self) -> &crate::env::RealWorld {
         &self.components.world
     }
 
@@ -388,7 +392,7 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::startup::RING_DRIVER_EXIT_TIMEOUT;
+    use crate::node::startup::RING_DRIVER_EXIT_TIMEOUT;
 
     #[tokio::test]
     async fn broken_reports_a_failed_component_and_nothing_else() {

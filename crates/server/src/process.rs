@@ -1,5 +1,7 @@
 //! Resource limits and usage of this process, mostly read from `/proc`.
 
+pub(crate) mod cgroup;
+
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -70,7 +72,7 @@ pub fn machine_bytes() -> Option<u64> {
         Some(kib * 1024)
     });
     let membership = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let cgroup = crate::cgroup::memory_limit(Path::new("/sys/fs/cgroup"), &membership);
+    let cgroup = crate::process::cgroup::memory_limit(Path::new("/sys/fs/cgroup"), &membership);
     machine.into_iter().chain(cgroup).min()
 }
 

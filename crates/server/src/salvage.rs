@@ -16,8 +16,8 @@ use rkv_vnode::phase::{Phase, Record};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::files::{self, FileError};
-use crate::service_numbers::Numbers;
+use crate::data_dir::files::{self, FileError};
+use crate::services::numbers::Numbers;
 
 const STORAGE: &str = "storage";
 

@@ -1,5 +1,8 @@
 //! The services on a node's ring: the built-in ones and the user-defined ones.
 
+pub(crate) mod numbers;
+pub(crate) mod registry;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;

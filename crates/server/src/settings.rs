@@ -3,6 +3,9 @@
 //! These are plain values that the caller has already validated. Each is documented under the
 //! configuration key named here.
 
+pub mod drift;
+pub mod memory_budget;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +17,11 @@ use rkv_storage::{BackendKind, Durability};
 use rkv_wire::faults::FaultSwitch;
 use rkv_wire::tcp::Tls;
 
+use crate::access::users::Users;
 use crate::gossip::MAX_CHITCHAT_MEMBERS;
-use crate::memory_budget::MemoryBudget;
-use crate::scrubber::ScrubSettings;
+use crate::maintenance::scrubber::ScrubSettings;
 use crate::services::Services;
-use crate::users::Users;
+use crate::settings::memory_budget::MemoryBudget;
 
 #[doc(hidden)]
 pub use crate::compat::settings_names::*;

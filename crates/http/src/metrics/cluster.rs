@@ -333,7 +333,7 @@ pub(super) fn write_transfers(engine: &NodeCore, report: &Report, text: &mut Tex
 mod tests {
     use rkv_messages::message::HintReport;
 
-    use super::super::super::cluster_report::fixture;
+    use super::super::super::report::fixture;
     use super::*;
 
     #[test]

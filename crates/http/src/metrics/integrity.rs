@@ -6,7 +6,7 @@ use rkv_messages::scrub::{ScrubPhase, ScrubReport};
 use rkv_ring::NodeName;
 
 use super::text::{Kind, Text};
-use crate::scrub::rebuilding_on;
+use crate::cluster::scrub::rebuilding_on;
 
 pub(super) fn write(me: &NodeName, report: &Report, text: &mut Text) {
     let help = "Replicas on this node that lack data and are being rebuilt, by kind.";

@@ -1,4 +1,4 @@
-//! Replaces `http_listener` in a build without the Cargo feature `http`.
+//! Replaces `listeners::http` in a build without the Cargo feature `http`.
 
 use std::sync::Arc;
 

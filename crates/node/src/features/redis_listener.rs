@@ -1,10 +1,10 @@
-//! Replaces `redis_listener` in a build without the Cargo feature `redis`.
+//! Replaces `listeners::redis` in a build without the Cargo feature `redis`.
 
 use tokio::net::{TcpListener, UnixListener};
 use tokio::task::JoinSet;
 
 use crate::listeners::ListenerContext;
-use crate::unix_socket::SocketFile;
+use crate::listeners::unix_socket::SocketFile;
 
 pub(crate) struct RedisMetrics;
 

@@ -9,7 +9,7 @@ use super::Published;
 use super::encryption::{Link, Protocol};
 use super::listener::NodeState;
 use super::swim::{Event, Key, MAX_ENTRIES, NodeBoot, Packet, State, Swim};
-use crate::identity;
+use crate::data_dir::identity;
 
 /// Log filters refer to this target, so it does not follow the module name.
 const LOG_TARGET: &str = "rkv_server::gossip::by_swim";

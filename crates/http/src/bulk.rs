@@ -1,0 +1,12 @@
+//! The routes that export and import whole keyspaces and Redis servers.
+//!
+//! - `export`, `import`: all keys of a keyspace, read and written through [`records`](crate::records)
+//! - `live_import`: the replication stream of a Redis server
+//! - `databases`: the keyspaces of the Redis databases, and the function libraries
+//! - `rdb_export`: a snapshot of the Redis databases as an RDB file, for the Redis listener
+
+pub(crate) mod databases;
+pub(crate) mod export;
+pub(crate) mod import;
+pub(crate) mod live_import;
+pub(crate) mod rdb_export;

@@ -1,0 +1,106 @@
+//! `/v1/databases` and `/v1/functions`: what imports and exports of a whole Redis server need
+//! besides the keys.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use rkv_api::databases::{Databases, Libraries};
+use rkv_redis::{LibraryState, RedisData};
+use rkv_ring::WITH_FORMAT_2;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::Http;
+use crate::error::ApiError;
+use crate::input::{Params, Raw};
+
+/// Query parameters of `POST /v1/functions`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct LoadParams {
+    /// Whether the library may replace a different one of the same name.
+    replace: bool,
+    /// Whether to validate the library without storing it.
+    check: bool,
+}
+
+/// Query parameters of `POST /v1/functions/delete`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct DeleteParams {
+    name: Option<String>,
+    all: bool,
+}
+
+fn redis_data(http: &Http) -> Result<RedisData, ApiError> {
+    http.engine.check_joined()?;
+    let data = http.watched.redis_handle.data();
+    data.ok_or_else(|| ApiError::busy("starting", "this node is starting or stopping; retry"))
+}
+
+/// Converts the text of an error reply to FUNCTION.
+fn from_reply(text: String) -> ApiError {
+    match text.split_once(' ') {
+        Some(("ERR" | "OOM", rest)) => ApiError::usage("bad_library", rest),
+        _ => ApiError::timeout(text, true),
+    }
+}
+
+/// `GET /v1/databases`
+pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Databases>, ApiError> {
+    let (redis, bounds) = (redis_data(&http)?, http.engine.bounds());
+    Ok(Json(Databases {
+        keyspaces: redis.databases().to_vec(),
+        standalone: redis.is_standalone(),
+        upgraded: http.engine.view().ring().version() >= WITH_FORMAT_2,
+        functions: redis.supports_functions(),
+        key_bytes: bounds.key_bytes,
+        value_bytes: bounds.value_bytes,
+    }))
+}
+
+/// `GET /v1/functions`
+pub(crate) async fn libraries(State(http): State<Arc<Http>>) -> Result<Json<Libraries>, ApiError> {
+    let sources = redis_data(&http)?.libraries().await.map_err(from_reply)?;
+    let libraries_base64 = sources.iter().map(|it| STANDARD.encode(it)).collect();
+    Ok(Json(Libraries { libraries_base64 }))
+}
+
+/// `POST /v1/functions/delete`
+pub(crate) async fn delete_libraries(
+    State(http): State<Arc<Http>>,
+    Params(params): Params<DeleteParams>,
+) -> Result<Json<Value>, ApiError> {
+    if params.all == params.name.is_some() {
+        return Err(ApiError::usage(
+            "bad_parameter",
+            "specify either name or all=true",
+        ));
+    }
+    let deleted = redis_data(&http)?.delete_libraries(params.name).await;
+    deleted
+        .map(|()| Json(json!({"ok": true})))
+        .map_err(from_reply)
+}
+
+/// `POST /v1/functions`, whose body is the source of a library.
+pub(crate) async fn load_library(
+    State(http): State<Arc<Http>>,
+    Params(params): Params<LoadParams>,
+    Raw(source): Raw,
+) -> Result<Json<Value>, ApiError> {
+    let (redis, source) = (redis_data(&http)?, source.freeze());
+    let checked = redis.check_library(source.clone()).await;
+    let (name, state) = checked.map_err(from_reply)?;
+    if state == LibraryState::Different && !params.replace {
+        let text = format!("function library '{name}' exists already");
+        return Err(ApiError::refused("library_exists", text));
+    } else if state != LibraryState::Stored && !params.check {
+        let stored = redis.load_library(source, params.replace).await;
+        stored.map_err(from_reply)?;
+    }
+    Ok(Json(json!({"ok": true, "name": name})))
+}

@@ -1,0 +1,21 @@
+//! The `/v1/cluster` routes.
+//!
+//! - `members`, `ring`, `transfers`, `settled`, `can_stop`: one document each
+//! - `change`: stages and commits membership changes; `plan` describes their effect
+//! - `bootstrap`: confirms a new cluster
+//! - `handoff`, `repair`: the handoff settings, and anti-entropy
+//! - `upgrade`, `compact`, `scrub`: the data format, and the maintenance of the members' stores
+
+pub(crate) mod bootstrap;
+pub(crate) mod can_stop;
+pub(crate) mod change;
+pub(crate) mod compact;
+pub(crate) mod handoff;
+pub(crate) mod members;
+pub(crate) mod plan;
+pub(crate) mod repair;
+pub(crate) mod ring;
+pub(crate) mod scrub;
+pub(crate) mod settled;
+pub(crate) mod transfers;
+pub(crate) mod upgrade;

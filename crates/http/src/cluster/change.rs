@@ -1,0 +1,330 @@
+//! Handlers that change the cluster's membership and ring.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use axum::Json;
+use axum::extract::State;
+use rkv_ring::cluster::AdminRequest;
+use rkv_ring::member::{MAX_WEIGHT, is_weight};
+use rkv_ring::{AdminError, Change, NodeName, PartitionCount};
+use rkv_server::GroupId;
+
+use crate::Http;
+use crate::awaited::{change, staged};
+use crate::error::ApiError;
+use crate::input::Body;
+use crate::report::ClusterReport;
+use rkv_api::documents::{
+    Cancelled, Change as ChangeDocument, Cleared, CommitRequest, Committed, JoinRequest,
+    LeaveRequest, MarkedDown, NodeRequest, RecoverRequest, Recovered, ReplaceRequest,
+    ResizeRequest, Staged, WeightRequest, ZoneRequest,
+};
+use rkv_config::keys;
+
+/// Converts a change to its API representation.
+fn shown_one(change: &Change) -> ChangeDocument {
+    let mut shown = ChangeDocument {
+        action: String::new(),
+        node: change.node().map_or_else(String::new, NodeName::to_string),
+        with: change.replacement().map(NodeName::to_string),
+        weight: None,
+        zone: None,
+        partitions: None,
+    };
+    let action = match change {
+        Change::Join { .. } => "join",
+        Change::Rejoin { .. } => "rejoin",
+        Change::Leave { .. } => "leave",
+        Change::Remove { .. } => "remove",
+        Change::Replace { .. } => "replace",
+        Change::ForceReplace { .. } => "force-replace",
+        Change::Weight { weight, .. } => {
+            shown.weight = Some(*weight);
+            "weight"
+        }
+        Change::Zone { zone, .. } => {
+            shown.zone = Some(zone.clone());
+            "zone"
+        }
+        Change::Resize { partitions } => {
+            shown.partitions = Some(partitions.get());
+            "resize"
+        }
+    };
+    shown.action = action.to_owned();
+    shown
+}
+
+/// Converts changes to their API representation.
+pub(crate) fn shown(changes: &[Change]) -> Vec<ChangeDocument> {
+    changes.iter().map(shown_one).collect()
+}
+
+/// Executes `request`, which stages the change `staged`.
+async fn stage(
+    http: &Http,
+    request: AdminRequest,
+    staged: Change,
+) -> Result<Json<Staged>, ApiError> {
+    Ok(Json(Staged {
+        ok: true,
+        epoch: change(&http.engine, request).await?.0,
+        staged: shown_one(&staged),
+    }))
+}
+
+/// `POST /v1/cluster/join`
+pub(crate) async fn join(
+    State(http): State<Arc<Http>>,
+    Body(JoinRequest { peer }): Body<JoinRequest>,
+) -> Result<Json<Staged>, ApiError> {
+    if !is_address(&peer) {
+        let message =
+            format!("the peer address must be the host:port of a peer listener, not {peer:?}");
+        return Err(ApiError::usage("bad_peer", message));
+    }
+    let node = http.engine.me().clone();
+    stage(&http, AdminRequest::Join { peer }, Change::Join { node }).await
+}
+
+fn is_address(text: &str) -> bool {
+    let parts = text.rsplit_once(':');
+    parts.is_some_and(|(host, port)| {
+        let port = port.parse::<u16>();
+        !host.is_empty() && port.is_ok_and(|port| port > 0)
+    })
+}
+
+/// `POST /v1/cluster/leave`
+pub(crate) async fn leave(
+    State(http): State<Arc<Http>>,
+    Body(LeaveRequest { node }): Body<LeaveRequest>,
+) -> Result<Json<Staged>, ApiError> {
+    let node = node.map_or_else(|| http.engine.me().clone(), NodeName::from);
+    let request = AdminRequest::Leave { node: node.clone() };
+    stage(&http, request, Change::Leave { node }).await
+}
+
+/// `POST /v1/cluster/remove`
+pub(crate) async fn remove(
+    State(http): State<Arc<Http>>,
+    Body(NodeRequest { node }): Body<NodeRequest>,
+) -> Result<Json<Staged>, ApiError> {
+    let node = NodeName::from(node);
+    let request = AdminRequest::Remove { node: node.clone() };
+    stage(&http, request, Change::Remove { node }).await
+}
+
+/// `POST /v1/cluster/replace`
+pub(crate) async fn replace(
+    State(http): State<Arc<Http>>,
+    Body(ReplaceRequest { node, with, force }): Body<ReplaceRequest>,
+) -> Result<Json<Staged>, ApiError> {
+    let (node, with) = (NodeName::from(node), NodeName::from(with));
+    let request = AdminRequest::Replace {
+        node: node.clone(),
+        with: with.clone(),
+        force,
+    };
+    let change = if force {
+        Change::ForceReplace { node, with }
+    } else {
+        Change::Replace { node, with }
+    };
+    stage(&http, request, change).await
+}
+
+/// `POST /v1/cluster/weight`
+pub(crate) async fn weight(
+    State(http): State<Arc<Http>>,
+    Body(WeightRequest { node, weight }): Body<WeightRequest>,
+) -> Result<Json<Staged>, ApiError> {
+    if !is_weight(weight) {
+        let message = format!("the weight must be above 0 and at most {MAX_WEIGHT}, not {weight}");
+        return Err(ApiError::usage("bad_weight", message));
+    }
+    let node = NodeName::from(node);
+    let request = AdminRequest::Weight {
+        node: node.clone(),
+        weight,
+    };
+    stage(&http, request, Change::Weight { node, weight }).await
+}
+
+/// `POST /v1/cluster/zone`
+pub(crate) async fn zone(
+    State(http): State<Arc<Http>>,
+    Body(ZoneRequest { node, zone }): Body<ZoneRequest>,
+) -> Result<Json<Staged>, ApiError> {
+    if let Some(Err(why)) = zone.as_deref().map(keys::node_name) {
+        return Err(ApiError::usage("bad_zone", format!("a zone {why}")));
+    }
+    let node = NodeName::from(node);
+    let request = AdminRequest::Zone {
+        node: node.clone(),
+        zone: zone.clone(),
+    };
+    stage(&http, request, Change::Zone { node, zone }).await
+}
+
+/// `POST /v1/cluster/resize`
+pub(crate) async fn resize(
+    State(http): State<Arc<Http>>,
+    Body(ResizeRequest { partitions }): Body<ResizeRequest>,
+) -> Result<Json<Staged>, ApiError> {
+    let Ok(partitions) = PartitionCount::new(partitions) else {
+        let message = format!(
+            "the number of partitions must be a power of two from 8 to 16384, not {partitions}"
+        );
+        return Err(ApiError::usage("bad_partitions", message));
+    };
+    let request = AdminRequest::Resize { partitions };
+    stage(&http, request, Change::Resize { partitions }).await
+}
+
+/// `POST /v1/cluster/down`
+pub(crate) async fn down(
+    State(http): State<Arc<Http>>,
+    Body(NodeRequest { node }): Body<NodeRequest>,
+) -> Result<Json<MarkedDown>, ApiError> {
+    let request = AdminRequest::Down {
+        node: NodeName::from(&*node),
+    };
+    Ok(Json(MarkedDown {
+        ok: true,
+        epoch: change(&http.engine, request).await?.0,
+        down: node,
+    }))
+}
+
+/// `POST /v1/cluster/recover`
+pub(crate) async fn recover(
+    State(http): State<Arc<Http>>,
+    Body(body): Body<RecoverRequest>,
+) -> Result<Json<Recovered>, ApiError> {
+    if body.without.is_empty() {
+        return recover_strong(&http, body.accept_data_loss).await;
+    }
+    let request = AdminRequest::Recover {
+        without: body.without.iter().map(|it| it.as_str().into()).collect(),
+        accepted: body.accept_data_loss,
+        wall_ms: unix_ms(),
+    };
+    Ok(Json(Recovered {
+        ok: true,
+        epoch: change(&http.engine, request).await?.0,
+        without: body.without,
+    }))
+}
+
+/// Recovers the strong keyspaces that have lost a majority of their replicas although no member is
+/// missing. They continue from the remaining replicas.
+async fn recover_strong(http: &Http, is_accepted: bool) -> Result<Json<Recovered>, ApiError> {
+    let cluster_report = ClusterReport::take(http).await?;
+    let reports = cluster_report
+        .reports
+        .values()
+        .flat_map(|report| &report.groups);
+    let lost: BTreeSet<GroupId> = reports.filter(|it| it.is_lost).map(|it| it.group).collect();
+    let Some(strong) = http.watched.strong.as_ref().filter(|_| !lost.is_empty()) else {
+        let message = "`without` must name the permanently lost nodes; no strong keyspace has \
+            lost a majority of its replicas";
+        return Err(ApiError::usage("missing_field", message.to_owned()));
+    };
+    if !is_accepted {
+        let is_lost = |number: u64| lost.iter().any(|group| group.number == number);
+        let named = cluster_report
+            .strong()
+            .filter(|strong| is_lost(strong.group));
+        let losses = named.map(|strong| {
+            let what = strong.what.trim_end_matches(',');
+            format!(
+                "strong keyspace {what} has lost a majority of its replicas and will continue \
+                 from the most up-to-date one; the latest acknowledged writes may be lost"
+            )
+        });
+        let losses = losses.collect();
+        return Err(AdminError::DataLoss { losses }.into());
+    }
+    strong.accept_loss(lost);
+    Ok(Json(Recovered {
+        ok: true,
+        epoch: cluster_report.ring().epoch.0,
+        without: Vec::new(),
+    }))
+}
+
+/// `POST /v1/cluster/cancel`
+pub(crate) async fn cancel(State(http): State<Arc<Http>>) -> Result<Json<Cancelled>, ApiError> {
+    let pending = rkv_ring::moves::transfers(http.engine.view().ring()).len();
+    Ok(Json(Cancelled {
+        ok: true,
+        cancelled: pending as u64,
+        epoch: change(&http.engine, AdminRequest::Cancel).await?.0,
+    }))
+}
+
+fn unix_ms() -> u64 {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    since.map_or(0, |since| since.as_millis() as u64)
+}
+
+/// `POST /v1/cluster/commit`
+///
+/// Without a plan ID, looks up the staged plan and commits it by ID, so that the response describes
+/// exactly what was committed.
+pub(crate) async fn commit(
+    State(http): State<Arc<Http>>,
+    Body(CommitRequest { plan }): Body<CommitRequest>,
+) -> Result<Json<Committed>, ApiError> {
+    let engine = &http.engine;
+    let now = staged(engine).await?;
+    let transfers = now.as_ref().map_or(0, |now| now.transfers.len());
+    let plan = plan.or(now.map(|now| now.id));
+    let request = AdminRequest::Commit {
+        plan: plan.clone(),
+        wall_ms: unix_ms(),
+    };
+    Ok(Json(Committed {
+        ok: true,
+        epoch: change(engine, request).await?.0,
+        plan: plan.unwrap_or_default(),
+        transfers: transfers as u64,
+    }))
+}
+
+/// `POST /v1/cluster/clear`
+pub(crate) async fn clear(State(http): State<Arc<Http>>) -> Result<Json<Cleared>, ApiError> {
+    let was = staged(&http.engine).await?;
+    Ok(Json(Cleared {
+        ok: true,
+        epoch: change(&http.engine, AdminRequest::Clear).await?.0,
+        cleared: was.map_or(Vec::new(), |was| shown(&was.changes)),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_address_requires_host_and_port() {
+        for good in ["127.0.0.1:8199", "node1.example:7379", "[::1]:7379"] {
+            assert!(is_address(good), "{good}");
+        }
+        for bad in [
+            "",
+            "node1",
+            "127.0.0.1",
+            ":8199",
+            "node1:",
+            "node1:0",
+            "node1:70000",
+            "a:b",
+        ] {
+            assert!(!is_address(bad), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,331 @@
+//! Describes the effect of committing the staged changes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use rkv_messages::message::TransferKind;
+use rkv_ring::{Epoch, NodeName, Partition, PartitionCount, Plan};
+use rkv_vnode::View;
+use serde::Serialize;
+
+use super::change::shown;
+use super::members::{Member, member};
+use crate::Http;
+use crate::awaited::staged;
+use crate::error::ApiError;
+use crate::report::ClusterReport;
+use rkv_api::documents::Change;
+
+/// The response of `rkv cluster plan`.
+#[derive(Debug, Serialize)]
+pub(crate) struct PlanDocument {
+    /// The plan ID; null if nothing is staged.
+    plan: Option<String>,
+    epoch: Epoch,
+    changes: Vec<Change>,
+    /// The members after the commit, except that `ring_percent` is their current share.
+    members: Vec<Member>,
+    transfers: Vec<PlannedTransfer>,
+    /// Replicas that the commit loses, with the nodes that rebuild them from the other owners.
+    refills: Vec<PlannedTransfer>,
+    warnings: Vec<String>,
+}
+
+/// One planned transfer.
+#[derive(Debug, Serialize)]
+pub(crate) struct PlannedTransfer {
+    kind: TransferKind,
+    /// The name of the keyspace if it is a strong one; otherwise omitted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keyspace: Option<String>,
+    partition: Partition,
+    from: NodeName,
+    to: NodeName,
+    /// The current number of keys at the source; 0 if it has not reported.
+    keys: u64,
+    bytes: u64,
+    /// Whether the source has reported `keys`.
+    keys_known: bool,
+    /// The same for `bytes`, which strong keyspaces do not report.
+    bytes_known: bool,
+}
+
+fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> PlanDocument {
+    let epoch = cluster_report.ring().epoch;
+    let Some(plan) = plan else {
+        return PlanDocument {
+            plan: None,
+            epoch,
+            changes: Vec::new(),
+            members: Vec::new(),
+            transfers: Vec::new(),
+            refills: Vec::new(),
+            warnings: Vec::new(),
+        };
+    };
+    // The partition count after the commit, and the factor by which each partition splits.
+    let (partitions, parts) = split(cluster_report.ring().partitions, &plan.changes);
+    let planned = |kind: TransferKind, transfer: rkv_ring::Transfer| {
+        let whole = Partition(transfer.partition.0 / parts);
+        let totals = match kind {
+            // The replica is lost, so estimate its size from another owner.
+            TransferKind::Repair => cluster_report.others_totals(&transfer.from, whole),
+            _ => cluster_report.serving_totals(&transfer.from, whole),
+        };
+        let is_known = totals.is_some();
+        let totals = totals.unwrap_or_default();
+        PlannedTransfer {
+            keys_known: is_known,
+            bytes_known: is_known,
+            kind,
+            keyspace: None,
+            partition: transfer.partition,
+            from: transfer.from,
+            to: transfer.to,
+            keys: totals.entries / u64::from(parts),
+            bytes: totals.bytes / u64::from(parts),
+        }
+    };
+    let members: Vec<&NodeName> = plan.members.iter().map(|share| &share.name).collect();
+    let mut warnings = plan.warnings;
+    warnings.extend(lacking(&cluster_report.view, &members));
+    warnings.extend(cannot_leave(&cluster_report.view, &plan.changes, &members));
+    let gone: BTreeSet<&NodeName> = plan.changes.iter().filter_map(|it| it.lost()).collect();
+    warnings.extend(
+        cluster_report
+            .strong()
+            .filter_map(|strong| strong.loses(&gone)),
+    );
+    warnings.extend(chosen_members_that_leave(cluster_report, &plan.changes));
+    // Unless its members are chosen, a shard's replicas move with those of its home partition.
+    let automatic = cluster_report
+        .strong()
+        .filter(|it| it.chosen_members().is_empty());
+    let strong = automatic.flat_map(|strong| {
+        let transfers = plan.transfers.iter();
+        let home = partitions.partition_of(strong.home_slot);
+        let at_home = transfers.filter(move |it| it.partition == home);
+        at_home.map(move |transfer| PlannedTransfer {
+            kind: TransferKind::Ownership,
+            keyspace: Some(strong.name.to_owned()),
+            partition: home,
+            from: transfer.from.clone(),
+            to: transfer.to.clone(),
+            keys: strong.leader.map_or(0, |(_, report, _)| report.keys),
+            bytes: 0,
+            keys_known: strong.leader.is_some(),
+            bytes_known: false,
+        })
+    });
+    let strong: Vec<PlannedTransfer> = strong.collect();
+    let shares = plan.members.into_iter();
+    PlanDocument {
+        plan: Some(plan.id),
+        epoch,
+        changes: shown(&plan.changes),
+        members: shares
+            .filter_map(|share| member(cluster_report, share))
+            .collect(),
+        transfers: plan
+            .transfers
+            .into_iter()
+            .map(|transfer| planned(TransferKind::Ownership, transfer))
+            .chain(strong)
+            .collect(),
+        refills: plan
+            .refills
+            .into_iter()
+            .map(|refill| planned(TransferKind::Repair, refill))
+            .collect(),
+        warnings,
+    }
+}
+
+/// Returns the partition count and split factor if `changes` add partitions, else `(now, 1)`.
+fn split(now: PartitionCount, changes: &[rkv_ring::Change]) -> (PartitionCount, u16) {
+    let more = changes.iter().find_map(|change| match change {
+        rkv_ring::Change::Resize { partitions } => {
+            Some((*partitions, now.splits_into(*partitions)?))
+        }
+        _ => None,
+    });
+    more.unwrap_or((now, 1))
+}
+
+/// Returns one warning for each member whose program lacks a service that others run.
+fn lacking(view: &View, members: &[&NodeName]) -> Vec<String> {
+    let known = members.iter().filter_map(|node| {
+        let names = view.offered(node)?.values();
+        Some((*node, names.map(String::as_str).collect::<BTreeSet<_>>()))
+    });
+    let known: Vec<_> = known.collect();
+    let all: BTreeSet<&str> = known.iter().flat_map(|(_, names)| names).copied().collect();
+    let lacking = known.iter().filter_map(|(node, names)| {
+        // The names of state machines already have a prefix.
+        let named = |name: &&str| match *name {
+            machine if machine.starts_with(&rkv_server::led("")) => machine.to_owned(),
+            service => format!("service {service}"),
+        };
+        let lacking: Vec<String> = all.difference(names).map(named).collect();
+        (!lacking.is_empty()).then(|| {
+            let lacking = lacking.join(", ");
+            format!("the program of {node} lacks the {lacking}: it gets no replicas of it")
+        })
+    });
+    lacking.collect()
+}
+
+/// Returns a warning for each departing node that is a chosen member of a keyspace.
+fn chosen_members_that_leave(report: &ClusterReport, changes: &[rkv_ring::Change]) -> Vec<String> {
+    use rkv_ring::Change::{Leave, Replace};
+    let departing = changes.iter().filter_map(|change| match change {
+        Leave { node } | Replace { node, .. } => Some(node),
+        rkv_ring::Change::Rejoin { .. } => None,
+        other => other.lost(),
+    });
+    let mut warnings = Vec::new();
+    for node in departing {
+        let keyspaces = report.ring().keyspaces.all();
+        for (_, keyspace) in keyspaces.filter(|(_, it)| it.members.contains(node)) {
+            let name = &keyspace.name;
+            warnings.push(format!(
+                "{node} is a chosen member of {name}, so the ring will select a substitute: to \
+                 select it yourself, run `rkv raft set-members {name}`"
+            ));
+        }
+    }
+    warnings
+}
+
+/// Returns a warning for each leaving member that runs a service which no remaining member can take
+/// over.
+fn cannot_leave(view: &View, changes: &[rkv_ring::Change], members: &[&NodeName]) -> Vec<String> {
+    let leaving = changes.iter().filter_map(|change| match change {
+        rkv_ring::Change::Leave { node } => Some(node),
+        _ => None,
+    });
+    let leaving: BTreeSet<&NodeName> = leaving.collect();
+    let staying = members.iter().filter(|node| !leaving.contains(*node));
+    let offered: Option<Vec<_>> = staying.map(|node| view.offered(node)).collect();
+    let Some(offered) = offered else {
+        // A member has not advertised its services yet.
+        return Vec::new();
+    };
+    let others: BTreeSet<&String> = offered.iter().flat_map(|it| it.values()).collect();
+    let kept = leaving.iter().filter_map(|node| {
+        let own = view.offered(node)?.values();
+        let alone: Vec<&str> = own
+            .filter(|name| !others.contains(name))
+            .map(String::as_str)
+            .collect();
+        (!alone.is_empty()).then(|| {
+            format!(
+                "{node} cannot leave until its states of {} are deleted or handed off, and no \
+                 remaining member's program can take them: start one of them with such a program",
+                alone.join(", ")
+            )
+        })
+    });
+    kept.collect()
+}
+
+/// `GET /v1/cluster/plan`
+pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<PlanDocument>, ApiError> {
+    let plan = staged(&http.engine).await?;
+    let cluster_report = ClusterReport::take(&http).await?;
+    Ok(Json(document(&cluster_report, plan)))
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_messages::message::ServiceId;
+    use serde_json::json;
+
+    use super::*;
+    use crate::report::fixture::*;
+
+    #[test]
+    fn plan_warns_about_members_that_lack_a_service() {
+        let node = |number: u32| identity(number).name;
+        let view = View::new(node(1), Arc::new(joining(bootstrapped(), &[2, 3])));
+        let offered = |names: &[&str]| {
+            let names = names.iter().map(|name| (*name).to_owned());
+            (0..).map(ServiceId).zip(names).collect()
+        };
+        let (all, few) = (
+            offered(&["kv", "limiter", "machine store"]),
+            offered(&["kv"]),
+        );
+        let view = view.with_offered(&node(1), all).with_offered(&node(2), few);
+        let warnings = lacking(&view, &[&node(1), &node(2), &node(3)]);
+        assert_eq!(
+            warnings.len(),
+            1,
+            "the services of node3 are unknown: {warnings:?}"
+        );
+        assert!(warnings[0].contains("node2 lacks the service limiter, machine store"));
+    }
+
+    #[test]
+    fn plan_warns_when_the_only_host_of_a_service_leaves() {
+        let node = |number: u32| identity(number).name;
+        let view = View::new(node(1), Arc::new(cluster(3)));
+        let offered = |names: &[&str]| {
+            let names = names.iter().map(|name| (*name).to_owned());
+            (0..).map(ServiceId).zip(names).collect()
+        };
+        let view = view
+            .with_offered(&node(1), offered(&["kv", "limiter"]))
+            .with_offered(&node(2), offered(&["kv"]));
+        let leaves = [rkv_ring::Change::Leave { node: node(1) }];
+        let (one, two, three) = (node(1), node(2), node(3));
+        let warnings = |members: &[&NodeName]| cannot_leave(&view, &leaves, members);
+        assert_eq!(
+            warnings(&[&two, &three]),
+            [""; 0],
+            "the services of node3 are unknown"
+        );
+        let messages = warnings(&[&one, &two]);
+        assert!(
+            messages.len() == 1 && messages[0].contains("states of limiter"),
+            "{messages:?}"
+        );
+    }
+
+    #[test]
+    fn plan_matches_the_documented_json() {
+        let ring = joining(bootstrapped(), &[2, 3]);
+        let plan = rkv_ring::plan::plan(&ring);
+        let id = plan.as_ref().unwrap().id.clone();
+        let shown = json(&document(&healthy_report(ring, &[]), plan));
+        assert_eq!(shown["plan"], json!(id));
+        let changes =
+            json!([{"action": "join", "node": "node2"}, {"action": "join", "node": "node3"}]);
+        assert_eq!(shown["changes"], changes);
+        assert_eq!(shown["members"][0]["ring_percent"], 100.0);
+        assert_eq!(shown["members"][0]["pending_percent"], 37.5);
+        assert_eq!(shown["members"][1]["status"], "valid");
+        assert_eq!(shown["members"][1]["pending_vnodes"], 16);
+        assert_eq!(shown["transfers"].as_array().unwrap().len(), 32);
+        let first = &shown["transfers"][0];
+        assert_eq!(first["kind"], "ownership");
+        assert_eq!(first["from"], "node1");
+        assert_eq!(
+            (&first["keys"], &first["bytes"]),
+            (&json!(10), &json!(1000))
+        );
+        assert_eq!(shown["warnings"], json!([]));
+    }
+
+    #[test]
+    fn plan_id_is_null_when_nothing_is_staged() {
+        let shown = json(&document(&healthy_report(bootstrapped(), &[]), None));
+        assert_eq!(shown["plan"], json!(null));
+        assert_eq!(
+            (&shown["members"], &shown["transfers"]),
+            (&json!([]), &json!([]))
+        );
+    }
+}

@@ -1,0 +1,266 @@
+//! Decides whether a load balancer should send requests to this node.
+//!
+//! A node is not ready if it would fail requests that another node can serve, or if it can serve
+//! none. If all nodes have the same alarm they all stay ready: a load balancer without a ready node
+//! rejects everything, including reads that would succeed.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rkv_messages::alarm::AlarmKind;
+use rkv_quorum::policy::majority;
+use rkv_ring::{NodeName, Partition, Status};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::Http;
+use crate::report::ClusterReport;
+
+/// Timeout for member reports. Load balancers typically wait one or two seconds for a probe.
+const REPORT_TIMEOUT_MS: u64 = 400;
+/// How long a result is cached.
+const CACHE_TTL: Duration = Duration::from_millis(500);
+
+/// The reason why this node is not ready.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct NotReady {
+    /// `no_quorum`, `not_member`, `loading_users`, or the name of an [`AlarmKind`].
+    pub(crate) reason: &'static str,
+    /// The problem and its remedy.
+    pub(crate) message: String,
+}
+
+/// The cached result of the last check.
+#[derive(Debug, Default)]
+pub(crate) struct ReadinessCache(Mutex<Option<(Instant, Option<NotReady>)>>);
+
+/// Returns why this node is not ready, or `None` if it is. Queries other members only if there is a
+/// local problem.
+pub(crate) async fn check(http: &Http) -> Option<NotReady> {
+    if http.watched.redis.is_cut_off() {
+        let message = "this node cannot reach a majority, and rejects Redis clients: start the \
+                       others, or fix the network to them";
+        return Some(because(AlarmKind::NoMajority.as_str(), message.to_owned()));
+    }
+    if http.watched.redis.awaits_users() {
+        let message = "this node has not loaded the stored users, and rejects Redis clients: \
+                       start a majority of the replicas of the keyspace redis:users";
+        return Some(because("loading_users", message.to_owned()));
+    }
+    if is_healthy(http) {
+        return None;
+    }
+    let mut readiness = http.readiness.0.lock().await;
+    if let Some((at, why_not_ready)) = &*readiness
+        && at.elapsed() < CACHE_TTL
+    {
+        return why_not_ready.clone();
+    }
+    let cluster_report = ClusterReport::take_within(http, REPORT_TIMEOUT_MS)
+        .await
+        .ok()?;
+    let why_not_ready = why_not_ready(&cluster_report);
+    *readiness = Some((Instant::now(), why_not_ready.clone()));
+    why_not_ready
+}
+
+/// Returns whether this node has no alarms and reaches a majority of each partition's owners, so
+/// that no other node could do better.
+fn is_healthy(http: &Http) -> bool {
+    let (view, host) = (http.engine.view(), http.engine.host());
+    let missing = host.vitals().unwrap_or_default().missing_ms;
+    let enough = usize::from(majority(view.ring().replicas));
+    let is_reached = |node: &&NodeName| view.is_up(node) && !missing.contains_key(*node);
+    let mut rows = view.ring().rows.iter();
+    view.serves()
+        && host.troubles().is_empty()
+        && rows.all(|row| row.iter().filter(is_reached).count() >= enough)
+}
+
+/// Returns whether a node with this alarm fails some of the requests that it coordinates. Disk
+/// alarms do not count, because the other owners still store the writes.
+fn fails_requests(cause: AlarmKind) -> bool {
+    matches!(
+        cause,
+        AlarmKind::ClockOff
+            | AlarmKind::RingNotSaved
+            | AlarmKind::NoLeader
+            | AlarmKind::DatabaseConflict
+    )
+}
+
+/// Returns why this node is not ready, or `None` if no other node would do better.
+fn why_not_ready(cluster_report: &ClusterReport) -> Option<NotReady> {
+    let (view, me) = (&cluster_report.view, cluster_report.view.me());
+    if !view.serves() {
+        let message = "this node is not a full member of its cluster: use another node";
+        return Some(because("not_member", message.to_owned()));
+    }
+    // Even if every node has this alarm: a rolling upgrade must not continue past it.
+    let mut alarms = cluster_report.alarms_of(me);
+    if let Some(alarm) = alarms.find(|alarm| alarm.cause == AlarmKind::ReplicaStopped) {
+        let message = format!("{}; {}", alarm.what, alarm.remedy);
+        return Some(because(alarm.cause.as_str(), message));
+    }
+    let mine = served_through(cluster_report, me);
+    let others: Vec<&NodeName> = cluster_report
+        .reports
+        .keys()
+        .filter(|node| *node != me && stands_in(cluster_report, node))
+        .collect();
+    let is_unaffected = |node: &&&NodeName| {
+        !cluster_report
+            .alarms_of(node)
+            .any(|t| fails_requests(t.cause))
+    };
+    let unaffected: Vec<&NodeName> = others.iter().filter(is_unaffected).copied().collect();
+    let own = AlarmKind::ALL
+        .iter()
+        .filter(|cause| fails_requests(**cause));
+    let mut own = own.filter_map(|cause| cluster_report.alarms_of(me).find(|t| t.cause == *cause));
+    if let Some(trouble) = own.next().filter(|_| !unaffected.is_empty()) {
+        let message = format!("{}; {}", trouble.what, trouble.remedy);
+        return Some(because(trouble.cause.as_str(), message));
+    }
+    let has_better = || {
+        let mut others = unaffected.iter();
+        others.any(|node| served_through(cluster_report, node) > mine)
+            || served_among(cluster_report, &silent(cluster_report)) > mine
+    };
+    (mine == 0 || has_better()).then(|| lacks_quorum(cluster_report, mine))
+}
+
+fn because(reason: &'static str, message: String) -> NotReady {
+    NotReady { reason, message }
+}
+
+fn lacks_quorum(cluster_report: &ClusterReport, mine: usize) -> NotReady {
+    let links = [AlarmKind::NoMajority, AlarmKind::CutLinks];
+    let mut own = cluster_report.alarms_of(cluster_report.view.me());
+    let own = own.find(|trouble| links.contains(&trouble.cause));
+    let all = cluster_report.ring().partitions.get();
+    let served = format!("this node reaches a quorum of {mine} of {all} partitions");
+    match own {
+        Some(trouble) => because(
+            trouble.cause.as_str(),
+            format!("{served}; {}; {}", trouble.what, trouble.remedy),
+        ),
+        None => because("no_quorum", served),
+    }
+}
+
+fn stands_in(cluster_report: &ClusterReport, node: &NodeName) -> bool {
+    let member = cluster_report.ring().members.get(node);
+    member.is_some_and(|member| member.status.stands_in())
+}
+
+/// Counts the partitions for which `asked` reaches a quorum. An owner that did not report in time
+/// may only be busy, so it is assumed to be serving.
+fn served_through(cluster_report: &ClusterReport, asked: &NodeName) -> usize {
+    let answers = |owner: &NodeName, partition| {
+        let is_silent = !cluster_report.reports.contains_key(owner);
+        is_silent || cluster_report.serving_totals(owner, partition).is_some()
+    };
+    count(cluster_report, |owner, partition| {
+        cluster_report.reaches(asked, owner) && answers(owner, partition)
+    })
+}
+
+/// Counts the partitions for which `nodes` alone form a quorum.
+fn served_among(cluster_report: &ClusterReport, nodes: &BTreeSet<&NodeName>) -> usize {
+    count(cluster_report, |owner, _| nodes.contains(owner))
+}
+
+fn count(cluster_report: &ClusterReport, counts: impl Fn(&NodeName, Partition) -> bool) -> usize {
+    let ring = cluster_report.ring();
+    let enough = usize::from(majority(ring.replicas));
+    let has_quorum = |partition: &Partition| {
+        let row = ring.row(*partition).iter();
+        row.filter(|owner| counts(owner, *partition)).count() >= enough
+    };
+    ring.partitions.partitions().filter(has_quorum).count()
+}
+
+/// Returns the members that no reporting node can reach, except those marked as down. They may be
+/// serving on the other side of a network partition.
+fn silent(cluster_report: &ClusterReport) -> BTreeSet<&NodeName> {
+    let members = cluster_report.ring().members.iter();
+    let members = members.filter(|(_, m)| m.status.stands_in() && m.status != Status::Down);
+    let is_reachable = |node: &NodeName| {
+        let mut reporters = cluster_report.reports.keys();
+        reporters.any(|reporter| cluster_report.reaches(reporter, node))
+    };
+    members
+        .map(|(node, _)| node)
+        .filter(|node| !is_reachable(node))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::fixture::*;
+
+    fn reason(cluster_report: &ClusterReport) -> Option<&'static str> {
+        why_not_ready(cluster_report).map(|why_not_ready| why_not_ready.reason)
+    }
+
+    /// Also verifies that nodes stay ready when all have the same alarm, except `replica_stopped`.
+    #[test]
+    fn node_with_an_alarm_is_not_ready_if_another_would_do_better() {
+        let three = || healthy_report(cluster(3), &[]);
+        assert_eq!(reason(&three()), None);
+        for cause in AlarmKind::ALL {
+            let always = (cause == AlarmKind::ReplicaStopped).then(|| cause.as_str());
+            let expected = fails_requests(cause).then(|| cause.as_str()).or(always);
+            assert_eq!(reason(&with_alarm(three(), "node1", cause)), expected);
+            assert_eq!(reason(&with_alarm(three(), "node2", cause)), None);
+            let all = ["node1", "node2", "node3"];
+            let all = all
+                .iter()
+                .fold(three(), |s, node| with_alarm(s, node, cause));
+            assert_eq!(reason(&all), always, "{cause:?} everywhere");
+        }
+        assert_eq!(
+            reason(&with_alarm(
+                healthy_report(bootstrapped(), &[]),
+                "node1",
+                AlarmKind::ClockOff
+            )),
+            None
+        );
+    }
+
+    #[test]
+    fn node_that_reaches_no_leader_is_not_ready() {
+        let cluster_report = with_alarm(
+            healthy_report(cluster(3), &[]),
+            "node1",
+            AlarmKind::NoLeader,
+        );
+        assert_eq!(reason(&cluster_report), Some("no_leader"));
+    }
+
+    #[test]
+    fn node_that_reaches_fewer_quorums_than_others_is_not_ready() {
+        assert_eq!(reason(&healthy_report(cluster(3), &["node2"])), None);
+        assert_eq!(
+            reason(&healthy_report(cluster(3), &["node2", "node3"])),
+            Some("no_quorum")
+        );
+        // Three unreachable nodes may serve more than the local two. In a 2:2 split, neither side
+        // does.
+        let five = healthy_report(cluster(5), &["node3", "node4", "node5"]);
+        assert_eq!(reason(&five), Some("no_quorum"));
+        assert_eq!(
+            reason(&healthy_report(cluster(4), &["node3", "node4"])),
+            None
+        );
+        // With one broken link each of three nodes still reaches a majority. Two isolate only one
+        // node.
+        let one = || cut(healthy_report(cluster(3), &[]), "node1", "node2");
+        assert_eq!(reason(&one()), None);
+        assert_eq!(reason(&cut(one(), "node1", "node3")), Some("no_quorum"));
+        assert_eq!(reason(&cut(one(), "node2", "node3")), None);
+    }
+}

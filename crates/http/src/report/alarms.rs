@@ -1,0 +1,236 @@
+//! Lists the cluster's alarms: those that members report, and one for each unreachable member.
+
+use std::fmt;
+
+use rkv_messages::alarm::{Alarm, AlarmKind};
+use rkv_messages::message::NodeHealth;
+use rkv_ring::{NodeName, Status};
+use serde::Serialize;
+
+use super::ClusterReport;
+
+/// One alarm.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub(crate) struct NodeAlarm {
+    /// The affected node.
+    pub(crate) node: NodeName,
+    /// `unreachable`, or the name of an [`AlarmKind`].
+    cause: &'static str,
+    what: String,
+    remedy: String,
+    /// Unix time in milliseconds at which the alarm began; null if unknown.
+    since_ms: Option<u64>,
+}
+
+impl NodeAlarm {
+    pub(crate) fn is(&self, cause: AlarmKind) -> bool {
+        self.cause == cause.as_str()
+    }
+}
+
+impl fmt::Display for NodeAlarm {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.node, self.what)
+    }
+}
+
+/// Returns whether an alarm only announces a future problem, because the node's certificate is
+/// still valid. Such an alarm does not affect the cluster's health.
+fn is_warning(cluster_report: &ClusterReport, node: &NodeName, alarm: &Alarm) -> bool {
+    let is_valid = |it: &NodeHealth| it.certificate_expiry_s > Some(it.wall_ms / 1_000);
+    alarm.cause == AlarmKind::Certificate && cluster_report.vitals(node).is_some_and(is_valid)
+}
+
+/// Returns the alarms that [`alarms`] omits, as warnings with their remedies.
+pub(crate) fn warnings(cluster_report: &ClusterReport) -> impl Iterator<Item = String> {
+    cluster_report.reports.keys().flat_map(move |node| {
+        let alarms = cluster_report.alarms_of(node);
+        let warnings = alarms.filter(move |it| is_warning(cluster_report, node, it));
+        warnings.map(move |it| format!("{node}: {}; {}", it.what, it.remedy))
+    })
+}
+
+/// Returns all alarms except [`warnings`], ordered by severity and then oldest first.
+pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<NodeAlarm> {
+    let members = cluster_report.ring().members.iter();
+    let members = members.filter(|(_, member)| member.status != Status::Joining);
+    let mut all: Vec<(usize, NodeAlarm)> = Vec::new();
+    for (node, _) in members {
+        match cluster_report.reports.contains_key(node) {
+            true => {
+                let alarm = cluster_report.alarms_of(node);
+                let alarm = alarm.filter(|it| !is_warning(cluster_report, node, it));
+                all.extend(alarm.map(|trouble| {
+                    (
+                        severity_rank(trouble.cause),
+                        reported(cluster_report, node, trouble),
+                    )
+                }));
+            }
+            false => {
+                all.extend(unreachable(cluster_report, node).map(|alarm| (UNREACHABLE_RANK, alarm)))
+            }
+        }
+    }
+    if !all.iter().any(|(_, alarm)| alarm.is(AlarmKind::NoLeader)) {
+        all.extend(
+            halted_shard(cluster_report).map(|alarm| (severity_rank(AlarmKind::NoLeader), alarm)),
+        );
+    }
+    all.sort_by(|(a, x), (b, y)| {
+        let since = |alarm: &NodeAlarm| alarm.since_ms.unwrap_or(u64::MAX);
+        (a, since(x), &x.node).cmp(&(b, since(y), &y.node))
+    });
+    all.into_iter().map(|(_, alarm)| alarm).collect()
+}
+
+/// The severity rank of an unreachable member. A leaderless keyspace and a lost majority rank
+/// higher, because they describe its consequences.
+const UNREACHABLE_RANK: usize = 3;
+
+fn severity_rank(cause: AlarmKind) -> usize {
+    let index = AlarmKind::ALL.iter().position(|known| *known == cause);
+    2 * index.unwrap_or(AlarmKind::ALL.len())
+}
+
+fn reported(cluster_report: &ClusterReport, node: &NodeName, trouble: &Alarm) -> NodeAlarm {
+    // Convert to cluster time, because the node's own clock may be the problem.
+    let own_ms = cluster_report
+        .vitals(node)
+        .map_or(cluster_report.wall_ms, |it| it.wall_ms);
+    let age_ms = own_ms.saturating_sub(trouble.since_ms);
+    NodeAlarm {
+        node: node.clone(),
+        cause: trouble.cause.as_str(),
+        what: trouble.what.clone(),
+        remedy: trouble.remedy.clone(),
+        since_ms: Some(cluster_report.wall_ms.saturating_sub(age_ms)),
+    }
+}
+
+/// Returns the alarm for a shard whose replicas have stopped. They cannot raise it themselves,
+/// because a stopped replica does not know whether the others have a leader.
+fn halted_shard(cluster_report: &ClusterReport) -> Option<NodeAlarm> {
+    let shard = cluster_report.strong().find(|shard| shard.is_halted())?;
+    Some(NodeAlarm {
+        node: (*shard.stopped.first()?).clone(),
+        cause: AlarmKind::NoLeader.as_str(),
+        what: format!("keyspace {} has no leader", shard.what),
+        remedy: "recover its stopped replicas; see their alarms for instructions".to_owned(),
+        since_ms: None,
+    })
+}
+
+/// Returns the alarm for a member that did not report. `None` if other members reach it and this
+/// node already reports a broken link.
+fn unreachable(cluster_report: &ClusterReport, node: &NodeName) -> Option<NodeAlarm> {
+    let me = cluster_report.view.me();
+    let others = cluster_report.reports.keys().filter(|other| *other != me);
+    let reaches_node = |other: &&NodeName| {
+        // Older versions do not report which peers they cannot reach, so ignore them.
+        cluster_report.vitals(other).is_some() && cluster_report.reaches(other, node)
+    };
+    let reached_by: Vec<&str> = others.filter(reaches_node).map(NodeName::as_str).collect();
+    let knows_cut = cluster_report
+        .alarms_of(me)
+        .any(|t| t.cause == AlarmKind::CutLinks);
+    if knows_cut && !reached_by.is_empty() {
+        return None;
+    }
+    let is_marked = cluster_report
+        .ring()
+        .members
+        .get(node)
+        .map(|member| member.status);
+    let (what, remedy) = match reached_by.as_slice() {
+        [] if is_marked == Some(Status::Down) => (
+            "unreachable, and marked as down".to_owned(),
+            format!("start it, or remove it: rkv cluster remove {node}"),
+        ),
+        [] => (
+            "unreachable".to_owned(),
+            format!("start it or fix its network; if lost forever: rkv cluster remove {node}"),
+        ),
+        names => (
+            format!(
+                "unreachable from {me}, but reachable from {}",
+                names.join(", ")
+            ),
+            format!("check the network between {me} and {node}"),
+        ),
+    };
+    Some(NodeAlarm {
+        node: node.clone(),
+        cause: "unreachable",
+        what,
+        remedy,
+        since_ms: unreachable_since(cluster_report, node),
+    })
+}
+
+/// Returns the Unix time in milliseconds since which this node cannot reach `node`.
+pub(crate) fn unreachable_since(cluster_report: &ClusterReport, node: &NodeName) -> Option<u64> {
+    let missing = &cluster_report.vitals(cluster_report.view.me())?.missing_ms;
+    Some(cluster_report.wall_ms.saturating_sub(*missing.get(node)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::fixture::*;
+    use super::*;
+
+    #[test]
+    fn alarms_are_ordered_by_severity() {
+        let cluster_report =
+            with_report(healthy_report(cluster(4), &["node4"]), "node1", |report| {
+                let vitals = report.vitals.get_or_insert_default();
+                vitals.missing_ms.insert("node4".into(), 20_000);
+            });
+        let cluster_report = with_alarm(cluster_report, "node2", AlarmKind::DiskSlow);
+        let mut cluster_report = with_alarm(cluster_report, "node3", AlarmKind::DiskFull);
+        cluster_report.wall_ms = 60_000;
+        let shown = json(&alarms(&cluster_report));
+        assert_eq!(
+            shown,
+            json!([
+                {"node": "node4", "cause": "unreachable", "what": "unreachable", "since_ms": 40_000,
+                 "remedy": "start it or fix its network; if lost forever: rkv cluster remove node4"},
+                {"node": "node3", "cause": "disk_full", "what": "it has disk_full", "remedy": "fix it", "since_ms": 10_000},
+                {"node": "node2", "cause": "disk_slow", "what": "it has disk_slow", "remedy": "fix it", "since_ms": 10_000},
+            ])
+        );
+    }
+
+    #[test]
+    fn certificate_alarm_is_a_warning_until_the_certificate_expires() {
+        // An earlier version reports no expiry time.
+        for (expiry_s, expected) in [(Some(61), (0, 1)), (Some(59), (1, 0)), (None, (1, 0))] {
+            let report = with_report(healthy_report(cluster(3), &[]), "node2", |report| {
+                let vitals = report.vitals.get_or_insert_default();
+                (vitals.wall_ms, vitals.certificate_expiry_s) = (60_000, expiry_s);
+            });
+            let report = with_alarm(report, "node2", AlarmKind::Certificate);
+            let counts = (alarms(&report).len(), warnings(&report).count());
+            assert_eq!(counts, expected, "{expiry_s:?}");
+        }
+    }
+
+    #[test]
+    fn uncommitted_joiner_raises_no_alarm() {
+        let cluster_report = healthy_report(joining(bootstrapped(), &[2]), &["node2"]);
+        assert_eq!(alarms(&cluster_report), []);
+    }
+
+    #[test]
+    fn alarm_times_are_corrected_for_clock_skew() {
+        let off = with_report(healthy_report(cluster(3), &[]), "node3", |report| {
+            report.vitals.get_or_insert_default().wall_ms = 14_000;
+        });
+        let mut off = with_alarm(off, "node3", AlarmKind::ClockOff);
+        off.wall_ms = 60_000;
+        let alarm = alarms(&off);
+        assert_eq!(alarm.first().and_then(|alarm| alarm.since_ms), Some(56_000));
+    }
+}

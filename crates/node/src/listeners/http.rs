@@ -1,0 +1,62 @@
+//! Serves the HTTP API, the health checks and the metrics.
+
+use std::sync::Arc;
+
+pub(crate) use rkv_http::NodeState;
+use rkv_http::{AllowedHosts, FaultsHandle, Http, NodeParts, Timeouts};
+use rkv_redis::{RedisHandle, RedisMetrics};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+use crate::handle::status::backend_name;
+use crate::listeners::ListenerContext;
+use crate::tls;
+
+/// Adds the listener's task to `tasks`, and returns the state that its health checks report.
+pub(crate) fn serve(
+    listener: TcpListener,
+    context: &ListenerContext<'_>,
+    (redis, redis_handle): (RedisMetrics, RedisHandle),
+    tasks: &mut JoinSet<()>,
+) -> Arc<NodeState> {
+    let (config, node) = (&context.launch.config, context.node);
+    let state = Arc::new(NodeState::default());
+    let switches = context.switches.clone();
+    let faults = context.launch.faults;
+    let parts = NodeParts {
+        backend: backend_name(node.engine()),
+        redis,
+        redis_handle,
+        strong: Some(node.strong().clone()),
+        memory: config.memory_budget(),
+        compactor: Some(node.compactor().clone()),
+        scrubber: Some(node.scrubber().clone()),
+        telemetry: Some(node.telemetry_peers().clone()),
+    };
+    let http = Http::new(
+        node.engine().clone(),
+        config.http.token.as_ref().map(|t| t.expose().to_owned()),
+        faults.then(|| FaultsHandle::new(switches.links, switches.disk)),
+        state.clone(),
+        parts,
+        Timeouts::default(),
+    );
+    rkv_http::serve_rdb_exports(&http, config.node.data_dir.clone());
+    tasks.spawn(rkv_http::run_telemetry(
+        http.clone(),
+        context.stopped.clone(),
+    ));
+    let hosts = config.http_hosts();
+    let router = rkv_http::router(http, hosts.map_or(AllowedHosts::Any, AllowedHosts::Only));
+    let mut stopped = context.stopped.clone();
+    tasks.spawn(rkv_http::serve(
+        listener,
+        tls::gate(context.certificates, config.tls.speaks(config.tls.http)),
+        router,
+        Timeouts::default(),
+        async move {
+            let _ = stopped.wait_for(|stop| *stop).await;
+        },
+    ));
+    state
+}

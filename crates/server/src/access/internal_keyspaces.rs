@@ -1,0 +1,29 @@
+//! The keyspaces in which the Redis front end stores its own state.
+//!
+//! No client may read or write their keys, or create, change or drop them, because that would
+//! bypass the permissions of the commands that own the state. Operators manage them like other
+//! keyspaces, and backups include them.
+
+use rkv_messages::request::{Remedy, Reply};
+use rkv_resp::acl::FUNCTIONS_KEYSPACE;
+use rkv_ring::keyspace::USERS_NAME;
+
+use crate::clients::request::refusal;
+
+/// Returns whether `name` is that of an internal keyspace, whether or not it exists.
+pub fn is_internal(name: &str) -> bool {
+    name == FUNCTIONS_KEYSPACE || name == USERS_NAME
+}
+
+/// Returns the error text for a client that has named an internal keyspace.
+pub fn denial_text(name: &str) -> String {
+    format!("NOPERM the keyspace '{name}' is internal, and clients cannot access it")
+}
+
+/// Fails with the reply for a client if `name` is an internal keyspace.
+pub(crate) fn check(name: &str) -> Result<(), Box<Reply>> {
+    match is_internal(name) {
+        true => Err(refusal(Remedy::Yours, "refused", "no_permission", denial_text(name)).into()),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,107 @@
+//! Executes a Rust client's batch of gets or puts.
+//!
+//! Each key is authorised and coordinated like a single request. All keys start together, so the
+//! transport sends their commands to each replica in a few writes, and the replicas commit them
+//! together.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rkv_kv::NodeCore;
+use rkv_messages::batch::{KeyResult, MAX_BATCH_KEYS, write_results};
+use rkv_messages::items::read_items;
+use rkv_messages::request::{Remedy, Reply, Request};
+
+use crate::clients::plain_values;
+use crate::clients::request::{self, Done, own_reply, refusal};
+use crate::raft::Strong;
+
+/// Maximum total size of the values in one reply.
+const MAX_REPLY_BYTES: usize = 8 << 20;
+
+/// The results of a batch so far.
+struct Results {
+    all: Vec<KeyResult>,
+    missing: usize,
+    value_bytes: usize,
+    done: Option<(Reply, Done)>,
+}
+
+/// Starts a batch, given the encoded request and items. `authorize` checks the request of one key.
+/// `done` is called exactly once.
+pub(crate) fn begin(
+    engine: &Arc<NodeCore>,
+    strong: Option<Arc<Strong>>,
+    (command, body): (Bytes, Bytes),
+    authorize: impl Fn(&Request) -> Result<(), String>,
+    within_ms: u32,
+    done: Done,
+) {
+    let Some(requests) = decode(&command, body) else {
+        let text = format!("a batch must consist of 1 to {MAX_BATCH_KEYS} gets or puts");
+        let invalid = refusal(Remedy::Yours, "usage", "bad_command", text);
+        return done(invalid, Bytes::new());
+    };
+    let is_strong = plain_values::is_strong_value_request(engine, &requests[0].0);
+    let results = Arc::new(Mutex::new(Results {
+        all: vec![KeyResult::Done; requests.len()],
+        missing: requests.len(),
+        value_bytes: 0,
+        done: Some((own_reply(engine), done)),
+    }));
+    for (index, (request, value)) in requests.into_iter().enumerate() {
+        let results = results.clone();
+        let done = move |reply, value| record(&results, index, reply, value);
+        if let Err(text) = authorize(&request) {
+            let denied = refusal(Remedy::Yours, "refused", "no_permission", text);
+            done(denied, Bytes::new());
+        } else if is_strong {
+            plain_values::begin(engine, strong.clone(), (request, value), within_ms, done);
+        } else {
+            request::begin(engine, request, value, within_ms, Box::new(done));
+        }
+    }
+}
+
+/// Returns the request and the value of each key. `None` if the batch is invalid or empty.
+fn decode(command: &[u8], body: Bytes) -> Option<Vec<(Request, Bytes)>> {
+    let template: Request = rmp_serde::from_slice(command).ok()?;
+    let items = read_items(body).ok()?;
+    if !(1..=MAX_BATCH_KEYS).contains(&items.len()) {
+        return None;
+    }
+    let with_key = |(own_key, value): (Bytes, Bytes)| {
+        let mut request = template.clone();
+        let (Request::Get { key, .. } | Request::Put { key, .. }) = &mut request else {
+            return None;
+        };
+        *key = own_key;
+        Some((request, value))
+    };
+    items.into_iter().map(with_key).collect()
+}
+
+/// Records the result of one key, and replies if it is the last.
+fn record(results: &Mutex<Results>, index: usize, reply: Reply, value: Bytes) {
+    let mut results = results.lock();
+    results.all[index] = match reply {
+        Reply::Refused(error) => KeyResult::Failed(error),
+        Reply::Got { found: true, .. } if results.value_bytes + value.len() > MAX_REPLY_BYTES => {
+            KeyResult::TooLarge
+        }
+        Reply::Got { found: true, .. } => {
+            results.value_bytes += value.len();
+            KeyResult::Value(value)
+        }
+        _ => KeyResult::Done,
+    };
+    results.missing -= 1;
+    if results.missing == 0
+        && let Some((reply, done)) = results.done.take()
+    {
+        let body = write_results(&results.all);
+        drop(results);
+        done(reply, body);
+    }
+}

@@ -1,0 +1,174 @@
+//! Registers, drops and lists keyspaces, and replaces their policies, for Rust clients.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkv_kv::NodeCore;
+use rkv_messages::request::{Remedy, is_reserved_service};
+use rkv_resp::Reply as Answer;
+use rkv_ring::keyspace::{Keyspace, Settings};
+use rkv_ring::{AdminError, KeyspaceChange};
+
+use crate::clients::keyspace_command::{answer, settings_of, submit};
+use crate::clients::request::{Done, refusal};
+use crate::env::RealWorld;
+use crate::services::custom_names;
+
+/// The value that resets a property.
+const UNSET: &str = "default";
+/// The properties that a new policy resets unless it sets them, and that every release knows.
+const POLICY: [&str; 6] = [
+    "shards",
+    "keys_per_shard",
+    "bytes_per_shard",
+    "load_per_shard",
+    "merge_ratio",
+    "stale_reads",
+];
+/// The same for properties that need ring version 9. An older claimant would reject their names.
+const TUNING: [&str; 4] = [
+    "missing_key_load",
+    "stats_interval_s",
+    "check_interval_s",
+    "cooldown_s",
+];
+
+fn reject(remedy: Remedy, reason: &str, text: String, done: Done) {
+    done(refusal(remedy, "refused", reason, text), Bytes::new());
+}
+
+fn refused(error: &AdminError, done: Done) {
+    let remedy = match error {
+        AdminError::BadName { .. }
+        | AdminError::BadProperty { .. }
+        | AdminError::BuiltIn { .. }
+        | AdminError::KeyspaceExists { .. }
+        | AdminError::NoSuchKeyspace { .. }
+        | AdminError::TooOld { .. } => Remedy::Yours,
+        // The claimant may have proposed the change, and a retry would then be rejected.
+        _ => Remedy::Unknown,
+    };
+    reject(remedy, error.word(), error.message(), done);
+}
+
+fn no_such_keyspace(name: String, done: Done) {
+    let keyspace = u32::MAX;
+    refused(&AdminError::NoSuchKeyspace { keyspace, name }, done);
+}
+
+/// Parses a policy. One shard is the default, which a machine with a single state requires.
+fn policy_of(properties: &[Bytes]) -> Settings {
+    let mut settings = settings_of(properties);
+    let is_default = |name: &str, value: &str| (name, value) == ("shards", "1..1");
+    settings.0.retain(|name, value| !is_default(name, value));
+    settings
+}
+
+/// Creates a keyspace for a state machine. `args` are the machine's name and the policy.
+pub(crate) fn register(
+    engine: &Arc<NodeCore>,
+    world: &Arc<RealWorld>,
+    name: String,
+    args: &[Bytes],
+    done: Done,
+) {
+    let Some((machine, properties)) = args.split_first() else {
+        let text = "a keyspace is registered with the name of its machine".to_owned();
+        return reject(Remedy::Yours, "bad_command", text, done);
+    };
+    let machine = String::from_utf8_lossy(machine).into_owned();
+    let (machines, services) = custom_names(&engine.view());
+    let Some(has_keys) = world.strong().and_then(|it| it.machine_has_keys(&machine)) else {
+        if machines.contains(&machine) {
+            let text = format!("this node does not run the machine {machine}; another member does");
+            return reject(Remedy::Again, "no_such_machine", text, done);
+        }
+        let text = format!("no member's program has a Raft-backed machine '{machine}'");
+        return reject(Remedy::Yours, "unknown_machine", text, done);
+    };
+    // Calls are addressed by name, so the keyspace would hide that machine or service.
+    let is_service = engine.host().service_named(&name).is_some() || services.contains(&name);
+    let is_reserved = is_reserved_service(&name);
+    if is_service || is_reserved || name != machine && machines.contains(&name) {
+        let text = format!("'{name}' is the name of a machine or service; choose another");
+        return reject(Remedy::Yours, "keyspace_exists", text, done);
+    }
+    let change = KeyspaceChange::Register {
+        name,
+        machine,
+        has_keys,
+        settings: policy_of(properties),
+    };
+    submit(engine, world, change, refused, done);
+}
+
+/// Calls `then` with the Raft keyspace `name`. Fails if there is none.
+fn with_raft_keyspace(
+    engine: &NodeCore,
+    name: &str,
+    done: Done,
+    then: impl FnOnce(&Keyspace, Done),
+) {
+    let view = engine.view();
+    match view.ring().keyspaces.named(name) {
+        Some((_, listed)) if listed.rule.is_eventual() => {
+            let text = format!(
+                "keyspace '{name}' is not replicated with Raft; manage it with `rkv keyspace`"
+            );
+            reject(Remedy::Yours, "not_strong", text, done);
+        }
+        Some((_, listed)) => then(listed, done),
+        None => no_such_keyspace(name.to_owned(), done),
+    }
+}
+
+/// Drops a strong keyspace or that of a state machine, with all its data.
+pub(crate) fn deregister(engine: &Arc<NodeCore>, world: &Arc<RealWorld>, name: String, done: Done) {
+    with_raft_keyspace(engine, &name, done, |listed, done| {
+        let name = listed.name.clone();
+        submit(engine, world, KeyspaceChange::Drop { name }, refused, done);
+    });
+}
+
+/// Replaces the policy of a strong keyspace or that of a state machine.
+pub(crate) fn set_policy(
+    engine: &Arc<NodeCore>,
+    world: &Arc<RealWorld>,
+    name: String,
+    properties: &[Bytes],
+    done: Done,
+) {
+    with_raft_keyspace(engine, &name, done, |listed, done| {
+        let (mut settings, current) = (policy_of(properties), listed.policy.set());
+        let tuned = TUNING.into_iter().filter(|it| current.0.contains_key(*it));
+        for property in POLICY.into_iter().chain(tuned) {
+            let value = settings.0.entry(property.to_owned());
+            value.or_insert_with(|| UNSET.to_owned());
+        }
+        let name = listed.name.clone();
+        let change = KeyspaceChange::Set { name, settings };
+        submit(engine, world, change, refused, done);
+    });
+}
+
+/// Replies with the name, the machine and the policy of the Raft keyspace `name`, or of all
+/// keyspaces, in MessagePack.
+pub(crate) fn describe(engine: &NodeCore, name: Option<String>, done: Done) {
+    let reply = |keyspaces: Vec<&Keyspace>, done| {
+        let described = keyspaces.into_iter().map(|listed| {
+            let policy = (!listed.rule.is_eventual()).then(|| listed.policy.set());
+            (&listed.name, listed.machine_name(), policy)
+        });
+        let encoded = rmp_serde::to_vec_named(&Vec::from_iter(described));
+        let encoded = encoded.expect("a plain structure");
+        answer(engine, &Answer::Bulk(encoded.into()), done);
+    };
+    match name {
+        Some(name) => with_raft_keyspace(engine, &name, done, |it, done| reply(vec![it], done)),
+        None => {
+            let view = engine.view();
+            let all = view.ring().keyspaces.all().map(|(_, listed)| listed);
+            reply(all.collect(), done);
+        }
+    }
+}

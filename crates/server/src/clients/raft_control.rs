@@ -1,0 +1,72 @@
+//! Decodes the Raft control requests of Rust clients, and encodes the replies.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rkv_kv::NodeCore;
+use rkv_messages::raft_control::{CHANGE_VERB, ControlRequest, STATUS_VERB};
+use rkv_messages::request::{Remedy, Reply};
+use rkv_ring::Slot;
+
+use crate::clients::request::{Done, refusal};
+use crate::env::RealWorld;
+use crate::raft::control::RaftControl;
+
+/// Returns whether a keyspace command with this verb is handled here.
+pub(crate) fn handles(verb: &[u8]) -> bool {
+    verb == STATUS_VERB.as_bytes() || verb == CHANGE_VERB.as_bytes()
+}
+
+/// Starts a request, given its verb and arguments. `done` is called exactly once.
+pub(crate) fn begin(
+    engine: &Arc<NodeCore>,
+    world: &Arc<RealWorld>,
+    (keyspace, args): (String, &[Bytes]),
+    done: Done,
+) {
+    let request = match args {
+        [verb] if verb == STATUS_VERB => Some(None),
+        [verb, request] if verb == CHANGE_VERB => rmp_serde::from_slice(request).ok().map(Some),
+        _ => None,
+    };
+    let Some(request) = request else {
+        let text = "this node does not support this Raft request";
+        return done(
+            refusal(Remedy::Yours, "usage", "bad_command", text),
+            Bytes::new(),
+        );
+    };
+    let Some(strong) = world.strong() else {
+        let text = "this node is shutting down; use another node";
+        return done(
+            refusal(Remedy::Elsewhere, "refused", "draining", text),
+            Bytes::new(),
+        );
+    };
+    let reply = Reply::Custom {
+        node: engine.me().clone(),
+        partition: engine.view().ring().partition_of(Slot(0)),
+        answer: Bytes::new(),
+    };
+    let control = RaftControl::new(engine.clone(), strong, keyspace);
+    world.spawn(async move {
+        let result = match request {
+            Some(ControlRequest { change, timeout_ms }) => {
+                let timeout = Duration::from_millis(timeout_ms);
+                control.change(change, timeout).await
+            }
+            None => control.status().await,
+        };
+        match result {
+            // The client's failover has to see this error.
+            Err(failure) if failure.error.remedy == Remedy::Elsewhere => {
+                done(Reply::Refused(failure.error), Bytes::new());
+            }
+            result => {
+                let body = rmp_serde::to_vec_named(&result).unwrap_or_default();
+                done(reply, body.into());
+            }
+        }
+    });
+}

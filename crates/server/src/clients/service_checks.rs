@@ -1,0 +1,85 @@
+//! Validates a client's call of a service or merging machine before it is routed.
+
+use rkv_kv::{KvError, NodeCore};
+use rkv_messages::coverage::PageRange;
+use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
+use rkv_messages::message::ServiceId;
+use rkv_messages::request::{Remedy, Reply};
+use rkv_ring::Slot;
+
+use crate::clients::request::{refusal, refused};
+use crate::services::registry::conflict;
+use crate::services::{builtin_services, registered_name};
+
+/// Returns the number of the service `name`, or the reply that rejects the call.
+pub(crate) fn check(
+    engine: &NodeCore,
+    name: &str,
+    key: &[u8],
+    command: &[u8],
+) -> Result<ServiceId, Box<Reply>> {
+    let id = number_of(engine, name)?;
+    let (length, most) = (key.len(), engine.bounds().key_bytes);
+    if key.is_empty() || length > most {
+        let error = KvError::Key { length, most };
+        return Err(match length {
+            0 => usage(error.reason(), format!("a call of '{name}' needs a key")),
+            _ => Box::new(refused(&error)),
+        });
+    }
+    check_size("the command", command.len(), MAX_INLINE_BYTES)
+        .map_err(|text| usage("value_too_large", text))?;
+    check_owners_agree(engine, (id, name), Slot::of(key))
+}
+
+/// Like [`check`], for a page of a coverage call.
+pub(crate) fn check_coverage(
+    engine: &NodeCore,
+    name: &str,
+    range: &PageRange,
+    query: &[u8],
+) -> Result<ServiceId, Box<Reply>> {
+    let id = number_of(engine, name)?;
+    let slot = Slot::try_from(range.from.slot);
+    let slot = slot.map_err(|error| usage("bad_cursor", error.to_string()))?;
+    check_size("the prefix", range.prefix.len(), engine.bounds().key_bytes)
+        .and_then(|()| check_size("the query", query.len(), MAX_INLINE_BYTES))
+        .map_err(|text| usage("value_too_large", text))?;
+    check_owners_agree(engine, (id, name), slot)
+}
+
+fn usage(reason: &str, text: String) -> Box<Reply> {
+    refusal(Remedy::Yours, "usage", reason, text).into()
+}
+
+fn number_of(engine: &NodeCore, name: &str) -> Result<ServiceId, Box<Reply>> {
+    let id = engine.host().service_named(name);
+    id.ok_or_else(|| usage("no_such_service", unknown_name(engine, name)))
+}
+
+/// Owners that disagree about the number would each keep a state of their own.
+fn check_owners_agree(
+    engine: &NodeCore,
+    (id, name): (ServiceId, &str),
+    slot: Slot,
+) -> Result<ServiceId, Box<Reply>> {
+    let view = engine.view();
+    let owners = view.ring().row(view.ring().partition_of(slot)).iter();
+    match conflict(&view, name, id, owners.chain([&view.ring().claimant])) {
+        Some(text) => Err(refusal(Remedy::Again, "refused", "service_conflict", text).into()),
+        None => Ok(id),
+    }
+}
+
+fn unknown_name(engine: &NodeCore, name: &str) -> String {
+    let (view, builtin) = (engine.view(), builtin_services());
+    let offered = view.offered(view.me()).into_iter().flatten();
+    let user_defined = offered.filter(|(id, _)| builtin.iter().all(|it| it.id() != **id));
+    let mut names: Vec<&str> = user_defined.map(|(_, it)| registered_name(it)).collect();
+    names.sort_unstable();
+    let known = match names.is_empty() {
+        true => "none".to_owned(),
+        false => names.join(", "),
+    };
+    format!("there is no service '{name}' and no machine of that name; this node has {known}")
+}

@@ -1,0 +1,64 @@
+//! Offers sessions to Rust clients, and admits the writes that a Raft group can deduplicate.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use rkv_kv::NodeCore;
+use rkv_messages::machine::{MachineRequest, opaque};
+use rkv_messages::machine_keys::KeysRequest;
+use rkv_messages::request::{Remedy, Reply, Request, STRONG_SERVICE};
+use rkv_messages::session::{NO_SESSION, SessionOffer};
+use rkv_ring::keyspace::STANDALONE_DATABASES;
+
+use crate::clients::request::refusal;
+use crate::clients::{keyspace_command, machine_call, plain_values};
+use crate::services::custom_names;
+
+/// Returns the offer for a routing table; `None` while a member may not support sessions.
+pub(crate) fn offer(engine: &NodeCore) -> Option<SessionOffer> {
+    let view = engine.view();
+    if !view.ring().format_2 {
+        return None;
+    }
+    let listed = view.ring().keyspaces.all();
+    let listed = listed.filter(|(_, keyspace)| !keyspace.rule.is_eventual());
+    let mut names: BTreeSet<String> = listed.map(|(_, it)| it.name.clone()).collect();
+    // These keyspaces are created by their first request.
+    names.extend(custom_names(&view).0);
+    let is_unlisted = |name: &&str| view.ring().keyspaces.named(name).is_none();
+    let unlisted = STANDALONE_DATABASES.into_iter().filter(is_unlisted);
+    names.extend(unlisted.map(str::to_owned));
+    Some(SessionOffer {
+        unix_ms: engine.wall_ms(),
+        keyspaces: names.into_iter().collect(),
+    })
+}
+
+/// Returns the rejection of a request that came in a session but would not be deduplicated. The
+/// client then sends it without one.
+///
+/// A request may be admitted only if its handler submits it to the groups once, with
+/// [`rkv_groups::EncodedRequest::in_session`].
+pub(crate) fn rejection(engine: &NodeCore, request: &Request, body: &Bytes) -> Option<Reply> {
+    let is_deduplicated = match request {
+        Request::Custom { service, .. } if service == STRONG_SERVICE => {
+            keyspace_command::read(body).is_none()
+        }
+        Request::Custom {
+            service, command, ..
+        } => {
+            let call = if command.is_empty() { body } else { command };
+            (matches!(opaque(call), Some(MachineRequest::Write(_)))
+                || matches!(
+                    KeysRequest::decode(call),
+                    Some(KeysRequest::WriteAll { .. })
+                ))
+                && machine_call::is_raft_machine(engine, service)
+        }
+        request => plain_values::is_strong_value_request(engine, request),
+    };
+    (!is_deduplicated || !engine.view().ring().format_2).then(|| {
+        let text = "this request cannot be executed in a session";
+        refusal(Remedy::Yours, "refused", NO_SESSION, text)
+    })
+}

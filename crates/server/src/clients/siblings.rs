@@ -1,0 +1,106 @@
+//! Executes a Rust client's requests on a keyspace with the rule `siblings`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkv_kv::collections::{CausalContext, Replaces, Sibling, Siblings, ending_of};
+use rkv_kv::{KvError, NodeCore, StringMode};
+use rkv_messages::request::{Remedy, Reply};
+use rkv_messages::siblings::{SiblingsOp, SiblingsReply, SiblingsRequest};
+use rkv_quorum::outcome::PutOutcome;
+use rkv_quorum::policy::{GetOptions, PutOptions};
+
+use crate::clients::request::{Done, refusal, refused};
+
+/// Starts a request. `done` is called exactly once.
+pub(crate) fn begin(
+    engine: &Arc<NodeCore>,
+    (key, command, value): (Bytes, Bytes, Bytes),
+    within_ms: u32,
+    done: Done,
+) {
+    let usage = |reason: &str, text: String| refusal(Remedy::Yours, "usage", reason, text);
+    let Ok(asked) = rmp_serde::from_slice::<SiblingsRequest>(&command) else {
+        let text = "failed to decode the siblings request".to_owned();
+        return done(usage("bad_command", text), Bytes::new());
+    };
+    let keyspace = match engine.keyspace(asked.keyspace.as_deref()) {
+        Ok(keyspace) => keyspace,
+        Err(error) => return done(refused(&error), Bytes::new()),
+    };
+    if keyspace.strings != StringMode::Siblings {
+        let text = format!(
+            "keyspace '{}' keeps one value per key; concurrent values require `rule=siblings`",
+            keyspace.name
+        );
+        return done(usage("no_siblings", text), Bytes::new());
+    }
+    let Ok(seen) = asked.context.parse::<CausalContext>() else {
+        let text = format!(
+            "invalid context {:?}; pass the context that a get returned",
+            asked.context
+        );
+        return done(usage("bad_context", text), Bytes::new());
+    };
+    let timeout_ms = Some(u64::from(within_ms));
+    let (node, ring) = (engine.me().clone(), engine.view());
+    let partition = ring.ring().partition_of(rkv_ring::Slot::of(&key));
+    let answer = move |result: Result<SiblingsReply, KvError>| match result
+        .map(|it| rmp_serde::to_vec_named(&it))
+    {
+        Ok(Ok(body)) => {
+            let answer = Bytes::new();
+            let reply = Reply::Custom {
+                node,
+                partition,
+                answer,
+            };
+            done(reply, body.into());
+        }
+        Ok(Err(error)) => {
+            let failed = refusal(Remedy::Unknown, "internal", "bad_answer", error.to_string());
+            done(failed, Bytes::new());
+        }
+        Err(error) => done(refused(&error), Bytes::new()),
+    };
+    if asked.deed == SiblingsOp::Get {
+        let options = GetOptions {
+            n: asked.n,
+            r: asked.answers,
+            pr: asked.owners,
+            notfound_ok: None,
+            timeout_ms,
+        };
+        let to_reply = |read: Siblings| SiblingsReply {
+            context: read.seen.to_string(),
+            values: read.values,
+            replicas: read.replicas,
+        };
+        let done = Box::new(move |read: Result<Siblings, KvError>| answer(read.map(to_reply)));
+        return engine.get_siblings(&keyspace, &key, &options, done);
+    }
+    let at_ms = asked
+        .ttl_ms
+        .map(|ttl_ms| engine.wall_ms().saturating_add(ttl_ms));
+    let sibling = Sibling {
+        body: (asked.deed == SiblingsOp::Put).then_some(value),
+        over: Replaces::These(seen),
+        ends: at_ms.map(|at_ms| ending_of(Some(at_ms))),
+    };
+    let options = PutOptions {
+        n: asked.n,
+        w: asked.answers,
+        pw: asked.owners,
+        timeout_ms,
+    };
+    let to_reply = move |put: PutOutcome| SiblingsReply {
+        context: match asked.deed {
+            SiblingsOp::Delete => String::new(),
+            _ => put.stamp.to_string(),
+        },
+        values: Vec::new(),
+        replicas: put.replicas,
+    };
+    let done = Box::new(move |put: Result<PutOutcome, KvError>| answer(put.map(to_reply)));
+    engine.put_sibling(&keyspace, &key, sibling, &options, done);
+}

@@ -1,0 +1,388 @@
+//! The production environment of a node's state machines.
+//!
+//! It provides sockets for messages, the system clocks, the channel to the ring driver, and gossip.
+//! It performs I/O and makes no decisions.
+
+pub(crate) mod address_book;
+pub(crate) mod liveness;
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::Sender;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use arc_swap::ArcSwap;
+use rkv_kv::{Done, Environment};
+use rkv_messages::message::{Envelope, Message};
+use rkv_quorum::clock::Clock;
+use rkv_ring::cluster::{ClusterMessage, Event, GossipState, Target};
+use rkv_ring::discovery::SeedState;
+use rkv_ring::{AdminError, Incarnation, NodeName, Ring};
+use rkv_storage::DeferredWakeup;
+use rkv_vnode::World;
+use rkv_wire::handshake::PeerInfo;
+use rkv_wire::tcp::TcpTransport;
+use rkv_wire::transport::Peer;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use crate::clients::redis_tunnel::TunnelHandler;
+use crate::env::address_book::AddressBook;
+use crate::env::liveness::Liveness;
+use crate::gossip::Gossip;
+use crate::membership::clone_detection::CloneDetector;
+use crate::node::StopReason;
+use crate::raft::Strong;
+
+/// Timeout for reading the keys that a join would discard.
+const JOIN_CHECK_TIMEOUT_MS: u64 = 5_000;
+
+/// The initial value of the monotonic clock. It is not 0, so that times before startup can be
+/// represented.
+const BEFORE_START_US: u64 = 10_000_000;
+
+/// The environment of one node.
+pub(crate) struct RealWorld {
+    me: NodeName,
+    started: Instant,
+    clock: Arc<Clock>,
+    transport: Arc<TcpTransport>,
+    /// The peer addresses, learned from the ring, gossip and connections.
+    peers: ArcSwap<AddressBook>,
+    /// The incarnation and the cluster of each node known to gossip.
+    clusters: parking_lot::Mutex<BTreeMap<NodeName, (Incarnation, SeedState)>>,
+    /// The highest ring version that each node can read, which indicates its program version.
+    reads: parking_lot::Mutex<BTreeMap<NodeName, u16>>,
+    keeper: parking_lot::Mutex<Sender<Event>>,
+    /// Weak, so that gossip stops with the node even if this struct outlives it.
+    gossip: OnceLock<Weak<Gossip>>,
+    /// The strong keyspaces, once they have started.
+    strong: OnceLock<Weak<Strong>>,
+    /// The Redis front end, once it has started.
+    pub(crate) tunnels: OnceLock<Weak<dyn TunnelHandler>>,
+    /// The state to publish once gossip has started.
+    facts: parking_lot::Mutex<Option<GossipState>>,
+    ending: watch::Sender<Option<StopReason>>,
+    /// The liveness of the other nodes.
+    pub(crate) liveness: Liveness,
+    /// Other processes with this node's identity.
+    pub(crate) clones: CloneDetector,
+    runtime: Handle,
+}
+
+impl RealWorld {
+    /// Creates an environment that can send but does not receive yet. `ending` is notified when the
+    /// node must stop on its own.
+    pub(crate) fn new(
+        me: NodeName,
+        clock: Arc<Clock>,
+        transport: Arc<TcpTransport>,
+        keeper: Sender<Event>,
+        ending: watch::Sender<Option<StopReason>>,
+    ) -> RealWorld {
+        RealWorld {
+            me,
+            started: Instant::now(),
+            clock,
+            transport,
+            peers: ArcSwap::default(),
+            clusters: parking_lot::Mutex::default(),
+            reads: parking_lot::Mutex::default(),
+            keeper: parking_lot::Mutex::new(keeper),
+            gossip: OnceLock::new(),
+            strong: OnceLock::new(),
+            tunnels: OnceLock::new(),
+            facts: parking_lot::Mutex::new(None),
+            ending,
+            liveness: Liveness::default(),
+            clones: CloneDetector::default(),
+            runtime: Handle::current(),
+        }
+    }
+
+    /// Signals that the node must stop.
+    pub(crate) fn end(&self, why: StopReason) {
+        self.ending.send_replace(Some(why));
+    }
+
+    /// Returns this node's name.
+    pub(crate) fn me(&self) -> &NodeName {
+        &self.me
+    }
+
+    /// Spawns a task on the node's runtime.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.runtime.spawn(task);
+    }
+
+    /// Attaches gossip and publishes any pending state.
+    pub(crate) fn attach_gossip(&self, gossip: &Arc<Gossip>) {
+        self.gossip.get_or_init(|| Arc::downgrade(gossip));
+        if let Some(facts) = self.facts.lock().take() {
+            gossip.publish(facts);
+        }
+    }
+
+    /// Attaches the strong keyspaces.
+    pub(crate) fn attach_strong(&self, strong: &Arc<Strong>) {
+        self.strong.get_or_init(|| Arc::downgrade(strong));
+    }
+
+    /// Returns the strong keyspaces. `None` before they start and after they are dropped.
+    pub(crate) fn strong(&self) -> Option<Arc<Strong>> {
+        self.strong.get()?.upgrade()
+    }
+
+    /// Returns the Redis front end, or `None` if none is running.
+    pub(crate) fn tunnel_handler(&self) -> Option<Arc<dyn TunnelHandler>> {
+        self.tunnels.get()?.upgrade()
+    }
+
+    fn gossip(&self) -> Option<Arc<Gossip>> {
+        self.gossip.get()?.upgrade()
+    }
+
+    /// Records the highest ring version that `node` can read.
+    pub(crate) fn record_ring_version(&self, node: &NodeName, version: u16) {
+        self.reads.lock().insert(node.clone(), version);
+    }
+
+    /// Returns whether `node` supports the messages that were introduced with strong keyspaces.
+    pub(crate) fn reads_new_messages(&self, node: &NodeName) -> bool {
+        self.reads(node, 2)
+    }
+
+    /// Returns whether `node` is known to read rings of `version`.
+    pub(crate) fn reads(&self, node: &NodeName, version: u16) -> bool {
+        self.reads
+            .lock()
+            .get(node)
+            .is_some_and(|reads| *reads >= version)
+    }
+
+    /// Records the address of `node`.
+    pub(crate) fn record_address(&self, node: &NodeName, address: &str) {
+        if self.peers.load().is_new(node, address) {
+            self.update_peers(|peers| peers.insert(node, address));
+        }
+    }
+
+    /// Applies the address changes in `ring`.
+    pub(crate) fn listed_addresses(&self, ring: &Ring) {
+        let members = ring.members.iter();
+        let listed = members.map(|(name, member)| (name.clone(), member.addresses.peer.clone()));
+        let listed: BTreeMap<_, _> = listed.collect();
+        if *self.peers.load().listed() != listed {
+            self.update_peers(|peers| peers.set_listed(listed.clone()));
+        }
+    }
+
+    fn update_peers(&self, change: impl Fn(&mut AddressBook)) {
+        self.peers.rcu(|peers| {
+            let mut peers = AddressBook::clone(peers);
+            change(&mut peers);
+            peers
+        });
+    }
+
+    /// Returns the address of `node`.
+    pub(crate) fn address_of(&self, node: &NodeName) -> Option<String> {
+        let known = self.peers.load();
+        known.get(node).map(|peer| peer.address.clone())
+    }
+
+    /// Records the cluster of `node`, and whether it accepts data requests.
+    pub(crate) fn record_cluster(
+        &self,
+        node: &NodeName,
+        facts: GossipState,
+        is_serving: Option<bool>,
+    ) {
+        let state = SeedState {
+            cluster: facts.cluster,
+            has_peers: facts.is_asked,
+            is_serving,
+        };
+        let entry = (facts.incarnation, state);
+        self.clusters.lock().insert(node.clone(), entry);
+    }
+
+    /// Returns the state of `peer`. `None` if gossip has not reported on its incarnation.
+    pub(crate) fn seed_state(&self, peer: &PeerInfo) -> Option<SeedState> {
+        let clusters = self.clusters.lock();
+        let (incarnation, mut state) = *clusters.get(&peer.name)?;
+        // Older versions report peers only while a join is staged.
+        let mut others = clusters.iter().filter(|(name, _)| **name != peer.name);
+        state.has_peers |= others.any(|(_, (_, other))| other.cluster == state.cluster);
+        (incarnation == peer.incarnation).then_some(state)
+    }
+
+    /// Returns the peer transport.
+    pub(crate) fn transport(&self) -> Arc<TcpTransport> {
+        self.transport.clone()
+    }
+
+    /// Returns a node that is known at `address`.
+    pub(crate) fn node_at(&self, address: &str) -> Option<NodeName> {
+        let known = self.peers.load();
+        let found = known.at(address).next();
+        found.map(|peer| peer.name.clone())
+    }
+
+    fn envelope(&self, message: Message) -> Envelope {
+        Envelope {
+            clock: self.clock.reading(self.wall_ms()),
+            message,
+        }
+    }
+
+    /// Sends a reply on the client's own connection.
+    pub(crate) fn reply(&self, client: &PeerInfo, message: Message) {
+        self.transport.send(&client.peer(), self.envelope(message));
+    }
+
+    /// Sends a message to the node at `address`, connecting first to learn its name if necessary.
+    /// If it has the name of a known node at another address, the message does not use that node's
+    /// connection.
+    fn send_to_address(&self, address: String, message: ClusterMessage) {
+        let known = self.peers.load_full();
+        let envelope = self.envelope(Message::Cluster(Box::new(message)));
+        // Another node may have taken over the address of one that is down.
+        let only = known.only_at(&address);
+        if let Some(peer) = only.filter(|peer| !self.liveness.is_down(&peer.name)) {
+            return self.transport.send(peer, envelope);
+        }
+        let is_known = known.at(&address).next().is_some();
+        let transport = self.transport.clone();
+        let keeper = self.keeper.lock().clone();
+        self.runtime.spawn(async move {
+            match transport.connect(&address).await {
+                Ok(peer) => {
+                    let known = known.get(&peer.name);
+                    let name = match known.is_some_and(|known| known.address != address) {
+                        true => peer.life(),
+                        false => peer.name,
+                    };
+                    transport.send(&Peer { name, address }, envelope);
+                }
+                Err(error) => {
+                    // The failure detector has already reported a known node.
+                    if !is_known {
+                        tracing::warn!(address, %error, "failed to connect to a peer address");
+                    }
+                    let refusal = match error.is_wrong_secret() {
+                        true => Some(AdminError::WrongSecret),
+                        false => error.is_nobody().then(|| AdminError::NotReachable {
+                            node: address.as_str().into(),
+                        }),
+                    };
+                    if let Some(refusal) = refusal {
+                        // Sending fails only during shutdown, when the event no longer matters.
+                        let _ = keeper.send(Event::TurnedAway { address, refusal });
+                    }
+                }
+            }
+        });
+    }
+}
+
+impl World for RealWorld {
+    fn now_ms(&self) -> u64 {
+        self.now_us() / 1_000
+    }
+
+    fn now_us(&self) -> u64 {
+        BEFORE_START_US + self.started.elapsed().as_micros() as u64
+    }
+
+    fn wall_ms(&self) -> u64 {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        now.map_or(0, |since| since.as_millis() as u64)
+    }
+
+    fn send(&self, to: &NodeName, message: Message) {
+        if let Some(peer) = self.peers.load().get(to) {
+            self.transport.send(peer, self.envelope(message));
+        }
+    }
+
+    fn wake_writer_soon(&self, wakeup: DeferredWakeup) {
+        // Outside of a task, nothing says that the thread's runtime is running.
+        if tokio::task::try_id().is_some()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(async {
+                tokio::task::yield_now().await;
+                drop(wakeup);
+            });
+        }
+    }
+}
+
+impl Environment for RealWorld {
+    fn tell_keeper(&self, event: Event) {
+        // A node may leave only after its Raft groups have removed it too.
+        if matches!(event, Event::Drained) && self.strong().is_some_and(|it| !it.may_go()) {
+            return;
+        }
+        // Sending fails only during shutdown, when the event no longer matters.
+        let _ = self.keeper.lock().send(event);
+    }
+
+    fn send_cluster(&self, to: Target, message: ClusterMessage) {
+        match to {
+            Target::Node(name) => self.send(&name, Message::Cluster(Box::new(message))),
+            Target::Address(address) => self.send_to_address(address, message),
+        }
+    }
+
+    fn publish(&self, facts: GossipState) {
+        match self.gossip() {
+            Some(gossip) => gossip.publish(facts),
+            None => *self.facts.lock() = Some(facts),
+        }
+    }
+
+    fn adopted(&self, ring: &Arc<Ring>) {
+        self.listed_addresses(ring);
+        if let Some(gossip) = self.gossip() {
+            gossip.ring_is(&self.me, ring);
+        }
+        tracing::info!(
+            epoch = ring.epoch.0,
+            moves = ring.moves.len(),
+            "ring adopted"
+        );
+    }
+
+    fn hold_strong_writes(&self, hold: bool) {
+        if let Some(strong) = self.strong() {
+            strong.hold_writes(hold);
+        }
+    }
+
+    fn reject_strong_requests(&self, reject: bool) {
+        if let Some(strong) = self.strong() {
+            strong.join_gate.set_closed(reject);
+        }
+    }
+
+    fn strong_keys(&self, done: Done<Vec<String>>) {
+        match self.strong() {
+            Some(strong) => strong.keyspaces_with_keys(self.now_ms() + JOIN_CHECK_TIMEOUT_MS, done),
+            None => done(Vec::new()),
+        }
+    }
+
+    fn left(&self) {
+        self.end(StopReason::LetGo);
+    }
+
+    fn superseded(&self, may_return: bool) {
+        self.end(StopReason::Superseded { may_return });
+    }
+
+    fn warn(&self, text: String) {
+        tracing::warn!("{text}");
+    }
+}

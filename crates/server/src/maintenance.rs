@@ -1,0 +1,11 @@
+//! Background jobs on a node's store.
+//!
+//! - `scrubber`: verifies all stored data, periodically and on request.
+//! - `repair_watch`: follows the repair of corrupt data.
+//! - `compaction`: compacts the store on request.
+//! - `layout_upgrade`: migrates the store to format 2.
+
+pub(crate) mod compaction;
+pub(crate) mod layout_upgrade;
+pub(crate) mod repair_watch;
+pub(crate) mod scrubber;

@@ -1,0 +1,268 @@
+//! Follows a node from the detection of corruption until it is whole again: tells the store whether
+//! it may discard corrupt data, raises the `data_corrupt` alarm, and prunes what was set aside.
+//!
+//! The replicas repair themselves; see `rkv_storage::loss`.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use rkv_groups::RebuildStatus;
+use rkv_kv::NodeCore;
+use rkv_messages::alarm::AlarmKind;
+use rkv_storage::{Store, set_aside};
+
+use crate::raft::Strong;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The node is whole after this many polls in a row, because the groups' status lags behind.
+const WHOLE_POLLS: u32 = 3;
+
+const REPAIR_REMEDY: &str = "the node repairs itself from the other nodes; keep them running, and \
+    check this node's disk. If no node has an intact replica, see `rkv salvage --help`";
+const SALVAGE_REMEDY: &str = "this node has the only replica of some data, so it cannot repair \
+    itself: stop it, and recover the readable data with `rkv salvage`";
+const INSPECT_REMEDY: &str = "another node has lost its store too, so acknowledged writes may be \
+    missing: recover them with `rkv salvage` if necessary, then delete the directory \
+    storage.set-aside-N in node.data_dir";
+
+/// The state of a node's data at one moment.
+#[derive(Debug, Default)]
+struct Observation {
+    /// The cause of a loss that the replicas have not recorded.
+    unresolved: Option<String>,
+    is_repairable: bool,
+    /// Whether a whole store is set aside and still complete.
+    awaits_rebuild: bool,
+    rebuilding_vnodes: usize,
+    groups: RebuildStatus,
+    /// Whether the disk is full, while all other members are up and all shards have a leader.
+    is_full_beside_majority: bool,
+}
+
+/// What to do about an [`Observation`].
+#[derive(Debug, PartialEq, Eq)]
+struct Verdict {
+    /// The text and the remedy of the alarm.
+    alarm: Option<(String, &'static str)>,
+    /// Whether the intact files that were set aside are no longer needed.
+    may_release: bool,
+}
+
+/// The decisions.
+#[derive(Debug, Default)]
+struct Repair {
+    /// The cause of the latest corruption, until the node is whole.
+    cause: Option<String>,
+    /// Whether a whole store was set aside since then. It may have been deleted for its space.
+    has_lost_store: bool,
+    whole_polls: u32,
+}
+
+impl Repair {
+    fn step(&mut self, seen: &Observation) -> Verdict {
+        if let Some(cause) = seen.unresolved.as_ref().or(seen.groups.corrupt.first()) {
+            self.cause = Some(cause.clone());
+        } else if seen.awaits_rebuild {
+            (self.cause).get_or_insert_with(|| "a corrupt store was set aside".to_owned());
+        }
+        let Some(cause) = &self.cause else {
+            return Verdict {
+                alarm: None,
+                may_release: false,
+            };
+        };
+        self.has_lost_store |= seen.awaits_rebuild;
+        // The other replicas may all be empty too, and then every rebuild completes.
+        let is_unsure = seen.awaits_rebuild && !seen.groups.are_peers_intact;
+        let is_whole = seen.unresolved.is_none()
+            && seen.rebuilding_vnodes == 0
+            && seen.groups.corrupt.is_empty()
+            && (seen.groups.is_whole || !self.has_lost_store);
+        self.whole_polls = match is_whole && !is_unsure {
+            true => self.whole_polls + 1,
+            false => 0,
+        };
+        if self.whole_polls >= WHOLE_POLLS {
+            *self = Repair::default();
+            return Verdict {
+                alarm: None,
+                may_release: true,
+            };
+        }
+        let remedy = match seen.is_repairable {
+            false => SALVAGE_REMEDY,
+            true if seen.awaits_rebuild && seen.groups.has_peer_set_aside => INSPECT_REMEDY,
+            true => REPAIR_REMEDY,
+        };
+        Verdict {
+            alarm: Some((format!("stored data is corrupt: {cause}"), remedy)),
+            may_release: seen.awaits_rebuild && !is_unsure && seen.is_full_beside_majority,
+        }
+    }
+}
+
+/// Returns whether other nodes have replicas of everything on this node.
+fn is_repairable(node_core: &NodeCore, default_n: Option<u8>) -> bool {
+    rkv_vnode::is_replicated(node_core.view().ring(), node_core.me(), default_n)
+}
+
+/// The parts of a node that the watch uses.
+pub(crate) struct RepairWatch {
+    pub(crate) storage_dir: PathBuf,
+    pub(crate) store: Weak<dyn Store>,
+    pub(crate) node_core: Weak<NodeCore>,
+    pub(crate) strong: Weak<Strong>,
+    pub(crate) default_n: Option<u8>,
+    /// Why the store lost data when it was opened, if it did.
+    pub(crate) lost_at_open: Option<String>,
+}
+
+impl RepairWatch {
+    /// Runs until the node stops.
+    pub(crate) async fn run(mut self) {
+        let cause = self.lost_at_open.take();
+        let mut awaits_rebuild = set_aside::awaits_rebuild(&self.storage_dir);
+        let mut repair = Repair {
+            cause,
+            ..Repair::default()
+        };
+        while let Some(may_release) = self.poll(&mut repair, awaits_rebuild) {
+            if awaits_rebuild || may_release {
+                let dir = self.storage_dir.clone();
+                let review = move || {
+                    if may_release && let Err(error) = set_aside::release(&dir) {
+                        tracing::warn!(%error, "failed to delete files that were set aside");
+                    }
+                    set_aside::awaits_rebuild(&dir)
+                };
+                let still_awaits = tokio::task::spawn_blocking(review).await;
+                let still_awaits = still_awaits.unwrap_or(awaits_rebuild);
+                if std::mem::replace(&mut awaits_rebuild, still_awaits) != still_awaits
+                    && let Some(strong) = self.strong.upgrade()
+                {
+                    strong.set_awaits_rebuild(still_awaits);
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Updates the alarm. Returns [`Verdict::may_release`], or `None` if there is nothing to watch.
+    fn poll(&self, repair: &mut Repair, awaits_rebuild: bool) -> Option<bool> {
+        let (node_core, strong) = (self.node_core.upgrade()?, self.strong.upgrade()?);
+        let store: Arc<dyn Store> = self.store.upgrade()?;
+        let losses = store.losses()?;
+        let is_repairable = is_repairable(&node_core, self.default_n);
+        losses.set_repairable(is_repairable);
+        // Read before the replicas, which are marked before a loss is resolved.
+        let unresolved = losses.unresolved().into_iter().next().map(|it| it.cause);
+        let (groups, has_all_leaders) = strong.rebuild_status();
+        let is_quiet = repair.cause.is_none() && !awaits_rebuild;
+        if is_quiet && unresolved.is_none() && groups.corrupt.is_empty() {
+            return Some(false);
+        }
+        let (host, view) = (node_core.host(), node_core.view());
+        let verdict = repair.step(&Observation {
+            unresolved,
+            is_repairable,
+            awaits_rebuild,
+            rebuilding_vnodes: host.rebuilding(),
+            groups,
+            is_full_beside_majority: store.refusal().is_some()
+                && has_all_leaders
+                && view.peers().all(|node| view.is_up(node)),
+        });
+        match verdict.alarm {
+            Some((what, remedy)) => {
+                if host.troubled(AlarmKind::DataCorrupt, what.clone(), remedy) {
+                    tracing::error!("{what}; {remedy}");
+                }
+            }
+            None => {
+                host.recovered(AlarmKind::DataCorrupt);
+                tracing::info!("the corrupt data has been rebuilt from the other nodes");
+            }
+        }
+        Some(verdict.may_release)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn healthy() -> Observation {
+        Observation {
+            is_repairable: true,
+            groups: RebuildStatus {
+                is_whole: true,
+                are_peers_intact: true,
+                ..RebuildStatus::default()
+            },
+            ..Observation::default()
+        }
+    }
+
+    fn remedy(verdict: &Verdict) -> Option<&'static str> {
+        verdict.alarm.as_ref().map(|(_, remedy)| *remedy)
+    }
+
+    #[test]
+    fn alarm_lasts_until_every_replica_is_rebuilt() {
+        let (mut repair, mut seen) = (Repair::default(), healthy());
+        seen.rebuilding_vnodes = 2;
+        assert_eq!(
+            repair.step(&seen).alarm,
+            None,
+            "a rebuild has other causes too"
+        );
+        seen.unresolved = Some("table 7".to_owned());
+        assert_eq!(remedy(&repair.step(&seen)), Some(REPAIR_REMEDY));
+        seen.unresolved = None;
+        assert!(repair.step(&seen).alarm.unwrap().0.contains("table 7"));
+        for _ in 1..WHOLE_POLLS {
+            assert!(repair.step(&healthy()).alarm.is_some());
+        }
+        let verdict = repair.step(&healthy());
+        assert!(verdict.alarm.is_none() && verdict.may_release);
+    }
+
+    #[test]
+    fn alarm_outlasts_a_store_that_was_deleted_for_its_space() {
+        let (mut repair, mut seen) = (Repair::default(), healthy());
+        (seen.awaits_rebuild, seen.groups.is_whole) = (true, false);
+        seen.is_full_beside_majority = true;
+        assert!(repair.step(&seen).may_release);
+        seen.awaits_rebuild = false;
+        assert!((0..2 * WHOLE_POLLS).all(|_| repair.step(&seen).alarm.is_some()));
+        assert!((0..WHOLE_POLLS).any(|_| repair.step(&healthy()).alarm.is_none()));
+    }
+
+    #[test]
+    fn store_that_was_set_aside_is_kept_until_its_data_is_safe() {
+        let mut seen = healthy();
+        (seen.awaits_rebuild, seen.groups.is_whole) = (true, false);
+        assert!(!Repair::default().step(&seen).may_release);
+        seen.is_full_beside_majority = true;
+        let verdict = Repair::default().step(&seen);
+        assert!(verdict.may_release && verdict.alarm.is_some());
+
+        seen.groups.is_whole = true;
+        (seen.groups.are_peers_intact, seen.groups.has_peer_set_aside) = (false, true);
+        let mut repair = Repair::default();
+        for _ in 0..WHOLE_POLLS {
+            let verdict = repair.step(&seen);
+            assert!(!verdict.may_release);
+            assert_eq!(remedy(&verdict), Some(INSPECT_REMEDY));
+        }
+    }
+
+    #[test]
+    fn sole_copy_is_referred_to_salvage() {
+        let mut seen = healthy();
+        (seen.is_repairable, seen.unresolved) = (false, Some("table 7".to_owned()));
+        assert_eq!(remedy(&Repair::default().step(&seen)), Some(SALVAGE_REMEDY));
+    }
+}

@@ -1,0 +1,192 @@
+//! Decides from the members' reports whether the cluster has settled.
+//!
+//! These are pure functions. `rkv cluster wait` and embedded nodes use them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rkv_kv::NodeCore;
+use rkv_messages::groups::{GroupReport, LeaderReport};
+use rkv_messages::message::{HintReport, Report, TransferKind, TransferReport};
+use rkv_ring::keyspace::Keyspace;
+use rkv_ring::slot::SLOTS;
+use rkv_ring::{NodeName, Status};
+use rkv_vnode::View;
+use rkv_vnode::ping::PING;
+
+use crate::raft::control::placement;
+
+/// The reports of the members that replied.
+pub type Reports = BTreeMap<NodeName, Report>;
+
+/// Returns one sentence for each reason why the cluster has not settled. It has settled when:
+///
+/// - every reachable member has the same ring
+/// - no transfer is pending or active
+/// - no hint is held for a reachable member
+/// - no keyspace's n is changing
+/// - every leaving member is out of the ring
+/// - the replicas of strong keyspaces are where the ring places them, and have their state
+pub fn obstacles(view: &View, reports: &Reports) -> Vec<String> {
+    let ring = view.ring();
+    let mut found = Vec::new();
+    if !rings_agree(view, reports) {
+        found.push("not every reachable member has reported this node's ring".to_owned());
+    }
+    if !ring.next.is_empty() || !ring.moves.is_empty() || ring.shrinks_to.is_some() {
+        found.push("the ring has pending handoffs".to_owned());
+    }
+    for (node, member) in &ring.members {
+        if matches!(member.status, Status::Leaving | Status::Exiting) {
+            found.push(format!("{node} is leaving"));
+        }
+    }
+    for (node, report) in reports {
+        let mut transfers = report.transfers.iter().filter(|it| it.copy.service != PING);
+        if transfers.any(|transfer| !is_transfer_settled(view, report, transfer)) {
+            found.push(format!("{node} has pending transfers"));
+        }
+        if report.hints.iter().any(|hint| can_drain(view, hint)) {
+            found.push(format!("{node} has hints to deliver"));
+        }
+    }
+    found.extend(replica_changes(view));
+    found.extend(shard_obstacles(view, reports));
+    found
+}
+
+/// Returns one sentence for each keyspace whose n is changing.
+pub fn replica_changes(view: &View) -> Vec<String> {
+    let keyspaces = view.ring().keyspaces.all().map(|(_, keyspace)| keyspace);
+    let changing = keyspaces.filter(|keyspace| keyspace.replica_change.is_some());
+    let describe = |keyspace: &Keyspace| {
+        let cause = match view.peers().find(|node| !view.is_up(node)) {
+            Some(node) => format!("it needs {node}, which is not reachable"),
+            None if keyspace.is_copying() => "its keys are being copied".to_owned(),
+            None => "the members are switching to the new value".to_owned(),
+        };
+        format!("the n of keyspace {} is changing: {cause}", keyspace.name)
+    };
+    changing.map(describe).collect()
+}
+
+/// Returns the reasons to wait that the members' reports do not show.
+pub fn pending_joins(engine: &NodeCore) -> Vec<String> {
+    let newcomers = engine.awaited_newcomers().into_iter();
+    let mut waits: Vec<String> = newcomers
+        .map(|node| format!("{node} was admitted and has not reported its replicas yet"))
+        .collect();
+    if engine.awaits_join() || engine.asked().is_some() {
+        waits.push(format!("the join of {} is not committed yet", engine.me()));
+    }
+    waits
+}
+
+/// Returns whether every reachable member has reported the ring of `view`.
+pub fn rings_agree(view: &View, reports: &Reports) -> bool {
+    let (id, digest) = (view.id(), view.ring().digest().to_string());
+    let mut reachable = view.peers_up().chain([view.me()]);
+    reachable.all(|node| {
+        let report = reports.get(node);
+        report.is_some_and(|report| report.ring == Some(id) && report.digest == digest)
+    })
+}
+
+/// Returns whether these hints have a reachable recipient.
+pub fn can_drain(view: &View, hint: &HintReport) -> bool {
+    let absent = &hint.waiting_for;
+    hint.keys > 0 && (absent.is_empty() || absent.iter().any(|node| view.is_up(node)))
+}
+
+/// Returns whether the cluster counts as settled despite this transfer of `report`, as for an old
+/// replica in its grace period or hints for a down node.
+pub fn is_transfer_settled(view: &View, report: &Report, transfer: &TransferReport) -> bool {
+    let hint = report.hints.iter().find(|hint| hint.copy == transfer.copy);
+    // An active hinted handoff must have a reachable recipient.
+    let waits_for_absent = transfer.kind == TransferKind::Hinted
+        && !transfer.active
+        && !hint.is_some_and(|hint| can_drain(view, hint));
+    transfer.settled || waits_for_absent
+}
+
+fn shard_obstacles(view: &View, reports: &Reports) -> Vec<String> {
+    let ring = view.ring();
+    let mut by_group: BTreeMap<_, Vec<(&NodeName, &GroupReport)>> = BTreeMap::new();
+    for (node, report) in reports {
+        for replica in &report.groups {
+            let id = (replica.group.number, replica.group.generation);
+            by_group.entry(id).or_default().push((node, replica));
+        }
+    }
+    let mut found = Vec::new();
+    for (number, keyspace) in ring.keyspaces.all() {
+        for shard in keyspace.shards(number).iter().filter(|it| !it.is_expected) {
+            let replicas = by_group.get(&(shard.number, shard.generation));
+            let mut replicas = replicas.into_iter().flatten().copied();
+            let stopped = replicas.clone().find(|(_, replica)| replica.is_stopped);
+            let rebuilding = replicas.clone().find(|(_, replica)| replica.has_lost_state);
+            let leader = replicas.find_map(|(_, replica)| Some((replica, replica.led.as_ref()?)));
+            let what = shard_name(&keyspace.name, (shard.first, shard.end));
+            let placement = || placement(view, keyspace, shard.home);
+            let learner = leader.and_then(|(_, led)| {
+                let receivers = led.snapshots.iter().map(|snapshot| &snapshot.to);
+                let mut receivers = receivers.filter(|node| view.is_up(node));
+                led.learners.first().or_else(|| receivers.next())
+            });
+            let learns = || Some(format!("keyspace {what} is being copied to {}", learner?));
+            let stopped = stopped.map(|(node, _)| node);
+            found.extend(shard_obstacle(view, &what, placement, stopped, leader).or_else(learns));
+            found.extend(rebuilding.map(|(node, _)| rebuild_obstacle(&what, node)));
+        }
+    }
+    found
+}
+
+/// Describes the wait for the replica of the shard `what` on `node`, which has lost its state.
+pub fn rebuild_obstacle(what: &str, node: &NodeName) -> String {
+    format!("keyspace {what} is being rebuilt on {node}")
+}
+
+/// Returns a shard's name in messages: the keyspace, plus the slots if it has several shards.
+pub fn shard_name(keyspace: &str, slots: (u16, u16)) -> String {
+    match slots {
+        (0, SLOTS) => keyspace.to_owned(),
+        (first, end) => format!("{keyspace}, slots {first} to {},", end - 1),
+    }
+}
+
+/// Returns why the shard `what` has not settled. `None` if its replicas are on the nodes of
+/// `placement`, or only unreachable nodes lack one.
+pub fn shard_obstacle(
+    view: &View,
+    what: &str,
+    placement: impl FnOnce() -> Vec<NodeName>,
+    stopped: Option<&NodeName>,
+    leader: Option<(&GroupReport, &LeaderReport)>,
+) -> Option<String> {
+    if let Some(node) = stopped {
+        return Some(format!("keyspace {what} has a stopped replica on {node}"));
+    }
+    let Some((report, led)) = leader else {
+        return Some(format!("keyspace {what} has no leader"));
+    };
+    let ring = view.ring();
+    if report.ring == (ring.lineage, ring.epoch) && led.is_placed {
+        return None;
+    }
+    let placement = placement();
+    let wanted: BTreeSet<&NodeName> = placement.iter().collect();
+    let voters: BTreeSet<&NodeName> = led.voters.iter().collect();
+    let mut missing = wanted.difference(&voters).peekable();
+    if missing.peek().is_some() && !missing.any(|node| view.is_up(node)) {
+        return None;
+    }
+    let list = |nodes: &BTreeSet<&NodeName>| {
+        let names: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
+        names.join(", ")
+    };
+    Some(format!(
+        "keyspace {what} is moving from {} to {}",
+        list(&voters),
+        list(&wanted)
+    ))
+}

@@ -1,0 +1,128 @@
+//! Passes gossip events to the node core.
+//!
+//! The gossip thread holds only weak references to the node core and the world, to avoid a
+//! reference cycle.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use rkv_kv::{Environment as _, NodeCore};
+use rkv_ring::cluster::{Event, GossipState};
+use rkv_ring::{NodeName, boot};
+use rkv_wire::faults::FaultSwitch;
+
+use crate::env::RealWorld;
+use crate::gossip::{Direction, Gossip, GossipConfig, GossipEvent, Published};
+use crate::services::{builtin_services, offered};
+use crate::settings::Settings;
+
+/// Log filters refer to this target, so it does not follow the module name.
+const LOG_TARGET: &str = "rkv_server::hearing";
+
+/// The address, generation and initial state with which a node gossips.
+pub(crate) struct GossipOrigin {
+    pub(crate) listen: SocketAddr,
+    /// Must increase with every boot, whatever the data directory.
+    pub(crate) generation: u64,
+    pub(crate) facts: GossipState,
+}
+
+/// Starts gossip and connects it to the node core.
+pub(crate) fn chat(
+    settings: &Settings,
+    from: GossipOrigin,
+    engine: &Arc<NodeCore>,
+    world: &Arc<RealWorld>,
+    links: Arc<FaultSwitch>,
+) -> anyhow::Result<Arc<Gossip>> {
+    let (hearing, by_address) = (Arc::downgrade(engine), Arc::downgrade(world));
+    let blocked = {
+        let world = Arc::downgrade(world);
+        move |address: &SocketAddr, way: Direction| {
+            let world = world.upgrade();
+            let node = world.and_then(|world| world.node_at(&address.to_string()));
+            node.is_some_and(|node| match way {
+                Direction::To => links.drops(&node),
+                Direction::From => links.is_deaf_to(&node),
+            })
+        }
+    };
+    let chat_config = GossipConfig {
+        node: engine.me().clone(),
+        generation: from.generation,
+        cluster_name: settings.cluster.clone(),
+        secret: settings.secret.clone(),
+        listen: from.listen,
+        addresses: settings.addresses.clone(),
+        interval: settings.gossip_interval,
+        seeds: settings.seeds.clone(),
+        members: engine.view().ring().members.len(),
+        small: settings.small_cluster,
+        facts: from.facts,
+        services: offered(&settings.services.on_ring),
+        blocked: Arc::new(blocked),
+    };
+    let (lives, places) = (Arc::downgrade(engine), Arc::downgrade(world));
+    let is_other_incarnation = move |node: &NodeName, published: &Published| {
+        let (Some(engine), Some(world)) = (lives.upgrade(), places.upgrade()) else {
+            return false;
+        };
+        let GossipState {
+            incarnation, boot, ..
+        } = published.facts;
+        let liveness = &world.liveness;
+        liveness.holds_back(node, (incarnation, boot), &published.peer)
+            || !engine.is_itself(node, incarnation, boot)
+    };
+    let me = from.facts;
+    let chat = Gossip::start(chat_config, is_other_incarnation, move |event| {
+        let (Some(engine), Some(world)) = (hearing.upgrade(), by_address.upgrade()) else {
+            return;
+        };
+        match event {
+            GossipEvent::Facts { node, published } => {
+                world.record_address(&node, &published.peer);
+                world.record_cluster(&node, published.facts, published.is_serving);
+                world.record_ring_version(&node, published.facts.reads);
+                let mut services = offered(&builtin_services());
+                services.extend(published.services);
+                engine.host().heard_services(&node, services);
+                engine.facts(&node, published.facts);
+                if let Some(addresses) = published.addresses {
+                    let start = (published.facts.incarnation, published.facts.boot);
+                    world.tell_keeper(Event::Addresses {
+                        node,
+                        start,
+                        addresses,
+                    });
+                }
+            }
+            GossipEvent::Namesake(published) => {
+                let twin = published.facts;
+                if twin.incarnation == me.incarnation {
+                    let is_copy = !boot::is_outdated(me.boot, twin.boot);
+                    let clones = &world.clones;
+                    match is_copy {
+                        true => clones.record_original(&world, &published.peer),
+                        false => clones.is_heard(&world, &engine, &published.peer),
+                    }
+                }
+            }
+            GossipEvent::Up(node) => {
+                tracing::info!(target: LOG_TARGET, %node, "seems to be up");
+                world
+                    .liveness
+                    .heard(&node, true, |up| engine.suspect(&node, up));
+            }
+            GossipEvent::Down(node) => {
+                tracing::info!(target: LOG_TARGET, %node, "seems to be down");
+                world
+                    .liveness
+                    .heard(&node, false, |up| engine.suspect(&node, up));
+            }
+        }
+    })?;
+    let view = engine.view();
+    chat.ring_is(view.me(), view.ring());
+    Ok(Arc::new(chat))
+}

@@ -1,0 +1,104 @@
+//! Checks that each member's address reaches that member, over both TCP and UDP.
+//!
+//! A member that accepts TCP connections but whose gossip never arrives is considered down, with no
+//! other hint of the cause: a firewall that blocks UDP, or another node at its address. This module
+//! raises an alarm for both.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use rkv_kv::NodeCore;
+use rkv_messages::alarm::AlarmKind;
+use rkv_ring::NodeName;
+
+use crate::env::RealWorld;
+
+/// Log filters refer to this target, so it does not follow the module name.
+const LOG_TARGET: &str = "rkv_server::reached";
+
+/// Interval between probes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// Number of consecutive probes that must agree. A node that has just started appears in gossip
+/// within one interval.
+const PROBES_TO_CONFIRM: u32 = 3;
+
+/// A fault in the path to a member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum PathFault {
+    /// The member is reachable over TCP, but its gossip does not arrive.
+    NoGossip(NodeName, String),
+    /// Another node is at the member's address.
+    Other(NodeName, String, NodeName),
+}
+
+impl PathFault {
+    fn describe(&self) -> (String, &'static str) {
+        match self {
+            PathFault::NoGossip(node, address) => (
+                format!(
+                    "{node} answers at {address} over TCP, but its gossip (UDP, the same port) does not arrive"
+                ),
+                "allow UDP between the nodes on the port of `listen.peer`",
+            ),
+            PathFault::Other(node, address, other) => (
+                format!("expected {node} at {address}, but found {other}"),
+                "set `advertise.peer` of each node to an address that reaches only that node",
+            ),
+        }
+    }
+}
+
+/// Periodically probes the members that appear to be down, and raises an alarm if their addresses
+/// accept connections.
+pub(crate) async fn probe_members(engine: Weak<NodeCore>, world: Weak<RealWorld>) {
+    let (mut last, mut probes) = (None, 0);
+    loop {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        let found = probe(&engine, &world).await;
+        probes = if found == last { probes + 1 } else { 1 };
+        last = found;
+        let Some(engine) = engine.upgrade() else {
+            return;
+        };
+        let host = engine.host();
+        match &last {
+            Some(fault) if probes >= PROBES_TO_CONFIRM => {
+                let (what, remedy) = fault.describe();
+                if host.troubled(AlarmKind::Address, what.clone(), remedy) {
+                    tracing::warn!(target: LOG_TARGET, "{what}: {remedy}");
+                }
+            }
+            Some(_) => {}
+            None => {
+                if host.recovered(AlarmKind::Address) {
+                    tracing::info!(target: LOG_TARGET, "gossip arrives from all reachable members again");
+                }
+            }
+        }
+    }
+}
+
+async fn probe(engine: &Weak<NodeCore>, world: &Weak<RealWorld>) -> Option<PathFault> {
+    let (down, transport) = {
+        let (engine, world) = (engine.upgrade()?, world.upgrade()?);
+        let view = engine.view();
+        let members = view.ring().members.iter();
+        let down = members.filter(|(name, _)| *name != view.me() && !view.is_up(name));
+        let down = down.filter_map(|(name, member)| {
+            Some((name.clone(), member.incarnation, world.address_of(name)?))
+        });
+        (down.collect::<Vec<_>>(), world.transport())
+    };
+    for (name, expected, address) in down {
+        let Ok(peer) = transport.connect(&address).await else {
+            continue;
+        };
+        if peer.name != name {
+            return Some(PathFault::Other(name, address, peer.name));
+        }
+        if peer.incarnation == expected {
+            return Some(PathFault::NoGossip(name, address));
+        }
+    }
+    None
+}

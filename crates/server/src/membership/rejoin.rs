@@ -1,0 +1,98 @@
+//! Decides, before a node opens its data, whether it may assume the identity in its data directory.
+//!
+//! It may not while an earlier process with that identity is running. If another process has held
+//! the identity in the meantime, the node rejoins with a new incarnation.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use anyhow::Context as _;
+use rkv_ring::cluster::Rejoin;
+use rkv_ring::{Incarnation, Ring};
+use rkv_wire::tcp::TcpTransport;
+use tokio::net::TcpListener;
+
+use crate::data_dir::identity::Identity;
+use crate::membership::clone_detection::{self, CloneDetected, Start};
+use crate::settings::Settings;
+
+/// Log filters refer to this target, so it does not follow the module name.
+const LOG_TARGET: &str = "rkv_server::comeback";
+
+/// Waits until no earlier process with this identity is running. A single-node cluster skips the
+/// check: it has no peers that could confuse the two, so a clone may run alongside it.
+pub(crate) async fn await_earlier_process(
+    settings: &Settings,
+    identity: &Identity,
+    ring: &Ring,
+    transport: &TcpTransport,
+    listener: &TcpListener,
+) -> Result<(), CloneDetected> {
+    if ring.members.len() < 2 {
+        return Ok(());
+    }
+    let start = Start {
+        incarnation: identity.incarnation(),
+        boot: identity.boot(),
+    };
+    let listed = ring.members.get(&settings.name);
+    let listed = listed.filter(|member| member.incarnation == start.incarnation);
+    let mut addresses = BTreeSet::from([
+        identity.last_address().to_owned(),
+        settings.addresses.peer.clone(),
+    ]);
+    addresses.extend(listed.map(|member| member.addresses.peer.clone()));
+    let name = settings.name.as_str();
+    clone_detection::await_exit(start, name, addresses, transport, listener).await
+}
+
+/// Returns how long after its last confirmed membership a node's data may still be merged with the
+/// cluster's. This is half of `delete.grace_s`, because the peers reap tombstones after the full
+/// grace period as measured by their own clocks.
+pub(crate) fn merge_grace_ms(settings: &Settings) -> u64 {
+    settings.delete_grace.as_millis() as u64 / 2
+}
+
+/// Returns the incarnation to replace if another process has held this node's identity.
+///
+/// Data that is too old to merge is quarantined first, because it could resurrect deleted keys.
+pub(crate) fn prepare_rejoin(
+    settings: &Settings,
+    identity: &mut Identity,
+    ring: &Ring,
+    storage_dir: &Path,
+) -> anyhow::Result<Option<Rejoin>> {
+    let listed = ring.members.get(&settings.name);
+    let is_listed = |former: &Incarnation| listed.is_some_and(|it| it.incarnation == *former);
+    let Some(from) = identity.former().filter(is_listed) else {
+        return Ok(None);
+    };
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    let now_ms = now.as_millis() as u64;
+    if now_ms >= identity.merges_until_ms(merge_grace_ms(settings)) {
+        if storage_dir.exists() {
+            let aside = set_aside(storage_dir)?;
+            tracing::warn!(target: LOG_TARGET, folder = %aside.display(), "the data is too old to merge under `delete.grace_s` and was set aside; rebuilding the replicas from the other nodes");
+        }
+        identity.is_member_at(now_ms)?;
+    }
+    Ok(Some(Rejoin {
+        from,
+        until_ms: identity.merges_until_ms(merge_grace_ms(settings)),
+    }))
+}
+
+/// Quarantines a closed store by renaming its directory with the first unused number.
+fn set_aside(storage_dir: &Path) -> anyhow::Result<PathBuf> {
+    let name = |number: u32| {
+        let mut name = storage_dir.as_os_str().to_owned();
+        name.push(format!(".set-aside-{number}"));
+        PathBuf::from(name)
+    };
+    let aside = (1..).map(name).find(|path| !path.exists());
+    let aside =
+        aside.context("failed to find an unused name to quarantine node.data_dir/storage")?;
+    std::fs::rename(storage_dir, &aside).context("failed to quarantine node.data_dir/storage")?;
+    Ok(aside)
+}

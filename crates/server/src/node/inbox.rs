@@ -1,0 +1,275 @@
+//! Dispatches the messages that arrive from peers and clients.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use rkv_kv::{NodeCore, SenderStatus};
+use rkv_messages::message::{Command, Envelope, Message};
+use rkv_ring::NodeName;
+use rkv_wire::handshake::{PeerInfo, Role};
+use rkv_wire::transport::Handler;
+
+use crate::clients::Clients;
+use crate::env::RealWorld;
+use crate::maintenance::compaction::Compactor;
+use crate::maintenance::scrubber::Scrubber;
+use crate::peers::redis::RedisPeers;
+use crate::peers::telemetry::TelemetryPeers;
+use crate::raft::Strong;
+
+/// Returns the store key of a get or put command.
+fn key_of(envelope: &Envelope) -> Option<&Bytes> {
+    match &envelope.message {
+        Message::Command {
+            command: Command::Get { key } | Command::Put { key, .. },
+            ..
+        } => Some(key),
+        _ => None,
+    }
+}
+
+/// Returns whether `node` may belong to this node's cluster: the ring lists it, it was
+/// force-removed and may still be handing off, or this node is joining and lacks that ring.
+fn may_share_cluster(engine: &NodeCore, node: &NodeName) -> bool {
+    let view = engine.host().view_now();
+    let ring = view.ring();
+    ring.members.contains_key(node)
+        || ring.removed.iter().any(|removed| removed.node == *node)
+        || engine.asked().is_some()
+}
+
+/// The transport's handler, which passes incoming messages to the node core.
+pub(crate) struct Inbox {
+    pub(crate) engine: Weak<NodeCore>,
+    pub(crate) strong: Weak<Strong>,
+    pub(crate) redis: Arc<RedisPeers>,
+    pub(crate) world: Arc<RealWorld>,
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) compactor: Arc<Compactor>,
+    pub(crate) scrubber: Arc<Scrubber>,
+    pub(crate) telemetry: Arc<TelemetryPeers>,
+}
+
+impl Inbox {
+    /// Handles a client's message. Only requests are accepted: a client's clock and address are
+    /// ignored, whatever name it uses.
+    fn handle_client(&self, engine: &Arc<NodeCore>, from: &PeerInfo, envelope: Envelope) {
+        if let Message::Request {
+            id,
+            within_ms,
+            cluster,
+            request,
+            body,
+        } = envelope.message
+        {
+            let call = (cluster, request, body);
+            self.clients.request(engine, from, id, within_ms, call);
+        }
+    }
+
+    fn take_in(&self, engine: &NodeCore, from: &NodeName, envelope: Envelope) {
+        match envelope.message {
+            // These do not name their cluster, so only the ring shows that the sender shares it.
+            Message::Redis { .. }
+            | Message::Compact { .. }
+            | Message::Scrub { .. }
+            | Message::Telemetry { .. }
+                if !may_share_cluster(engine, from) => {}
+            Message::Raft { message, body } => {
+                if let Some(strong) = self.strong.upgrade() {
+                    strong.heard(from, *message, body);
+                }
+            }
+            Message::Redis { message, body } => self.redis.hear(from, message, body),
+            Message::Compact { number } => self.compactor.start(number),
+            Message::Scrub {
+                number,
+                bytes_per_s,
+            } => self.scrubber.start(number, bytes_per_s),
+            Message::Telemetry { body } => self.telemetry.receive(from, body),
+            _ => engine.take_in(from, envelope),
+        }
+    }
+
+    /// Handles a batch of messages from a peer. Its identity and clock are checked once per batch.
+    fn handle_peer(&self, engine: &NodeCore, from: &PeerInfo, envelopes: &mut Vec<Envelope>) {
+        let start = (from.incarnation, from.boot);
+        let is_itself = engine.is_itself(&from.name, start.0, start.1);
+        if is_itself {
+            self.world.record_address(&from.name, &from.address);
+            let clocks = envelopes.iter().map(|envelope| envelope.clock);
+            engine.hears_clock(&from.name, clocks.max().unwrap_or(0));
+        }
+        for envelope in envelopes.drain(..) {
+            let heard = match is_itself {
+                true => engine.hears_itself(&from.name, start.0, &envelope.message),
+                false => engine.hears(&from.name, start, &envelope.message),
+            };
+            match heard {
+                SenderStatus::Itself => self.take_in(engine, &from.name, envelope),
+                SenderStatus::Stranger => {
+                    let clock = 0;
+                    engine.take_in(&from.name, Envelope { clock, ..envelope });
+                }
+                SenderStatus::Not => {}
+            }
+        }
+    }
+}
+
+impl Handler for Inbox {
+    fn message(&self, from: &PeerInfo, envelope: Envelope) {
+        self.messages(from, &mut vec![envelope]);
+    }
+
+    fn messages(&self, from: &PeerInfo, envelopes: &mut Vec<Envelope>) {
+        let Some(engine) = self.engine.upgrade() else {
+            return envelopes.clear();
+        };
+        match from.role {
+            Role::Client => {
+                rkv_yielding::came(envelopes.len());
+                for envelope in envelopes.drain(..) {
+                    self.handle_client(&engine, from, envelope);
+                }
+            }
+            Role::Peer => {
+                rkv_yielding::came(envelopes.iter().filter_map(key_of).count());
+                engine.expect_keys(envelopes.iter().filter_map(key_of));
+                self.handle_peer(&engine, from, envelopes);
+            }
+        }
+    }
+
+    fn unreachable(&self, name: &NodeName, undelivered: Vec<Envelope>) {
+        // Replies go only to clients. Losing a client says nothing about any node, even one with
+        // the same name.
+        let is_reply = |envelope: &Envelope| matches!(envelope.message, Message::Reply { .. });
+        if undelivered.iter().any(is_reply) {
+            return;
+        }
+        if let Some(engine) = self.engine.upgrade() {
+            engine.connection_lost(name);
+            engine.unreachable(name, &undelivered);
+        }
+    }
+
+    fn refused(&self, name: &NodeName) {
+        let engine = self.engine.upgrade();
+        let is_member = |engine: &Arc<NodeCore>| engine.view().ring().members.contains_key(name);
+        if !engine.as_ref().is_some_and(is_member) && !self.world.liveness.is_heard(name) {
+            return;
+        }
+        self.world.liveness.refused(name, |up| {
+            tracing::info!(node = %name, "is gone: nobody listens at its address");
+            if let Some(engine) = engine {
+                engine.suspect(name, up);
+            }
+        });
+    }
+
+    fn appeared(&self, peer: &PeerInfo) {
+        let engine = self.engine.upgrade();
+        let is_another =
+            |engine: &Arc<NodeCore>| !engine.is_itself(&peer.name, peer.incarnation, peer.boot);
+        if engine.as_ref().is_some_and(is_another) {
+            return;
+        }
+        if let Some(engine) = &engine {
+            engine.connected(&peer.name);
+        }
+        self.world.liveness.appeared(&peer.name, |up| {
+            tracing::info!(node = %peer.name, "is reachable again");
+            if let Some(engine) = engine {
+                engine.suspect(&peer.name, up);
+            }
+        });
+    }
+
+    fn client_disconnected(&self, name: &NodeName) {
+        if let Some(tunnels) = self.world.tunnel_handler() {
+            tunnels.disconnected(name);
+        }
+    }
+
+    fn holds_back(&self, peer: &PeerInfo) -> bool {
+        let start = (peer.incarnation, peer.boot);
+        let liveness = &self.world.liveness;
+        liveness.holds_back(&peer.name, start, &peer.address)
+    }
+
+    fn twin_called(&self, peer: &PeerInfo, from: SocketAddr) {
+        if let Some(engine) = self.engine.upgrade() {
+            let view = engine.view();
+            let own = view.ring().members.get(view.me());
+            let at = match own.is_some_and(|own| own.addresses.peer == peer.address) {
+                // The clone has a copy of the configuration too, so it advertises this node's
+                // address.
+                true => format!("a port of {}", from.ip()),
+                false => peer.address.clone(),
+            };
+            self.world.clones.is_heard(&self.world, &engine, &at);
+        }
+    }
+
+    fn is_missed(&self, name: &NodeName) -> bool {
+        self.world.liveness.is_heard(name)
+    }
+
+    fn overloaded(&self, name: &NodeName, undelivered: Vec<Envelope>) {
+        if let Some(engine) = self.engine.upgrade() {
+            engine.unreachable(name, &undelivered);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_messages::redis::RedisMessage;
+    use rkv_ring::cluster::AdminRequest;
+    use tokio::net::TcpListener;
+    use tokio::sync::{mpsc, oneshot};
+
+    use super::*;
+    use crate::node::Node;
+    use crate::settings::{FaultSwitches, Settings};
+
+    async fn start(name: &str, dir: &std::path::Path) -> (Node, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let settings = Settings::in_memory(name.into(), dir.join(name), address.clone());
+        let node = Node::start(&settings, listener, FaultSwitches::default()).await;
+        (node.unwrap(), address)
+    }
+
+    #[tokio::test]
+    async fn redis_message_from_another_cluster_is_dropped() {
+        let dir = tempfile::tempdir().unwrap();
+        let (receiver, address) = start("a", dir.path()).await;
+        let (sender, _) = start("b", dir.path()).await;
+        let (bodies, mut received) = mpsc::unbounded_channel();
+        let record = move |_: &NodeName, _, body| drop(bodies.send(body));
+        receiver.redis_peers().listen(record);
+        sender.world().record_address(&"a".into(), &address);
+        let send = |body: &'static str| {
+            let (message, body) = (RedisMessage::Events, body.into());
+            rkv_vnode::World::send(
+                sender.world(),
+                &"a".into(),
+                Message::Redis { message, body },
+            );
+        };
+
+        send("from another cluster");
+        let (done, staged) = oneshot::channel();
+        let join = AdminRequest::Join { peer: address };
+        let done = Box::new(move |result| drop(done.send(result)));
+        sender.engine().admin(join, done);
+        staged.await.unwrap().unwrap();
+        send("from a listed node");
+        assert_eq!(received.recv().await.unwrap(), "from a listed node");
+        sender.kill().await.unwrap();
+        receiver.kill().await.unwrap();
+    }
+}

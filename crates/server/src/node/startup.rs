@@ -1,0 +1,404 @@
+//! Opens a data directory and builds a node's state machines on it.
+
+use std::fs;
+use std::path::Path;
+use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use parking_lot::Mutex;
+use rkv_kv::{Keyspace, NodeCore};
+use rkv_messages::alarm::AlarmKind;
+use rkv_quorum::clock::{Clock, Drift};
+use rkv_ring::cluster::{self, Cluster, ConflictScope, Stored};
+use rkv_ring::driver::{RingDriver, RingStore as _};
+use rkv_ring::{ClusterId, Ring};
+use rkv_storage::memory::Memory;
+use rkv_storage::{Durability, OnDamage, OpenError, Store};
+use rkv_vnode::{BootKind, Fault, Host, World};
+use rkv_wire::handshake::{self, Role, Secrets};
+use rkv_wire::tcp::{TcpConfig, TcpTransport, Timings};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use crate::data_dir::files::FileError;
+use crate::data_dir::identity::{self, Identity};
+use crate::data_dir::permissions::restrict_data_dir;
+use crate::data_dir::ring_disk::RingDisk;
+use crate::data_dir::ring_file::RingFile;
+use crate::env::RealWorld;
+use crate::gossip::Gossip;
+use crate::membership::gossip_events::{GossipOrigin, chat};
+use crate::membership::rejoin::{await_earlier_process, merge_grace_ms, prepare_rejoin};
+use crate::node::StopReason;
+use crate::node::ticker::{DriverWatchdog, TICK, spawn_ring_driver};
+use crate::raft::Strong;
+use crate::services::registry::ServiceRegistry;
+use crate::services::{check, check_machines, check_names, services};
+use crate::settings::{FaultSwitches, Settings};
+
+/// Log filters refer to this target, so it does not follow the module name.
+const LOG_TARGET: &str = "rkv_server::opening";
+
+/// Interval between anti-entropy exchanges of idle replicas.
+const ANTI_ENTROPY_MS: u64 = 10_000;
+/// Upper bound on the lifetime of a request: twice the usual timeout.
+const VOID_AFTER_MS: u64 = 10_000;
+/// How long shutdown waits for the ring driver to finish saving a ring.
+pub(crate) const RING_DRIVER_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A service or state machine has an invalid name, number or policy.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct InvalidProgram(anyhow::Error);
+
+/// The open components of a node, kept so that they can be closed in order.
+pub(crate) struct Components {
+    pub(crate) identity: Arc<Mutex<Identity>>,
+    pub(crate) store: Arc<dyn Store>,
+    pub(crate) engine: Arc<NodeCore>,
+    pub(crate) strong: Arc<Strong>,
+    pub(crate) registry: ServiceRegistry,
+    pub(crate) transport: Arc<TcpTransport>,
+    pub(crate) gossip: Arc<Gossip>,
+    pub(crate) ring_driver: JoinHandle<()>,
+    pub(crate) watchdog: DriverWatchdog,
+    pub(crate) world: Arc<RealWorld>,
+    /// Whether the store's contents are lost when the process exits.
+    pub(crate) is_volatile: bool,
+    /// Whether this node is waiting to reclaim its identity from a clone.
+    pub(crate) is_rejoining: bool,
+    /// Why the store has lost data, if it had when it was opened.
+    pub(crate) lost_at_open: Option<String>,
+}
+
+impl Components {
+    /// Drops all components, the directory lock last. Blocks while their threads exit.
+    pub(crate) fn end(self) {
+        self.strong.close();
+        drop((self.strong, self.registry, self.engine, self.world));
+        drop(self.gossip);
+        let until = Instant::now() + RING_DRIVER_EXIT_TIMEOUT;
+        while !self.ring_driver.is_finished() {
+            if Instant::now() > until {
+                tracing::warn!(target: LOG_TARGET, "timed out waiting for the ring driver to exit");
+                break;
+            }
+            std::thread::sleep(TICK);
+        }
+        drop(self.store);
+        drop(self.identity);
+    }
+}
+
+/// Opens the data directory and assembles the components. Gossip binds to the address of
+/// `listener`.
+pub(crate) async fn open(
+    settings: &Settings,
+    listener: &TcpListener,
+    switches: FaultSwitches,
+    ending: watch::Sender<Option<StopReason>>,
+) -> anyhow::Result<Components> {
+    check(&services(settings)).map_err(InvalidProgram)?;
+    check_names(&settings.services).map_err(InvalidProgram)?;
+    check_machines(&settings.services.machines).map_err(InvalidProgram)?;
+    let (me, dir) = (&settings.name, &settings.data_dir);
+    let storage_dir = dir.join("storage");
+    rkv_storage::ballast::make_room_to_start(&storage_dir);
+    let mut identity = Identity::open(dir, me)?;
+    let (mut ring_file, stored) = RingFile::open(dir)?;
+    let who = cluster::Identity {
+        name: me.clone(),
+        incarnation: identity.incarnation(),
+        boot: identity.boot(),
+        addresses: settings.addresses.clone(),
+        zone: settings.zone.clone(),
+        weight: settings.weight,
+    };
+    let is_founded_now = stored.is_none();
+    let stored = match stored {
+        Some(stored) => stored,
+        None => {
+            identity.check_foundable(&storage_dir)?;
+            bootstrap(settings, &who, &mut ring_file)?
+        }
+    };
+    let tcp = TcpConfig {
+        identity: handshake::Identity {
+            name: me.clone(),
+            incarnation: identity.incarnation(),
+            boot: identity.boot(),
+            role: Role::Peer,
+            address: settings.addresses.peer.clone(),
+            cluster: settings.cluster.clone(),
+            protocol: (handshake::PROTOCOL_MIN, handshake::PROTOCOL_MAX),
+        },
+        secrets: Secrets::new(
+            settings.secret.as_deref(),
+            settings.client_secret.as_deref(),
+        )
+        .with_verifier(settings.users.verifier()),
+        tls: settings.tls.clone(),
+        timings: Timings::default(),
+        faults: switches.links.clone(),
+    };
+    let memory = settings.memory;
+    let transport = Arc::new(TcpTransport::with_queue_limit(tcp, memory.peer_queue_bytes));
+    await_earlier_process(settings, &identity, &stored.ring, &transport, listener).await?;
+    identity.moves_to(&settings.addresses.peer)?;
+    let comeback = prepare_rejoin(settings, &mut identity, &stored.ring, &storage_dir)?;
+    let custom = settings.services.backend.as_ref();
+    let is_replicated = rkv_vnode::is_replicated(&stored.ring, me, settings.defaults.n);
+    let on_damage = match is_replicated {
+        true => OnDamage::Rebuild,
+        false => OnDamage::Refuse,
+    };
+    let needs_store = !is_replicated && identity.has_had_store() && comeback.is_none();
+    let opened = match needs_store && is_missing(&storage_dir) {
+        true => Err(OpenError::Damaged {
+            dir: storage_dir.clone(),
+            cause: "the directory is missing or empty, and no other node has its data".to_owned(),
+        }),
+        false => rkv_storage::open_backend_with(
+            settings.backend,
+            custom,
+            &storage_dir,
+            memory.storage,
+            on_damage,
+        ),
+    };
+    let mut opened = opened.inspect_err(|_| {
+        let founded = is_founded_now.then_some((&ring_file, storage_dir.as_path()));
+        if let Err(error) = undo_start(&mut identity, founded) {
+            tracing::warn!(target: LOG_TARGET, %error, "failed to undo the aborted start");
+        }
+    })?;
+    restrict_data_dir(dir).map_err(FileError::io(dir))?;
+    if let Some(aside) = &opened.set_aside {
+        tracing::warn!(target: LOG_TARGET, folder = %aside.display(), "the store failed to open and was set aside; rebuilding the replicas from the other nodes");
+    }
+    if identity.may_lack_writes() {
+        tracing::warn!(
+            target: LOG_TARGET,
+            "the host went down and the last writes may not have been synced; rebuilding the \
+             replicas from the other nodes"
+        );
+    }
+    if let Some(bytes) = settings.memory_bytes
+        && custom.is_none()
+        && opened.backend.is_volatile()
+    {
+        opened.backend = Arc::new(Memory::with_room_for(bytes));
+    }
+    let volatile = opened.backend.is_volatile();
+    let is_lossy = volatile || opened.fresh || opened.lost.is_some() || identity.may_lack_writes();
+    let beginning = match is_founded_now {
+        true => BootKind::Founded,
+        // This store lacks the writes that another process acknowledged under this identity.
+        false if comeback.is_some() => BootKind::Lossy,
+        false if is_lossy => BootKind::Lossy,
+        false => BootKind::Intact,
+    };
+    // Such a store becomes a new voter in its Raft groups, so that no group relies on state that it
+    // may have lost.
+    let may_lack = opened.lost.is_some() || comeback.is_some();
+    if let Some(losses) = opened.backend.losses() {
+        losses.set_repairable(is_replicated);
+        losses.restart_on_unsynced();
+    }
+    let store = rkv_storage::start_within(
+        opened.backend,
+        settings.durability,
+        settings.sync_interval,
+        switches.disk.clone(),
+        memory.storage,
+    )?;
+
+    let boot_id = identity.boot_id();
+    let clock = Arc::new(Clock::new(boot_id, settings.max_drift_ms));
+    let (events, inbox) = mpsc::channel();
+    let world = Arc::new(RealWorld::new(
+        me.clone(),
+        clock.clone(),
+        transport.clone(),
+        events,
+        ending,
+    ));
+    world.listed_addresses(&stored.ring);
+    let void_after_ms = VOID_AFTER_MS + 2 * settings.max_drift_ms;
+    let vnodes = rkv_vnode::Settings {
+        boot: boot_id,
+        max_drift_ms: settings.max_drift_ms,
+        transfers: settings.transfers,
+        bytes_per_s: settings.bytes_per_s,
+        grace_ms: settings.grace.as_millis() as u64,
+        delete_grace_ms: (settings.delete_grace.as_millis() as u64).max(void_after_ms),
+        void_after_ms,
+        anti_entropy_ms: ANTI_ENTROPY_MS,
+        fault: Fault::None,
+    };
+    let mut numbered = settings.clone();
+    let partitions = stored.ring.partitions;
+    let registry = ServiceRegistry::open(dir, store.clone(), partitions, &mut numbered.services)?;
+    let settings = &numbered;
+    let host = Host::open(
+        me.clone(),
+        stored.ring.clone(),
+        services(settings),
+        store.clone(),
+        world.clone(),
+        vnodes,
+        beginning,
+    )?;
+    let backend = settings.backend_name().to_owned();
+    host.update_store_report(|report| report.backend = Some(backend));
+    // The replica phases record what may be missing. They must be durable before the identity file
+    // stops recording it.
+    synced(&*store)?;
+    identity.data_is_known(settings.durability == Durability::Always)?;
+    if !volatile {
+        identity.record_store()?;
+    }
+    for aside in rkv_storage::folders_set_aside(&storage_dir) {
+        host.note(format!(
+            "damaged or outdated files were set aside in {}; inspect it, then remove it",
+            aside.display()
+        ));
+    }
+    if comeback.is_some() {
+        let what = "a copy or later state of this data directory took this node's place; this node is waiting to rejoin";
+        let remedy = "stop the process that runs on the copy; if a member runs an older version, run `rkv cluster commit`";
+        host.troubled(AlarmKind::Cloned, what.to_owned(), remedy);
+    }
+    let engine = NodeCore::start(
+        host,
+        world.clone(),
+        clock,
+        Drift::new(settings.max_drift_ms),
+        Keyspace::default_with(settings.defaults),
+        settings.bounds,
+        boot_id,
+    );
+    let life = format!("{me}~{}", identity.incarnation());
+    let voter = rkv_groups::Identity {
+        node: me.clone(),
+        life: life.into(),
+        boot: identity.boot(),
+        seed: identity::random()? as u64,
+        may_lack,
+    };
+    let machines = settings.services.machines.clone();
+    let strong = Strong::start(
+        &voter,
+        machines,
+        (store.clone(), &settings.data_dir),
+        &engine,
+        &world,
+        &memory,
+    )?;
+    // The new Raft store ID must be durable too. Under the old ID, the node could vote again in a
+    // term whose vote it has forgotten.
+    synced(&*store)?;
+    rkv_storage::loss_is_known(&storage_dir)?;
+    let machine_config = cluster::Config {
+        seed: boot_id,
+        wall_at_zero_ms: world.wall_ms().saturating_sub(world.now_ms()),
+        removed_grace_ms: merge_grace_ms(settings),
+        comeback,
+        conflict_scope: match settings.seeds.is_empty() {
+            true => ConflictScope::SameAddress,
+            false => ConflictScope::AnyAddress,
+        },
+        ..cluster::Config::default()
+    };
+    let machine = Cluster::new(who, stored, machine_config, world.now_ms());
+    let facts = machine.facts();
+    // This must precede client writes, which the join could lose.
+    engine.resume_join(machine.asks(), !settings.seeds.is_empty());
+    engine.set_conflict(machine.conflict().as_ref());
+    let ring_disk = RingDisk {
+        file: ring_file,
+        faults: switches.disk,
+    };
+    let ring_driver = RingDriver::new(machine, Box::new(ring_disk));
+    let watchdog = DriverWatchdog::default();
+    let driven = (Arc::downgrade(&engine), Arc::downgrade(&strong));
+    let ring_driver = spawn_ring_driver(ring_driver, inbox, driven, watchdog.clone())?;
+    let from = GossipOrigin {
+        listen: listener.local_addr()?,
+        generation: world.wall_ms(),
+        facts,
+    };
+    let gossip = chat(settings, from, &engine, &world, switches.links)?;
+    world.attach_gossip(&gossip);
+    Ok(Components {
+        identity: Arc::new(Mutex::new(identity)),
+        store,
+        engine,
+        strong,
+        registry,
+        transport,
+        gossip,
+        ring_driver,
+        watchdog,
+        world,
+        is_volatile: volatile,
+        is_rejoining: comeback.is_some(),
+        lost_at_open: opened.lost,
+    })
+}
+
+/// Returns whether `dir` does not exist or is empty. An unreadable one is neither.
+fn is_missing(dir: &Path) -> bool {
+    match fs::read_dir(dir) {
+        Ok(mut entries) => entries.next().is_none(),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    }
+}
+
+/// Reverts the changes of a start whose store did not open. `founded` has the ring and the storage
+/// directory if this start bootstrapped the cluster; the directory was empty before.
+fn undo_start(
+    identity: &mut Identity,
+    founded: Option<(&RingFile, &Path)>,
+) -> Result<(), FileError> {
+    if let Some((ring_file, storage_dir)) = founded {
+        // In this order, because a node with data but no ring does not start.
+        for entry in fs::read_dir(storage_dir).into_iter().flatten().flatten() {
+            let path = entry.path();
+            let removed = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
+            removed.map_err(FileError::io(&path))?;
+        }
+        ring_file.remove()?;
+    }
+    identity.revert()
+}
+
+/// Blocks until all earlier writes to `store` are durable.
+pub(crate) fn synced(store: &dyn Store) -> Result<(), rkv_storage::Error> {
+    let (tx, rx) = mpsc::channel();
+    store.sync(Box::new(move |result| drop(tx.send(result))));
+    rx.recv().unwrap_or(Err(rkv_storage::Error::Closed))
+}
+
+/// Bootstraps a single-node cluster. Its ring is saved before any data can be written.
+fn bootstrap(
+    settings: &Settings,
+    who: &cluster::Identity,
+    ring_file: &mut RingFile,
+) -> anyhow::Result<Stored> {
+    let partitions = settings.partitions;
+    let id = ClusterId(identity::random()?);
+    let (name, replicas) = (&settings.cluster, settings.replicas);
+    let first = Stored::found(who, id, name, partitions, replicas);
+    let stored = Stored::fresh(Ring {
+        format_2: settings.format_2,
+        ..Arc::unwrap_or_clone(first.ring)
+    });
+    ring_file
+        .save(&stored)
+        .map_err(anyhow::Error::msg)
+        .context("failed to save the ring of the new cluster")?;
+    Ok(stored)
+}

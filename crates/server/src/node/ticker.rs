@@ -1,0 +1,126 @@
+//! A node's periodic work: the task that ticks its state machines, and the ring driver's thread.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::Receiver;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use rkv_kv::NodeCore;
+use rkv_ring::cluster::Event;
+use rkv_ring::driver::{RingDriver, RingIo as _};
+
+use crate::gossip::Gossip;
+use crate::maintenance::layout_upgrade::LayoutUpgrade;
+use crate::raft::Strong;
+
+/// Interval between ticks.
+pub(crate) const TICK: Duration = Duration::from_millis(25);
+/// Delay before transfers that yielded to requests are resumed.
+const RESUME_INTERVAL: Duration = Duration::from_millis(2);
+
+/// How long the ring driver may spend on one event before the disk is reported as stalled.
+const STALL_THRESHOLD_MS: u64 = 5_000;
+
+/// When the ring driver started on its current event, by the node core's clock. 0 while it is idle.
+#[derive(Clone, Default)]
+pub(crate) struct DriverWatchdog(Arc<AtomicU64>);
+
+impl DriverWatchdog {
+    /// Raises an alarm if the ring driver is blocked on the disk, which it cannot report itself.
+    fn check(&self, engine: &NodeCore) {
+        let since_ms = self.0.load(Ordering::Relaxed);
+        if since_ms > 0 && engine.now_ms().saturating_sub(since_ms) >= STALL_THRESHOLD_MS {
+            engine.not_saved("the disk is not responding");
+        }
+    }
+}
+
+/// Spawns the ring driver's thread, the only one that blocks on the disk to save a ring.
+pub(crate) fn spawn_ring_driver(
+    mut ring_driver: RingDriver,
+    inbox: Receiver<Event>,
+    (engine, strong): (Weak<NodeCore>, Weak<Strong>),
+    watchdog: DriverWatchdog,
+) -> anyhow::Result<std::thread::JoinHandle<()>> {
+    let run = move || {
+        let mut has_namesake = false;
+        let mut conflict = ring_driver.machine().conflict();
+        let mut served_cluster = ring_driver.machine().ring().cluster;
+        let mut layout = LayoutUpgrade::default();
+        while let Ok(event) = inbox.recv() {
+            let Some(engine) = engine.upgrade() else {
+                return;
+            };
+            let now_ms = engine.now_ms();
+            watchdog.0.store(now_ms, Ordering::Relaxed);
+            ring_driver.step(now_ms, event, &*engine);
+            watchdog.0.store(0, Ordering::Relaxed);
+            if !ring_driver.is_stuck() {
+                engine.saved_again();
+            }
+            // A completed join must not admit requests before the vnodes route by the new ring,
+            // which waits if the partition count changes, nor before the Raft groups know it.
+            let cluster = ring_driver.machine().ring().cluster;
+            if cluster != served_cluster && engine.view().id().cluster != cluster {
+                continue;
+            }
+            if std::mem::replace(&mut served_cluster, cluster) != cluster
+                && let Some(strong) = strong.upgrade()
+            {
+                strong.refresh(&engine);
+            }
+            engine.has_asked(ring_driver.machine().asks());
+            let current = ring_driver.machine().conflict();
+            if current != conflict {
+                engine.set_conflict(current.as_ref());
+                conflict = current;
+            }
+            layout.follow(&engine);
+            let has = ring_driver.machine().has_namesake();
+            if std::mem::replace(&mut has_namesake, has) != has {
+                engine.has_namesake(has);
+            }
+        }
+    };
+    let thread = std::thread::Builder::new().name("keeper".to_owned());
+    thread.spawn(run).context("failed to start the ring driver")
+}
+
+/// Ticks the state machines, and resumes transfers that yielded to requests.
+pub(crate) async fn tick(
+    engine: Weak<NodeCore>,
+    strong: Weak<Strong>,
+    gossip: Weak<Gossip>,
+    watchdog: DriverWatchdog,
+) {
+    let mut interval = tokio::time::interval(TICK);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut has_resumed = false;
+    let mut was_serving = false;
+    loop {
+        let is_tick = tokio::select! {
+            biased;
+            _ = interval.tick() => true,
+            () = tokio::time::sleep(RESUME_INTERVAL), if has_resumed => false,
+        };
+        let Some(engine) = engine.upgrade() else {
+            return;
+        };
+        has_resumed = engine.go_on();
+        if !is_tick {
+            continue;
+        }
+        engine.tick();
+        let is_serving = !engine.awaits_join();
+        if std::mem::replace(&mut was_serving, is_serving) != is_serving
+            && let Some(gossip) = gossip.upgrade()
+        {
+            gossip.set_serving(is_serving);
+        }
+        if let Some(strong) = strong.upgrade() {
+            strong.refresh(&engine);
+        }
+        watchdog.check(&engine);
+    }
+}

@@ -1,0 +1,143 @@
+//! Exports the diverged writes of a strong keyspace: those acknowledged by a replica whose
+//! generation was superseded by a forced recovery.
+
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use rkv_groups::{DivergedExport, ExportSink};
+use rkv_kv::NodeCore;
+
+/// Log filters refer to this target, so it does not follow the module name.
+const LOG_TARGET: &str = "rkv_server::asides";
+
+/// The export directory within `node.data_dir`.
+const DIRECTORY: &str = "aside";
+/// Extension of the exports of user-defined state machines.
+const STATES: &str = "states";
+/// Extension of a file that is still being written.
+const PARTIAL: &str = "partial";
+
+/// Returns a callback that writes each export to its own file and lists it in `rkv status`.
+pub(crate) fn exporter(data_dir: &Path, engine: Weak<NodeCore>) -> ExportSink {
+    let dir = data_dir.join(DIRECTORY);
+    Arc::new(move |aside: DivergedExport| {
+        let (dir, engine) = (dir.clone(), engine.clone());
+        // The export may be large, so it gets its own thread.
+        std::thread::spawn(move || match write(&dir, &aside) {
+            Ok(path) => {
+                aside.is_kept();
+                let text = status_note(&path);
+                tracing::warn!(target: LOG_TARGET, "{text}");
+                if let Some(engine) = engine.upgrade() {
+                    engine.host().note(text);
+                }
+            }
+            Err(error) => {
+                tracing::error!(target: LOG_TARGET, %error, "failed to export the diverged writes of an outdated replica; will retry");
+            }
+        });
+    })
+}
+
+fn write(dir: &Path, aside: &DivergedExport) -> io::Result<PathBuf> {
+    crate::data_dir::permissions::create_dir(dir)?;
+    let (keyspace, group) = (&aside.keyspace, aside.group);
+    let shard = group.number & u64::from(u32::MAX);
+    let kind = if aside.is_machine() { STATES } else { "resp" };
+    let name = format!("{keyspace}-{shard}-{}.{kind}", group.generation);
+    let path = dir.join(name);
+    write_atomically(&path, |out| aside.write(out).map(drop))?;
+    Ok(path)
+}
+
+/// Writes a file that appears under `path` only when it is complete and durable.
+fn write_atomically(
+    path: &Path,
+    write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+) -> io::Result<()> {
+    let partial = path.with_extension(PARTIAL);
+    let mut file = BufWriter::new(File::create(&partial)?);
+    let written = write(&mut file)
+        .and_then(|()| file.flush())
+        .and_then(|()| file.get_ref().sync_all())
+        .and_then(|()| fs::rename(&partial, path));
+    if written.is_err() {
+        let _ = fs::remove_file(&partial);
+    }
+    written?;
+    // The replica is deleted next, so the file's directory entry must be durable too.
+    for directory in path.ancestors().skip(1).take(2) {
+        File::open(directory)?.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Returns a status note for each complete export in `data_dir`.
+pub(crate) fn all(data_dir: &Path) -> Vec<String> {
+    let found = fs::read_dir(data_dir.join(DIRECTORY));
+    let files = found.into_iter().flatten().flatten();
+    let paths = files.map(|file| file.path());
+    let complete = paths.filter(|path| path.extension().is_none_or(|it| it != PARTIAL));
+    complete.map(|path| status_note(&path)).collect()
+}
+
+fn status_note(path: &Path) -> String {
+    let name = path.file_stem().unwrap_or_default().to_string_lossy();
+    // The file stem is `<keyspace>-<shard>-<generation>`.
+    let keyspace = name.rsplitn(3, '-').last().unwrap_or_default();
+    let file = path.display();
+    if path.extension().is_some_and(|it| it == STATES) {
+        return format!(
+            "machine {keyspace} was recovered without this node, which had acknowledged commands \
+             of its own. Its states were exported to {file}, in the machine's encoding; review \
+             the file, then remove it"
+        );
+    }
+    format!(
+        "strong keyspace {keyspace} was recovered without this node, which had acknowledged \
+         writes of its own. Its keys were exported to {file}. To restore them, run `(echo RKV.USE \
+         {keyspace}; cat {file}) | redis-cli --pipe`; then remove the file"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_is_listed_only_when_it_is_complete() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let directory = data_dir.path().join(DIRECTORY);
+        fs::create_dir(&directory).unwrap();
+        let path = directory.join("strong-0-1.resp");
+        let failed = write_atomically(&path, |out| {
+            out.write_all(b"half")?;
+            assert_eq!(all(data_dir.path()), [""; 0]);
+            Err(io::ErrorKind::StorageFull.into())
+        });
+        assert!(failed.is_err());
+        assert_eq!(fs::read_dir(&directory).unwrap().count(), 0);
+
+        write_atomically(&path, |out| out.write_all(b"whole")).unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"whole");
+        assert_eq!(all(data_dir.path()).len(), 1);
+    }
+
+    #[test]
+    fn note_names_the_keyspace_of_the_export() {
+        let note = |name: &str| status_note(&Path::new("/data/aside").join(name));
+        let orders = note("my-orders-1-3.resp");
+        assert!(
+            orders.contains("(echo RKV.USE my-orders; cat /data/aside/my-orders-1-3.resp)"),
+            "{orders}"
+        );
+        assert!(note("strong-0-2.resp").contains("RKV.USE strong;"));
+        let machine = note("limiter-0-2.states");
+        assert!(
+            machine.starts_with("machine limiter ") && !machine.contains("redis-cli"),
+            "{machine}"
+        );
+    }
+}

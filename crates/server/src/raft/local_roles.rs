@@ -1,0 +1,41 @@
+//! Lists the Raft replicas on this node with their roles.
+
+use std::collections::BTreeMap;
+
+use rkv_kv::NodeCore;
+use rkv_ring::{NodeName, Slot};
+
+use crate::raft::{Strong, seen_by_groups};
+
+/// The role of a Raft replica on this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LocalRole {
+    /// The keyspace or state machine.
+    pub keyspace: String,
+    /// The half-open slot range of the shard.
+    pub slots: (u16, u16),
+    /// The leader's node, if known. It is this node only if the replica leads.
+    pub leader: Option<NodeName>,
+}
+
+impl Strong {
+    /// Returns the roles of the replicas on this node. They lag by at most 250 ms.
+    pub fn local_roles(&self, engine: &NodeCore) -> Vec<LocalRole> {
+        let reports = self.reports().into_iter();
+        let leads: BTreeMap<_, _> = reports.map(|it| (it.group, it.led.is_some())).collect();
+        let listed = seen_by_groups(&engine.view()).groups.into_iter();
+        let roles = listed.filter_map(|listed| {
+            let leader = match leads.get(&listed.group)? {
+                true => Some(engine.me().clone()),
+                false => Some(self.leader(engine, &listed.keyspace, Slot(listed.slots.0)))
+                    .filter(|leader| leader != engine.me()),
+            };
+            Some(LocalRole {
+                keyspace: listed.keyspace,
+                slots: listed.slots,
+                leader,
+            })
+        });
+        roles.collect()
+    }
+}
