@@ -153,7 +153,7 @@ impl TestCluster {
         let Some(running) = &entry.running else {
             return Err(error(format!("{} is not running", entry.name)));
         };
-        let alarms = running.node.engine().host().troubles();
+        let alarms = running.node.node_core().host().troubles();
         Ok(alarms.into_iter().map(|alarm| alarm.what).collect())
     }
 
@@ -242,7 +242,7 @@ impl TestCluster {
     /// Returns whether any running node considers node `i` up.
     fn is_up(&self, i: usize) -> bool {
         let running = self.nodes.iter().filter_map(|entry| entry.running.as_ref());
-        let mut views = running.map(|running| running.node.engine().view());
+        let mut views = running.map(|running| running.node.node_core().view());
         let name = NodeName::from(self.nodes[i].name.as_str());
         views.any(|view| view.is_up(&name))
     }
@@ -301,7 +301,7 @@ impl TestCluster {
     fn unsettled(&self) -> Option<String> {
         let running = || {
             let all = self.nodes.iter();
-            all.filter_map(|entry| Some((entry, entry.running.as_ref()?.node.engine())))
+            all.filter_map(|entry| Some((entry, entry.running.as_ref()?.node.node_core())))
         };
         let mut first = None;
         for (entry, engine) in running() {
@@ -351,11 +351,11 @@ impl TestCluster {
     fn has_unsettled_groups(&self) -> bool {
         let running = self.nodes.iter().filter_map(|entry| entry.running.as_ref());
         let listed = running.clone().map(|running| {
-            let groups = seen_by_groups(&running.node.engine().view()).groups;
+            let groups = seen_by_groups(&running.node.node_core().view()).groups;
             groups.iter().filter(|group| !group.is_expected).count()
         });
         let wanted = running.clone().next().map_or(0, |running| {
-            let groups = seen_by_groups(&running.node.engine().view()).groups;
+            let groups = seen_by_groups(&running.node.node_core().view()).groups;
             let existing = groups.iter().filter(|group| !group.is_expected);
             existing.map(|group| group.row.len()).sum()
         });
@@ -420,7 +420,7 @@ impl TestCluster {
         };
         let (sender, receiver) = oneshot::channel::<std::result::Result<AdminReply, AdminError>>();
         let done = Box::new(move |result| drop(sender.send(result)));
-        running.node.engine().admin(request, done);
+        running.node.node_core().admin(request, done);
         match tokio::time::timeout(TIMEOUT, receiver).await {
             Ok(Ok(Ok(_))) => Ok(()),
             Ok(Ok(Err(refusal))) => Err(TestClusterError(refusal.message())),
@@ -488,7 +488,7 @@ fn start_redis(node: &Node, runtime: &Runtime) -> FrontEnd {
         ..RedisConfig::default()
     };
     let _runtime = runtime.enter();
-    FrontEnd::start(node.engine().clone(), config)
+    FrontEnd::start(node.node_core().clone(), config)
 }
 
 /// Returns an address whose port is free for both TCP and UDP.

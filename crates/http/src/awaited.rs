@@ -30,16 +30,16 @@ pub(crate) async fn await_callback<T: Send + 'static>(
 }
 
 /// Returns the plan that a commit would apply, or `None` if nothing is staged.
-pub(crate) async fn staged(engine: &NodeCore) -> Result<Option<Plan>, ApiError> {
-    match admin(engine, AdminRequest::Plan).await? {
+pub(crate) async fn staged(node_core: &NodeCore) -> Result<Option<Plan>, ApiError> {
+    match admin(node_core, AdminRequest::Plan).await? {
         AdminReply::Plan(plan) => Ok(plan.map(|plan| *plan)),
         AdminReply::Done { .. } => Err(unexpected_reply()),
     }
 }
 
 /// Executes an admin request and returns the ring epoch that contains the change.
-pub(crate) async fn change(engine: &NodeCore, request: AdminRequest) -> Result<Epoch, ApiError> {
-    match admin(engine, request).await? {
+pub(crate) async fn change(node_core: &NodeCore, request: AdminRequest) -> Result<Epoch, ApiError> {
+    match admin(node_core, request).await? {
         AdminReply::Done { ring } => Ok(ring.epoch),
         AdminReply::Plan(_) => Err(unexpected_reply()),
     }
@@ -53,10 +53,10 @@ fn unexpected_reply() -> ApiError {
 }
 
 /// Sends a request to the ring state machine and waits for its reply.
-async fn admin(engine: &NodeCore, request: AdminRequest) -> Result<AdminReply, ApiError> {
+async fn admin(node_core: &NodeCore, request: AdminRequest) -> Result<AdminReply, ApiError> {
     let changes = request != AdminRequest::Plan;
     let answer =
-        await_callback::<Result<AdminReply, AdminError>>(|done| engine.admin(request, done));
+        await_callback::<Result<AdminReply, AdminError>>(|done| node_core.admin(request, done));
     match tokio::time::timeout(ADMIN_TIMEOUT, answer).await {
         Ok(answer) => Ok(answer??),
         Err(_) => Err(ApiError::timeout(

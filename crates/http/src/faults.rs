@@ -99,7 +99,7 @@ pub(crate) async fn replace(
     Body(set): Body<FaultSet>,
 ) -> FaultsResponse {
     let handle = handle(&http)?;
-    check(&set, http.engine.me())?;
+    check(&set, http.node_core.me())?;
     Ok(Json(handle.set(set)))
 }
 

@@ -108,14 +108,14 @@ pub(crate) struct Ready {
 
 /// `GET /health/ready`
 pub(crate) async fn ready(State(http): State<Arc<Http>>) -> (StatusCode, Json<Ready>) {
-    let engine = &http.engine;
+    let node_core = &http.node_core;
     // Read before the cluster, so that a join that commits in between is seen by one of the two.
-    let joining = engine.check_joined().err().map(|error| NotReady {
+    let joining = node_core.check_joined().err().map(|error| NotReady {
         reason: error.reason(),
         message: error.to_string(),
     });
-    let cluster = engine.view().id().cluster;
-    let (reason, message) = match http.state.not_ready(cluster, || engine.has_arrived()) {
+    let cluster = node_core.view().id().cluster;
+    let (reason, message) = match http.state.not_ready(cluster, || node_core.has_arrived()) {
         Some(reason) => (Some(reason), None),
         None => {
             let why_not_ready = match joining {
@@ -147,7 +147,7 @@ pub(crate) async fn cluster(
 ) -> Result<(StatusCode, Json<ClusterHealth>), ApiError> {
     let cluster_report = ClusterReport::take(&http).await?;
     let (partitions, troubles) = (partitions(&cluster_report), alarms(&cluster_report));
-    let health = match http.engine.awaits_join() {
+    let health = match http.node_core.awaits_join() {
         true => Health::NoQuorum,
         false => health(&cluster_report, &partitions, &troubles),
     };

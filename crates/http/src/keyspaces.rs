@@ -161,10 +161,10 @@ pub(crate) struct KeyspaceList {
 
 /// `GET /v1/keyspaces`
 pub(crate) async fn list(State(http): State<Arc<Http>>) -> Result<Json<KeyspaceList>, ApiError> {
-    http.engine.check_joined()?;
+    http.node_core.check_joined()?;
     let keyspaces = documents(&ClusterReport::take(&http).await?);
-    let (machines, services) = rkv_server::custom_names(&http.engine.view());
-    let exportable = crate::records::user_state::exportable(&http.engine);
+    let (machines, services) = rkv_server::custom_names(&http.node_core.view());
+    let exportable = crate::records::user_state::exportable(&http.node_core);
     let custom = Custom {
         machines,
         services,
@@ -191,7 +191,7 @@ pub(crate) async fn show_reserved_name(
 }
 
 async fn one(http: &Http, name: &str) -> Result<KeyspaceInfo, ApiError> {
-    http.engine.check_joined()?;
+    http.node_core.check_joined()?;
     let report = ClusterReport::take(http).await?;
     let Some((number, listed)) = report.ring().keyspaces.named(name) else {
         return Err(KvError::Keyspace(name.to_owned()).into());
@@ -263,7 +263,7 @@ pub(crate) async fn set(
 /// Fails if the new shard limit needs more merges than there are small shards. Only small shards
 /// can be merged, because a shard is paused during its merge.
 async fn check_shard_limit(http: &Http, name: &str, settings: &Settings) -> Result<(), ApiError> {
-    let ring = http.engine.view().ring().clone();
+    let ring = http.node_core.view().ring().clone();
     let Some((number, listed)) = ring.keyspaces.named(name) else {
         return Ok(());
     };
@@ -297,7 +297,7 @@ async fn changed(
     name: &str,
     request: KeyspaceChange,
 ) -> Result<Json<Changed>, ApiError> {
-    let epoch = apply_change(&http.engine, request).await?;
+    let epoch = apply_change(&http.node_core, request).await?;
     Ok(Json(Changed {
         ok: true,
         keyspace: one(http, name).await?,
@@ -328,19 +328,19 @@ pub(crate) async fn drop(
     let request = KeyspaceChange::Drop { name: name.clone() };
     Ok(Json(Dropped {
         ok: true,
-        epoch: apply_change(&http.engine, request).await?,
+        epoch: apply_change(&http.node_core, request).await?,
         dropped: name,
     }))
 }
 
 pub(crate) async fn apply_change(
-    engine: &NodeCore,
+    node_core: &NodeCore,
     request: KeyspaceChange,
 ) -> Result<Epoch, ApiError> {
-    engine.check_joined()?;
-    let epoch = change(engine, AdminRequest::Keyspace(request)).await?;
+    node_core.check_joined()?;
+    let epoch = change(node_core, AdminRequest::Keyspace(request)).await?;
     let propagated = async {
-        while !engine.view().all_reachable_agree() {
+        while !node_core.view().all_reachable_agree() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };

@@ -83,9 +83,9 @@ pub(crate) async fn get(
     State(http): State<Arc<Http>>,
     Body(operation): Body<Operation>,
 ) -> Result<Json<GetResponse>, ApiError> {
-    http.engine.check_joined()?;
-    let engine = &http.engine;
-    if let Some(keyspace) = operation.strong(engine) {
+    http.node_core.check_joined()?;
+    let node_core = &http.node_core;
+    if let Some(keyspace) = operation.strong(node_core) {
         let request = Request::Get {
             keyspace,
             key: operation.key()?,
@@ -99,14 +99,14 @@ pub(crate) async fn get(
         let found = matches!(reply, Reply::Got { found: true, .. });
         return Ok(Json(show_value(found.then_some(&value))));
     }
-    let (keyspace, key) = operation.target(engine)?;
+    let (keyspace, key) = operation.target(node_core)?;
     let options = operation.get_options();
     if keyspace.strings == StringMode::Siblings {
-        let read = await_callback(|done| engine.get_siblings(&keyspace, &key, &options, done));
+        let read = await_callback(|done| node_core.get_siblings(&keyspace, &key, &options, done));
         return Ok(Json(show_siblings(read.await??)));
     }
-    let got = await_callback(|done| engine.get(&keyspace, &key, &options, done)).await??;
-    Ok(Json(show_got(got, engine.wall_ms())))
+    let got = await_callback(|done| node_core.get(&keyspace, &key, &options, done)).await??;
+    Ok(Json(show_got(got, node_core.wall_ms())))
 }
 
 /// `POST /v1/kv/put`
@@ -114,10 +114,10 @@ pub(crate) async fn put(
     State(http): State<Arc<Http>>,
     Body(operation): Body<Operation>,
 ) -> Result<Json<WriteResponse>, ApiError> {
-    http.engine.check_joined()?;
+    http.node_core.check_joined()?;
     let (text, base64) = (operation.value.clone(), operation.value_base64.clone());
     let body: Bytes = bytes_of("value", text, base64)?.into();
-    if let Some(keyspace) = operation.strong(&http.engine) {
+    if let Some(keyspace) = operation.strong(&http.node_core) {
         let request = Request::Put {
             keyspace,
             key: operation.key()?,
@@ -129,7 +129,12 @@ pub(crate) async fn put(
         operation.execute_strong(&http, request, body).await?;
         return Ok(Json(written_by_majority()));
     }
-    write(&http.engine, operation, Write::Value { body, at_ms: None }).await
+    write(
+        &http.node_core,
+        operation,
+        Write::Value { body, at_ms: None },
+    )
+    .await
 }
 
 /// `POST /v1/kv/delete`
@@ -137,8 +142,8 @@ pub(crate) async fn delete(
     State(http): State<Arc<Http>>,
     Body(operation): Body<Operation>,
 ) -> Result<Json<WriteResponse>, ApiError> {
-    http.engine.check_joined()?;
-    if let Some(keyspace) = operation.strong(&http.engine) {
+    http.node_core.check_joined()?;
+    if let Some(keyspace) = operation.strong(&http.node_core) {
         let request = Request::Delete {
             keyspace,
             key: operation.key()?,
@@ -151,23 +156,24 @@ pub(crate) async fn delete(
             .await?;
         return Ok(Json(written_by_majority()));
     }
-    write(&http.engine, operation, Write::Delete).await
+    write(&http.node_core, operation, Write::Delete).await
 }
 
 async fn write(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     operation: Operation,
     write: Write,
 ) -> Result<Json<WriteResponse>, ApiError> {
-    let (keyspace, key) = operation.target(engine)?;
+    let (keyspace, key) = operation.target(node_core)?;
     let options = operation.put_options();
     if keyspace.strings == StringMode::Siblings {
         let sibling = Sibling::of(write, context_of(operation.context.as_deref())?);
         let put =
-            await_callback(|done| engine.put_sibling(&keyspace, &key, sibling, &options, done));
+            await_callback(|done| node_core.put_sibling(&keyspace, &key, sibling, &options, done));
         return Ok(Json(show_written(put.await??)));
     }
-    let put = await_callback(|done| engine.put(&keyspace, &key, write, &options, done)).await??;
+    let put =
+        await_callback(|done| node_core.put(&keyspace, &key, write, &options, done)).await??;
     Ok(Json(show_written(put)))
 }
 
@@ -183,9 +189,9 @@ fn written_by_majority() -> WriteResponse {
 
 impl Operation {
     /// Returns the request's keyspace if it is a strong one.
-    fn strong(&self, engine: &NodeCore) -> Option<Option<String>> {
+    fn strong(&self, node_core: &NodeCore) -> Option<Option<String>> {
         let name = self.keyspace.as_deref();
-        let name = name.filter(|name| plain_values::is_strong(engine, name));
+        let name = name.filter(|name| plain_values::is_strong(node_core, name));
         name.map(|name| Some(name.to_owned()))
     }
 
@@ -200,14 +206,14 @@ impl Operation {
         request: Request,
         body: Bytes,
     ) -> Result<(Reply, Bytes), ApiError> {
-        let engine = &http.engine;
-        let default_ms = engine.keyspace(None)?.defaults.timeout_ms;
+        let node_core = &http.node_core;
+        let default_ms = node_core.keyspace(None)?.defaults.timeout_ms;
         let within_ms = self.timeout_ms.unwrap_or(default_ms).max(1);
         let within_ms = u32::try_from(within_ms).unwrap_or(u32::MAX);
         let strong = http.watched.strong.clone();
         let answer = await_callback(|done| {
             let done = move |reply, value| done((reply, value));
-            plain_values::begin(engine, strong, (request, body), within_ms, done);
+            plain_values::begin(node_core, strong, (request, body), within_ms, done);
         });
         match answer.await? {
             (Reply::Refused(refused), _) => Err((*refused).into()),
@@ -216,8 +222,8 @@ impl Operation {
     }
 
     /// Validates the request and returns its keyspace and key.
-    fn target(&self, engine: &NodeCore) -> Result<(Arc<Keyspace>, Vec<u8>), ApiError> {
-        let keyspace = engine.keyspace(self.keyspace.as_deref())?;
+    fn target(&self, node_core: &NodeCore) -> Result<(Arc<Keyspace>, Vec<u8>), ApiError> {
+        let keyspace = node_core.keyspace(self.keyspace.as_deref())?;
         context_of(self.context.as_deref())?;
         let key = key_of(self.key.clone(), self.key_base64.clone())?;
         Ok((keyspace, key))

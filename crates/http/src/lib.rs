@@ -73,7 +73,7 @@ const MAX_CONCURRENT_REPORTS: usize = 4;
 
 /// The state that all handlers share.
 pub struct Http {
-    engine: Arc<NodeCore>,
+    node_core: Arc<NodeCore>,
     /// `http.token`; `None` disables authentication.
     token: Option<String>,
     /// Set only with `--faults`.
@@ -92,7 +92,7 @@ pub struct Http {
 impl Http {
     /// Creates the handler state of one node.
     pub fn new(
-        engine: Arc<NodeCore>,
+        node_core: Arc<NodeCore>,
         token: Option<String>,
         faults: Option<FaultsHandle>,
         state: Arc<NodeState>,
@@ -102,7 +102,7 @@ impl Http {
         Arc::new(Http {
             imports: Admission::new("imports", watched.memory.bulk_requests),
             exports: Admission::new("exports", watched.memory.bulk_requests),
-            engine,
+            node_core,
             token,
             faults,
             state,
@@ -117,7 +117,7 @@ impl Http {
 
     /// Returns the maximum size of a request body, allowing for base64 and JSON escapes.
     fn body_bytes(&self) -> usize {
-        let bounds = self.engine.bounds();
+        let bounds = self.node_core.bounds();
         2 * (bounds.key_bytes + bounds.value_bytes) + (64 << 10)
     }
 }

@@ -54,19 +54,19 @@ pub(crate) async fn show(State(http): State<Arc<Http>>) -> impl IntoResponse {
 }
 
 fn render(http: &Http) -> String {
-    let engine = &http.engine;
-    let (view, report) = (engine.view(), engine.host().report());
+    let node_core = &http.node_core;
+    let (view, report) = (node_core.view(), node_core.host().report());
     let mut text = Text::default();
-    requests::write(engine, &mut text);
+    requests::write(node_core, &mut text);
     cluster::write(&view, &report, &mut text);
-    cluster::write_transfers(engine, &report, &mut text);
+    cluster::write_transfers(node_core, &report, &mut text);
     node::write_redis(&http.watched.redis, &mut text);
-    node::write_storage(engine, &http.watched.backend, &report, &mut text);
-    node::write_keyspaces(engine, &report, &mut text);
+    node::write_storage(node_core, &http.watched.backend, &report, &mut text);
+    node::write_keyspaces(node_core, &report, &mut text);
     integrity::write(view.me(), &report, &mut text);
     raft::write(&view, &report, &mut text);
     if let Some(strong) = &http.watched.strong {
-        raft::write_totals(engine, strong, &mut text);
+        raft::write_totals(node_core, strong, &mut text);
     }
     memory::write(http, &mut text);
     node::write_times(&report, &mut text);

@@ -41,16 +41,17 @@ pub(crate) async fn ping(
     let value = number(ping.value)?;
     let key = format!("ping{value}");
     let command = Bytes::from(value.to_string());
-    let engine = &http.engine;
+    let node_core = &http.node_core;
     let within_ms = ping
         .timeout_ms
-        .unwrap_or(engine.default_keyspace().defaults.timeout_ms);
+        .unwrap_or(node_core.default_keyspace().defaults.timeout_ms);
     let answered =
-        await_callback(|done| engine.ask(PING, key.as_bytes(), command, within_ms, done)).await?;
+        await_callback(|done| node_core.ask(PING, key.as_bytes(), command, within_ms, done))
+            .await?;
     match answered {
         Some((partition, reply)) => pong(partition, reply).map(Json),
         None => {
-            let (_, preflist) = engine.preflist(key.as_bytes());
+            let (_, preflist) = node_core.preflist(key.as_bytes());
             let partition = preflist.partition;
             Err(if preflist.places.iter().any(|place| place.up) {
                 ApiError::timeout(

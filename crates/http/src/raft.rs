@@ -81,10 +81,10 @@ async fn apply(
 }
 
 fn control(http: &Http, keyspace: String) -> Result<RaftControl, ApiError> {
-    http.engine.check_joined()?;
+    http.node_core.check_joined()?;
     let missing = || ApiError::refused("not_strong", "this node runs no Raft groups");
     let strong = http.watched.strong.clone().ok_or_else(missing)?;
-    Ok(RaftControl::new(http.engine.clone(), strong, keyspace))
+    Ok(RaftControl::new(http.node_core.clone(), strong, keyspace))
 }
 
 fn respond(result: ControlResult) -> Response {

@@ -31,10 +31,10 @@ impl Dataset {
         name: &str,
         machine: Option<&str>,
     ) -> Result<Dataset, RecordError> {
-        let (engine, groups) = (&http.engine, http.watched.strong.as_ref());
-        match UserState::named(engine, groups, name, machine)? {
+        let (node_core, groups) = (&http.node_core, http.watched.strong.as_ref());
+        match UserState::named(node_core, groups, name, machine)? {
             Some(state) => Ok(Dataset::UserState(state)),
-            None => Keyspace::named(engine, groups, name).map(Dataset::Keyspace),
+            None => Keyspace::named(node_core, groups, name).map(Dataset::Keyspace),
         }
     }
 

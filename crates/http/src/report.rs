@@ -62,17 +62,17 @@ impl ClusterReport {
     ) -> Result<ClusterReport, ApiError> {
         let stopping = |_| ApiError::internal("stopping", "the node is stopping");
         let _permit = http.report_permits.acquire().await.map_err(stopping)?;
-        let engine = &http.engine;
+        let node_core = &http.node_core;
         // While it renumbers replicas after a resize, this node's ring briefly differs from the
         // others'.
-        let until_ms = engine.now_ms() + within_ms;
-        while engine.host().renumbers() && engine.now_ms() < until_ms {
+        let until_ms = node_core.now_ms() + within_ms;
+        while node_core.host().renumbers() && node_core.now_ms() < until_ms {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let reports = await_callback(|done| engine.reports(within_ms, done)).await?;
-        let mut cluster_report = ClusterReport::new(engine.view(), reports);
-        let ahead_ms = cluster_report.clock_ahead_ms(engine.me());
-        cluster_report.wall_ms = engine.wall_ms().saturating_add_signed(-ahead_ms);
+        let reports = await_callback(|done| node_core.reports(within_ms, done)).await?;
+        let mut cluster_report = ClusterReport::new(node_core.view(), reports);
+        let ahead_ms = cluster_report.clock_ahead_ms(node_core.me());
+        cluster_report.wall_ms = node_core.wall_ms().saturating_add_signed(-ahead_ms);
         Ok(cluster_report)
     }
 

@@ -189,9 +189,11 @@ pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Overview>
     let cluster_report = ClusterReport::take(&http).await?;
     let overview = overview(&cluster_report);
     Ok(Json(Overview {
-        busiest: http.busiest.sample(&cluster_report, http.engine.now_ms()),
-        joining: http.engine.asked(),
-        awaits_join: http.engine.awaits_join(),
+        busiest: http
+            .busiest
+            .sample(&cluster_report, http.node_core.now_ms()),
+        joining: http.node_core.asked(),
+        awaits_join: http.node_core.awaits_join(),
         ..overview
     }))
 }

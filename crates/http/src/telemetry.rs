@@ -109,7 +109,7 @@ impl Recorder<'_> {
     fn new(http: &Http) -> Recorder<'_> {
         Recorder {
             http,
-            detector: Detector::new(http.engine.me().clone()),
+            detector: Detector::new(http.node_core.me().clone()),
             meter: Meter::default(),
             last_sample: None,
             is_fetch_due: false,
@@ -128,7 +128,7 @@ impl Recorder<'_> {
             samples: Vec::from_iter(self.sample(now_ms).await),
         };
         let mut archive = self.http.telemetry.archive.lock();
-        archive.merge(now_ms, self.http.engine.me(), records);
+        archive.merge(now_ms, self.http.node_core.me(), records);
     }
 
     /// Takes a sample if a new interval has begun.
@@ -146,7 +146,7 @@ impl Recorder<'_> {
 
     /// Requests the records that this node lacks, including its own from before it started.
     fn fetch(&mut self, now_ms: u64) {
-        let view = self.http.engine.view();
+        let view = self.http.node_core.view();
         let (me, members) = (view.me(), &view.ring().members);
         let sources = reachable_peers(self.http);
         let is_wanted =
@@ -167,7 +167,7 @@ impl Recorder<'_> {
 
     fn receive(&self, from: &NodeName, body: &[u8]) {
         let (http, telemetry) = (self.http, &self.http.telemetry);
-        if !http.engine.view().ring().members.contains_key(from) {
+        if !http.node_core.view().ring().members.contains_key(from) {
             return;
         }
         // A newer version may send other messages.
@@ -200,7 +200,7 @@ impl Recorder<'_> {
 
 /// Returns the other members that are up, have an HTTP listener and support these messages.
 fn reachable_peers(http: &Http) -> Vec<NodeName> {
-    let (view, peers) = (http.engine.view(), http.watched.telemetry.as_ref());
+    let (view, peers) = (http.node_core.view(), http.watched.telemetry.as_ref());
     let members = view.ring().members.iter();
     let members = members.filter(|(_, member)| !member.addresses.http.is_empty());
     let others = members

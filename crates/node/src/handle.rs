@@ -61,7 +61,7 @@ impl Node {
             }
         };
         Ok(NodeHandle {
-            name: running.node().engine().me().clone(),
+            name: running.node().node_core().me().clone(),
             addresses: running.addresses.clone(),
             client,
             local,

@@ -81,17 +81,17 @@ impl Launch {
         let node = node.map_err(NodeError::from_server)?;
         let dir = settings.data_dir.clone();
         let space = move || process::disk_space(&dir);
-        node.engine().host().knows_disk(Box::new(space));
+        node.node_core().host().knows_disk(Box::new(space));
         for warning in config.security_warnings() {
             tracing::warn!("{warning}");
-            node.engine().host().note(warning);
+            node.node_core().host().note(warning);
         }
-        settings_report::publish(config, &settings, node.engine());
+        settings_report::publish(config, &settings, node.node_core());
         node.serve_local(&self.local);
         let serving = listeners.serve(&self, &node, certificates.as_ref(), switches);
         if let Some(certificates) = certificates {
-            let engine = Arc::downgrade(node.engine());
-            tokio::spawn(tls::renew(certificates, engine));
+            let node_core = Arc::downgrade(node.node_core());
+            tokio::spawn(tls::renew(certificates, node_core));
         }
         Ok(Running {
             node: KillOnDrop(Some(node)),
@@ -134,7 +134,7 @@ impl Running {
         self.serving.sentinel.hand_over().await;
         node.leave_groups().await;
         node.say_goodbye();
-        if node.engine().view().peers_up().next().is_some() {
+        if node.node_core().view().peers_up().next().is_some() {
             tokio::time::sleep(drain_delay).await;
         }
         let finished = tokio::time::timeout(SHUTDOWN_TIMEOUT, async {

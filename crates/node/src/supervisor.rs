@@ -43,13 +43,16 @@ pub(crate) enum State {
 impl State {
     fn of(running: &Running) -> State {
         let node = running.node();
-        State::Running(Arc::downgrade(node.engine()), Arc::downgrade(node.strong()))
+        State::Running(
+            Arc::downgrade(node.node_core()),
+            Arc::downgrade(node.strong()),
+        )
     }
 
     /// Returns the node's parts. Do not hold them across an await, which would delay a shutdown.
     pub(crate) fn parts(&self) -> Result<(Arc<NodeCore>, Arc<Strong>), NodeError> {
         let parts = match self {
-            State::Running(engine, strong) => engine.upgrade().zip(strong.upgrade()),
+            State::Running(node_core, strong) => node_core.upgrade().zip(strong.upgrade()),
             State::Stopping | State::Stopped(_) => None,
         };
         parts.ok_or(NodeError::NotRunning)

@@ -53,17 +53,17 @@ pub(crate) fn peer_tls(
 
 /// Reloads the certificates when their files change, and raises an alarm if they are invalid or
 /// about to expire. Returns when the node is dropped.
-pub(crate) async fn renew(certificates: Arc<Certificates>, engine: Weak<NodeCore>) {
+pub(crate) async fn renew(certificates: Arc<Certificates>, node_core: Weak<NodeCore>) {
     loop {
         tokio::time::sleep(RELOAD_INTERVAL).await;
         let looking = certificates.clone();
         let Ok(look) = tokio::task::spawn_blocking(move || looking.look()).await else {
             return;
         };
-        let Some(engine) = engine.upgrade() else {
+        let Some(node_core) = node_core.upgrade() else {
             return;
         };
-        engine
+        node_core
             .host()
             .set_certificate_expiry(certificates.expiry_s());
         let trouble = match look {
@@ -84,14 +84,14 @@ pub(crate) async fn renew(certificates: Arc<Certificates>, engine: Weak<NodeCore
         };
         match trouble.or_else(ends) {
             Some((what, remedy)) => {
-                if engine
+                if node_core
                     .host()
                     .troubled(AlarmKind::Certificate, what.clone(), remedy)
                 {
                     tracing::warn!("{what}: {remedy}");
                 }
             }
-            None => drop(engine.host().recovered(AlarmKind::Certificate)),
+            None => drop(node_core.host().recovered(AlarmKind::Certificate)),
         }
     }
 }

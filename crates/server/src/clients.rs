@@ -102,13 +102,13 @@ impl Clients {
     /// Checks a client's request, then dispatches or rejects it.
     pub(crate) fn request(
         self: &Arc<Self>,
-        engine: &Arc<NodeCore>,
+        node_core: &Arc<NodeCore>,
         from: &PeerInfo,
         id: RequestId,
         within_ms: u32,
         (cluster, request, body): (Option<ClusterId>, Request, Bytes),
     ) {
-        let ring = engine.view().id();
+        let ring = node_core.view().id();
         let reply = {
             let (world, from) = (self.world.clone(), from.clone());
             move |reply: Reply, body: Bytes| {
@@ -124,7 +124,7 @@ impl Clients {
         // An open tunnel has been admitted, and has at most one request in flight.
         if let Some(command) = redis_tunnel::continuation(&request) {
             let (call, done) = ((&command[..], body), Box::new(reply));
-            return redis_tunnel::begin(engine, &self.world, from, call, within_ms, done);
+            return redis_tunnel::begin(node_core, &self.world, from, call, within_ms, done);
         }
         if self.draining.load(Ordering::Acquire) {
             let text = "this node is shutting down; use another node";
@@ -136,13 +136,13 @@ impl Clients {
             let other = refusal(Remedy::Elsewhere, "refused", "other_cluster", text);
             return reply(other, Bytes::new());
         }
-        if from.user.is_some() && !self.user_gate.is_open(engine.view().ring()) {
+        if from.user.is_some() && !self.user_gate.is_open(node_core.view().ring()) {
             let text = "this node has not loaded the stored users yet; use another node";
             let loading = refusal(Remedy::Elsewhere, "refused", "loading_users", text);
             return reply(loading, Bytes::new());
         }
         let (session, request) = session::unwrap(request);
-        let is_raft_machine = |name: &str| machine_call::is_raft_machine(engine, name);
+        let is_raft_machine = |name: &str| machine_call::is_raft_machine(node_core, name);
         if let Some(user) = &from.user
             && let Err(text) = self
                 .users
@@ -154,12 +154,12 @@ impl Clients {
         }
         // This includes requests for the ring, which would bind the client to the wrong cluster.
         // An in-process client is bound to this node instead, and follows it into its cluster.
-        if let Err(error) = engine.check_joined()
+        if let Err(error) = node_core.check_joined()
             && !(matches!(request, Request::Ring) && from.is_local_client())
         {
             return reply(refused(&error), Bytes::new());
         }
-        if let Some(no) = session.and_then(|_| sessions::rejection(engine, &request, &body)) {
+        if let Some(no) = session.and_then(|_| sessions::rejection(node_core, &request, &body)) {
             return reply(no, Bytes::new());
         }
         let bytes = body.len();
@@ -183,10 +183,17 @@ impl Clients {
             } if service == STRONG_SERVICE => {
                 if let Some(args) = keyspace_command::read(&body) {
                     let call = (command, args);
-                    return keyspace_command::begin(engine, &self.world, call, done);
+                    return keyspace_command::begin(node_core, &self.world, call, done);
                 }
                 let call = (command, key, body);
-                strong_command::begin(engine, self.world.strong(), call, session, within_ms, done);
+                strong_command::begin(
+                    node_core,
+                    self.world.strong(),
+                    call,
+                    session,
+                    within_ms,
+                    done,
+                );
             }
             Request::Custom {
                 service, command, ..
@@ -199,42 +206,63 @@ impl Clients {
                     None => Ok(()),
                 };
                 let (strong, call) = (self.world.strong(), (command, body));
-                batch::begin(engine, strong, call, authorize, within_ms, done);
+                batch::begin(node_core, strong, call, authorize, within_ms, done);
             }
             Request::Custom {
                 service, command, ..
             } if service == SCAN_SERVICE => {
-                scan::begin(engine, self.world.strong(), &command, within_ms, done);
+                scan::begin(node_core, self.world.strong(), &command, within_ms, done);
             }
             Request::Custom {
                 service, command, ..
             } if service == TUNNEL_SERVICE => {
-                redis_tunnel::begin(engine, &self.world, from, (&command, body), within_ms, done);
+                redis_tunnel::begin(
+                    node_core,
+                    &self.world,
+                    from,
+                    (&command, body),
+                    within_ms,
+                    done,
+                );
             }
             Request::Custom {
                 service,
                 key,
                 command,
             } if service == SIBLINGS_SERVICE => {
-                siblings::begin(engine, (key, command, body), within_ms, done);
+                siblings::begin(node_core, (key, command, body), within_ms, done);
             }
             Request::Custom {
                 service,
                 key,
                 command,
-            } if machine_call::is_raft_machine(engine, &service) => {
+            } if machine_call::is_raft_machine(node_core, &service) => {
                 let call = (
                     service,
                     key,
                     if command.is_empty() { body } else { command },
                 );
-                machine_call::begin(engine, self.world.strong(), call, session, within_ms, done);
+                machine_call::begin(
+                    node_core,
+                    self.world.strong(),
+                    call,
+                    session,
+                    within_ms,
+                    done,
+                );
             }
-            request if plain_values::is_strong_value_request(engine, &request) => {
+            request if plain_values::is_strong_value_request(node_core, &request) => {
                 let call = (request, body);
-                plain_values::begin_in(engine, self.world.strong(), call, session, within_ms, done);
+                plain_values::begin_in(
+                    node_core,
+                    self.world.strong(),
+                    call,
+                    session,
+                    within_ms,
+                    done,
+                );
             }
-            request => begin(engine, request, body, within_ms, done),
+            request => begin(node_core, request, body, within_ms, done),
         }
     }
 

@@ -69,3 +69,11 @@ pub(crate) mod settings_names {
     #[deprecated(note = "use `FaultSwitches`")]
     pub type Switches = crate::settings::FaultSwitches;
 }
+
+impl crate::Node {
+    #[doc(hidden)]
+    #[deprecated(note = "use `node_core`")]
+    pub fn engine(&self) -> &std::sync::Arc<rkv_kv::NodeCore> {
+        self.node_core()
+    }
+}

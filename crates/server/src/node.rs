@@ -104,9 +104,9 @@ impl Node {
             users.clone(),
             user_gate.clone(),
         ));
-        let engine = Arc::downgrade(&components.engine);
-        let redis = Arc::new(RedisPeers::new(world.clone(), engine, users, user_gate));
-        let compactor = Arc::new(Compactor::new(&components.engine, &components.world));
+        let node_core = Arc::downgrade(&components.node_core);
+        let redis = Arc::new(RedisPeers::new(world.clone(), node_core, users, user_gate));
+        let compactor = Arc::new(Compactor::new(&components.node_core, &components.world));
         let scrubber = Arc::new(Scrubber::spawn(settings, &components)?);
         let telemetry = Arc::new(TelemetryPeers::new(&components.world));
         let inbox = Inbox {
@@ -114,14 +114,14 @@ impl Node {
             compactor: compactor.clone(),
             scrubber: scrubber.clone(),
             redis: redis.clone(),
-            engine: Arc::downgrade(&components.engine),
+            node_core: Arc::downgrade(&components.node_core),
             strong: Arc::downgrade(&components.strong),
             world: components.world.clone(),
             clients: clients.clone(),
         };
         components.transport.start(Some(listener), Arc::new(inbox));
         let ticker = tokio::spawn(tick(
-            Arc::downgrade(&components.engine),
+            Arc::downgrade(&components.node_core),
             Arc::downgrade(&components.strong),
             Arc::downgrade(&components.gossip),
             components.watchdog.clone(),
@@ -129,23 +129,26 @@ impl Node {
         let seed_driver = SeedDriver {
             seeds: settings.seeds.clone(),
             expect: settings.expect,
-            node_core: Arc::downgrade(&components.engine),
+            node_core: Arc::downgrade(&components.node_core),
             world: Arc::downgrade(&components.world),
         };
         let (has_chosen, chosen) = oneshot::channel();
         let join_task = tokio::spawn(seed_driver.run(has_chosen));
         let probe_task = tokio::spawn(probe_members(
-            Arc::downgrade(&components.engine),
+            Arc::downgrade(&components.node_core),
             Arc::downgrade(&components.world),
         ));
-        let engine = Arc::downgrade(&components.engine);
-        let membership =
-            confirm_membership(components.identity.clone(), engine, components.is_rejoining);
+        let node_core = Arc::downgrade(&components.node_core);
+        let membership = confirm_membership(
+            components.identity.clone(),
+            node_core,
+            components.is_rejoining,
+        );
         let membership_task = tokio::spawn(membership);
         let repair_watch = RepairWatch {
             storage_dir: settings.data_dir.join("storage"),
             store: Arc::downgrade(&components.store),
-            node_core: Arc::downgrade(&components.engine),
+            node_core: Arc::downgrade(&components.node_core),
             strong: Arc::downgrade(&components.strong),
             default_n: settings.defaults.n,
             lost_at_open: components.lost_at_open.clone(),
@@ -176,8 +179,8 @@ impl Node {
     }
 
     /// Returns the node core, which coordinates requests and holds the ring.
-    pub fn engine(&self) -> &Arc<NodeCore> {
-        &self.components.engine
+    pub fn node_core(&self) -> &Arc<NodeCore> {
+        &self.components.node_core
     }
 
     #[cfg(test)]
@@ -225,7 +228,7 @@ impl Node {
     pub fn reconcile_services(&self) -> bool {
         self.components
             .registry
-            .reconcile(self.components.engine.host())
+            .reconcile(self.components.node_core.host())
     }
 
     /// Calls [`reconcile_services`](Node::reconcile_services) periodically until it returns true.
@@ -238,7 +241,7 @@ impl Node {
     /// Returns whether this node is leaving the cluster. It may not know yet that its handoff is
     /// complete.
     pub fn is_leaving_ring(&self) -> bool {
-        let view = self.components.engine.view();
+        let view = self.components.node_core.view();
         let me = view.ring().members.get(view.me());
         me.is_some_and(|member| matches!(member.status, Status::Leaving | Status::Exiting))
     }
@@ -260,7 +263,7 @@ impl Node {
                 ("the strong keyspaces", components.strong.has_ended()),
                 ("the storage writer", components.store.has_ended()),
                 (DISK, components.store.is_lost()),
-                ("a vnode", components.engine.host().is_broken()),
+                ("a vnode", components.node_core.host().is_broken()),
             ];
             if let Some((part, _)) = signs.into_iter().find(|(_, has_ended)| *has_ended) {
                 return part;
@@ -286,7 +289,7 @@ impl Node {
     /// otherwise lose a voter with every restart. Call it before
     /// [`say_goodbye`](Node::say_goodbye).
     pub async fn leave_groups(&self) {
-        let is_alone = self.components.engine.view().peers_up().next().is_none();
+        let is_alone = self.components.node_core.view().peers_up().next().is_none();
         if self.components.is_volatile && !is_alone {
             let left =
                 tokio::time::timeout(LEAVE_GROUPS_TIMEOUT, self.components.strong.leave()).await;
@@ -312,7 +315,8 @@ impl Node {
         if self.components.transport.has_clients() {
             tokio::time::sleep(REDIRECT_PERIOD).await;
         }
-        let in_flight = || self.components.engine.in_flight() + self.components.strong.in_flight();
+        let in_flight =
+            || self.components.node_core.in_flight() + self.components.strong.in_flight();
         while in_flight() > 0 {
             tokio::time::sleep(TICK).await;
         }
@@ -358,11 +362,11 @@ impl Node {
         }
         if *self.ending.borrow() == Some(StopReason::Superseded { may_return: true })
             && let Some(me) = components
-                .engine
+                .node_core
                 .view()
                 .ring()
                 .members
-                .get(components.engine.me())
+                .get(components.node_core.me())
         {
             components.identity.lock().begin_anew(me.incarnation)?;
         }

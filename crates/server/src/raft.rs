@@ -77,7 +77,7 @@ fn run_inline(guard: Option<rkv_groups::InlineGuard>) {
 /// The environment of the thread that drives the groups.
 struct GroupsEnvironment {
     world: Weak<RealWorld>,
-    engine: Weak<NodeCore>,
+    node_core: Weak<NodeCore>,
     /// The last time returned, so that the clock stays monotonic during shutdown.
     last_ms: AtomicU64,
     machines: Machines,
@@ -95,18 +95,18 @@ impl Strong {
         identity: &Identity,
         machines: Machines,
         (store, data_dir): (Arc<dyn Store>, &Path),
-        engine: &Arc<NodeCore>,
+        node_core: &Arc<NodeCore>,
         world: &Arc<RealWorld>,
         memory: &MemoryBudget,
     ) -> anyhow::Result<Arc<Strong>> {
         let limits = rkv_types::Limits {
-            value_bytes: engine.bounds().value_bytes,
-            request_bytes: engine.bounds().request_bytes,
-            request_time: Duration::from_millis(engine.bounds().request_ms),
+            value_bytes: node_core.bounds().value_bytes,
+            request_bytes: node_core.bounds().request_bytes,
+            request_time: Duration::from_millis(node_core.bounds().request_ms),
             inline_time: INLINE_TIME,
             ..rkv_types::Limits::default()
         };
-        let now = engine.now_ms();
+        let now = node_core.now_ms();
         let (options, of_groups) = (Options::default(), machines.clone());
         let mut groups =
             Groups::open_with(of_groups, identity, store.clone(), options, limits, now)?;
@@ -117,13 +117,16 @@ impl Strong {
         }
         let awaits_rebuild = rkv_storage::set_aside::awaits_rebuild(&data_dir.join("storage"));
         groups.take(now, rkv_groups::Event::AwaitsRebuild(awaits_rebuild));
-        groups.keeps_asides(diverged_export::exporter(data_dir, Arc::downgrade(engine)));
+        groups.keeps_asides(diverged_export::exporter(
+            data_dir,
+            Arc::downgrade(node_core),
+        ));
         let kept = diverged_export::all(data_dir).into_iter();
-        kept.for_each(|text| engine.host().note(text));
+        kept.for_each(|text| node_core.host().note(text));
         let myself = Arc::new(OnceLock::new());
         let environment = GroupsEnvironment {
             world: Arc::downgrade(world),
-            engine: Arc::downgrade(engine),
+            node_core: Arc::downgrade(node_core),
             last_ms: AtomicU64::new(now),
             machines: machines.clone(),
             strong: myself.clone(),
@@ -141,42 +144,45 @@ impl Strong {
         let _ = myself.set(Arc::downgrade(&strong));
         let weak = Arc::downgrade(&strong);
         let reports = move || weak.upgrade().map_or(Vec::new(), |strong| strong.reports());
-        engine.host().knows_groups(Box::new(reports));
+        node_core.host().knows_groups(Box::new(reports));
         world.attach_strong(&strong);
         // This must happen before the node can report ready.
-        stopped_replicas::report(engine.host(), &strong.driver.told().stopped);
-        strong.refresh(engine);
+        stopped_replicas::report(node_core.host(), &strong.driver.told().stopped);
+        strong.refresh(node_core);
         Ok(strong)
     }
 
     /// Passes changes of the view and the clock to the groups. Call it about twenty times per
     /// second.
-    pub(crate) fn refresh(&self, engine: &NodeCore) {
-        self.pass_clock(engine);
-        let now = engine.now_ms();
+    pub(crate) fn refresh(&self, node_core: &NodeCore) {
+        self.pass_clock(node_core);
+        let now = node_core.now_ms();
         if now >= self.alarms_updated_at.load(Ordering::Relaxed) + ALARM_INTERVAL_MS {
             self.alarms_updated_at.store(now, Ordering::Relaxed);
-            crate::raft::log_time::report(engine, &self.reports());
-            let silent = engine.silent_peers();
+            crate::raft::log_time::report(node_core, &self.reports());
+            let silent = node_core.silent_peers();
             if !silent.is_empty() {
                 self.driver.silent_peers(silent);
             }
-            report_leaderless(engine, &self.driver.told().leaderless);
-            stopped_replicas::report(engine.host(), &self.driver.told().stopped);
-            crate::raft::diverged_replicas::report(engine.host(), &self.driver.told().comparisons);
+            report_leaderless(node_core, &self.driver.told().leaderless);
+            stopped_replicas::report(node_core.host(), &self.driver.told().stopped);
+            crate::raft::diverged_replicas::report(
+                node_core.host(),
+                &self.driver.told().comparisons,
+            );
         }
         // Read the view under the lock, so that two callers cannot deliver views out of order.
         let mut seen = self.seen.lock();
-        let view = engine.view();
+        let view = node_core.view();
         if seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &view)) {
             self.driver.sees(seen_by_groups(&view));
             *seen = Some(view);
         }
     }
 
-    fn pass_clock(&self, engine: &NodeCore) {
+    fn pass_clock(&self, node_core: &NodeCore) {
         let mut last = self.clock.lock();
-        let reading = engine.majority_time();
+        let reading = node_core.majority_time();
         if last.is_none_or(|last| reading.supersedes(&last)) {
             self.driver.clock_reading(*last.insert(reading));
         }
@@ -212,9 +218,9 @@ impl Strong {
     }
 
     /// Returns the leader for `slot`, or this node if the leader is unknown.
-    pub(crate) fn leader(&self, engine: &NodeCore, keyspace: &str, slot: Slot) -> NodeName {
+    pub(crate) fn leader(&self, node_core: &NodeCore, keyspace: &str, slot: Slot) -> NodeName {
         let known = self.presumed_leader(keyspace, slot.0);
-        known.unwrap_or_else(|| engine.me().clone())
+        known.unwrap_or_else(|| node_core.me().clone())
     }
 
     /// See [`Driver::leader`].
@@ -416,8 +422,8 @@ impl Strong {
     }
 
     /// Returns the longest recent time for which all groups on this node had to wait.
-    pub fn longest_turn(&self, engine: &NodeCore) -> std::time::Duration {
-        self.driver.longest_turn(engine.now_ms())
+    pub fn longest_turn(&self, node_core: &NodeCore) -> std::time::Duration {
+        self.driver.longest_turn(node_core.now_ms())
     }
 
     /// Returns whether the groups' driver has exited.
@@ -491,20 +497,20 @@ impl Environment for GroupsEnvironment {
     }
 
     fn begin(&self, keyspace: String, group: u32, over: Option<u32>, store: StoreId) {
-        let Some(engine) = self.engine.upgrade() else {
+        let Some(node_core) = self.node_core.upgrade() else {
             return;
         };
         let change = KeyspaceChange::Begin {
             name: keyspace.clone(),
             group,
             over,
-            founder: engine.me().clone(),
+            founder: node_core.me().clone(),
             store: store.0,
             is_machine: self.machines.get(&keyspace).is_some(),
         };
         let strong = self.strong.clone();
-        let is_listed = engine.view().ring().keyspaces.named(&keyspace).is_some();
-        let creation = self.creation(&keyspace, engine.view().ring().format_2);
+        let is_listed = node_core.view().ring().keyspaces.named(&keyspace).is_some();
+        let creation = self.creation(&keyspace, node_core.view().ring().format_2);
         let creation = creation.filter(|_| !is_listed);
         let done = move |result: Result<AdminReply, AdminError>| {
             let strong = strong.get().and_then(Weak::upgrade);
@@ -519,33 +525,33 @@ impl Environment for GroupsEnvironment {
             }
         };
         let Some(creation) = creation else {
-            return engine.admin(AdminRequest::Keyspace(change), Box::new(done));
+            return node_core.admin(AdminRequest::Keyspace(change), Box::new(done));
         };
-        let asked = engine.clone();
+        let asked = node_core.clone();
         let then = move |result: Result<AdminReply, AdminError>| match result {
             Ok(_) | Err(AdminError::KeyspaceExists { .. }) => {
                 asked.admin(AdminRequest::Keyspace(change), Box::new(done));
             }
             Err(refusal) => done(Err(refusal)),
         };
-        engine.admin(AdminRequest::Keyspace(creation), Box::new(then));
+        node_core.admin(AdminRequest::Keyspace(creation), Box::new(then));
     }
 
     fn shards(&self, keyspace: String, change: ShardChange) {
-        if let Some(engine) = self.engine.upgrade() {
+        if let Some(node_core) = self.node_core.upgrade() {
             let name = keyspace;
             let change = KeyspaceChange::Shards { name, change };
             // A rejected change is either outdated or will be requested again.
-            engine.admin(AdminRequest::Keyspace(change), Box::new(|_| ()));
+            node_core.admin(AdminRequest::Keyspace(change), Box::new(|_| ()));
         }
     }
 }
 
 /// Raises or clears the alarm for keyspaces without a leader, shown in `rkv status` and the
 /// metrics.
-fn report_leaderless(engine: &NodeCore, all: &[Leaderless]) {
+fn report_leaderless(node_core: &NodeCore, all: &[Leaderless]) {
     let Some(first) = all.first() else {
-        engine.host().recovered(AlarmKind::NoLeader);
+        node_core.host().recovered(AlarmKind::NoLeader);
         return;
     };
     let nodes: Vec<&str> = first.missing.iter().map(NodeName::as_str).collect();
@@ -572,7 +578,9 @@ fn report_leaderless(engine: &NodeCore, all: &[Leaderless]) {
             format!("start them, or if they are lost: rkv cluster recover --without {lost}"),
         )
     };
-    engine.host().troubled(AlarmKind::NoLeader, what, &remedy);
+    node_core
+        .host()
+        .troubled(AlarmKind::NoLeader, what, &remedy);
 }
 
 /// Returns whether a retry would be rejected too. Other rejections stem from concurrent requests or
@@ -624,7 +632,7 @@ mod tests {
                 commands: vec![vec!["INCR".into(), "visits".into()]],
                 waits_ms: None,
             };
-            let until_ms = node.engine().now_ms() + 10_000;
+            let until_ms = node.node_core().now_ms() + 10_000;
             let done = move |result| drop(tx.send(result));
             node.strong().ask(STRONG_NAME, request, until_ms, done);
             let replies = rx.await.unwrap().unwrap();

@@ -35,7 +35,7 @@ impl TestCluster {
                 let comparisons = running.node.strong().compare_states(request);
                 let comparisons = comparisons.into_iter();
                 completed.extend(comparisons.filter(|it| it.completed_request >= request));
-                pending.extend(seen_by_groups(&running.node.engine().view()).groups);
+                pending.extend(seen_by_groups(&running.node.node_core().view()).groups);
             }
             if let Some(divergence) = completed.iter().find_map(|it| it.divergence.as_ref()) {
                 return Err(error(divergence));

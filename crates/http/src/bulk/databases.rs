@@ -36,7 +36,7 @@ pub(crate) struct DeleteParams {
 }
 
 fn redis_data(http: &Http) -> Result<RedisData, ApiError> {
-    http.engine.check_joined()?;
+    http.node_core.check_joined()?;
     let data = http.watched.redis_handle.data();
     data.ok_or_else(|| ApiError::busy("starting", "this node is starting or stopping; retry"))
 }
@@ -51,11 +51,11 @@ fn from_reply(text: String) -> ApiError {
 
 /// `GET /v1/databases`
 pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Databases>, ApiError> {
-    let (redis, bounds) = (redis_data(&http)?, http.engine.bounds());
+    let (redis, bounds) = (redis_data(&http)?, http.node_core.bounds());
     Ok(Json(Databases {
         keyspaces: redis.databases().to_vec(),
         standalone: redis.is_standalone(),
-        upgraded: http.engine.view().ring().version() >= WITH_FORMAT_2,
+        upgraded: http.node_core.view().ring().version() >= WITH_FORMAT_2,
         functions: redis.supports_functions(),
         key_bytes: bounds.key_bytes,
         value_bytes: bounds.value_bytes,

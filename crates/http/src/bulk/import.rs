@@ -66,13 +66,13 @@ pub(crate) async fn import(
     // field with a TTL is named twice.
     let extra_bytes = match (is_user_state, is_raft) {
         (true, _) => 2 * MAX_STATE_BYTES,
-        (_, true) => 4 * http.engine.bounds().request_bytes,
+        (_, true) => 4 * http.node_core.bounds().request_bytes,
         _ => 2 * MAX_CHUNK_BYTES,
     };
     let Raw(body) = Raw::up_to(http.body_bytes() + extra_bytes, request, &http).await?;
     let (body, target) = (body.freeze(), target?);
     let (mut records, mut lines) = (Vec::new(), Vec::new());
-    let (mut ended, now_ms) = (0, http.engine.wall_ms());
+    let (mut ended, now_ms) = (0, http.node_core.wall_ms());
     let mut start = 0;
     let ends = memchr::memchr_iter(b'\n', &body).chain([body.len()]);
     for (at, end) in ends.enumerate() {
@@ -111,7 +111,7 @@ pub(crate) async fn import(
                     if let UserState::Machine(machine) = &target
                         && let Some(change) = machine.registration()?
                     {
-                        apply_change(&http.engine, change).await?;
+                        apply_change(&http.node_core, change).await?;
                     }
                     target.write(states).await.map(|()| None)
                 }
@@ -131,7 +131,7 @@ pub(crate) async fn import(
 impl Http {
     /// Fails if the record's key or value exceeds this node's limits.
     fn check(&self, record: Record, is_raft: bool) -> Result<Record, ApiError> {
-        let (bounds, mut required) = (self.engine.bounds(), RequiredLimits::default());
+        let (bounds, mut required) = (self.node_core.bounds(), RequiredLimits::default());
         required.add(&record, is_raft);
         let (length, most) = (required.key_bytes, bounds.key_bytes);
         if length > most {

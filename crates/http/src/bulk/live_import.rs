@@ -55,7 +55,7 @@ pub(crate) async fn position(
     Params(params): Params<PositionParams>,
 ) -> Result<Json<ImportPosition>, ApiError> {
     http.check_live_import()?;
-    let view = http.engine.view();
+    let view = http.node_core.view();
     let listed = view.ring().keyspaces.named(&params.keyspace);
     let mut position = String::new();
     if listed.is_some_and(|(_, it)| it.rule == Rule::Strong) {
@@ -76,11 +76,11 @@ pub(crate) async fn step(
     Params(params): Params<StepParams>,
     request: HttpRequest,
 ) -> Result<Json<StepResult>, ApiError> {
-    let bounds = http.engine.bounds();
+    let bounds = http.node_core.bounds();
     let Raw(body) = Raw::up_to(http.body_bytes() + bounds.request_bytes, request, &http).await?;
     http.check_live_import()?;
     let name = &params.keyspace;
-    if !plain_values::is_strong(&http.engine, name) {
+    if !plain_values::is_strong(&http.node_core, name) {
         let text = format!(
             "keyspace {name} is not a strong keyspace: set redis.mode = standalone, or list \
              strong keyspaces in redis.databases"
@@ -152,8 +152,8 @@ fn oversized(commands: &[Vec<Bytes>], most: usize) -> Option<StepResult> {
 
 impl Http {
     fn check_live_import(&self) -> Result<(), ApiError> {
-        self.engine.check_joined()?;
-        if self.engine.view().ring().version() < WITH_LIVE_IMPORT {
+        self.node_core.check_joined()?;
+        if self.node_core.view().ring().version() < WITH_LIVE_IMPORT {
             let text = "a live import requires all members to support it: upgrade them and run \
                         `rkv cluster upgrade`";
             return Err(ApiError::refused("too_old", text));
@@ -164,7 +164,7 @@ impl Http {
     async fn ask(&self, keyspace: &str, request: Request) -> Result<Bytes, Failure> {
         let groups = self.watched.strong.as_ref().ok_or(Failure::NoLeader)?;
         let (sender, receiver) = oneshot::channel();
-        let until_ms = self.engine.now_ms() + TIMEOUT_MS;
+        let until_ms = self.node_core.now_ms() + TIMEOUT_MS;
         let done = move |result| drop(sender.send(result));
         groups.ask(keyspace, EncodedRequest::from(request), until_ms, done);
         receiver.await.unwrap_or(Err(Failure::Unknown))

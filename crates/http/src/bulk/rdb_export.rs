@@ -91,7 +91,7 @@ async fn export(
 
 /// Returns the databases that can have keys. Of those that share a keyspace, it returns the first.
 fn databases(http: &Http, data: &RedisData) -> Vec<(u64, String)> {
-    let (view, mut databases) = (http.engine.view(), Vec::<(u64, String)>::new());
+    let (view, mut databases) = (http.node_core.view(), Vec::<(u64, String)>::new());
     for (number, name) in (0..).zip(data.databases()) {
         let exists = is_created_on_first_use(name) || view.ring().keyspaces.named(name).is_some();
         if exists && databases.iter().all(|(_, earlier)| earlier != name) {

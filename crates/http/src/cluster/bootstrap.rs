@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) async fn bootstrap(
     State(http): State<Arc<Http>>,
 ) -> Result<Json<Bootstrapped>, ApiError> {
-    let node_core = &http.engine;
+    let node_core = &http.node_core;
     if let Some(contact) = node_core.asked() {
         let message = format!(
             "this node's join is staged at {contact}: run `rkv cluster commit` there, or withdraw \

@@ -106,7 +106,7 @@ pub(crate) async fn show(
     State(http): State<Arc<Http>>,
     Params(params): Params<CanStopParams>,
 ) -> Result<Json<CanStop>, ApiError> {
-    let node = params.node.unwrap_or_else(|| http.engine.me().clone());
+    let node = params.node.unwrap_or_else(|| http.node_core.me().clone());
     let cluster_report = ClusterReport::take(&http).await?;
     if !cluster_report.ring().members.contains_key(&node) {
         return Err(AdminError::NotMember { node }.into());

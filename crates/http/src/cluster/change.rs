@@ -70,7 +70,7 @@ async fn stage(
 ) -> Result<Json<Staged>, ApiError> {
     Ok(Json(Staged {
         ok: true,
-        epoch: change(&http.engine, request).await?.0,
+        epoch: change(&http.node_core, request).await?.0,
         staged: shown_one(&staged),
     }))
 }
@@ -85,7 +85,7 @@ pub(crate) async fn join(
             format!("the peer address must be the host:port of a peer listener, not {peer:?}");
         return Err(ApiError::usage("bad_peer", message));
     }
-    let node = http.engine.me().clone();
+    let node = http.node_core.me().clone();
     stage(&http, AdminRequest::Join { peer }, Change::Join { node }).await
 }
 
@@ -102,7 +102,7 @@ pub(crate) async fn leave(
     State(http): State<Arc<Http>>,
     Body(LeaveRequest { node }): Body<LeaveRequest>,
 ) -> Result<Json<Staged>, ApiError> {
-    let node = node.map_or_else(|| http.engine.me().clone(), NodeName::from);
+    let node = node.map_or_else(|| http.node_core.me().clone(), NodeName::from);
     let request = AdminRequest::Leave { node: node.clone() };
     stage(&http, request, Change::Leave { node }).await
 }
@@ -194,7 +194,7 @@ pub(crate) async fn down(
     };
     Ok(Json(MarkedDown {
         ok: true,
-        epoch: change(&http.engine, request).await?.0,
+        epoch: change(&http.node_core, request).await?.0,
         down: node,
     }))
 }
@@ -214,7 +214,7 @@ pub(crate) async fn recover(
     };
     Ok(Json(Recovered {
         ok: true,
-        epoch: change(&http.engine, request).await?.0,
+        epoch: change(&http.node_core, request).await?.0,
         without: body.without,
     }))
 }
@@ -258,11 +258,11 @@ async fn recover_strong(http: &Http, is_accepted: bool) -> Result<Json<Recovered
 
 /// `POST /v1/cluster/cancel`
 pub(crate) async fn cancel(State(http): State<Arc<Http>>) -> Result<Json<Cancelled>, ApiError> {
-    let pending = rkv_ring::moves::transfers(http.engine.view().ring()).len();
+    let pending = rkv_ring::moves::transfers(http.node_core.view().ring()).len();
     Ok(Json(Cancelled {
         ok: true,
         cancelled: pending as u64,
-        epoch: change(&http.engine, AdminRequest::Cancel).await?.0,
+        epoch: change(&http.node_core, AdminRequest::Cancel).await?.0,
     }))
 }
 
@@ -279,8 +279,8 @@ pub(crate) async fn commit(
     State(http): State<Arc<Http>>,
     Body(CommitRequest { plan }): Body<CommitRequest>,
 ) -> Result<Json<Committed>, ApiError> {
-    let engine = &http.engine;
-    let now = staged(engine).await?;
+    let node_core = &http.node_core;
+    let now = staged(node_core).await?;
     let transfers = now.as_ref().map_or(0, |now| now.transfers.len());
     let plan = plan.or(now.map(|now| now.id));
     let request = AdminRequest::Commit {
@@ -289,7 +289,7 @@ pub(crate) async fn commit(
     };
     Ok(Json(Committed {
         ok: true,
-        epoch: change(engine, request).await?.0,
+        epoch: change(node_core, request).await?.0,
         plan: plan.unwrap_or_default(),
         transfers: transfers as u64,
     }))
@@ -297,10 +297,10 @@ pub(crate) async fn commit(
 
 /// `POST /v1/cluster/clear`
 pub(crate) async fn clear(State(http): State<Arc<Http>>) -> Result<Json<Cleared>, ApiError> {
-    let was = staged(&http.engine).await?;
+    let was = staged(&http.node_core).await?;
     Ok(Json(Cleared {
         ok: true,
-        epoch: change(&http.engine, AdminRequest::Clear).await?.0,
+        epoch: change(&http.node_core, AdminRequest::Clear).await?.0,
         cleared: was.map_or(Vec::new(), |was| shown(&was.changes)),
     }))
 }

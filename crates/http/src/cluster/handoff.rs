@@ -15,7 +15,7 @@ use rkv_api::documents::{HandoffRequest, HandoffSetting};
 
 /// Returns the current settings. They are stored in the ring, so all nodes share them.
 fn setting(http: &Http) -> HandoffSetting {
-    let host = http.engine.host();
+    let host = http.node_core.host();
     let view = host.view();
     let settings = view.ring().handoff;
     HandoffSetting {
@@ -57,6 +57,6 @@ pub(crate) async fn replace(
     Body(request): Body<HandoffRequest>,
 ) -> Result<Json<HandoffSetting>, ApiError> {
     let request = changed(request)?;
-    change(&http.engine, AdminRequest::Handoff(request)).await?;
+    change(&http.node_core, AdminRequest::Handoff(request)).await?;
     Ok(Json(setting(&http)))
 }

@@ -233,7 +233,7 @@ fn cannot_leave(view: &View, changes: &[rkv_ring::Change], members: &[&NodeName]
 
 /// `GET /v1/cluster/plan`
 pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<PlanDocument>, ApiError> {
-    let plan = staged(&http.engine).await?;
+    let plan = staged(&http.node_core).await?;
     let cluster_report = ClusterReport::take(&http).await?;
     Ok(Json(document(&cluster_report, plan)))
 }

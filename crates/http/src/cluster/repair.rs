@@ -101,14 +101,14 @@ async fn ask(
     selection: &Selection,
     begin: bool,
 ) -> Result<(Arc<View>, ByNode), ApiError> {
-    let view = http.engine.view();
+    let view = http.node_core.view();
     check(&view, selection)?;
     let ask = RepairRequest {
         partition: selection.partition.map(Partition),
         node: selection.node.clone(),
         begin,
     };
-    let replies = await_callback(|done| http.engine.mend(&ask, done)).await?;
+    let replies = await_callback(|done| http.node_core.mend(&ask, done)).await?;
     Ok((view, replies))
 }
 

@@ -110,10 +110,10 @@ pub(crate) async fn show(
     Params(params): Params<RingParams>,
 ) -> Result<Response, ApiError> {
     if params.key.is_none() && params.key_base64.is_none() {
-        return Ok(Json(owners(http.engine.view().ring())).into_response());
+        return Ok(Json(owners(http.node_core.view().ring())).into_response());
     }
     let key = key_of(params.key, params.key_base64)?;
-    let (slot, preflist) = http.engine.preflist(&key);
+    let (slot, preflist) = http.node_core.preflist(&key);
     Ok(Json(key_location(&key, slot, &preflist)).into_response())
 }
 

@@ -131,9 +131,9 @@ fn removed_node_status(view: Arc<View>) -> Settled {
 
 async fn status(http: &Http) -> Result<Settled, ApiError> {
     // A join can begin or complete while reports are collected, so check before and after.
-    let mut joins = BTreeSet::from_iter(pending_joins(&http.engine));
+    let mut joins = BTreeSet::from_iter(pending_joins(&http.node_core));
     let mut status = document(&ClusterReport::take(http).await?);
-    joins.extend(pending_joins(&http.engine));
+    joins.extend(pending_joins(&http.node_core));
     status.settled &= joins.is_empty();
     status.waits_for.extend(joins);
     Ok(status)
@@ -143,7 +143,7 @@ async fn status(http: &Http) -> Result<Settled, ApiError> {
 pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Settled>, ApiError> {
     tokio::select! {
         biased;
-        () = http.state.let_go() => Ok(Json(removed_node_status(http.engine.view()))),
+        () = http.state.let_go() => Ok(Json(removed_node_status(http.node_core.view()))),
         status = status(&http) => Ok(Json(status?)),
     }
 }

@@ -15,14 +15,14 @@ use crate::report::ClusterReport;
 
 /// `POST /v1/cluster/upgrade`
 pub(crate) async fn upgrade(State(http): State<Arc<Http>>) -> Result<Json<Upgraded>, ApiError> {
-    if http.engine.awaits_join() || http.engine.asked().is_some() {
+    if http.node_core.awaits_join() || http.node_core.asked().is_some() {
         let message = "this node has not joined its cluster yet; send the request to a member";
         return Err(ApiError::refused("awaits_join", message));
     }
-    let view = http.engine.view();
+    let view = http.node_core.view();
     let changed = !view.ring().format_2;
     let epoch = match changed {
-        true => change(&http.engine, AdminRequest::Upgrade).await?,
+        true => change(&http.node_core, AdminRequest::Upgrade).await?,
         false => view.ring().epoch,
     };
     Ok(Json(Upgraded {

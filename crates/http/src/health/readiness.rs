@@ -67,7 +67,7 @@ pub(crate) async fn check(http: &Http) -> Option<NotReady> {
 /// Returns whether this node has no alarms and reaches a majority of each partition's owners, so
 /// that no other node could do better.
 fn is_healthy(http: &Http) -> bool {
-    let (view, host) = (http.engine.view(), http.engine.host());
+    let (view, host) = (http.node_core.view(), http.node_core.host());
     let missing = host.vitals().unwrap_or_default().missing_ms;
     let enough = usize::from(majority(view.ring().replicas));
     let is_reached = |node: &&NodeName| view.is_up(node) && !missing.contains_key(*node);

@@ -244,8 +244,8 @@ fn health(view: &View, report: &Report) -> [usize; 3] {
 }
 
 /// Writes the metrics of hints, tombstones, transfers and vnode load.
-pub(super) fn write_transfers(engine: &NodeCore, report: &Report, text: &mut Text) {
-    let figures = engine.host().figures();
+pub(super) fn write_transfers(node_core: &NodeCore, report: &Report, text: &mut Text) {
+    let figures = node_core.host().figures();
     let hints: u64 = report.hints.iter().map(|hint| hint.keys).sum();
     text.one(
         "rkv_hints_pending",
@@ -307,7 +307,7 @@ pub(super) fn write_transfers(engine: &NodeCore, report: &Report, text: &mut Tex
         "rkv_anti_entropy_repairs_total",
         Kind::Counter,
         "Entries in this node's replicas that anti-entropy repaired.",
-        engine.host().repairs() as f64,
+        node_core.host().repairs() as f64,
     );
     text.one(
         "rkv_overload_rejections_total",

@@ -5,9 +5,9 @@ use crate::Http;
 
 /// Writes the budget, and the limit and use of its parts.
 pub(super) fn write(http: &Http, text: &mut Text) {
-    let (engine, parts) = (&http.engine, &http.watched);
+    let (node_core, parts) = (&http.node_core, &http.watched);
     let (budget, limits) = (&parts.memory, &parts.memory.storage);
-    let store = engine.host().store().memory_use();
+    let store = node_core.host().store().memory_use();
     let strong = parts.strong.as_ref();
     let log_bytes = strong.map_or(0, |strong| strong.figures().log_bytes);
     let in_store = |part, limit: u64, used: u64| (part, limit as f64, used as f64);
@@ -38,7 +38,7 @@ pub(super) fn write(http: &Http, text: &mut Text) {
         other(
             "quorum_requests",
             budget.quorum_request_bytes,
-            engine.in_flight_bytes(),
+            node_core.in_flight_bytes(),
         ),
     ];
     let help = "The node's memory budget, limits.memory_budget_bytes.";

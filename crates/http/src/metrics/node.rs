@@ -57,8 +57,8 @@ pub(super) fn write_redis(redis: &RedisMetrics, text: &mut Text) {
 }
 
 /// Writes the metrics of the storage engine and its replicas.
-pub(super) fn write_storage(engine: &NodeCore, backend: &str, report: &Report, text: &mut Text) {
-    let stats = engine.host().store().stats();
+pub(super) fn write_storage(node_core: &NodeCore, backend: &str, report: &Report, text: &mut Text) {
+    let stats = node_core.host().store().stats();
     let labels = [("backend", backend)];
     text.family(
         "rkv_storage_bytes",
@@ -144,13 +144,13 @@ fn write_copies(report: &Report, text: &mut Text) {
 
 /// Writes the key counts of the local replicas. A sum over the cluster counts each key once per
 /// replica.
-pub(super) fn write_keyspaces(engine: &NodeCore, report: &Report, text: &mut Text) {
+pub(super) fn write_keyspaces(node_core: &NodeCore, report: &Report, text: &mut Text) {
     let help = "Keys in this node's replicas, by keyspace.";
     text.family("rkv_copies_keys", Kind::Gauge, help);
     let all: u64 = report.copies.iter().map(|copy| copy.live).sum();
     let counts = || report.copies.iter().flat_map(|copy| &copy.elsewhere);
     let elsewhere: u64 = counts().map(|keys| keys.live).sum();
-    for keyspace in engine.keyspaces().all() {
+    for keyspace in node_core.keyspaces().all() {
         let own = counts().filter(|keys| keys.keyspace == keyspace.id);
         let keys = match keyspace.id {
             DEFAULT_KEYSPACE => all.saturating_sub(elsewhere),

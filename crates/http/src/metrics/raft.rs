@@ -44,14 +44,14 @@ const GAUGES: [Gauge; 5] = [
 ];
 
 /// Writes the totals over all replicas.
-pub(super) fn write_totals(engine: &NodeCore, strong: &Strong, text: &mut Text) {
+pub(super) fn write_totals(node_core: &NodeCore, strong: &Strong, text: &mut Text) {
     let (counts, metrics) = (strong.figures(), strong.raft_metrics());
     text.one(
         "rkv_strong_longest_turn_seconds",
         Kind::Gauge,
         "Longest turn of the thread that drives this node's Raft groups, over the last one to two \
          minutes. Heartbeats and all groups wait during a turn.",
-        strong.longest_turn(engine).as_secs_f64(),
+        strong.longest_turn(node_core).as_secs_f64(),
     );
     for (name, help, value) in [
         (

@@ -28,7 +28,7 @@ const INITIAL_PAGE_ELEMENTS: u32 = 64;
 
 /// An eventual keyspace.
 pub(crate) struct Eventual {
-    pub(super) engine: Arc<NodeCore>,
+    pub(super) node_core: Arc<NodeCore>,
     pub(super) keyspace: Arc<Keyspace>,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Cursor {
 impl Eventual {
     /// Lists a page of keys starting at `position`.
     pub(super) async fn page(&self, position: u64, most: u32) -> Result<Page, RecordError> {
-        let scan = |done| self.engine.scan(&self.keyspace, position, most, done);
+        let scan = |done| self.node_core.scan(&self.keyspace, position, most, done);
         Ok(await_callback(scan).await??)
     }
 
@@ -59,12 +59,12 @@ impl Eventual {
     async fn first(&self, key: &Bytes) -> Result<Option<Piece>, RecordError> {
         let options = GetOptions::default();
         for _ in 0..MAX_READ_ATTEMPTS {
-            let get = |done| self.engine.get(&self.keyspace, key, &options, done);
+            let get = |done| self.node_core.get(&self.keyspace, key, &options, done);
             let got = await_callback(get).await??;
             let Some(object) = got.object else {
                 return Ok(None);
             };
-            let (version, wall_ms) = (object.version(), self.engine.wall_ms());
+            let (version, wall_ms) = (object.version(), self.node_core.wall_ms());
             if let Some(value) = object.read(wall_ms) {
                 let content = self.with_siblings(key, value.clone()).await?;
                 return Ok(Some(piece(key, content, version.ends_ms(), None)));
@@ -106,7 +106,7 @@ impl Eventual {
         }
         let options = GetOptions::default();
         let get = |done| {
-            self.engine
+            self.node_core
                 .get_siblings(&self.keyspace, key, &options, done);
         };
         let mut values = await_callback(get).await??.values;
@@ -118,7 +118,7 @@ impl Eventual {
     }
 
     async fn parts(&self, key: &Bytes, wanted: ElementSelection) -> Result<KeyRead, RecordError> {
-        let read = |done| self.engine.parts(&self.keyspace, key, wanted, done);
+        let read = |done| self.node_core.parts(&self.keyspace, key, wanted, done);
         Ok(await_callback(read).await??)
     }
 
@@ -144,7 +144,7 @@ impl Eventual {
         let held = self
             .parts(key, ElementSelection::Page { of, from, most })
             .await?;
-        let wall_ms = self.engine.wall_ms();
+        let wall_ms = self.node_core.wall_ms();
         let head = held.head.as_ref();
         if head.and_then(|head| head.version().collection_at(wall_ms)) != Some(birth) {
             return Ok(None);
@@ -192,7 +192,10 @@ impl Eventual {
 
     async fn put(&self, key: &Bytes, write: Write) -> Result<(), RecordError> {
         let options = PutOptions::default();
-        let put = |done| self.engine.put(&self.keyspace, key, write, &options, done);
+        let put = |done| {
+            self.node_core
+                .put(&self.keyspace, key, write, &options, done)
+        };
         await_callback(put).await??;
         Ok(())
     }
@@ -214,7 +217,7 @@ impl Eventual {
             }
             let sibling = Sibling::of(write, None);
             let put = |done| {
-                self.engine
+                self.node_core
                     .put_sibling(keyspace, key, sibling, &options, done);
             };
             await_callback(put).await??;
@@ -281,8 +284,8 @@ impl Eventual {
             parts: parts.collect(),
         };
         let options = PutOptions::default();
-        let (engine, keyspace) = (&self.engine, &self.keyspace);
-        let write = |done| engine.change_parts(keyspace, &key, (change, held), &options, done);
+        let (node_core, keyspace) = (&self.node_core, &self.keyspace);
+        let write = |done| node_core.change_parts(keyspace, &key, (change, held), &options, done);
         if await_callback(write).await?? == Changed::OtherType {
             return Err(RecordError::changes(&key));
         }
@@ -291,7 +294,7 @@ impl Eventual {
                 at_ms: ends_ms,
                 when: ExpiryCondition::Always,
             };
-            await_callback(|done| engine.end(keyspace, &key, ending, &options, done)).await??;
+            await_callback(|done| node_core.end(keyspace, &key, ending, &options, done)).await??;
         }
         Ok(())
     }

@@ -111,19 +111,22 @@ pub(crate) enum Keyspace {
 impl Keyspace {
     /// Looks up a keyspace. Fails if it does not exist. The caller has ruled out a machine.
     pub(crate) fn named(
-        engine: &Arc<NodeCore>,
+        node_core: &Arc<NodeCore>,
         groups: Option<&Arc<Groups>>,
         name: &str,
     ) -> Result<Keyspace, RecordError> {
-        engine.check_joined()?;
-        let engine = engine.clone();
-        if !plain_values::is_strong(&engine, name) {
-            let keyspace = engine.keyspace(Some(name))?;
-            let keyspace = Arc::new(keyspace.with_owner_reads(engine.view().ring().replicas));
-            return Ok(Keyspace::Eventual(Eventual { engine, keyspace }));
+        node_core.check_joined()?;
+        let node_core = node_core.clone();
+        if !plain_values::is_strong(&node_core, name) {
+            let keyspace = node_core.keyspace(Some(name))?;
+            let keyspace = Arc::new(keyspace.with_owner_reads(node_core.view().ring().replicas));
+            return Ok(Keyspace::Eventual(Eventual {
+                node_core,
+                keyspace,
+            }));
         }
         Ok(Keyspace::Strong(Strong {
-            engine,
+            node_core,
             groups: groups.cloned().ok_or(RecordError::Stopping)?,
             name: name.to_owned(),
             snapshot: None,

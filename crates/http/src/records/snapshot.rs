@@ -50,8 +50,8 @@ fn position(reply: Bytes) -> Result<Position, RecordError> {
 impl Snapshot {
     /// Looks up the keyspaces in a comma-separated list. Fails unless all are Raft keyspaces.
     pub(crate) fn of(http: &Http, names: &str) -> Result<Snapshot, ApiError> {
-        http.engine.check_joined()?;
-        if http.engine.view().ring().version() < WITH_BACKUP_SNAPSHOTS {
+        http.node_core.check_joined()?;
+        if http.node_core.view().ring().version() < WITH_BACKUP_SNAPSHOTS {
             let text = "snapshots need data format 2: run `rkv cluster upgrade`";
             return Err(ApiError::refused("too_old", text));
         }
@@ -67,7 +67,7 @@ impl Snapshot {
                 _ => return Err(bad("is not a Raft keyspace, so it has no snapshots")),
             };
             let keyspace = Strong {
-                engine: http.engine.clone(),
+                node_core: http.node_core.clone(),
                 groups: http.watched.strong.clone().ok_or(RecordError::Stopping)?,
                 name: name.to_owned(),
                 snapshot: None,

@@ -34,7 +34,7 @@ const MIN_TIMEOUT_MS: u64 = 10_000;
 /// A strong keyspace.
 #[derive(Clone)]
 pub(crate) struct Strong {
-    pub(super) engine: Arc<NodeCore>,
+    pub(super) node_core: Arc<NodeCore>,
     pub(super) groups: Arc<rkv_server::Strong>,
     pub(super) name: String,
     /// The shard's snapshot that commands read; `None` for the current state.
@@ -89,7 +89,7 @@ fn replies_per_key(of_keys: &[Commands], replies: Vec<Reply>) -> impl Iterator<I
 impl Strong {
     /// Returns whether the ring lists the keyspace. Otherwise a request would create it.
     pub(super) fn exists(&self) -> bool {
-        let view = self.engine.view();
+        let view = self.node_core.view();
         view.ring().keyspaces.named(&self.name).is_some()
     }
 
@@ -100,8 +100,8 @@ impl Strong {
         timeout_ms: u64,
         done: Done<Result<Bytes, Failure>>,
     ) {
-        let default_ms = self.engine.default_keyspace().defaults.timeout_ms;
-        let until_ms = self.engine.now_ms() + timeout_ms.max(default_ms).max(MIN_TIMEOUT_MS);
+        let default_ms = self.node_core.default_keyspace().defaults.timeout_ms;
+        let until_ms = self.node_core.now_ms() + timeout_ms.max(default_ms).max(MIN_TIMEOUT_MS);
         self.groups.ask(&self.name, request, until_ms, done);
     }
 
@@ -138,7 +138,7 @@ impl Strong {
 
     /// Returns the size up to which commands share a request. Their writes and replies take more.
     fn max_request_bytes(&self) -> usize {
-        self.engine.bounds().request_bytes / 4
+        self.node_core.bounds().request_bytes / 4
     }
 
     /// Executes the commands of each key, batching many keys per request. Returns the replies per
@@ -196,14 +196,14 @@ impl Strong {
     /// Returns a cursor at the start of a key. A string may be longer than one value or reply.
     fn reader(&self, kind: Kind) -> KeyReader {
         match kind {
-            Kind::String => KeyReader::chunked_string(self.engine.bounds().value_bytes),
+            Kind::String => KeyReader::chunked_string(self.node_core.bounds().value_bytes),
             _ => KeyReader::begin(kind, true),
         }
     }
 
     /// Returns the first piece of each key, or `None` for a key that no longer exists.
     pub(super) async fn read(&self, keys: &[Bytes]) -> Result<Vec<Option<Piece>>, RecordError> {
-        let max_bytes = self.engine.bounds().value_bytes;
+        let max_bytes = self.node_core.bounds().value_bytes;
         let inspect = |key: &Bytes| {
             let [kind, ends] = ["TYPE", "PEXPIRETIME"].map(|name| command([name], key));
             vec![kind, ends, self.reader(Kind::String).command(key, 1)]
@@ -318,7 +318,7 @@ impl Strong {
                 "unexpected reply from the keyspace".to_owned(),
             ));
         };
-        let now_ms = time_ms(time).unwrap_or_else(|| self.engine.wall_ms());
+        let now_ms = time_ms(time).unwrap_or_else(|| self.node_core.wall_ms());
         let (content, next) = reading.take(page, parts, now_ms)?;
         if matches!(content, Content::String(_)) && *ends == Reply::Integer(-2) {
             // GETRANGE does not distinguish a missing key from an empty string.
@@ -336,7 +336,7 @@ impl Strong {
     /// Removes the stream state that an older member could not import, if one may still join.
     fn downgrade(&self, record: &mut Record) {
         if let Content::Stream(stream) = &mut record.content
-            && self.engine.view().ring().version() < rkv_api::records::WITH_STREAM_DETAILS
+            && self.node_core.view().ring().version() < rkv_api::records::WITH_STREAM_DETAILS
         {
             stream.remove_details();
         }
@@ -366,7 +366,8 @@ impl Strong {
                 && record.continues
                 && is_first_run(run)
             {
-                missing_at_ms.get_or_insert(time_ms(time).unwrap_or_else(|| self.engine.wall_ms()));
+                missing_at_ms
+                    .get_or_insert(time_ms(time).unwrap_or_else(|| self.node_core.wall_ms()));
                 is_missing = true;
             }
             // The commands that set a stream's metadata fail without its key.

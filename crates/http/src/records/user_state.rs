@@ -46,15 +46,15 @@ enum Cursor {
 }
 
 /// Returns the names that this node can export: machines, and services with [`NAME_PREFIX`].
-pub(crate) fn exportable(engine: &NodeCore) -> Vec<String> {
-    let view = engine.view();
+pub(crate) fn exportable(node_core: &NodeCore) -> Vec<String> {
+    let view = node_core.view();
     let (mut names, services) = custom_names(&view);
     let listed = view.ring().keyspaces.all();
     let listed = listed.filter(|(_, it)| it.rule == Rule::Machine);
     names.extend(listed.map(|(_, it)| it.name.clone()));
     names.retain(|_| view.ring().format_2);
     let local = services.iter();
-    let local = local.filter(|name| engine.host().local_service(name).is_some());
+    let local = local.filter(|name| node_core.host().local_service(name).is_some());
     names.extend(local.map(|name| format!("{NAME_PREFIX}{name}")));
     names.sort_unstable();
     names.dedup();
@@ -66,13 +66,13 @@ impl UserState {
     /// over a service of the same name, unless that has its prefix. With `machine`, `name` is a
     /// keyspace of that machine, which may not exist yet.
     pub(crate) fn named(
-        engine: &Arc<NodeCore>,
+        node_core: &Arc<NodeCore>,
         groups: Option<&Arc<Groups>>,
         name: &str,
         machine: Option<&str>,
     ) -> Result<Option<UserState>, RecordError> {
-        engine.check_joined()?;
-        let view = engine.view();
+        node_core.check_joined()?;
+        let view = node_core.view();
         let (machines, services) = custom_names(&view);
         let is_machine = match view.ring().keyspaces.named(name) {
             _ if machine.is_some() => true,
@@ -86,12 +86,12 @@ impl UserState {
         Ok(if is_machine {
             let groups = groups.cloned().ok_or(RecordError::Stopping)?;
             Some(UserState::Machine(RaftMachine::new(
-                engine, groups, name, machine,
+                node_core, groups, name, machine,
             )?))
         } else if service.is_some() || services.iter().any(|it| it == name) {
             let name = service.unwrap_or(name);
             let is_custom = services.iter().any(|it| it == name);
-            let found = RingService::new(engine, name).filter(|_| is_custom);
+            let found = RingService::new(node_core, name).filter(|_| is_custom);
             Some(UserState::Service(found.ok_or_else(|| missing(name))?))
         } else {
             None

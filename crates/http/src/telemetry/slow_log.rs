@@ -104,7 +104,7 @@ fn document<'a>(
 /// `GET /v1/slowlog`
 pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<SlowLog>, ApiError> {
     let mut logs = collect_slow_logs(&http).await?;
-    let view = http.engine.view();
+    let view = http.node_core.view();
     logs.insert(view.me().clone(), local_entries(&http));
     Ok(Json(document(view.ring().members.keys(), logs)))
 }

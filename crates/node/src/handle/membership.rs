@@ -82,7 +82,7 @@ impl NodeHandle {
     pub async fn commit(&self, plan: &Plan) -> Result<(), NodeError> {
         let request = AdminRequest::Commit {
             plan: Some(plan.id.clone()),
-            wall_ms: self.engine()?.wall_ms(),
+            wall_ms: self.node_core()?.wall_ms(),
         };
         self.admin(request).await.map(drop)
     }
@@ -122,15 +122,15 @@ impl NodeHandle {
     /// Returns the reasons why the cluster has not settled.
     async fn obstacles(&self) -> Result<Vec<String>, NodeError> {
         // A join can begin or complete while reports are collected, so check before and after.
-        let mut found = pending_joins(&*self.engine()?);
+        let mut found = pending_joins(&*self.node_core()?);
         let (sender, reports) = oneshot::channel();
         let done = Box::new(move |reports| drop(sender.send(reports)));
-        self.engine()?.reports(REPORT_TIMEOUT_MS, done);
+        self.node_core()?.reports(REPORT_TIMEOUT_MS, done);
         let reports = reports.await.map_err(|_| NodeError::NotRunning)?;
-        let engine = self.engine()?;
-        found.extend(pending_joins(&engine));
-        found.extend(obstacles(&engine.view(), &reports));
-        if !engine.has_arrived() {
+        let node_core = self.node_core()?;
+        found.extend(pending_joins(&node_core));
+        found.extend(obstacles(&node_core.view(), &reports));
+        if !node_core.has_arrived() {
             let name = self.name();
             found.push(format!("{name} is catching up or reaches no majority"));
         }
@@ -142,14 +142,14 @@ impl NodeHandle {
     async fn admin(&self, request: AdminRequest) -> Result<AdminReply, NodeError> {
         let (sender, reply) = oneshot::channel();
         let done = Box::new(move |reply| drop(sender.send(reply)));
-        self.engine()?.admin(request, done);
+        self.node_core()?.admin(request, done);
         match timeout(ADMIN_TIMEOUT, reply).await {
             Ok(Ok(reply)) => reply.map_err(NodeError::Rejected),
             Ok(Err(_)) | Err(_) => Err(NodeError::NoReply),
         }
     }
 
-    fn engine(&self) -> Result<Arc<NodeCore>, NodeError> {
+    fn node_core(&self) -> Result<Arc<NodeCore>, NodeError> {
         Ok(self.supervisor.state.borrow().parts()?.0)
     }
 }

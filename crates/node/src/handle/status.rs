@@ -56,8 +56,8 @@ pub struct LocalReplica {
 
 impl NodeStatus {
     pub(crate) fn read(state: &State) -> Result<NodeStatus, NodeError> {
-        let (engine, strong) = state.parts()?;
-        let view = engine.view();
+        let (node_core, strong) = state.parts()?;
+        let view = node_core.view();
         let members = view.ring().members.iter();
         let members = members.map(|(name, member)| MemberStatus {
             name: name.clone(),
@@ -65,7 +65,7 @@ impl NodeStatus {
             state: member.status,
             is_up: view.is_up(name),
         });
-        let replicas = strong.local_roles(&engine).into_iter();
+        let replicas = strong.local_roles(&node_core).into_iter();
         let replicas = replicas.map(|replica| LocalReplica {
             keyspace: replica.keyspace,
             slots: replica.slots.0..replica.slots.1,
@@ -74,21 +74,21 @@ impl NodeStatus {
                 leader => Role::Follower { leader },
             },
         });
-        let alarms = engine.host().troubles().into_iter();
+        let alarms = node_core.host().troubles().into_iter();
         let alarms = alarms.map(|alarm| format!("{}; {}", alarm.what, alarm.remedy));
         Ok(NodeStatus {
-            is_ready: view.serves() && !engine.awaits_join() && engine.has_arrived(),
+            is_ready: view.serves() && !node_core.awaits_join() && node_core.has_arrived(),
             epoch: view.ring().epoch.0,
             members: members.collect(),
             replicas: replicas.collect(),
             alarms: alarms.collect(),
-            backend: backend_name(&engine),
+            backend: backend_name(&node_core),
         })
     }
 }
 
 /// Returns the name of a node's storage backend.
-pub(crate) fn backend_name(engine: &NodeCore) -> String {
-    let report = engine.host().store_report();
+pub(crate) fn backend_name(node_core: &NodeCore) -> String {
+    let report = node_core.host().store_report();
     report.and_then(|it| it.backend).unwrap_or_default()
 }

@@ -24,7 +24,7 @@ pub(crate) fn serve(
     let switches = context.switches.clone();
     let faults = context.launch.faults;
     let parts = NodeParts {
-        backend: backend_name(node.engine()),
+        backend: backend_name(node.node_core()),
         redis,
         redis_handle,
         strong: Some(node.strong().clone()),
@@ -34,7 +34,7 @@ pub(crate) fn serve(
         telemetry: Some(node.telemetry_peers().clone()),
     };
     let http = Http::new(
-        node.engine().clone(),
+        node.node_core().clone(),
         config.http.token.as_ref().map(|t| t.expose().to_owned()),
         faults.then(|| FaultsHandle::new(switches.links, switches.disk)),
         state.clone(),

@@ -22,7 +22,7 @@ impl Sentinel {
         listener: Option<(TcpListener, String)>,
         context: &ListenerContext<'_>,
     ) -> Sentinel {
-        let (config, me) = (&context.launch.config, context.node.engine().me());
+        let (config, me) = (&context.launch.config, context.node.node_core().me());
         let (listener, advertised) = listener.unzip();
         let sentinel_config = SentinelConfig {
             names: config.sentinel.names.clone(),
@@ -64,7 +64,7 @@ pub(crate) fn serve(
     let handles = (redis_config.figures.clone(), redis_config.handle.clone());
     let Some(listener) = listener else {
         // Rust clients send Redis commands over their own connections.
-        let front_end = FrontEnd::start(Arc::clone(node.engine()), redis_config);
+        let front_end = FrontEnd::start(Arc::clone(node.node_core()), redis_config);
         tasks.spawn(front_end.run(context.stopped.clone()));
         return handles;
     };
@@ -78,7 +78,7 @@ pub(crate) fn serve(
             tcp: listener,
             unix,
         },
-        Arc::clone(node.engine()),
+        Arc::clone(node.node_core()),
         redis_config,
         threads,
         context.stopped.clone(),

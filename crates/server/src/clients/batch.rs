@@ -31,7 +31,7 @@ struct Results {
 /// Starts a batch, given the encoded request and items. `authorize` checks the request of one key.
 /// `done` is called exactly once.
 pub(crate) fn begin(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     strong: Option<Arc<Strong>>,
     (command, body): (Bytes, Bytes),
     authorize: impl Fn(&Request) -> Result<(), String>,
@@ -43,12 +43,12 @@ pub(crate) fn begin(
         let invalid = refusal(Remedy::Yours, "usage", "bad_command", text);
         return done(invalid, Bytes::new());
     };
-    let is_strong = plain_values::is_strong_value_request(engine, &requests[0].0);
+    let is_strong = plain_values::is_strong_value_request(node_core, &requests[0].0);
     let results = Arc::new(Mutex::new(Results {
         all: vec![KeyResult::Done; requests.len()],
         missing: requests.len(),
         value_bytes: 0,
-        done: Some((own_reply(engine), done)),
+        done: Some((own_reply(node_core), done)),
     }));
     for (index, (request, value)) in requests.into_iter().enumerate() {
         let results = results.clone();
@@ -57,9 +57,9 @@ pub(crate) fn begin(
             let denied = refusal(Remedy::Yours, "refused", "no_permission", text);
             done(denied, Bytes::new());
         } else if is_strong {
-            plain_values::begin(engine, strong.clone(), (request, value), within_ms, done);
+            plain_values::begin(node_core, strong.clone(), (request, value), within_ms, done);
         } else {
-            request::begin(engine, request, value, within_ms, Box::new(done));
+            request::begin(node_core, request, value, within_ms, Box::new(done));
         }
     }
 }

@@ -38,7 +38,7 @@ pub(crate) fn read(command: &Bytes) -> Option<Vec<Bytes>> {
 
 /// Starts a keyspace command. `done` is called exactly once.
 pub(crate) fn begin(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     world: &Arc<RealWorld>,
     (keyspace, args): (Bytes, Vec<Bytes>),
     done: Done,
@@ -52,15 +52,15 @@ pub(crate) fn begin(
     }
     match verb {
         Some(verb) if raft_control::handles(verb) => {
-            raft_control::begin(engine, world, (name, &args[1..]), done);
+            raft_control::begin(node_core, world, (name, &args[1..]), done);
         }
-        Some(b"create") => create(engine, world, name, &args[2..], done),
-        Some(b"shards") => shards(engine, world, name, done),
-        Some(b"register") => registry::register(engine, world, name, &args[2..], done),
-        Some(b"deregister") => registry::deregister(engine, world, name, done),
-        Some(b"set-policy") => registry::set_policy(engine, world, name, &args[2..], done),
-        Some(b"describe") => registry::describe(engine, Some(name), done),
-        Some(b"list") => registry::describe(engine, None, done),
+        Some(b"create") => create(node_core, world, name, &args[2..], done),
+        Some(b"shards") => shards(node_core, world, name, done),
+        Some(b"register") => registry::register(node_core, world, name, &args[2..], done),
+        Some(b"deregister") => registry::deregister(node_core, world, name, done),
+        Some(b"set-policy") => registry::set_policy(node_core, world, name, &args[2..], done),
+        Some(b"describe") => registry::describe(node_core, Some(name), done),
+        Some(b"list") => registry::describe(node_core, None, done),
         _ => {
             let text = "this node does not support this keyspace command";
             done(
@@ -71,12 +71,12 @@ pub(crate) fn begin(
     }
 }
 
-pub(crate) fn answer(engine: &NodeCore, answer: &Answer, done: Done) {
+pub(crate) fn answer(node_core: &NodeCore, answer: &Answer, done: Done) {
     let mut out = bytes::BytesMut::new();
     answer.write(Protocol::Resp2, &mut out);
     let reply = Reply::Custom {
-        node: engine.me().clone(),
-        partition: engine.view().ring().partition_of(Slot(0)),
+        node: node_core.me().clone(),
+        partition: node_core.view().ring().partition_of(Slot(0)),
         answer: Bytes::new(),
     };
     done(reply, out.freeze());
@@ -106,7 +106,7 @@ pub(crate) fn settings_of(properties: &[Bytes]) -> Settings {
 /// Creates a keyspace. Replies with 1 if it is new and 0 if an identical one exists. Fails if it
 /// exists with other settings.
 fn create(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     world: &Arc<RealWorld>,
     name: String,
     properties: &[Bytes],
@@ -119,7 +119,7 @@ fn create(
         name: name.clone(),
         settings,
     };
-    let ring = engine.view().ring().clone();
+    let ring = node_core.view().ring().clone();
     if let Some((_, here)) = ring.keyspaces.named(&name) {
         let wanted = Keyspaces::default().after(&change, ring.replicas);
         let is_same = wanted.is_ok_and(|all| {
@@ -127,46 +127,46 @@ fn create(
             wanted.is_some_and(|(_, it)| (it.rule, it.policy) == (here.rule, here.policy))
         });
         return match is_same {
-            true => answer(engine, &Answer::Integer(0), done),
+            true => answer(node_core, &Answer::Integer(0), done),
             false => refused(&AdminError::KeyspaceExists { name }, done),
         };
     }
-    submit(engine, world, change, refused, done);
+    submit(node_core, world, change, refused, done);
 }
 
 /// Submits a change to the ring, and replies with 1 once the members have it. Calls `refused` if it
 /// fails.
 pub(crate) fn submit(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     world: &Arc<RealWorld>,
     change: KeyspaceChange,
     refused: fn(&AdminError, Done),
     done: Done,
 ) {
-    let (engine, world) = (engine.clone(), world.clone());
+    let (node_core, world) = (node_core.clone(), world.clone());
     let then = {
-        let engine = engine.clone();
+        let node_core = node_core.clone();
         move |result| match result {
             Ok(_) => world.spawn(async move {
                 // Wait for the other members, because the next request may go to any of them.
                 let follow = async {
-                    while !engine.view().all_reachable_agree() {
+                    while !node_core.view().all_reachable_agree() {
                         tokio::time::sleep(POLL_INTERVAL).await;
                     }
                 };
                 // A slow member will adopt the ring later.
                 let _ = tokio::time::timeout(ADOPTION_TIMEOUT, follow).await;
-                answer(&engine, &Answer::Integer(1), done);
+                answer(&node_core, &Answer::Integer(1), done);
             }),
             Err(refusal) => refused(&refusal, done),
         }
     };
-    engine.admin(AdminRequest::Keyspace(change), Box::new(then));
+    node_core.admin(AdminRequest::Keyspace(change), Box::new(then));
 }
 
 /// Replies with the first slot, last slot, key count and leader of each shard.
-fn shards(engine: &Arc<NodeCore>, world: &Arc<RealWorld>, name: String, done: Done) {
-    let asked = engine.clone();
+fn shards(node_core: &Arc<NodeCore>, world: &Arc<RealWorld>, name: String, done: Done) {
+    let asked = node_core.clone();
     // These keyspaces are created by their first request.
     let is_implicit =
         is_created_on_first_use(&name) || world.strong().is_some_and(|it| it.has_machine(&name));
@@ -203,5 +203,5 @@ fn shards(engine: &Arc<NodeCore>, world: &Arc<RealWorld>, name: String, done: Do
         });
         answer(&asked, &Answer::Array(shown.collect()), done);
     };
-    engine.reports(REPORT_TIMEOUT_MS, Box::new(then));
+    node_core.reports(REPORT_TIMEOUT_MS, Box::new(then));
 }

@@ -66,7 +66,7 @@ fn policy_of(properties: &[Bytes]) -> Settings {
 
 /// Creates a keyspace for a state machine. `args` are the machine's name and the policy.
 pub(crate) fn register(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     world: &Arc<RealWorld>,
     name: String,
     args: &[Bytes],
@@ -77,7 +77,7 @@ pub(crate) fn register(
         return reject(Remedy::Yours, "bad_command", text, done);
     };
     let machine = String::from_utf8_lossy(machine).into_owned();
-    let (machines, services) = custom_names(&engine.view());
+    let (machines, services) = custom_names(&node_core.view());
     let Some(has_keys) = world.strong().and_then(|it| it.machine_has_keys(&machine)) else {
         if machines.contains(&machine) {
             let text = format!("this node does not run the machine {machine}; another member does");
@@ -87,7 +87,7 @@ pub(crate) fn register(
         return reject(Remedy::Yours, "unknown_machine", text, done);
     };
     // Calls are addressed by name, so the keyspace would hide that machine or service.
-    let is_service = engine.host().service_named(&name).is_some() || services.contains(&name);
+    let is_service = node_core.host().service_named(&name).is_some() || services.contains(&name);
     let is_reserved = is_reserved_service(&name);
     if is_service || is_reserved || name != machine && machines.contains(&name) {
         let text = format!("'{name}' is the name of a machine or service; choose another");
@@ -99,17 +99,17 @@ pub(crate) fn register(
         has_keys,
         settings: policy_of(properties),
     };
-    submit(engine, world, change, refused, done);
+    submit(node_core, world, change, refused, done);
 }
 
 /// Calls `then` with the Raft keyspace `name`. Fails if there is none.
 fn with_raft_keyspace(
-    engine: &NodeCore,
+    node_core: &NodeCore,
     name: &str,
     done: Done,
     then: impl FnOnce(&Keyspace, Done),
 ) {
-    let view = engine.view();
+    let view = node_core.view();
     match view.ring().keyspaces.named(name) {
         Some((_, listed)) if listed.rule.is_eventual() => {
             let text = format!(
@@ -123,22 +123,33 @@ fn with_raft_keyspace(
 }
 
 /// Drops a strong keyspace or that of a state machine, with all its data.
-pub(crate) fn deregister(engine: &Arc<NodeCore>, world: &Arc<RealWorld>, name: String, done: Done) {
-    with_raft_keyspace(engine, &name, done, |listed, done| {
+pub(crate) fn deregister(
+    node_core: &Arc<NodeCore>,
+    world: &Arc<RealWorld>,
+    name: String,
+    done: Done,
+) {
+    with_raft_keyspace(node_core, &name, done, |listed, done| {
         let name = listed.name.clone();
-        submit(engine, world, KeyspaceChange::Drop { name }, refused, done);
+        submit(
+            node_core,
+            world,
+            KeyspaceChange::Drop { name },
+            refused,
+            done,
+        );
     });
 }
 
 /// Replaces the policy of a strong keyspace or that of a state machine.
 pub(crate) fn set_policy(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     world: &Arc<RealWorld>,
     name: String,
     properties: &[Bytes],
     done: Done,
 ) {
-    with_raft_keyspace(engine, &name, done, |listed, done| {
+    with_raft_keyspace(node_core, &name, done, |listed, done| {
         let (mut settings, current) = (policy_of(properties), listed.policy.set());
         let tuned = TUNING.into_iter().filter(|it| current.0.contains_key(*it));
         for property in POLICY.into_iter().chain(tuned) {
@@ -147,13 +158,13 @@ pub(crate) fn set_policy(
         }
         let name = listed.name.clone();
         let change = KeyspaceChange::Set { name, settings };
-        submit(engine, world, change, refused, done);
+        submit(node_core, world, change, refused, done);
     });
 }
 
 /// Replies with the name, the machine and the policy of the Raft keyspace `name`, or of all
 /// keyspaces, in MessagePack.
-pub(crate) fn describe(engine: &NodeCore, name: Option<String>, done: Done) {
+pub(crate) fn describe(node_core: &NodeCore, name: Option<String>, done: Done) {
     let reply = |keyspaces: Vec<&Keyspace>, done| {
         let described = keyspaces.into_iter().map(|listed| {
             let policy = (!listed.rule.is_eventual()).then(|| listed.policy.set());
@@ -161,12 +172,12 @@ pub(crate) fn describe(engine: &NodeCore, name: Option<String>, done: Done) {
         });
         let encoded = rmp_serde::to_vec_named(&Vec::from_iter(described));
         let encoded = encoded.expect("a plain structure");
-        answer(engine, &Answer::Bulk(encoded.into()), done);
+        answer(node_core, &Answer::Bulk(encoded.into()), done);
     };
     match name {
-        Some(name) => with_raft_keyspace(engine, &name, done, |it, done| reply(vec![it], done)),
+        Some(name) => with_raft_keyspace(node_core, &name, done, |it, done| reply(vec![it], done)),
         None => {
-            let view = engine.view();
+            let view = node_core.view();
             let all = view.ring().keyspaces.all().map(|(_, listed)| listed);
             reply(all.collect(), done);
         }

@@ -19,21 +19,21 @@ use crate::raft::Strong;
 use crate::services::led;
 
 /// Returns whether `name` is a Raft-backed state machine.
-pub(crate) fn is_raft_machine(engine: &NodeCore, name: &str) -> bool {
-    is_listed(engine, name) || engine.host().service_named(&led(name)).is_some()
+pub(crate) fn is_raft_machine(node_core: &NodeCore, name: &str) -> bool {
+    is_listed(node_core, name) || node_core.host().service_named(&led(name)).is_some()
 }
 
 /// Returns whether the ring lists the machine, which it does from the first call on.
-fn is_listed(engine: &NodeCore, name: &str) -> bool {
-    let view = engine.view();
+fn is_listed(node_core: &NodeCore, name: &str) -> bool {
+    let view = node_core.view();
     let listed = view.ring().keyspaces.named(name);
     listed.is_some_and(|(_, listed)| listed.rule == Rule::Machine)
 }
 
 /// Returns the machine of the keyspace `name` if this node lacks it and the keyspace has no group
 /// yet. Only a node that runs the machine can bootstrap one.
-fn missing_machine(engine: &NodeCore, strong: &Strong, name: &str) -> Option<String> {
-    let view = engine.view();
+fn missing_machine(node_core: &NodeCore, strong: &Strong, name: &str) -> Option<String> {
+    let view = node_core.view();
     let listed = view.ring().keyspaces.named(name).map(|(_, listed)| listed);
     let listed = listed.filter(|listed| listed.rule == Rule::Machine);
     if listed.is_some_and(|listed| listed.group.is_some()) {
@@ -46,14 +46,14 @@ fn missing_machine(engine: &NodeCore, strong: &Strong, name: &str) -> Option<Str
 /// Starts a call, given the machine's name, the key and the encoded call. `done` is called exactly
 /// once.
 pub(crate) fn begin(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     strong: Option<Arc<Strong>>,
     (name, key, call): (String, Bytes, Bytes),
     session: Option<WriteId>,
     within_ms: u32,
     done: Done,
 ) {
-    let bounds = engine.bounds();
+    let bounds = node_core.bounds();
     let (length, most) = (key.len(), bounds.key_bytes);
     if length > most {
         return done(refused(&KvError::Key { length, most }), Bytes::new());
@@ -68,7 +68,7 @@ pub(crate) fn begin(
         let reply = refusal(Remedy::Yours, "usage", "bad_command", text);
         return done(reply, Bytes::new());
     };
-    if matches!(call, MachineCall::Keys(_)) && !engine.view().ring().format_2 {
+    if matches!(call, MachineCall::Keys(_)) && !node_core.view().ring().format_2 {
         // An older leader would not know the request, nor an older replica its log entry.
         let text =
             "this call needs data format 2: upgrade all nodes, then run `rkv cluster upgrade`";
@@ -80,7 +80,7 @@ pub(crate) fn begin(
         let reply = refusal(Remedy::Elsewhere, "refused", "draining", text);
         return done(reply, Bytes::new());
     };
-    if let Some(machine) = missing_machine(engine, &strong, &name) {
+    if let Some(machine) = missing_machine(node_core, &strong, &name) {
         let text = format!("this node does not run the machine {machine}; another member does");
         let reply = refusal(Remedy::Again, "refused", "no_such_machine", text);
         return done(reply, Bytes::new());
@@ -89,13 +89,13 @@ pub(crate) fn begin(
         call,
         MachineCall::Stale(_) | MachineCall::Keys(KeysRequest::ReadExisting { is_stale: true, .. })
     );
-    if let Some(refusal) = stale_read_error(engine, &name).filter(|_| is_stale) {
+    if let Some(refusal) = stale_read_error(node_core, &name).filter(|_| is_stale) {
         return done(refusal, Bytes::new());
     }
     let slot = Slot::of(&key);
-    let partition = engine.view().ring().partition_of(slot);
-    let node = strong.leader(engine, &name, slot);
-    let until_ms = engine.now_ms() + u64::from(within_ms);
+    let partition = node_core.view().ring().partition_of(slot);
+    let node = strong.leader(node_core, &name, slot);
+    let until_ms = node_core.now_ms() + u64::from(within_ms);
     let is_write = matches!(
         call,
         MachineCall::Write(_) | MachineCall::Keys(KeysRequest::WriteAll { .. })
@@ -178,7 +178,7 @@ mod tests {
         let (tx, rx) = tokio::sync::oneshot::channel();
         let done = Box::new(move |reply, _| drop(tx.send(reply)));
         begin(
-            node.engine(),
+            node.node_core(),
             Some(node.strong().clone()),
             call,
             None,

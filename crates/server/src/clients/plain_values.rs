@@ -19,7 +19,7 @@ use crate::raft::Strong;
 use crate::raft::request_metrics;
 
 /// Returns whether `request` is a get, put or delete on a strong keyspace.
-pub(crate) fn is_strong_value_request(engine: &NodeCore, request: &Request) -> bool {
+pub(crate) fn is_strong_value_request(node_core: &NodeCore, request: &Request) -> bool {
     let (Request::Get { keyspace, .. }
     | Request::Put { keyspace, .. }
     | Request::Delete { keyspace, .. }) = request
@@ -28,13 +28,13 @@ pub(crate) fn is_strong_value_request(engine: &NodeCore, request: &Request) -> b
     };
     keyspace
         .as_deref()
-        .is_some_and(|name| is_strong(engine, name))
+        .is_some_and(|name| is_strong(node_core, name))
 }
 
 /// Returns whether `name` is a strong keyspace. A built-in one counts even before its first request
 /// creates it.
-pub fn is_strong(engine: &NodeCore, name: &str) -> bool {
-    match engine.view().ring().keyspaces.named(name) {
+pub fn is_strong(node_core: &NodeCore, name: &str) -> bool {
+    match node_core.view().ring().keyspaces.named(name) {
         Some((_, listed)) => listed.rule == Rule::Strong,
         None => is_created_on_first_use(name),
     }
@@ -42,18 +42,18 @@ pub fn is_strong(engine: &NodeCore, name: &str) -> bool {
 
 /// Starts a get, put or delete on a strong keyspace. `done` is called exactly once.
 pub fn begin(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     strong: Option<Arc<Strong>>,
     call: (Request, Bytes),
     within_ms: u32,
     done: impl FnOnce(Reply, Bytes) + Send + 'static,
 ) {
-    begin_in(engine, strong, call, None, within_ms, done);
+    begin_in(node_core, strong, call, None, within_ms, done);
 }
 
 /// Like [`begin`], in a client's session.
 pub(crate) fn begin_in(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     strong: Option<Arc<Strong>>,
     (request, body): (Request, Bytes),
     session: Option<WriteId>,
@@ -61,7 +61,7 @@ pub(crate) fn begin_in(
     done: impl FnOnce(Reply, Bytes) + Send + 'static,
 ) {
     let is_get = matches!(request, Request::Get { .. });
-    let (name, key, args) = match command(engine, request, body) {
+    let (name, key, args) = match command(node_core, request, body) {
         Ok(command) => command,
         Err(refusal) => return done(*refusal, Bytes::new()),
     };
@@ -73,7 +73,7 @@ pub(crate) fn begin_in(
         let stopping = refusal(Remedy::Elsewhere, "refused", "draining", text);
         return done(stopping, Bytes::new());
     };
-    let bounds = engine.bounds();
+    let bounds = node_core.bounds();
     let (length, most) = (key.len(), bounds.key_bytes);
     if length > most {
         return done(refused(&KvError::Key { length, most }), Bytes::new());
@@ -82,13 +82,13 @@ pub(crate) fn begin_in(
     if length > most {
         return done(refused(&KvError::Value { length, most }), Bytes::new());
     }
-    let count = request_metrics::start(engine, &args);
+    let count = request_metrics::start(node_core, &args);
     let request = rkv_groups::Request {
         protocol: Protocol::Resp2,
         commands: vec![args],
         waits_ms: None,
     };
-    let until_ms = engine.now_ms() + u64::from(within_ms);
+    let until_ms = node_core.now_ms() + u64::from(within_ms);
     let request = rkv_groups::EncodedRequest::from(request).in_session(session);
     strong.ask(&name, request, until_ms, move |result| {
         count(&result);
@@ -99,7 +99,7 @@ pub(crate) fn begin_in(
 
 /// Returns the keyspace, the key and the equivalent Redis command.
 fn command(
-    engine: &NodeCore,
+    node_core: &NodeCore,
     request: Request,
     body: Bytes,
 ) -> Result<(String, Bytes, Vec<Bytes>), Box<Reply>> {
@@ -148,7 +148,7 @@ fn command(
         );
         return Err(refusal(Remedy::Yours, "usage", "bad_quorum", text).into());
     }
-    debug_assert!(is_strong(engine, &name), "the keyspace must be strong");
+    debug_assert!(is_strong(node_core, &name), "the keyspace must be strong");
     Ok((name, key, args))
 }
 

@@ -20,7 +20,7 @@ pub(crate) fn handles(verb: &[u8]) -> bool {
 
 /// Starts a request, given its verb and arguments. `done` is called exactly once.
 pub(crate) fn begin(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     world: &Arc<RealWorld>,
     (keyspace, args): (String, &[Bytes]),
     done: Done,
@@ -45,11 +45,11 @@ pub(crate) fn begin(
         );
     };
     let reply = Reply::Custom {
-        node: engine.me().clone(),
-        partition: engine.view().ring().partition_of(Slot(0)),
+        node: node_core.me().clone(),
+        partition: node_core.view().ring().partition_of(Slot(0)),
         answer: Bytes::new(),
     };
-    let control = RaftControl::new(engine.clone(), strong, keyspace);
+    let control = RaftControl::new(node_core.clone(), strong, keyspace);
     world.spawn(async move {
         let result = match request {
             Some(ControlRequest { change, timeout_ms }) => {

@@ -75,7 +75,7 @@ pub(crate) fn continuation(request: &Request) -> Option<&Bytes> {
 
 /// Starts a request, given its encoded command and its input. `done` is called exactly once.
 pub(crate) fn begin(
-    engine: &NodeCore,
+    node_core: &NodeCore,
     world: &RealWorld,
     from: &PeerInfo,
     (command, input): (&[u8], Bytes),
@@ -94,7 +94,7 @@ pub(crate) fn begin(
         let absent = refusal(Remedy::Again, "refused", NO_REDIS, text);
         return done(absent, Bytes::new());
     };
-    let mut reply = own_reply(engine);
+    let mut reply = own_reply(node_core);
     let done: TunnelDone = Box::new(move |result| match result {
         Ok((state, output)) => {
             if let Reply::Custom { answer, .. } = &mut reply {

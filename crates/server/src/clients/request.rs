@@ -21,7 +21,7 @@ pub(crate) type Done = Box<dyn FnOnce(Reply, Bytes) + Send>;
 
 /// Starts a request. `done` is called exactly once, possibly before this function returns.
 pub(crate) fn begin(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     request: Request,
     body: Bytes,
     within_ms: u32,
@@ -37,7 +37,7 @@ pub(crate) fn begin(
             w,
             pw,
         } => {
-            let at_ms = ttl_ms.map(|ttl_ms| engine.wall_ms().saturating_add(ttl_ms));
+            let at_ms = ttl_ms.map(|ttl_ms| node_core.wall_ms().saturating_add(ttl_ms));
             let options = PutOptions {
                 n,
                 w,
@@ -45,7 +45,7 @@ pub(crate) fn begin(
                 timeout_ms,
             };
             let write = Write::Value { body, at_ms };
-            put(engine, keyspace, &key, write, &options, done);
+            put(node_core, keyspace, &key, write, &options, done);
         }
         Request::Delete {
             keyspace,
@@ -60,7 +60,7 @@ pub(crate) fn begin(
                 pw,
                 timeout_ms,
             };
-            put(engine, keyspace, &key, Write::Delete, &options, done);
+            put(node_core, keyspace, &key, Write::Delete, &options, done);
         }
         Request::Get {
             keyspace,
@@ -76,14 +76,14 @@ pub(crate) fn begin(
                 notfound_ok: None,
                 timeout_ms,
             };
-            get(engine, keyspace, &key, &options, done);
+            get(node_core, keyspace, &key, &options, done);
         }
         Request::Custom {
             service,
             key,
             command,
         } if service == VNODES_SERVICE => {
-            service_call::begin(engine, (key, command, body), within_ms, done);
+            service_call::begin(node_core, (key, command, body), within_ms, done);
         }
         Request::Custom {
             service,
@@ -93,21 +93,21 @@ pub(crate) fn begin(
             // A long command is sent as the body.
             let command = if command.is_empty() { body } else { command };
             let call = (command, CallScope::default());
-            custom(engine, &service, &key, call, within_ms, done);
+            custom(node_core, &service, &key, call, within_ms, done);
         }
-        Request::Ring => done(Reply::Ring(Box::new(table(engine))), Bytes::new()),
+        Request::Ring => done(Reply::Ring(Box::new(table(node_core))), Bytes::new()),
     }
 }
 
 fn put(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     keyspace: Option<String>,
     key: &[u8],
     write: Write,
     options: &PutOptions,
     done: Done,
 ) {
-    let keyspace = match engine.keyspace(keyspace.as_deref()) {
+    let keyspace = match node_core.keyspace(keyspace.as_deref()) {
         Ok(keyspace) => keyspace,
         Err(error) => return done(refused(&error), Bytes::new()),
     };
@@ -121,25 +121,25 @@ fn put(
         };
         done(reply, Bytes::new());
     });
-    engine.put(&keyspace, key, write, options, callback);
+    node_core.put(&keyspace, key, write, options, callback);
 }
 
 fn get(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     keyspace: Option<String>,
     key: &[u8],
     options: &GetOptions,
     done: Done,
 ) {
-    let keyspace = match engine.keyspace(keyspace.as_deref()) {
+    let keyspace = match node_core.keyspace(keyspace.as_deref()) {
         Ok(keyspace) => keyspace,
         Err(error) => return done(refused(&error), Bytes::new()),
     };
     // The node core stores this callback, so a strong reference would form a cycle.
-    let clock = Arc::downgrade(engine);
+    let clock = Arc::downgrade(node_core);
     let callback = Box::new(move |got: Result<GetOutcome, KvError>| match got {
         Ok(got) => {
-            let now_ms = clock.upgrade().map_or(0, |engine| engine.wall_ms());
+            let now_ms = clock.upgrade().map_or(0, |node_core| node_core.wall_ms());
             let object = got.object.as_ref();
             let value = object.and_then(|object| object.read(now_ms));
             let reply = Reply::Got {
@@ -151,23 +151,23 @@ fn get(
         }
         Err(error) => done(refused(&error), Bytes::new()),
     });
-    engine.get(&keyspace, key, options, callback);
+    node_core.get(&keyspace, key, options, callback);
 }
 
 pub(crate) fn custom(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     service: &str,
     key: &[u8],
     (command, scope): (Bytes, CallScope),
     within_ms: u32,
     done: Done,
 ) {
-    let id = match crate::clients::service_checks::check(engine, service, key, &command) {
+    let id = match crate::clients::service_checks::check(node_core, service, key, &command) {
         Ok(id) => id,
         Err(refusal) => return done(*refusal, Bytes::new()),
     };
-    let (_, preflist) = engine.preflist(key);
-    let view = engine.view();
+    let (_, preflist) = node_core.preflist(key);
+    let view = node_core.view();
     let n = scope.n.map_or(usize::MAX, usize::from);
     let mut places = preflist.places.iter().take(n);
     let is_anyone_up = places.any(|place| place.up && view.offers_named(&place.node, id, service));
@@ -191,7 +191,7 @@ pub(crate) fn custom(
     });
     let service = (id, Some(service.to_owned()));
     let call = (command, scope);
-    engine.ask_scoped(service, key, call, u64::from(within_ms), callback);
+    node_core.ask_scoped(service, key, call, u64::from(within_ms), callback);
 }
 
 fn answer(partition: Partition, reply: coordinate::Reply) -> Reply {
@@ -224,8 +224,8 @@ fn answer(partition: Partition, reply: coordinate::Reply) -> Reply {
 }
 
 /// Returns this node's routing table, including the liveness of the members.
-fn table(engine: &NodeCore) -> RoutingTable {
-    let view = engine.view();
+fn table(node_core: &NodeCore) -> RoutingTable {
+    let view = node_core.view();
     let ring = view.ring();
     // Omit joining nodes: they still acknowledge writes for their own single-node cluster.
     let members = ring.members.iter();
@@ -248,15 +248,15 @@ fn table(engine: &NodeCore) -> RoutingTable {
             })
             .collect(),
         rows: rows.map(|row| row.iter().map(place).collect()).collect(),
-        sessions: crate::clients::sessions::offer(engine),
+        sessions: crate::clients::sessions::offer(node_core),
     }
 }
 
 /// Builds the reply of a reserved service that this node has executed itself.
-pub(crate) fn own_reply(engine: &NodeCore) -> Reply {
+pub(crate) fn own_reply(node_core: &NodeCore) -> Reply {
     Reply::Custom {
-        node: engine.me().clone(),
-        partition: engine.view().ring().partition_of(Slot(0)),
+        node: node_core.me().clone(),
+        partition: node_core.view().ring().partition_of(Slot(0)),
         answer: Bytes::new(),
     }
 }

@@ -16,7 +16,7 @@ use crate::raft::Strong;
 
 /// Starts reading a page, given the encoded request. `done` is called exactly once.
 pub(crate) fn begin(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     strong: Option<Arc<Strong>>,
     command: &[u8],
     within_ms: u32,
@@ -27,12 +27,16 @@ pub(crate) fn begin(
         let invalid = refusal(Remedy::Yours, "usage", "bad_command", text);
         return done(invalid, Bytes::new());
     };
-    match scan.keyspace.clone().filter(|name| is_strong(engine, name)) {
+    match scan
+        .keyspace
+        .clone()
+        .filter(|name| is_strong(node_core, name))
+    {
         Some(name) => {
             let call = (name.into(), Bytes::new(), redis_command(scan));
-            strong_command::begin(engine, strong, call, None, within_ms, done);
+            strong_command::begin(node_core, strong, call, None, within_ms, done);
         }
-        None => scan_quorum_keyspace(engine, scan, done),
+        None => scan_quorum_keyspace(node_core, scan, done),
     }
 }
 
@@ -49,12 +53,12 @@ fn redis_command(scan: ScanRequest) -> Bytes {
     rmp_serde::to_vec(&args[..]).unwrap_or_default().into()
 }
 
-fn scan_quorum_keyspace(engine: &Arc<NodeCore>, scan: ScanRequest, done: Done) {
-    let keyspace = match engine.keyspace(scan.keyspace.as_deref()) {
+fn scan_quorum_keyspace(node_core: &Arc<NodeCore>, scan: ScanRequest, done: Done) {
+    let keyspace = match node_core.keyspace(scan.keyspace.as_deref()) {
         Ok(keyspace) => keyspace,
         Err(error) => return done(refused(&error), Bytes::new()),
     };
-    let (reply, pattern) = (own_reply(engine), scan.pattern);
+    let (reply, pattern) = (own_reply(node_core), scan.pattern);
     let on_page = Box::new(move |page: Result<Page, KvError>| match page {
         Ok(Page { mut keys, next }) => {
             keys.retain(|key| glob::matches(&pattern, key));
@@ -70,5 +74,5 @@ fn scan_quorum_keyspace(engine: &Arc<NodeCore>, scan: ScanRequest, done: Done) {
         }
         Err(error) => done(refused(&error), Bytes::new()),
     });
-    engine.scan(&keyspace, scan.cursor, scan.count, on_page);
+    node_core.scan(&keyspace, scan.cursor, scan.count, on_page);
 }

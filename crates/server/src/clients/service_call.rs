@@ -16,12 +16,12 @@ use crate::clients::service_checks::{check, check_coverage};
 
 /// Starts a request. `done` is called exactly once.
 pub(crate) fn begin(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     (key, request, command): (Bytes, Bytes, Bytes),
     within_ms: u32,
     done: Done,
 ) {
-    let (service, op, quorum) = match parse(engine, &request) {
+    let (service, op, quorum) = match parse(node_core, &request) {
         Ok(parsed) => parsed,
         Err(refusal) => return done(*refusal, Bytes::new()),
     };
@@ -29,16 +29,16 @@ pub(crate) fn begin(
         ServiceOp::Call { .. } => {
             let ((n, w), each) = (quorum, None);
             let call = (command, CallScope { n, w, each });
-            return custom(engine, &service, &key, call, within_ms, done);
+            return custom(node_core, &service, &key, call, within_ms, done);
         }
-        ServiceOp::CallEach { .. } => check(engine, &service, &key, &command),
-        ServiceOp::Cover { range, .. } => check_coverage(engine, &service, range, &command),
+        ServiceOp::CallEach { .. } => check(node_core, &service, &key, &command),
+        ServiceOp::Cover { range, .. } => check_coverage(node_core, &service, range, &command),
     };
     let id = match checked {
         Ok(id) => id,
         Err(refusal) => return done(*refusal, Bytes::new()),
     };
-    let (me, timeout_ms) = (engine.me().clone(), u64::from(within_ms));
+    let (me, timeout_ms) = (node_core.me().clone(), u64::from(within_ms));
     let reply = move |node: Option<_>, partition| Reply::Custom {
         node: node.unwrap_or(me),
         partition,
@@ -56,7 +56,7 @@ pub(crate) fn begin(
             Ok((partition, page)) => done(reply(Some(page.node), partition), page.body),
             Err(error) => done(failure(&error), Bytes::new()),
         });
-        return engine.cover(query, timeout_ms, on_page);
+        return node_core.cover(query, timeout_ms, on_page);
     }
     let on_replies = Box::new(
         move |(partition, replies): (Partition, EachResult)| match replies {
@@ -65,19 +65,19 @@ pub(crate) fn begin(
         },
     );
     let (service, call) = ((id, service), (key, command));
-    engine.ask_each(service, call, quorum, timeout_ms, on_replies);
+    node_core.ask_each(service, call, quorum, timeout_ms, on_replies);
 }
 
 /// A validated `n` and its `w` or `r`.
 type Quorum = (Option<u8>, Option<u8>);
 
-fn parse(engine: &NodeCore, request: &[u8]) -> Result<(String, ServiceOp, Quorum), Box<Reply>> {
+fn parse(node_core: &NodeCore, request: &[u8]) -> Result<(String, ServiceOp, Quorum), Box<Reply>> {
     let usage = |reason, text: String| Box::new(refusal(Remedy::Yours, "usage", reason, text));
     let Some(ServiceRequest { service, op }) = unpack(request) else {
         let text = "failed to decode the service request; upgrade this node";
         return Err(usage("unsupported", text.to_owned()));
     };
-    if is_raft_machine(engine, &service) {
+    if is_raft_machine(node_core, &service) {
         let text = format!("machine '{service}' has a leader: it takes no quorums and no coverage");
         return Err(usage("unsupported", text));
     }
@@ -93,7 +93,7 @@ fn parse(engine: &NodeCore, request: &[u8]) -> Result<(String, ServiceOp, Quorum
         ServiceOp::Call { n, w } | ServiceOp::CallEach { n, w } => (n, "w", w),
         ServiceOp::Cover { r, .. } => (None, "r", r),
     };
-    let replicas = engine.view().ring().replicas;
+    let replicas = node_core.view().ring().replicas;
     let n = within("n", n, replicas)?;
     let quorum = within(name, quorum, n.unwrap_or(replicas))?;
     Ok((service, op, (n, quorum)))

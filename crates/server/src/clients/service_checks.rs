@@ -13,13 +13,13 @@ use crate::services::{builtin_services, registered_name};
 
 /// Returns the number of the service `name`, or the reply that rejects the call.
 pub(crate) fn check(
-    engine: &NodeCore,
+    node_core: &NodeCore,
     name: &str,
     key: &[u8],
     command: &[u8],
 ) -> Result<ServiceId, Box<Reply>> {
-    let id = number_of(engine, name)?;
-    let (length, most) = (key.len(), engine.bounds().key_bytes);
+    let id = number_of(node_core, name)?;
+    let (length, most) = (key.len(), node_core.bounds().key_bytes);
     if key.is_empty() || length > most {
         let error = KvError::Key { length, most };
         return Err(match length {
@@ -29,41 +29,45 @@ pub(crate) fn check(
     }
     check_size("the command", command.len(), MAX_INLINE_BYTES)
         .map_err(|text| usage("value_too_large", text))?;
-    check_owners_agree(engine, (id, name), Slot::of(key))
+    check_owners_agree(node_core, (id, name), Slot::of(key))
 }
 
 /// Like [`check`], for a page of a coverage call.
 pub(crate) fn check_coverage(
-    engine: &NodeCore,
+    node_core: &NodeCore,
     name: &str,
     range: &PageRange,
     query: &[u8],
 ) -> Result<ServiceId, Box<Reply>> {
-    let id = number_of(engine, name)?;
+    let id = number_of(node_core, name)?;
     let slot = Slot::try_from(range.from.slot);
     let slot = slot.map_err(|error| usage("bad_cursor", error.to_string()))?;
-    check_size("the prefix", range.prefix.len(), engine.bounds().key_bytes)
-        .and_then(|()| check_size("the query", query.len(), MAX_INLINE_BYTES))
-        .map_err(|text| usage("value_too_large", text))?;
-    check_owners_agree(engine, (id, name), slot)
+    check_size(
+        "the prefix",
+        range.prefix.len(),
+        node_core.bounds().key_bytes,
+    )
+    .and_then(|()| check_size("the query", query.len(), MAX_INLINE_BYTES))
+    .map_err(|text| usage("value_too_large", text))?;
+    check_owners_agree(node_core, (id, name), slot)
 }
 
 fn usage(reason: &str, text: String) -> Box<Reply> {
     refusal(Remedy::Yours, "usage", reason, text).into()
 }
 
-fn number_of(engine: &NodeCore, name: &str) -> Result<ServiceId, Box<Reply>> {
-    let id = engine.host().service_named(name);
-    id.ok_or_else(|| usage("no_such_service", unknown_name(engine, name)))
+fn number_of(node_core: &NodeCore, name: &str) -> Result<ServiceId, Box<Reply>> {
+    let id = node_core.host().service_named(name);
+    id.ok_or_else(|| usage("no_such_service", unknown_name(node_core, name)))
 }
 
 /// Owners that disagree about the number would each keep a state of their own.
 fn check_owners_agree(
-    engine: &NodeCore,
+    node_core: &NodeCore,
     (id, name): (ServiceId, &str),
     slot: Slot,
 ) -> Result<ServiceId, Box<Reply>> {
-    let view = engine.view();
+    let view = node_core.view();
     let owners = view.ring().row(view.ring().partition_of(slot)).iter();
     match conflict(&view, name, id, owners.chain([&view.ring().claimant])) {
         Some(text) => Err(refusal(Remedy::Again, "refused", "service_conflict", text).into()),
@@ -71,8 +75,8 @@ fn check_owners_agree(
     }
 }
 
-fn unknown_name(engine: &NodeCore, name: &str) -> String {
-    let (view, builtin) = (engine.view(), builtin_services());
+fn unknown_name(node_core: &NodeCore, name: &str) -> String {
+    let (view, builtin) = (node_core.view(), builtin_services());
     let offered = view.offered(view.me()).into_iter().flatten();
     let user_defined = offered.filter(|(id, _)| builtin.iter().all(|it| it.id() != **id));
     let mut names: Vec<&str> = user_defined.map(|(_, it)| registered_name(it)).collect();

@@ -15,8 +15,8 @@ use crate::clients::{keyspace_command, machine_call, plain_values};
 use crate::services::custom_names;
 
 /// Returns the offer for a routing table; `None` while a member may not support sessions.
-pub(crate) fn offer(engine: &NodeCore) -> Option<SessionOffer> {
-    let view = engine.view();
+pub(crate) fn offer(node_core: &NodeCore) -> Option<SessionOffer> {
+    let view = node_core.view();
     if !view.ring().format_2 {
         return None;
     }
@@ -29,7 +29,7 @@ pub(crate) fn offer(engine: &NodeCore) -> Option<SessionOffer> {
     let unlisted = STANDALONE_DATABASES.into_iter().filter(is_unlisted);
     names.extend(unlisted.map(str::to_owned));
     Some(SessionOffer {
-        unix_ms: engine.wall_ms(),
+        unix_ms: node_core.wall_ms(),
         keyspaces: names.into_iter().collect(),
     })
 }
@@ -39,7 +39,7 @@ pub(crate) fn offer(engine: &NodeCore) -> Option<SessionOffer> {
 ///
 /// A request may be admitted only if its handler submits it to the groups once, with
 /// [`rkv_groups::EncodedRequest::in_session`].
-pub(crate) fn rejection(engine: &NodeCore, request: &Request, body: &Bytes) -> Option<Reply> {
+pub(crate) fn rejection(node_core: &NodeCore, request: &Request, body: &Bytes) -> Option<Reply> {
     let is_deduplicated = match request {
         Request::Custom { service, .. } if service == STRONG_SERVICE => {
             keyspace_command::read(body).is_none()
@@ -53,11 +53,11 @@ pub(crate) fn rejection(engine: &NodeCore, request: &Request, body: &Bytes) -> O
                     KeysRequest::decode(call),
                     Some(KeysRequest::WriteAll { .. })
                 ))
-                && machine_call::is_raft_machine(engine, service)
+                && machine_call::is_raft_machine(node_core, service)
         }
-        request => plain_values::is_strong_value_request(engine, request),
+        request => plain_values::is_strong_value_request(node_core, request),
     };
-    (!is_deduplicated || !engine.view().ring().format_2).then(|| {
+    (!is_deduplicated || !node_core.view().ring().format_2).then(|| {
         let text = "this request cannot be executed in a session";
         refusal(Remedy::Yours, "refused", NO_SESSION, text)
     })

@@ -14,7 +14,7 @@ use crate::clients::request::{Done, refusal, refused};
 
 /// Starts a request. `done` is called exactly once.
 pub(crate) fn begin(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     (key, command, value): (Bytes, Bytes, Bytes),
     within_ms: u32,
     done: Done,
@@ -24,7 +24,7 @@ pub(crate) fn begin(
         let text = "failed to decode the siblings request".to_owned();
         return done(usage("bad_command", text), Bytes::new());
     };
-    let keyspace = match engine.keyspace(asked.keyspace.as_deref()) {
+    let keyspace = match node_core.keyspace(asked.keyspace.as_deref()) {
         Ok(keyspace) => keyspace,
         Err(error) => return done(refused(&error), Bytes::new()),
     };
@@ -43,7 +43,7 @@ pub(crate) fn begin(
         return done(usage("bad_context", text), Bytes::new());
     };
     let timeout_ms = Some(u64::from(within_ms));
-    let (node, ring) = (engine.me().clone(), engine.view());
+    let (node, ring) = (node_core.me().clone(), node_core.view());
     let partition = ring.ring().partition_of(rkv_ring::Slot::of(&key));
     let answer = move |result: Result<SiblingsReply, KvError>| match result
         .map(|it| rmp_serde::to_vec_named(&it))
@@ -77,11 +77,11 @@ pub(crate) fn begin(
             replicas: read.replicas,
         };
         let done = Box::new(move |read: Result<Siblings, KvError>| answer(read.map(to_reply)));
-        return engine.get_siblings(&keyspace, &key, &options, done);
+        return node_core.get_siblings(&keyspace, &key, &options, done);
     }
     let at_ms = asked
         .ttl_ms
-        .map(|ttl_ms| engine.wall_ms().saturating_add(ttl_ms));
+        .map(|ttl_ms| node_core.wall_ms().saturating_add(ttl_ms));
     let sibling = Sibling {
         body: (asked.deed == SiblingsOp::Put).then_some(value),
         over: Replaces::These(seen),
@@ -102,5 +102,5 @@ pub(crate) fn begin(
         replicas: put.replicas,
     };
     let done = Box::new(move |put: Result<PutOutcome, KvError>| answer(put.map(to_reply)));
-    engine.put_sibling(&keyspace, &key, sibling, &options, done);
+    node_core.put_sibling(&keyspace, &key, sibling, &options, done);
 }

@@ -19,14 +19,14 @@ use crate::raft::request_metrics;
 /// Starts a command, given the keyspace name, the routing key and the encoded arguments. `done` is
 /// called exactly once.
 pub(crate) fn begin(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     strong: Option<Arc<Strong>>,
     (keyspace, key, command): (Bytes, Bytes, Bytes),
     session: Option<WriteId>,
     within_ms: u32,
     done: Done,
 ) {
-    let checked = check(engine, &keyspace, &key, &command);
+    let checked = check(node_core, &keyspace, &key, &command);
     let (name, args) = match checked {
         Ok(checked) => checked,
         Err(refusal) => return done(*refusal, Bytes::new()),
@@ -36,10 +36,10 @@ pub(crate) fn begin(
         let stopping = refusal(Remedy::Elsewhere, "refused", "draining", text);
         return done(stopping, Bytes::new());
     };
-    let count = request_metrics::start(engine, &args);
+    let count = request_metrics::start(node_core, &args);
     let request = match &args[..] {
         [command, key] if *command == STALE_GET => {
-            if let Some(refusal) = stale_read_error(engine, &name) {
+            if let Some(refusal) = stale_read_error(node_core, &name) {
                 return done(refusal, Bytes::new());
             }
             Request::of_stale_get(key.clone())
@@ -51,9 +51,9 @@ pub(crate) fn begin(
         },
     };
     let slot = Slot::of(&key);
-    let node = strong.leader(engine, &name, slot);
-    let partition = engine.view().ring().partition_of(slot);
-    let until_ms = engine.now_ms() + u64::from(within_ms);
+    let node = strong.leader(node_core, &name, slot);
+    let partition = node_core.view().ring().partition_of(slot);
+    let until_ms = node_core.now_ms() + u64::from(within_ms);
     let request = rkv_groups::EncodedRequest::from(request).in_session(session);
     strong.ask(&name, request, until_ms, move |result| {
         count(&result);
@@ -74,14 +74,14 @@ pub(crate) fn begin(
 
 /// Validates the request. Returns the keyspace name and the decoded arguments.
 fn check(
-    engine: &NodeCore,
+    node_core: &NodeCore,
     keyspace: &Bytes,
     key: &Bytes,
     command: &Bytes,
 ) -> Result<(String, Vec<Bytes>), Box<Reply>> {
     let name = String::from_utf8_lossy(keyspace).into_owned();
     internal_keyspaces::check(&name)?;
-    let view = engine.view();
+    let view = node_core.view();
     match view.ring().keyspaces.named(&name) {
         Some((_, listed)) if listed.rule == Rule::Strong => {}
         Some((_, listed)) if listed.rule == Rule::Machine => {
@@ -100,7 +100,7 @@ fn check(
         None if is_created_on_first_use(&name) => {}
         None => return Err(refused(&KvError::Keyspace(name)).into()),
     }
-    let bounds = engine.bounds();
+    let bounds = node_core.bounds();
     let (length, most) = (key.len(), bounds.key_bytes);
     if length > most {
         return Err(refused(&KvError::Key { length, most }).into());
@@ -122,8 +122,8 @@ fn check(
 }
 
 /// Returns an error reply if the keyspace has stale reads disabled.
-pub(crate) fn stale_read_error(engine: &NodeCore, name: &str) -> Option<Reply> {
-    let view = engine.view();
+pub(crate) fn stale_read_error(node_core: &NodeCore, name: &str) -> Option<Reply> {
+    let view = node_core.view();
     let (_, listed) = view.ring().keyspaces.named(name)?;
     (!listed.policy.takes_stale_reads()).then(|| {
         let text = format!(

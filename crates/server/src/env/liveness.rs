@@ -58,7 +58,7 @@ impl Liveness {
             is_refused: false,
         };
         // Gossip's verdict also clears an earlier refused connection. The lock is held during the
-        // notification, so that concurrent updates reach the engine in the order of the table.
+        // notification, so that concurrent updates reach the node core in the order of the table.
         let mut known = self.known.lock();
         known.insert(node.clone(), seen);
         notify(up);

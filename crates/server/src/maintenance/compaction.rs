@@ -15,16 +15,16 @@ use crate::env::RealWorld;
 
 /// Starts compactions on this node and on its peers.
 pub struct Compactor {
-    engine: Weak<NodeCore>,
+    node_core: Weak<NodeCore>,
     world: Weak<RealWorld>,
 }
 
 impl Compactor {
-    pub(crate) fn new(engine: &Arc<NodeCore>, world: &Arc<RealWorld>) -> Compactor {
+    pub(crate) fn new(node_core: &Arc<NodeCore>, world: &Arc<RealWorld>) -> Compactor {
         // Peers send requests only to a node that reports on its store.
-        engine.host().update_store_report(|_| ());
+        node_core.host().update_store_report(|_| ());
         Compactor {
-            engine: Arc::downgrade(engine),
+            node_core: Arc::downgrade(node_core),
             world: Arc::downgrade(world),
         }
     }
@@ -40,19 +40,19 @@ impl Compactor {
     /// Compacts the local store on a new thread, unless the request is a duplicate or a compaction
     /// is running.
     pub(crate) fn start(&self, number: u64) {
-        let Some(engine) = self.engine.upgrade() else {
+        let Some(node_core) = self.node_core.upgrade() else {
             return;
         };
-        let host = engine.host();
+        let host = node_core.host();
         if !host.update_store_report(|report| begin(report, number)) {
             return;
         }
-        let (store, weak) = (host.store().clone(), self.engine.clone());
+        let (store, weak) = (host.store().clone(), self.node_core.clone());
         let run = move || {
             let result = store.compact().map_err(|error| error.to_string());
             drop(store);
-            if let Some(engine) = weak.upgrade() {
-                let host = engine.host();
+            if let Some(node_core) = weak.upgrade() {
+                let host = node_core.host();
                 host.update_store_report(|report| finish(report, result));
             }
         };

@@ -22,15 +22,15 @@ pub(crate) struct LayoutUpgrade {
 
 impl LayoutUpgrade {
     /// Starts the migration if it is due. May block on the disk.
-    pub(crate) fn follow(&mut self, engine: &NodeCore) {
-        let now_ms = engine.now_ms();
+    pub(crate) fn follow(&mut self, node_core: &NodeCore) {
+        let now_ms = node_core.now_ms();
         if now_ms < self.next_check_ms {
             return;
         }
         self.next_check_ms = now_ms + CHECK_INTERVAL_MS;
-        let host = engine.host();
+        let host = node_core.host();
         let store = host.store();
-        let is_due = store.layout() == Layout::Released && is_committed_to_format_2(engine);
+        let is_due = store.layout() == Layout::Released && is_committed_to_format_2(node_core);
         if is_due {
             host.update_store_report(|report| report.migrated_percent = Some(0));
             if let Err(error) = store.upgrade_layout() {
@@ -48,14 +48,14 @@ impl LayoutUpgrade {
 }
 
 /// Returns whether the ring is in format 2 and this node will not trade it for another cluster's.
-fn is_committed_to_format_2(engine: &NodeCore) -> bool {
-    let view = engine.view();
+fn is_committed_to_format_2(node_core: &NodeCore) -> bool {
+    let view = node_core.view();
     let members = view.ring().members.values();
     let members = members.filter(|member| member.status != Status::Joining);
     let has_data = || {
-        let report = engine.host().report();
+        let report = node_core.host().report();
         report.copies.iter().any(|replica| replica.live > 0)
             || report.groups.iter().any(|group| group.keys > 0)
     };
-    view.ring().format_2 && (members.count() > 1 || engine.asked().is_none() && has_data())
+    view.ring().format_2 && (members.count() > 1 || node_core.asked().is_none() && has_data())
 }

@@ -71,19 +71,19 @@ pub struct Scrubber {
 impl Scrubber {
     /// Starts the thread. It must be stopped before the store is closed.
     pub(crate) fn spawn(settings: &Settings, components: &Components) -> anyhow::Result<Scrubber> {
-        let engine = &components.engine;
+        let node_core = &components.node_core;
         let checkpoint = files::read(&settings.data_dir.join(CHECKPOINT_FILE));
         let checkpoint = checkpoint.ok().flatten();
         let checkpoint = checkpoint.and_then(|bytes| rmp_serde::from_slice(&bytes).ok());
         let stagger = xxh3_64(settings.name.as_str().as_bytes());
         let worker = Worker {
-            schedule: Schedule::new(settings.scrub, checkpoint, stagger, now(engine)),
+            schedule: Schedule::new(settings.scrub, checkpoint, stagger, now(node_core)),
             data_dir: settings.data_dir.clone(),
-            engine: Arc::downgrade(engine),
+            node_core: Arc::downgrade(node_core),
             strong: Arc::downgrade(&components.strong),
         };
         // Peers send requests only to a node that reports on its scrubber.
-        worker.publish(engine);
+        worker.publish(node_core);
         let (sender, requests) = sync_channel(MAX_QUEUED_REQUESTS);
         let thread = std::thread::Builder::new().name("scrubber".to_owned());
         let thread = thread.spawn(move || worker.run(&requests));
@@ -129,10 +129,10 @@ impl Scrubber {
     }
 }
 
-fn now(engine: &NodeCore) -> Now {
+fn now(node_core: &NodeCore) -> Now {
     Now {
-        monotonic_ms: engine.now_ms(),
-        wall_ms: engine.wall_ms(),
+        monotonic_ms: node_core.now_ms(),
+        wall_ms: node_core.wall_ms(),
     }
 }
 
@@ -140,7 +140,7 @@ fn now(engine: &NodeCore) -> Now {
 struct Worker {
     schedule: Schedule,
     data_dir: PathBuf,
-    engine: Weak<NodeCore>,
+    node_core: Weak<NodeCore>,
     strong: Weak<Strong>,
 }
 
@@ -153,48 +153,48 @@ impl Worker {
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
-        if let Some(engine) = self.engine.upgrade()
+        if let Some(node_core) = self.node_core.upgrade()
             && self.schedule.is_running()
         {
-            self.save(&self.schedule.checkpoint(now(&engine)));
+            self.save(&self.schedule.checkpoint(now(&node_core)));
         }
     }
 
     /// Performs the next action. Returns the pause before the following one; `None` if the node has
     /// stopped.
     fn step(&mut self) -> Option<Duration> {
-        let (engine, strong) = (self.engine.upgrade()?, self.strong.upgrade()?);
+        let (node_core, strong) = (self.node_core.upgrade()?, self.strong.upgrade()?);
         let mut pause = Duration::ZERO;
-        match self.schedule.next_action(engine.now_ms()) {
+        match self.schedule.next_action(node_core.now_ms()) {
             Action::Wait { ms } => pause = Duration::from_millis(ms),
-            Action::Save => self.save(&self.schedule.checkpoint(now(&engine))),
+            Action::Save => self.save(&self.schedule.checkpoint(now(&node_core))),
             Action::Begin(request) => {
                 strong.scrub(request);
                 // The store no longer reads what it has lost, but a sole copy stays damaged.
-                let losses = engine.host().store().losses();
+                let losses = node_core.host().store().losses();
                 let losses = losses.iter().flat_map(|it| it.unresolved());
                 let mut corrupt = BTreeSet::from_iter(losses.map(|loss| loss.cause));
                 corrupt.extend(small_files::verify(&self.data_dir));
                 self.schedule.files_verified(Vec::from_iter(corrupt));
             }
             Action::Verify { cursor, max_bytes } => {
-                let started_ms = engine.now_ms();
-                let result = engine.host().store().scrub(&cursor, max_bytes);
+                let started_ms = node_core.now_ms();
+                let result = node_core.host().store().scrub(&cursor, max_bytes);
                 let result = result.map_err(|error| error.to_string());
                 self.schedule.store_verified(started_ms, result);
             }
             Action::Compare(request) => {
                 let shards = strong.scrub(request);
-                self.schedule.shards_polled(engine.now_ms(), &shards);
+                self.schedule.shards_polled(node_core.now_ms(), &shards);
             }
         }
-        self.publish(&engine);
+        self.publish(&node_core);
         Some(pause)
     }
 
-    fn publish(&self, engine: &NodeCore) {
-        let scrub = Some(self.schedule.report(now(engine)));
-        (engine.host()).update_store_report(|report| report.scrub = scrub);
+    fn publish(&self, node_core: &NodeCore) {
+        let scrub = Some(self.schedule.report(now(node_core)));
+        (node_core.host()).update_store_report(|report| report.scrub = scrub);
     }
 
     fn save(&self, checkpoint: &Checkpoint) {

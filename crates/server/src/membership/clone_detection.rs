@@ -169,17 +169,17 @@ pub(crate) struct CloneDetector {
 
 impl CloneDetector {
     /// Records a clone of this node at `address`. Raises an alarm until the clone goes silent.
-    pub(crate) fn is_heard(&self, world: &RealWorld, engine: &Arc<NodeCore>, address: &str) {
+    pub(crate) fn is_heard(&self, world: &RealWorld, node_core: &Arc<NodeCore>, address: &str) {
         *self.copy.lock() = Some(Instant::now());
         let what =
             format!("another process runs on a copy of this node's data directory, at {address}");
         let remedy = "stop that process; the cluster ignores it while this node runs";
-        if engine
+        if node_core
             .host()
             .troubled(AlarmKind::Cloned, what.clone(), remedy)
         {
             tracing::warn!(target: LOG_TARGET, "{what}; rejecting it");
-            world.spawn(forget(self.copy.clone(), Arc::downgrade(engine)));
+            world.spawn(forget(self.copy.clone(), Arc::downgrade(node_core)));
         }
     }
 
@@ -204,7 +204,7 @@ impl CloneDetector {
 }
 
 /// Clears the alarm once the clone has been silent for long enough.
-async fn forget(copy: Arc<Mutex<Option<Instant>>>, engine: Weak<NodeCore>) {
+async fn forget(copy: Arc<Mutex<Option<Instant>>>, node_core: Weak<NodeCore>) {
     loop {
         let silent = copy.lock().map_or(CLONE_SILENCE_TIMEOUT, |at| at.elapsed());
         if silent >= CLONE_SILENCE_TIMEOUT {
@@ -212,8 +212,8 @@ async fn forget(copy: Arc<Mutex<Option<Instant>>>, engine: Weak<NodeCore>) {
         }
         tokio::time::sleep(CLONE_SILENCE_TIMEOUT - silent).await;
     }
-    if let Some(engine) = engine.upgrade()
-        && engine.host().recovered(AlarmKind::Cloned)
+    if let Some(node_core) = node_core.upgrade()
+        && node_core.host().recovered(AlarmKind::Cloned)
     {
         tracing::info!(target: LOG_TARGET, "the process on a copy of this node's data directory is gone");
     }

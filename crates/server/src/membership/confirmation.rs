@@ -23,16 +23,16 @@ const RECORD_EVERY_CHECKS: u32 = 600;
 /// `is_rejoining` is set if the node is waiting to reclaim its identity from a clone.
 pub(crate) async fn confirm_membership(
     identity: Arc<Mutex<Identity>>,
-    engine: Weak<NodeCore>,
+    node_core: Weak<NodeCore>,
     mut is_rejoining: bool,
 ) {
     let mut checks = 0;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let Some(engine) = engine.upgrade() else {
+        let Some(node_core) = node_core.upgrade() else {
             return;
         };
-        let view = engine.view();
+        let view = node_core.view();
         let own_incarnation = identity.lock().incarnation();
         let listed = view.ring().members.get(view.me());
         let is_listed = listed.is_some_and(|member| member.incarnation == own_incarnation);
@@ -44,14 +44,14 @@ pub(crate) async fn confirm_membership(
         }
         if std::mem::take(&mut is_rejoining) {
             tracing::info!("this node has reclaimed its identity");
-            engine.host().recovered(AlarmKind::Cloned);
+            node_core.host().recovered(AlarmKind::Cloned);
         }
         if !up.is_empty() {
-            engine.looks_for_ring(up[checks as usize % up.len()]);
+            node_core.looks_for_ring(up[checks as usize % up.len()]);
         }
         checks += 1;
         if checks % RECORD_EVERY_CHECKS == CONFIRM_AFTER_CHECKS {
-            let (identity, now_ms) = (identity.clone(), engine.wall_ms());
+            let (identity, now_ms) = (identity.clone(), node_core.wall_ms());
             let noted = move || identity.lock().is_member_at(now_ms);
             if let Ok(Err(error)) = tokio::task::spawn_blocking(noted).await {
                 tracing::warn!(%error, "failed to record the membership confirmation");

@@ -31,11 +31,11 @@ pub(crate) struct GossipOrigin {
 pub(crate) fn chat(
     settings: &Settings,
     from: GossipOrigin,
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     world: &Arc<RealWorld>,
     links: Arc<FaultSwitch>,
 ) -> anyhow::Result<Arc<Gossip>> {
-    let (hearing, by_address) = (Arc::downgrade(engine), Arc::downgrade(world));
+    let (hearing, by_address) = (Arc::downgrade(node_core), Arc::downgrade(world));
     let blocked = {
         let world = Arc::downgrade(world);
         move |address: &SocketAddr, way: Direction| {
@@ -48,7 +48,7 @@ pub(crate) fn chat(
         }
     };
     let chat_config = GossipConfig {
-        node: engine.me().clone(),
+        node: node_core.me().clone(),
         generation: from.generation,
         cluster_name: settings.cluster.clone(),
         secret: settings.secret.clone(),
@@ -56,15 +56,15 @@ pub(crate) fn chat(
         addresses: settings.addresses.clone(),
         interval: settings.gossip_interval,
         seeds: settings.seeds.clone(),
-        members: engine.view().ring().members.len(),
+        members: node_core.view().ring().members.len(),
         small: settings.small_cluster,
         facts: from.facts,
         services: offered(&settings.services.on_ring),
         blocked: Arc::new(blocked),
     };
-    let (lives, places) = (Arc::downgrade(engine), Arc::downgrade(world));
+    let (lives, places) = (Arc::downgrade(node_core), Arc::downgrade(world));
     let is_other_incarnation = move |node: &NodeName, published: &Published| {
-        let (Some(engine), Some(world)) = (lives.upgrade(), places.upgrade()) else {
+        let (Some(node_core), Some(world)) = (lives.upgrade(), places.upgrade()) else {
             return false;
         };
         let GossipState {
@@ -72,11 +72,11 @@ pub(crate) fn chat(
         } = published.facts;
         let liveness = &world.liveness;
         liveness.holds_back(node, (incarnation, boot), &published.peer)
-            || !engine.is_itself(node, incarnation, boot)
+            || !node_core.is_itself(node, incarnation, boot)
     };
     let me = from.facts;
     let chat = Gossip::start(chat_config, is_other_incarnation, move |event| {
-        let (Some(engine), Some(world)) = (hearing.upgrade(), by_address.upgrade()) else {
+        let (Some(node_core), Some(world)) = (hearing.upgrade(), by_address.upgrade()) else {
             return;
         };
         match event {
@@ -86,8 +86,8 @@ pub(crate) fn chat(
                 world.record_ring_version(&node, published.facts.reads);
                 let mut services = offered(&builtin_services());
                 services.extend(published.services);
-                engine.host().heard_services(&node, services);
-                engine.facts(&node, published.facts);
+                node_core.host().heard_services(&node, services);
+                node_core.facts(&node, published.facts);
                 if let Some(addresses) = published.addresses {
                     let start = (published.facts.incarnation, published.facts.boot);
                     world.tell_keeper(Event::Addresses {
@@ -104,7 +104,7 @@ pub(crate) fn chat(
                     let clones = &world.clones;
                     match is_copy {
                         true => clones.record_original(&world, &published.peer),
-                        false => clones.is_heard(&world, &engine, &published.peer),
+                        false => clones.is_heard(&world, &node_core, &published.peer),
                     }
                 }
             }
@@ -112,17 +112,17 @@ pub(crate) fn chat(
                 tracing::info!(target: LOG_TARGET, %node, "seems to be up");
                 world
                     .liveness
-                    .heard(&node, true, |up| engine.suspect(&node, up));
+                    .heard(&node, true, |up| node_core.suspect(&node, up));
             }
             GossipEvent::Down(node) => {
                 tracing::info!(target: LOG_TARGET, %node, "seems to be down");
                 world
                     .liveness
-                    .heard(&node, false, |up| engine.suspect(&node, up));
+                    .heard(&node, false, |up| node_core.suspect(&node, up));
             }
         }
     })?;
-    let view = engine.view();
+    let view = node_core.view();
     chat.ring_is(view.me(), view.ring());
     Ok(Arc::new(chat))
 }

@@ -50,17 +50,17 @@ impl PathFault {
 
 /// Periodically probes the members that appear to be down, and raises an alarm if their addresses
 /// accept connections.
-pub(crate) async fn probe_members(engine: Weak<NodeCore>, world: Weak<RealWorld>) {
+pub(crate) async fn probe_members(node_core: Weak<NodeCore>, world: Weak<RealWorld>) {
     let (mut last, mut probes) = (None, 0);
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;
-        let found = probe(&engine, &world).await;
+        let found = probe(&node_core, &world).await;
         probes = if found == last { probes + 1 } else { 1 };
         last = found;
-        let Some(engine) = engine.upgrade() else {
+        let Some(node_core) = node_core.upgrade() else {
             return;
         };
-        let host = engine.host();
+        let host = node_core.host();
         match &last {
             Some(fault) if probes >= PROBES_TO_CONFIRM => {
                 let (what, remedy) = fault.describe();
@@ -78,10 +78,10 @@ pub(crate) async fn probe_members(engine: Weak<NodeCore>, world: Weak<RealWorld>
     }
 }
 
-async fn probe(engine: &Weak<NodeCore>, world: &Weak<RealWorld>) -> Option<PathFault> {
+async fn probe(node_core: &Weak<NodeCore>, world: &Weak<RealWorld>) -> Option<PathFault> {
     let (down, transport) = {
-        let (engine, world) = (engine.upgrade()?, world.upgrade()?);
-        let view = engine.view();
+        let (node_core, world) = (node_core.upgrade()?, world.upgrade()?);
+        let view = node_core.view();
         let members = view.ring().members.iter();
         let down = members.filter(|(name, _)| *name != view.me() && !view.is_up(name));
         let down = down.filter_map(|(name, member)| {

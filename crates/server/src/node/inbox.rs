@@ -31,17 +31,17 @@ fn key_of(envelope: &Envelope) -> Option<&Bytes> {
 
 /// Returns whether `node` may belong to this node's cluster: the ring lists it, it was
 /// force-removed and may still be handing off, or this node is joining and lacks that ring.
-fn may_share_cluster(engine: &NodeCore, node: &NodeName) -> bool {
-    let view = engine.host().view_now();
+fn may_share_cluster(node_core: &NodeCore, node: &NodeName) -> bool {
+    let view = node_core.host().view_now();
     let ring = view.ring();
     ring.members.contains_key(node)
         || ring.removed.iter().any(|removed| removed.node == *node)
-        || engine.asked().is_some()
+        || node_core.asked().is_some()
 }
 
 /// The transport's handler, which passes incoming messages to the node core.
 pub(crate) struct Inbox {
-    pub(crate) engine: Weak<NodeCore>,
+    pub(crate) node_core: Weak<NodeCore>,
     pub(crate) strong: Weak<Strong>,
     pub(crate) redis: Arc<RedisPeers>,
     pub(crate) world: Arc<RealWorld>,
@@ -54,7 +54,7 @@ pub(crate) struct Inbox {
 impl Inbox {
     /// Handles a client's message. Only requests are accepted: a client's clock and address are
     /// ignored, whatever name it uses.
-    fn handle_client(&self, engine: &Arc<NodeCore>, from: &PeerInfo, envelope: Envelope) {
+    fn handle_client(&self, node_core: &Arc<NodeCore>, from: &PeerInfo, envelope: Envelope) {
         if let Message::Request {
             id,
             within_ms,
@@ -64,18 +64,18 @@ impl Inbox {
         } = envelope.message
         {
             let call = (cluster, request, body);
-            self.clients.request(engine, from, id, within_ms, call);
+            self.clients.request(node_core, from, id, within_ms, call);
         }
     }
 
-    fn take_in(&self, engine: &NodeCore, from: &NodeName, envelope: Envelope) {
+    fn take_in(&self, node_core: &NodeCore, from: &NodeName, envelope: Envelope) {
         match envelope.message {
             // These do not name their cluster, so only the ring shows that the sender shares it.
             Message::Redis { .. }
             | Message::Compact { .. }
             | Message::Scrub { .. }
             | Message::Telemetry { .. }
-                if !may_share_cluster(engine, from) => {}
+                if !may_share_cluster(node_core, from) => {}
             Message::Raft { message, body } => {
                 if let Some(strong) = self.strong.upgrade() {
                     strong.heard(from, *message, body);
@@ -88,29 +88,29 @@ impl Inbox {
                 bytes_per_s,
             } => self.scrubber.start(number, bytes_per_s),
             Message::Telemetry { body } => self.telemetry.receive(from, body),
-            _ => engine.take_in(from, envelope),
+            _ => node_core.take_in(from, envelope),
         }
     }
 
     /// Handles a batch of messages from a peer. Its identity and clock are checked once per batch.
-    fn handle_peer(&self, engine: &NodeCore, from: &PeerInfo, envelopes: &mut Vec<Envelope>) {
+    fn handle_peer(&self, node_core: &NodeCore, from: &PeerInfo, envelopes: &mut Vec<Envelope>) {
         let start = (from.incarnation, from.boot);
-        let is_itself = engine.is_itself(&from.name, start.0, start.1);
+        let is_itself = node_core.is_itself(&from.name, start.0, start.1);
         if is_itself {
             self.world.record_address(&from.name, &from.address);
             let clocks = envelopes.iter().map(|envelope| envelope.clock);
-            engine.hears_clock(&from.name, clocks.max().unwrap_or(0));
+            node_core.hears_clock(&from.name, clocks.max().unwrap_or(0));
         }
         for envelope in envelopes.drain(..) {
             let heard = match is_itself {
-                true => engine.hears_itself(&from.name, start.0, &envelope.message),
-                false => engine.hears(&from.name, start, &envelope.message),
+                true => node_core.hears_itself(&from.name, start.0, &envelope.message),
+                false => node_core.hears(&from.name, start, &envelope.message),
             };
             match heard {
-                SenderStatus::Itself => self.take_in(engine, &from.name, envelope),
+                SenderStatus::Itself => self.take_in(node_core, &from.name, envelope),
                 SenderStatus::Stranger => {
                     let clock = 0;
-                    engine.take_in(&from.name, Envelope { clock, ..envelope });
+                    node_core.take_in(&from.name, Envelope { clock, ..envelope });
                 }
                 SenderStatus::Not => {}
             }
@@ -124,20 +124,20 @@ impl Handler for Inbox {
     }
 
     fn messages(&self, from: &PeerInfo, envelopes: &mut Vec<Envelope>) {
-        let Some(engine) = self.engine.upgrade() else {
+        let Some(node_core) = self.node_core.upgrade() else {
             return envelopes.clear();
         };
         match from.role {
             Role::Client => {
                 rkv_yielding::came(envelopes.len());
                 for envelope in envelopes.drain(..) {
-                    self.handle_client(&engine, from, envelope);
+                    self.handle_client(&node_core, from, envelope);
                 }
             }
             Role::Peer => {
                 rkv_yielding::came(envelopes.iter().filter_map(key_of).count());
-                engine.expect_keys(envelopes.iter().filter_map(key_of));
-                self.handle_peer(&engine, from, envelopes);
+                node_core.expect_keys(envelopes.iter().filter_map(key_of));
+                self.handle_peer(&node_core, from, envelopes);
             }
         }
     }
@@ -149,40 +149,42 @@ impl Handler for Inbox {
         if undelivered.iter().any(is_reply) {
             return;
         }
-        if let Some(engine) = self.engine.upgrade() {
-            engine.connection_lost(name);
-            engine.unreachable(name, &undelivered);
+        if let Some(node_core) = self.node_core.upgrade() {
+            node_core.connection_lost(name);
+            node_core.unreachable(name, &undelivered);
         }
     }
 
     fn refused(&self, name: &NodeName) {
-        let engine = self.engine.upgrade();
-        let is_member = |engine: &Arc<NodeCore>| engine.view().ring().members.contains_key(name);
-        if !engine.as_ref().is_some_and(is_member) && !self.world.liveness.is_heard(name) {
+        let node_core = self.node_core.upgrade();
+        let is_member =
+            |node_core: &Arc<NodeCore>| node_core.view().ring().members.contains_key(name);
+        if !node_core.as_ref().is_some_and(is_member) && !self.world.liveness.is_heard(name) {
             return;
         }
         self.world.liveness.refused(name, |up| {
             tracing::info!(node = %name, "is gone: nobody listens at its address");
-            if let Some(engine) = engine {
-                engine.suspect(name, up);
+            if let Some(node_core) = node_core {
+                node_core.suspect(name, up);
             }
         });
     }
 
     fn appeared(&self, peer: &PeerInfo) {
-        let engine = self.engine.upgrade();
-        let is_another =
-            |engine: &Arc<NodeCore>| !engine.is_itself(&peer.name, peer.incarnation, peer.boot);
-        if engine.as_ref().is_some_and(is_another) {
+        let node_core = self.node_core.upgrade();
+        let is_another = |node_core: &Arc<NodeCore>| {
+            !node_core.is_itself(&peer.name, peer.incarnation, peer.boot)
+        };
+        if node_core.as_ref().is_some_and(is_another) {
             return;
         }
-        if let Some(engine) = &engine {
-            engine.connected(&peer.name);
+        if let Some(node_core) = &node_core {
+            node_core.connected(&peer.name);
         }
         self.world.liveness.appeared(&peer.name, |up| {
             tracing::info!(node = %peer.name, "is reachable again");
-            if let Some(engine) = engine {
-                engine.suspect(&peer.name, up);
+            if let Some(node_core) = node_core {
+                node_core.suspect(&peer.name, up);
             }
         });
     }
@@ -200,8 +202,8 @@ impl Handler for Inbox {
     }
 
     fn twin_called(&self, peer: &PeerInfo, from: SocketAddr) {
-        if let Some(engine) = self.engine.upgrade() {
-            let view = engine.view();
+        if let Some(node_core) = self.node_core.upgrade() {
+            let view = node_core.view();
             let own = view.ring().members.get(view.me());
             let at = match own.is_some_and(|own| own.addresses.peer == peer.address) {
                 // The clone has a copy of the configuration too, so it advertises this node's
@@ -209,7 +211,7 @@ impl Handler for Inbox {
                 true => format!("a port of {}", from.ip()),
                 false => peer.address.clone(),
             };
-            self.world.clones.is_heard(&self.world, &engine, &at);
+            self.world.clones.is_heard(&self.world, &node_core, &at);
         }
     }
 
@@ -218,8 +220,8 @@ impl Handler for Inbox {
     }
 
     fn overloaded(&self, name: &NodeName, undelivered: Vec<Envelope>) {
-        if let Some(engine) = self.engine.upgrade() {
-            engine.unreachable(name, &undelivered);
+        if let Some(node_core) = self.node_core.upgrade() {
+            node_core.unreachable(name, &undelivered);
         }
     }
 }
@@ -265,7 +267,7 @@ mod tests {
         let (done, staged) = oneshot::channel();
         let join = AdminRequest::Join { peer: address };
         let done = Box::new(move |result| drop(done.send(result)));
-        sender.engine().admin(join, done);
+        sender.node_core().admin(join, done);
         staged.await.unwrap().unwrap();
         send("from a listed node");
         assert_eq!(received.recv().await.unwrap(), "from a listed node");

@@ -57,7 +57,7 @@ pub struct InvalidProgram(anyhow::Error);
 pub(crate) struct Components {
     pub(crate) identity: Arc<Mutex<Identity>>,
     pub(crate) store: Arc<dyn Store>,
-    pub(crate) engine: Arc<NodeCore>,
+    pub(crate) node_core: Arc<NodeCore>,
     pub(crate) strong: Arc<Strong>,
     pub(crate) registry: ServiceRegistry,
     pub(crate) transport: Arc<TcpTransport>,
@@ -77,7 +77,7 @@ impl Components {
     /// Drops all components, the directory lock last. Blocks while their threads exit.
     pub(crate) fn end(self) {
         self.strong.close();
-        drop((self.strong, self.registry, self.engine, self.world));
+        drop((self.strong, self.registry, self.node_core, self.world));
         drop(self.gossip);
         let until = Instant::now() + RING_DRIVER_EXIT_TIMEOUT;
         while !self.ring_driver.is_finished() {
@@ -271,7 +271,7 @@ pub(crate) async fn open(
         let remedy = "stop the process that runs on the copy; if a member runs an older version, run `rkv cluster commit`";
         host.troubled(AlarmKind::Cloned, what.to_owned(), remedy);
     }
-    let engine = NodeCore::start(
+    let node_core = NodeCore::start(
         host,
         world.clone(),
         clock,
@@ -293,7 +293,7 @@ pub(crate) async fn open(
         &voter,
         machines,
         (store.clone(), &settings.data_dir),
-        &engine,
+        &node_core,
         &world,
         &memory,
     )?;
@@ -315,27 +315,27 @@ pub(crate) async fn open(
     let machine = Cluster::new(who, stored, machine_config, world.now_ms());
     let facts = machine.facts();
     // This must precede client writes, which the join could lose.
-    engine.resume_join(machine.asks(), !settings.seeds.is_empty());
-    engine.set_conflict(machine.conflict().as_ref());
+    node_core.resume_join(machine.asks(), !settings.seeds.is_empty());
+    node_core.set_conflict(machine.conflict().as_ref());
     let ring_disk = RingDisk {
         file: ring_file,
         faults: switches.disk,
     };
     let ring_driver = RingDriver::new(machine, Box::new(ring_disk));
     let watchdog = DriverWatchdog::default();
-    let driven = (Arc::downgrade(&engine), Arc::downgrade(&strong));
+    let driven = (Arc::downgrade(&node_core), Arc::downgrade(&strong));
     let ring_driver = spawn_ring_driver(ring_driver, inbox, driven, watchdog.clone())?;
     let from = GossipOrigin {
         listen: listener.local_addr()?,
         generation: world.wall_ms(),
         facts,
     };
-    let gossip = chat(settings, from, &engine, &world, switches.links)?;
+    let gossip = chat(settings, from, &node_core, &world, switches.links)?;
     world.attach_gossip(&gossip);
     Ok(Components {
         identity: Arc::new(Mutex::new(identity)),
         store,
-        engine,
+        node_core,
         strong,
         registry,
         transport,

@@ -28,10 +28,10 @@ pub(crate) struct DriverWatchdog(Arc<AtomicU64>);
 
 impl DriverWatchdog {
     /// Raises an alarm if the ring driver is blocked on the disk, which it cannot report itself.
-    fn check(&self, engine: &NodeCore) {
+    fn check(&self, node_core: &NodeCore) {
         let since_ms = self.0.load(Ordering::Relaxed);
-        if since_ms > 0 && engine.now_ms().saturating_sub(since_ms) >= STALL_THRESHOLD_MS {
-            engine.not_saved("the disk is not responding");
+        if since_ms > 0 && node_core.now_ms().saturating_sub(since_ms) >= STALL_THRESHOLD_MS {
+            node_core.not_saved("the disk is not responding");
         }
     }
 }
@@ -40,7 +40,7 @@ impl DriverWatchdog {
 pub(crate) fn spawn_ring_driver(
     mut ring_driver: RingDriver,
     inbox: Receiver<Event>,
-    (engine, strong): (Weak<NodeCore>, Weak<Strong>),
+    (node_core, strong): (Weak<NodeCore>, Weak<Strong>),
     watchdog: DriverWatchdog,
 ) -> anyhow::Result<std::thread::JoinHandle<()>> {
     let run = move || {
@@ -49,37 +49,37 @@ pub(crate) fn spawn_ring_driver(
         let mut served_cluster = ring_driver.machine().ring().cluster;
         let mut layout = LayoutUpgrade::default();
         while let Ok(event) = inbox.recv() {
-            let Some(engine) = engine.upgrade() else {
+            let Some(node_core) = node_core.upgrade() else {
                 return;
             };
-            let now_ms = engine.now_ms();
+            let now_ms = node_core.now_ms();
             watchdog.0.store(now_ms, Ordering::Relaxed);
-            ring_driver.step(now_ms, event, &*engine);
+            ring_driver.step(now_ms, event, &*node_core);
             watchdog.0.store(0, Ordering::Relaxed);
             if !ring_driver.is_stuck() {
-                engine.saved_again();
+                node_core.saved_again();
             }
             // A completed join must not admit requests before the vnodes route by the new ring,
             // which waits if the partition count changes, nor before the Raft groups know it.
             let cluster = ring_driver.machine().ring().cluster;
-            if cluster != served_cluster && engine.view().id().cluster != cluster {
+            if cluster != served_cluster && node_core.view().id().cluster != cluster {
                 continue;
             }
             if std::mem::replace(&mut served_cluster, cluster) != cluster
                 && let Some(strong) = strong.upgrade()
             {
-                strong.refresh(&engine);
+                strong.refresh(&node_core);
             }
-            engine.has_asked(ring_driver.machine().asks());
+            node_core.has_asked(ring_driver.machine().asks());
             let current = ring_driver.machine().conflict();
             if current != conflict {
-                engine.set_conflict(current.as_ref());
+                node_core.set_conflict(current.as_ref());
                 conflict = current;
             }
-            layout.follow(&engine);
+            layout.follow(&node_core);
             let has = ring_driver.machine().has_namesake();
             if std::mem::replace(&mut has_namesake, has) != has {
-                engine.has_namesake(has);
+                node_core.has_namesake(has);
             }
         }
     };
@@ -89,7 +89,7 @@ pub(crate) fn spawn_ring_driver(
 
 /// Ticks the state machines, and resumes transfers that yielded to requests.
 pub(crate) async fn tick(
-    engine: Weak<NodeCore>,
+    node_core: Weak<NodeCore>,
     strong: Weak<Strong>,
     gossip: Weak<Gossip>,
     watchdog: DriverWatchdog,
@@ -104,23 +104,23 @@ pub(crate) async fn tick(
             _ = interval.tick() => true,
             () = tokio::time::sleep(RESUME_INTERVAL), if has_resumed => false,
         };
-        let Some(engine) = engine.upgrade() else {
+        let Some(node_core) = node_core.upgrade() else {
             return;
         };
-        has_resumed = engine.go_on();
+        has_resumed = node_core.go_on();
         if !is_tick {
             continue;
         }
-        engine.tick();
-        let is_serving = !engine.awaits_join();
+        node_core.tick();
+        let is_serving = !node_core.awaits_join();
         if std::mem::replace(&mut was_serving, is_serving) != is_serving
             && let Some(gossip) = gossip.upgrade()
         {
             gossip.set_serving(is_serving);
         }
         if let Some(strong) = strong.upgrade() {
-            strong.refresh(&engine);
+            strong.refresh(&node_core);
         }
-        watchdog.check(&engine);
+        watchdog.check(&node_core);
     }
 }

@@ -25,7 +25,7 @@ type Heard = Box<dyn Fn(&NodeName, RedisMessage, Bytes) + Send + Sync>;
 /// A Redis listener's channel to those of the other nodes.
 pub struct RedisPeers {
     world: Arc<RealWorld>,
-    engine: Weak<NodeCore>,
+    node_core: Weak<NodeCore>,
     heard: OnceLock<Heard>,
     users: Arc<ArcSwap<Users>>,
     user_gate: Arc<UserGate>,
@@ -34,13 +34,13 @@ pub struct RedisPeers {
 impl RedisPeers {
     pub(crate) fn new(
         world: Arc<RealWorld>,
-        engine: Weak<NodeCore>,
+        node_core: Weak<NodeCore>,
         users: Arc<ArcSwap<Users>>,
         user_gate: Arc<UserGate>,
     ) -> RedisPeers {
         RedisPeers {
             world,
-            engine,
+            node_core,
             heard: OnceLock::new(),
             users,
             user_gate,
@@ -81,7 +81,7 @@ impl RedisPeers {
         let is_old = |node: &NodeName| {
             self.world.reads(node, 1) && !self.world.reads(node, WITH_SERVER_STATE)
         };
-        let Some(view) = self.engine.upgrade().map(|engine| engine.view()) else {
+        let Some(view) = self.node_core.upgrade().map(|node_core| node_core.view()) else {
             return false;
         };
         let mut others = view.ring().members.keys().filter(|it| *it != view.me());
@@ -90,10 +90,10 @@ impl RedisPeers {
 
     /// Returns the other members that are not known to be down and support these messages.
     pub fn live(&self) -> Vec<NodeName> {
-        let Some(engine) = self.engine.upgrade() else {
+        let Some(node_core) = self.node_core.upgrade() else {
             return Vec::new();
         };
-        let view = engine.view();
+        let view = node_core.view();
         let others = view.ring().members.keys();
         let others = others.filter(|node| *node != view.me() && view.known(node) != Some(false));
         others
@@ -111,8 +111,8 @@ impl RedisPeers {
 
     /// Returns whether all other members are known to support [`WITH_CLIENT_CONTROL`].
     pub fn all_support_client_control(&self) -> bool {
-        self.engine.upgrade().is_some_and(|engine| {
-            let view = engine.view();
+        self.node_core.upgrade().is_some_and(|node_core| {
+            let view = node_core.view();
             let mut others = view.ring().members.keys().filter(|it| *it != view.me());
             view.ring().format_2 || others.all(|it| self.world.reads(it, WITH_CLIENT_CONTROL))
         })

@@ -51,7 +51,7 @@ const ANY_RING: RingVersion = (0, Epoch(0));
 
 /// One node's access to the Raft groups of a keyspace.
 pub struct RaftControl {
-    engine: Arc<NodeCore>,
+    node_core: Arc<NodeCore>,
     strong: Arc<Strong>,
     keyspace: String,
 }
@@ -64,9 +64,9 @@ pub fn placement(view: &View, keyspace: &Keyspace, home: Slot) -> Vec<NodeName> 
 
 impl RaftControl {
     /// Creates the access. The keyspace is looked up by each request.
-    pub fn new(engine: Arc<NodeCore>, strong: Arc<Strong>, keyspace: String) -> RaftControl {
+    pub fn new(node_core: Arc<NodeCore>, strong: Arc<Strong>, keyspace: String) -> RaftControl {
         RaftControl {
-            engine,
+            node_core,
             strong,
             keyspace,
         }
@@ -113,18 +113,18 @@ impl RaftControl {
     }
 
     async fn status_since(&self, min_ring: RingVersion) -> ControlResult {
-        self.listed(&self.engine.view())?;
+        self.listed(&self.node_core.view())?;
         // A stopped node completes no callback, and this request must not keep its store open.
         let text = "this node is shutting down; use another node";
         let draining = || error(Remedy::Elsewhere, "refused", "draining", text);
         if self.strong.has_ended() {
             return Err(draining());
         }
-        let reports = callback(|done| self.engine.reports(REPORT_TIMEOUT_MS, done));
+        let reports = callback(|done| self.node_core.reports(REPORT_TIMEOUT_MS, done));
         let Ok(Ok(reports)) = timeout(CALLBACK_TIMEOUT, reports).await else {
             return Err(draining());
         };
-        let view = self.engine.view();
+        let view = self.node_core.view();
         let Some((number, listed)) = self.listed(&view)? else {
             return Ok(RaftStatus::default());
         };
@@ -139,7 +139,7 @@ impl RaftControl {
 
     /// Bootstraps the groups as the keyspace's first request would, unless they exist.
     async fn bootstrap(&self, deadline: Instant) -> Result<(), ControlError> {
-        let (view, name) = (self.engine.view(), &self.keyspace);
+        let (view, name) = (self.node_core.view(), &self.keyspace);
         if self
             .listed(&view)?
             .is_some_and(|(_, it)| it.group.is_some())
@@ -156,7 +156,7 @@ impl RaftControl {
             waits_ms: None,
         };
         let remaining = deadline.saturating_duration_since(Instant::now());
-        let until_ms = self.engine.now_ms() + remaining.as_millis() as u64;
+        let until_ms = self.node_core.now_ms() + remaining.as_millis() as u64;
         let result = callback(|done| {
             self.strong.ask(name, ping, until_ms, done);
         });
@@ -167,7 +167,7 @@ impl RaftControl {
     }
 
     async fn set_options(&self, options: RaftOptions, deadline: Instant) -> ControlResult {
-        let view = self.engine.view();
+        let view = self.node_core.view();
         let (name, settings) = (self.keyspace.clone(), options.settings());
         if self.listed(&view)?.is_none() {
             // Invalid options must not create the keyspace, so try them on a scratch table.
@@ -183,27 +183,27 @@ impl RaftControl {
         }
         self.submit(KeyspaceChange::Set { name, settings }).await?;
         // A slow member adopts the options later, so reaching the deadline is not an error.
-        while !self.engine.view().all_reachable_agree() && pause(deadline).await {}
+        while !self.node_core.view().all_reachable_agree() && pause(deadline).await {}
         self.status().await
     }
 
     /// Changes the ring and returns the version that has the change.
     async fn submit(&self, change: KeyspaceChange) -> Result<RingVersion, ControlError> {
         let request = AdminRequest::Keyspace(change);
-        let reply = callback(|done| self.engine.admin(request, done));
+        let reply = callback(|done| self.node_core.admin(request, done));
         let reply = timeout(CALLBACK_TIMEOUT, reply)
             .await
             .map_err(|_| stopping())??;
         let ring = match reply.map_err(ring_error)? {
             AdminReply::Done { ring } => ring,
-            AdminReply::Plan(_) => self.engine.view().id(),
+            AdminReply::Plan(_) => self.node_core.view().id(),
         };
         Ok((ring.lineage, ring.epoch))
     }
 
     fn no_leader(&self) -> ControlError {
         let name = &self.keyspace;
-        let view = self.engine.view();
+        let view = self.node_core.view();
         let listed = view.ring().keyspaces.named(name);
         let text = match listed.is_some_and(|(_, it)| it.group.is_some()) {
             true => format!(

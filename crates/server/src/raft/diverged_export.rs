@@ -20,18 +20,18 @@ const STATES: &str = "states";
 const PARTIAL: &str = "partial";
 
 /// Returns a callback that writes each export to its own file and lists it in `rkv status`.
-pub(crate) fn exporter(data_dir: &Path, engine: Weak<NodeCore>) -> ExportSink {
+pub(crate) fn exporter(data_dir: &Path, node_core: Weak<NodeCore>) -> ExportSink {
     let dir = data_dir.join(DIRECTORY);
     Arc::new(move |aside: DivergedExport| {
-        let (dir, engine) = (dir.clone(), engine.clone());
+        let (dir, node_core) = (dir.clone(), node_core.clone());
         // The export may be large, so it gets its own thread.
         std::thread::spawn(move || match write(&dir, &aside) {
             Ok(path) => {
                 aside.is_kept();
                 let text = status_note(&path);
                 tracing::warn!(target: LOG_TARGET, "{text}");
-                if let Some(engine) = engine.upgrade() {
-                    engine.host().note(text);
+                if let Some(node_core) = node_core.upgrade() {
+                    node_core.host().note(text);
                 }
             }
             Err(error) => {

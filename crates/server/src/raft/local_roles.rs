@@ -20,15 +20,15 @@ pub struct LocalRole {
 
 impl Strong {
     /// Returns the roles of the replicas on this node. They lag by at most 250 ms.
-    pub fn local_roles(&self, engine: &NodeCore) -> Vec<LocalRole> {
+    pub fn local_roles(&self, node_core: &NodeCore) -> Vec<LocalRole> {
         let reports = self.reports().into_iter();
         let leads: BTreeMap<_, _> = reports.map(|it| (it.group, it.led.is_some())).collect();
-        let listed = seen_by_groups(&engine.view()).groups.into_iter();
+        let listed = seen_by_groups(&node_core.view()).groups.into_iter();
         let roles = listed.filter_map(|listed| {
             let leader = match leads.get(&listed.group)? {
-                true => Some(engine.me().clone()),
-                false => Some(self.leader(engine, &listed.keyspace, Slot(listed.slots.0)))
-                    .filter(|leader| leader != engine.me()),
+                true => Some(node_core.me().clone()),
+                false => Some(self.leader(node_core, &listed.keyspace, Slot(listed.slots.0)))
+                    .filter(|leader| leader != node_core.me()),
             };
             Some(LocalRole {
                 keyspace: listed.keyspace,

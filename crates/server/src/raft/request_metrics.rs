@@ -49,7 +49,7 @@ pub fn result_of_error(text: &[u8]) -> RequestResult {
 
 /// Starts timing a command from a Rust or HTTP client. Call the returned function with its result.
 pub(crate) fn start(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     args: &[Bytes],
 ) -> impl FnOnce(&Result<Bytes, Failure>) + use<> {
     let op = match table::resolve(args) {
@@ -58,7 +58,7 @@ pub(crate) fn start(
         Err(_) if rkv_types::command::find(args).is_ok_and(|spec| spec.writes) => Op::Put,
         Err(_) => Op::Get,
     };
-    let (engine, started_us) = (engine.clone(), engine.now_us());
+    let (node_core, started_us) = (node_core.clone(), node_core.now_us());
     move |result| {
         let result = match result {
             Ok(replies) => result_of_reply(op, Replies::each(replies).next().unwrap_or_default()),
@@ -66,8 +66,8 @@ pub(crate) fn start(
             Err(Failure::Unknown) => RequestResult::Timeout,
             Err(Failure::Refused(text)) => result_of_error(text.as_bytes()),
         };
-        let us = engine.now_us().saturating_sub(started_us);
-        engine.count_requests(op, result, 1, Some(us));
+        let us = node_core.now_us().saturating_sub(started_us);
+        node_core.count_requests(op, result, 1, Some(us));
     }
 }
 

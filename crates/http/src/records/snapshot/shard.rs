@@ -88,7 +88,7 @@ fn decode(
     position: &Position,
 ) -> Result<Vec<Key>, RecordError> {
     let offset = rkv_types::ClockOffset(position.clock_offset_ms);
-    let max_bytes = source.keyspace.engine.bounds().value_bytes;
+    let max_bytes = source.keyspace.node_core.bounds().value_bytes;
     let mut keys = Vec::with_capacity(page.len());
     for (key, stored) in page {
         let (content, ends_ms) = match source.is_machine {

@@ -17,7 +17,7 @@ use crate::records::keyspace::{RecordError, await_callback};
 const TIMEOUT_MS: u64 = 30_000;
 
 pub(crate) struct RaftMachine {
-    engine: Arc<NodeCore>,
+    node_core: Arc<NodeCore>,
     groups: Arc<Groups>,
     /// The keyspace.
     name: String,
@@ -28,17 +28,17 @@ impl RaftMachine {
     /// Looks up the keyspace `name`, which must belong to `machine` if that is set. Fails while a
     /// member may not support the requests.
     pub(super) fn new(
-        engine: &Arc<NodeCore>,
+        node_core: &Arc<NodeCore>,
         groups: Arc<Groups>,
         name: &str,
         machine: Option<&str>,
     ) -> Result<RaftMachine, RecordError> {
-        if !engine.view().ring().format_2 {
+        if !node_core.view().ring().format_2 {
             return Err(RecordError::Refused(format!(
                 "exporting or importing machine {name} needs data format 2: run `rkv cluster upgrade`"
             )));
         }
-        let view = engine.view();
+        let view = node_core.view();
         let (machines, services) = custom_names(&view);
         let is_taken = [DEFAULT_NAME, STRONG_NAME].contains(&name)
             || rkv_messages::request::is_reserved_service(name)
@@ -52,7 +52,7 @@ impl RaftMachine {
         let other = || RecordError::Refused(format!("the name {name} belongs to other data"));
         Ok(RaftMachine {
             machine: machine.ok_or_else(other)?.to_owned(),
-            engine: engine.clone(),
+            node_core: node_core.clone(),
             groups,
             name: name.to_owned(),
         })
@@ -60,7 +60,7 @@ impl RaftMachine {
 
     /// Returns the change that creates the keyspace, unless it exists or its first request does.
     pub(crate) fn registration(&self) -> Result<Option<KeyspaceChange>, RecordError> {
-        let view = self.engine.view();
+        let view = self.node_core.view();
         if self.name == self.machine || view.ring().keyspaces.named(&self.name).is_some() {
             return Ok(None);
         }
@@ -74,7 +74,7 @@ impl RaftMachine {
     }
 
     async fn execute(&self, request: Request) -> Result<Bytes, RecordError> {
-        let until_ms = self.engine.now_ms() + TIMEOUT_MS;
+        let until_ms = self.node_core.now_ms() + TIMEOUT_MS;
         let start = |done: Done<Result<Bytes, Failure>>| {
             self.groups.ask(&self.name, request, until_ms, done);
         };
@@ -89,7 +89,7 @@ impl RaftMachine {
         };
         // A request would create the keyspace.
         let is_used = self
-            .engine
+            .node_core
             .view()
             .ring()
             .keyspaces
@@ -106,7 +106,7 @@ impl RaftMachine {
     }
 
     pub(super) fn check(&self, key: &[u8], state: &[u8]) -> Result<(), RecordError> {
-        let (name, bounds) = (&self.machine, self.engine.bounds());
+        let (name, bounds) = (&self.machine, self.node_core.bounds());
         let machine = self.groups.machine(name).ok_or_else(|| missing(name))?;
         let (length, most) = (key.len(), bounds.key_bytes);
         if length > most {

@@ -27,7 +27,7 @@ use crate::records::keyspace::{RecordError, await_callback};
 const MAX_PAGE_ENTRIES: u32 = 2_000;
 
 pub(crate) struct RingService {
-    engine: Arc<NodeCore>,
+    node_core: Arc<NodeCore>,
     service: Arc<dyn Service>,
 }
 
@@ -47,10 +47,10 @@ pub(super) fn slot_of(key: &[u8]) -> Slot {
 
 impl RingService {
     /// `None` if this node's program lacks the service.
-    pub(super) fn new(engine: &Arc<NodeCore>, name: &str) -> Option<RingService> {
-        let service = engine.host().local_service(name)?;
-        let engine = engine.clone();
-        Some(RingService { engine, service })
+    pub(super) fn new(node_core: &Arc<NodeCore>, name: &str) -> Option<RingService> {
+        let service = node_core.host().local_service(name)?;
+        let node_core = node_core.clone();
+        Some(RingService { node_core, service })
     }
 
     /// Calls `call` with a vnode that is not on the ring, for its pure functions.
@@ -59,19 +59,19 @@ impl RingService {
         slot: Slot,
         call: impl FnOnce(&dyn Vnode) -> Result<T, String>,
     ) -> Result<T, RecordError> {
-        let partition = self.engine.view().ring().partition_of(slot);
+        let partition = self.node_core.view().ring().partition_of(slot);
         let result = guarded(|| call(&*self.service.vnode(partition)));
         result.map_err(|why| RecordError::Refused(format!("{}: {why}", self.service.name())))
     }
 
     async fn call_owners(&self, slot: Slot, command: Command, body: Bytes) -> Replies {
-        let (view, service) = (self.engine.view(), self.service.id());
+        let (view, service) = (self.node_core.view(), self.service.id());
         let partition = view.ring().partition_of(slot);
         let owners = view.owners_of(VnodeId { service, partition });
         let up = owners.iter().filter(|node| view.known(node) != Some(false));
         let calls = up.map(|node| {
             let call = (command.clone(), body.clone());
-            await_callback(move |done| self.engine.call_vnode(node, (service, slot), call, done))
+            await_callback(move |done| self.node_core.call_vnode(node, (service, slot), call, done))
         });
         let replies = join_all(Vec::from_iter(calls)).await;
         Replies {
@@ -88,7 +88,7 @@ impl RingService {
             Cursor::Service(cursor) => cursor,
             Cursor::Machine(_) => unreachable!("the cursor belongs to this service"),
         };
-        let (slot, ring) = (slot_of(&from), self.engine.view().ring().clone());
+        let (slot, ring) = (slot_of(&from), self.node_core.view().ring().clone());
         let slots = ring.partitions.slots(ring.partition_of(slot));
         let (_, mut end) = StoreKey::range(Space::Data, id, slots);
         // This lists all entries in a range, including tombstones, after the one under `whole`.
@@ -108,7 +108,7 @@ impl RingService {
             }
         }
         // A resize may have cut the owners' pages short at the end of a smaller partition.
-        let is_resized = self.engine.view().ring().partitions != ring.partitions;
+        let is_resized = self.node_core.view().ring().partitions != ring.partitions;
         if called.owners > 0 && lists.len() + called.majority <= called.owners || is_resized {
             let why = format!("too few owners of {} replied", self.service.name());
             return Err(KvError::NotListed { why }.into());

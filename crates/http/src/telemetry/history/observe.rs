@@ -19,12 +19,12 @@ const SIZE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns how far this node's clock must be advanced to agree with its peers'.
 pub(crate) fn clock_correction_ms(http: &Http) -> i64 {
-    -http.engine.clock_ahead_ms()
+    -http.node_core.clock_ahead_ms()
 }
 
 /// Returns the cluster's Unix time in milliseconds.
 pub(crate) fn cluster_time_ms(http: &Http) -> u64 {
-    let wall_ms = http.engine.wall_ms();
+    let wall_ms = http.node_core.wall_ms();
     wall_ms.saturating_add_signed(clock_correction_ms(http))
 }
 
@@ -39,8 +39,8 @@ pub(crate) struct Meter {
 impl Meter {
     pub(crate) async fn read(&mut self, http: &Http) -> Reading {
         Reading {
-            now_ms: http.engine.now_ms(),
-            requests: http.engine.figures(),
+            now_ms: http.node_core.now_ms(),
+            requests: http.node_core.figures(),
             cpu_seconds: process::cpu_seconds().map(|(user, system)| user + system),
             memory_bytes: process::resident_bytes(),
             connections: http.watched.redis.read().open,
@@ -52,7 +52,7 @@ impl Meter {
         if self.size_query.as_ref().is_some_and(|it| !it.is_finished()) {
             return None;
         }
-        let store = http.engine.host().store().clone();
+        let store = http.node_core.host().store().clone();
         let query = self.size_query.insert(spawn_blocking(move || {
             let stats = store.stats();
             // A custom engine that does not know its size reports 0 bytes and no entries.
@@ -64,7 +64,7 @@ impl Meter {
 
 /// Reads the status from which events are derived.
 pub(crate) fn observation(http: &Http) -> Observation {
-    let view = http.engine.view();
+    let view = http.node_core.view();
     let ring = view.ring();
     let members = ring.members.iter();
     let keyspaces = ring.keyspaces.all().map(|(number, keyspace)| {
@@ -72,7 +72,7 @@ pub(crate) fn observation(http: &Http) -> Observation {
         let existing = shards.iter().filter(|shard| !shard.is_expected);
         (keyspace.name.clone(), existing.count())
     });
-    let alarms = http.engine.host().troubles().into_iter();
+    let alarms = http.node_core.host().troubles().into_iter();
     Observation {
         cluster: ring.cluster,
         members: members

@@ -30,7 +30,7 @@ impl RaftControl {
             let text = format!("a hash slot is a number below {SLOTS}, not {slot}");
             return Err(error(Remedy::Yours, "usage", "bad_slot", text));
         }
-        let view = self.engine.view();
+        let view = self.node_core.view();
         if let Some(node) = named
             .as_ref()
             .filter(|it| !view.ring().members.contains_key(*it))
@@ -95,7 +95,7 @@ impl RaftControl {
     }
 
     fn send_elect(&self, to: &NodeName, slot: u16, candidate: &NodeName, term: u64) {
-        let view = self.engine.view();
+        let view = self.node_core.view();
         let listed = view.ring().keyspaces.named(&self.keyspace);
         let shards = listed.map_or(Vec::new(), |(number, it)| it.shards(number));
         if let Some(shard) = shards.iter().find(|it| (it.first..it.end).contains(&slot)) {

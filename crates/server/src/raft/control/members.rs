@@ -53,7 +53,7 @@ impl RaftControl {
 
     /// Fails if the change names a node that cannot be added or removed.
     fn check_nodes(&self, change: &MemberChange, status: &RaftStatus) -> Result<(), ControlError> {
-        let view = self.engine.view();
+        let view = self.node_core.view();
         let state = |node: &NodeName| view.ring().members.get(node).map(|it| it.status);
         let added = match change {
             MemberChange::Add(node) => vec![node],
@@ -126,7 +126,7 @@ impl RaftControl {
                 failure.error.remedy = Remedy::Unknown;
                 failure
             })?;
-            let id = self.engine.view().id();
+            let id = self.node_core.view().id();
             if status.chosen_members == *members && status.groups.iter().all(|it| it.is_placed) {
                 return Ok(status);
             } else if status.chosen_members != *members && (id.lineage, id.epoch) > ring {

@@ -16,7 +16,7 @@ impl RaftControl {
     /// them. It has no effect on a shard whose log time is not ahead.
     pub async fn correct_time(&self, timeout: Duration) -> ControlResult {
         let deadline = Instant::now() + timeout.min(MAX_TIMEOUT);
-        let (view, name) = (self.engine.view(), &self.keyspace);
+        let (view, name) = (self.node_core.view(), &self.keyspace);
         self.listed(&view)?;
         if self.machine_name(&view).is_some() {
             let text = format!("'{name}' is a state machine, whose time cannot go back");
@@ -37,10 +37,10 @@ impl RaftControl {
     /// Sends the confirmation to the leaders that need it. Returns whether every shard has a leader
     /// that does not.
     async fn request_corrections(&self) -> Result<bool, ControlError> {
-        let reports = callback(|done| self.engine.reports(REPORT_TIMEOUT_MS, done));
+        let reports = callback(|done| self.node_core.reports(REPORT_TIMEOUT_MS, done));
         let reports = timeout(CALLBACK_TIMEOUT, reports).await;
         let reports = reports.map_err(|_| stopping())??;
-        let view = self.engine.view();
+        let view = self.node_core.view();
         let shards = (self.listed(&view)?).map_or(Vec::new(), |(number, it)| it.shards(number));
         let mut is_done = true;
         for shard in shards.iter().filter(|it| !it.is_expected) {
