@@ -1,6 +1,12 @@
 //! Deprecated names of released items.
 
 #[doc(hidden)]
+pub use crate::export::frozen;
+#[doc(hidden)]
+pub use crate::machine::backup as machine_backup;
+#[doc(hidden)]
+pub use crate::machine::digest;
+#[doc(hidden)]
 #[deprecated(note = "use `DivergedExport`")]
 pub type Aside = crate::DivergedExport;
 

@@ -11,9 +11,12 @@
 //! - `outage`: groups whose leader is out of reach.
 
 mod blocking;
+pub(crate) mod cross_shard;
 mod outage;
 mod parts;
 mod replies;
+pub(crate) mod request_batch;
+pub(crate) mod routes;
 mod routing;
 mod transfer;
 
@@ -24,14 +27,14 @@ use rkv_messages::groups::GroupMessage;
 use rkv_raft::{CommandId, Fault, GroupId, StoreAddress};
 use rkv_ring::NodeName;
 
-use crate::client_writes::{ClientWrites, no_session};
+use crate::coordinator::request_batch::{PendingRequest, RequestBatch, take_replies};
+use crate::coordinator::routes::Routes;
 use crate::event::{Effect, Failure, RequestId, View};
 use crate::groups::Identity;
 use crate::outbox::Outbox;
 use crate::request::EncodedRequest;
-use crate::request_batch::{PendingRequest, RequestBatch, take_replies};
-use crate::request_slots::{CROSSES_SLOTS, SlotSpan};
-use crate::routes::Routes;
+use crate::request::client_writes::{ClientWrites, no_session};
+use crate::request::slots::{CROSSES_SLOTS, SlotSpan};
 pub use blocking::CLIENT_DISCONNECTED;
 use blocking::Waits;
 use outage::Outage;
@@ -108,7 +111,7 @@ struct OpenRequest {
     /// Whether any replica may serve it. The local one is tried first.
     is_stale: bool,
     /// The only replica that can serve it.
-    holder: Option<Box<crate::frozen::Holder>>,
+    holder: Option<Box<crate::export::frozen::Holder>>,
     /// The slots that it touches, computed on demand.
     reach: Option<SlotSpan>,
     /// The parent request and the slots, if this is one shard's part of a request.

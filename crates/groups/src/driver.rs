@@ -33,8 +33,8 @@ use rkv_types::{EventClasses, KeyEvent};
 use crate::event::{Event, Failure, RequestId, View};
 use crate::groups::{Groups, Leaderless, Leaders, ReplicaCounts};
 use crate::machine::SideEffect;
-use crate::raft_metrics::RaftMetrics;
 use crate::request::EncodedRequest;
+use crate::stats::raft::RaftMetrics;
 
 mod event_loop;
 mod inbox;

@@ -1,6 +1,15 @@
 //! Evaluates the commands of a request against a read-only table, collecting their writes.
 
+pub(crate) mod budget;
+pub(crate) mod import;
+pub(crate) mod memory_status;
+pub(crate) mod notifications;
+pub(crate) mod outcome;
+pub(crate) mod script_slots;
+pub(crate) mod script_trace;
 mod scripts;
+pub(crate) mod watched_keys;
+pub(crate) mod watches;
 
 use bytes::Bytes;
 use rkv_resp::{CommandError, Protocol, Reply, integer};
@@ -17,18 +26,19 @@ use rkv_types::{
 };
 
 pub use self::scripts::ScriptNode;
-use crate::import::{self, ImportRole, READ_ONLY};
-use crate::keyspace_commands::KeyspaceCommand;
-use crate::leader_stats::ScriptCalls;
-use crate::memory_status::{MemoryStatus, OUT_OF_MEMORY};
-use crate::notifications::Subscribers;
-use crate::outcome::{HEAD_BYTES, Outcome};
-use crate::overlay::{Layer, Layered, StoredTable};
+
+use crate::evaluate::budget::reply_size;
+use crate::evaluate::import::{self, ImportRole, READ_ONLY};
+use crate::evaluate::memory_status::{MemoryStatus, OUT_OF_MEMORY};
+use crate::evaluate::notifications::Subscribers;
+use crate::evaluate::outcome::{HEAD_BYTES, Outcome};
+use crate::evaluate::script_trace::Tracer;
+use crate::evaluate::watches::Token;
+use crate::request::keyspace_commands::KeyspaceCommand;
+use crate::request::slots::CROSSES_SLOTS;
 use crate::request::{Published, ReplyBuffer, Request};
-use crate::request_budget::{self, reply_size};
-use crate::request_slots::CROSSES_SLOTS;
-use crate::script_trace::Tracer;
-use crate::watches::Token;
+use crate::stats::leader::ScriptCalls;
+use crate::store::overlay::{Layer, Layered, StoredTable};
 
 /// The context of an evaluation, apart from the table.
 #[derive(Debug, Clone, Copy)]
@@ -245,13 +255,7 @@ pub(crate) fn evaluate(
     let stored = *stored;
     let table = Layered { layers, stored };
     let source = Source::of(&table, BlockCache::default());
-    evaluate_within(
-        request,
-        source,
-        setting,
-        scripts,
-        &request_budget::unlimited(),
-    )
+    evaluate_within(request, source, setting, scripts, &budget::unlimited())
 }
 
 /// Evaluates `request`. Fails with the error for the client if a read fails or `budget` is
@@ -272,8 +276,8 @@ pub(crate) fn evaluate_within(
     let result = run_commands(request, source, setting, scripts, budget);
     match budget.exceeded() {
         Some(exceeded) => {
-            let error = request_budget::error(exceeded, budget.allowance(), request);
-            Err(error + request_budget::upgrade_advice(setting.format, request))
+            let error = budget::error(exceeded, budget.allowance(), request);
+            Err(error + budget::upgrade_advice(setting.format, request))
         }
         None => {
             let evaluated = result.map_err(|error| format!("ERR {error}"))?;
@@ -674,9 +678,9 @@ mod tests {
     use rkv_storage::memory::Memory;
 
     use super::*;
-    use crate::keyspace_commands::limited;
-    use crate::prefix_map::PrefixMap;
     use crate::request::Replies;
+    use crate::request::keyspace_commands::limited;
+    use crate::store::prefix_map::PrefixMap;
 
     fn run(lines: &[&str], below: &Layer, keys: i64) -> (String, Outcome) {
         let args = |line: &&str| {

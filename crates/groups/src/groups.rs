@@ -54,21 +54,21 @@ pub use policy::MAX_MERGE_BYTES;
 pub use status::{Leaderless, Leaders};
 
 use crate::coordinator::Coordinator;
-use crate::diverged_export::ExportSink;
+use crate::coordinator::request_batch::PendingRequest;
 use crate::event::{Effect, Event, View, Writer};
-use crate::frozen_state::FrozenStates;
-use crate::layout;
+use crate::export::diverged::ExportSink;
 use crate::machine::Machines;
-use crate::opening;
 use crate::outbox::Outbox;
-use crate::prefixes::Prefixes;
-use crate::raft_metrics::RaftRecorder;
 use crate::replica::{
     DiskLoad, NodeEviction, NodeExpiry, Opening, Replica, ReplicaContext, ReplicaRecord,
     ReplicaStatus,
 };
-use crate::request_batch::PendingRequest;
+use crate::state::frozen::FrozenStates;
 use crate::state::places;
+use crate::stats::raft::RaftRecorder;
+use crate::store::layout;
+use crate::store::opening;
+use crate::store::prefixes::Prefixes;
 use balance::Balance;
 use log_memory::LogMemory;
 use losses::LossWatch;

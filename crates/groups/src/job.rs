@@ -10,14 +10,14 @@ use rkv_storage::Store;
 use rkv_types::BlockCache;
 use rkv_types::access::AccessTable;
 
+use crate::evaluate::budget;
+use crate::evaluate::import::ImportRole;
+use crate::evaluate::outcome::Outcome;
 use crate::evaluate::{EvalContext, Evaluated, ScriptNode, Source, evaluate_within};
-use crate::import::ImportRole;
-use crate::outcome::Outcome;
-use crate::overlay::{Layer, Layered, StoredTable};
-use crate::prefix_map::PrefixMap;
-use crate::read_view::{ReadView, WrittenSlots};
 use crate::request::{ReplyBuffer, Request, RequestTraits};
-use crate::request_budget;
+use crate::store::overlay::{Layer, Layered, StoredTable};
+use crate::store::prefix_map::PrefixMap;
+use crate::store::read_view::{ReadView, WrittenSlots};
 
 #[doc(hidden)]
 pub use crate::compat::job_names::*;
@@ -146,7 +146,7 @@ impl Job {
     ) -> Option<Result<Evaluated, String>> {
         let (mut setting, accesses) = (self.setting, self.accesses.as_deref());
         setting.is_no_touch = *is_no_touch;
-        let budget = request_budget::full(&setting.limits, *is_batch);
+        let budget = budget::full(&setting.limits, *is_batch);
         let stored = StoredTable::new(&*self.store, &self.prefix_map).metered(&budget);
         let blocks = BlockCache::default();
         match &self.visibility {

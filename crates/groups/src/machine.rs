@@ -11,11 +11,13 @@
 //! - `ranges`: lists a range of keys, or applies a command to it.
 //! - `running`: a replica's instance of a state machine.
 
-pub(crate) mod ask;
+pub mod backup;
 pub(crate) mod calls;
 pub(crate) mod command;
+pub mod digest;
 pub(crate) mod lifecycle;
 mod ranges;
+pub(crate) mod request;
 pub(crate) mod running;
 
 use std::any::Any;
@@ -29,8 +31,8 @@ use bytes::Bytes;
 use rkv_ring::NodeName;
 use rkv_ring::keyspace::Settings;
 
-pub use ask::{MachineCall, answered};
 pub use lifecycle::{NewRole, ReplicaInfo, ReplicaStop};
+pub use request::{MachineCall, answered};
 
 #[doc(hidden)]
 pub use crate::compat::machine_names::*;
@@ -176,8 +178,8 @@ pub trait State: Any + Send {
     /// Serializes the state.
     fn written(&self) -> Result<Bytes, String>;
 
-    /// Returns the result of [`crate::digest::hash`] for the state.
-    fn digest(&self, schema: &mut crate::digest::Schema) -> Result<u64, String> {
+    /// Returns the result of [`crate::machine::digest::hash`] for the state.
+    fn digest(&self, schema: &mut crate::machine::digest::Schema) -> Result<u64, String> {
         let _ = schema;
         Err("the machine has no digests".to_owned())
     }

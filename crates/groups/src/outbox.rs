@@ -9,12 +9,12 @@ use rkv_raft::{GroupId, Message, ReplicaId, TrafficClass};
 use rkv_ring::NodeName;
 use rkv_storage::Batch;
 
+use crate::coordinator::routes::same_keyspace;
+use crate::evaluate::notifications::Notification;
 use crate::event::{Effect, Event, View, Writer};
 use crate::job::Job;
-use crate::layout;
 use crate::machine::SideEffect;
-use crate::notifications::Notification;
-use crate::routes::same_keyspace;
+use crate::store::layout;
 use crate::task::Task;
 
 /// Maximum size of the entries that share a message. None is acknowledged before all have arrived.

@@ -2,13 +2,19 @@
 //!
 //! The commands of one request take effect atomically. They come from a MULTI or a pipeline.
 
+pub(crate) mod change_log;
+pub(crate) mod client_writes;
+pub(crate) mod keyspace_commands;
+pub(crate) mod script_call;
+pub(crate) mod slots;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkv_resp::{CommandError, Protocol, Reply};
 use rkv_types::Spec;
 
-use crate::client_writes::ClientWrites;
-use crate::keyspace_commands::KeyspaceCommand;
-use crate::script_call::flags_of;
+use crate::request::client_writes::ClientWrites;
+use crate::request::keyspace_commands::KeyspaceCommand;
+use crate::request::script_call::flags_of;
 
 #[doc(hidden)]
 pub use crate::compat::request_names::*;
@@ -98,7 +104,7 @@ pub struct EncodedRequest {
     /// See [`EncodedRequest::in_session`].
     pub(crate) client_writes: ClientWrites,
     /// The only replica that can serve it.
-    pub(crate) holder: Option<Box<crate::frozen::Holder>>,
+    pub(crate) holder: Option<Box<crate::export::frozen::Holder>>,
 }
 
 impl EncodedRequest {

@@ -22,9 +22,9 @@ use rkv_storage::{Error, Faults, Store};
 use rkv_types::{Context, Evaluation, KeyPrefix};
 
 use crate::machine::Machines;
-use crate::overlay::StoredTable;
-use crate::prefix_map::PrefixMap;
 use crate::shard::Shard;
+use crate::store::overlay::StoredTable;
+use crate::store::prefix_map::PrefixMap;
 
 /// The owner of some keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,6 +5,8 @@
 //! itself. The left group alone decides a merge, and its decisions are part of its state, so they
 //! survive when it is absorbed in turn.
 
+pub(crate) mod entry;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 

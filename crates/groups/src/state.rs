@@ -4,6 +4,9 @@
 //! All of it is stored, and updated in the batch that applies an entry. This module caches the
 //! parts that every command needs.
 
+pub(crate) mod frozen;
+pub(crate) mod scan;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,14 +16,14 @@ use rkv_types::Format;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::layout::{self, METADATA_KEY_BYTES, Note};
 use crate::machine::Machines;
 use crate::machine::running::{Found, Running};
-use crate::overlay::{Layer, Layered, StoredTable};
-use crate::prefix_map::PrefixMap;
-use crate::read_guard::ReadGuard;
 use crate::replica::Stop;
 use crate::shard::Shard;
+use crate::store::layout::{self, METADATA_KEY_BYTES, Note};
+use crate::store::overlay::{Layer, Layered, StoredTable};
+use crate::store::prefix_map::PrefixMap;
+use crate::store::read_guard::ReadGuard;
 
 /// Number of records read at a time.
 const PAGE: usize = 1_024;

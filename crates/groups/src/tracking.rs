@@ -30,8 +30,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_ring::SLOTS;
 
-use crate::change_log::{Change, Page};
 use crate::request::EncodedRequest;
+use crate::request::change_log::{Change, Page};
 use feed::Feed;
 pub use feed::{LEASE_MS, PollId};
 pub use queue::{Invalidation, InvalidationQueue};

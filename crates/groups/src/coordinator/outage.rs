@@ -10,10 +10,10 @@ use rkv_resp::Protocol;
 use rkv_ring::NodeName;
 
 use super::Coordinator;
+use crate::coordinator::request_batch::PendingRequest;
 use crate::event::{Failure, ListedGroup, RequestId};
 use crate::outbox::Outbox;
 use crate::request::Request;
-use crate::request_batch::PendingRequest;
 
 /// A group counts as unserved after this long. An election or a switch to a relay takes less.
 const UNSERVED_MS: u64 = 3_000;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{Coordinator, OpenRequest, RETRY_MS, Silence};
-use crate::cross_shard;
+use crate::coordinator::cross_shard;
 use crate::event::Failure;
 use crate::request::Request;
 

@@ -5,8 +5,8 @@ use rkv_messages::groups::{GroupReply, SlotOwner};
 use rkv_ring::NodeName;
 
 use super::{ATTEMPT_TIMEOUT_MS, Coordinator, RETRY_MS, Silence};
-use crate::client_writes::NO_SESSION_CODE;
 use crate::event::Failure;
+use crate::request::client_writes::NO_SESSION_CODE;
 
 /// Polling interval for a request that the leader has acknowledged as pending.
 const POLL_INTERVAL_MS: u64 = 2_000;
@@ -49,7 +49,7 @@ impl Coordinator {
             GroupReply::NotLeader { .. } | GroupReply::WrongShard { .. }
                 if open.holder.is_some() =>
             {
-                let text = crate::frozen::lost("the replica that held it was removed");
+                let text = crate::export::frozen::lost("the replica that held it was removed");
                 self.end(number, Err(Failure::Refused(text)));
             }
             GroupReply::Waits => {

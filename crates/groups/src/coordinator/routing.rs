@@ -6,11 +6,11 @@ use rkv_ring::NodeName;
 use rkv_ring::slot::SLOTS;
 
 use super::{ATTEMPT_TIMEOUT_MS, Coordinator, OpenRequest, RETRY_MS, Silence};
+use crate::coordinator::routes::Routes;
 use crate::event::{Effect, Failure, View};
 use crate::outbox::Outbox;
 use crate::request::Request;
-use crate::request_slots::SlotSpan;
-use crate::routes::Routes;
+use crate::request::slots::SlotSpan;
 
 /// Interval between requests to the ring to list a group.
 const BEGIN_MS: u64 = 500;

@@ -8,11 +8,11 @@ use rkv_scripts::{Aborted, Host, RunOptions, Script, Scripts};
 use rkv_types::ReadError;
 
 use super::{EvalContext, Run};
-use crate::keyspace_commands::KeyspaceCommand;
-use crate::memory_status::OUT_OF_MEMORY;
-use crate::request_slots::keys_of;
-use crate::script_call::ScriptCall;
-use crate::script_slots::ScriptSlots;
+use crate::evaluate::memory_status::OUT_OF_MEMORY;
+use crate::evaluate::script_slots::ScriptSlots;
+use crate::request::keyspace_commands::KeyspaceCommand;
+use crate::request::script_call::ScriptCall;
+use crate::request::slots::keys_of;
 
 /// The log target of `redis.log`.
 const LOG_TARGET: &str = "rkv_scripts";

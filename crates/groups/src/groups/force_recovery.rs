@@ -19,9 +19,9 @@ use rkv_storage::Error;
 use super::Groups;
 use super::shards::number_of;
 use crate::event::{Effect, ListedGroup, View};
-use crate::opening;
 use crate::replica::{Replica, ReplicaRecord};
 use crate::state::corrupt;
+use crate::store::opening;
 
 /// The condition of a group's majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -65,7 +65,7 @@ impl Groups {
         self.log_memory.limit = bytes;
     }
 
-    /// Limits the memory for old values that [snapshots](crate::frozen) still need. Initially there
+    /// Limits the memory for old values that [snapshots](crate::export::frozen) still need. Initially there
     /// is no limit.
     pub fn limit_snapshots(&mut self, bytes: usize) {
         self.frozen.max_bytes = bytes;

@@ -6,8 +6,8 @@ use rkv_raft::GroupId;
 use rkv_storage::{Losses, Owner, Store};
 
 use super::Groups;
-use crate::layout;
 use crate::replica::Replica;
+use crate::store::layout;
 
 /// The groups' link to the losses of their store.
 pub(super) struct LossWatch {

@@ -8,7 +8,7 @@ use rkv_ring::NodeName;
 
 use super::Groups;
 use crate::event::View;
-use crate::raft_options;
+use crate::placement::raft_options;
 use crate::replica::Replica;
 
 impl Groups {

@@ -13,10 +13,10 @@ use rkv_ring::keyspace::ShardChange;
 
 use super::Groups;
 use crate::event::{Effect, ListedGroup, ShardPlan, View};
-use crate::opening;
+use crate::replica::timeline::Timeline;
 use crate::replica::{Replica, SealedState};
 use crate::state::corrupt;
-use crate::timeline::Timeline;
+use crate::store::opening;
 
 /// Interval between steps of a pending split or merge.
 const STEP_MS: u64 = 50;

@@ -10,7 +10,7 @@ use rkv_ring::NodeName;
 use rkv_storage::Error;
 
 use super::Groups;
-use crate::space::Space;
+use crate::store::space::Space;
 
 impl Groups {
     /// Polls the local store and announces a change.

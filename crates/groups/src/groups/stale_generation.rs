@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rkv_raft::GroupId;
 
 use super::Groups;
-use crate::diverged_export::{DivergedExport, ExportSink};
 use crate::event::View;
+use crate::export::diverged::{DivergedExport, ExportSink};
 use crate::replica::Replica;
 
 /// The progress of an export.

@@ -9,17 +9,18 @@ use rkv_ring::NodeName;
 use rkv_storage::Store;
 use rkv_types::{KeyPrefix, ReadError, Table, Write};
 
-use super::ask::{self, MachineRequest};
 use super::command::Command;
+use super::request;
+use super::request::MachineRequest;
 use super::running::SingleState;
 use super::{
     Applied, Context, Machine, QueryContext, Role, SideEffect, State, guarded, split_name,
 };
-use crate::keyspace_commands::MachineOp;
-use crate::overlay::{Layer, Layered, StoredTable};
-use crate::prefix_map::PrefixMap;
 use crate::replica::{Stop, check_command};
+use crate::request::keyspace_commands::MachineOp;
 use crate::state::detached;
+use crate::store::overlay::{Layer, Layered, StoredTable};
+use crate::store::prefix_map::PrefixMap;
 use crate::task::ShouldYield;
 
 /// A call that does not change the state.
@@ -163,11 +164,11 @@ impl MachineTask {
                 CallResult::Checked(self.check(&**machine, request))
             }
             Call::Query(_, machine, request) if request.op.has_range() => {
-                CallResult::Reply(ask::answer(self.list(&**machine, request)), Some(1))
+                CallResult::Reply(request::answer(self.list(&**machine, request)), Some(1))
             }
             Call::Query(_, machine, request) => match self.query(&**machine, request) {
-                Ok((reply, load)) => CallResult::Reply(ask::answer(Ok(reply)), load),
-                Err(error) => CallResult::Reply(ask::answer(Err(error)), Some(1)),
+                Ok((reply, load)) => CallResult::Reply(request::answer(Ok(reply)), load),
+                Err(error) => CallResult::Reply(request::answer(Err(error)), Some(1)),
             },
             Call::Role(role) => self.notify(|state| state.on_role(role)),
             Call::Members(nodes) => self.notify(|state| state.on_members(nodes)),
@@ -177,7 +178,7 @@ impl MachineTask {
     fn check(&self, machine: &dyn Machine, request: &MachineRequest) -> Result<u32, String> {
         if request.op == MachineOp::Restore {
             // An older program would drop the fields that it does not know.
-            let state = crate::machine_backup::decode(machine, &request.key, &request.body);
+            let state = crate::machine::backup::decode(machine, &request.key, &request.body);
             return state.map(|_| machine.version());
         }
         self.read(machine, request, |state, _| state.check(&request.body))?;
@@ -289,7 +290,7 @@ impl MachineTask {
         if reply.is_err() {
             check_command(machine, command, index)?;
         }
-        execution.reply = detached(&ask::answer(reply));
+        execution.reply = detached(&request::answer(reply));
         Ok(execution)
     }
 

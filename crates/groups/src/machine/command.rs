@@ -12,7 +12,7 @@ const RANGE_TAG: u8 = 9;
 pub(crate) struct Command {
     /// The state machine's name.
     pub(crate) machine: String,
-    /// The leader that accepted the command. Empty in a restore; see [`crate::machine_backup`].
+    /// The leader that accepted the command. Empty in a restore; see [`crate::machine::backup`].
     pub(crate) node: String,
     /// See [`super::Context::version`].
     pub(crate) version: u32,
@@ -87,7 +87,7 @@ mod tests {
         assert_eq!(Command::decode(bytes.clone()), Some(command));
         assert_eq!(Command::decode(bytes.slice(..20)), None);
         assert!(!Command::is_in(
-            &crate::outcome::Outcome::default().encode()
+            &crate::evaluate::outcome::Outcome::default().encode()
         ));
     }
 }

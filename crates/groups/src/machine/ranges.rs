@@ -10,12 +10,12 @@ use rkv_storage::key_encoding::after;
 use rkv_types::key_layout::key_of;
 use rkv_types::{KeyPrefix, ReadError, Table as _};
 
-use super::ask::MachineRequest;
 use super::calls::{Committed, Execution, MachineTask};
+use super::request::MachineRequest;
 use super::{Machine, guarded};
-use crate::overlay::{Layered, StoredTable};
 use crate::replica::{Stop, check_command};
 use crate::state::{detached, to_msgpack};
+use crate::store::overlay::{Layered, StoredTable};
 
 /// Maximum number of keys in a page.
 const MAX_PAGE_KEYS: usize = 1_000;

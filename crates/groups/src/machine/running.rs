@@ -11,10 +11,10 @@ use rkv_types::{KeyPrefix, ReadError, Table as _};
 use serde::{Deserialize, Serialize};
 
 use super::{Machine, Machines, State, guarded};
-use crate::layout::{self, Note};
-use crate::overlay::StoredTable;
 use crate::replica::Stop;
 use crate::state::corrupt;
+use crate::store::layout::{self, Note};
+use crate::store::overlay::StoredTable;
 
 /// Size of one stored page of a single state.
 const PART_BYTES: usize = 256 << 10;

@@ -9,13 +9,13 @@ use rkv_types::key_layout::{put_replotted, slot_of};
 
 use super::digests::Window;
 use super::{Replica, ReplicaContext};
-use crate::client_writes;
-use crate::notifications;
-use crate::outcome::Outcome;
-use crate::prefix_map::PrefixMap;
-use crate::shard_entry::ShardEntry;
+use crate::evaluate::notifications;
+use crate::evaluate::outcome::Outcome;
+use crate::request::client_writes;
+use crate::shard::entry::ShardEntry;
 use crate::state::detached;
-use crate::write_queue::{After, has_shareable_value};
+use crate::store::prefix_map::PrefixMap;
+use crate::store::write_queue::{After, has_shareable_value};
 
 /// Returns the store operations for an entry's writes. Removes any writes to other groups' slots.
 pub(super) fn store_ops<'a>(

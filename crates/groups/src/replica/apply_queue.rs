@@ -12,7 +12,7 @@ use rkv_messages::groups::GroupReply;
 use rkv_raft::{Effect, Event, Role};
 
 use super::large_entries::Prepared;
-use super::machine_tasks::machine_command;
+use super::machine::tasks::machine_command;
 use super::{Replica, ReplicaContext};
 use crate::event::Writer;
 use crate::machine::calls::Call;

@@ -6,8 +6,8 @@ use rkv_storage::{Error, Store};
 use rkv_types::Format;
 
 use super::{Replica, ReplicaContext};
+use crate::store::{entry_chunks, layout};
 use crate::task::{ShouldYield, TaskLength};
-use crate::{entry_chunks, layout};
 
 /// Returns the first of the requested entries, up to any that has been deleted meanwhile.
 fn read_entries(store: &dyn Store, of: GroupId, read: &ArchiveRead) -> Result<Vec<Bytes>, Error> {

@@ -14,8 +14,8 @@ use rkv_types::Format;
 
 use super::leader::LeaderRequest;
 use super::{Replica, ReplicaContext};
-use crate::client_writes::{self, ClientWrites, no_session};
-use crate::request_batch::take_replies;
+use crate::coordinator::request_batch::take_replies;
+use crate::request::client_writes::{self, ClientWrites, no_session};
 
 /// Returns a rejection. It makes a coordinator send the writes of a batch one by one.
 fn rejection(reason: &str) -> GroupReply {

@@ -5,7 +5,7 @@ use rkv_raft::{Event, Options, ReplicaId, ReplicaRole};
 use rkv_ring::NodeName;
 
 use super::{Replica, ReplicaContext};
-use crate::raft_options::election_allowance_ms;
+use crate::placement::raft_options::election_allowance_ms;
 
 impl Replica {
     /// Returns the replica's Raft state.

@@ -27,10 +27,10 @@ use rkv_ring::NodeName;
 use rkv_types::Format;
 
 use super::{Replica, ReplicaContext};
-use crate::digest::{self, Schema};
+use crate::machine::digest::{self, Schema};
 use crate::machine::running::SingleState;
 use crate::machine::{Machine, guarded};
-use crate::state_scan::StateScan;
+use crate::state::scan::StateScan;
 use crate::task::{ShouldYield, TaskLength};
 pub use scrub::{ShardScrub, ShardScrubState};
 pub use scrub_sweep::ScrubRequest;
@@ -58,7 +58,7 @@ const MAX_BYTES: usize = 64 << 20;
 /// The states to compare. It counts keys, because their size depends on the program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Window {
-    /// See [`crate::state_scan`]. Empty at the start of the shard.
+    /// See [`crate::state::scan`]. Empty at the start of the shard.
     from: Bytes,
     keys: u32,
     /// The number of the request that the sweep serves, or 0 if it is periodic. See also

@@ -1,4 +1,4 @@
-//! Serves the requests of [`crate::frozen`]: holds writes, freezes the applied state, and reads it.
+//! Serves the requests of [`crate::export::frozen`]: holds writes, freezes the applied state, and reads it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,11 +11,13 @@ use rkv_types::{BlockCache, Write};
 
 use super::leader::LeaderRequest;
 use super::{Replica, ReplicaContext};
+use crate::evaluate::budget;
 use crate::evaluate::{EvalContext, Source, evaluate_within};
-use crate::frozen::{Holder, LEASE_MS, MAX_AGE_MS, MAX_HOLD_MS, Position, SnapshotOp, lost};
-use crate::frozen_state::FrozenState;
-use crate::machine_backup::Page;
-use crate::request_budget;
+use crate::export::frozen::{
+    Holder, LEASE_MS, MAX_AGE_MS, MAX_HOLD_MS, Position, SnapshotOp, lost,
+};
+use crate::machine::backup::Page;
+use crate::state::frozen::FrozenState;
 use crate::state::to_msgpack;
 use crate::task::{ShouldYield, TaskLength};
 
@@ -276,7 +278,7 @@ impl Replica {
             if let Some(cursor) = cursor {
                 return state.page(cursor).map_err(|error| format!("ERR {error}"));
             }
-            let budget = request_budget::full(&context.limits, false);
+            let budget = budget::full(&context.limits, false);
             let source = Source {
                 table: &state.table(&budget),
                 stored: state.stored(),

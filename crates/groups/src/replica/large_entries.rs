@@ -3,7 +3,7 @@
 //! Such an entry is decoded and indexed in a task before it is applied. It is not appended if a
 //! node could not receive it, and its reply leaves the session as soon as it has been delivered.
 //!
-//! In data format 2 it is [logged in chunks](crate::entry_chunks), and its writes are stored in
+//! In data format 2 it is [logged in chunks](crate::store::entry_chunks), and its writes are stored in
 //! several batches too. A crash can therefore leave it partly applied. It is committed and in the
 //! local log, so it is applied again; until then the replica serves no stale read and sends no
 //! snapshot.
@@ -18,12 +18,12 @@ use rkv_types::Format;
 use super::apply::store_ops;
 use super::leader::{LeaderRequest, LeaderState};
 use super::{Replica, ReplicaContext};
-use crate::client_writes;
-use crate::entry_chunks::EntryChunks;
+use crate::evaluate::outcome::Outcome;
 use crate::groups::too_large_for;
-use crate::layout;
-use crate::outcome::Outcome;
-use crate::overlay::{IndexedWrites, LargeRuns};
+use crate::request::client_writes;
+use crate::store::entry_chunks::EntryChunks;
+use crate::store::layout;
+use crate::store::overlay::{IndexedWrites, LargeRuns};
 use crate::task::{ShouldYield, TaskLength};
 
 /// Maximum size of an outcome whose entry fits into a frame of every release.

@@ -4,6 +4,18 @@
 //! Their writes and replies are logged, and a reply is sent when its entry commits. Read-only
 //! requests wait for a read barrier instead.
 
+pub(crate) mod background_eval;
+pub(crate) mod blocked_clients;
+pub(crate) mod change_polls;
+pub(crate) mod eviction;
+pub(crate) mod expiry_scan;
+pub(crate) mod indexed_expiry;
+pub(crate) mod proposal_batch;
+pub(crate) mod relocation;
+pub(crate) mod reservations;
+pub(crate) mod shard_stats;
+pub(crate) mod sweep;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -13,33 +25,33 @@ use rkv_ring::NodeName;
 use rkv_scripts::Scripts;
 use rkv_types::{BlockCache, Budget};
 
-use super::background_eval::BackgroundEval;
-use super::blocked_clients::BlockedClients;
-use super::change_polls::ChangePolls;
-use super::eviction::LeaderEviction;
-use super::expiry::Expiry;
-use super::indexed_expiry::IndexedExpiry;
-use super::inline_eval::Attempt;
+use super::evaluator::Attempt;
+use super::leader::background_eval::BackgroundEval;
+use super::leader::blocked_clients::BlockedClients;
+use super::leader::change_polls::ChangePolls;
+use super::leader::eviction::LeaderEviction;
+use super::leader::expiry_scan::Expiry;
+use super::leader::indexed_expiry::IndexedExpiry;
+use super::leader::proposal_batch::ProposalBatch;
+use super::leader::relocation::Relocation;
+use super::leader::shard_stats::ShardStats;
+use super::leader::sweep::Sweep;
 use super::presence::Presence;
-use super::proposal_batch::ProposalBatch;
-use super::relocation::Relocation;
-use super::shard_stats::ShardStats;
-use super::sweep::Sweep;
 use super::{Replica, ReplicaContext, large_entries};
-use crate::change_log::Poll;
-use crate::client_writes::ClientWrites;
+use crate::evaluate::budget;
+use crate::evaluate::import::ImportRole;
+use crate::evaluate::notifications::{self, Notification};
+use crate::evaluate::outcome::Outcome;
+use crate::evaluate::watches::{Changed, have_changed};
 use crate::evaluate::{EvalContext, Evaluated, Source, evaluate_within};
-use crate::hot_keys::HotKeys;
-use crate::import::ImportRole;
 use crate::job::Unapplied;
-use crate::notifications::{self, Notification};
-use crate::outcome::Outcome;
-use crate::overlay::{Layer, Layered};
+use crate::request::change_log::Poll;
+use crate::request::client_writes::ClientWrites;
 use crate::request::{Request, RequestTraits};
-use crate::request_budget;
 use crate::shard::Shard;
 use crate::state::{Applied, State};
-use crate::watches::{Changed, have_changed};
+use crate::stats::hot_keys::HotKeys;
+use crate::store::overlay::{Layer, Layered};
 
 /// The state that exists only on the leader.
 pub(super) struct LeaderState {
@@ -67,11 +79,11 @@ pub(super) struct LeaderState {
     pub(super) load: u64,
     /// Whether the keys belong to a state machine, possibly in unapplied entries, and not to Redis.
     pub(super) has_machine: bool,
-    /// Whether an import is in progress as of the last appended entry; see [`crate::import`].
+    /// Whether an import is in progress as of the last appended entry; see [`crate::evaluate::import`].
     pub(super) is_importing: bool,
     /// State machine commands are deferred until this time, so that all pending ones get applied.
     pub(super) holds_until: u64,
-    /// Whether all writes are deferred for a [snapshot](crate::frozen).
+    /// Whether all writes are deferred for a [snapshot](crate::export::frozen).
     pub(super) is_held: bool,
 }
 
@@ -646,7 +658,7 @@ impl Replica {
         request: &Request,
         env: &ReplicaContext<'_>,
     ) -> Option<Result<Evaluated, String>> {
-        self.evaluate_within(request, None, &request_budget::unlimited(), env)
+        self.evaluate_within(request, None, &budget::unlimited(), env)
     }
 
     /// Evaluates a request as of the last appended entry; `None` if this replica is not the leader.

@@ -6,7 +6,7 @@ use rkv_storage::Batch;
 use rkv_types::ClockOffset;
 
 use super::Replica;
-use crate::timeline::{LogState, Timeline};
+use crate::replica::timeline::{LogState, Timeline};
 
 impl Replica {
     /// Passes the node's clock. Returns whether the replica must be settled.

@@ -9,9 +9,9 @@ use rkv_raft::Role;
 use rkv_storage::{Batch, Loss, Op};
 
 use super::{Replica, ReplicaContext};
-use crate::layout;
 use crate::state::Condition;
-use crate::write_queue::After;
+use crate::store::layout;
+use crate::store::write_queue::After;
 
 /// The cause of a loss that is no sign of corruption.
 const DROPPED_FOR_SPACE: &str = "the state was deleted to make space for a snapshot";

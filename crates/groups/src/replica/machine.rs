@@ -8,21 +8,26 @@
 //! leads in the same term when the command commits. The machine's code runs in tasks (see
 //! `machine_tasks`).
 
+pub(crate) mod checkpoint;
+pub(crate) mod export;
+pub(crate) mod lifecycle;
+pub(crate) mod tasks;
+
 use bytes::Bytes;
 use rkv_messages::groups::GroupReply;
 use rkv_raft::{Content, Entry, Event, Members, Proposal, RequestId};
 use rkv_ring::NodeName;
 
 use super::leader::LeaderRequest;
-use super::machine_lifecycle::Observation;
+use super::machine::lifecycle::Observation;
 use super::stop::Stop;
 use super::{Replica, ReplicaContext};
 use crate::event::ListedGroup;
-use crate::keyspace_commands::MachineOp;
 use crate::machine::calls::Call;
 use crate::machine::command::Command;
 use crate::machine::running::{Running, check_version};
-use crate::machine::{Role, ask, qualified_name};
+use crate::machine::{Role, qualified_name, request};
+use crate::request::keyspace_commands::MachineOp;
 
 /// Maximum time for which a leader defers commands before a split.
 const HOLD_MS: u64 = 200;
@@ -65,7 +70,7 @@ impl Replica {
     pub(super) fn take_command(
         &mut self,
         asked: LeaderRequest,
-        mut wanted: ask::MachineRequest,
+        mut wanted: request::MachineRequest,
         env: &mut ReplicaContext<'_>,
     ) {
         // The check reads applied state, but an absorbed shard's keys may be only in the log.
@@ -84,7 +89,7 @@ impl Replica {
     pub(super) fn log_command(
         &mut self,
         request: RequestId,
-        wanted: ask::MachineRequest,
+        wanted: request::MachineRequest,
         checked: Result<u32, String>,
         env: &mut ReplicaContext<'_>,
     ) {
@@ -138,7 +143,7 @@ impl Replica {
     /// members are unknown. Fails if a member's program is too old to decode the command.
     fn version_for(
         &self,
-        wanted: &ask::MachineRequest,
+        wanted: &request::MachineRequest,
         needed: u32,
     ) -> Result<Option<u32>, String> {
         let common = self.hosting.common_version;
@@ -178,7 +183,7 @@ impl Replica {
     pub(super) fn answer_about_machine(
         &mut self,
         asked: LeaderRequest,
-        wanted: ask::MachineRequest,
+        wanted: request::MachineRequest,
         env: &mut ReplicaContext<'_>,
     ) {
         let name = |node: &NodeName| Bytes::copy_from_slice(node.as_str().as_bytes());
@@ -190,7 +195,7 @@ impl Replica {
             _ => return self.query(asked, wanted, env),
         };
         match answer {
-            Ok(answer) => asked.answer(GroupReply::Done, ask::answer(Ok(answer)), env),
+            Ok(answer) => asked.answer(GroupReply::Done, request::answer(Ok(answer)), env),
             Err(why) => asked.refuse(&why, env),
         }
     }
@@ -199,7 +204,7 @@ impl Replica {
     pub(super) fn query(
         &mut self,
         asked: LeaderRequest,
-        mut wanted: ask::MachineRequest,
+        mut wanted: request::MachineRequest,
         env: &mut ReplicaContext<'_>,
     ) {
         wanted.machine = self.machine_name(env).unwrap_or(wanted.machine);

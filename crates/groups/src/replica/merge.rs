@@ -20,13 +20,13 @@ use rkv_types::{KeyPrefix, Table as _};
 use serde::{Deserialize, Serialize};
 
 use super::{Replica, ReplicaContext};
-use crate::layout::{self, METADATA_KEY_BYTES, METADATA_SLOT, Note};
-use crate::outcome::Outcome;
-use crate::overlay::StoredTable;
+use crate::evaluate::outcome::Outcome;
+use crate::replica::timeline::MAX_SKEW_MS;
 use crate::shard::Shard;
-use crate::shard_entry::ShardEntry;
+use crate::shard::entry::ShardEntry;
+use crate::store::layout::{self, METADATA_KEY_BYTES, METADATA_SLOT, Note};
+use crate::store::overlay::StoredTable;
 use crate::task::{ShouldYield, TaskLength};
-use crate::timeline::MAX_SKEW_MS;
 
 /// Maximum size of an absorbed state, which must fit into one log entry.
 const MAX_BYTES: usize = 16 << 20;

@@ -1,7 +1,7 @@
 //! Serves reads from the applied state: inline if they are short, otherwise on a worker.
 //!
 //! Writes continue during a long read, which sees the state through a
-//! [`ReadView`](crate::read_view::ReadView). If one of them changes a slot that the read still
+//! [`ReadView`](crate::store::read_view::ReadView). If one of them changes a slot that the read still
 //! needs, the leader evaluates the read again like a write, and other writes wait for it. A stale
 //! read is retried by its coordinator instead.
 
@@ -14,15 +14,15 @@ use rkv_raft::RequestId;
 use rkv_types::key_layout::slot_of;
 use rkv_types::{BlockCache, Write};
 
-use super::inline_eval::Attempt;
+use super::evaluator::Attempt;
 use super::leader::LeaderRequest;
 use super::{Replica, ReplicaContext};
+use crate::evaluate::notifications::Notification;
 use crate::evaluate::{EvalContext, Evaluated, Source, evaluate_within};
 use crate::job::{JobRequest, JobResult, Visibility};
-use crate::notifications::Notification;
-use crate::overlay::Layered;
-use crate::prefix_map::PrefixMap;
-use crate::read_view::WrittenSlots;
+use crate::store::overlay::Layered;
+use crate::store::prefix_map::PrefixMap;
+use crate::store::read_view::WrittenSlots;
 
 /// Maximum number of long reads that wait for their turn.
 const MAX_QUEUED_READS: usize = 1_024;

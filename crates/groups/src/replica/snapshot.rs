@@ -7,6 +7,8 @@
 //! An unacknowledged page is followed by loss probes on the same connection, and is retransmitted
 //! only if the receiver reports it missing. Receivers that do not reply to probes get a timeout.
 
+pub(crate) mod progress;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,13 +19,13 @@ use rkv_raft::{Event, GroupId, ReplicaId, SnapshotMeta};
 use rkv_storage::{Error, Op, Scan};
 use rkv_types::key_layout::replot;
 
-use super::snapshot_progress::SnapshotProgress;
+use super::snapshot::progress::SnapshotProgress;
 use super::{Replica, ReplicaContext};
-use crate::prefix_map::{PrefixMap, PrefixRange};
-use crate::prefixes::Prefixes;
 use crate::state::{State, corrupt};
+use crate::store::prefix_map::{PrefixMap, PrefixRange};
+use crate::store::prefixes::Prefixes;
+use crate::store::write_queue::After;
 use crate::task::{ShouldYield, TaskLength};
-use crate::write_queue::After;
 
 const PAGE_BYTES: usize = 1 << 20;
 /// How long a page may be unacknowledged before it is probed for or retransmitted.

@@ -19,15 +19,15 @@ use rkv_storage::{Batch, Op};
 use super::leader::LeaderState;
 use super::merge::Head;
 use super::{Replica, ReplicaContext, ReplicaRecord};
-use crate::layout::{self, Row};
 use crate::machine::running::Running;
-use crate::overlay::Layer;
 use crate::request::Request;
-use crate::request_slots::SlotSpan;
+use crate::request::slots::SlotSpan;
 use crate::shard::Shard;
-use crate::shard_entry::ShardEntry;
+use crate::shard::entry::ShardEntry;
 use crate::state::{Applied, State, to_msgpack};
-use crate::write_queue::After;
+use crate::store::layout::{self, Row};
+use crate::store::overlay::Layer;
+use crate::store::write_queue::After;
 
 /// This store's part of a group created by a split.
 pub(crate) struct SplitChild {

@@ -7,10 +7,10 @@ use rkv_types::Limits;
 use rkv_types::key_layout::replot;
 
 use super::{Replica, ReplicaContext};
-use crate::diverged_export::ReplicaData;
 use crate::evaluate::EvalContext;
-use crate::layout;
+use crate::export::diverged::ReplicaData;
 use crate::state::{Applied, State};
+use crate::store::layout;
 
 /// The status of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,7 +98,7 @@ impl Replica {
                 may_split: false,
                 memory: Default::default(),
                 is_no_touch: false,
-                import: crate::import::ImportRole::None,
+                import: crate::evaluate::import::ImportRole::None,
             },
             is_machine: running.is_some(),
             one,
@@ -113,7 +113,7 @@ impl Replica {
             None => None,
         };
         let chunk = |number| store.get(&layout::chunk(self.of, number));
-        let entry = record.map(|record| crate::entry_chunks::assemble(record, chunk));
+        let entry = record.map(|record| crate::store::entry_chunks::assemble(record, chunk));
         entry.transpose()
     }
 

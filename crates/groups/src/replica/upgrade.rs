@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rkv_ring::slot::SLOTS;
 
 use super::{Replica, ReplicaContext};
-use crate::shard_entry::ShardEntry;
+use crate::shard::entry::ShardEntry;
 
 impl Replica {
     /// Logs the upgrade if this replica is the leader and the ring is ahead of the group.

@@ -15,14 +15,15 @@ use rkv_types::key_layout::{replot, slot_of};
 use super::SalvagedShard;
 use super::machine::{self, MachineReplay};
 use super::replicas::{FreshPrefixes, Replica, read, value};
-use crate::layout::{self, Note, Row};
+use crate::evaluate::outcome::Outcome;
 use crate::machine::Machines;
 use crate::machine::command::Command;
-use crate::outcome::Outcome;
 use crate::replica::Window;
-use crate::shard_entry::ShardEntry;
+use crate::request::client_writes;
+use crate::shard::entry::ShardEntry;
 use crate::state::Applied;
-use crate::{client_writes, entry_chunks};
+use crate::store::entry_chunks;
+use crate::store::layout::{self, Note, Row};
 
 /// Maximum number of entries that are read to recognise a group's keys.
 const MAX_SAMPLED_ENTRIES: usize = 64;

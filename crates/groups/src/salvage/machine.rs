@@ -11,13 +11,13 @@ use rkv_storage::{Backend as _, Error};
 
 use super::replicas::read;
 use super::{SalvagedShard, log};
-use crate::layout::{self, Note};
 use crate::machine::calls::{Committed, MachineTask};
 use crate::machine::command::Command;
 use crate::machine::running::{Head, Running, check_version};
 use crate::machine::{Context, Machines, guarded, split_name};
-use crate::overlay::Layer;
 use crate::state::{Applied, State};
+use crate::store::layout::{self, Note};
+use crate::store::overlay::Layer;
 
 /// Reads the name of a replica's machine, and the checkpoint of a single state. This needs no code
 /// of the machine. Returns whether the checkpoint is suspect.

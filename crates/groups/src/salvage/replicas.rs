@@ -20,12 +20,12 @@ use rkv_types::key_layout::replot;
 use serde::de::DeserializeOwned;
 
 use super::{Origin, SalvagedShard, log};
-use crate::layout::{self, METADATA_SLOT, Note, Row};
-use crate::prefix_map::PrefixMap;
-use crate::prefixes;
 use crate::replica::ReplicaRecord;
 use crate::shard::Shard;
 use crate::state::Applied;
+use crate::store::layout::{self, METADATA_SLOT, Note, Row};
+use crate::store::prefix_map::PrefixMap;
+use crate::store::prefixes;
 
 /// Prefixes are below this number.
 const MAX_PREFIX: u32 = 1 << 31;

@@ -11,9 +11,9 @@ use rkv_types::key_layout::slot_of;
 use rkv_types::{ReadError, Table as _};
 
 use super::{Hashed, Window};
-use crate::digest::{Schema, hash_bytes, mix};
-use crate::layout;
-use crate::state_scan::{StateScan, slot_cursor};
+use crate::machine::digest::{Schema, hash_bytes, mix};
+use crate::state::scan::{StateScan, slot_cursor};
+use crate::store::layout;
 
 /// The number of entries in a window.
 pub(super) const WINDOW_ENTRIES: u32 = 1_024;

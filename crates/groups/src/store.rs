@@ -1,0 +1,20 @@
+//! How a node's groups are laid out in its store, and how replicas read and write it.
+//!
+//! - `layout`: the keys of logs and states. `opening` reads the logs at startup.
+//! - `prefixes` and `prefix_map`: allocate key prefixes, and map a replica's slots to them.
+//! - `entry_chunks`: large log entries.
+//! - `write_queue`: a replica's writes, in order. `space` describes full stores.
+//! - `overlay`: pending writes on top of the stored table.
+//! - `read_view`: a consistent view for reads on a worker.
+//! - `read_guard`: detects corruption in a replica's state.
+
+pub(crate) mod entry_chunks;
+pub(crate) mod layout;
+pub(crate) mod opening;
+pub(crate) mod overlay;
+pub(crate) mod prefix_map;
+pub(crate) mod prefixes;
+pub(crate) mod read_guard;
+pub(crate) mod read_view;
+pub(crate) mod space;
+pub(crate) mod write_queue;
