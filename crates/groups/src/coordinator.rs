@@ -27,18 +27,18 @@ use rkv_messages::groups::GroupMessage;
 use rkv_raft::{CommandId, Fault, GroupId, StoreAddress};
 use rkv_ring::NodeName;
 
-use crate::coordinator::request_batch::{PendingRequest, RequestBatch, take_replies};
-use crate::coordinator::routes::Routes;
 use crate::event::{Effect, Failure, RequestId, View};
-use crate::groups::Identity;
 use crate::outbox::Outbox;
 use crate::request::EncodedRequest;
 use crate::request::client_writes::{ClientWrites, no_session};
 use crate::request::slots::{CROSSES_SLOTS, SlotSpan};
-pub use blocking::CLIENT_DISCONNECTED;
 use blocking::Waits;
 use outage::Outage;
+use request_batch::{PendingRequest, RequestBatch, take_replies};
+use routes::Routes;
 use routing::Destination;
+
+pub use blocking::CLIENT_DISCONNECTED;
 
 /// Timeout of one attempt, after which the request is sent to the same or another node.
 pub(crate) const ATTEMPT_TIMEOUT_MS: u64 = 1_000;
@@ -161,10 +161,10 @@ impl OpenRequest {
 }
 
 impl Coordinator {
-    pub(crate) fn new(identity: &Identity, fault: Fault) -> Coordinator {
+    pub(crate) fn new(life: NodeName, boot: u64, fault: Fault) -> Coordinator {
         Coordinator {
-            life: identity.life.clone(),
-            boot: identity.boot,
+            life,
+            boot,
             last: 0,
             new_requests: Vec::new(),
             open: BTreeMap::new(),

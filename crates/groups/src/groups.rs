@@ -48,11 +48,6 @@ use rkv_ring::NodeName;
 use rkv_storage::{Error, Scan, Store};
 use rkv_types::{EventClasses, Limits};
 
-pub(crate) use large_messages::too_large_for;
-pub use losses::RebuildStatus;
-pub use policy::MAX_MERGE_BYTES;
-pub use status::{Leaderless, Leaders};
-
 use crate::coordinator::Coordinator;
 use crate::coordinator::request_batch::PendingRequest;
 use crate::event::{Effect, Event, View, Writer};
@@ -60,14 +55,13 @@ use crate::export::diverged::ExportSink;
 use crate::machine::Machines;
 use crate::outbox::Outbox;
 use crate::replica::{
-    DiskLoad, NodeEviction, NodeExpiry, Opening, Replica, ReplicaContext, ReplicaRecord,
-    ReplicaStatus,
+    DiskLoad, NodeEviction, NodeExpiry, Opening, Replica, ReplicaContext, ReplicaStatus,
 };
 use crate::state::frozen::FrozenStates;
 use crate::state::places;
 use crate::stats::raft::RaftRecorder;
 use crate::store::layout;
-use crate::store::opening;
+use crate::store::opening::{self, ReplicaRecord};
 use crate::store::prefixes::Prefixes;
 use balance::Balance;
 use log_memory::LogMemory;
@@ -77,6 +71,10 @@ use relay::Relays;
 use removed_nodes::RemovedNodes;
 use shards::Shards;
 use stale_generation::ExportState;
+
+pub use losses::RebuildStatus;
+pub use policy::MAX_MERGE_BYTES;
+pub use status::{Leaderless, Leaders};
 
 #[doc(hidden)]
 pub use crate::compat::groups_names::*;
@@ -227,7 +225,7 @@ impl Groups {
                 node: identity.node.clone(),
                 store: id,
             },
-            coordinator: Coordinator::new(identity, options.fault),
+            coordinator: Coordinator::new(identity.life.clone(), identity.boot, options.fault),
             loss_watch: LossWatch::new(&*store),
             store,
             replicas: BTreeMap::new(),

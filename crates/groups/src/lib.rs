@@ -81,10 +81,11 @@ pub use groups::{
     Groups, Identity, Leaderless, Leaders, MAX_MERGE_BYTES, RebuildStatus, ReplicaCounts,
 };
 pub use job::{Job, JobResult};
+pub use machine::stop::Stop;
 pub use machine::{Machine, Machines};
 pub use placement::from_ring::listed;
 pub use placement::view::replica_set;
-pub use replica::{Comparison, ReplicaStatus, ScrubRequest, ShardScrub, ShardScrubState, Stop};
+pub use replica::{Comparison, ReplicaStatus, ScrubRequest, ShardScrub, ShardScrubState};
 pub use request::client_writes::NO_SESSION_CODE;
 pub use request::keyspace_commands::limited;
 pub use request::script_call::{resolve_function, script_flags};

@@ -19,6 +19,7 @@ pub(crate) mod lifecycle;
 mod ranges;
 pub(crate) mod request;
 pub(crate) mod running;
+pub(crate) mod stop;
 
 use std::any::Any;
 use std::collections::BTreeMap;

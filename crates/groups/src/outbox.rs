@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::groups::{GroupMessage, RaftEnvelope};
+use rkv_messages::MAX_BODY;
+use rkv_messages::groups::{GroupMessage, GroupReply, RaftEnvelope};
 use rkv_raft::{GroupId, Message, ReplicaId, TrafficClass};
 use rkv_ring::NodeName;
 use rkv_storage::Batch;
 
-use crate::coordinator::routes::same_keyspace;
 use crate::evaluate::notifications::Notification;
 use crate::event::{Effect, Event, View, Writer};
 use crate::job::Job;
 use crate::machine::SideEffect;
+use crate::placement::same_keyspace;
 use crate::store::layout;
 use crate::task::Task;
 
@@ -199,6 +200,16 @@ fn joined(entries: Vec<Bytes>) -> Bytes {
         [only] => only.clone(),
         all => all.concat().into(),
     }
+}
+
+/// Returns the error for a request, reply or log entry that `node` cannot receive.
+pub(crate) fn too_large_for(node: &NodeName, what: &str, bytes: usize) -> GroupReply {
+    let text = format!(
+        "ERR the {what} takes {bytes} bytes, and node {node} runs a release that accepts less \
+         than {} MiB; upgrade that node",
+        MAX_BODY >> 20
+    );
+    GroupReply::Refused { text }
 }
 
 #[cfg(test)]

@@ -73,40 +73,40 @@ use rkv_raft::{
 use rkv_ring::NodeName;
 use rkv_storage::{Batch, Error, Op, Store};
 use rkv_types::{EventClasses, Format, Limits};
-use serde::{Deserialize, Serialize};
 
 use crate::machine::Machines;
+use crate::machine::stop::Stop;
 use crate::outbox::Outbox;
-use crate::replica::timeline::Timeline;
 use crate::shard::Shard;
 use crate::state::frozen::FrozenStates;
-use crate::state::{Condition, State, corrupt, to_msgpack};
+use crate::state::{Condition, State};
 use crate::stats::raft::{RaftRecorder, ReplicaObserver};
 use crate::store::entry_chunks::EntryChunks;
 use crate::store::layout::{self, Row};
+use crate::store::opening::ReplicaRecord;
 use crate::store::prefix_map::{PrefixMap, PrefixRange};
 use crate::store::prefixes::Prefixes;
 use crate::store::read_guard::ReadGuard;
 use crate::store::space::Space;
 use crate::store::write_queue::{After, WriteQueue};
-
+use crate::store::{corrupt, to_msgpack};
 use apply_queue::ApplyQueue;
+use evaluator::InlineEval;
+use leader::{LeaderRequest, LeaderState};
+use machine::checkpoint::Checkpoint;
+use reads::LongReads;
+use snapshot::{Incoming, Outgoing};
+use stop::Progress;
+use timeline::Timeline;
+
 pub(crate) use digests::Window;
 pub use digests::{Comparison, ScrubRequest, ShardScrub, ShardScrubState};
-use evaluator::InlineEval;
 pub(crate) use large_entries::DiskLoad;
 pub(crate) use leader::eviction::NodeEviction;
 pub(crate) use leader::indexed_expiry::NodeExpiry;
-use leader::{LeaderRequest, LeaderState};
-use machine::checkpoint::Checkpoint;
 pub(crate) use merge::Content as SealedState;
-use reads::LongReads;
-use snapshot::{Incoming, Outgoing};
 pub(crate) use split::SplitChild;
 pub use status::ReplicaStatus;
-use stop::Progress;
-pub use stop::Stop;
-pub(crate) use stop::check_command;
 
 /// The node-wide state that a replica uses while it handles an event.
 pub(crate) struct ReplicaContext<'a> {
@@ -136,15 +136,6 @@ pub(crate) struct ReplicaContext<'a> {
     /// The guard of the replica's state.
     pub(crate) guard: Arc<ReadGuard>,
     pub(crate) fault: Fault,
-}
-
-/// The stored identity of a replica.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ReplicaRecord {
-    pub(crate) id: ReplicaId,
-    /// The prefix of its state's metadata.
-    #[serde(rename = "plot")]
-    pub(crate) prefix: u32,
 }
 
 /// One replica.

@@ -9,12 +9,15 @@ pub(crate) mod script_call;
 pub(crate) mod slots;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use rkv_raft::GroupId;
 use rkv_resp::{CommandError, Protocol, Reply};
+use rkv_ring::NodeName;
 use rkv_types::Spec;
+use serde::{Deserialize, Serialize};
 
-use crate::request::client_writes::ClientWrites;
-use crate::request::keyspace_commands::KeyspaceCommand;
-use crate::request::script_call::flags_of;
+use client_writes::ClientWrites;
+use keyspace_commands::KeyspaceCommand;
+use script_call::flags_of;
 
 #[doc(hidden)]
 pub use crate::compat::request_names::*;
@@ -104,7 +107,7 @@ pub struct EncodedRequest {
     /// See [`EncodedRequest::in_session`].
     pub(crate) client_writes: ClientWrites,
     /// The only replica that can serve it.
-    pub(crate) holder: Option<Box<crate::export::frozen::Holder>>,
+    pub(crate) holder: Option<Box<Holder>>,
 }
 
 impl EncodedRequest {
@@ -259,7 +262,7 @@ impl EncodedRequest {
 
     /// Names the tracking client that sends this write, so that its node can recognise the changes.
     /// Needs data format 2.
-    pub fn with_origin(mut self, origin: crate::tracking::ClientId) -> EncodedRequest {
+    pub fn with_origin(mut self, origin: ClientId) -> EncodedRequest {
         let (header, commands) = self.body.split_at(origin_offset(self.body[0]));
         let mut body = [header, &origin.0.to_be_bytes(), commands].concat();
         body[0] |= ORIGIN;
@@ -707,6 +710,20 @@ impl Replies {
         Some(Replies(replies))
     }
 }
+
+/// The replica that has a [snapshot](crate::export::frozen).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holder {
+    /// Its group.
+    pub group: GroupId,
+    /// Its node.
+    pub node: NodeName,
+}
+
+/// Identifies a client while its tracking is enabled. It must not be 0, and must differ from the
+/// IDs on other nodes, because it is also the origin of the client's writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClientId(pub u64);
 
 #[cfg(test)]
 mod tests {

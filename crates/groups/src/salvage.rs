@@ -6,6 +6,7 @@
 
 mod log;
 mod machine;
+mod records;
 mod replicas;
 
 use std::collections::BTreeMap;

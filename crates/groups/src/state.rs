@@ -9,7 +9,6 @@ pub(crate) mod scan;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rkv_raft::{Change, Sessions};
 use rkv_storage::{Batch, Error, Store};
 use rkv_types::Format;
@@ -18,12 +17,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::Machines;
 use crate::machine::running::{Found, Running};
-use crate::replica::Stop;
+use crate::machine::stop::Stop;
 use crate::shard::Shard;
 use crate::store::layout::{self, METADATA_KEY_BYTES, Note};
 use crate::store::overlay::{Layer, Layered, StoredTable};
 use crate::store::prefix_map::PrefixMap;
 use crate::store::read_guard::ReadGuard;
+use crate::store::{corrupt, to_msgpack};
 
 /// Number of records read at a time.
 const PAGE: usize = 1_024;
@@ -216,18 +216,4 @@ impl State {
             self.prefix_map.encode(),
         );
     }
-}
-
-pub(crate) fn to_msgpack(value: &impl Serialize) -> Bytes {
-    let to_msgpack = rmp_serde::to_vec_named(value);
-    to_msgpack.expect("a plain structure").into()
-}
-
-pub(crate) fn corrupt(what: impl std::fmt::Display) -> Error {
-    Error::Corrupt(format!("in a strong keyspace: {what}"))
-}
-
-/// Returns a copy that does not retain the original buffer.
-pub(crate) fn detached(bytes: &Bytes) -> Bytes {
-    Bytes::copy_from_slice(bytes)
 }

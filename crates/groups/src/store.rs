@@ -18,3 +18,21 @@ pub(crate) mod read_guard;
 pub(crate) mod read_view;
 pub(crate) mod space;
 pub(crate) mod write_queue;
+
+use bytes::Bytes;
+use rkv_storage::Error;
+use serde::Serialize;
+
+pub(crate) fn to_msgpack(value: &impl Serialize) -> Bytes {
+    let to_msgpack = rmp_serde::to_vec_named(value);
+    to_msgpack.expect("a plain structure").into()
+}
+
+pub(crate) fn corrupt(what: impl std::fmt::Display) -> Error {
+    Error::Corrupt(format!("in a strong keyspace: {what}"))
+}
+
+/// Returns a copy that does not retain the original buffer.
+pub(crate) fn detached(bytes: &Bytes) -> Bytes {
+    Bytes::copy_from_slice(bytes)
+}

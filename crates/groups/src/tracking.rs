@@ -30,6 +30,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_ring::SLOTS;
 
+pub use crate::request::ClientId;
 use crate::request::EncodedRequest;
 use crate::request::change_log::{Change, Page};
 use feed::Feed;
@@ -47,11 +48,6 @@ const EVICTIONS_PER_STEP: usize = 1_000;
 const MAX_MISSED_KEYS: usize = 10_000;
 /// How long [`Tracker::start`] waits for the first replies of the leaders.
 const START_TIMEOUT_MS: u64 = 5_000;
-
-/// Identifies a client while its tracking is enabled. It must not be 0, and must differ from the
-/// IDs on other nodes, because it is also the origin of the client's writes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ClientId(pub u64);
 
 /// Identifies a wait, which [`Effect::Resume`] ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

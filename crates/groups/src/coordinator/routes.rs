@@ -8,17 +8,13 @@ use rkv_raft::GroupId;
 use rkv_ring::NodeName;
 
 use crate::event::{ListedGroup, View};
+use crate::placement::same_keyspace;
 
 /// The slots that groups have reported for themselves and for other groups.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     own: Vec<SlotOwner>,
     others: Vec<SlotOwner>,
-}
-
-/// Returns whether both groups belong to the same keyspace.
-pub(crate) fn same_keyspace(one: GroupId, other: GroupId) -> bool {
-    one.cluster == other.cluster && one.number >> 32 == other.number >> 32
 }
 
 fn has(slots: (u16, u16), slot: u16) -> bool {

@@ -19,14 +19,7 @@ fn view() -> View {
 
 /// Returns a coordinator that believes b is the leader and has an INCR with a 5 s deadline.
 fn asked() -> Coordinator {
-    let identity = Identity {
-        node: "a".into(),
-        life: "a".into(),
-        boot: 1,
-        seed: 1,
-        may_lack: false,
-    };
-    let mut coordinator = Coordinator::new(&identity, Fault::None);
+    let mut coordinator = Coordinator::new("a".into(), 1, Fault::None);
     coordinator
         .leaders
         .insert(view().groups[0].group, "b".into());

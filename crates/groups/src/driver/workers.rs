@@ -10,10 +10,10 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use rkv_scripts::{Kill, Limits, RunningScript, Scripts};
 
 use super::lock;
-use crate::coordinator::routes::same_keyspace;
 use crate::evaluate::ScriptNode;
 use crate::event::{Event, Writer};
 use crate::job::Job;
+use crate::placement::same_keyspace;
 
 /// The log target under which this module was released. Log filters refer to it.
 const LOG_TARGET: &str = "rkv_groups::carrier::scripts";

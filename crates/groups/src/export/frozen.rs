@@ -17,15 +17,15 @@
 //! or if its lease ends. Its requests then fail with [`LOST_CODE`].
 
 use bytes::{Buf, Bytes};
-use rkv_raft::GroupId;
 use rkv_resp::Protocol;
-use rkv_ring::NodeName;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::backup::Cursor;
-use crate::request::keyspace_commands::KeyspaceCommand;
+use crate::request::keyspace_commands::{KeyspaceCommand, SnapshotOp};
 use crate::request::{EncodedRequest, Request};
-use crate::state::to_msgpack;
+use crate::store::to_msgpack;
+
+pub use crate::request::Holder;
 
 /// The start of the error of a request whose snapshot does not exist or cannot be confirmed.
 pub const LOST_CODE: &str = "NOSNAPSHOT";
@@ -36,51 +36,6 @@ pub const LEASE_MS: u64 = 30_000;
 /// Maximum age of a snapshot.
 pub const MAX_AGE_MS: u64 = 12 * 3_600_000;
 
-/// A request about a snapshot. Its arguments are the snapshot's ID and one value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SnapshotOp {
-    Locate,
-    Open,
-    HoldAndOpen,
-    Confirm,
-    Page,
-    Read,
-    Renew,
-    Close,
-}
-
-impl SnapshotOp {
-    const fn name(self) -> &'static str {
-        match self {
-            SnapshotOp::Locate => "snapshot|locate",
-            SnapshotOp::Open => "snapshot|open",
-            SnapshotOp::HoldAndOpen => "snapshot|hold-and-open",
-            SnapshotOp::Confirm => "snapshot|confirm",
-            SnapshotOp::Page => "snapshot|page",
-            SnapshotOp::Read => "snapshot|read",
-            SnapshotOp::Renew => "snapshot|renew",
-            SnapshotOp::Close => "snapshot|close",
-        }
-    }
-
-    pub(crate) const fn row(self) -> (&'static str, i32, KeyspaceCommand) {
-        (self.name(), 3, KeyspaceCommand::Snapshot(self))
-    }
-
-    /// Returns whether it goes to the snapshot's [`Holder`]. Otherwise it goes to the leader of the
-    /// slot with which its value starts.
-    pub(crate) fn is_for_holder(self) -> bool {
-        use SnapshotOp::{Close, Page, Read, Renew};
-        matches!(self, Page | Read | Renew | Close)
-    }
-
-    fn request(self, id: u64, value: &[u8], commands: &[Vec<Bytes>]) -> EncodedRequest {
-        let args = [self.name().as_bytes(), &id.to_be_bytes(), value];
-        let first = Vec::from(args.map(Bytes::copy_from_slice));
-        EncodedRequest::of(Protocol::Resp2, None, [&first].into_iter().chain(commands))
-    }
-}
-
 /// Returns the error for a snapshot that was lost for this reason.
 pub fn lost(reason: &str) -> String {
     format!("{LOST_CODE} {reason}")
@@ -89,7 +44,7 @@ pub fn lost(reason: &str) -> String {
 /// Returns the request for the current [`Position`] of the shard that has `slot`. It waits for an
 /// election, which must not take place while other shards hold their writes.
 pub fn locate(slot: u16) -> EncodedRequest {
-    SnapshotOp::Locate.request(0, &slot.to_be_bytes(), &[])
+    request(SnapshotOp::Locate, 0, &slot.to_be_bytes(), &[])
 }
 
 /// Returns the request that freezes the shard that has `slot`. Its reply is a [`Position`]. The
@@ -102,13 +57,7 @@ pub fn open(id: u64, slot: u16, holds: bool) -> EncodedRequest {
         true => SnapshotOp::HoldAndOpen,
         false => SnapshotOp::Open,
     };
-    op.request(id, &slot.to_be_bytes(), &[])
-}
-
-/// Returns the slot by which a request to a leader is routed.
-pub(crate) fn slot_in(args: &[Bytes]) -> u16 {
-    let slot = args.get(2).and_then(|it| (&it[..]).try_get_u16().ok());
-    slot.unwrap_or(0)
+    request(op, id, &slot.to_be_bytes(), &[])
 }
 
 impl Request {
@@ -122,15 +71,6 @@ impl Request {
             _ => None,
         }
     }
-}
-
-/// The replica that has a snapshot.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holder {
-    /// Its group.
-    pub group: GroupId,
-    /// Its node.
-    pub node: NodeName,
 }
 
 /// The snapshot of one shard.
@@ -161,7 +101,7 @@ impl Position {
     /// frozen. It must be sent after all shards have been opened.
     pub fn confirm(&self) -> EncodedRequest {
         let value = [&self.slots.0.to_be_bytes()[..], &to_msgpack(self)].concat();
-        SnapshotOp::Confirm.request(self.id, &value, &[])
+        request(SnapshotOp::Confirm, self.id, &value, &[])
     }
 
     /// Returns the request for the [`Page`](crate::machine::backup::Page) of the shard that starts at
@@ -190,7 +130,13 @@ impl Position {
     fn to_holder(&self, op: SnapshotOp, value: &[u8], commands: &[Vec<Bytes>]) -> EncodedRequest {
         EncodedRequest {
             holder: Some(Box::new(self.holder.clone())),
-            ..op.request(self.id, value, commands)
+            ..request(op, self.id, value, commands)
         }
     }
+}
+
+fn request(op: SnapshotOp, id: u64, value: &[u8], commands: &[Vec<Bytes>]) -> EncodedRequest {
+    let args = [op.name().as_bytes(), &id.to_be_bytes(), value];
+    let first = Vec::from(args.map(Bytes::copy_from_slice));
+    EncodedRequest::of(Protocol::Resp2, None, [&first].into_iter().chain(commands))
 }

@@ -17,11 +17,11 @@ use rkv_ring::NodeName;
 use rkv_storage::Error;
 
 use super::Groups;
-use super::shards::number_of;
 use crate::event::{Effect, ListedGroup, View};
-use crate::replica::{Replica, ReplicaRecord};
-use crate::state::corrupt;
-use crate::store::opening;
+use crate::placement::number_of;
+use crate::replica::Replica;
+use crate::store::corrupt;
+use crate::store::opening::{self, ReplicaRecord};
 
 /// The condition of a group's majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

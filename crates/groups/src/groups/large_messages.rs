@@ -10,16 +10,7 @@ use rkv_raft::{CommandId, GroupId};
 use rkv_ring::NodeName;
 
 use super::Groups;
-
-/// Returns the error for a request, reply or log entry that `node` cannot receive.
-pub(crate) fn too_large_for(node: &NodeName, what: &str, bytes: usize) -> GroupReply {
-    let text = format!(
-        "ERR the {what} takes {bytes} bytes, and node {node} runs a release that accepts less \
-         than {} MiB; upgrade that node",
-        MAX_BODY >> 20
-    );
-    GroupReply::Refused { text }
-}
+use crate::outbox::too_large_for;
 
 impl Groups {
     /// Adapts the queued messages to their size and to the releases of their recipients.

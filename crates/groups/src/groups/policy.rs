@@ -12,8 +12,8 @@ use rkv_raft::GroupId;
 use rkv_ring::keyspace::{ShardChange, Usage};
 
 use super::Groups;
-use super::shards::number_of;
 use crate::event::{Effect, ListedGroup, View};
+use crate::placement::number_of;
 
 /// Time after a split in which only the new group reports it to the ring.
 const REPORT_DELAY_MS: u64 = 10_000;

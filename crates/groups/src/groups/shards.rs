@@ -13,10 +13,10 @@ use rkv_ring::keyspace::ShardChange;
 
 use super::Groups;
 use crate::event::{Effect, ListedGroup, ShardPlan, View};
+use crate::placement::{number_of, same_keyspace};
 use crate::replica::timeline::Timeline;
 use crate::replica::{Replica, SealedState};
-use crate::state::corrupt;
-use crate::store::opening;
+use crate::store::{corrupt, opening};
 
 /// Interval between steps of a pending split or merge.
 const STEP_MS: u64 = 50;
@@ -45,15 +45,6 @@ pub(super) struct Shards {
     pulls: BTreeMap<(u64, u32), (u64, usize)>,
     /// When each group last reported to the ring.
     told: BTreeMap<GroupId, u64>,
-}
-
-/// The number of a group within its keyspace.
-pub(super) fn number_of(group: GroupId) -> u32 {
-    (group.number & u64::from(u32::MAX)) as u32
-}
-
-fn same_keyspace(one: GroupId, other: GroupId) -> bool {
-    one.cluster == other.cluster && one.number >> 32 == other.number >> 32
 }
 
 impl Shards {

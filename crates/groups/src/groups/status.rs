@@ -8,7 +8,8 @@ use rkv_ring::NodeName;
 use super::Groups;
 use super::force_recovery::Majority;
 use crate::event::{ListedGroup, View};
-use crate::replica::{Replica, Stop};
+use crate::machine::stop::Stop;
+use crate::replica::Replica;
 
 /// Longer than an election takes with the default timeouts.
 const LEADERLESS_MS: u64 = 3_000;

@@ -6,16 +6,14 @@
 use bytes::Bytes;
 use rkv_messages::items::{ItemsWriter, read_items};
 use rkv_resp::Protocol;
-use rkv_types::KeyPrefix;
 use rkv_types::key_layout::slot_of;
 
-use crate::machine::calls::{Committed, Execution, MachineTask};
-use crate::machine::command::Command;
-use crate::machine::{Machine, State, answered, guarded, request};
-use crate::replica::Stop;
+use super::answered;
 use crate::request::Request;
 use crate::request::keyspace_commands::MachineOp;
-use crate::state::scan::slot_cursor;
+use crate::store::layout::slot_cursor;
+
+pub use super::command::decode;
 
 /// A position in the states of a machine, which are ordered by slot, key hash and key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,60 +81,4 @@ pub fn restore(machine: &str, key: Bytes, state: Bytes) -> Request {
 /// Decodes the reply to [`restore`].
 pub fn restored(reply: &Bytes) -> Result<(), String> {
     answered(reply).map(drop)
-}
-
-/// Decodes an exported state. Fails unless `machine` can have it as the state of `key`.
-pub fn decode(machine: &dyn Machine, key: &[u8], state: &[u8]) -> Result<Box<dyn State>, String> {
-    match (machine.is_one(), key.is_empty()) {
-        (true, false) => Err("has a single state, but this is the state of a key".to_owned()),
-        (false, true) => Err("has a state for each key, but this is a single state".to_owned()),
-        _ => guarded(|| machine.state(Some(state))),
-    }
-}
-
-impl Command {
-    /// Returns whether the body is a state that replaces the current one.
-    pub(crate) fn is_restore(&self) -> bool {
-        self.node.is_empty()
-    }
-
-    /// Decodes the state of a restore, which is logged at `index`.
-    pub(crate) fn state(&self, machine: &dyn Machine, index: u64) -> Result<Box<dyn State>, Stop> {
-        let failed = |error| Stop::bad_entry(index, format!("machine {} {error}", self.machine));
-        decode(machine, &self.key, &self.body).map_err(failed)
-    }
-}
-
-impl MachineTask {
-    /// Applies a restore. Fails without any change if its state cannot be decoded.
-    pub(crate) fn restore(
-        &mut self,
-        machine: &dyn Machine,
-        committed: &Committed,
-    ) -> Result<Execution, Stop> {
-        let Committed { index, command, .. } = committed;
-        let state = command.state(machine, *index)?;
-        let mut execution = Execution::default();
-        if let Some(single) = &self.single {
-            *single.lock() = state;
-            self.has_single_state = true;
-            // The state may come from another cluster, so it learns its voters.
-            if let Some(voters) = self.first_voters.take() {
-                let cx = committed.context(&[], true);
-                let applied = guarded(|| Ok(single.lock().apply_members(cx, &voters)));
-                execution.side_effects = applied.unwrap_or_default();
-            }
-        } else {
-            let before = self.stored(&command.key);
-            let before = before.map_err(|error| Stop::bad_entry(*index, error))?;
-            let is_gone = guarded(|| Ok(state.is_gone())) == Ok(true);
-            let after = (!is_gone).then(|| Bytes::copy_from_slice(&command.body));
-            let keys = i64::from(after.is_some()) - i64::from(before.is_some());
-            self.changed.insert(command.key.clone(), after.clone());
-            let write = (KeyPrefix::default().head(&command.key), after);
-            execution.writes.push((write, keys));
-        }
-        execution.reply = request::answer(Ok(Bytes::new()));
-        Ok(execution)
-    }
 }

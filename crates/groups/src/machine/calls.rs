@@ -7,18 +7,17 @@ use bytes::Bytes;
 use rkv_raft::RequestId;
 use rkv_ring::NodeName;
 use rkv_storage::Store;
-use rkv_types::{KeyPrefix, ReadError, Table, Write};
+use rkv_types::{KeyPrefix, ReadError, Write};
 
-use super::command::Command;
-use super::request;
-use super::request::MachineRequest;
+use super::command::{Command, check_command};
+use super::request::{self, MachineRequest};
 use super::running::SingleState;
+use super::stop::Stop;
 use super::{
     Applied, Context, Machine, QueryContext, Role, SideEffect, State, guarded, split_name,
 };
-use crate::replica::{Stop, check_command};
 use crate::request::keyspace_commands::MachineOp;
-use crate::state::detached;
+use crate::store::detached;
 use crate::store::overlay::{Layer, Layered, StoredTable};
 use crate::store::prefix_map::PrefixMap;
 use crate::task::ShouldYield;
@@ -178,7 +177,7 @@ impl MachineTask {
     fn check(&self, machine: &dyn Machine, request: &MachineRequest) -> Result<u32, String> {
         if request.op == MachineOp::Restore {
             // An older program would drop the fields that it does not know.
-            let state = crate::machine::backup::decode(machine, &request.key, &request.body);
+            let state = super::command::decode(machine, &request.key, &request.body);
             return state.map(|_| machine.version());
         }
         self.read(machine, request, |state, _| state.check(&request.body))?;
@@ -324,5 +323,33 @@ impl MachineTask {
             applied
         });
         Ok(execution.add(applied))
+    }
+
+    /// Applies a restore. Fails without any change if its state cannot be decoded.
+    fn restore(&mut self, machine: &dyn Machine, committed: &Committed) -> Result<Execution, Stop> {
+        let Committed { index, command, .. } = committed;
+        let state = command.state(machine, *index)?;
+        let mut execution = Execution::default();
+        if let Some(single) = &self.single {
+            *single.lock() = state;
+            self.has_single_state = true;
+            // The state may come from another cluster, so it learns its voters.
+            if let Some(voters) = self.first_voters.take() {
+                let cx = committed.context(&[], true);
+                let applied = guarded(|| Ok(single.lock().apply_members(cx, &voters)));
+                execution.side_effects = applied.unwrap_or_default();
+            }
+        } else {
+            let before = self.stored(&command.key);
+            let before = before.map_err(|error| Stop::bad_entry(*index, error))?;
+            let is_gone = guarded(|| Ok(state.is_gone())) == Ok(true);
+            let after = (!is_gone).then(|| Bytes::copy_from_slice(&command.body));
+            let keys = i64::from(after.is_some()) - i64::from(before.is_some());
+            self.changed.insert(command.key.clone(), after.clone());
+            let write = (KeyPrefix::default().head(&command.key), after);
+            execution.writes.push((write, keys));
+        }
+        execution.reply = request::answer(Ok(Bytes::new()));
+        Ok(execution)
     }
 }

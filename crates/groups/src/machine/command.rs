@@ -2,6 +2,10 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::running::check_version;
+use super::stop::Stop;
+use super::{Machine, State, guarded};
+
 /// The first byte of the entry. An outcome of Redis commands never starts with it.
 const TAG: u8 = 2;
 /// The first byte of a command on a range of keys, which is logged only in data format 2.
@@ -66,6 +70,42 @@ impl Command {
             body: bytes,
         })
     }
+
+    /// Returns whether the body is a state that replaces the current one.
+    pub(crate) fn is_restore(&self) -> bool {
+        self.node.is_empty()
+    }
+
+    /// Decodes the state of a restore, which is logged at `index`.
+    pub(crate) fn state(&self, machine: &dyn Machine, index: u64) -> Result<Box<dyn State>, Stop> {
+        let failed = |error| Stop::bad_entry(index, format!("machine {} {error}", self.machine));
+        decode(machine, &self.key, &self.body).map_err(failed)
+    }
+}
+
+/// Decodes an exported state. Fails unless `machine` can have it as the state of `key`.
+pub fn decode(machine: &dyn Machine, key: &[u8], state: &[u8]) -> Result<Box<dyn State>, String> {
+    match (machine.is_one(), key.is_empty()) {
+        (true, false) => Err("has a single state, but this is the state of a key".to_owned()),
+        (false, true) => Err("has a state for each key, but this is a single state".to_owned()),
+        _ => guarded(|| machine.state(Some(state))),
+    }
+}
+
+/// Fails if `machine` cannot decode the command in the entry at `index`.
+pub(crate) fn check_command(
+    machine: &dyn Machine,
+    command: &Command,
+    index: u64,
+) -> Result<(), Stop> {
+    let name = &command.machine;
+    check_version(name, machine, command.version)?;
+    if command.is_restore() {
+        return command.state(machine, index).map(drop);
+    }
+    let decoded = guarded(|| machine.decode_command(&command.body));
+    let failed = |error| Stop::bad_entry(index, format!("machine {name} {error}"));
+    decoded.map(drop).map_err(failed)
 }
 
 #[cfg(test)]

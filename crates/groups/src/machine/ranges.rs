@@ -11,11 +11,12 @@ use rkv_types::key_layout::key_of;
 use rkv_types::{KeyPrefix, ReadError, Table as _};
 
 use super::calls::{Committed, Execution, MachineTask};
+use super::command::check_command;
 use super::request::MachineRequest;
+use super::stop::Stop;
 use super::{Machine, guarded};
-use crate::replica::{Stop, check_command};
-use crate::state::{detached, to_msgpack};
 use crate::store::overlay::{Layered, StoredTable};
+use crate::store::{detached, to_msgpack};
 
 /// Maximum number of keys in a page.
 const MAX_PAGE_KEYS: usize = 1_000;

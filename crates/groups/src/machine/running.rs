@@ -10,9 +10,9 @@ use rkv_storage::{Error, Op, Store};
 use rkv_types::{KeyPrefix, ReadError, Table as _};
 use serde::{Deserialize, Serialize};
 
+use super::stop::Stop;
 use super::{Machine, Machines, State, guarded};
-use crate::replica::Stop;
-use crate::state::corrupt;
+use crate::store::corrupt;
 use crate::store::layout::{self, Note};
 use crate::store::overlay::StoredTable;
 

@@ -11,9 +11,10 @@ use super::digests::Window;
 use super::{Replica, ReplicaContext};
 use crate::evaluate::notifications;
 use crate::evaluate::outcome::Outcome;
+use crate::machine::stop::Stop;
 use crate::request::client_writes;
 use crate::shard::entry::ShardEntry;
-use crate::state::detached;
+use crate::store::detached;
 use crate::store::prefix_map::PrefixMap;
 use crate::store::write_queue::{After, has_shareable_value};
 
@@ -162,7 +163,7 @@ impl Replica {
     }
 
     pub(super) fn cannot_read(&mut self, index: u64) {
-        self.stop(super::Stop::bad_entry(index, "it cannot be decoded"));
+        self.stop(Stop::bad_entry(index, "it cannot be decoded"));
     }
 
     /// Records the applied index in the same batch as the applied writes.

@@ -11,14 +11,12 @@ use rkv_types::{BlockCache, Write};
 
 use super::leader::LeaderRequest;
 use super::{Replica, ReplicaContext};
-use crate::evaluate::budget;
-use crate::evaluate::{EvalContext, Source, evaluate_within};
-use crate::export::frozen::{
-    Holder, LEASE_MS, MAX_AGE_MS, MAX_HOLD_MS, Position, SnapshotOp, lost,
-};
+use crate::evaluate::{EvalContext, Source, budget, evaluate_within};
+use crate::export::frozen::{Holder, LEASE_MS, MAX_AGE_MS, MAX_HOLD_MS, Position, lost};
 use crate::machine::backup::Page;
+use crate::request::keyspace_commands::SnapshotOp;
 use crate::state::frozen::FrozenState;
-use crate::state::to_msgpack;
+use crate::store::to_msgpack;
 use crate::task::{ShouldYield, TaskLength};
 
 /// Maximum number of open snapshots of a replica.

@@ -19,7 +19,7 @@ use super::apply::store_ops;
 use super::leader::{LeaderRequest, LeaderState};
 use super::{Replica, ReplicaContext};
 use crate::evaluate::outcome::Outcome;
-use crate::groups::too_large_for;
+use crate::outbox::too_large_for;
 use crate::request::client_writes;
 use crate::store::entry_chunks::EntryChunks;
 use crate::store::layout;

@@ -19,15 +19,15 @@ use rkv_raft::{Content, Entry, Event, Members, Proposal, RequestId};
 use rkv_ring::NodeName;
 
 use super::leader::LeaderRequest;
-use super::machine::lifecycle::Observation;
-use super::stop::Stop;
 use super::{Replica, ReplicaContext};
 use crate::event::ListedGroup;
 use crate::machine::calls::Call;
 use crate::machine::command::Command;
 use crate::machine::running::{Running, check_version};
+use crate::machine::stop::Stop;
 use crate::machine::{Role, qualified_name, request};
 use crate::request::keyspace_commands::MachineOp;
+use lifecycle::Observation;
 
 /// Maximum time for which a leader defers commands before a split.
 const HOLD_MS: u64 = 200;

@@ -19,13 +19,15 @@ use rkv_raft::{Event, GroupId, ReplicaId, SnapshotMeta};
 use rkv_storage::{Error, Op, Scan};
 use rkv_types::key_layout::replot;
 
-use super::snapshot::progress::SnapshotProgress;
 use super::{Replica, ReplicaContext};
-use crate::state::{State, corrupt};
+use crate::machine::stop::Stop;
+use crate::state::State;
+use crate::store::corrupt;
 use crate::store::prefix_map::{PrefixMap, PrefixRange};
 use crate::store::prefixes::Prefixes;
 use crate::store::write_queue::After;
 use crate::task::{ShouldYield, TaskLength};
+use progress::SnapshotProgress;
 
 const PAGE_BYTES: usize = 1 << 20;
 /// How long a page may be unacknowledged before it is probed for or retransmitted.
@@ -457,7 +459,7 @@ impl Replica {
             }
             Err(error) => {
                 let reason = format!("failed to read a received snapshot: {error}");
-                self.stop(super::Stop::new(reason));
+                self.stop(Stop::new(reason));
             }
         }
         // The recorded index may be lower if the last entries changed nothing.

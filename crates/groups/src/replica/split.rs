@@ -18,15 +18,17 @@ use rkv_storage::{Batch, Op};
 
 use super::leader::LeaderState;
 use super::merge::Head;
-use super::{Replica, ReplicaContext, ReplicaRecord};
+use super::{Replica, ReplicaContext};
 use crate::machine::running::Running;
 use crate::request::Request;
 use crate::request::slots::SlotSpan;
 use crate::shard::Shard;
 use crate::shard::entry::ShardEntry;
-use crate::state::{Applied, State, to_msgpack};
+use crate::state::{Applied, State};
 use crate::store::layout::{self, Row};
+use crate::store::opening::ReplicaRecord;
 use crate::store::overlay::Layer;
+use crate::store::to_msgpack;
 use crate::store::write_queue::After;
 
 /// This store's part of a group created by a split.

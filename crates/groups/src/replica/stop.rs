@@ -7,59 +7,9 @@
 use rkv_raft::{Content, Entry, PersistentState, Proposal};
 
 use super::{Replica, ReplicaContext};
-use crate::machine::command::Command;
-use crate::machine::running::check_version;
-use crate::machine::{Machine, guarded};
+use crate::machine::command::{Command, check_command};
+use crate::machine::stop::Stop;
 use crate::state::State;
-
-/// The reason why a replica cannot continue.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stop {
-    /// Names the state machine, the entry or field, and the error.
-    pub reason: String,
-    /// Whether the program lacks the state machine altogether, which may be intended.
-    pub is_machine_missing: bool,
-}
-
-impl Stop {
-    pub(crate) fn new(reason: String) -> Stop {
-        Stop {
-            reason,
-            is_machine_missing: false,
-        }
-    }
-
-    pub(crate) fn machine_missing(machine: &str) -> Stop {
-        Stop {
-            reason: format!("this program has no machine {machine}"),
-            is_machine_missing: true,
-        }
-    }
-
-    pub(crate) fn bad_state(machine: &str, error: &str) -> Stop {
-        Stop::new(format!("machine {machine} {error}"))
-    }
-
-    pub(crate) fn bad_entry(index: u64, error: impl std::fmt::Display) -> Stop {
-        Stop::new(format!("failed to apply log entry {index}: {error}"))
-    }
-}
-
-/// Fails if `machine` cannot decode the command in the entry at `index`.
-pub(crate) fn check_command(
-    machine: &dyn Machine,
-    command: &Command,
-    index: u64,
-) -> Result<(), Stop> {
-    let name = &command.machine;
-    check_version(name, machine, command.version)?;
-    if command.is_restore() {
-        return command.state(machine, index).map(drop);
-    }
-    let decoded = guarded(|| machine.decode_command(&command.body));
-    let failed = |error| Stop::bad_entry(index, format!("machine {name} {error}"));
-    decoded.map(drop).map_err(failed)
-}
 
 /// Whether a replica has stopped, or is going to.
 pub(super) enum Progress {

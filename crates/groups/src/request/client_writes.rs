@@ -6,7 +6,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkv_raft::WriteId;
 
-use crate::request::EncodedRequest;
+use super::EncodedRequest;
 
 /// The start of the rejection of a write that cannot be executed in its session.
 pub const NO_SESSION_CODE: &str = "NOSESSION";

@@ -6,8 +6,6 @@ use bytes::Bytes;
 use rkv_resp::names::Names;
 use rkv_resp::{CommandError, Name};
 
-use crate::export::frozen::SnapshotOp;
-
 /// A keyspace-level command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeyspaceCommand {
@@ -325,4 +323,43 @@ static BY_NAME: LazyLock<Names<Row>> = LazyLock::new(|| {
 
 fn row(args: &[Bytes]) -> Option<Row> {
     BY_NAME.find(args.first()?)
+}
+
+/// A request about a snapshot. Its arguments are the snapshot's ID and one value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SnapshotOp {
+    Locate,
+    Open,
+    HoldAndOpen,
+    Confirm,
+    Page,
+    Read,
+    Renew,
+    Close,
+}
+
+impl SnapshotOp {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            SnapshotOp::Locate => "snapshot|locate",
+            SnapshotOp::Open => "snapshot|open",
+            SnapshotOp::HoldAndOpen => "snapshot|hold-and-open",
+            SnapshotOp::Confirm => "snapshot|confirm",
+            SnapshotOp::Page => "snapshot|page",
+            SnapshotOp::Read => "snapshot|read",
+            SnapshotOp::Renew => "snapshot|renew",
+            SnapshotOp::Close => "snapshot|close",
+        }
+    }
+
+    const fn row(self) -> (&'static str, i32, KeyspaceCommand) {
+        (self.name(), 3, KeyspaceCommand::Snapshot(self))
+    }
+
+    /// Returns whether it goes to the snapshot's [`Holder`](super::Holder). Otherwise it goes to the leader of the
+    /// slot with which its value starts.
+    pub(crate) fn is_for_holder(self) -> bool {
+        use SnapshotOp::{Close, Page, Read, Renew};
+        matches!(self, Page | Read | Renew | Close)
+    }
 }

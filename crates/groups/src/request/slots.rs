@@ -51,7 +51,7 @@ impl SlotSpan {
                 return SlotSpan::Slots(0, 0);
             }
             Some(KeyspaceCommand::Snapshot(_)) => {
-                let slot = crate::export::frozen::slot_in(args);
+                let slot = snapshot_slot(args);
                 return SlotSpan::Slots(slot, slot);
             }
             Some(KeyspaceCommand::Watched) => return SlotSpan::of_keys(args.iter().skip(3)),
@@ -154,6 +154,12 @@ pub fn slot_of(commands: &[Vec<Bytes>]) -> Option<u16> {
 
 /// The error for commands that cross slots.
 pub const CROSSES_SLOTS: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+
+/// Returns the slot by which a snapshot request to a leader is routed.
+fn snapshot_slot(args: &[Bytes]) -> u16 {
+    let slot = args.get(2).and_then(|it| (&it[..]).try_get_u16().ok());
+    slot.unwrap_or(0)
+}
 
 #[cfg(test)]
 mod tests {

@@ -9,8 +9,8 @@ use rkv_storage::key_encoding::after;
 use rkv_storage::salvage::Recovered;
 use rkv_storage::{Backend as _, Error};
 
-use super::replicas::read;
-use super::{SalvagedShard, log};
+use super::SalvagedShard;
+use super::records::write;
 use crate::machine::calls::{Committed, MachineTask};
 use crate::machine::command::Command;
 use crate::machine::running::{Head, Running, check_version};
@@ -134,7 +134,7 @@ impl<'a> MachineReplay<'a> {
         match &entry.content {
             Content::Proposal(Proposal::Command { .. }) => {
                 return match self.run(shard, index, entry) {
-                    Ok(writes) => log::write(self.recovered, shard, writes).map(Ok),
+                    Ok(writes) => write(self.recovered, shard, writes).map(Ok),
                     Err(why) => Ok(Err(why)),
                 };
             }

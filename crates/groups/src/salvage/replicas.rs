@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rkv_raft::{GroupId, SnapshotMeta};
 use rkv_ring::Ring;
 use rkv_ring::slot::SLOTS;
@@ -17,13 +16,13 @@ use rkv_storage::salvage::{Recovered, Version};
 use rkv_storage::{Error, Store};
 use rkv_types::KeyPrefix;
 use rkv_types::key_layout::replot;
-use serde::de::DeserializeOwned;
 
-use super::{Origin, SalvagedShard, log};
-use crate::replica::ReplicaRecord;
+use super::records::{entry_at, last_writes, read, value};
+use super::{Origin, SalvagedShard};
 use crate::shard::Shard;
 use crate::state::Applied;
 use crate::store::layout::{self, METADATA_SLOT, Note, Row};
+use crate::store::opening::ReplicaRecord;
 use crate::store::prefix_map::PrefixMap;
 use crate::store::prefixes;
 
@@ -62,24 +61,6 @@ impl Replica {
             self.notes.push(note);
         }
     }
-}
-
-/// Reads a record. Also returns the version up to which a write to it may be lost.
-pub(super) fn read<T: DeserializeOwned>(
-    recovered: &Recovered,
-    key: &[u8],
-) -> Result<(Option<T>, Option<Version>), Error> {
-    let gap = recovered.newest_gap(key, &after(key));
-    let Some(entry) = recovered.entry(key)? else {
-        return Ok((None, gap));
-    };
-    let value = entry.value.as_ref();
-    let value = value.and_then(|value| rmp_serde::from_slice(value).ok());
-    let gap = match entry.is_verified() && value.is_some() {
-        true => gap.filter(|_| entry.is_suspect),
-        false => Some(recovered.version()),
-    };
-    Ok((value, gap))
 }
 
 /// Returns the groups whose data is current, each with its slots according to the ring.
@@ -202,7 +183,7 @@ fn has_applied_log(recovered: &Recovered, group: GroupId, prefix: u32) -> Result
     };
     let (base, _) = read::<SnapshotMeta>(recovered, &layout::row(group, Row::Base))?;
     let base = base.filter(|base| base.at.index == applied.index);
-    let entry = log::entry_at(recovered, group, applied.index)?;
+    let entry = entry_at(recovered, group, applied.index)?;
     let time_ms = entry
         .map(|it| it.entry.time_ms)
         .or(base.map(|it| it.time_ms));
@@ -215,7 +196,7 @@ fn with_last_writes(
     group: Option<GroupId>,
     prefixes: &[u32],
 ) -> Result<Vec<u32>, Error> {
-    let writes = group.map(|group| log::last_writes(recovered, group));
+    let writes = group.map(|group| last_writes(recovered, group));
     let writes = writes.transpose()?.unwrap_or_default();
     let mut matches = Vec::new();
     for prefix in prefixes.iter().filter(|_| !writes.is_empty()) {
@@ -378,10 +359,4 @@ fn unclaimed_map(unclaimed: &Unclaimed, prefix: u32, fresh: &mut FreshPrefixes) 
     map.notes = prefix;
     (1..SLOTS).for_each(|slot| map.extend(slot + 1, prefix_at(slot)));
     map
-}
-
-/// Returns the value under `key`, unless it is unreadable or unverified.
-pub(super) fn value(recovered: &Recovered, key: &[u8]) -> Result<Option<Bytes>, Error> {
-    let entry = recovered.entry(key)?.filter(|entry| entry.is_verified());
-    Ok(entry.and_then(|entry| entry.value))
 }

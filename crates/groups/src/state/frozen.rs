@@ -19,8 +19,9 @@ use rkv_storage::key_encoding::{HEADER_BYTES, after};
 use rkv_types::key_layout::{collection_id, replot, slot_of};
 use rkv_types::{Budget, Entry, KeyPrefix, ReadError, Table, Write};
 
-use crate::state::scan::slot_cursor;
-use crate::state::{State, detached};
+use super::State;
+use crate::store::detached;
+use crate::store::layout::slot_cursor;
 use crate::store::overlay::{Layer, Layered, StoredTable};
 use crate::store::prefix_map::{PrefixMap, PrefixRange};
 use crate::store::prefixes::Prefixes;

@@ -24,11 +24,6 @@ pub(crate) struct StateScan {
     slots: Range<u16>,
 }
 
-/// Returns the cursor at the start of a slot. A cursor is a store key under prefix 0.
-pub(crate) fn slot_cursor(slot: u16) -> Bytes {
-    KeyPrefix::default().heads(slot, 0).0
-}
-
 impl StateScan {
     pub(crate) fn of(state: &State) -> StateScan {
         StateScan {

@@ -16,8 +16,7 @@ use bytes::{Buf, BufMut, Bytes};
 use rkv_raft::GroupId;
 use rkv_storage::{Error, Op};
 
-use crate::state::corrupt;
-use crate::store::layout;
+use super::{corrupt, layout};
 
 /// The first byte of a record that refers to chunks. No entry has this version.
 const CHUNKED: u8 = 0xff;

@@ -181,6 +181,11 @@ pub(crate) fn prefix_of(key: &[u8]) -> Option<u32> {
 /// Set in the prefix of every entry that is not a key's metadata record; see [`KeyPrefix`].
 const PARTS: u32 = 1 << 31;
 
+/// Returns the cursor at the start of a slot. A cursor is a store key under prefix 0.
+pub(crate) fn slot_cursor(slot: u16) -> Bytes {
+    KeyPrefix::default().heads(slot, 0).0
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,17 +4,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_raft::{GroupId, PersistentState, ReplicaTombstone, StoreId};
+use rkv_raft::{GroupId, PersistentState, ReplicaId, ReplicaTombstone, StoreId};
 use rkv_storage::{Batch, Error, Store, StoreKey};
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
-use crate::replica::ReplicaRecord;
-use crate::state::corrupt;
-use crate::store::entry_chunks::{self, EntryChunks};
-use crate::store::layout::{self, Row};
+use super::corrupt;
+use super::entry_chunks::{self, EntryChunks};
+use super::layout::{self, Row};
 
 /// Maximum size of one read. Archived entries are skipped, and may be larger than the memory.
 const PAGE_BYTES: usize = 4 << 20;
+
+/// The stored identity of a replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplicaRecord {
+    pub(crate) id: ReplicaId,
+    /// The prefix of its state's metadata.
+    #[serde(rename = "plot")]
+    pub(crate) prefix: u32,
+}
 
 /// The stored records of one group.
 #[derive(Debug, Default)]

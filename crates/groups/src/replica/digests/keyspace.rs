@@ -12,8 +12,8 @@ use rkv_types::{ReadError, Table as _};
 
 use super::{Hashed, Window};
 use crate::machine::digest::{Schema, hash_bytes, mix};
-use crate::state::scan::{StateScan, slot_cursor};
-use crate::store::layout;
+use crate::state::scan::StateScan;
+use crate::store::layout::{self, slot_cursor};
 
 /// The number of entries in a window.
 pub(super) const WINDOW_ENTRIES: u32 = 1_024;

@@ -12,8 +12,8 @@ use rkv_types::key_layout::slot_of;
 use crate::evaluate::outcome::Outcome;
 use crate::machine::calls::{Call, CallResult, Committed, Execution, MachineTask, Results};
 use crate::machine::command::Command;
+use crate::machine::stop::Stop;
 use crate::machine::{Context, guarded, split_name};
-use crate::replica::stop::Stop;
 use crate::replica::{Replica, ReplicaContext};
 use crate::task::ShouldYield;
 
