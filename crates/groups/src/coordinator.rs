@@ -3,10 +3,11 @@
 //! A request keeps its number across retries, so the leader's sessions deduplicate it. The client
 //! gets an unknown outcome only if the request cannot be completed and may be in a log.
 //!
-//! - `routing`: chooses a group and a node, and sends an attempt.
+//! - `request_batch`: combines concurrent requests.
+//! - `routing`: chooses a group and a node, and sends an attempt. `routes` maps slots to groups.
 //! - `replies`: completes a request or schedules its retry.
 //! - `blocking`: wake-ups and cancellation of blocking commands.
-//! - `parts`: commands on all keys of a sharded keyspace.
+//! - `parts`: commands on all keys of a sharded keyspace. `cross_shard` combines their replies.
 //! - `transfer`: large requests and replies.
 //! - `outage`: groups whose leader is out of reach.
 

@@ -1,4 +1,11 @@
 //! Evaluates the commands of a request against a read-only table, collecting their writes.
+//!
+//! - `outcome`: the writes and replies, as they are logged. `notifications` has the events.
+//! - `budget`: the limits of a request.
+//! - `watches` and `watched_keys`: the conditions of EXEC.
+//! - `scripts`, `script_slots` and `script_trace`: Lua scripts.
+//! - `import`: a keyspace that mirrors a running Redis server.
+//! - `memory_status`: a shard's usage of `maxmemory`.
 
 pub(crate) mod budget;
 pub(crate) mod import;
@@ -28,7 +35,7 @@ use rkv_types::{
 pub use self::scripts::ScriptNode;
 
 use crate::evaluate::budget::reply_size;
-use crate::evaluate::import::{self, ImportRole, READ_ONLY};
+use crate::evaluate::import::{ImportRole, READ_ONLY};
 use crate::evaluate::memory_status::{MemoryStatus, OUT_OF_MEMORY};
 use crate::evaluate::notifications::Subscribers;
 use crate::evaluate::outcome::{HEAD_BYTES, Outcome};

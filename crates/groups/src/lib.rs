@@ -8,39 +8,24 @@
 //!
 //! Modules in reading order:
 //!
-//! - [`event`]: inputs and outputs. `view` and `from_ring` derive placement from the ring.
+//! - [`event`]: inputs and outputs.
+//! - [`request`]: the encoding of requests and replies, and the slots that they touch.
+//! - `placement`: which groups the ring lists, and where their replicas belong.
 //! - [`groups`]: all replicas of a node.
-//! - `coordinator`: sends requests to leaders and retries them. `request_batch` combines them.
-//! - `client_writes`: the IDs by which a client can retry a write through another coordinator.
-//! - `replica`: one replica, which evaluates, applies and transfers state.
-//! - [`job`]: long requests on worker threads. `request_budget` has their limits, and `read_view`
-//!   lets them read while writes continue.
+//! - `coordinator`: sends requests to leaders and retries them.
+//! - `replica`: one replica, which logs, applies and transfers state.
+//! - `evaluate`: runs commands against a table, and returns their writes.
+//! - [`job`]: long requests on worker threads.
 //! - [`task`]: user code and large reads, which run outside the driver's turns.
+//! - `state` and `shard`: a replica's applied state, and its slots.
+//! - `store`: the layout in the store, and the reads and writes of a replica.
+//! - `reclaim`: chooses the keys to expire and to evict.
 //! - [`machine`]: custom replicated state machines.
-//! - [`digest`] and [`machine_backup`]: hash, export and restore their states, which `state_scan`
-//!   reads.
-//! - [`frozen`] and `frozen_state`: snapshots of shards at one point in time, for backups.
-//! - `evaluate`: runs commands against a table, with `keyspace_commands`, `watches`,
-//!   `script_call` and `script_slots`.
-//! - [`tracking`]: client-side caching, with the leader's `change_log` and `script_trace`.
-//! - [`request`] and `outcome`: the encodings of requests and log entries.
-//! - `shard`, `shard_entry` and `routes`: a group's slots, their changes, and routing by slot.
-//! - `request_slots` and `cross_shard`: commands on several slots.
-//! - `overlay`, `state` and `write_queue`: pending writes, applied state, and writes to the store.
-//! - `read_guard`: detects corruption in a replica's state.
-//! - `entry_chunks`: large log entries in the store.
-//! - `timeline`: keeps the log time steady while wall clocks are wrong.
-//! - `expiry_index`: finds expired keys. `slot_scan` lets a new leader skip unused slots.
-//! - `eviction` and `memory_status`: enforce and report `maxmemory`.
-//! - `hot_keys`: finds the keys with the most commands.
-//! - `import`: the state of a keyspace that mirrors a running Redis server.
-//! - `raft_metrics`: elections and commit latency.
-//! - `space`: full stores.
-//! - `raft_options`: a keyspace's timeouts, and those that depend on them.
-//! - `outbox`: collects effects and batches messages.
-//! - `layout`, `opening`, `prefixes` and `prefix_map`: the layout in the store.
-//! - `diverged_export`: exports the data of a stale generation.
+//! - [`tracking`]: client-side caching.
+//! - [`export`]: snapshots for backups, and the data of a stale generation.
 //! - [`salvage`]: reads the replicas in a damaged store.
+//! - `stats`: statistics for operators.
+//! - `outbox`: collects effects and batches messages.
 //! - [`driver`]: the driver.
 
 mod compat;

@@ -4,12 +4,15 @@
 //! This crate treats states, commands and replies as bytes. Commands are logged and every replica
 //! applies them, so they must be deterministic.
 //!
-//! - `ask`: client requests.
+//! - `request`: client requests.
 //! - `calls`: runs the state machine's code in a task.
 //! - `command`: log entries.
 //! - `lifecycle`: tells the program about role transitions and stops.
 //! - `ranges`: lists a range of keys, or applies a command to it.
 //! - `running`: a replica's instance of a state machine.
+//! - `stop`: why a replica cannot apply a command.
+//! - [`digest`]: hashes a state, so that replicas can compare theirs.
+//! - [`backup`]: exports and restores states.
 
 pub mod backup;
 pub(crate) mod calls;

@@ -189,7 +189,7 @@ pub(crate) struct Replica {
     new_leader: Option<NodeName>,
     observer: ReplicaObserver,
     space: Space,
-    memory: eviction::ReplicaMemory,
+    memory: leader::eviction::ReplicaMemory,
     /// After bootstrapping the group, it defers requests until this time or until there is a second
     /// voter.
     waits_until: u64,
@@ -280,7 +280,7 @@ impl Replica {
             new_leader: None,
             observer: ReplicaObserver::default(),
             space: Space::default(),
-            memory: eviction::ReplicaMemory::default(),
+            memory: leader::eviction::ReplicaMemory::default(),
             waits_until: 0,
             has_ended: false,
             progress,

@@ -1,6 +1,12 @@
 //! Encodes client requests to a strong keyspace, and their replies.
 //!
 //! The commands of one request take effect atomically. They come from a MULTI or a pipeline.
+//!
+//! - `keyspace_commands`: the commands that this crate evaluates itself.
+//! - `slots`: the slots that a request touches.
+//! - `script_call`: the arguments of scripts and functions.
+//! - `client_writes`: the IDs by which a client can retry a write through another coordinator.
+//! - `change_log`: the polls for changed keys, and the log that answers them.
 
 pub(crate) mod change_log;
 pub(crate) mod client_writes;

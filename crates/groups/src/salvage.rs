@@ -1,6 +1,7 @@
 //! Reads the keys of Raft keyspaces from the [recovered entries](Recovered) of a damaged store.
 //!
 //! - `replicas`: finds the replicas, and the states whose metadata is lost.
+//! - `records`: reads single records and log entries.
 //! - `log`: applies their logs.
 //! - `machine`: applies the commands of a state machine.
 

@@ -3,6 +3,9 @@
 //!
 //! All of it is stored, and updated in the batch that applies an entry. This module caches the
 //! parts that every command needs.
+//!
+//! - `scan`: reads the state in a task.
+//! - `frozen`: keeps an earlier state readable, for backups.
 
 pub(crate) mod frozen;
 pub(crate) mod scan;

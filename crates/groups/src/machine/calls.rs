@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rkv_raft::RequestId;
 use rkv_ring::NodeName;
 use rkv_storage::Store;
-use rkv_types::{KeyPrefix, ReadError, Write};
+use rkv_types::{KeyPrefix, ReadError, Table as _, Write};
 
 use super::command::{Command, check_command};
 use super::request::{self, MachineRequest};

@@ -1,6 +1,6 @@
 //! Finds the slots that a request touches: those of its keys, or all.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use rkv_messages::machine_keys::KeyRange;
 use rkv_resp::{CommandError, integer};
 use rkv_ring::Slot;

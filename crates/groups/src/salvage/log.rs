@@ -6,9 +6,9 @@
 use bytes::Bytes;
 use rkv_messages::items::read_items;
 use rkv_raft::{GroupId, SnapshotMeta};
+use rkv_storage::Error;
 use rkv_storage::key_encoding::after;
 use rkv_storage::salvage::{Recovered, Version};
-use rkv_storage::{Backend as _, Error};
 
 use super::SalvagedShard;
 use super::machine::{self, MachineReplay};

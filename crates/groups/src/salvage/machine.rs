@@ -10,7 +10,7 @@ use rkv_storage::salvage::Recovered;
 use rkv_storage::{Backend as _, Error};
 
 use super::SalvagedShard;
-use super::records::write;
+use super::records::{read, write};
 use crate::machine::calls::{Committed, MachineTask};
 use crate::machine::command::Command;
 use crate::machine::running::{Head, Running, check_version};
