@@ -1,5 +1,9 @@
 //! The interface that every storage engine implements.
 
+pub mod discard;
+pub mod layout;
+pub(crate) mod page;
+
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -7,15 +11,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use crate::corruption::CorruptionLog;
-use crate::discard::Discard;
+use crate::backend::discard::Discard;
+use crate::backend::layout::{Compacted, Layout};
 use crate::error::Error;
+use crate::integrity::corruption::CorruptionLog;
+use crate::integrity::loss::Losses;
+use crate::integrity::scrub::ScrubStep;
 use crate::key_encoding::after;
-use crate::layout::{Compacted, Layout};
-use crate::loss::Losses;
 use crate::memory_limits::MemoryUse;
 use crate::problem::Problem;
-use crate::scrub::ScrubStep;
 
 /// An iterator over entries in key order.
 pub type Scan = Box<dyn Iterator<Item = Result<(Bytes, Bytes), Error>> + Send>;

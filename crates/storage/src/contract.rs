@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::backend::{Backend, Batch, Op, Scan};
-use crate::custom::CustomBackend;
+use crate::engines::custom::CustomBackend;
 use crate::error::{Error, OpenError};
 use crate::key_encoding::{Space, StoreKey};
 use crate::memory_limits::MemoryLimits;

@@ -44,72 +44,43 @@
 #![cfg_attr(not(feature = "fjall"), allow(dead_code))]
 
 pub mod backend;
-mod backoff;
-pub mod ballast;
-pub mod cached;
-pub mod checksum;
-pub mod commit;
-mod commit_wait;
 mod compat;
 pub mod contract;
-mod corruption;
-pub mod custom;
-mod dir_watch;
-pub mod direct;
-pub mod discard;
-mod disk_latency;
+pub mod disk;
+pub mod engines;
 pub mod error;
 pub mod faults;
-mod fence;
-#[cfg(feature = "fjall")]
-pub mod fjall;
-mod headroom;
+pub mod integrity;
 pub mod key_encoding;
-pub mod layout;
-pub mod loss;
-pub mod loss_file;
-#[cfg(feature = "fjall")]
-mod lsm;
-pub mod memory;
+pub mod layers;
 mod memory_limits;
 pub mod open;
-mod page;
-mod page_cache;
-pub mod prefetch;
-mod preimage;
 pub mod problem;
-pub mod reopen;
 pub mod salvage;
-mod scrub;
-pub mod set_aside;
-#[cfg(feature = "sled")]
-pub mod sled;
 pub mod store;
-#[cfg(feature = "fjall")]
-mod upgrade;
 pub mod wal;
 
+pub use backend::discard::{Discard, PrefixSet};
+pub use backend::layout::{Compacted, Layout};
+pub use backend::page::Direction;
 pub use backend::{Backend, BackendKind, Batch, CompactionStats, Op, Scan, Stats};
-pub use backoff::Backoff;
-pub use commit::{DeferredWakeup, defer_wakeup};
 #[doc(hidden)]
 pub use compat::*;
-pub use custom::{CustomBackend, Engine};
-pub use discard::{Discard, PrefixSet};
+pub use disk::set_aside::folders_set_aside;
+pub use engines::custom::{CustomBackend, Engine};
 pub use error::{Error, OpenError};
 pub use faults::{BadBlocks, DiskFault, Faults};
+pub use integrity::loss::{Loss, LossExtent, Losses, Owner};
+pub use integrity::scrub::ScrubStep;
 pub use key_encoding::{Space, StoreKey};
-pub use layout::{Compacted, Layout};
-pub use loss::{Loss, LossExtent, Losses, Owner};
 pub use memory_limits::{MemoryLimits, MemoryUse};
 pub use open::{
     OnDamage, Opened, Sizes, loss_is_known, open, open_backend, open_backend_with, open_sized,
     open_within,
 };
-pub use page::Direction;
 pub use problem::{Problem, ProblemKind};
-pub use scrub::ScrubStep;
-pub use set_aside::folders_set_aside;
+pub use store::backoff::Backoff;
+pub use store::commit::{DeferredWakeup, defer_wakeup};
 pub use store::{
     Done, Durability, Job, Listener, Snapshot, Store, WriteResult, WriteTicket, start, start_within,
 };

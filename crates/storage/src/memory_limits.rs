@@ -1,7 +1,7 @@
 //! The limits on a disk store's memory, and its current use.
 
-use crate::commit::MAX_QUEUE_BYTES;
 use crate::open::Sizes;
+use crate::store::commit::MAX_QUEUE_BYTES;
 
 /// The default capacity of each cache in bytes.
 pub(crate) const CACHE_BYTES: u64 = 64 << 20;
@@ -14,11 +14,11 @@ pub(crate) const MEMTABLE_BYTES: u64 = 32 << 20;
 pub struct MemoryLimits {
     /// The sizes of WAL segments and memtables.
     pub sizes: Sizes,
-    /// The capacity of the [entry cache](crate::cached).
+    /// The capacity of the [entry cache](crate::layers::cached).
     pub entry_cache_bytes: u64,
     /// The capacity of the engine's block cache.
     pub block_cache_bytes: u64,
-    /// The total size of the jobs that wait for [group commit](crate::commit).
+    /// The total size of the jobs that wait for [group commit](crate::store::commit).
     pub commit_queue_bytes: usize,
 }
 

@@ -2,9 +2,9 @@
 //!
 //! The file `STORAGE` records the format version and the backend. The engine's files are in a
 //! subdirectory named after the backend, or in `lsm` for fjall's layout 2. The WAL is in another.
-//! [`custom`](crate::custom) backends use the subdirectory `custom`.
+//! [`custom`](crate::engines::custom) backends use the subdirectory `custom`.
 //!
-//! **Invariant:** a damaged store is refused or [set aside](crate::set_aside) before recovery
+//! **Invariant:** a damaged store is refused or [set aside](crate::disk::set_aside) before recovery
 //! changes it. Any failure that does not prove damage is returned as an error and leaves the data
 //! untouched: for example a directory that is locked, unreadable, or written by another backend or
 //! version.
@@ -14,11 +14,10 @@
 //! - `damage`: responds to it.
 //! - `strays`: moves foreign files away.
 
+pub(crate) mod custom;
 pub(crate) mod damage;
 #[cfg(feature = "fjall")]
 mod inspect;
-pub(crate) mod marker;
-pub(crate) mod strays;
 
 use std::any::Any;
 use std::fs::File;
@@ -31,23 +30,23 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::backend::{Backend, BackendKind, Batch};
-use crate::cached::Cached;
-use crate::checksum::{Checksummed, CorruptionLog};
-use crate::custom::CustomBackend;
+use crate::disk::headroom::Headroom;
+use crate::engines::custom::CustomBackend;
+use crate::engines::memory::Memory;
 use crate::error::{Error, OpenError, data_dir};
-use crate::fence::Fenced;
-use crate::headroom::Headroom;
+use crate::integrity::loss::{LossExtent, Losses, METADATA_RANGES};
 use crate::key_encoding::{StoreKey, after};
-use crate::loss::{LossExtent, Losses, METADATA_RANGES};
-use crate::memory::Memory;
+use crate::layers::cached::Cached;
+use crate::layers::checksum::{Checksummed, CorruptionLog};
+use crate::layers::fence::Fenced;
+use crate::layers::reopen::{self, DiskSpaceFn, Opener, Reopening};
 use crate::memory_limits::{MEMTABLE_BYTES, MemoryLimits};
-use crate::reopen::{self, DiskSpaceFn, Opener, Reopening};
 use crate::wal::{Carryover, DataLossCallback, SEGMENT_BYTES, Survey, fail_on_missing};
 
+use crate::disk::marker::{DirContents, check_marker, write_marker};
 use damage::{Damage, OpenEngine, Recovery};
-use marker::{DirContents, check_marker, write_marker};
 
-pub use crate::set_aside::folders_set_aside;
+pub use crate::disk::set_aside::folders_set_aside;
 pub use damage::{OnDamage, loss_is_known};
 
 /// The directory of fjall's layout 2.
@@ -182,7 +181,7 @@ fn open_builtin(
     #[cfg(feature = "fjall")]
     if kind == BackendKind::Fjall {
         // If they were evidence of a loss, they have been set aside.
-        crate::fjall::journal::remove_torn(&dir.join(kind.as_str()));
+        crate::engines::fjall::journal::remove_torn(&dir.join(kind.as_str()));
     }
     Ok(opened)
 }
@@ -342,14 +341,16 @@ impl Layers {
         missing: DataLossCallback<'_>,
     ) -> Result<Box<dyn Backend>, Error> {
         let (dir, limits, engine_dir) = (&self.dir, self.limits, self.engine_dir());
-        crate::ballast::make_room_to_start(dir);
+        crate::disk::ballast::make_room_to_start(dir);
         // Both engines panic on some kinds of corruption.
         let opened = catch_unwind(AssertUnwindSafe(|| -> Result<Box<dyn Backend>, Error> {
             match self.kind {
                 #[cfg(feature = "sled")]
                 BackendKind::Sled => {
-                    let sled =
-                        crate::sled::Sled::with_cache(&engine_dir, limits.block_cache_bytes)?;
+                    let sled = crate::engines::sled::Sled::with_cache(
+                        &engine_dir,
+                        limits.block_cache_bytes,
+                    )?;
                     sled.check_complete()?;
                     let engine = checksummed_and_cached(sled, &self.corruption, limits);
                     check_metadata(&engine, &engine_dir, &[])?;
@@ -357,7 +358,7 @@ impl Layers {
                 }
                 #[cfg(feature = "fjall")]
                 BackendKind::Fjall => {
-                    let fjall = crate::upgrade::Upgradable::open(dir, limits, missing)?;
+                    let fjall = crate::engines::upgrade::Upgradable::open(dir, limits, missing)?;
                     let tables = fjall.released_tables();
                     if has_failed {
                         tables.clone().verify_in_background(&self.corruption);

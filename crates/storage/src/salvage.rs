@@ -35,7 +35,7 @@ mod tree;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::custom::CustomBackend;
+use crate::engines::custom::CustomBackend;
 use crate::error::Error;
 
 pub(crate) use findings::Findings;
@@ -57,8 +57,8 @@ pub struct Salvage {
 /// room for the store's live data, and for a copy of `dir` unless that has layout 2.
 #[cfg(feature = "fjall")]
 pub fn read(dir: &Path, scratch: &Path, custom: Option<&CustomBackend>) -> Result<Salvage, Error> {
-    let tree = crate::lsm::Lsm::create(&scratch.join("entries"), Default::default())?;
-    let mut loader = Loader::new(Box::new(crate::checksum::Checksummed::new(tree)));
+    let tree = crate::engines::lsm::Lsm::create(&scratch.join("entries"), Default::default())?;
+    let mut loader = Loader::new(Box::new(crate::layers::checksum::Checksummed::new(tree)));
     let mut findings = Findings::default();
     sources::read(dir, scratch, custom, &mut loader, &mut findings)?;
     Ok(Salvage {

@@ -4,6 +4,11 @@
 //! whichever thread submits them, and each reports its result exactly once. The simulator's disk
 //! implements the same trait.
 
+pub(crate) mod backoff;
+pub mod commit;
+pub mod direct;
+pub(crate) mod disk_latency;
+
 use std::fmt;
 use std::str::FromStr;
 use std::sync::{Arc, Weak};
@@ -11,17 +16,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::backend::discard::Discard;
+use crate::backend::layout::{Compacted, Layout};
 use crate::backend::{Backend, Batch, Scan, Stats, take_page};
-use crate::commit::Writer;
-use crate::direct::Direct;
-use crate::discard::Discard;
 use crate::error::Error;
 use crate::faults::Faults;
-use crate::layout::{Compacted, Layout};
-use crate::loss::Losses;
+use crate::integrity::loss::Losses;
+use crate::integrity::scrub::ScrubStep;
 use crate::memory_limits::{MemoryLimits, MemoryUse};
 use crate::problem::Problem;
-use crate::scrub::ScrubStep;
+use crate::store::commit::Writer;
+use crate::store::direct::Direct;
 
 #[doc(hidden)]
 pub use crate::compat::store_names::*;

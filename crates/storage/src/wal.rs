@@ -71,15 +71,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
 
+use crate::backend::discard::Discard;
+use crate::backend::layout::{Compacted, Layout};
+use crate::backend::page::{Direction, Page, PageLimit};
 use crate::backend::{Backend, Batch, Op, Scan, Stats};
-use crate::discard::Discard;
 use crate::error::Error;
+use crate::integrity::scrub::ScrubStep;
 use crate::key_encoding::StoreKey;
-use crate::layout::{Compacted, Layout};
+use crate::layers::reopen;
 use crate::memory_limits::MemoryUse;
-use crate::page::{Direction, Page, PageLimit};
-use crate::reopen;
-use crate::scrub::ScrubStep;
 
 use files::Name;
 use flush::NextSegment;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{Checked, END, Entries, Subject, all, ensure, ensure_entries, key, put};
+use crate::backend::discard::{Discard, PrefixSet};
 use crate::backend::{Backend, Batch};
-use crate::discard::{Discard, PrefixSet};
 use crate::key_encoding::{Space, StoreKey, after};
 
 /// Reads a range in pages of at most 7 entries and about 100 bytes.

@@ -11,13 +11,13 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::marker::{DirContents, write_marker};
 use super::{CUSTOM, Opened, TREE, TREE_DRAFT, WAL, dir_error};
 use crate::backend::Backend;
+use crate::disk::marker::{DirContents, write_marker};
+use crate::disk::set_aside::{Successor, keep_store, remove_all, sync_dir};
 use crate::error::{Error, OpenError, at};
-use crate::loss::LossExtent;
-use crate::loss_file;
-use crate::set_aside::{Successor, keep_store, remove_all, sync_dir};
+use crate::integrity::loss::LossExtent;
+use crate::integrity::loss_file;
 
 const LOST: &str = "LOST";
 

@@ -11,17 +11,17 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::damage::Damage;
-use super::marker::DirContents;
-use super::strays::number_of;
 use super::{MARK, TREE, TREE_DRAFT, WAL, check_metadata, panicked};
 use crate::backend::{Backend, BackendKind};
-use crate::checksum::Checksummed;
+use crate::disk::marker::DirContents;
+use crate::disk::strays::number_of;
+use crate::engines::fjall::{format, journal};
+use crate::engines::lsm::manifest::in_file;
+use crate::engines::lsm::view::View;
+use crate::engines::memory::Memory;
+use crate::engines::upgrade;
 use crate::error::Error;
-use crate::fjall::{format, journal};
-use crate::lsm::manifest::in_file;
-use crate::lsm::view::View;
-use crate::memory::Memory;
-use crate::upgrade;
+use crate::layers::checksum::Checksummed;
 use crate::wal::{self, Survey};
 
 /// The result of [`inspect`].

@@ -7,17 +7,18 @@ use super::copy::{self, copy_dir, guarded};
 use super::recovered::ENGINE;
 use super::{Fault, Findings, Loader, UNVERIFIED, file, tree};
 use crate::backend::Backend;
-use crate::checksum;
-use crate::custom::CustomBackend;
+use crate::disk::marker::{MARKER, UPGRADED_FORMAT};
+use crate::disk::set_aside::KEPT_IN;
+use crate::disk::strays;
+use crate::engines::custom::CustomBackend;
+use crate::engines::lsm::manifest::Manifest;
+use crate::engines::upgrade::Upgradable;
 use crate::error::Error;
-use crate::loss::LossExtent;
-use crate::loss_file;
-use crate::lsm::manifest::Manifest;
+use crate::integrity::loss::LossExtent;
+use crate::integrity::loss_file;
+use crate::layers::checksum;
 use crate::memory_limits::MemoryLimits;
-use crate::open::marker::{MARKER, UPGRADED_FORMAT};
-use crate::open::{CUSTOM, MARK, TREE, WAL, strays};
-use crate::set_aside::KEPT_IN;
-use crate::upgrade::Upgradable;
+use crate::open::{CUSTOM, MARK, TREE, WAL};
 
 const DATABASE: &str = "fjall";
 const SLED: &str = "sled";
@@ -180,7 +181,7 @@ fn read_sled(
 ) -> Result<(), Error> {
     copy_dir(dir, &copy.join(SLED))?;
     strays::sweep_sled(copy).map_err(|error| file::inaccessible(copy, error))?;
-    match guarded(|| crate::sled::Sled::open(&copy.join(SLED))) {
+    match guarded(|| crate::engines::sled::Sled::open(&copy.join(SLED))) {
         Ok(engine) => {
             copy::read(dir, &engine, checksum::decode, loader, findings)?;
             if engine.check_complete().is_err() {

@@ -187,7 +187,7 @@ pub(super) fn read(dir: &Path, loader: &mut Loader, findings: &mut Findings) -> 
             ValueType::Value => Some(Bytes::copy_from_slice(&item.value)),
             ValueType::Indirection => blobs.read(&key, &item.value)?,
         };
-        match encoded.map(|encoded| crate::checksum::decode(&key, &encoded)) {
+        match encoded.map(|encoded| crate::layers::checksum::decode(&key, &encoded)) {
             Some(Some((key, value))) => return loader.put(key, Some(&value), version),
             Some(None) => *corrupt_values.entry(source.path.clone()).or_default() += 1,
             None => {}

@@ -13,8 +13,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use crate::disk::strays;
 use crate::error::at;
-use crate::open::strays;
 
 /// Files are preallocated in chunks of this size. After each chunk the thread sleeps for
 /// [`PAUSE_FACTOR`] times as long as the chunk took, to leave the disk to other writes.

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use super::memtable::{Memtable, Tombstone};
 use super::number;
 use crate::backend::{Backend, Batch, Op};
+use crate::engines::memory::{Memory, SHARDS};
 use crate::error::Error;
 use crate::key_encoding::StoreKey;
-use crate::memory::{Memory, SHARDS};
 
 /// Approximate size in bytes of the batches in which a memtable is written to the engine.
 const BATCH_BYTES: usize = 1 << 20;

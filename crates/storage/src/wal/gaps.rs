@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::page::Direction;
+use crate::backend::page::Direction;
 
 /// Maximum memory for the gaps of one memtable. Beyond it, the less recently used half is dropped.
 const MAX_BYTES: usize = 512 << 10;

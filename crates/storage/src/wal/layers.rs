@@ -11,9 +11,9 @@ use bytes::Bytes;
 
 use super::memtable::{Memtable, Writes};
 use crate::backend::Scan;
+use crate::backend::page::{Direction, Page, PageLimit};
 use crate::error::Error;
 use crate::key_encoding::after;
-use crate::page::{Direction, Page, PageLimit};
 
 /// Maximum number of entries that the first step reads from below. It doubles with each step.
 const FIRST_STEP_ENTRIES: usize = 256;

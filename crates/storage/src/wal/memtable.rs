@@ -16,10 +16,10 @@ use parking_lot::Mutex;
 
 use super::gaps::Gaps;
 use super::sequential::SlotOrder;
+use crate::backend::page::Direction;
 use crate::backend::{Backend, Op};
+use crate::engines::memory::{Memory, SHARDS};
 use crate::key_encoding::after;
-use crate::memory::{Memory, SHARDS};
-use crate::page::Direction;
 
 /// The value of a tombstone that replaced a put in the same memtable. Others are empty.
 const REPLACED_PUT: &[u8] = &[1];

@@ -123,7 +123,7 @@ pub(super) fn replay(
 pub(super) fn verify(path: &Path, nonce: u64, bytes: u64) -> io::Result<u64> {
     let mut log = Reader::open(path, nonce)?;
     // Otherwise the page cache would answer.
-    crate::page_cache::evict(log.file.get_ref(), 0..bytes);
+    crate::disk::page_cache::evict(log.file.get_ref(), 0..bytes);
     while log.valid < bytes && log.next_payload()?.is_some() {}
     Ok(log.valid)
 }

@@ -4,8 +4,8 @@
 //! and its entries are unlikely to be read soon, so they are kept out of the entry cache.
 
 use crate::backend::Op;
+use crate::engines::memory::{Memory, SHARDS};
 use crate::key_encoding::Space;
-use crate::memory::{Memory, SHARDS};
 
 /// Minimum number of slots that a bulk load passes in one segment.
 const MIN_ADVANCES: u64 = 32;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{Wal, files};
+use crate::backend::discard::{Amount, Discard};
+use crate::backend::layout::Compacted;
 use crate::backend::{Backend, Batch, Stats};
-use crate::discard::{Amount, Discard};
+use crate::disk::headroom::Headroom;
 use crate::error::Error;
-use crate::headroom::Headroom;
-use crate::layout::Compacted;
 
 /// Up to 1/32 of a segment's size is discarded by ordinary deletes. Most of those entries are still
 /// in the memtable, and flushing it for them would cost more.

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::backend::take_page;
+use crate::engines::memory::Memory;
 use crate::key_encoding::{Space, StoreKey, after};
-use crate::memory::Memory;
 
 #[path = "tests/cost.rs"]
 mod cost;

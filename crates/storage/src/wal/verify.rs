@@ -6,7 +6,7 @@ use super::synced::Synced;
 use super::{LOG_TARGET, Wal, replay};
 use crate::backend::Backend;
 use crate::error::Error;
-use crate::scrub::ScrubStep;
+use crate::integrity::scrub::ScrubStep;
 
 impl<B: Backend> Wal<B> {
     /// Reads the synced part of the unretired segments from the disk: at most two segments. If any

@@ -1,0 +1,143 @@
+//! The file `STORAGE`, which records the format version and the backend of a directory.
+//!
+//! The subdirectories also tell a built-in backend and its layout, so a damaged or missing file is
+//! rewritten from them.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::Path;
+
+use crate::backend::BackendKind;
+use crate::error::{Error, OpenError, at};
+use crate::open::{CUSTOM, TREE, dir_error};
+
+/// Format version of the directory, store keys and stored values. Version 1 had no WAL, and
+/// versions 2 and 3 named WAL segments by number only. They are otherwise identical.
+const FORMAT: u32 = 4;
+
+/// Format version from the start of the migration to layout 2. Earlier versions reject it.
+pub(crate) const UPGRADED_FORMAT: u32 = 5;
+
+const FIRST_FORMAT: u32 = 1;
+
+pub(crate) const MARKER: &str = "STORAGE";
+
+/// The contents of a directory according to its `STORAGE` file.
+#[derive(Debug, Clone)]
+pub(crate) struct DirContents {
+    /// The name of the backend that wrote it.
+    backend: Option<String>,
+    /// Whether the engine was fully created.
+    pub(crate) is_complete: bool,
+    /// Whether the migration to layout 2 has started.
+    pub(crate) is_upgraded: bool,
+    /// Whether a WAL was created, if the backend has one.
+    pub(crate) has_wal: bool,
+    /// Whether the file exists but is unreadable.
+    is_damaged: bool,
+}
+
+impl DirContents {
+    /// Returns whether the directory has the file or an engine.
+    pub(crate) fn has_files(&self) -> bool {
+        self.is_complete || self.backend.is_some()
+    }
+}
+
+fn read(dir: &Path) -> Result<DirContents, Error> {
+    let path = dir.join(MARKER);
+    let marker = match fs::read(&path) {
+        Ok(marker) => Some(String::from_utf8_lossy(&marker).into_owned()),
+        // The store is new, or a crash occurred between creating the engine and writing the file.
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        Err(error) => return Err(dir_error(dir, at(&path)(error))),
+    };
+    let has = |name: &str| dir.join(name).is_dir();
+    // Beside a database, a tree's directory without a manifest may be a stray one.
+    let has_tree = has(TREE) && (!has("fjall") || dir.join(TREE).join("current").exists());
+    let mut disks = [BackendKind::Fjall, BackendKind::Sled].into_iter();
+    let kind = disks.find(|kind| has(kind.as_str()) || has_tree);
+    let inferred = DirContents {
+        backend: kind.map(|kind| kind.to_string()),
+        is_complete: marker.is_some(),
+        is_upgraded: has_tree,
+        has_wal: has_tree,
+        is_damaged: marker.is_some(),
+    };
+    let words: Vec<&str> = marker.iter().flat_map(|it| it.split_whitespace()).collect();
+    let ["rkv-storage", "format", format, ref rest @ ..] = words[..] else {
+        return Ok(inferred);
+    };
+    match (format.parse::<u32>(), rest) {
+        (Ok(format), _) if format > UPGRADED_FORMAT => {
+            let path = path.display();
+            let why =
+                format!("{path} has format {format}, this version reads up to {UPGRADED_FORMAT}");
+            Err(dir_error(dir, why))
+        }
+        // Any other name beside the files of a built-in engine is corrupt.
+        (Ok(format @ FIRST_FORMAT..), ["backend", name])
+            if name.parse::<BackendKind>().is_ok() || has(CUSTOM) || kind.is_none() =>
+        {
+            Ok(DirContents {
+                backend: Some((*name).to_owned()),
+                is_complete: true,
+                is_upgraded: *name == "fjall" && (format == UPGRADED_FORMAT || has_tree),
+                has_wal: format > FIRST_FORMAT,
+                is_damaged: false,
+            })
+        }
+        _ => Ok(inferred),
+    }
+}
+
+/// Fails if a backend other than `wanted` wrote `dir`, or may have.
+pub(crate) fn check_marker(dir: &Path, wanted: &str) -> Result<DirContents, OpenError> {
+    let contents = read(dir)?;
+    let is_memory = wanted == BackendKind::Memory.as_str() && !dir.join(CUSTOM).exists();
+    match &contents.backend {
+        // There is no data, so the name is corrupt or no longer matters.
+        Some(holds) if is_memory && holds.parse::<BackendKind>().is_err() => Ok(contents),
+        Some(holds) if holds != wanted => Err(OpenError::OtherBackend {
+            dir: dir.to_owned(),
+            holds: holds.clone(),
+            wanted: wanted.to_owned(),
+        }),
+        None if contents.is_damaged && !is_memory => {
+            let why = format!("{} is malformed", dir.join(MARKER).display());
+            Err(dir_error(dir, why).into())
+        }
+        _ => Ok(contents),
+    }
+}
+
+/// Returns whether the store in `dir` has started the migration to layout 2.
+pub(crate) fn is_upgraded(dir: &Path) -> Result<bool, Error> {
+    Ok(read(dir)?.is_upgraded)
+}
+
+/// Durably records the start of the migration to layout 2.
+pub(crate) fn mark_upgraded(dir: &Path) -> Result<(), Error> {
+    write_marker(dir, BackendKind::Fjall.as_str(), true)
+}
+
+pub(crate) fn write_marker(dir: &Path, backend: &str, is_upgraded: bool) -> Result<(), Error> {
+    let path = dir.join(MARKER);
+    let write = || -> io::Result<()> {
+        let format = if is_upgraded { UPGRADED_FORMAT } else { FORMAT };
+        let marker = format!("rkv-storage\nformat {format}\nbackend {backend}\n");
+        if fs::read_to_string(&path).is_ok_and(|existing| existing == marker) {
+            return Ok(());
+        }
+        if read(dir).is_ok_and(|contents| contents.is_damaged) {
+            tracing::warn!("{} is damaged; rewriting it", path.display());
+        }
+        let draft = dir.join(format!("{MARKER}.new"));
+        let mut file = File::create(&draft)?;
+        file.write_all(marker.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&draft, &path)?;
+        File::open(dir)?.sync_all()
+    };
+    write().map_err(|error| dir_error(dir, at(&path)(error)))
+}

@@ -1,0 +1,57 @@
+//! Searches the tables of a database that has failed for corruption.
+//!
+//! fjall does not tell why a worker has failed. If a compaction has met a corrupt block, reopening
+//! does not help, and layout 1 cannot be repaired in place.
+
+use std::sync::Arc;
+
+use fjall::AbstractTree as _;
+use lsm_tree::Table;
+
+use super::Fjall;
+use crate::engines::lsm::files::is_corruption;
+use crate::integrity::corruption::CorruptionLog;
+
+/// The tables of a database at some moment. They stay readable after it is closed.
+#[derive(Clone, Default)]
+pub(crate) struct Tables(Vec<Table>);
+
+impl Fjall {
+    pub(crate) fn tables(&self) -> Tables {
+        let version = self.entries.tree.current_version();
+        Tables(version.iter_tables().cloned().collect())
+    }
+}
+
+impl Tables {
+    /// Reads the tables as a compaction does, and describes the first corrupt one.
+    pub(crate) fn find_corrupt(self) -> Option<String> {
+        self.0.into_iter().find_map(|table| {
+            let read = table
+                .scan()
+                .and_then(|mut it| it.try_for_each(|it| it.map(drop)));
+            // A reopened database may have replaced and deleted the table.
+            let error = read
+                .err()
+                .filter(|it| is_corruption(it) && table.path.exists())?;
+            Some(format!("failed to read {}: {error}", table.path.display()))
+        })
+    }
+
+    /// Searches on a thread, unless an earlier search is running. A corrupt table loses the store.
+    pub(crate) fn verify_in_background(self, corruption: &Arc<CorruptionLog>) {
+        let mut running = corruption.search.lock();
+        if self.0.is_empty() || running.as_ref().is_some_and(|it| !it.is_finished()) {
+            return;
+        }
+        let corruption = Arc::downgrade(corruption);
+        let search = move || {
+            if let (Some(cause), Some(corruption)) = (self.find_corrupt(), corruption.upgrade()) {
+                corruption.note(&cause);
+                corruption.lose_store(&cause);
+            }
+        };
+        let thread = std::thread::Builder::new().name("rkv-verify".to_owned());
+        *running = thread.spawn(search).ok();
+    }
+}

@@ -1,0 +1,280 @@
+//! The compaction threads of a tree.
+//!
+//! One thread runs lsm-tree's leveled compaction after each flush. The other runs a full compaction
+//! when there is enough garbage (`reclaim`). No compaction uses up the disk: one that is known not
+//! to fit is postponed, and any other aborts before the disk is full and deletes its output.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::Instant;
+
+use lsm_tree::compaction::{Choice, CompactionStrategy, Leveled, PullDown};
+use lsm_tree::{AbstractTree as _, SeqNo};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use super::Shared;
+use super::garbage::Garbage;
+use super::partial_files::Published;
+use crate::backend::CompactionStats;
+use crate::engines::fjall::{MAX_L0_RUNS, POLL_INTERVAL, STALL_TIMEOUT};
+use crate::error::Error;
+
+pub(super) const LAST_LEVEL: u8 = 6;
+
+/// Number of level-0 tables that start a compaction. A WAL segment yields two or three. The first
+/// level below level 0 holds as many tables.
+const L0_TABLES: u8 = 8;
+
+/// The limit on the runs of level 0 while its compaction does not fit. A manifest can list 255.
+const MAX_BLOCKED_L0_RUNS: usize = 200;
+
+/// Number of level-0 runs that are merged into level 1 during a full compaction.
+const L0_MERGE_RUNS: usize = 4;
+
+/// The signals and locks of the compaction threads.
+#[derive(Default)]
+pub(super) struct Compactions {
+    signals: Mutex<Signals>,
+    signalled: Condvar,
+    /// Held during a full compaction. Lock it before `upper`.
+    pub(super) full: Mutex<()>,
+    /// Held while level 0 or 1 may be compacted. True if a full compaction owns all lower levels.
+    pub(super) upper: Mutex<bool>,
+    stats: Mutex<CompactionStats>,
+    pub(super) garbage: Mutex<Garbage>,
+    pub(super) published: Published,
+    /// Whether a full compaction is running.
+    pub(super) is_reclaiming: AtomicBool,
+    /// Whether the last ordinary compaction did not fit on the disk.
+    is_blocked: AtomicBool,
+}
+
+#[derive(Default)]
+struct Signals {
+    tables_changed: bool,
+    check_garbage: bool,
+    is_closing: bool,
+}
+
+impl Compactions {
+    fn signal(&self, set: impl FnOnce(&mut Signals)) {
+        set(&mut self.signals.lock());
+        self.signalled.notify_all();
+    }
+
+    pub(super) fn tables_changed(&self) {
+        self.signal(|signals| signals.tables_changed = true);
+    }
+
+    pub(super) fn check_garbage(&self) {
+        self.signal(|signals| signals.check_garbage = true);
+    }
+
+    pub(super) fn is_blocked(&self) -> bool {
+        self.is_blocked.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn close(&self) {
+        self.signal(|signals| signals.is_closing = true);
+    }
+
+    /// Waits for a signal and clears it. Returns `false` on shutdown.
+    fn wait(&self, signal: Signal) -> bool {
+        let mut signals = self.signals.lock();
+        while !signals.is_closing && !std::mem::take(signal(&mut signals)) {
+            self.signalled.wait(&mut signals);
+        }
+        !signals.is_closing
+    }
+}
+
+type Signal = fn(&mut Signals) -> &mut bool;
+type Task = fn(&Shared) -> Result<(), Error>;
+
+/// Starts the threads and adds their handles to `threads`.
+pub(super) fn spawn(
+    shared: &Arc<Shared>,
+    threads: &mut Vec<JoinHandle<()>>,
+) -> std::io::Result<()> {
+    let tasks: [(&str, Signal, Task); 2] = [
+        (
+            "rkv-compact",
+            |it| &mut it.tables_changed,
+            Shared::compact_levels,
+        ),
+        (
+            "rkv-reclaim",
+            |it| &mut it.check_garbage,
+            Shared::collect_garbage,
+        ),
+    ];
+    for (name, signal, task) in tasks {
+        let shared = Arc::clone(shared);
+        let run = move || {
+            while shared.compactions.wait(signal) {
+                match task(&shared) {
+                    Ok(()) | Err(Error::Closed) => {}
+                    Err(error) => {
+                        return tracing::error!(%error, "compaction failed; rejecting writes");
+                    }
+                }
+            }
+        };
+        threads.push(
+            std::thread::Builder::new()
+                .name(name.to_owned())
+                .spawn(run)?,
+        );
+    }
+    shared.compactions.tables_changed();
+    Ok(())
+}
+
+impl Shared {
+    pub(super) fn compaction_stats(&self) -> CompactionStats {
+        CompactionStats {
+            level0_runs: self.tree.l0_run_count(),
+            ..*self.compactions.stats.lock()
+        }
+    }
+
+    /// Applies backpressure: blocks while level 0 has too many runs, or while new tables would take
+    /// the room that a running full compaction needs for them next.
+    pub(super) fn throttle(&self) -> Result<(), Error> {
+        let progress = || self.filters.progress.load(Ordering::Relaxed);
+        let (mut seen, mut since) = (progress(), Instant::now());
+        loop {
+            self.check()?;
+            let max_runs = match self.compactions.is_blocked() {
+                true => MAX_BLOCKED_L0_RUNS,
+                // Level 0 is compacted as a whole, so it must stay small enough to fit.
+                false if self.is_low.load(Ordering::Relaxed) => L0_TABLES.into(),
+                false => MAX_L0_RUNS,
+            };
+            let is_crowding = self.compactions.is_reclaiming.load(Ordering::Relaxed)
+                && self.level_bytes(0..2) > self.headroom().room() / 3;
+            if self.tree.l0_run_count() <= max_runs && !is_crowding {
+                return Ok(());
+            }
+            if progress() != seen {
+                (seen, since) = (progress(), Instant::now());
+            } else if since.elapsed() > STALL_TIMEOUT {
+                let what = "fjall: no table could be written to disk for a minute";
+                return Err(self.fail(&Error::Broken(what.to_owned())));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Runs one compaction. See [`Shared::compact_repairing`] for its errors.
+    pub(super) fn run(&self, strategy: impl CompactionStrategy + 'static) -> Result<(), Error> {
+        let strategy = Arc::new(strategy);
+        self.run_with(|watermark| self.tree.compact(strategy.clone(), watermark))
+    }
+
+    /// Like [`Shared::run`], for a compaction that `start` runs with the given watermark.
+    pub(super) fn run_with(
+        &self,
+        start: impl Fn(SeqNo) -> lsm_tree::Result<()>,
+    ) -> Result<(), Error> {
+        self.compact_repairing(|| {
+            self.publish_tables();
+            // The last reference to a version deletes its replaced files. Keep one, so that this
+            // does not happen under the lock that reads need.
+            let replaced = self.tree.current_version();
+            let began = Instant::now();
+            start(self.watermark())?;
+            // Most strategies find nothing to do, and then keep the version.
+            if self.tree.current_version().id() != replaced.id() {
+                let mut stats = self.compactions.stats.lock();
+                stats.completed += 1;
+                stats.duration += began.elapsed();
+                self.filters.progress.fetch_add(1, Ordering::Relaxed);
+            }
+            let _writing = self.writing.lock();
+            self.publish_tables();
+            self.release_versions()
+        })
+    }
+
+    /// Returns the size of the tables that `strategy` would rewrite now, or `None` if it would do
+    /// nothing.
+    pub(super) fn input_bytes(&self, strategy: &impl CompactionStrategy) -> Option<u64> {
+        let version = self.tree.current_version();
+        match strategy.choose(&version, self.tree.tree_config(), &Default::default()) {
+            Choice::DoNothing => None,
+            Choice::Move(_) | Choice::Drop(_) => Some(0),
+            Choice::Merge(input) => {
+                let tables = version.iter_tables();
+                let tables = tables.filter(|table| input.table_ids.contains(&table.id()));
+                Some(tables.map(|table| table.metadata.file_size).sum())
+            }
+        }
+    }
+
+    /// Runs one ordinary compaction, and schedules another if it changed anything.
+    fn compact_levels(&self) -> Result<(), Error> {
+        let is_full_running = self.compactions.upper.lock();
+        let version = self.tree.current_version().id();
+        let result = if !*is_full_running {
+            let leveled = Leveled::default().with_l0_threshold(L0_TABLES);
+            match self.run_if_it_fits(leveled.with_table_target_size(self.headroom().table_bytes()))
+            {
+                Err(Error::Full) => self.push_any_level(),
+                result => result,
+            }
+        } else if self.tree.l0_run_count() >= L0_MERGE_RUNS {
+            self.run_if_it_fits(PullDown(0, 1))
+        } else {
+            Ok(())
+        };
+        let is_blocked = result == Err(Error::Full);
+        (self.compactions.is_blocked).store(is_blocked, Ordering::Relaxed);
+        MutexGuard::unlock_fair(is_full_running);
+        if is_blocked {
+            self.compactions.check_garbage();
+            return Ok(());
+        }
+        if self.tree.current_version().id() != version {
+            self.compactions.tables_changed();
+        }
+        result
+    }
+
+    fn run_if_it_fits(&self, strategy: impl CompactionStrategy + 'static) -> Result<(), Error> {
+        let headroom = self.headroom();
+        let is_roomy = !headroom.is_low() && self.level_bytes(0..LAST_LEVEL + 1) <= headroom.room();
+        let fits = is_roomy
+            || match self.input_bytes(&strategy) {
+                Some(bytes) => bytes <= headroom.room(),
+                // The strategy also does nothing if it considers its best choice too large.
+                None => !headroom.is_low() || self.tree.l0_run_count() <= L0_TABLES.into(),
+            };
+        match fits {
+            true => self.run(strategy),
+            false => Err(Error::Full),
+        }
+    }
+
+    /// Returns the size of the tables in `levels`.
+    pub(super) fn level_bytes(&self, levels: Range<u8>) -> u64 {
+        let version = self.tree.current_version();
+        let levels = levels.filter_map(|level| version.level(level.into()));
+        levels.map(|level| level.size()).sum()
+    }
+
+    pub(super) fn has_tables(&self, level: u8) -> bool {
+        self.tree
+            .level_table_count(level.into())
+            .is_some_and(|tables| tables > 0)
+    }
+
+    /// Returns the first level below `level` that has tables, or the last level.
+    pub(super) fn level_below(&self, level: u8) -> u8 {
+        (level + 1..LAST_LEVEL)
+            .find(|level| self.has_tables(*level))
+            .unwrap_or(LAST_LEVEL)
+    }
+}

@@ -1,0 +1,152 @@
+//! Tests a tree on a small simulated disk.
+
+use super::tests::{discard, eventually, key, noise};
+use super::*;
+use crate::disk::headroom::simulated::Disk;
+
+const DISK_BYTES: u64 = 32 << 20;
+/// The size of the data when only the reserve is left, which is a quarter of it.
+const DATA_BYTES: u64 = 8 << 20;
+const SMALL: usize = 1_000;
+const LARGE: usize = 16 << 10;
+
+/// A tree whose disk is full.
+struct Filled {
+    lsm: Lsm,
+    disk: Arc<Disk>,
+    entries: u32,
+    value_bytes: fn(u32) -> usize,
+    _dir: tempfile::TempDir,
+}
+
+impl Filled {
+    fn new(value_bytes: fn(u32) -> usize) -> Filled {
+        let dir = temp_dir();
+        let disk = Disk::mount(dir.path(), DISK_BYTES);
+        let foreign_bytes = DISK_BYTES - DISK_BYTES / 16 - DATA_BYTES;
+        disk.foreign_bytes.store(foreign_bytes, Ordering::Relaxed);
+        let limits = Headroom::of(dir.path(), || 0).fit(MemoryLimits::default());
+        let lsm = Lsm::create(&dir.path().join("lsm"), limits).unwrap();
+        let mut entries = 0;
+        while lsm.shared.tree.disk_space() < DATA_BYTES {
+            let put = |n| Op::Put(key(prefix(n), scatter(n)), noise(n, value_bytes(n)));
+            let count = (64 << 10) / value_bytes(1) as u32;
+            apply(&lsm, (entries..entries + count).map(put));
+            entries += count;
+        }
+        lsm.sync().unwrap();
+        Filled {
+            lsm,
+            disk,
+            entries,
+            value_bytes,
+            _dir: dir,
+        }
+    }
+
+    /// Applies `op` to the 60 % of the entries that have prefix 1.
+    fn change(&self, op: fn(Bytes) -> Op) {
+        let numbers: Vec<u32> = (0..self.entries).filter(|n| prefix(*n) == 1).collect();
+        for chunk in numbers.chunks(256) {
+            apply(&self.lsm, chunk.iter().map(|n| op(key(1, scatter(*n)))));
+        }
+        self.lsm.sync().unwrap();
+    }
+
+    /// Checks that the disk was never used up, and that the other entries are intact.
+    fn check(&self, changed: Option<&[u8]>) {
+        assert!(self.disk.least_free.load(Ordering::Relaxed) > 0);
+        let stored = self.lsm.scan(&[], &[0xff; 9]).map(Result::unwrap);
+        let stored: std::collections::HashMap<Bytes, Bytes> = stored.collect();
+        let mut expected_entries = 0;
+        for n in 0..self.entries {
+            let value = match prefix(n) {
+                1 => changed.map(Bytes::copy_from_slice),
+                _ => Some(noise(n, (self.value_bytes)(n))),
+            };
+            expected_entries += usize::from(value.is_some());
+            assert!(stored.get(&key(prefix(n), scatter(n))) == value.as_ref());
+        }
+        assert_eq!(stored.len(), expected_entries);
+    }
+
+    /// Returns the share of the data's space that is free again.
+    fn freed_percent(&self) -> u64 {
+        self.disk.free().saturating_sub(DISK_BYTES / 16) * 100 / DATA_BYTES
+    }
+}
+
+/// Prefers a file system in memory, because these tests sync thousands of small files.
+fn temp_dir() -> tempfile::TempDir {
+    let in_memory = tempfile::tempdir_in("/dev/shm");
+    in_memory.or_else(|_| tempfile::tempdir()).unwrap()
+}
+
+fn scatter(number: u32) -> u32 {
+    number.wrapping_mul(2_654_435_761)
+}
+
+fn prefix(number: u32) -> u32 {
+    1 + u32::from(xxhash_rust::xxh3::xxh3_64(&number.to_le_bytes()) % 5 < 2)
+}
+
+fn apply(lsm: &Lsm, ops: impl Iterator<Item = Op>) {
+    let mut batch = Batch::default();
+    batch.ops.extend(ops);
+    lsm.apply(&batch).unwrap();
+}
+
+/// Half of the bytes are in tables, and half in blob files.
+fn mixed(number: u32) -> usize {
+    match number % 16 {
+        0 => LARGE,
+        _ => SMALL,
+    }
+}
+
+#[test]
+fn deleted_large_values_are_freed_in_steps() {
+    let filled = Filled::new(|_| LARGE);
+    filled.change(Op::Delete);
+    eventually(|| filled.freed_percent() >= 50);
+    filled.check(None);
+}
+
+#[test]
+fn replaced_small_values_are_freed_in_steps() {
+    let filled = Filled::new(|_| SMALL);
+    filled.change(|key| Op::Put(key, Bytes::from_static(b"gone")));
+    eventually(|| filled.freed_percent() >= 25);
+    filled.lsm.compact().unwrap();
+    assert!(filled.freed_percent() >= 50);
+    filled.check(Some(b"gone"));
+}
+
+#[test]
+fn discard_frees_tables_and_blob_files_in_steps() {
+    let filled = Filled::new(mixed);
+    filled.lsm.discard(&discard(1)).unwrap();
+    eventually(|| filled.freed_percent() >= 50);
+    filled.check(None);
+}
+
+#[test]
+fn compaction_without_room_leaves_no_files_and_a_usable_tree() {
+    let dir = temp_dir();
+    let disk = Disk::mount(dir.path(), DISK_BYTES);
+    let lsm = Lsm::create(&dir.path().join("lsm"), MemoryLimits::default()).unwrap();
+    apply(
+        &lsm,
+        (0..4_000).map(|n| Op::Put(key(1, n), noise(n, SMALL))),
+    );
+    lsm.sync().unwrap();
+    let _full = lsm.shared.compactions.full.lock();
+    let free = 2 << 20;
+    (disk.foreign_bytes).store(disk.free() - free, Ordering::Relaxed);
+    assert_eq!(lsm.shared.merge_at_once(), Err(Error::Full));
+    assert!(disk.least_free.load(Ordering::Relaxed) > 0);
+    assert!(disk.free() > free - 4_096);
+    disk.foreign_bytes.store(0, Ordering::Relaxed);
+    lsm.shared.merge_at_once().unwrap();
+    assert_eq!(lsm.scan(&[1], &[2]).count(), 4_000);
+}

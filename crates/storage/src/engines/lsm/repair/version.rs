@@ -1,0 +1,118 @@
+//! Exchanges one table of the open tree.
+//!
+//! lsm-tree has no operation for that, and its version type cannot be named outside of it, which
+//! also rules out a custom compaction strategy. A scratch tree therefore builds the new version: it
+//! gets the same tables, run by run, and moves each run to its level. Its version then becomes the
+//! real tree's, and only the real tree's next manifest makes the exchange durable.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use lsm_tree::blob_tree::FragmentationMap;
+use lsm_tree::compaction::MoveDown;
+use lsm_tree::{AbstractTree as _, AnyTree, Config, KvSeparationOptions, Table};
+
+use crate::engines::lsm::{Shared, convert};
+use crate::error::Error;
+
+/// A directory for the temporary files of a repair, which is deleted with this.
+pub(super) struct Scratch(pub(super) PathBuf);
+
+impl Scratch {
+    pub(super) fn create(shared: &Shared) -> io::Result<Scratch> {
+        let dir = shared.dir.with_extension("repair");
+        // A crash may have left it behind.
+        match fs::remove_dir_all(&dir) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => fs::create_dir(&dir).map(|()| Scratch(dir)),
+        }
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+impl Shared {
+    /// Atomically replaces the table `old`, at its position among the levels. `garbage` has the
+    /// blobs that only `old` refers to. The caller must exclude compactions.
+    pub(super) fn exchange_table(
+        &self,
+        old: &Table,
+        new: Option<&Table>,
+        garbage: FragmentationMap,
+    ) -> Result<(), Error> {
+        let scratch = Scratch::create(self).map_err(|error| Error::from_io(&error))?;
+        let _writing = self.writing.lock();
+        // Only a failed flush leaves a sealed memtable, which the new version would lack.
+        self.check()?;
+        let builder = self.build(&scratch, old, new, garbage).map_err(convert)?;
+        let mut version = builder.get_version_history_lock().latest_version();
+        version.active_memtable = self.tree.active_memtable();
+        self.tree.get_version_history_lock().append_version(version);
+        self.rewrite_manifest()
+    }
+
+    /// Writes a new manifest from memory. The caller must hold `writing`.
+    pub(in crate::engines::lsm) fn rewrite_manifest(&self) -> Result<(), Error> {
+        let written = self.tree.register_tables(&[], None, None, &[], 0);
+        let released = written.and_then(|()| self.release_versions());
+        released.map_err(|error| self.fail(&convert(error)))
+    }
+
+    /// Returns a tree in `scratch` whose version is the desired one.
+    fn build(
+        &self,
+        scratch: &Scratch,
+        old: &Table,
+        new: Option<&Table>,
+        mut garbage: FragmentationMap,
+    ) -> lsm_tree::Result<AnyTree> {
+        let version = self.tree.current_version();
+        let builder = self.open_builder(scratch, version.id())?;
+        let levels: Vec<_> = version.iter_levels().zip(0..).collect();
+        for (level, number) in levels.into_iter().rev() {
+            // A new run precedes the others of its level.
+            for run in level.iter().rev() {
+                let exchange = |table| match Table::id(table) == old.id() {
+                    true => new,
+                    false => Some(table),
+                };
+                let tables: Vec<Table> = run.iter().filter_map(exchange).cloned().collect();
+                builder.register_tables(&tables, None, None, &[], 0)?;
+                if number > 0 {
+                    builder.compact(Arc::new(MoveDown(0, number)), 0)?;
+                }
+            }
+        }
+        version.gc_stats().clone().merge_into(&mut garbage);
+        let blobs: Vec<_> = version.blob_files.iter().cloned().collect();
+        builder.register_tables(&[], Some(&blobs), Some(garbage), &[], 0)?;
+        Ok(builder)
+    }
+
+    /// Creates an empty tree whose manifest numbers follow `manifest`, so that the real tree never
+    /// reuses one.
+    fn open_builder(&self, scratch: &Scratch, manifest: u64) -> lsm_tree::Result<AnyTree> {
+        let dir = &scratch.0;
+        let open = || {
+            Config::new(dir, self.next_seqno.clone(), self.visible_seqno.clone())
+                .with_kv_separation(Some(KvSeparationOptions::default()))
+                .open()
+        };
+        drop(open()?);
+        // A manifest's number is only in its name and at the start of `current`.
+        fs::rename(dir.join("v0"), dir.join(format!("v{manifest}")))?;
+        let current = fs::read(dir.join("current"))?;
+        let checksum = current.get(size_of::<u64>()..).unwrap_or_default();
+        fs::write(
+            dir.join("current"),
+            [&manifest.to_le_bytes(), checksum].concat(),
+        )?;
+        open()
+    }
+}

@@ -1,0 +1,196 @@
+//! The layout and ordering of an in-memory entry.
+//!
+//! ```text
+//! key:       | prefix (8) | stem (0 to 24) | head (8) | rest           |
+//! stored in: | the run, once               | entry    | entry's tail   |
+//! ```
+//!
+//! The prefix and stem are common to all entries of a run (see `run`). The head is stored inline.
+//! It contains the hash and the start of the client's key, so it decides almost every comparison.
+//! The rest of the key shares one heap allocation with the value.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+
+use crate::engines::prefetch;
+use crate::key_encoding::StoreKey;
+
+/// Size in bytes of a key's prefix and of its head.
+const PART_BYTES: usize = 8;
+/// Combined size of prefix and head.
+const HEAD_BYTES: usize = 2 * PART_BYTES;
+/// Size of the key length at the start of a tail.
+const LENGTH_BYTES: usize = 4;
+
+/// An entry: 24 bytes in its run, plus one heap allocation.
+pub(super) struct Entry {
+    /// The 8 key bytes after the prefix and stem, zero-padded.
+    head: u64,
+    /// The key's length excluding the stem, the rest of the key, and the value.
+    tail: Box<[u8]>,
+}
+
+impl Entry {
+    pub(super) fn new(key: &SplitKey<'_>, value: &[u8]) -> Entry {
+        let length = u32::try_from(key.length).expect("a key is shorter than 4 GiB");
+        Entry {
+            head: key.head,
+            tail: [&length.to_le_bytes()[..], key.rest, value].concat().into(),
+        }
+    }
+
+    /// Replaces the value.
+    pub(super) fn replace(&mut self, key: &SplitKey<'_>, value: &[u8]) {
+        let offset = self.value_begins();
+        if self.tail.len() - offset == value.len() {
+            self.tail[offset..].copy_from_slice(value);
+        } else {
+            *self = Entry::new(key, value);
+        }
+    }
+
+    /// Prefetches the tail, or its start if it is long.
+    pub(super) fn prefetch(&self) {
+        const MAX_BYTES: usize = 256;
+        prefetch::fetch_all(&self.tail[..self.tail.len().min(MAX_BYTES)]);
+    }
+
+    pub(super) fn head(&self) -> u64 {
+        self.head
+    }
+
+    /// Reassembles the key from the run's prefix and stem.
+    fn key(&self, prefix: u64, stem: &Stem) -> Bytes {
+        let length = stem.len() + self.length();
+        let mut key = Vec::with_capacity(length.max(stem.len() + HEAD_BYTES));
+        key.extend_from_slice(&prefix.to_be_bytes());
+        stem.append_to(&mut key);
+        key.extend_from_slice(&self.head.to_be_bytes());
+        key.truncate(length);
+        key.extend_from_slice(self.rest());
+        Bytes::from(key)
+    }
+
+    pub(super) fn value(&self) -> &[u8] {
+        &self.tail[self.value_begins()..]
+    }
+
+    /// Returns the size of the key and value, excluding the stem.
+    pub(super) fn bytes(&self) -> u64 {
+        (self.length() + self.tail.len() - self.value_begins()) as u64
+    }
+
+    /// Returns the key and value, given the run's prefix and stem.
+    pub(super) fn to_pair(&self, prefix: u64, stem: &Stem) -> (Bytes, &[u8]) {
+        (self.key(prefix, stem), self.value())
+    }
+
+    /// Compares this entry's key with a key of the same prefix and stem. If heads and rests are
+    /// equal, the keys differ only in zero padding and the shorter one sorts first.
+    pub(super) fn order(&self, key: &SplitKey<'_>) -> Ordering {
+        self.head.cmp(&key.head).then_with(|| {
+            let rests = self.rest().cmp(key.rest);
+            rests.then_with(|| self.length().cmp(&key.length))
+        })
+    }
+
+    fn length(&self) -> usize {
+        let [a, b, c, d, ..] = *self.tail else {
+            return 0;
+        };
+        u32::from_le_bytes([a, b, c, d]) as usize
+    }
+
+    fn value_begins(&self) -> usize {
+        LENGTH_BYTES + self.length().saturating_sub(HEAD_BYTES)
+    }
+
+    fn rest(&self) -> &[u8] {
+        &self.tail[LENGTH_BYTES..self.value_begins()]
+    }
+}
+
+/// The bytes after the prefix that all keys of a run share, as integers that sort like the bytes.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Stem {
+    /// Zero-padded.
+    parts: (u64, u64, u64),
+    length: usize,
+}
+
+impl Stem {
+    fn of(bytes: &[u8]) -> Stem {
+        if bytes.is_empty() {
+            return Stem::default();
+        }
+        let (first, rest) = part_of(bytes);
+        let (second, rest) = part_of(rest);
+        let (third, rest) = part_of(rest);
+        assert!(rest.is_empty(), "keys have at most 32 bytes in common");
+        Stem {
+            parts: (first, second, third),
+            length: bytes.len(),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.length
+    }
+
+    fn append_to(&self, key: &mut Vec<u8>) {
+        let parts = <[u64; 3]>::from(self.parts).map(u64::to_be_bytes);
+        key.extend_from_slice(&parts.as_flattened()[..self.length]);
+    }
+}
+
+/// A key split into its parts, for lookups.
+#[derive(Clone, Copy)]
+pub(super) struct SplitKey<'a> {
+    pub(super) whole: &'a [u8],
+    /// The first 8 bytes, zero-padded.
+    pub(super) prefix: u64,
+    /// The further bytes that all keys of its run share. Empty for most keys.
+    pub(super) stem: Stem,
+    /// The next 8 bytes, zero-padded.
+    pub(super) head: u64,
+    rest: &'a [u8],
+    /// Length of the key, excluding the stem.
+    length: usize,
+}
+
+impl<'a> SplitKey<'a> {
+    pub(super) fn new(key: &'a [u8]) -> SplitKey<'a> {
+        SplitKey::with_stem(key, StoreKey::common_bytes(key).saturating_sub(PART_BYTES))
+    }
+
+    /// Splits `key` with a stem of the given length. A range bound must be split like the run's
+    /// keys, even if its own stem would differ.
+    pub(super) fn with_stem(key: &'a [u8], stem: usize) -> SplitKey<'a> {
+        let (prefix, remainder) = part_of(key);
+        let (stem, remainder) = remainder.split_at(stem.min(remainder.len()));
+        let (head, rest) = part_of(remainder);
+        SplitKey {
+            whole: key,
+            prefix,
+            stem: Stem::of(stem),
+            head,
+            rest,
+            length: key.len() - stem.len(),
+        }
+    }
+}
+
+/// Returns the first 8 bytes as a zero-padded big-endian integer, and the remaining bytes.
+fn part_of(bytes: &[u8]) -> (u64, &[u8]) {
+    match bytes.split_first_chunk::<PART_BYTES>() {
+        Some((part, remainder)) => (u64::from_be_bytes(*part), remainder),
+        None => {
+            let backwards = bytes.iter().rev();
+            (
+                backwards.fold(0, |part, byte| part >> 8 | u64::from(*byte) << 56),
+                &[],
+            )
+        }
+    }
+}

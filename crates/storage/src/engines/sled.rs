@@ -1,0 +1,281 @@
+//! The sled backend: one database with one tree.
+//!
+//! sled buffers writes in the process until it flushes. On Linux its flush is not an fsync: it
+//! waits for page writeback, but not for the drive's cache or the file's size. sled also never
+//! syncs the blob files of values larger than a segment. [`Backend::push`] therefore flushes, and
+//! [`Backend::sync`] flushes and then syncs these files itself.
+//!
+//! - `sync_count`: detects synced writes that sled has dropped.
+
+mod sync_count;
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::backend::{Backend, Batch, Op, Scan, Stats, take_page};
+use crate::engines::preimage::{Live, Preimages};
+use crate::error::Error;
+use crate::memory_limits::CACHE_BYTES;
+
+use sync_count::SyncCount;
+
+/// How long to wait for the lock of a database that this process has just closed. sled's threads
+/// release it late.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Values up to this size are copied out of sled's pages. Larger ones are shared.
+const MAX_COPIED_BYTES: usize = 4096;
+
+/// The sled engine, without rkv's checksums.
+pub struct Sled {
+    entries: Arc<Preimages<Tree>>,
+    database: sled::Db,
+    dir: PathBuf,
+    /// A second handle to sled's data file, for syncing it. fsync covers all writes to the inode.
+    log: File,
+    synced_blobs: Mutex<BTreeSet<OsString>>,
+    sync_count: SyncCount,
+    /// The error of the first failed sync. That may leave a hole in the log, at which recovery
+    /// stops, so no later sync may report success.
+    sync_failure: Mutex<Option<Error>>,
+}
+
+struct Tree(sled::Tree);
+
+impl Sled {
+    /// Opens or creates the database in `dir`.
+    pub fn open(dir: &Path) -> Result<Sled, Error> {
+        Sled::with_cache(dir, CACHE_BYTES)
+    }
+
+    /// Like [`Sled::open`], with a page cache of `cache_bytes`.
+    pub(crate) fn with_cache(dir: &Path, cache_bytes: u64) -> Result<Sled, Error> {
+        // The writer pushes every group, so sled's own flusher would only add fsyncs at random moments.
+        let config = sled::Config::new()
+            .path(dir)
+            .cache_capacity(cache_bytes)
+            .flush_every_ms(None);
+        let deadline = Instant::now() + LOCK_TIMEOUT;
+        let database = loop {
+            match config.open() {
+                Ok(database) => break database,
+                Err(error) if is_locked(&error) && Instant::now() < deadline => {
+                    std::thread::sleep(Duration::from_millis(5));
+                }
+                Err(error) => return Err(convert(&error)),
+            }
+        };
+        let tree = database.open_tree("entries").map_err(|e| convert(&e))?;
+        let log = File::open(dir.join("db")).map_err(|e| Error::from_io(&e))?;
+        let sled = Sled {
+            entries: Arc::new(Preimages::new(Tree(tree))),
+            sync_count: SyncCount::open(&database, dir)?,
+            database,
+            dir: dir.to_owned(),
+            log,
+            synced_blobs: Mutex::default(),
+            sync_failure: Mutex::default(),
+        };
+        // Make the unsynced writes of a killed process durable.
+        sled.sync()?;
+        sync_files(dir).map_err(|e| Error::from_io(&e))?;
+        Ok(sled)
+    }
+
+    /// Fails if sled dropped synced writes when it opened the database.
+    pub(crate) fn check_complete(&self) -> Result<(), Error> {
+        match self.sync_count.is_behind() {
+            true => Err(Error::Corrupt(format!(
+                "{} is corrupt or truncated, and sled has dropped synced writes from it",
+                self.dir.join("db").display()
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    fn sync_blobs(&self) -> std::io::Result<()> {
+        let dir = self.dir.join("blobs");
+        let mut present = BTreeSet::new();
+        for blob in std::fs::read_dir(&dir)? {
+            present.insert(blob?.file_name());
+        }
+        let mut synced = self.synced_blobs.lock();
+        let mut new = present.difference(&synced).peekable();
+        let any = new.peek().is_some();
+        for name in new {
+            match File::open(dir.join(name)) {
+                Ok(blob) => blob.sync_data()?,
+                // sled deletes a blob when its value is removed.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if any {
+            File::open(&dir)?.sync_all()?;
+        }
+        *synced = present;
+        Ok(())
+    }
+}
+
+/// Syncs `dir` and its files, because sled syncs neither its `conf` file nor the directory.
+fn sync_files(dir: &Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(dir)? {
+        File::open(entry?.path())?.sync_all()?;
+    }
+    File::open(dir)?.sync_all()
+}
+
+fn is_locked(error: &sled::Error) -> bool {
+    matches!(error, sled::Error::Io(io) if io.to_string().contains("could not acquire lock"))
+}
+
+fn convert(error: &sled::Error) -> Error {
+    match error {
+        sled::Error::Io(io) => Error::from_io(io),
+        sled::Error::Corruption { .. } | sled::Error::ReportableBug(_) => {
+            Error::Corrupt(format!("sled: {error}"))
+        }
+        _ => Error::Broken(format!("sled: {error}")),
+    }
+}
+
+fn bytes_of(value: sled::IVec) -> Bytes {
+    if value.len() <= MAX_COPIED_BYTES {
+        Bytes::copy_from_slice(&value)
+    } else {
+        Bytes::from_owner(value)
+    }
+}
+
+impl Tree {
+    fn range(
+        &self,
+        start: &[u8],
+        end: &[u8],
+    ) -> impl DoubleEndedIterator<Item = Result<(Bytes, Bytes), Error>> + use<> {
+        self.0.range(start..end).map(|entry| {
+            let (key, value) = entry.map_err(|e| convert(&e))?;
+            Ok((Bytes::copy_from_slice(&key), bytes_of(value)))
+        })
+    }
+}
+
+impl Live for Tree {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let value = self.0.get(key).map_err(|e| convert(&e))?;
+        Ok(value.map(bytes_of))
+    }
+
+    fn apply(&self, batch: &Batch) -> Result<(), Error> {
+        let mut changes = sled::Batch::default();
+        for op in &batch.ops {
+            match op {
+                Op::Put(key, value) => changes.insert(&key[..], &value[..]),
+                Op::Delete(key) => changes.remove(&key[..]),
+            }
+        }
+        self.0.apply_batch(changes).map_err(|e| convert(&e))
+    }
+
+    fn page(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        entries: usize,
+        bytes: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        if start >= end {
+            return Ok(Vec::new());
+        }
+        take_page(self.range(start, end), entries, bytes)
+    }
+}
+
+impl Backend for Sled {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.entries.live.get(key)
+    }
+
+    fn apply(&self, batch: &Batch) -> Result<(), Error> {
+        self.entries.apply(batch)
+    }
+
+    fn push(&self) -> Result<(), Error> {
+        self.database.flush().map_err(|e| convert(&e))?;
+        Ok(())
+    }
+
+    fn sync(&self) -> Result<(), Error> {
+        let mut failure = self.sync_failure.lock();
+        if let Some(error) = &*failure {
+            return Err(error.clone());
+        }
+        let synced = self.sync_count.record(&self.database, || {
+            self.push()?;
+            let synced = self.sync_blobs().and_then(|()| self.log.sync_data());
+            synced.map_err(|error| {
+                Error::Broken(format!("failed to sync {}: {error}", self.dir.display()))
+            })
+        });
+        if let Err(error) = &synced {
+            // The page cache still has the lost writes, and would serve them to the next open.
+            let bytes = self.log.metadata().map_or(0, |metadata| metadata.len());
+            crate::disk::page_cache::evict(&self.log, 0..bytes);
+            *failure = Some(error.clone());
+        }
+        synced
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8]) -> Scan {
+        self.entries.scan(start, end)
+    }
+
+    fn page(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        entries: usize,
+        bytes: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        self.entries.live.page(start, end, entries, bytes)
+    }
+
+    fn page_back(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        entries: usize,
+        bytes: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        if start >= end {
+            return Ok(Vec::new());
+        }
+        take_page(self.entries.live.range(start, end).rev(), entries, bytes)
+    }
+
+    fn stats(&self) -> Stats {
+        Stats {
+            bytes: self.database.size_on_disk().unwrap_or(0),
+            entries: None,
+            damaged: 0,
+            compaction: None,
+        }
+    }
+}
+
+impl Drop for Sled {
+    fn drop(&mut self) {
+        // A clean shutdown must not lose writes that were applied but not pushed.
+        if let Err(error) = self.sync() {
+            tracing::error!(%error, "failed to sync on close; the last writes may not be on disk");
+        }
+    }
+}

@@ -1,0 +1,455 @@
+//! Checksums of stored values, so that corruption is detected and repaired.
+//!
+//! Each value is prefixed with a format byte and a CRC32C of its key and itself, which is verified
+//! on read. A read that covers a corrupt value fails with [`Error::Corrupt`]. The memory backend
+//! has no checksums.
+//!
+//! This layer also shortens keys that are too long for the engine: fjall allows 65,535 bytes, but
+//! the longest client key yields a store key of 65,550. Such a key is stored as its first 65,518
+//! bytes plus a hash of the rest, and the rest is stored with the value. Keys that share those
+//! first bytes are ordered by the hash.
+//!
+//! - `values`: removes corrupt values, and records their loss.
+//! - `scrub`: verifies all values.
+
+mod scrub;
+mod values;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::backend::discard::Discard;
+use crate::backend::layout::{Compacted, Layout};
+use crate::backend::page::{Direction, Page, PageLimit};
+use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
+use crate::error::Error;
+use crate::integrity::scrub::ScrubStep;
+use crate::memory_limits::MemoryUse;
+
+use values::{Values, read_failure};
+
+#[doc(hidden)]
+pub use crate::compat::checksum_names::*;
+pub use crate::integrity::corruption::CorruptionLog;
+
+/// Maximum length of an engine key. Leaves one byte for the range bound just after it.
+const ENGINE_KEY_BYTES: usize = u16::MAX as usize - 1;
+
+/// Number of leading bytes of a long key that are kept in its engine key.
+const HEAD_BYTES: usize = ENGINE_KEY_BYTES - 16;
+
+const FORMAT: u8 = 1;
+
+/// Like [`FORMAT`], but the rest of a long key precedes the value.
+const FORMAT_LONG: u8 = 2;
+
+const ENVELOPE_BYTES: usize = 1 + 4;
+
+/// An engine that checksums its values.
+pub struct Checksummed<B> {
+    values: Arc<Values<B>>,
+}
+
+/// Returns the engine key for a long `key` and the suffix that does not fit into it. `None` if
+/// `key` is short enough to be stored unchanged.
+fn shorten(key: &[u8]) -> Option<(Bytes, &[u8])> {
+    if key.len() < ENGINE_KEY_BYTES {
+        return None;
+    }
+    let (head, rest) = key.split_at(HEAD_BYTES);
+    let mut engine_key = BytesMut::with_capacity(ENGINE_KEY_BYTES);
+    engine_key.put_slice(head);
+    engine_key.put_u128(xxh3_128(rest));
+    Some((engine_key.freeze(), rest))
+}
+
+fn encode(key: &Bytes, value: &[u8]) -> (Bytes, Bytes) {
+    let crc = crc32c::crc32c_append(crc32c::crc32c(key), value);
+    let envelope = |format: u8, more: usize| {
+        let mut encoded = BytesMut::with_capacity(ENVELOPE_BYTES + more + value.len());
+        encoded.put_u8(format);
+        encoded.put_u32_le(crc);
+        encoded
+    };
+    match shorten(key) {
+        None => {
+            let mut encoded = envelope(FORMAT, 0);
+            encoded.put_slice(value);
+            (key.clone(), encoded.freeze())
+        }
+        Some((engine_key, rest)) => {
+            let mut encoded = envelope(FORMAT_LONG, 4 + rest.len());
+            encoded.put_u32_le(u32::try_from(rest.len()).expect("a key is shorter than 4 GiB"));
+            encoded.put_slice(rest);
+            encoded.put_slice(value);
+            (engine_key, encoded.freeze())
+        }
+    }
+}
+
+/// Decodes and verifies the entry stored under `engine_key`. Returns `None` if it is corrupt.
+pub(crate) fn decode(engine_key: &Bytes, encoded: &Bytes) -> Option<(Bytes, Bytes)> {
+    let (format, rest) = encoded.split_first()?;
+    let (crc, _) = rest.split_first_chunk::<4>()?;
+    let mut value = encoded.slice(ENVELOPE_BYTES..);
+    let key = match *format {
+        FORMAT if engine_key.len() < ENGINE_KEY_BYTES => engine_key.clone(),
+        FORMAT_LONG if engine_key.len() == ENGINE_KEY_BYTES => {
+            let length = u32::from_le_bytes(*value.first_chunk::<4>()?) as usize;
+            let _ = value.split_to(4);
+            if length > value.len() {
+                return None;
+            }
+            let rest = value.split_to(length);
+            // The CRC does not cover the boundary between key and value; the hash does.
+            if engine_key[HEAD_BYTES..] != xxh3_128(&rest).to_be_bytes() {
+                return None;
+            }
+            [&engine_key[..HEAD_BYTES], &rest[..]].concat().into()
+        }
+        _ => return None,
+    };
+    let expected = crc32c::crc32c_append(crc32c::crc32c(&key), &value);
+    (expected == u32::from_le_bytes(*crc)).then_some((key, value))
+}
+
+/// Returns the engine range that contains all entries of `start..end`. If a bound is a long key, it
+/// may contain a few more.
+fn bounds(start: &[u8], end: &[u8]) -> (Bytes, Bytes) {
+    let head = |key: &[u8]| Bytes::copy_from_slice(&key[..key.len().min(HEAD_BYTES)]);
+    let end = if end.len() > HEAD_BYTES {
+        [&end[..HEAD_BYTES], &[0xff; 17]].concat().into()
+    } else {
+        head(end)
+    };
+    (head(start), end)
+}
+
+/// Returns a range of store keys that contains all entries of a range of engine keys.
+pub(crate) fn store_range(range: &Range<Bytes>) -> Range<Bytes> {
+    let head = |key: &Bytes| key.slice(..key.len().min(HEAD_BYTES));
+    if range.end.len() <= HEAD_BYTES {
+        return head(&range.start)..range.end.clone();
+    }
+    // Long keys with the same head are in no particular order, so include all of them.
+    let mut end = head(&range.end).to_vec();
+    while end.pop_if(|byte| *byte == u8::MAX).is_some() {}
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
+    head(&range.start)..end.into()
+}
+
+impl<B: Backend> Checksummed<B> {
+    /// Wraps `engine` with checksums. Reads of a corrupt value fail until it is overwritten.
+    pub fn new(engine: B) -> Checksummed<B> {
+        Checksummed::noting(engine, Arc::default())
+    }
+
+    /// Like [`Checksummed::new`], but records corruption in `damage`.
+    pub fn noting(engine: B, damage: Arc<CorruptionLog>) -> Checksummed<B> {
+        engine.report_to(&damage);
+        Checksummed {
+            values: Values::new(engine, damage),
+        }
+    }
+
+    /// Handles the corruption that the result of an engine's read may report.
+    fn checked<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        let values = &self.values;
+        let repairs_in_place = || values.engine.repairs_in_place();
+        result.map_err(|error| read_failure(&values.corruption, repairs_in_place(), error))
+    }
+
+    fn read(
+        &self,
+        (start, end): (&[u8], &[u8]),
+        direction: Direction,
+        mut limit: PageLimit,
+    ) -> Result<Page, Error> {
+        let (engine, mut page) = (&self.values.engine, Page::new());
+        let (from, to) = bounds(start, end);
+        let mut unread = from..to;
+        // The envelopes count towards the engine's limit, so one of its pages may not fill ours.
+        while start < end && limit.entries > 0 {
+            let (from, to, PageLimit { entries, bytes }) = (&unread.start, &unread.end, limit);
+            let stored = self.checked(match direction {
+                Direction::Forward => engine.page(from, to, entries, bytes),
+                Direction::Backward => engine.page_back(from, to, entries, bytes),
+            })?;
+            let has_more = limit.is_reached_by(&stored);
+            page.reserve(stored.len());
+            for (engine_key, encoded) in &stored {
+                let entry = decode(engine_key, encoded);
+                let entry = entry.ok_or_else(|| self.values.report(engine_key))?;
+                if (start..end).contains(&&entry.0[..]) {
+                    limit.take(&entry);
+                    page.push(entry);
+                }
+                if limit.entries == 0 {
+                    return Ok(page);
+                }
+            }
+            match stored.last() {
+                Some((last, _)) if has_more => {
+                    unread = direction.rest(&unread, &direction.through(&unread, last));
+                }
+                _ => break,
+            }
+        }
+        Ok(page)
+    }
+}
+
+impl<B> Drop for Checksummed<B> {
+    fn drop(&mut self) {
+        self.values.finish();
+    }
+}
+
+impl<B: Backend> Backend for Checksummed<B> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let shortened = shorten(key).map(|(engine_key, _)| engine_key);
+        let engine_key = shortened.as_deref().unwrap_or(key);
+        let Some(encoded) = self.checked(self.values.engine.get(engine_key))? else {
+            return Ok(None);
+        };
+        let value = match &shortened {
+            None => decode_value(key, &encoded).map(Some),
+            Some(engine_key) => decode(engine_key, &encoded)
+                .map(|(stored_key, value)| (stored_key[..] == *key).then_some(value)),
+        };
+        value.ok_or_else(|| self.values.report(engine_key))
+    }
+
+    fn apply(&self, batch: &Batch) -> Result<(), Error> {
+        let encode_op = |op: &Op| match op {
+            Op::Put(key, value) => {
+                let (engine_key, encoded) = encode(key, value);
+                Op::Put(engine_key, encoded)
+            }
+            Op::Delete(key) => {
+                Op::Delete(shorten(key).map_or_else(|| key.clone(), |(engine_key, _)| engine_key))
+            }
+        };
+        let ops = batch.ops.iter().map(encode_op).collect();
+        let _writing = self.values.writing.lock();
+        self.values.engine.apply(&Batch { ops, ..*batch })
+    }
+
+    fn push(&self) -> Result<(), Error> {
+        let _writing = self.values.writing.lock();
+        self.values.engine.push()
+    }
+
+    fn sync(&self) -> Result<(), Error> {
+        let _writing = self.values.writing.lock();
+        self.values.engine.sync()
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8]) -> Scan {
+        if start >= end {
+            return Box::new(std::iter::empty());
+        }
+        let (from, to) = bounds(start, end);
+        let range = Bytes::copy_from_slice(start)..Bytes::copy_from_slice(end);
+        let repairs_in_place = self.values.engine.repairs_in_place();
+        let corruption = Arc::clone(&self.values.corruption);
+        // A scan must not keep the engine open.
+        let values = Arc::downgrade(&self.values);
+        let entries = self.values.engine.scan(&from, &to);
+        Box::new(entries.filter_map(move |entry| match entry {
+            Ok((engine_key, encoded)) => match decode(&engine_key, &encoded) {
+                Some(entry) => range.contains(&entry.0).then_some(Ok(entry)),
+                None => Some(Err(match values.upgrade() {
+                    Some(values) => values.report(&engine_key),
+                    None => Error::Closed,
+                })),
+            },
+            Err(error) => Some(Err(read_failure(&corruption, repairs_in_place, error))),
+        }))
+    }
+
+    fn page(&self, start: &[u8], end: &[u8], entries: usize, bytes: usize) -> Result<Page, Error> {
+        self.read(
+            (start, end),
+            Direction::Forward,
+            PageLimit { entries, bytes },
+        )
+    }
+
+    fn page_back(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        entries: usize,
+        bytes: usize,
+    ) -> Result<Page, Error> {
+        self.read(
+            (start, end),
+            Direction::Backward,
+            PageLimit { entries, bytes },
+        )
+    }
+
+    fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
+        match self.values.engine.repairs_in_place() {
+            true => self.values.engine.scrub(cursor, max_bytes),
+            false => self.scrub_entries(cursor, max_bytes),
+        }
+    }
+
+    fn may_contain(&self, key: &[u8]) -> Result<bool, Error> {
+        let shortened = shorten(key).map(|(engine_key, _)| engine_key);
+        let engine_key = shortened.as_deref().unwrap_or(key);
+        match self.checked(self.values.engine.may_contain(engine_key)) {
+            Err(Error::Corrupt(_)) => Ok(true),
+            found => found,
+        }
+    }
+
+    fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {
+        if start.len().max(end.len()) <= HEAD_BYTES {
+            // This also drops corrupt entries.
+            let _writing = self.values.writing.lock();
+            return self.checked(self.values.engine.drop_range(start, end));
+        }
+        drop_by_pages(self, start, end)
+    }
+
+    fn tidy(&self, live: u64, prepare: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
+        self.values.engine.tidy(live, prepare)
+    }
+
+    fn discard(&self, discard: &Arc<Discard>) -> Result<(), Error> {
+        self.checked(self.values.engine.discard(discard))
+    }
+
+    fn compact(&self) -> Result<Compacted, Error> {
+        self.checked(self.values.engine.compact())
+    }
+
+    fn layout(&self) -> Layout {
+        self.values.engine.layout()
+    }
+
+    fn upgrade_layout(&self) -> Result<(), Error> {
+        self.values.engine.upgrade_layout()
+    }
+
+    fn take_damaged(&self) -> Vec<Bytes> {
+        self.values.corruption.take_keys()
+    }
+
+    fn memory_use(&self) -> MemoryUse {
+        self.values.engine.memory_use()
+    }
+
+    fn stats(&self) -> Stats {
+        Stats {
+            damaged: self.values.corruption.count(),
+            ..self.values.engine.stats()
+        }
+    }
+
+    fn is_volatile(&self) -> bool {
+        self.values.engine.is_volatile()
+    }
+}
+
+/// Decodes and verifies the value of a short `key`. Returns `None` if it is corrupt.
+fn decode_value(key: &[u8], encoded: &Bytes) -> Option<Bytes> {
+    let (format, rest) = encoded.split_first()?;
+    let (crc, value) = rest.split_first_chunk::<4>()?;
+    let expected = crc32c::crc32c_append(crc32c::crc32c(key), value);
+    let intact = *format == FORMAT && expected == u32::from_le_bytes(*crc);
+    intact.then(|| encoded.slice(ENVELOPE_BYTES..))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engines::memory::Memory;
+
+    /// Returns an engine with the keys `a` to `e`, of which `c` is corrupt.
+    fn damaged() -> Checksummed<Memory> {
+        let checked = Checksummed::new(Memory::new());
+        let (mut batch, mut damage) = (Batch::default(), Batch::default());
+        for key in ["a", "b", "c", "d", "e"] {
+            batch.put(Bytes::from(key), Bytes::from(key));
+        }
+        damage.put(Bytes::from("c"), Bytes::from("no checksum"));
+        checked.apply(&batch).unwrap();
+        checked.values.engine.apply(&damage).unwrap();
+        checked
+    }
+
+    #[test]
+    fn corrupt_value_is_an_error_and_reported_once() {
+        let checked = damaged();
+        for _ in 0..2 {
+            assert!(matches!(checked.get(b"c"), Err(Error::Corrupt(_))));
+            assert!(checked.scan(b"", b"z").nth(2).unwrap().is_err());
+        }
+        assert_eq!(checked.take_damaged(), ["c"]);
+        assert!(checked.get(b"c").is_err() && checked.take_damaged().is_empty());
+        assert_eq!(checked.stats().damaged, 5);
+    }
+
+    #[test]
+    fn page_fails_only_if_it_covers_a_corrupt_value() {
+        let checked = damaged();
+        for (entries, bytes, is_ok) in [(2, 99, true), (9, 4, true), (3, 99, false), (9, 5, false)]
+        {
+            assert_eq!(checked.page(b"a", b"z", entries, bytes).is_ok(), is_ok);
+            assert_eq!(checked.page_back(b"a", b"z", entries, bytes).is_ok(), is_ok);
+        }
+    }
+
+    #[test]
+    fn scrub_reads_every_value_once() {
+        let checked = damaged();
+        let (mut cursor, mut corrupt, mut steps) = (Some(Bytes::new()), 0, 0);
+        while let Some(at) = cursor {
+            let step = checked.scrub(&at, 1).unwrap();
+            (cursor, corrupt, steps) = (step.next, corrupt + step.corrupt.len(), steps + 1);
+        }
+        assert_eq!((corrupt, steps), (1, 6));
+    }
+
+    #[test]
+    fn range_of_a_shortened_key_contains_its_store_key() {
+        for byte in [0, 7, u8::MAX] {
+            let key = Bytes::from([&[1][..], &vec![byte; 70_000]].concat());
+            let (engine_key, _) = encode(&key, b"");
+            let after = crate::key_encoding::after(&engine_key);
+            assert!(store_range(&(engine_key..after)).contains(&key));
+        }
+    }
+
+    #[test]
+    fn bit_flip_truncation_and_wrong_key_are_detected() {
+        for length in [3, ENGINE_KEY_BYTES - 1, ENGINE_KEY_BYTES, 70_000] {
+            let key = Bytes::from(vec![b'k'; length]);
+            let (engine_key, encoded) = encode(&key, b"value");
+            assert!(engine_key.len() <= ENGINE_KEY_BYTES);
+            let value = Bytes::from_static(b"value");
+            assert_eq!(decode(&engine_key, &encoded), Some((key, value)));
+            for at in (0..encoded.len().min(16)).chain([encoded.len() - 1]) {
+                let mut flipped = encoded.to_vec();
+                flipped[at] ^= 1;
+                let decoded = decode(&engine_key, &Bytes::from(flipped));
+                assert!(decoded.is_none(), "{length} {at}");
+            }
+            for cut in 0..encoded.len().min(16) {
+                assert_eq!(decode(&engine_key, &encoded.slice(..cut)), None);
+            }
+            let mut other = engine_key.to_vec();
+            other[0] ^= 1;
+            assert_eq!(decode(&Bytes::from(other), &encoded), None);
+        }
+    }
+}
