@@ -69,13 +69,13 @@ use rkv_messages::message::{Message, ReplicaState, RequestId, Totals, VnodeId};
 use rkv_ring::{ClusterId, FlushWatermarks, NodeName, PartitionCount, RingId};
 use rkv_storage::{Error, Store};
 
-use crate::catch_up::CatchUp;
-use crate::handoff_in::HandoffIn;
+use crate::handoff::target::HandoffIn;
 use crate::phase::Phase;
+use crate::repair::catch_up::CatchUp;
 use crate::replica_store::{Contents, CountLimit, ReplicaStore};
-use crate::transfer_limits::TransferPermit;
+use crate::service::Vnode;
+use crate::transfer::permits::TransferPermit;
 use crate::view::View;
-use crate::vnode::Vnode;
 
 pub(crate) use commands::CommandEnv;
 pub use event::{BarrierTime, Cx, Effect, Event, ReplyTo, Request};

@@ -2,6 +2,40 @@
 
 #[doc(hidden)]
 pub use crate::BootKind as Beginning;
+#[doc(hidden)]
+pub use crate::handoff::hint_drain;
+#[doc(hidden)]
+pub use crate::handoff::source as handoff_out;
+#[doc(hidden)]
+pub use crate::handoff::target as handoff_in;
+#[doc(hidden)]
+pub use crate::repair::anti_entropy;
+#[doc(hidden)]
+pub use crate::repair::catch_up;
+#[doc(hidden)]
+pub use crate::repair::merkle_diff;
+#[doc(hidden)]
+pub use crate::repair::range_diff;
+#[doc(hidden)]
+pub use crate::replica_store::hint;
+#[doc(hidden)]
+pub use crate::replica_store::mask;
+#[doc(hidden)]
+pub use crate::service as vnode;
+#[doc(hidden)]
+pub use crate::service::handler;
+#[doc(hidden)]
+pub use crate::service::partition_reader;
+#[doc(hidden)]
+pub use crate::service::ping;
+#[doc(hidden)]
+pub use crate::transfer::budget;
+#[doc(hidden)]
+pub use crate::transfer::permits as transfer_limits;
+#[doc(hidden)]
+pub use crate::transfer::progress;
+#[doc(hidden)]
+pub use crate::transfer::throttle;
 
 #[doc(hidden)]
 #[deprecated(note = "use `FlushFilter`")]
@@ -32,7 +66,7 @@ pub type Weighed = crate::SizedMeta;
 #[doc(hidden)]
 #[deprecated(note = "use `anti_entropy`")]
 pub mod compare {
-    pub use crate::anti_entropy::*;
+    pub use crate::repair::anti_entropy::*;
 }
 
 #[doc(hidden)]
@@ -50,19 +84,19 @@ pub mod holding {
 #[doc(hidden)]
 #[deprecated(note = "use `transfer_limits`")]
 pub mod places {
-    pub use crate::transfer_limits::*;
+    pub use crate::transfer::permits::*;
 }
 
 #[doc(hidden)]
 #[deprecated(note = "use `range_diff`")]
 pub mod stretch {
-    pub use crate::range_diff::*;
+    pub use crate::repair::range_diff::*;
 }
 
 #[doc(hidden)]
 #[deprecated(note = "use `merkle_diff`")]
 pub mod survey {
-    pub use crate::merkle_diff::*;
+    pub use crate::repair::merkle_diff::*;
 }
 
 #[doc(hidden)]
@@ -89,18 +123,18 @@ pub(crate) mod actor_names {
 /// Re-exported by `anti_entropy`.
 pub(crate) mod anti_entropy_names {
     #[doc(hidden)]
-    pub use crate::anti_entropy::ExchangeMode as Aim;
+    pub use crate::repair::anti_entropy::ExchangeMode as Aim;
 
     #[doc(hidden)]
     #[deprecated(note = "use `Exchange`")]
-    pub type Comparison = crate::anti_entropy::Exchange;
+    pub type Comparison = crate::repair::anti_entropy::Exchange;
 }
 
 /// Re-exported by `hint`.
 pub(crate) mod hint_names {
     #[doc(hidden)]
     #[deprecated(note = "use `HintCounts`")]
-    pub type Addressed = crate::hint::HintCounts;
+    pub type Addressed = crate::replica_store::hint::HintCounts;
 }
 
 /// Re-exported by `host`.
@@ -116,11 +150,11 @@ pub(crate) mod host_names {
 pub(crate) mod merkle_diff_names {
     #[doc(hidden)]
     #[deprecated(note = "use `MAX_SPANS`")]
-    pub const MOST_SPANS: usize = crate::merkle_diff::MAX_SPANS;
+    pub const MOST_SPANS: usize = crate::repair::merkle_diff::MAX_SPANS;
 
     #[doc(hidden)]
     #[deprecated(note = "use `MerkleDiff`")]
-    pub type Survey = crate::merkle_diff::MerkleDiff;
+    pub type Survey = crate::repair::merkle_diff::MerkleDiff;
 }
 
 /// Re-exported by `metrics`.
@@ -134,15 +168,15 @@ pub(crate) mod metrics_names {
 pub(crate) mod range_diff_names {
     #[doc(hidden)]
     #[deprecated(note = "use `RangeDiff`")]
-    pub type Found = crate::range_diff::RangeDiff;
+    pub type Found = crate::repair::range_diff::RangeDiff;
 
     #[doc(hidden)]
     #[deprecated(note = "use `MAX_RANGE_ENTRIES`")]
-    pub const STRETCH_ENTRIES: usize = crate::range_diff::MAX_RANGE_ENTRIES;
+    pub const STRETCH_ENTRIES: usize = crate::repair::range_diff::MAX_RANGE_ENTRIES;
 
     #[doc(hidden)]
     #[deprecated(note = "use `RangeRequest`")]
-    pub type Stretch = crate::range_diff::RangeRequest;
+    pub type Stretch = crate::repair::range_diff::RangeRequest;
 }
 
 /// Re-exported by `replica_store`.
@@ -171,22 +205,22 @@ pub(crate) mod test_ring_names {
 pub(crate) mod transfer_limits_names {
     #[doc(hidden)]
     #[deprecated(note = "use `TransferPermit`")]
-    pub type Place = crate::transfer_limits::TransferPermit;
+    pub type Place = crate::transfer::permits::TransferPermit;
 
     #[doc(hidden)]
     #[deprecated(note = "use `TransferPermits`")]
-    pub type Places = crate::transfer_limits::TransferPermits;
+    pub type Places = crate::transfer::permits::TransferPermits;
 
     #[doc(hidden)]
     #[deprecated(note = "use `SMALL_HANDOFFS_PER_PERMIT`")]
-    pub const SMALL_AT_ONCE: usize = crate::transfer_limits::SMALL_HANDOFFS_PER_PERMIT;
+    pub const SMALL_AT_ONCE: usize = crate::transfer::permits::SMALL_HANDOFFS_PER_PERMIT;
 
     #[doc(hidden)]
     #[deprecated(note = "use `MAX_SMALL_BYTES`")]
-    pub const SMALL_BYTES: u64 = crate::transfer_limits::MAX_SMALL_BYTES;
+    pub const SMALL_BYTES: u64 = crate::transfer::permits::MAX_SMALL_BYTES;
 
     #[doc(hidden)]
-    pub use crate::transfer_limits::TransferClass as Turn;
+    pub use crate::transfer::permits::TransferClass as Turn;
 }
 
 /// Re-exported by `view`.
@@ -200,28 +234,28 @@ pub(crate) mod view_names {
 pub(crate) mod vnode_names {
     #[doc(hidden)]
     #[deprecated(note = "use `FlushFilter`")]
-    pub type Cut = crate::vnode::FlushFilter;
+    pub type Cut = crate::service::FlushFilter;
 
     #[doc(hidden)]
-    pub use crate::vnode::ElementAction as Fate;
+    pub use crate::service::ElementAction as Fate;
 
     #[doc(hidden)]
     #[deprecated(note = "use `EntryLookup`")]
-    pub type Held<'a> = crate::vnode::EntryLookup<'a>;
+    pub type Held<'a> = crate::service::EntryLookup<'a>;
 
     #[doc(hidden)]
     #[deprecated(note = "use `WriteMeta`")]
-    pub type Known = crate::vnode::WriteMeta;
+    pub type Known = crate::service::WriteMeta;
 
     #[doc(hidden)]
     #[deprecated(note = "use `BorrowedLookup`")]
-    pub type Look<'a> = crate::vnode::BorrowedLookup<'a>;
+    pub type Look<'a> = crate::service::BorrowedLookup<'a>;
 
     #[doc(hidden)]
     #[deprecated(note = "use `EntryMeta`")]
-    pub type Nature = crate::vnode::EntryMeta;
+    pub type Nature = crate::service::EntryMeta;
 
     #[doc(hidden)]
     #[deprecated(note = "use `SizedMeta`")]
-    pub type Weighed = crate::vnode::SizedMeta;
+    pub type Weighed = crate::service::SizedMeta;
 }

@@ -51,15 +51,15 @@ use rkv_ring::{Incarnation, NodeName, Partition, Ring, RingId};
 use rkv_storage::{Error, Space, Store};
 
 use crate::actor::{Actor, Event, ReplyTo, Request, asking_copy};
-use crate::budget::Budget;
 use crate::fault::Fault;
 use crate::metrics::{Counters, Metrics};
 use crate::phase::Phase;
 use crate::router::Route;
+use crate::service::Service;
 use crate::settings::{Limits, Settings};
-use crate::transfer_limits::TransferPermits;
+use crate::transfer::budget::Budget;
+use crate::transfer::permits::TransferPermits;
 use crate::view::{ServiceNames, View};
-use crate::vnode::Service;
 use crate::world::World;
 
 use fence::{Parked, no_such_service};

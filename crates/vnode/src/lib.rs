@@ -52,50 +52,35 @@
 //! | trouble | alarm |
 
 pub mod actor;
-pub mod anti_entropy;
-pub mod budget;
-pub mod catch_up;
 mod compat;
 pub mod fault;
-pub mod handler;
-pub mod handoff_in;
-pub mod handoff_out;
-pub mod hint;
-pub mod hint_drain;
+pub mod handoff;
 pub mod host;
-pub mod mask;
-pub mod merkle_diff;
 pub mod metrics;
-pub mod partition_reader;
 pub mod phase;
-pub mod ping;
-pub mod progress;
-pub mod range_diff;
-mod read_barrier;
+pub mod repair;
 pub mod replica_store;
 pub(crate) mod resize;
 pub mod router;
+pub mod service;
 pub mod settings;
 pub mod test_ring;
-pub mod throttle;
-mod transaction;
-pub mod transfer_limits;
+pub mod transfer;
 pub mod view;
-pub mod vnode;
 pub mod world;
 
 #[doc(hidden)]
 pub use compat::*;
 pub use fault::Fault;
-pub use handler::HandlerService;
 pub use host::{BootKind, Host, HostEvents, is_replicated};
 pub use phase::Phase;
 pub use rkv_messages::handler::{Entries, Handler, HandlerError};
 pub use router::Router;
-pub use settings::{Limits, Settings};
-pub use view::{ServiceNames, View};
-pub use vnode::{
+pub use service::handler::HandlerService;
+pub use service::{
     Context, Decision, ElementAction, EntryMeta, FlushFilter, Merged, Service, SizedMeta, Vnode,
     WriteMeta,
 };
+pub use settings::{Limits, Settings};
+pub use view::{ServiceNames, View};
 pub use world::World;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rkv_messages::message::Message;
 
-use crate::budget::Urgency;
+use crate::transfer::budget::Urgency;
 
 #[doc(hidden)]
 pub use crate::compat::metrics_names::*;

@@ -17,8 +17,10 @@
 
 mod collections;
 mod count;
+pub mod hint;
 mod inherit;
 mod initial_count;
+pub mod mask;
 mod tree;
 mod watermarks;
 
@@ -32,9 +34,9 @@ use rkv_storage::{Batch, Error, Space, Store, StoreKey};
 use smallvec::SmallVec;
 
 use crate::actor::Effect;
-use crate::hint::{Hint, HintCounts};
-use crate::mask::Mask;
-use crate::vnode::{EntryMeta, FlushFilter, SizedMeta, Vnode, WriteMeta};
+use crate::replica_store::hint::{Hint, HintCounts};
+use crate::replica_store::mask::Mask;
+use crate::service::{EntryMeta, FlushFilter, SizedMeta, Vnode, WriteMeta};
 
 use count::{Tally, earlier, newest_of_hint, note_newest};
 use initial_count::InitialCount;

@@ -20,8 +20,8 @@ use rkv_storage::{Backend, Faults, Store};
 use crate::fault::Fault;
 use crate::host::{BootKind, Host, HostEvents};
 use crate::router::Route;
+use crate::service::Service;
 use crate::settings::Settings;
-use crate::vnode::Service;
 use crate::world::World;
 
 #[doc(hidden)]

@@ -8,9 +8,9 @@
 use rkv_ring::{NodeName, RingId};
 
 use super::{Actor, Cx, Effect};
-use crate::anti_entropy::{Exchange, ExchangeMode};
 use crate::phase::Phase;
-use crate::transfer_limits::TransferPermit;
+use crate::repair::anti_entropy::{Exchange, ExchangeMode};
+use crate::transfer::permits::TransferPermit;
 use crate::view::View;
 
 /// The delay after an exchange that the peer has rejected.

@@ -4,9 +4,9 @@ use rkv_quorum::clock::Timestamp;
 
 use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
-use crate::anti_entropy::Exchange;
-use crate::catch_up::CatchUp;
 use crate::phase::Phase;
+use crate::repair::anti_entropy::Exchange;
+use crate::repair::catch_up::CatchUp;
 
 impl Actor {
     /// Advances the catch-up. The replica starts serving once enough exchanges have completed and

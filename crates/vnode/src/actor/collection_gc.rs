@@ -11,7 +11,7 @@ use super::writes::{self, Continuation};
 use super::{Actor, Cx, Effect};
 use crate::phase::Phase;
 use crate::replica_store::Write;
-use crate::vnode::ElementAction;
+use crate::service::ElementAction;
 
 /// Limits on the work per tick.
 const PAGE_ENTRIES: usize = 512;

@@ -14,11 +14,11 @@ use super::forwarding::Gate;
 use super::writes::{Continuation, PendingReply};
 use super::{Actor, Cx, Effect, ReplyTo, Request};
 use crate::fault::Fault;
-use crate::partition_reader::PartitionReader;
 use crate::phase::Phase;
 use crate::replica_store::{ReplicaStore, Write};
+use crate::service::partition_reader::PartitionReader;
+use crate::service::{Call, CallDecision, Context, Decision, Vnode};
 use crate::view::View;
-use crate::vnode::{Call, CallDecision, Context, Decision, Vnode};
 
 /// The inputs from which a service's [`Context`] is built.
 #[derive(Clone, Copy)]

@@ -8,9 +8,9 @@ use rkv_ring::{NodeName, RingId, Slot};
 
 use super::commands::answer;
 use super::{Actor, Cx, Effect, ReplyTo, Request};
-use crate::anti_entropy::{Exchange, ExchangeMode};
 use crate::phase::Phase;
-use crate::read_barrier::{ReadBarrier, WriteCounts};
+use crate::repair::anti_entropy::{Exchange, ExchangeMode};
+use crate::repair::read_barrier::{ReadBarrier, WriteCounts};
 use crate::replica_store::MAX_QUEUED_WRITES;
 
 /// How long a command waits for an exchange before it is left to another owner.

@@ -17,11 +17,11 @@ use rkv_storage::{Error, Space, StoreKey};
 use super::commands::answer;
 use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
-use crate::anti_entropy::{Exchange, ExchangeMode};
 use crate::fault::Fault;
-use crate::hint::Hint;
 use crate::phase::Phase;
+use crate::repair::anti_entropy::{Exchange, ExchangeMode};
 use crate::replica_store::Write;
+use crate::replica_store::hint::Hint;
 
 /// How many anti-entropy intervals to wait for members that do not adopt the ring. A member with a
 /// full disk cannot, and is then treated as unreachable: its requests under the old ring are

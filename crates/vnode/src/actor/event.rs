@@ -5,11 +5,11 @@ use rkv_messages::message::{Answer, Command, Message, RequestId, Role, VnodeId};
 use rkv_ring::NodeName;
 use rkv_storage::{Batch, Error, Store};
 
-use crate::budget::{Budget, Urgency};
 use crate::metrics::Counters;
 use crate::phase::Phase;
 use crate::settings::{Limits, Settings};
-use crate::transfer_limits::{TransferClass, TransferPermit, TransferPermits};
+use crate::transfer::budget::{Budget, Urgency};
+use crate::transfer::permits::{TransferClass, TransferPermit, TransferPermits};
 use crate::view::View;
 
 /// The destination of a reply.

@@ -9,15 +9,15 @@ use rkv_ring::NodeName;
 
 use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
-use crate::anti_entropy::{Compared, Exchange};
-use crate::budget::Urgency;
-use crate::catch_up::CatchUp;
 use crate::fault::Fault;
-use crate::merkle_diff;
 use crate::phase::Phase;
-use crate::range_diff::{self, FILL_BYTES, RangeDiff, RangeRequest};
+use crate::repair::anti_entropy::{Compared, Exchange};
+use crate::repair::catch_up::CatchUp;
+use crate::repair::merkle_diff;
+use crate::repair::range_diff::{self, FILL_BYTES, RangeDiff, RangeRequest};
 use crate::replica_store::Contents;
-use crate::transfer_limits::{TransferClass, TransferPermit};
+use crate::transfer::budget::Urgency;
+use crate::transfer::permits::{TransferClass, TransferPermit};
 
 /// Returns the replica's exchanges, except the one that belongs to a handoff session. Unlike a
 /// method, this leaves the actor's other fields available.

@@ -14,8 +14,8 @@ use rkv_storage::{Error, Store};
 use super::Actor;
 use super::commands::{CommandEnv, failed};
 use crate::replica_store::Write;
+use crate::service::Decision;
 use crate::view::View;
-use crate::vnode::Decision;
 
 impl Actor {
     /// Returns whether this command, addressed to an owner, can take the fast path.

@@ -12,11 +12,11 @@ use super::backoff::Backoff;
 use super::forwarding::Gate;
 use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
-use crate::anti_entropy::Exchange;
-use crate::handoff_out::{HandoffOut, Stage};
+use crate::handoff::source::{HandoffOut, Stage};
 use crate::phase::Phase;
+use crate::repair::anti_entropy::Exchange;
 use crate::replica_store::Contents;
-use crate::transfer_limits::{MAX_SMALL_BYTES, TransferClass, TransferPermit};
+use crate::transfer::permits::{MAX_SMALL_BYTES, TransferClass, TransferPermit};
 
 /// The interval at which readiness is reported until an epoch decides the handoff.
 const READY_REPEAT_MS: u64 = 500;

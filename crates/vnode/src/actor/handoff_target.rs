@@ -21,10 +21,10 @@ use rkv_storage::Space;
 use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
 use crate::fault::Fault;
-use crate::handoff_in::{HandoffIn, Mark, Stream};
+use crate::handoff::target::{HandoffIn, Mark, Stream};
 use crate::phase::Phase;
 use crate::replica_store::Write;
-use crate::vnode::Merged;
+use crate::service::Merged;
 
 /// The fields of a [`Message::HandoffOpen`].
 struct Opening {

@@ -9,11 +9,11 @@ use super::backoff::Backoff;
 use super::commands::{answer, bad_key, failed};
 use super::writes::{Continuation, PendingReply};
 use super::{Actor, Cx, Effect, Request};
-use crate::hint::Hint;
-use crate::hint_drain::HintDrain;
+use crate::handoff::hint_drain::HintDrain;
+use crate::replica_store::hint::Hint;
 use crate::replica_store::{Contents, Write};
-use crate::transfer_limits::{TransferClass, TransferPermit};
-use crate::vnode::{Context, Decision, Merged};
+use crate::service::{Context, Decision, Merged};
+use crate::transfer::permits::{TransferClass, TransferPermit};
 
 /// The state of a replica's hint delivery.
 #[derive(Debug, Default)]

@@ -18,9 +18,9 @@ use rkv_storage::{Batch, Error, Space, Store, StoreKey};
 
 use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
-use crate::hint::{Head, Hint};
 use crate::phase::Phase;
-use crate::vnode::Merged;
+use crate::replica_store::hint::{Head, Hint};
+use crate::service::Merged;
 
 /// Limits on the entries and bytes converted per batch.
 const PAGE_ENTRIES: usize = 1024;

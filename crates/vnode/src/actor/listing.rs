@@ -13,9 +13,9 @@ use rkv_storage::{Error, Space, StoreKey};
 
 use super::commands::{answer, bad_key, failed};
 use super::{Actor, Cx, Effect, ReplyTo, Request};
-use crate::hint::Hint;
 use crate::phase::Phase;
-use crate::range_diff::FILL_BYTES;
+use crate::repair::range_diff::FILL_BYTES;
+use crate::replica_store::hint::Hint;
 
 /// Maximum number of entries scanned for one reply.
 const MAX_SCANNED_ENTRIES: usize = 4096;

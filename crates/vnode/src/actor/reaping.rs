@@ -14,7 +14,7 @@
 //! is removed, and the highest removed timestamp is persisted in the same batch. A put of a missing
 //! key at or below that timestamp is rejected and restamped. A new ring or a clock jump restarts
 //! the proof. An owner that still has such a tombstone sends it in anti-entropy only if the peer
-//! has an older version (`crate::range_diff`).
+//! has an older version (`crate::repair::range_diff`).
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,7 @@ use super::{Actor, BarrierTime, Cx, Effect};
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::replica_store::Write;
-use crate::vnode::EntryMeta;
+use crate::service::EntryMeta;
 
 /// Limits on the work per tick.
 const PAGE_ENTRIES: usize = 256;

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rkv_ring::NodeName;
 
 use super::{Actor, Cx, Effect};
-use crate::anti_entropy::{Exchange, ExchangeMode};
 use crate::phase::Phase;
-use crate::transfer_limits::{TransferClass, TransferPermit};
+use crate::repair::anti_entropy::{Exchange, ExchangeMode};
+use crate::transfer::permits::{TransferClass, TransferPermit};
 
 /// The delay after an aborted exchange.
 const PAUSE_MS: u64 = 500;

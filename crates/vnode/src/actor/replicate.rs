@@ -18,7 +18,7 @@ use super::confirmation::sender;
 use super::writes::{Continuation, PendingReply, is_writing};
 use super::{Actor, Cx, Effect};
 use crate::replica_store::{MAX_QUEUED_WRITES, Write};
-use crate::vnode::Merged;
+use crate::service::Merged;
 
 const FOREIGN_WRITE: &str = "the service wrote a key that does not belong to this partition";
 

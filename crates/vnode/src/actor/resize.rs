@@ -16,7 +16,7 @@ use super::hints::HintDelivery;
 use super::watermarks::Sweep;
 use super::{Actor, Cx, Effect, Event};
 use crate::phase::{Phase, Record};
-use crate::vnode::Vnode;
+use crate::service::Vnode;
 
 /// The parameters of a replica that takes over slots from closed replicas.
 pub(crate) struct Successor {

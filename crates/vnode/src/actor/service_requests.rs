@@ -13,9 +13,9 @@ use rkv_messages::service::{VnodeRequest, pack, unpack};
 use super::commands::{answer, rejected};
 use super::writes::PendingReply;
 use super::{Actor, Cx, Effect, Request};
-use crate::partition_reader::{PartitionReader, user_key};
 use crate::phase::Phase;
-use crate::vnode::Merged;
+use crate::service::Merged;
+use crate::service::partition_reader::{PartitionReader, user_key};
 
 impl Actor {
     /// Handles a command that carries a [`VnodeRequest`].

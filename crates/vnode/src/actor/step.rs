@@ -3,9 +3,9 @@
 use rkv_messages::message::RequestId;
 
 use super::Actor;
-use crate::catch_up::CatchUp;
-use crate::handoff_out::Stage;
+use crate::handoff::source::Stage;
 use crate::phase::Phase;
+use crate::repair::catch_up::CatchUp;
 
 /// A step of a transfer or other background task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

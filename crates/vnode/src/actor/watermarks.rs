@@ -1,7 +1,7 @@
 //! Applies a raised flush watermark to a replica.
 //!
 //! From the replica's next event on, all data at or below the watermark counts as deleted: it is
-//! excluded from the totals and hidden from reads ([`crate::mask`]). A sweep removes it from the
+//! excluded from the totals and hidden from reads ([`crate::replica_store::mask`]). A sweep removes it from the
 //! store later, page by page and a few replicas at a time. Correctness does not depend on the
 //! sweep's progress.
 

@@ -8,7 +8,7 @@ use rkv_storage::{Batch, Error, Store, StoreKey};
 use super::commands::{answer, failed, failed_here};
 use super::forwarding::{Gate, Gated};
 use super::{Actor, Cx, Effect, ReplyTo};
-use crate::handoff_in::Stream;
+use crate::handoff::target::Stream;
 use crate::phase::{Phase, Record};
 use crate::replica_store::Write;
 

@@ -19,8 +19,8 @@ use super::{Host, HostEvents};
 use crate::actor::{Actor, CommandEnv, Cx, Effect, Event, ReplyTo, Request};
 use crate::phase::Phase;
 use crate::replica_store::MAX_QUEUED_WRITES;
+use crate::service::Service;
 use crate::view::View;
-use crate::vnode::Service;
 
 /// An actor and its queued events.
 pub(super) struct Mailbox {

@@ -13,9 +13,9 @@ use crate::fault::Fault;
 use crate::phase::{Phase, Record};
 use crate::replica_store::CountLimit;
 use crate::resize::{self, Records};
+use crate::service::Service;
 use crate::settings::Settings;
 use crate::view::View;
-use crate::vnode::Service;
 
 /// The part of a replica that is counted before the node starts. The host counts the rest.
 const COUNT_AT_OPEN: CountLimit = CountLimit {

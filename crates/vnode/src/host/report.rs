@@ -6,9 +6,9 @@ use rkv_ring::handoff::PAUSED;
 
 use super::Host;
 use crate::actor::Actor;
-use crate::handoff_out::Stage;
+use crate::handoff::source::Stage;
 use crate::phase::Phase;
-use crate::progress::{Amount, Progress};
+use crate::transfer::progress::{Amount, Progress};
 use crate::view::View;
 
 impl Host {

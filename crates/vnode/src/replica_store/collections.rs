@@ -9,7 +9,7 @@ use rkv_quorum::clock::Timestamp;
 use rkv_storage::{Error, Store, StoreKey};
 
 use super::{Contents, ReplicaStore};
-use crate::vnode::{ElementAction, EntryMeta, Vnode};
+use crate::service::{ElementAction, EntryMeta, Vnode};
 
 /// The number of elements read per page.
 const PAGE_ENTRIES: usize = 64;

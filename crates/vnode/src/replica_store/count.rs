@@ -11,8 +11,8 @@ use smallvec::SmallVec;
 
 use super::ReplicaStore;
 use super::tree::Tree;
-use crate::hint::{Hint, HintCounts};
-use crate::vnode::{EntryMeta, SizedMeta, Vnode};
+use crate::replica_store::hint::{Hint, HintCounts};
+use crate::service::{EntryMeta, SizedMeta, Vnode};
 
 const COUNT_PAGE_ENTRIES: usize = 4096;
 const COUNT_PAGE_BYTES: usize = 4 << 20;

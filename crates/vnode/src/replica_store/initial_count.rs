@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rkv_storage::{Error, Space, Store};
 
 use super::ReplicaStore;
-use crate::vnode::{SizedMeta, Vnode};
+use crate::service::{SizedMeta, Vnode};
 
 /// The amount that one step of a count reads. The last entry may exceed `bytes`.
 #[derive(Debug, Clone, Copy)]

@@ -5,8 +5,8 @@ use rkv_ring::FlushWatermarks;
 use rkv_storage::{Error, Space, Store, StoreKey};
 
 use super::{ReplicaStore, Write};
-use crate::hint::Hint;
-use crate::vnode::Vnode;
+use crate::replica_store::hint::Hint;
+use crate::service::Vnode;
 
 impl ReplicaStore {
     /// Returns the current flush watermarks.

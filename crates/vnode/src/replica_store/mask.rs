@@ -4,8 +4,8 @@ use bytes::Bytes;
 use rkv_ring::FlushWatermarks;
 use rkv_storage::{Space, StoreKey};
 
-use crate::hint::Hint;
-use crate::vnode::FlushFilter;
+use crate::replica_store::hint::Hint;
+use crate::service::FlushFilter;
 
 /// Filters a replica's entries by the flush watermarks.
 pub struct Mask {

@@ -4,11 +4,11 @@
 //! bucket; nothing more is sent until the debt is repaid. More urgent transfers may run a larger
 //! debt, so hints take priority over repair, and repair over handoff. Writes forwarded during a
 //! handoff are client traffic and are not counted. Handoffs also yield to requests: see
-//! [`crate::throttle`].
+//! [`crate::transfer::throttle`].
 
 use parking_lot::Mutex;
 
-use crate::throttle::Throttle;
+use crate::transfer::throttle::Throttle;
 
 /// The priority class of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,6 +12,11 @@
 //! `handoff_starting`, `handoff_finished`, `handoff_cancelled`, `start` and `stop`. The framework
 //! itself implements the equivalents of `is_empty`, `delete` and the fold.
 
+pub mod handler;
+pub mod partition_reader;
+pub mod ping;
+pub(crate) mod transaction;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -20,7 +25,7 @@ use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_quorum::clock::Timestamp;
 use rkv_ring::{FlushWatermarks, NodeName, Partition};
 
-use crate::partition_reader::PartitionReader;
+use crate::service::partition_reader::PartitionReader;
 
 #[doc(hidden)]
 pub use crate::compat::vnode_names::*;

@@ -1,6 +1,6 @@
 //! Compares a key range ("stretch") of the local replica with a peer's digests.
 //!
-//! This is the responder's side of an anti-entropy exchange. [`crate::anti_entropy`] is the
+//! This is the responder's side of an anti-entropy exchange. [`crate::repair::anti_entropy`] is the
 //! initiator's.
 
 use bytes::Bytes;

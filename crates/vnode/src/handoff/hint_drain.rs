@@ -14,12 +14,12 @@ use rkv_ring::NodeName;
 use rkv_storage::{Error, Space, StoreKey};
 
 use crate::actor::{Cx, Effect, Ids};
-use crate::budget::Urgency;
 use crate::fault::Fault;
-use crate::hint::Hint;
-use crate::progress::{Amount, Progress};
+use crate::replica_store::hint::Hint;
 use crate::replica_store::{Contents, ReplicaStore, Write};
-use crate::vnode::Merged;
+use crate::service::Merged;
+use crate::transfer::budget::Urgency;
+use crate::transfer::progress::{Amount, Progress};
 
 const PAGE_ENTRIES: usize = 512;
 const PAGE_BYTES: usize = 512 << 10;

@@ -21,11 +21,11 @@ use rkv_ring::{NodeName, RingId};
 use rkv_storage::{Error, Space};
 
 use crate::actor::{Cx, Effect, Ids};
-use crate::anti_entropy::{Exchange, ExchangeMode};
-use crate::budget::Urgency;
 use crate::fault::Fault;
-use crate::progress::{Amount, Progress};
+use crate::repair::anti_entropy::{Exchange, ExchangeMode};
 use crate::replica_store::{Contents, ReplicaStore};
+use crate::transfer::budget::Urgency;
+use crate::transfer::progress::{Amount, Progress};
 
 /// How long to wait for an outstanding reply from the target before aborting the session.
 pub const SILENCE_MS: u64 = 2_000;

@@ -14,8 +14,8 @@ use rkv_messages::message::{Message, RangeHash, RequestId, Span, SpanHash, Vnode
 use rkv_ring::NodeName;
 
 use crate::actor::{Cx, Effect, Ids};
-use crate::budget::Urgency;
 use crate::replica_store::ReplicaStore;
+use crate::transfer::budget::Urgency;
 
 #[doc(hidden)]
 pub use crate::compat::merkle_diff_names::*;

@@ -1,8 +1,8 @@
 //! Anti-entropy: compares two replicas of a partition and sends the missing entries.
 //!
-//! The initiator finds the slot spans that differ ([`crate::merkle_diff`]) and scans its entries in
+//! The initiator finds the slot spans that differ ([`crate::repair::merkle_diff`]) and scans its entries in
 //! those spans in key order. For each key range it sends the digests of its entries. The responder
-//! ([`crate::range_diff`]) replies with the entries it needs and, in a two-way exchange, includes
+//! ([`crate::repair::range_diff`]) replies with the entries it needs and, in a two-way exchange, includes
 //! the entries that the initiator needs. Missing entries are sent, merged and synced before the
 //! scan continues. Every step is a merge, so concurrent writes and repeated steps are safe.
 //!
@@ -30,11 +30,11 @@ use rkv_ring::NodeName;
 use rkv_storage::Error;
 
 use crate::actor::{Cx, Effect, Ids};
-use crate::budget::Urgency;
-use crate::merkle_diff::{self, Differing, MerkleDiff};
-use crate::progress::{Amount, Progress};
-use crate::range_diff::{self, FILL_BYTES, MAX_RANGE_ENTRIES};
+use crate::repair::merkle_diff::{self, Differing, MerkleDiff};
+use crate::repair::range_diff::{self, FILL_BYTES, MAX_RANGE_ENTRIES};
 use crate::replica_store::{Contents, ReplicaStore};
+use crate::transfer::budget::Urgency;
+use crate::transfer::progress::{Amount, Progress};
 
 #[doc(hidden)]
 pub use crate::compat::anti_entropy_names::*;

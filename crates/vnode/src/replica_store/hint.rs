@@ -10,7 +10,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use rkv_ring::{NodeName, RingId};
 use serde::{Deserialize, Serialize};
 
-use crate::progress::Amount;
+use crate::transfer::progress::Amount;
 
 #[doc(hidden)]
 pub use crate::compat::hint_names::*;

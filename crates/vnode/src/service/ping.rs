@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_ring::Partition;
 
-use crate::vnode::{Context, Decision, Merged, Service, Vnode};
+use crate::service::{Context, Decision, Merged, Service, Vnode};
 
 /// The ID of the ping service.
 pub const PING: ServiceId = ServiceId(0);

@@ -12,7 +12,7 @@
 use rkv_messages::message::VnodeId;
 use rkv_ring::{NodeName, Status};
 
-use crate::anti_entropy::{Exchange, ExchangeMode};
+use crate::repair::anti_entropy::{Exchange, ExchangeMode};
 use crate::replica_store::ReplicaStore;
 use crate::view::View;
 

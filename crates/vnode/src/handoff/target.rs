@@ -13,7 +13,7 @@ use rkv_ring::NodeName;
 
 use crate::actor::Cx;
 use crate::fault::Fault;
-use crate::transfer_limits::TransferPermit;
+use crate::transfer::permits::TransferPermit;
 
 /// Maximum number of out-of-order messages buffered per stream. A correct source's window is
 /// smaller.
@@ -161,7 +161,7 @@ impl HandoffIn {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transfer_limits::TransferPermits;
+    use crate::transfer::permits::TransferPermits;
 
     fn totals(entries: u64) -> Totals {
         Totals {

@@ -7,8 +7,8 @@ use rkv_messages::handler::{Entries, Handler, HandlerError, decode, encode};
 use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_ring::{NodeName, Partition};
 
-use crate::transaction::{Transaction, deleted_ms, time_of, value_of};
-use crate::vnode::{Call, CallDecision, Context, Decision, EntryMeta, Merged, Service, Vnode};
+use crate::service::transaction::{Transaction, deleted_ms, time_of, value_of};
+use crate::service::{Call, CallDecision, Context, Decision, EntryMeta, Merged, Service, Vnode};
 
 type Factory<H> = Arc<dyn Fn(Partition) -> H + Send + Sync>;
 

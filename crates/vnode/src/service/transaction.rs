@@ -19,8 +19,8 @@ use rkv_quorum::clock::Timestamp;
 use rkv_ring::{NodeName, Partition};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::partition_reader::{PartitionReader, cursor_of, user_key};
-use crate::vnode::Context;
+use crate::service::Context;
+use crate::service::partition_reader::{PartitionReader, cursor_of, user_key};
 
 const MAX_KEY_BYTES: usize = 4 << 10;
 /// Limits on the writes of one command.

@@ -1,0 +1,5 @@
+//! TODO: describe this directory.
+
+pub mod hint_drain;
+pub mod source;
+pub mod target;
