@@ -1,11 +1,13 @@
 //! The interface that every storage engine implements.
+//!
+//! - `page`: the direction and limit of a range read.
+//! - [`discard`]: removal of unused key prefixes.
+//! - [`layout`]: the versions of the disk layout.
 
 pub mod discard;
 pub mod layout;
 pub(crate) mod page;
 
-use std::fmt;
-use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -20,6 +22,8 @@ use crate::integrity::scrub::ScrubStep;
 use crate::key_encoding::after;
 use crate::memory_limits::MemoryUse;
 use crate::problem::Problem;
+
+pub use crate::backend_kind::{BackendKind, NotABackend};
 
 /// An iterator over entries in key order.
 pub type Scan = Box<dyn Iterator<Item = Result<(Bytes, Bytes), Error>> + Send>;
@@ -419,58 +423,4 @@ pub fn by_parts(
             }
         }
     })
-}
-
-/// The available storage engines.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum BackendKind {
-    /// In memory; all data is lost when the process exits.
-    Memory,
-    /// sled 0.34.
-    Sled,
-    /// fjall 3, the durable default.
-    Fjall,
-}
-
-impl BackendKind {
-    /// All engines.
-    pub const ALL: [BackendKind; 3] = [BackendKind::Memory, BackendKind::Sled, BackendKind::Fjall];
-
-    /// Returns whether this program was built with the engine's Cargo feature.
-    pub fn is_built(self) -> bool {
-        match self {
-            BackendKind::Memory => true,
-            BackendKind::Sled => cfg!(feature = "sled"),
-            BackendKind::Fjall => cfg!(feature = "fjall"),
-        }
-    }
-
-    /// Returns the name used in the configuration.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            BackendKind::Memory => "memory",
-            BackendKind::Sled => "sled",
-            BackendKind::Fjall => "fjall",
-        }
-    }
-}
-
-impl fmt::Display for BackendKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
-    }
-}
-
-/// The error for an unknown backend name.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("storage.backend must be `memory`, `sled` or `fjall`, not `{0}`")]
-pub struct NotABackend(pub String);
-
-impl FromStr for BackendKind {
-    type Err = NotABackend;
-    fn from_str(name: &str) -> Result<BackendKind, NotABackend> {
-        let mut all = BackendKind::ALL.into_iter();
-        all.find(|kind| kind.as_str() == name)
-            .ok_or_else(|| NotABackend(name.to_owned()))
-    }
 }

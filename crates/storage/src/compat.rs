@@ -34,6 +34,7 @@ pub use crate::layers::reopen;
 pub use crate::store::commit;
 #[doc(hidden)]
 pub use crate::store::direct;
+
 #[doc(hidden)]
 #[deprecated(note = "use `WriteTicket`")]
 pub type Awaited = crate::WriteTicket;

@@ -16,10 +16,9 @@ use bytes::Bytes;
 
 use crate::backend::{Backend, Batch, Op, Scan};
 use crate::engines::custom::CustomBackend;
-use crate::error::{Error, OpenError};
+use crate::error::{Error, OpenError, panic_message};
 use crate::key_encoding::{Space, StoreKey};
 use crate::memory_limits::MemoryLimits;
-use crate::open::panic_message;
 
 /// The first contract test that a backend failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

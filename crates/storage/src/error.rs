@@ -1,9 +1,10 @@
 //! The errors of a store.
 
-use std::io;
+use std::any::Any;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use crate::backend::BackendKind;
+use crate::backend_kind::BackendKind;
 
 /// A storage error. Cheap to clone, because one failure is delivered to all jobs of a group.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -64,7 +65,6 @@ impl Error {
 
     /// Classifies an I/O error on an engine's files.
     pub(crate) fn from_io(error: &std::io::Error) -> Error {
-        use std::io::ErrorKind;
         match error.kind() {
             // An engine file is missing, truncated or invalid, or exists unexpectedly.
             ErrorKind::NotFound
@@ -79,6 +79,31 @@ impl Error {
 /// Returns a closure for `map_err` that adds `path` to the text of an error.
 pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> io::Error + '_ {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+/// Returns a closure for `map_err` that classifies an error and names the file.
+pub(crate) fn in_file(path: &Path) -> impl Fn(io::Error) -> Error + '_ {
+    move |error| match error.kind() {
+        ErrorKind::NotFound => Error::Corrupt(format!("{} is missing", path.display())),
+        ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
+            Error::Corrupt(format!("{} is corrupt: {error}", path.display()))
+        }
+        _ => Error::Broken(format!("failed to read {}: {error}", path.display())),
+    }
+}
+
+/// Returns the error for a storage directory that cannot be used.
+pub(crate) fn dir_error(dir: &Path, why: impl ToString) -> Error {
+    Error::Folder {
+        dir: dir.to_owned(),
+        why: why.to_string(),
+    }
+}
+
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+    text.unwrap_or("no message")
 }
 
 /// The reason why a node's storage backend could not be opened.

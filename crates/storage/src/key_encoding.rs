@@ -8,10 +8,20 @@
 //! with the top bit of the keyspace ID set. Elements thus sort after the entries of all keyspaces,
 //! so a scan of entries never has to skip them or mistakes one for an entry.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
+
+/// A key written when the engine is created. Sorts after all spaces, so that no range of entries
+/// includes it.
+pub(crate) const MARK: &[u8] = b"\xffrkv";
+
+/// Maximum length of an engine key. Leaves one byte for the range bound just after it.
+pub(crate) const ENGINE_KEY_BYTES: usize = u16::MAX as usize - 1;
+
+/// Number of leading bytes of a long key that are kept in its engine key.
+pub(crate) const HEAD_BYTES: usize = ENGINE_KEY_BYTES - 16;
 
 /// The first byte of a store key, which gives the kind of entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -294,6 +304,21 @@ pub fn after(key: &[u8]) -> Bytes {
     next.extend_from_slice(key);
     next.push(0);
     Bytes::from(next)
+}
+
+/// Returns a range of store keys that contains all entries of a range of engine keys.
+pub(crate) fn store_range(range: &Range<Bytes>) -> Range<Bytes> {
+    let head = |key: &Bytes| key.slice(..key.len().min(HEAD_BYTES));
+    if range.end.len() <= HEAD_BYTES {
+        return head(&range.start)..range.end.clone();
+    }
+    // Long keys with the same head are in no particular order, so include all of them.
+    let mut end = head(&range.end).to_vec();
+    while end.pop_if(|byte| *byte == u8::MAX).is_some() {}
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
+    head(&range.start)..end.into()
 }
 
 #[cfg(test)]

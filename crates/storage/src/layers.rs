@@ -1,4 +1,11 @@
-//! TODO: describe this directory.
+//! The wrappers around a disk engine. Each implements [`Backend`](crate::Backend) itself.
+//!
+//! From the engine upwards:
+//!
+//! - [`checksum`]: value checksums.
+//! - [`cached`]: a cache of recently used entries. The [WAL](crate::wal) is above it.
+//! - [`reopen`]: handling of full disks, and reopening of failed engines.
+//! - `fence`: fails the reads that lost data affects.
 
 pub mod cached;
 pub mod checksum;

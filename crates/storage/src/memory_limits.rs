@@ -1,13 +1,35 @@
 //! The limits on a disk store's memory, and its current use.
 
-use crate::open::Sizes;
-use crate::store::commit::MAX_QUEUE_BYTES;
-
 /// The default capacity of each cache in bytes.
 pub(crate) const CACHE_BYTES: u64 = 64 << 20;
 
 /// The default size in bytes at which the engine flushes its memtable.
 pub(crate) const MEMTABLE_BYTES: u64 = 32 << 20;
+
+/// Size of a full WAL segment in bytes, and the limit on its memtable's memory. Two segments are
+/// replayed in about a second.
+pub const SEGMENT_BYTES: u64 = 64 << 20;
+
+/// Default limit on the total size of queued jobs in bytes. An empty queue accepts a job of any size.
+pub const MAX_QUEUE_BYTES: usize = 256 << 20;
+
+/// Sizes of WAL segments and memtables.
+#[derive(Debug, Clone, Copy)]
+pub struct Sizes {
+    /// Size of a full WAL segment in bytes.
+    pub log_bytes: u64,
+    /// Memtable size in bytes at which fjall flushes it to a table.
+    pub memtable_bytes: u64,
+}
+
+impl Default for Sizes {
+    fn default() -> Sizes {
+        Sizes {
+            log_bytes: SEGMENT_BYTES,
+            memtable_bytes: MEMTABLE_BYTES,
+        }
+    }
+}
 
 /// The memory that a disk store may use, in bytes.
 #[derive(Debug, Clone, Copy)]

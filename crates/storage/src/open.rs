@@ -9,13 +9,12 @@
 //! untouched: for example a directory that is locked, unreadable, or written by another backend or
 //! version.
 //!
-//! - `marker`: the file `STORAGE`.
 //! - `inspect`: searches for damage.
 //! - `damage`: responds to it.
-//! - `strays`: moves foreign files away.
+//! - `custom`: opens an engine that a program supplies.
 
-pub(crate) mod custom;
-pub(crate) mod damage;
+mod custom;
+mod damage;
 #[cfg(feature = "fjall")]
 mod inspect;
 
@@ -29,66 +28,37 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::backend::{Backend, BackendKind, Batch};
-use crate::disk::headroom::Headroom;
+use crate::backend::{Backend, Batch};
+use crate::backend_kind::BackendKind;
+use crate::disk::headroom::{self, Headroom};
+use crate::disk::marker::{DirContents, check_marker, write_marker};
+#[cfg(feature = "fjall")]
+use crate::disk::names::WAL;
+use crate::disk::strays;
 use crate::engines::custom::CustomBackend;
 use crate::engines::memory::Memory;
-use crate::error::{Error, OpenError, data_dir};
-use crate::integrity::loss::{LossExtent, Losses, METADATA_RANGES};
-use crate::key_encoding::{StoreKey, after};
+use crate::error::{Error, OpenError, data_dir, dir_error, panic_message};
+use crate::integrity::loss::{
+    DataLossCallback, LossExtent, Losses, METADATA_RANGES, fail_on_missing,
+};
+use crate::key_encoding::{MARK, StoreKey, after};
 use crate::layers::cached::Cached;
 use crate::layers::checksum::{Checksummed, CorruptionLog};
 use crate::layers::fence::Fenced;
-use crate::layers::reopen::{self, DiskSpaceFn, Opener, Reopening};
-use crate::memory_limits::{MEMTABLE_BYTES, MemoryLimits};
-use crate::wal::{Carryover, DataLossCallback, SEGMENT_BYTES, Survey, fail_on_missing};
+use crate::layers::reopen::{DiskSpaceFn, Opener, Reopening};
+use crate::memory_limits::MemoryLimits;
+use crate::wal::{Carryover, Survey};
 
-use crate::disk::marker::{DirContents, check_marker, write_marker};
 use damage::{Damage, OpenEngine, Recovery};
 
+pub use crate::disk::lost_file::loss_is_known;
 pub use crate::disk::set_aside::folders_set_aside;
-pub use damage::{OnDamage, loss_is_known};
-
-/// The directory of fjall's layout 2.
-pub(crate) const TREE: &str = "lsm";
-
-/// The directory of a tree that is being created.
-pub(crate) const TREE_DRAFT: &str = "lsm.new";
-
-/// The directory of the WAL.
-pub(crate) const WAL: &str = "fjall.log";
-
-/// The directory of a custom engine.
-pub(crate) const CUSTOM: &str = "custom";
-
-/// The directory to which foreign files are moved.
-pub(crate) const STRAY: &str = "stray";
+pub use crate::memory_limits::Sizes;
+pub use damage::OnDamage;
 
 /// Limits of the pages in which the metadata is verified.
 const PAGE_ENTRIES: usize = 4_096;
 const PAGE_BYTES: usize = 4 << 20;
-
-/// A key written when the engine is created. Sorts after all spaces, so that no range of entries
-/// includes it.
-pub(crate) const MARK: &[u8] = b"\xffrkv";
-
-/// Sizes of WAL segments and memtables.
-#[derive(Debug, Clone, Copy)]
-pub struct Sizes {
-    /// Size of a full WAL segment in bytes.
-    pub log_bytes: u64,
-    /// Memtable size in bytes at which fjall flushes it to a table.
-    pub memtable_bytes: u64,
-}
-
-impl Default for Sizes {
-    fn default() -> Sizes {
-        Sizes {
-            log_bytes: SEGMENT_BYTES,
-            memtable_bytes: MEMTABLE_BYTES,
-        }
-    }
-}
 
 /// The result of opening a store.
 pub struct Opened {
@@ -207,13 +177,6 @@ fn inspect(
     let damage = (is_lost && contents.is_complete)
         .then(|| Damage::Engine(format!("{} is missing or empty", file.display())));
     Ok((damage.into_iter().collect(), None))
-}
-
-pub(crate) fn dir_error(dir: &Path, why: impl ToString) -> Error {
-    Error::Folder {
-        dir: dir.to_owned(),
-        why: why.to_string(),
-    }
 }
 
 /// Creates the directory and checks that it is writable.
@@ -446,13 +409,7 @@ fn panicked(kind: BackendKind, dir: &Path, panic: &(dyn Any + Send)) -> Error {
     }
 }
 
-pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-    text.unwrap_or("no message")
-}
-
 pub(crate) fn space_of(dir: &Path) -> DiskSpaceFn {
     let dir = dir.to_owned();
-    Box::new(move || reopen::space(&dir))
+    Box::new(move || headroom::space(&dir))
 }

@@ -3,6 +3,11 @@
 //! Reads go directly to the engine. Every write is a job. Jobs are applied in submission order,
 //! whichever thread submits them, and each reports its result exactly once. The simulator's disk
 //! implements the same trait.
+//!
+//! - [`direct`]: the store for volatile engines, without a writer thread.
+//! - [`commit`]: the store for disk engines, with group commit.
+//! - `backoff`: how often group commit waits for more writes.
+//! - `disk_latency`: slow disk detection.
 
 pub(crate) mod backoff;
 pub mod commit;

@@ -75,10 +75,11 @@ use crate::backend::discard::Discard;
 use crate::backend::layout::{Compacted, Layout};
 use crate::backend::page::{Direction, Page, PageLimit};
 use crate::backend::{Backend, Batch, Op, Scan, Stats};
+use crate::disk::headroom;
 use crate::error::Error;
+use crate::integrity::loss::fail_on_missing;
 use crate::integrity::scrub::ScrubStep;
 use crate::key_encoding::StoreKey;
-use crate::layers::reopen;
 use crate::memory_limits::MemoryUse;
 
 use files::Name;
@@ -97,13 +98,11 @@ pub use shared_values::MIN_SHARED_VALUE_BYTES;
 
 #[doc(hidden)]
 pub use crate::compat::wal_names::*;
+pub use crate::integrity::loss::DataLossCallback;
+pub use crate::memory_limits::SEGMENT_BYTES;
 
 /// The log target under which this module was released. Log filters refer to it.
 const LOG_TARGET: &str = "rkv_storage::logged";
-
-/// Size of a full WAL segment in bytes, and the limit on its memtable's memory. Two segments are
-/// replayed in about a second.
-pub const SEGMENT_BYTES: u64 = 64 << 20;
 
 /// The second segment's file is preallocated once the first segment is 1/8 full, so that a store
 /// with few writes needs none.
@@ -121,15 +120,6 @@ const MAX_TRUNCATION_WAIT: Duration = Duration::from_millis(10);
 
 /// Maximum time that an inline write waits for a lock. Beyond it, the writer thread is faster.
 const MAX_LOCK_WAIT: Duration = Duration::from_micros(100);
-
-/// A callback that reports missing synced writes, before recovery destroys the evidence. Returning
-/// an error aborts the open.
-pub type DataLossCallback<'a> = &'a dyn Fn(&str) -> Result<(), Error>;
-
-/// A [`DataLossCallback`] that aborts the open.
-pub(crate) fn fail_on_missing(what: &str) -> Result<(), Error> {
-    Err(Error::Corrupt(what.to_owned()))
-}
 
 /// An engine behind a WAL.
 pub struct Wal<B: Backend> {
@@ -263,8 +253,8 @@ impl<B: Backend> Shared<B> {
 
     /// Preallocates the next segment's file, unless that would leave too little space for puts.
     fn prepare(&self) {
-        let has_room = |(free, total)| free >= self.log_bytes + 2 * reopen::reserve(total);
-        if !reopen::space(&self.dir).is_some_and(has_room) {
+        let has_room = |(free, total)| free >= self.log_bytes + 2 * headroom::reserve(total);
+        if !headroom::space(&self.dir).is_some_and(has_room) {
             return;
         }
         let should_continue = || {

@@ -7,8 +7,7 @@ use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::path::Path;
 
-use crate::disk::headroom::Headroom;
-use crate::layers::reopen::RESERVE_BYTES;
+use crate::disk::headroom::{Headroom, RESERVE_BYTES};
 use crate::problem::size;
 
 /// The file's name in the store's directory.

@@ -6,8 +6,11 @@
 
 use std::path::Path;
 
-use crate::layers::reopen;
 use crate::memory_limits::MemoryLimits;
+
+/// Puts are rejected when less than this is free, or less than 1/16 of the disk if that is smaller.
+/// A store of more than 2 GiB reserves 1/8 of its size, again up to 1/16 of the disk.
+pub const RESERVE_BYTES: u64 = 256 << 20;
 
 /// The reserve grows to one part in this many of the store, because larger levels need more room.
 const STORE_SHARE: u64 = 8;
@@ -27,6 +30,22 @@ const MAX_TABLE_BYTES: u64 = 32 << 20;
 /// The size of a disk that does not report one.
 const UNKNOWN_BYTES: u64 = 1 << 60;
 
+/// Returns the free and total bytes of the file system that contains `dir`.
+pub(crate) fn space(dir: &Path) -> Option<(u64, u64)> {
+    #[cfg(test)]
+    if let Some(space) = simulated::space(dir) {
+        return Some(space);
+    }
+    let disk = nix::sys::statvfs::statvfs(dir).ok()?;
+    let block = disk.fragment_size();
+    Some((disk.blocks_available() * block, disk.blocks() * block))
+}
+
+/// Returns the least number of bytes that puts must leave free on a disk of `total` bytes.
+pub(crate) fn reserve(total: u64) -> u64 {
+    RESERVE_BYTES.min(total / 16)
+}
+
 /// The free space of a store's disk at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Headroom {
@@ -39,7 +58,7 @@ pub(crate) struct Headroom {
 impl Headroom {
     /// Returns the headroom of a store of `store_bytes`, which is evaluated only if it matters.
     pub(crate) fn new((free, total): (u64, u64), store_bytes: impl FnOnce() -> u64) -> Headroom {
-        let (least, most) = (reopen::reserve(total), total / DISK_SHARE);
+        let (least, most) = (reserve(total), total / DISK_SHARE);
         let reserve = match least < most && free < 2 * most {
             true => (store_bytes() / STORE_SHARE).clamp(least, most),
             false => least,
@@ -53,7 +72,7 @@ impl Headroom {
 
     /// Measures the disk that contains `dir`.
     pub(crate) fn of(dir: &Path, store_bytes: impl FnOnce() -> u64) -> Headroom {
-        let space = reopen::space(dir).filter(|(_, total)| *total > 0);
+        let space = space(dir).filter(|(_, total)| *total > 0);
         Headroom::new(space.unwrap_or((UNKNOWN_BYTES, UNKNOWN_BYTES)), store_bytes)
     }
 
@@ -70,7 +89,7 @@ impl Headroom {
 
     /// Returns the free space at which a compaction aborts, so that flushes can continue.
     pub(crate) fn floor(&self) -> u64 {
-        (reopen::reserve(self.total) / 4).min(self.free / 4)
+        (reserve(self.total) / 4).min(self.free / 4)
     }
 
     /// Returns the space that a compaction may use.
@@ -166,7 +185,7 @@ mod tests {
     fn reserve_grows_with_the_store_up_to_a_share_of_the_disk() {
         let reserve = |total, store| Headroom::new((0, total), || store).reserve;
         assert_eq!(reserve(GIB, GIB), GIB / 16);
-        assert_eq!(reserve(1_024 * GIB, GIB), reopen::RESERVE_BYTES);
+        assert_eq!(reserve(1_024 * GIB, GIB), RESERVE_BYTES);
         assert_eq!(reserve(1_024 * GIB, 80 * GIB), 10 * GIB);
         assert_eq!(reserve(1_024 * GIB, 960 * GIB), 64 * GIB);
     }

@@ -7,9 +7,9 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
-use crate::backend::BackendKind;
-use crate::error::{Error, OpenError, at};
-use crate::open::{CUSTOM, TREE, dir_error};
+use crate::backend_kind::BackendKind;
+use crate::disk::names::{CUSTOM, TREE};
+use crate::error::{Error, OpenError, at, dir_error};
 
 /// Format version of the directory, store keys and stored values. Version 1 had no WAL, and
 /// versions 2 and 3 named WAL segments by number only. They are otherwise identical.

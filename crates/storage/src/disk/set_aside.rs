@@ -19,10 +19,10 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-use crate::error::{Error, at, data_dir};
-use crate::layers::reopen;
-use crate::open::damage::{append_lines, lost, record_loss};
-use crate::open::dir_error;
+use crate::disk::files::{append_lines, remove_all, sync_named_dir};
+use crate::disk::headroom;
+use crate::disk::lost_file::{lost, record_loss};
+use crate::error::{Error, at, data_dir, dir_error};
 
 pub(crate) const CAUSE: &str = "CAUSE";
 
@@ -121,13 +121,13 @@ pub fn awaits_rebuild(storage_dir: &Path) -> bool {
 /// of the disk. Blocks while it deletes.
 pub fn release(storage_dir: &Path) -> Result<(), Error> {
     let _changing = CHANGING.lock();
-    let disk_bytes = reopen::space(storage_dir).map_or(u64::MAX, |(_, total)| total);
+    let disk_bytes = headroom::space(storage_dir).map_or(u64::MAX, |(_, total)| total);
     let release = || -> io::Result<()> {
         let dirs = own_dirs(storage_dir);
         for dir in dirs.iter().filter(|dir| is_awaiting(dir)) {
             prune::intact_files(dir).map_err(at(dir))?;
             fs::remove_file(dir.join(AWAITS_REBUILD)).map_err(at(dir))?;
-            sync_dir(dir)?;
+            sync_named_dir(dir)?;
         }
         prune::oldest(&dirs, MAX_KEPT_BYTES.min(disk_bytes / 16))
     };
@@ -183,23 +183,7 @@ fn publish(
     };
     // The disk may be full.
     build().inspect_err(|_| drop(remove_all(&draft)))?;
-    sync_dir(data_dir(dir))
-}
-
-/// Deletes a file or directory, if it exists.
-pub(crate) fn remove_all(path: &Path) -> io::Result<()> {
-    let removed = match path.symlink_metadata() {
-        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
-    };
-    removed.map_err(at(path))
-}
-
-pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
-    let synced = File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(at(dir))
+    sync_named_dir(data_dir(dir))
 }
 
 #[cfg(test)]

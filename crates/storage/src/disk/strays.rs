@@ -10,11 +10,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::marker::DirContents;
-use crate::backend::BackendKind;
-use crate::disk::set_aside::{AWAITS_REBUILD, CAUSE, remove_all};
-use crate::error::{Error, at};
-use crate::open::damage::TRASH;
-use crate::open::{STRAY, TREE, TREE_DRAFT, WAL, dir_error};
+use crate::backend_kind::BackendKind;
+use crate::disk::files::remove_all;
+use crate::disk::names::{STRAY, TRASH, TREE, TREE_DRAFT, WAL};
+use crate::disk::set_aside::{AWAITS_REBUILD, CAUSE};
+use crate::error::{Error, at, dir_error};
 
 /// Prepares the store in `dir` for its engine. Fails, naming the file, if a stray one cannot be moved.
 pub(crate) fn sweep(kind: BackendKind, dir: &Path, contents: &DirContents) -> Result<(), Error> {

@@ -4,7 +4,7 @@
 //! a [`CustomBackend`]. rkv adds snapshots, checksums, an entry cache, group commit and reopening
 //! after failures. [`contract::check`](crate::contract::check) tests an implementation.
 
-mod adapter;
+pub(crate) mod adapter;
 
 use std::fmt;
 use std::io;
@@ -79,9 +79,9 @@ type OpenFn = dyn Fn(&Path) -> io::Result<Box<dyn Engine>> + Send + Sync;
 /// backend. It is recorded in the data directory, which no other backend will open.
 #[derive(Clone)]
 pub struct CustomBackend {
-    name: String,
+    pub(crate) name: String,
     open: Arc<OpenFn>,
-    is_volatile: bool,
+    pub(crate) is_volatile: bool,
 }
 
 impl CustomBackend {

@@ -37,10 +37,10 @@ use parking_lot::Mutex;
 use crate::backend::discard::Amount;
 use crate::backend::layout::Compacted;
 use crate::backend::{Backend, Batch, CompactionStats, Op, Scan, Stats};
+use crate::disk::headroom;
 use crate::error::Error;
-use crate::layers::reopen;
+use crate::integrity::loss::{DataLossCallback, fail_on_missing};
 use crate::memory_limits::{MemoryLimits, MemoryUse};
-use crate::wal::{DataLossCallback, fail_on_missing};
 
 /// Maximum total journal size. Each journal is preallocated at 64 MiB, and two full ones are
 /// replayed in well under a second.
@@ -200,8 +200,8 @@ impl Fjall {
     }
 
     fn has_room(&self, bytes: u64) -> bool {
-        let space = reopen::space(self.entries.path());
-        space.is_some_and(|(free, total)| free > bytes + reopen::reserve(total) / 2)
+        let space = headroom::space(self.entries.path());
+        space.is_some_and(|(free, total)| free > bytes + headroom::reserve(total) / 2)
     }
 
     fn major_compact(&self) -> Result<Compacted, Error> {

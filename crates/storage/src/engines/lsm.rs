@@ -50,6 +50,7 @@ use crate::backend::discard::{Amount, Discard};
 use crate::backend::layout::Compacted;
 use crate::backend::page::Direction;
 use crate::backend::{Backend, Batch, Op, Scan, Stats, take_page};
+use crate::disk::files::sync_dir;
 use crate::disk::headroom::Headroom;
 use crate::engines::fjall::{format, last_ops};
 use crate::error::Error;
@@ -132,10 +133,6 @@ fn convert(error: lsm_tree::Error) -> Error {
         lsm_tree::Error::Io(io) => Error::from_io(&io),
         error => Error::Corrupt(error.to_string()),
     }
-}
-
-pub(crate) fn sync_dir(dir: &Path) -> std::io::Result<()> {
-    File::open(dir)?.sync_all()
 }
 
 fn configure(config: Config, cache: Arc<Cache>) -> Config {

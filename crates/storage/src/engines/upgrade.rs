@@ -28,17 +28,18 @@ use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
 use crate::backend::discard::Discard;
 use crate::backend::layout::{Compacted, Layout};
-use crate::backend::{Backend, BackendKind, Batch, Op, Scan, Stats, covered, take_page};
-use crate::disk::marker;
+use crate::backend::{Backend, Batch, Op, Scan, Stats, covered, take_page};
+use crate::backend_kind::BackendKind;
+use crate::disk::files::sync_dir;
+use crate::disk::names::{TREE, TREE_DRAFT};
+use crate::disk::{headroom, marker};
 use crate::engines::fjall::Fjall;
-use crate::engines::lsm::{Lsm, sync_dir};
+use crate::engines::lsm::Lsm;
 use crate::error::Error;
 use crate::integrity::corruption::CorruptionLog;
+use crate::integrity::loss::DataLossCallback;
 use crate::integrity::scrub::ScrubStep;
-use crate::layers::reopen;
 use crate::memory_limits::{MemoryLimits, MemoryUse};
-use crate::open::{TREE, TREE_DRAFT};
-use crate::wal::DataLossCallback;
 
 /// Sorts after all entries. As the cursor, it marks a finished migration.
 pub(crate) const END: &[u8] = b"\xff\xff";
@@ -299,7 +300,9 @@ impl Shared {
             return Ok(false);
         };
         // Stop well before the store would reject puts.
-        if reopen::space(&self.dir).is_some_and(|(free, total)| free < 2 * reopen::reserve(total)) {
+        if headroom::space(&self.dir)
+            .is_some_and(|(free, total)| free < 2 * headroom::reserve(total))
+        {
             return Err(Error::Full);
         }
         let page = old.page(&cursor, END, STEP_ENTRIES, STEP_BYTES)?;

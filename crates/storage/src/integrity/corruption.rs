@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use crate::error::Error;
 use crate::integrity::loss::{LossExtent, Losses};
 use crate::integrity::loss_file;
-use crate::layers::checksum::store_range;
+use crate::key_encoding::store_range;
 
 /// The log target under which these messages were released. Log filters refer to it.
 const LOG_TARGET: &str = "rkv_storage::checked";

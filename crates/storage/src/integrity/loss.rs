@@ -60,6 +60,15 @@ impl LossExtent {
     }
 }
 
+/// A callback that reports missing synced writes, before recovery destroys the evidence. Returning
+/// an error aborts the open.
+pub type DataLossCallback<'a> = &'a dyn Fn(&str) -> Result<(), Error>;
+
+/// A [`DataLossCallback`] that aborts the open.
+pub(crate) fn fail_on_missing(what: &str) -> Result<(), Error> {
+    Err(Error::Corrupt(what.to_owned()))
+}
+
 fn overlaps(range: &Range<Bytes>, start: &[u8], end: &[u8]) -> bool {
     *start < range.end[..] && range.start[..] < *end
 }

@@ -15,7 +15,6 @@
 mod scrub;
 mod values;
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -27,6 +26,7 @@ use crate::backend::page::{Direction, Page, PageLimit};
 use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
 use crate::error::Error;
 use crate::integrity::scrub::ScrubStep;
+use crate::key_encoding::{ENGINE_KEY_BYTES, HEAD_BYTES};
 use crate::memory_limits::MemoryUse;
 
 use values::{Values, read_failure};
@@ -34,12 +34,6 @@ use values::{Values, read_failure};
 #[doc(hidden)]
 pub use crate::compat::checksum_names::*;
 pub use crate::integrity::corruption::CorruptionLog;
-
-/// Maximum length of an engine key. Leaves one byte for the range bound just after it.
-const ENGINE_KEY_BYTES: usize = u16::MAX as usize - 1;
-
-/// Number of leading bytes of a long key that are kept in its engine key.
-const HEAD_BYTES: usize = ENGINE_KEY_BYTES - 16;
 
 const FORMAT: u8 = 1;
 
@@ -126,21 +120,6 @@ fn bounds(start: &[u8], end: &[u8]) -> (Bytes, Bytes) {
         head(end)
     };
     (head(start), end)
-}
-
-/// Returns a range of store keys that contains all entries of a range of engine keys.
-pub(crate) fn store_range(range: &Range<Bytes>) -> Range<Bytes> {
-    let head = |key: &Bytes| key.slice(..key.len().min(HEAD_BYTES));
-    if range.end.len() <= HEAD_BYTES {
-        return head(&range.start)..range.end.clone();
-    }
-    // Long keys with the same head are in no particular order, so include all of them.
-    let mut end = head(&range.end).to_vec();
-    while end.pop_if(|byte| *byte == u8::MAX).is_some() {}
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    head(&range.start)..end.into()
 }
 
 impl<B: Backend> Checksummed<B> {
@@ -373,6 +352,7 @@ fn decode_value(key: &[u8], encoded: &Bytes) -> Option<Bytes> {
 mod tests {
     use super::*;
     use crate::engines::memory::Memory;
+    use crate::key_encoding::store_range;
 
     /// Returns an engine with the keys `a` to `e`, of which `c` is corrupt.
     fn damaged() -> Checksummed<Memory> {

@@ -19,7 +19,7 @@ use parking_lot::{Condvar, MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard
 use crate::backend::discard::Discard;
 use crate::backend::layout::{Compacted, Layout};
 use crate::backend::{Backend, Batch, Scan, Stats};
-use crate::disk::headroom::Headroom;
+use crate::disk::headroom::{Headroom, reserve};
 use crate::disk::watch::DirWatch;
 use crate::error::Error;
 use crate::integrity::scrub::ScrubStep;
@@ -28,13 +28,10 @@ use crate::problem::Problem;
 
 #[doc(hidden)]
 pub use crate::compat::reopen_names::*;
+pub use crate::disk::headroom::RESERVE_BYTES;
 
 /// The log target under which this module was released. Log filters refer to it.
 const LOG_TARGET: &str = "rkv_storage::healing";
-
-/// Puts are rejected when less than this is free, or less than 1/16 of the disk if that is smaller.
-/// A store of more than 2 GiB reserves 1/8 of its size, again up to 1/16 of the disk.
-pub const RESERVE_BYTES: u64 = 256 << 20;
 
 /// Interval between free space checks during writes. A check also runs after every
 /// [`CHECK_EVERY_BYTES`] written, or after [`CHECKS_PER_RESERVE`] parts of a small reserve.
@@ -58,22 +55,6 @@ pub const REOPEN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns the free and total bytes of the disk. `None` means unknown and is treated as enough
 /// space.
 pub type DiskSpaceFn = Box<dyn Fn() -> Option<(u64, u64)> + Send + Sync>;
-
-/// Returns the free and total bytes of the file system that contains `dir`.
-pub(crate) fn space(dir: &Path) -> Option<(u64, u64)> {
-    #[cfg(test)]
-    if let Some(space) = crate::disk::headroom::simulated::space(dir) {
-        return Some(space);
-    }
-    let disk = nix::sys::statvfs::statvfs(dir).ok()?;
-    let block = disk.fragment_size();
-    Some((disk.blocks_available() * block, disk.blocks() * block))
-}
-
-/// Returns the least number of bytes that puts must leave free on a disk of `total` bytes.
-pub(crate) fn reserve(total: u64) -> u64 {
-    RESERVE_BYTES.min(total / 16)
-}
 
 /// Opens the engine. The argument is true if it replaces an engine that failed. A reopen is not
 /// attempted again after [`Error::Corrupt`].

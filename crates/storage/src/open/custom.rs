@@ -9,19 +9,22 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::backend::{Backend, BackendKind};
+use crate::backend::Backend;
+use crate::backend_kind::BackendKind;
 use crate::disk::marker::check_marker;
+use crate::disk::names::CUSTOM;
 use crate::engines::custom::CustomBackend;
 use crate::engines::custom::adapter::Adapter;
 use crate::error::{Error, OpenError};
+use crate::key_encoding::MARK;
 use crate::layers::checksum::CorruptionLog;
 use crate::layers::fence::Fenced;
 use crate::layers::reopen::{Opener, Reopening};
 use crate::memory_limits::MemoryLimits;
 use crate::open::damage::{OpenEngine, Recovery};
 use crate::open::{
-    CUSTOM, MARK, OnDamage, Opened, check_metadata, checksummed_and_cached, prepare, put_mark,
-    record_unsynced, space_of,
+    OnDamage, Opened, check_metadata, checksummed_and_cached, prepare, put_mark, record_unsynced,
+    space_of,
 };
 
 const MAX_NAME_BYTES: usize = 32;

@@ -2,27 +2,25 @@
 //!
 //! A loss is recorded in the file `LOST`, and the store is set aside, before recovery changes
 //! anything. The file remains until the caller has persisted its response to the loss and called
-//! [`loss_is_known`].
+//! [`loss_is_known`](crate::loss_is_known).
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, ErrorKind, Write};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{CUSTOM, Opened, TREE, TREE_DRAFT, WAL, dir_error};
+use super::Opened;
 use crate::backend::Backend;
+use crate::disk::files::{remove_all, sync_named_dir};
+use crate::disk::lost_file::{LOST, lost};
 use crate::disk::marker::{DirContents, write_marker};
-use crate::disk::set_aside::{Successor, keep_store, remove_all, sync_dir};
-use crate::error::{Error, OpenError, at};
+use crate::disk::names::{CUSTOM, TRASH, TREE, TREE_DRAFT, WAL};
+use crate::disk::set_aside::{Successor, keep_store};
+use crate::error::{Error, OpenError, at, dir_error};
 use crate::integrity::loss::LossExtent;
 use crate::integrity::loss_file;
-
-const LOST: &str = "LOST";
-
-/// The name of a directory while it is being deleted.
-pub(crate) const TRASH: &str = "trash";
 
 /// The response to a damaged store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,7 +104,7 @@ impl Recovery {
     }
 
     /// Responds to missing writes that an engine or WAL reports while it opens. See
-    /// [`DataLossCallback`](crate::wal::DataLossCallback).
+    /// [`DataLossCallback`](crate::integrity::loss::DataLossCallback).
     pub(crate) fn report_missing(&self, cause: &str) -> Result<(), Error> {
         if self.on_damage == OnDamage::Refuse {
             return Err(Error::Corrupt(cause.to_owned()));
@@ -184,7 +182,7 @@ impl Recovery {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
                 renamed => renamed.map_err(at(&path))?,
             }
-            sync_dir(&self.dir)?;
+            sync_named_dir(&self.dir)?;
             remove_all(&trash)
         };
         let mut names = [WAL, TREE_DRAFT, "fjall", TREE, "sled", CUSTOM].into_iter();
@@ -192,47 +190,4 @@ impl Recovery {
         removed.map_err(|error| dir_error(&self.dir, error))?;
         loss_file::remove(&self.dir)
     }
-}
-
-/// Returns the contents of the `LOST` file, if it exists.
-pub(crate) fn lost(dir: &Path) -> Result<Option<String>, Error> {
-    let path = dir.join(LOST);
-    match fs::read(&path) {
-        Ok(lost) => Ok(Some(String::from_utf8_lossy(&lost).trim().to_owned())),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(dir_error(dir, at(&path)(error))),
-    }
-}
-
-/// Durably records in the `LOST` file that synced writes are missing.
-pub(crate) fn record_loss(dir: &Path, what: &str) -> Result<(), Error> {
-    append_lines(&dir.join(LOST), what).map_err(|error| dir_error(dir, error))
-}
-
-/// Durably appends the lines of `text` that a file does not have yet.
-pub(crate) fn append_lines(path: &Path, text: &str) -> io::Result<()> {
-    let append = || {
-        let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-        let existing = String::from_utf8_lossy(&fs::read(path)?).into_owned();
-        let is_new = |line: &&str| existing.lines().all(|it| it != *line);
-        // A crash may have left an unfinished line.
-        let is_torn = !existing.is_empty() && !existing.ends_with('\n');
-        let lines = is_torn.then_some("").into_iter();
-        let lines = lines.chain(text.lines().filter(is_new));
-        let lines: String = lines.flat_map(|line| [line, "\n"]).collect();
-        file.write_all(lines.as_bytes())?;
-        file.sync_all()
-    };
-    append().map_err(at(path))?;
-    path.parent().map_or(Ok(()), sync_dir)
-}
-
-/// Acknowledges a data loss in `dir`, so that the next [`open`](fn@super::open) does not report it
-/// again. Call this once the response to the loss is durable, and before the store takes new data.
-pub fn loss_is_known(dir: &Path) -> Result<(), Error> {
-    let removed = match fs::remove_file(dir.join(LOST)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| sync_dir(dir)),
-    };
-    removed.map_err(|error| dir_error(dir, error))
 }

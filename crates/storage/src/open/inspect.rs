@@ -11,16 +11,18 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::damage::Damage;
-use super::{MARK, TREE, TREE_DRAFT, WAL, check_metadata, panicked};
-use crate::backend::{Backend, BackendKind};
+use super::{check_metadata, panicked};
+use crate::backend::Backend;
+use crate::backend_kind::BackendKind;
 use crate::disk::marker::DirContents;
+use crate::disk::names::{TREE, TREE_DRAFT, WAL};
 use crate::disk::strays::number_of;
 use crate::engines::fjall::{format, journal};
-use crate::engines::lsm::manifest::in_file;
 use crate::engines::lsm::view::View;
 use crate::engines::memory::Memory;
 use crate::engines::upgrade;
-use crate::error::Error;
+use crate::error::{Error, in_file};
+use crate::key_encoding::MARK;
 use crate::layers::checksum::Checksummed;
 use crate::wal::{self, Survey};
 

@@ -12,9 +12,8 @@ use super::findings::END;
 use super::recovered::ENGINE;
 use super::{Fault, Findings, Loader, file};
 use crate::backend::Backend;
-use crate::error::Error;
+use crate::error::{Error, panic_message};
 use crate::key_encoding::after;
-use crate::open::panic_message;
 
 /// Copies a directory with all its contents. The copies are writable.
 pub(super) fn copy_dir(from: &Path, to: &Path) -> Result<(), Error> {

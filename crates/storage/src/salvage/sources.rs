@@ -8,6 +8,7 @@ use super::recovered::ENGINE;
 use super::{Fault, Findings, Loader, UNVERIFIED, file, tree};
 use crate::backend::Backend;
 use crate::disk::marker::{MARKER, UPGRADED_FORMAT};
+use crate::disk::names::{CUSTOM, TREE, WAL};
 use crate::disk::set_aside::KEPT_IN;
 use crate::disk::strays;
 use crate::engines::custom::CustomBackend;
@@ -16,9 +17,9 @@ use crate::engines::upgrade::Upgradable;
 use crate::error::Error;
 use crate::integrity::loss::LossExtent;
 use crate::integrity::loss_file;
+use crate::key_encoding::MARK;
 use crate::layers::checksum;
 use crate::memory_limits::MemoryLimits;
-use crate::open::{CUSTOM, MARK, TREE, WAL};
 
 const DATABASE: &str = "fjall";
 const SLED: &str = "sled";

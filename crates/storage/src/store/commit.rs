@@ -40,12 +40,10 @@ pub use queue::{DeferredWakeup, defer_wakeup};
 
 #[doc(hidden)]
 pub use crate::compat::commit_names::*;
+pub use crate::memory_limits::MAX_QUEUE_BYTES;
 
 /// Maximum number of queued jobs. Further jobs fail with [`Error::Busy`].
 pub const MAX_QUEUE_JOBS: usize = 65_536;
-
-/// Default limit on the total size of queued jobs in bytes. An empty queue accepts a job of any size.
-pub const MAX_QUEUE_BYTES: usize = 256 << 20;
 
 /// Maximum number of jobs in a group.
 pub const MAX_GROUP_JOBS: usize = 1024;

@@ -13,6 +13,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use crate::disk::files::sync_dir;
 use crate::disk::strays;
 use crate::error::at;
 
@@ -90,10 +91,6 @@ pub(super) fn create(dir: &Path, number: u64) -> io::Result<(Name, File)> {
 /// Returns the path of a spare or draft file.
 fn numbered_path(dir: &Path, number: u64, what: &str) -> PathBuf {
     dir.join(format!("{number}.{what}"))
-}
-
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
 }
 
 /// Creates the WAL directory durably.

@@ -8,13 +8,10 @@
 //! Older versions flush this entry like any other but do not add it to new segments, so their
 //! segments prove nothing.
 
-use std::path::Path;
-
 use bytes::Bytes;
 
-use super::{files, replay};
 use crate::backend::{Backend, Batch, Op};
-use crate::error::{Error, at};
+use crate::error::Error;
 
 /// Sorts after all spaces, so that no range of entries includes it.
 pub(super) const KEY: &[u8] = b"\xffrkv-log";
@@ -91,18 +88,4 @@ pub(super) fn decode(value: Option<&[u8]>) -> u64 {
 /// Returns the segment that precedes the one whose first batch is `batch`, if it says so.
 pub(super) fn before(batch: &Batch) -> Option<u64> {
     SegmentInfo::of(batch).map(|info| info.before)
-}
-
-/// Returns the last retired segment according to the spare files in `dir`; 0 if they prove none.
-pub(super) fn last_retired(dir: &Path) -> std::io::Result<u64> {
-    let mut proven = 0;
-    for (number, path) in files::retired(dir)? {
-        let first = replay::first(&path).map_err(at(&path))?;
-        let info = first.and_then(|batch| SegmentInfo::of(&batch));
-        // A file reused by an older version may still start with an earlier segment's record.
-        if info.is_some_and(|info| info.number == number) {
-            proven = proven.max(number);
-        }
-    }
-    Ok(proven)
 }

@@ -6,9 +6,10 @@ use std::path::Path;
 use super::log::Log;
 use super::survey::{Survey, Verdict};
 use super::synced::SyncedFile;
-use super::{DataLossCallback, files, number, replay};
+use super::{files, number, replay};
 use crate::backend::Backend;
 use crate::error::{Error, at};
+use crate::integrity::loss::DataLossCallback;
 
 /// Recovers the WAL in `dir`, which `survey` describes if it has already been read. Calls `missing`
 /// before it changes any file.

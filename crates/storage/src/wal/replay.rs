@@ -10,7 +10,7 @@ use std::path::Path;
 
 use bytes::{Buf, Bytes};
 
-use super::files::Name;
+use super::files::{self, Name};
 use super::log::{HEADER_BYTES, LENGTHS_BYTES, MARK, Mark, NONCE_AT, REFERENCE, VALUE};
 use super::number;
 use crate::backend::{Batch, Op};
@@ -28,6 +28,19 @@ pub(super) fn first(path: &Path) -> io::Result<Option<Batch>> {
     log.nonce = Header::read(&header).nonce;
     log.file.rewind()?;
     Ok(log.next()?.map(|record| record.batch))
+}
+
+/// Returns the last retired segment according to the spare files in `dir`; 0 if they prove none.
+pub(super) fn last_retired(dir: &Path) -> std::io::Result<u64> {
+    let mut proven = 0;
+    for (number, path) in files::retired(dir)? {
+        let batch = first(&path).map_err(at(&path))?;
+        // A file reused by an older version may still start with an earlier segment's record.
+        if batch.is_some_and(|mut batch| number::take(&mut batch) == Some(number)) {
+            proven = proven.max(number);
+        }
+    }
+    Ok(proven)
 }
 
 /// A summary of a file that is named like a segment.

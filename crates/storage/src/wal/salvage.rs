@@ -272,7 +272,7 @@ pub(crate) fn replay(
     }
     let inaccessible = |error| file::inaccessible(dir, error);
     let names = files::unretired(dir).map_err(inaccessible)?;
-    let retired = number::last_retired(dir).map_err(inaccessible)?;
+    let retired = replay::last_retired(dir).map_err(inaccessible)?;
     let mut flushed = number::decode(loader.get(number::KEY)?.as_deref());
     if findings.has_gap_at(number::KEY) {
         // The engine has had the retired segments, and its gaps cover what it has lost of them.

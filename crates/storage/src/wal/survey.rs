@@ -4,7 +4,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::files::{self, Name};
-use super::number;
 use super::replay::{self, Segment};
 use super::synced::Synced;
 
@@ -48,7 +47,7 @@ impl Survey {
             dir: dir.to_owned(),
             segments: segments.collect::<io::Result<_>>()?,
             synced: Synced::read(dir),
-            retired: number::last_retired(dir)?,
+            retired: replay::last_retired(dir)?,
             next_number: files::next_number(dir)?,
         })
     }

@@ -8,10 +8,10 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::{AWAITS_REBUILD, CAUSE, Successor, sync_dir};
+use super::{AWAITS_REBUILD, CAUSE, Successor};
+use crate::disk::files::sync_named_dir;
+use crate::disk::names::{STRAY, TRASH, TREE, WAL};
 use crate::error::at;
-use crate::open::damage::TRASH;
-use crate::open::{STRAY, TREE, WAL};
 
 /// A larger file at the top of a storage directory is not one of rkv's.
 const MAX_RECORD_BYTES: u64 = 16 << 20;
@@ -27,7 +27,7 @@ pub(super) fn file(file: &Path, draft: &Path, relative: &Path) -> io::Result<()>
     fs::create_dir_all(target.parent().unwrap_or(draft))?;
     link(file, &target)?;
     let mut dirs = relative.ancestors().skip(1);
-    dirs.try_for_each(|dir| sync_dir(&draft.join(dir)))
+    dirs.try_for_each(|dir| sync_named_dir(&draft.join(dir)))
 }
 
 /// Puts the files of the store in `storage_dir` into `draft`.
@@ -58,7 +58,7 @@ fn directory(root: &Path, draft: &Path, relative: &Path, successor: Successor) -
             cloned.map_err(at(&from))?;
         }
     }
-    sync_dir(&draft.join(relative))
+    sync_named_dir(&draft.join(relative))
 }
 
 /// Returns `false` for the entries that salvaging the store does not need.

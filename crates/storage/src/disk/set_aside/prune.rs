@@ -4,7 +4,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{AWAITS_REBUILD, CAUSE, remove_all};
+use super::{AWAITS_REBUILD, CAUSE};
+use crate::disk::files::remove_all;
 use crate::error::at;
 
 /// Maximum number of released directories.

@@ -21,7 +21,7 @@ use crate::engines::preimage::{Live, Preimages};
 use crate::error::Error;
 
 /// An open custom engine, with snapshot scans.
-pub(super) struct Adapter {
+pub(crate) struct Adapter {
     entries: Arc<Preimages<Guarded>>,
     is_volatile: bool,
 }
@@ -38,13 +38,13 @@ struct Guarded {
 /// Runs user code, and converts a panic to an error.
 fn contain<T>(call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let describe = |panic: &(dyn Any + Send)| {
-        io::Error::other(format!("panicked: {}", crate::open::panic_message(panic)))
+        io::Error::other(format!("panicked: {}", crate::error::panic_message(panic)))
     };
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|panic| Err(describe(&*panic)))
 }
 
 impl Adapter {
-    pub(super) fn open(backend: &CustomBackend, dir: &Path) -> io::Result<Adapter> {
+    pub(crate) fn open(backend: &CustomBackend, dir: &Path) -> io::Result<Adapter> {
         let engine = contain(|| {
             let engine = (backend.open)(dir)?;
             if !backend.is_volatile {

@@ -13,8 +13,7 @@ use fjall::LsmError;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::disk::strays::number_of;
-use crate::engines::lsm::manifest::in_file;
-use crate::error::Error;
+use crate::error::{Error, in_file};
 
 const MAGIC: &[u8] = b"FJL";
 

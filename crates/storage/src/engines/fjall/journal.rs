@@ -18,10 +18,9 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::backend::Batch;
 use crate::disk::strays::number_of;
-use crate::engines::lsm::manifest::in_file;
-use crate::error::Error;
-use crate::open::MARK;
-use crate::wal::DataLossCallback;
+use crate::error::{Error, in_file};
+use crate::integrity::loss::DataLossCallback;
+use crate::key_encoding::MARK;
 
 const START: u8 = 1;
 const ITEM: u8 = 2;

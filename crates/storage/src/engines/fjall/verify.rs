@@ -3,13 +3,14 @@
 //! fjall does not tell why a worker has failed. If a compaction has met a corrupt block, reopening
 //! does not help, and layout 1 cannot be repaired in place.
 
+use std::io;
 use std::sync::Arc;
 
 use fjall::AbstractTree as _;
 use lsm_tree::Table;
 
 use super::Fjall;
-use crate::engines::lsm::files::is_corruption;
+use crate::error::Error;
 use crate::integrity::corruption::CorruptionLog;
 
 /// The tables of a database at some moment. They stay readable after it is closed.
@@ -53,5 +54,23 @@ impl Tables {
         };
         let thread = std::thread::Builder::new().name("rkv-verify".to_owned());
         *running = thread.spawn(search).ok();
+    }
+}
+
+/// Returns whether an error of a read means that the data is gone, unlike for example a lack of
+/// file descriptors.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    use nix::errno::Errno;
+    // File systems report their own corrupt metadata as EBADMSG.
+    let errno = error.raw_os_error().map(Errno::from_raw);
+    matches!(errno, Some(Errno::EIO | Errno::EBADMSG))
+        || matches!(Error::from_io(error), Error::Corrupt(_))
+}
+
+/// Like [`is_damage`], for an error of lsm-tree.
+pub(crate) fn is_corruption(error: &lsm_tree::Error) -> bool {
+    match error {
+        lsm_tree::Error::Io(error) => is_damage(error),
+        _ => true,
     }
 }

@@ -12,7 +12,7 @@ use lsm_tree::{AbstractTree as _, BlobFile, GlobalTableId, InternalValue, Table,
 use xxhash_rust::xxh3::Xxh3;
 
 use super::Shared;
-use crate::error::Error;
+use crate::engines::fjall::verify::is_damage;
 
 /// Size of the reads with which a file is hashed.
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -55,24 +55,6 @@ impl TreeFile {
             TreeFile::Table(table) => table.checksum().into_u128(),
             TreeFile::Blob(blob) => blob.checksum().into_u128(),
         }
-    }
-}
-
-/// Returns whether an error of a read means that the data is gone, unlike for example a lack of
-/// file descriptors.
-pub(crate) fn is_damage(error: &io::Error) -> bool {
-    use nix::errno::Errno;
-    // File systems report their own corrupt metadata as EBADMSG.
-    let errno = error.raw_os_error().map(Errno::from_raw);
-    matches!(errno, Some(Errno::EIO | Errno::EBADMSG))
-        || matches!(Error::from_io(error), Error::Corrupt(_))
-}
-
-/// Like [`is_damage`], for an error of lsm-tree.
-pub(crate) fn is_corruption(error: &lsm_tree::Error) -> bool {
-    match error {
-        lsm_tree::Error::Io(error) => is_damage(error),
-        _ => true,
     }
 }
 
@@ -257,6 +239,7 @@ mod tests {
     use nix::errno::Errno;
 
     use super::*;
+    use crate::engines::fjall::verify::is_corruption;
 
     #[test]
     fn unreadable_sector_is_damage_and_a_limit_is_not() {

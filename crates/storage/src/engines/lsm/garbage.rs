@@ -108,7 +108,7 @@ impl Garbage {
     /// because ordinary compactions do not fit.
     pub(super) fn is_due(&self, usage: Usage, headroom: Headroom, is_stuck: bool) -> bool {
         let new_blob_bytes = usage.stale_blob_bytes.saturating_sub(self.kept_blob_bytes);
-        let least_bytes = crate::layers::reopen::reserve(headroom.total) / LOW_RESERVE_SHARE;
+        let least_bytes = crate::disk::headroom::reserve(headroom.total) / LOW_RESERVE_SHARE;
         let has_new_garbage = usage.deleted_bytes.max(new_blob_bytes)
             >= least_bytes.max(usage.table_bytes / LOW_TABLE_SHARE);
         if let Some(room) = self.failed_room {

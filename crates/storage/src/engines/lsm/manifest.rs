@@ -24,7 +24,7 @@ use lsm_tree::{Cache, Checksum, CompressionType, Table};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use crate::engines::fjall::format;
-use crate::error::Error;
+use crate::error::{Error, in_file};
 
 const TRAILER_MAGIC: &[u8] = b"SFA!\x01\x00";
 
@@ -55,17 +55,6 @@ pub(crate) struct TreeFile {
     level: u8,
     /// XXH3 of the whole file.
     checksum: u128,
-}
-
-/// Returns a closure for `map_err` that classifies an error and names the file.
-pub(crate) fn in_file(path: &Path) -> impl Fn(io::Error) -> Error + '_ {
-    move |error| match error.kind() {
-        ErrorKind::NotFound => Error::Corrupt(format!("{} is missing", path.display())),
-        ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
-            Error::Corrupt(format!("{} is corrupt: {error}", path.display()))
-        }
-        _ => Error::Broken(format!("failed to read {}: {error}", path.display())),
-    }
 }
 
 pub(super) fn to_io(error: lsm_tree::Error) -> io::Error {

@@ -16,9 +16,10 @@ use lsm_tree::{
     AbstractTree as _, Guard as _, InternalValue, IterGuardImpl, SeqNo, Table, UserKey, UserValue,
 };
 
-use super::files::{Pointer, TreeFile, is_corruption, to_io};
+use super::files::{Pointer, TreeFile, to_io};
 use super::{Shared, convert};
 use crate::backend::page::Direction;
+use crate::engines::fjall::verify::is_corruption;
 use crate::error::Error;
 
 /// Larger values are shared with lsm-tree instead of copied. A blob's length has no checksum, so

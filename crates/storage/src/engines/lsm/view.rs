@@ -16,10 +16,10 @@ use lsm_tree::{
 };
 use tempfile::TempDir;
 
-use super::manifest::{Manifest, in_file, to_io};
+use super::manifest::{Manifest, to_io};
 use super::{BLOBS, TABLES};
 use crate::backend::{Backend, Batch, Scan, Stats};
-use crate::error::Error;
+use crate::error::{Error, in_file};
 
 const CACHE_BYTES: u64 = 4 << 20;
 

@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering;
 use lsm_tree::{AbstractTree as _, UserKey};
 
 use crate::engines::fjall::MAX_L0_RUNS;
-use crate::engines::lsm::files::{FileId, TreeFile, is_corruption};
+use crate::engines::fjall::verify::is_corruption;
+use crate::engines::lsm::files::{FileId, TreeFile};
 use crate::engines::lsm::{Shared, convert, filter};
 use crate::error::Error;
 
