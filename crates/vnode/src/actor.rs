@@ -7,7 +7,7 @@
 //!
 //! Submodules, in reading order:
 //!
-//! - `event`: events and effects.
+//! - `event`, `reply`: the inputs, and the replies to commands.
 //! - `commands`: reads and writes.
 //! - `fast_path`: reads and writes that need no waiting.
 //! - `writes`: continuations of completed writes.
@@ -31,7 +31,6 @@
 //! - `import`: imports data from another cluster.
 //! - `resize`: closes a replica and creates its successors when the partition count changes.
 //! - `backoff`: retry delays.
-//! - `ids`: request IDs.
 //! - `step`: the current transfer steps, for the simulator.
 
 mod backfill;
@@ -49,12 +48,12 @@ mod forwarding;
 mod handoff_source;
 mod handoff_target;
 mod hints;
-mod ids;
 mod import;
 mod listing;
 mod reaping;
 mod repair;
 mod replicate;
+mod reply;
 mod resize;
 mod ring_change;
 mod service_requests;
@@ -77,12 +76,14 @@ use crate::service::Vnode;
 use crate::transfer::permits::TransferPermit;
 use crate::view::View;
 
+pub use crate::cx::{BarrierTime, Cx};
+pub use crate::effect::{Effect, ReplyTo};
+pub use crate::ids::{Ids, asking_copy};
+pub use crate::phase::phase_key;
 pub(crate) use commands::CommandEnv;
-pub use event::{BarrierTime, Cx, Effect, Event, ReplyTo, Request};
-pub use ids::{Ids, asking_copy};
+pub use event::{Event, Request};
 pub use import::ImportOptions;
 pub use step::Step;
-pub use writes::phase_key;
 
 pub(crate) use resize::Successor;
 

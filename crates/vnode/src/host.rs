@@ -50,11 +50,12 @@ use rkv_messages::message::{Answer, Command, Message, RequestId, ServiceId, Vnod
 use rkv_ring::{Incarnation, NodeName, Partition, Ring, RingId};
 use rkv_storage::{Error, Space, Store};
 
-use crate::actor::{Actor, Event, ReplyTo, Request, asking_copy};
+use crate::actor::{Actor, Event, Request};
+use crate::effect::ReplyTo;
 use crate::fault::Fault;
+use crate::ids::asking_copy;
 use crate::metrics::{Counters, Metrics};
 use crate::phase::Phase;
-use crate::router::Route;
 use crate::service::Service;
 use crate::settings::{Limits, Settings};
 use crate::transfer::budget::Budget;
@@ -71,6 +72,7 @@ use resize::ResizeState;
 
 #[doc(hidden)]
 pub use crate::compat::host_names::*;
+pub use fence::Route;
 pub use losses::is_replicated;
 
 /// Every replica, even an idle one, receives a tick at least once in this many host ticks.

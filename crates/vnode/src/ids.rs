@@ -15,7 +15,7 @@ const NUMBER_BITS: u32 = 40;
 const NUMBER_MASK: u64 = (1 << NUMBER_BITS) - 1;
 
 impl Ids {
-    pub(super) fn new(copy: VnodeId, seed: u64) -> Ids {
+    pub(crate) fn new(copy: VnodeId, seed: u64) -> Ids {
         Ids {
             copy,
             last: seed & NUMBER_MASK,

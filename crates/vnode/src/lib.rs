@@ -12,29 +12,20 @@
 //!
 //! # Modules in reading order
 //!
-//! - [`vnode`]: the traits that a service implements.
-//! - [`handler`]: hosts a [`Handler`] on those traits. `transaction` buffers its writes, and
-//!   [`partition_reader`] reads its entries by prefix.
-//! - [`host`]: runs the vnodes of this node.
-//! - [`router`]: sends a command to a local or remote vnode.
+//! - [`service`]: the traits that a service implements, and the adapter for a [`Handler`].
+//! - [`settings`], [`world`], [`fault`]: configuration, clocks and network, and fault injection.
 //! - [`view`]: the ring and the liveness of its members.
-//! - [`actor`]: the state machine of one replica.
-//! - [`phase`]: a replica's persisted state.
-//! - [`replica_store`]: a replica's contents. [`mask`] hides its flushed entries.
-//! - [`handoff_out`], [`handoff_in`]: the two sides of an ownership handoff.
-//! - [`hint`], [`hint_drain`]: hinted handoff.
-//! - [`anti_entropy`], [`merkle_diff`], [`range_diff`]: anti-entropy, its Merkle tree diff and its
-//!   key range diff.
-//! - [`catch_up`]: when a recovering replica counts towards read quorums again.
-//! - `read_barrier`: when an owner may execute a command of a user-defined service.
-//! - [`progress`]: the progress of a transfer.
-//! - [`transfer_limits`], [`budget`], [`throttle`]: limits on the concurrency, bandwidth and CPU
-//!   time of transfers.
+//! - [`phase`]: a replica's persisted state. `resize` converts it to another partition count.
+//! - [`transfer`]: limits on the concurrency, bandwidth and CPU time of transfers.
+//! - `cx`, `effect`, `ids`: the context, the output and the request IDs of a replica's step.
+//! - [`replica_store`]: a replica's entries and hints.
+//! - [`repair`]: anti-entropy and catch-up.
+//! - [`handoff`]: ownership handoff and hinted handoff.
+//! - [`actor`]: the state machine of one replica, which sequences all of the above.
+//! - [`host`]: runs the actors of this node.
+//! - [`router`]: sends a command to a local or remote vnode.
 //! - [`metrics`]: the node's metrics.
 //! - [`test_ring`]: an in-process cluster for testing a service.
-//! - [`settings`], [`world`], [`fault`]: configuration, clocks and network, and fault injection.
-//! - [`ping`]: a minimal service.
-//! - `resize`: converts replica records when the partition count changes.
 //!
 //! # Terms used in API names
 //!
@@ -53,9 +44,12 @@
 
 pub mod actor;
 mod compat;
+mod cx;
+mod effect;
 pub mod fault;
 pub mod handoff;
 pub mod host;
+mod ids;
 pub mod metrics;
 pub mod phase;
 pub mod repair;

@@ -10,8 +10,9 @@
 //! ```
 
 use bytes::Bytes;
-use rkv_messages::message::{ReplicaState, SessionId};
+use rkv_messages::message::{ReplicaState, SessionId, VnodeId};
 use rkv_ring::{ClusterId, NodeName};
+use rkv_storage::StoreKey;
 use serde::{Deserialize, Serialize};
 
 /// The persisted state of a replica.
@@ -126,4 +127,10 @@ impl Record {
     pub fn decode(bytes: &[u8]) -> Option<Record> {
         rmp_serde::from_slice(bytes).ok()
     }
+}
+
+/// Returns the store key of a replica's record.
+pub fn phase_key(copy: VnodeId) -> Bytes {
+    let name = format!("copy/{}/{}", copy.service.0, copy.partition);
+    StoreKey::meta(name.as_bytes())
 }

@@ -1,4 +1,9 @@
-//! TODO: describe this directory.
+//! The protocols that find and repair the differences between replicas.
+//!
+//! - [`anti_entropy`]: one exchange with a peer.
+//! - [`merkle_diff`], [`range_diff`]: its two stages, which find the slots and the keys that differ.
+//! - [`catch_up`]: when a recovering replica counts towards read quorums again.
+//! - `read_barrier`: when an owner may execute a command of a user-defined service.
 
 pub mod anti_entropy;
 pub mod catch_up;

@@ -11,7 +11,8 @@
 //! - `count`: the totals.
 //! - `initial_count`: the first count, which proceeds in steps.
 //! - `tree`: the Merkle tree, which gives the totals of any slot range.
-//! - `watermarks`: entries deleted by a flush.
+//! - [`hint`]: the stored form of a hint, and the hint counts.
+//! - `watermarks`, [`mask`]: entries deleted by a flush, and the filter that hides them.
 //! - `collections`: collections and their elements.
 //! - `inherit`: takes over other replicas' contents when the partition count changes.
 
@@ -33,7 +34,7 @@ use rkv_storage::key_encoding::after;
 use rkv_storage::{Batch, Error, Space, Store, StoreKey};
 use smallvec::SmallVec;
 
-use crate::actor::Effect;
+use crate::effect::Effect;
 use crate::replica_store::hint::{Hint, HintCounts};
 use crate::replica_store::mask::Mask;
 use crate::service::{EntryMeta, FlushFilter, SizedMeta, Vnode, WriteMeta};

@@ -16,8 +16,7 @@ use rkv_messages::message::{ServiceId, VnodeId};
 use rkv_ring::{Partition, PartitionCount};
 use rkv_storage::{Batch, Error, Store, StoreKey};
 
-use crate::actor::phase_key;
-use crate::phase::{Phase, Record};
+use crate::phase::{Phase, Record, phase_key};
 
 /// Replica records by ID. A replica without a record is absent.
 pub(crate) type Records = BTreeMap<VnodeId, Record>;

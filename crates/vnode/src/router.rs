@@ -3,29 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, Command, Message, RequestId, Role, ServiceId};
-use rkv_ring::{NodeName, RingId, Slot};
+use rkv_messages::message::{Answer, Command, Message};
+use rkv_ring::NodeName;
 
 use crate::host::Host;
 use crate::view::View;
 use crate::world::World;
 
-/// The destination and fencing data of a command.
-#[derive(Debug, Clone)]
-pub struct Route {
-    /// The ID of the request that awaits the reply.
-    pub id: RequestId,
-    /// The target service.
-    pub service: ServiceId,
-    /// The key's slot.
-    pub slot: Slot,
-    /// The ring by which the command was routed.
-    pub ring: RingId,
-    /// The role in which the node is addressed, such as owner or fallback.
-    pub role: Role,
-    /// The timeout in milliseconds. A later reply is ignored.
-    pub within_ms: u32,
-}
+pub use crate::host::Route;
 
 /// Delivers commands to local and remote vnodes.
 #[derive(Clone)]

@@ -11,6 +11,11 @@
 //! The callbacks follow `riak_core_vnode`: `handle_command`, the handoff item (`merge`, `digest`),
 //! `handoff_starting`, `handoff_finished`, `handoff_cancelled`, `start` and `stop`. The framework
 //! itself implements the equivalents of `is_empty`, `delete` and the fold.
+//!
+//! - [`handler`]: hosts a [`Handler`](crate::Handler) on these traits.
+//! - `transaction`: buffers a handler's writes.
+//! - [`partition_reader`]: reads a service's entries by prefix.
+//! - [`ping`]: a minimal service.
 
 pub mod handler;
 pub mod partition_reader;

@@ -18,8 +18,7 @@ use rkv_storage::memory::Memory;
 use rkv_storage::{Backend, Faults, Store};
 
 use crate::fault::Fault;
-use crate::host::{BootKind, Host, HostEvents};
-use crate::router::Route;
+use crate::host::{BootKind, Host, HostEvents, Route};
 use crate::service::Service;
 use crate::settings::Settings;
 use crate::world::World;

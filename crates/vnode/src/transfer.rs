@@ -1,4 +1,9 @@
-//! TODO: describe this directory.
+//! The limits and progress that all transfers share: handoffs, hint delivery and anti-entropy.
+//!
+//! - [`permits`]: limits the number of concurrent transfers.
+//! - [`budget`]: limits their bandwidth.
+//! - [`throttle`]: limits their CPU time while requests are waiting.
+//! - [`progress`]: the progress and rate of one transfer.
 
 pub mod budget;
 pub mod permits;

@@ -7,7 +7,9 @@
 
 use rkv_ring::{NodeName, RingId};
 
-use super::{Actor, Cx, Effect};
+use super::Actor;
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::phase::Phase;
 use crate::repair::anti_entropy::{Exchange, ExchangeMode};
 use crate::transfer::permits::TransferPermit;

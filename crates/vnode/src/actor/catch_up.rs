@@ -2,8 +2,10 @@
 
 use rkv_quorum::clock::Timestamp;
 
+use super::Actor;
 use super::writes::Continuation;
-use super::{Actor, Cx, Effect};
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::phase::Phase;
 use crate::repair::anti_entropy::Exchange;
 use crate::repair::catch_up::CatchUp;

@@ -7,8 +7,10 @@
 
 use bytes::Bytes;
 
-use super::writes::{self, Continuation};
-use super::{Actor, Cx, Effect};
+use super::Actor;
+use super::writes::Continuation;
+use crate::cx::Cx;
+use crate::effect::{Effect, is_writing};
 use crate::phase::Phase;
 use crate::replica_store::Write;
 use crate::service::ElementAction;
@@ -24,7 +26,7 @@ impl Actor {
             && self.outgoing.out.is_none()
             && cx.clock_fits
             && !self.holding.is_full()
-            && !writes::is_writing(effects);
+            && !is_writing(effects);
         if !can_run {
             return;
         }

@@ -11,8 +11,11 @@ use rkv_ring::NodeName;
 use rkv_storage::{Error, Store};
 
 use super::forwarding::Gate;
-use super::writes::{Continuation, PendingReply};
-use super::{Actor, Cx, Effect, ReplyTo, Request};
+use super::reply::{PendingReply, answer, bad_key, failed};
+use super::writes::Continuation;
+use super::{Actor, Request};
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::replica_store::{ReplicaStore, Write};
@@ -329,40 +332,5 @@ impl Actor {
         });
         let gate = gate.or_else(|| self.gate_without_session());
         self.write(cx, hint, false, Continuation::Answer(due, gate), effects);
-    }
-}
-
-pub(super) fn answer(to: ReplyTo, answer: Answer, effects: &mut Vec<Effect>) {
-    let body = Bytes::new();
-    effects.push(Effect::Answer { to, answer, body });
-}
-
-pub(super) fn bad_key() -> Answer {
-    rejected("the key does not belong to this partition")
-}
-
-/// Returns the error reply for a command of which nothing was applied.
-pub(super) fn rejected(text: impl Into<String>) -> Answer {
-    Answer::Failed {
-        text: text.into(),
-        maybe_applied: false,
-    }
-}
-
-pub(super) fn failed(error: &Error) -> Answer {
-    if matches!(error, Error::Busy) {
-        return Answer::Busy;
-    }
-    Answer::Failed {
-        text: error.to_string(),
-        maybe_applied: matches!(error, Error::Broken(_) | Error::Corrupt(_)),
-    }
-}
-
-/// Returns the error reply for a write that failed locally but was also sent to other nodes.
-pub(super) fn failed_here(error: &Error) -> Answer {
-    Answer::Failed {
-        text: error.to_string(),
-        maybe_applied: true,
     }
 }

@@ -6,8 +6,10 @@ use rkv_messages::message::{Answer, Message, RequestId, Role, Totals};
 use rkv_messages::service::{CallScope, VnodeRequest, WriteMark, pack, unpack};
 use rkv_ring::{NodeName, RingId, Slot};
 
-use super::commands::answer;
-use super::{Actor, Cx, Effect, ReplyTo, Request};
+use super::reply::answer;
+use super::{Actor, Request};
+use crate::cx::Cx;
+use crate::effect::{Effect, ReplyTo};
 use crate::phase::Phase;
 use crate::repair::anti_entropy::{Exchange, ExchangeMode};
 use crate::repair::read_barrier::{ReadBarrier, WriteCounts};

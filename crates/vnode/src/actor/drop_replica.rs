@@ -14,9 +14,11 @@ use rkv_messages::message::Answer;
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Space, StoreKey};
 
-use super::commands::answer;
+use super::Actor;
+use super::reply::answer;
 use super::writes::Continuation;
-use super::{Actor, Cx, Effect};
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::repair::anti_entropy::{Exchange, ExchangeMode};

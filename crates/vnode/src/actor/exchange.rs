@@ -7,8 +7,10 @@ use bytes::Bytes;
 use rkv_messages::message::{Answer, Message, RequestId, SpanHash, VnodeId};
 use rkv_ring::NodeName;
 
+use super::Actor;
 use super::writes::Continuation;
-use super::{Actor, Cx, Effect};
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::repair::anti_entropy::{Compared, Exchange};

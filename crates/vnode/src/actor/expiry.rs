@@ -8,8 +8,10 @@
 use bytes::Bytes;
 use rkv_storage::Space;
 
-use super::writes::{self, Continuation};
-use super::{Actor, Cx, Effect};
+use super::Actor;
+use super::writes::Continuation;
+use crate::cx::Cx;
+use crate::effect::{Effect, is_writing};
 use crate::phase::Phase;
 use crate::replica_store::Write;
 
@@ -44,7 +46,7 @@ impl Actor {
             && self.outgoing.out.is_none()
             && cx.clock_fits
             && !self.holding.is_full()
-            && !writes::is_writing(effects);
+            && !is_writing(effects);
         if !can_run {
             return;
         }

@@ -12,7 +12,8 @@ use rkv_messages::message::{Answer, Command};
 use rkv_storage::{Error, Store};
 
 use super::Actor;
-use super::commands::{CommandEnv, failed};
+use super::commands::CommandEnv;
+use super::reply::failed;
 use crate::replica_store::Write;
 use crate::service::Decision;
 use crate::view::View;

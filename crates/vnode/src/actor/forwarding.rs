@@ -10,9 +10,10 @@ use rkv_messages::message::{Answer, Command, Message, RequestId, Role, SessionId
 use rkv_ring::Slot;
 use rkv_storage::StoreKey;
 
-use super::commands::{answer, bad_key};
-use super::writes::PendingReply;
-use super::{Actor, Cx, Effect, ReplyTo, Request};
+use super::reply::{PendingReply, answer, bad_key};
+use super::{Actor, Request};
+use crate::cx::Cx;
+use crate::effect::{Effect, ReplyTo};
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::replica_store::Write;

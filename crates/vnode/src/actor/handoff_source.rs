@@ -8,10 +8,12 @@
 use rkv_messages::message::{Message, SessionId, Totals};
 use rkv_ring::Move;
 
+use super::Actor;
 use super::backoff::Backoff;
 use super::forwarding::Gate;
 use super::writes::Continuation;
-use super::{Actor, Cx, Effect};
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::handoff::source::{HandoffOut, Stage};
 use crate::phase::Phase;
 use crate::repair::anti_entropy::Exchange;

@@ -18,8 +18,10 @@ use rkv_messages::message::{Message, SessionId, Totals};
 use rkv_ring::{Move, NodeName};
 use rkv_storage::Space;
 
+use super::Actor;
 use super::writes::Continuation;
-use super::{Actor, Cx, Effect};
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::handoff::target::{HandoffIn, Mark, Stream};
 use crate::phase::Phase;

@@ -6,9 +6,11 @@ use rkv_ring::NodeName;
 use rkv_storage::{Error, Space, StoreKey};
 
 use super::backoff::Backoff;
-use super::commands::{answer, bad_key, failed};
-use super::writes::{Continuation, PendingReply};
-use super::{Actor, Cx, Effect, Request};
+use super::reply::{PendingReply, answer, bad_key, failed};
+use super::writes::Continuation;
+use super::{Actor, Request};
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::handoff::hint_drain::HintDrain;
 use crate::replica_store::hint::Hint;
 use crate::replica_store::{Contents, Write};

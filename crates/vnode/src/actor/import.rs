@@ -16,8 +16,10 @@ use rkv_ring::{DEFAULT_KEYSPACE, FlushWatermarks};
 use rkv_storage::key_encoding::after;
 use rkv_storage::{Batch, Error, Space, Store, StoreKey};
 
+use super::Actor;
 use super::writes::Continuation;
-use super::{Actor, Cx, Effect};
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::phase::Phase;
 use crate::replica_store::hint::{Head, Hint};
 use crate::service::Merged;

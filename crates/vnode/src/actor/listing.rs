@@ -11,8 +11,10 @@ use rkv_messages::message::{Answer, Command, Role};
 use rkv_storage::key_encoding::after;
 use rkv_storage::{Error, Space, StoreKey};
 
-use super::commands::{answer, bad_key, failed};
-use super::{Actor, Cx, Effect, ReplyTo, Request};
+use super::reply::{answer, bad_key, failed};
+use super::{Actor, Request};
+use crate::cx::Cx;
+use crate::effect::{Effect, ReplyTo};
 use crate::phase::Phase;
 use crate::repair::range_diff::FILL_BYTES;
 use crate::replica_store::hint::Hint;

@@ -23,8 +23,10 @@ use rkv_quorum::clock::Timestamp;
 use rkv_ring::{NodeName, RingId};
 use rkv_storage::{Error, Space, StoreKey};
 
-use super::writes::{self, Continuation};
-use super::{Actor, BarrierTime, Cx, Effect};
+use super::Actor;
+use super::writes::Continuation;
+use crate::cx::{BarrierTime, Cx};
+use crate::effect::{Effect, is_writing};
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::replica_store::Write;
@@ -147,7 +149,7 @@ impl Actor {
     /// Reaps the tombstones in one page that date from `cutoff_ms` or earlier. A completed scan
     /// consumes the proof.
     fn reap_page(&mut self, cx: &Cx<'_>, cutoff_ms: u64, effects: &mut Vec<Effect>) {
-        if self.holding.is_full() || writes::is_writing(effects) {
+        if self.holding.is_full() || is_writing(effects) {
             return;
         }
         let (start, end) = self.holding.range(Space::Data);

@@ -10,7 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rkv_ring::NodeName;
 
-use super::{Actor, Cx, Effect};
+use super::Actor;
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::phase::Phase;
 use crate::repair::anti_entropy::{Exchange, ExchangeMode};
 use crate::transfer::permits::{TransferClass, TransferPermit};

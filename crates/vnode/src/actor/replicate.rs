@@ -13,10 +13,12 @@ use rkv_messages::service::{CallScope, VnodeRequest};
 use rkv_ring::{NodeName, RingId, Slot};
 use rkv_storage::StoreKey;
 
-use super::commands::{answer, failed, rejected};
+use super::Actor;
 use super::confirmation::sender;
-use super::writes::{Continuation, PendingReply, is_writing};
-use super::{Actor, Cx, Effect};
+use super::reply::{PendingReply, answer, failed, rejected};
+use super::writes::Continuation;
+use crate::cx::Cx;
+use crate::effect::{Effect, is_writing};
 use crate::replica_store::{MAX_QUEUED_WRITES, Write};
 use crate::service::Merged;
 

@@ -9,12 +9,14 @@ use rkv_ring::PartitionCount;
 use rkv_storage::Store;
 
 use super::backfill::Backfill;
-use super::commands::answer;
 use super::drop_replica::Leaving;
 use super::forwarding::Gated;
 use super::hints::HintDelivery;
+use super::reply::answer;
 use super::watermarks::Sweep;
-use super::{Actor, Cx, Effect, Event};
+use super::{Actor, Event};
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::phase::{Phase, Record};
 use crate::service::Vnode;
 

@@ -2,8 +2,10 @@
 
 use rkv_ring::{Move, NodeName, Partition};
 
+use super::Actor;
 use super::writes::Continuation;
-use super::{Actor, Cx, Effect};
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::view::View;

@@ -10,9 +10,10 @@ use rkv_messages::machine::check_size;
 use rkv_messages::message::{Answer, Command};
 use rkv_messages::service::{VnodeRequest, pack, unpack};
 
-use super::commands::{answer, rejected};
-use super::writes::PendingReply;
-use super::{Actor, Cx, Effect, Request};
+use super::reply::{PendingReply, answer, rejected};
+use super::{Actor, Request};
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::phase::Phase;
 use crate::service::Merged;
 use crate::service::partition_reader::{PartitionReader, user_key};

@@ -8,8 +8,10 @@
 use bytes::Bytes;
 use rkv_storage::Space;
 
+use super::Actor;
 use super::writes::Continuation;
-use super::{Actor, Cx, Effect};
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::settings::Permit;
 

@@ -1,15 +1,16 @@
 //! Submits writes and runs their continuations when they complete or fail.
 
-use bytes::Bytes;
-use rkv_messages::message::{Answer, Message, RequestId, SessionId, Totals, VnodeId};
+use rkv_messages::message::{Answer, Message, RequestId, SessionId, Totals};
 use rkv_ring::NodeName;
-use rkv_storage::{Batch, Error, Store, StoreKey};
+use rkv_storage::{Batch, Error, Store};
 
-use super::commands::{answer, failed, failed_here};
+use super::Actor;
 use super::forwarding::{Gate, Gated};
-use super::{Actor, Cx, Effect, ReplyTo};
+use super::reply::{PendingReply, answer, failed, failed_here};
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::handoff::target::Stream;
-use crate::phase::{Phase, Record};
+use crate::phase::{Phase, Record, phase_key};
 use crate::replica_store::Write;
 
 /// The action to take when a write completes.
@@ -53,28 +54,6 @@ pub(super) enum Continuation {
         message: Box<Message>,
         failures: u64,
     },
-}
-
-/// A reply to send once its write has completed.
-pub(super) struct PendingReply {
-    pub(super) to: ReplyTo,
-    pub(super) answer: Answer,
-    /// The request's deadline.
-    pub(super) until_ms: u64,
-    /// The number of the replication that must also complete, if any.
-    pub(super) replication: Option<u64>,
-}
-
-impl PendingReply {
-    pub(super) fn stored(to: ReplyTo, until_ms: u64) -> PendingReply {
-        let answer = Answer::Stored;
-        PendingReply {
-            to,
-            answer,
-            until_ms,
-            replication: None,
-        }
-    }
 }
 
 impl Actor {
@@ -249,17 +228,4 @@ impl Actor {
             Continuation::Nothing | Continuation::LossRecorded | Continuation::Compared { .. } => {}
         }
     }
-}
-
-/// Returns whether this step has already submitted a write. A volatile store does not show it until
-/// the effect is executed, so a scan in the same step would read stale entries.
-pub(super) fn is_writing(effects: &[Effect]) -> bool {
-    let is_write = |effect: &Effect| matches!(effect, Effect::Write { .. });
-    effects.iter().any(is_write)
-}
-
-/// Returns the store key of a replica's record.
-pub fn phase_key(copy: VnodeId) -> Bytes {
-    let name = format!("copy/{}/{}", copy.service.0, copy.partition);
-    StoreKey::meta(name.as_bytes())
 }

@@ -13,8 +13,10 @@ use rkv_messages::message::{Answer, Message, RequestId, VnodeId};
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Space, StoreKey};
 
-use crate::actor::{Cx, Effect, Ids};
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::fault::Fault;
+use crate::ids::Ids;
 use crate::replica_store::hint::Hint;
 use crate::replica_store::{Contents, ReplicaStore, Write};
 use crate::service::Merged;

@@ -20,8 +20,10 @@ use rkv_messages::message::{Message, SessionId, Totals, VnodeId};
 use rkv_ring::{NodeName, RingId};
 use rkv_storage::{Error, Space};
 
-use crate::actor::{Cx, Effect, Ids};
+use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::fault::Fault;
+use crate::ids::Ids;
 use crate::repair::anti_entropy::{Exchange, ExchangeMode};
 use crate::replica_store::{Contents, ReplicaStore};
 use crate::transfer::budget::Urgency;

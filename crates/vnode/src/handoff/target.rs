@@ -11,7 +11,7 @@ use bytes::Bytes;
 use rkv_messages::message::{SessionId, Totals};
 use rkv_ring::NodeName;
 
-use crate::actor::Cx;
+use crate::cx::Cx;
 use crate::fault::Fault;
 use crate::transfer::permits::TransferPermit;
 

@@ -4,15 +4,32 @@
 //! ring is adopted. A command from an older ring is rejected, so that its sender fetches the ring.
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, Command, Role, ServiceId, VnodeId};
-use rkv_ring::NodeName;
+use rkv_messages::message::{Answer, Command, RequestId, Role, ServiceId, VnodeId};
+use rkv_ring::{NodeName, RingId, Slot};
 
 use super::Host;
-use crate::actor::{Event, ReplyTo, Request};
-use crate::router::Route;
+use crate::actor::{Event, Request};
+use crate::effect::ReplyTo;
 
 /// Maximum number of commands waiting for a newer ring.
 const MAX_PARKED: usize = 4096;
+
+/// The destination and fencing data of a command.
+#[derive(Debug, Clone)]
+pub struct Route {
+    /// The ID of the request that awaits the reply.
+    pub id: RequestId,
+    /// The target service.
+    pub service: ServiceId,
+    /// The key's slot.
+    pub slot: Slot,
+    /// The ring by which the command was routed.
+    pub ring: RingId,
+    /// The role in which the node is addressed, such as owner or fallback.
+    pub role: Role,
+    /// The timeout in milliseconds. A later reply is ignored.
+    pub within_ms: u32,
+}
 
 /// A command from another node.
 pub(super) struct Parked {

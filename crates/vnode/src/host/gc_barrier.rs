@@ -12,7 +12,8 @@ use rkv_messages::message::{Message, RequestId, VnodeId};
 use rkv_ring::{NodeName, RingId, Status};
 
 use super::Host;
-use crate::actor::{Actor, BarrierTime};
+use crate::actor::Actor;
+use crate::cx::BarrierTime;
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::view::View;

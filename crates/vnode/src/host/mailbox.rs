@@ -16,7 +16,9 @@ use rkv_storage::{Error, Job, Listener, WriteResult, WriteTicket, defer_wakeup};
 use smallvec::SmallVec;
 
 use super::{Host, HostEvents};
-use crate::actor::{Actor, CommandEnv, Cx, Effect, Event, ReplyTo, Request};
+use crate::actor::{Actor, CommandEnv, Event, Request};
+use crate::cx::Cx;
+use crate::effect::{Effect, ReplyTo};
 use crate::phase::Phase;
 use crate::replica_store::MAX_QUEUED_WRITES;
 use crate::service::Service;

@@ -8,9 +8,9 @@ use rkv_storage::{Error, Space, Store, StoreKey};
 
 use super::BootKind;
 use super::mailbox::Running;
-use crate::actor::{Actor, ImportOptions, phase_key};
+use crate::actor::{Actor, ImportOptions};
 use crate::fault::Fault;
-use crate::phase::{Phase, Record};
+use crate::phase::{Phase, Record, phase_key};
 use crate::replica_store::CountLimit;
 use crate::resize::{self, Records};
 use crate::service::Service;

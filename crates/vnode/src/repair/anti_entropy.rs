@@ -29,7 +29,9 @@ use rkv_messages::message::{Answer, Message, RequestId, SpanHash, VnodeId};
 use rkv_ring::NodeName;
 use rkv_storage::Error;
 
-use crate::actor::{Cx, Effect, Ids};
+use crate::cx::Cx;
+use crate::effect::Effect;
+use crate::ids::Ids;
 use crate::repair::merkle_diff::{self, Differing, MerkleDiff};
 use crate::repair::range_diff::{self, FILL_BYTES, MAX_RANGE_ENTRIES};
 use crate::replica_store::{Contents, ReplicaStore};

@@ -13,7 +13,9 @@ use std::collections::{BTreeMap, VecDeque};
 use rkv_messages::message::{Message, RangeHash, RequestId, Span, SpanHash, VnodeId};
 use rkv_ring::NodeName;
 
-use crate::actor::{Cx, Effect, Ids};
+use crate::cx::Cx;
+use crate::effect::Effect;
+use crate::ids::Ids;
 use crate::replica_store::ReplicaStore;
 use crate::transfer::budget::Urgency;
 

@@ -1,0 +1,64 @@
+//! Builds the replies to commands.
+
+use bytes::Bytes;
+use rkv_messages::message::Answer;
+use rkv_storage::Error;
+
+use crate::effect::{Effect, ReplyTo};
+
+/// A reply to send once its write has completed.
+pub(super) struct PendingReply {
+    pub(super) to: ReplyTo,
+    pub(super) answer: Answer,
+    /// The request's deadline.
+    pub(super) until_ms: u64,
+    /// The number of the replication that must also complete, if any.
+    pub(super) replication: Option<u64>,
+}
+
+impl PendingReply {
+    pub(super) fn stored(to: ReplyTo, until_ms: u64) -> PendingReply {
+        let answer = Answer::Stored;
+        PendingReply {
+            to,
+            answer,
+            until_ms,
+            replication: None,
+        }
+    }
+}
+
+pub(super) fn answer(to: ReplyTo, answer: Answer, effects: &mut Vec<Effect>) {
+    let body = Bytes::new();
+    effects.push(Effect::Answer { to, answer, body });
+}
+
+pub(super) fn bad_key() -> Answer {
+    rejected("the key does not belong to this partition")
+}
+
+/// Returns the error reply for a command of which nothing was applied.
+pub(super) fn rejected(text: impl Into<String>) -> Answer {
+    Answer::Failed {
+        text: text.into(),
+        maybe_applied: false,
+    }
+}
+
+pub(super) fn failed(error: &Error) -> Answer {
+    if matches!(error, Error::Busy) {
+        return Answer::Busy;
+    }
+    Answer::Failed {
+        text: error.to_string(),
+        maybe_applied: matches!(error, Error::Broken(_) | Error::Corrupt(_)),
+    }
+}
+
+/// Returns the error reply for a write that failed locally but was also sent to other nodes.
+pub(super) fn failed_here(error: &Error) -> Answer {
+    Answer::Failed {
+        text: error.to_string(),
+        maybe_applied: true,
+    }
+}

@@ -1,0 +1,114 @@
+//! The inputs that a replica's state machines borrow for one step.
+
+use rkv_messages::message::VnodeId;
+use rkv_ring::NodeName;
+use rkv_storage::Store;
+
+use crate::metrics::Counters;
+use crate::phase::Phase;
+use crate::settings::{Limits, Settings};
+use crate::transfer::budget::{Budget, Urgency};
+use crate::transfer::permits::{TransferClass, TransferPermit, TransferPermits};
+use crate::view::View;
+
+/// A time at which no node held a hint or stray replica of a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BarrierTime {
+    /// The monotonic time, which orders events even if the wall clock is changed.
+    pub now_ms: u64,
+    /// The Unix time, taken while this node's clock agreed with its peers' clocks.
+    pub wall_ms: u64,
+}
+
+impl BarrierTime {
+    /// Returns whether the wall clock has advanced normally since. If it jumped, either reading may
+    /// be wrong, and the earlier one may be ahead of the timestamps of current writes.
+    pub(crate) fn is_credible(&self, now_ms: u64, wall_ms: u64, max_drift_ms: u64) -> bool {
+        let passed_ms = now_ms.saturating_sub(self.now_ms);
+        let expected_ms = self.wall_ms.saturating_add(passed_ms);
+        expected_ms.abs_diff(wall_ms) <= 2 * max_drift_ms
+    }
+}
+
+/// The context of one step.
+pub struct Cx<'a> {
+    /// The monotonic time in milliseconds.
+    pub now_ms: u64,
+    /// The Unix time in milliseconds.
+    pub wall_ms: u64,
+    /// The ring and the liveness of its members.
+    pub view: &'a View,
+    /// The store, for reads.
+    pub store: &'a dyn Store,
+    /// The configuration.
+    pub settings: &'a Settings,
+    /// The transfer permits.
+    pub places: &'a TransferPermits,
+    /// The permits for sweeping flushed entries.
+    pub sweeps: &'a Limits,
+    /// The bandwidth budget for transfers.
+    pub budget: &'a Budget,
+    /// The metrics.
+    pub figures: &'a Counters,
+    /// The time since which no reachable member holds a counted hint for this replica. `None` if
+    /// one does or has not reported yet.
+    pub hints_clear_since: Option<u64>,
+    /// A time at which, under the current ring, no node held a hint or stray replica of this
+    /// partition. `None` if unknown.
+    pub quiet_at: Option<BarrierTime>,
+    /// Whether this node's clock agrees with its peers' clocks.
+    pub clock_fits: bool,
+    /// Whether the service stores entries.
+    pub has_entries: bool,
+    /// See [`Service::is_coordinated`](crate::Service::is_coordinated).
+    pub is_coordinated: bool,
+}
+
+impl Cx<'_> {
+    /// Returns whether an operator has paused transfers.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.view.ring().handoff.paused
+    }
+
+    /// Returns the limit on concurrent transfers in each direction.
+    pub(crate) fn max_transfers(&self) -> usize {
+        let overrides = self.view.ring().handoff;
+        overrides.limit_or(self.settings.transfers)
+    }
+
+    /// Tries to acquire a permit for an outgoing transfer of `copy`.
+    pub(crate) fn take_out(&self, turn: TransferClass, copy: VnodeId) -> Option<TransferPermit> {
+        let most = self.max_transfers();
+        self.places.take_out(turn, copy, most, self.now_ms)
+    }
+
+    /// Tries to acquire a permit for the handoff of the small replica `copy` to `to`.
+    pub(crate) fn take_small(&self, copy: VnodeId, to: &NodeName) -> Option<TransferPermit> {
+        let most = self.max_transfers();
+        self.places.take_small(copy, to, most, self.now_ms)
+    }
+
+    /// Charges a sent page to the budgets and metrics.
+    pub(crate) fn spend(&self, urgency: Urgency, bytes: usize) {
+        self.budget.spend(self.now_ms, bytes);
+        if urgency == Urgency::Move {
+            self.budget.courtesy.lend(self.now_ms);
+        }
+        self.figures.sent(urgency, bytes);
+    }
+
+    /// Returns the latest deletion time, as Unix time, of a tombstone that is old enough to be
+    /// reaped at `at_ms`.
+    pub(crate) fn reap_cutoff_ms(&self, at_ms: u64) -> u64 {
+        let grace_ms = self.settings.delete_grace_ms + 2 * self.settings.max_drift_ms;
+        at_ms.saturating_sub(grace_ms)
+    }
+
+    /// Returns the phase for a replica that may be missing any write up to now.
+    pub(crate) fn lossy(&self) -> Phase {
+        Phase::CatchingUp {
+            lost: true,
+            floor: self.settings.floor(self.wall_ms),
+        }
+    }
+}
