@@ -235,11 +235,11 @@ impl Core {
 
     /// Compacts the log up to `index`, which must be committed.
     pub(crate) fn compact(&mut self, index: u64) {
-        let found = self
+        let entry_state = self
             .node
             .log()
             .get_position_and_config(LogIndex::new(index));
-        let (at, config) = found.expect("the compaction index is in the log");
+        let (at, config) = entry_state.expect("the compaction index is in the log");
         let config = config.clone();
         let is_compacted = self.node.handle_snapshot_installed(at, config);
         assert!(is_compacted, "only committed entries are compacted");

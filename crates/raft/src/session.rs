@@ -117,7 +117,7 @@ impl Sessions {
 
     /// Records the reply of a client's write, and returns the row to write.
     pub fn note_client(&mut self, id: &WriteId, reply: &[u8]) -> Change {
-        self.clients.note(id, reply)
+        self.clients.record(id, reply)
     }
 
     /// Evicts client sessions that exceed the limits or have expired at the log time `now_ms`, and
@@ -143,8 +143,8 @@ impl Sessions {
             .keys()
             .filter(|name| name.as_str().starts_with(&auxiliary_prefix));
         let names: Vec<NodeName> = names.cloned().chain([node.clone()]).collect();
-        let ended = names.iter().flat_map(|name| self.end_one(name, boot));
-        ended.collect()
+        let changes = names.iter().flat_map(|name| self.end_one(name, boot));
+        changes.collect()
     }
 
     fn end_one(&mut self, node: &NodeName, boot: u64) -> Vec<Change> {

@@ -406,16 +406,16 @@ pub fn by_parts(
     end: Bytes,
     mut part: impl FnMut(&Bytes) -> Result<(Vec<(Bytes, Bytes)>, Bytes), Error>,
 ) -> impl Iterator<Item = Result<(Bytes, Bytes), Error>> {
-    let mut found = Vec::new().into_iter();
+    let mut buffered = Vec::new().into_iter();
     std::iter::from_fn(move || {
         loop {
-            if let Some(entry) = found.next() {
+            if let Some(entry) = buffered.next() {
                 return Some(Ok(entry));
             } else if from >= end {
                 return None;
             }
             match part(&from) {
-                Ok((entries, upto)) => (found, from) = (entries.into_iter(), upto),
+                Ok((entries, upto)) => (buffered, from) = (entries.into_iter(), upto),
                 Err(error) => {
                     from = end.clone();
                     return Some(Err(error));

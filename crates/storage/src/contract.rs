@@ -118,11 +118,11 @@ fn ensure(holds: bool, otherwise: &str) -> Checked {
 }
 
 /// Fails with the first difference unless the entries that `read` returned are `expected`.
-fn ensure_entries(read: &str, found: &[(Bytes, Bytes)], expected: &[(Bytes, Bytes)]) -> Checked {
-    if found == expected {
+fn ensure_entries(read: &str, actual: &[(Bytes, Bytes)], expected: &[(Bytes, Bytes)]) -> Checked {
+    if actual == expected {
         return Ok(());
     }
-    let at = found.iter().zip(expected).take_while(|(a, b)| a == b);
+    let at = actual.iter().zip(expected).take_while(|(a, b)| a == b);
     let at = at.count();
     let show = |entry: Option<&(Bytes, Bytes)>| match entry {
         Some((key, value)) => {
@@ -131,10 +131,10 @@ fn ensure_entries(read: &str, found: &[(Bytes, Bytes)], expected: &[(Bytes, Byte
         }
         None => "nothing".to_owned(),
     };
-    let (entries, wanted) = (found.len(), expected.len());
-    let (found, expected) = (show(found.get(at)), show(expected.get(at)));
+    let (entries, expected_entries) = (actual.len(), expected.len());
+    let (actual, expected) = (show(actual.get(at)), show(expected.get(at)));
     Err(format!(
-        "{read} returned {entries} entries, expected {wanted}; entry {at} is {found}, expected {expected}"
+        "{read} returned {entries} entries, expected {expected_entries}; entry {at} is {actual}, expected {expected}"
     )
     .into())
 }

@@ -92,11 +92,11 @@ pub(crate) fn in_file(path: &Path) -> impl Fn(io::Error) -> Error + '_ {
     }
 }
 
-/// Returns the error for a storage directory that cannot be used.
-pub(crate) fn dir_error(dir: &Path, why: impl ToString) -> Error {
+/// Returns the error for a directory or file that cannot be used.
+pub(crate) fn dir_error(dir: &Path, reason: impl ToString) -> Error {
     Error::Folder {
         dir: dir.to_owned(),
-        why: why.to_string(),
+        why: reason.to_string(),
     }
 }
 
@@ -177,10 +177,7 @@ impl OpenError {
         }
         match self {
             OpenError::Storage(error) => error,
-            other => Error::Folder {
-                dir: dir.to_owned(),
-                why: other.to_string(),
-            },
+            other => dir_error(dir, other),
         }
     }
 }

@@ -58,7 +58,7 @@ impl Faults {
     }
 
     /// Returns [`Error::Full`] if a full disk is being simulated.
-    pub(crate) fn refusal(&self) -> Option<Error> {
+    pub(crate) fn write_error(&self) -> Option<Error> {
         (self.get() == Some(DiskFault::Full)).then_some(Error::Full)
     }
 
@@ -111,7 +111,7 @@ impl BadBlocks {
     /// Removes and returns the blocks that a read has met, or all of them for a scrub.
     pub fn take(&self, is_scrub: bool) -> Vec<Range<Bytes>> {
         let mut blocks = self.0.lock();
-        let found = blocks.extract_if(.., |block| is_scrub || block.was_read);
-        found.map(|block| block.keys).collect()
+        let detected = blocks.extract_if(.., |block| is_scrub || block.was_read);
+        detected.map(|block| block.keys).collect()
     }
 }

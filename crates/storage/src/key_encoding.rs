@@ -181,23 +181,23 @@ impl StoreKey {
         Some(u32::from_be_bytes(number))
     }
 
-    /// Returns the store key of the element `name` of the collection whose store key is `whole`.
-    /// The header is that of `whole`, with the top bit of the keyspace ID set.
+    /// Returns the store key of the element `name` of the collection whose store key is `collection_key`.
+    /// The header is that of `collection_key`, with the top bit of the keyspace ID set.
     ///
     /// ```text
     /// header | key length (4) | key | kind (1) | xxh3 of the name (6) | name
     /// ```
-    pub fn part(whole: &[u8], kind: u8, name: &[u8]) -> Bytes {
-        let mut bytes = StoreKey::element_prefix(whole, 1 + HASH_BYTES + name.len());
+    pub fn part(collection_key: &[u8], kind: u8, name: &[u8]) -> Bytes {
+        let mut bytes = StoreKey::element_prefix(collection_key, 1 + HASH_BYTES + name.len());
         bytes.put_u8(kind);
         bytes.put_slice(&hash_of(name));
         bytes.put_slice(name);
         bytes.freeze()
     }
 
-    fn element_prefix(whole: &[u8], extra_bytes: usize) -> BytesMut {
-        let (header, key) = whole.split_at(HEADER_BYTES);
-        let mut bytes = BytesMut::with_capacity(whole.len() + 4 + extra_bytes);
+    fn element_prefix(collection_key: &[u8], extra_bytes: usize) -> BytesMut {
+        let (header, key) = collection_key.split_at(HEADER_BYTES);
+        let mut bytes = BytesMut::with_capacity(collection_key.len() + 4 + extra_bytes);
         bytes.put_slice(header);
         bytes[4] |= 1 << 7;
         bytes.put_u32(u32::try_from(key.len()).expect("a key is shorter than 4 GiB"));
@@ -205,9 +205,9 @@ impl StoreKey {
         bytes
     }
 
-    /// Returns the half-open range of all elements of the collection `whole`.
-    pub fn parts_of(whole: &[u8]) -> (Bytes, Bytes) {
-        let mut start = StoreKey::element_prefix(whole, 1);
+    /// Returns the half-open range of all elements of the collection `collection_key`.
+    pub fn parts_of(collection_key: &[u8]) -> (Bytes, Bytes) {
+        let mut start = StoreKey::element_prefix(collection_key, 1);
         let mut end = start.clone();
         start.put_u8(0);
         end.put_u8(u8::MAX);
@@ -216,8 +216,8 @@ impl StoreKey {
 
     /// Returns the half-open range of the elements of `kind` whose name hash is at least `hash`.
     /// The upper two bytes of `hash` are ignored.
-    pub fn parts_from(whole: &[u8], kind: u8, hash: u64) -> (Bytes, Bytes) {
-        let mut start = StoreKey::element_prefix(whole, 1 + HASH_BYTES);
+    pub fn parts_from(collection_key: &[u8], kind: u8, hash: u64) -> (Bytes, Bytes) {
+        let mut start = StoreKey::element_prefix(collection_key, 1 + HASH_BYTES);
         let mut end = start.clone();
         start.put_u8(kind);
         start.put_slice(&hash.to_be_bytes()[8 - HASH_BYTES..]);
@@ -243,11 +243,11 @@ impl StoreKey {
         let (kind, name) = (*key.get(end)?, end + 1 + HASH_BYTES);
         let hash = key.get(end + 1..name)?;
         let hash = hash.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-        let mut whole = BytesMut::with_capacity(HEADER_BYTES + length);
-        whole.put_slice(&key[..HEADER_BYTES]);
-        whole[4] &= !(1 << 7);
-        whole.put_slice(&key[begin..end]);
-        Some((whole.freeze(), kind, hash, key.slice(name..)))
+        let mut collection_key = BytesMut::with_capacity(HEADER_BYTES + length);
+        collection_key.put_slice(&key[..HEADER_BYTES]);
+        collection_key[4] &= !(1 << 7);
+        collection_key.put_slice(&key[begin..end]);
+        Some((collection_key.freeze(), kind, hash, key.slice(name..)))
     }
 
     /// Parses a key built by [`StoreKey::entry`]. Verifies the hash, so that arbitrary bytes do not
@@ -354,14 +354,14 @@ mod tests {
 
     #[test]
     fn element_keys_are_stable_and_sort_after_entries_of_their_slot() {
-        let whole = StoreKey::entry(Space::Data, 1, 7, 3, b"key");
-        let part = StoreKey::part(&whole, 2, b"name");
+        let collection_key = StoreKey::entry(Space::Data, 1, 7, 3, b"key");
+        let part = StoreKey::part(&collection_key, 2, b"name");
         let length = [0, 0, 0, 3];
         let hash = hash_of(b"name");
         let expected = [
-            &whole[..4],
+            &collection_key[..4],
             &[0x80, 0, 0, 3],
-            &whole[8..14],
+            &collection_key[8..14],
             &length,
             b"key",
             &[2],
@@ -369,18 +369,22 @@ mod tests {
             b"name",
         ];
         assert_eq!(part[..], expected.concat());
-        assert!(StoreKey::is_part(&part) && !StoreKey::is_part(&whole));
+        assert!(StoreKey::is_part(&part) && !StoreKey::is_part(&collection_key));
         assert_eq!(StoreKey::keyspace_of(&part), Some(3));
         let (of, kind, hash, name) = StoreKey::split_part(&part).unwrap();
-        assert_eq!((of, kind, &name[..]), (whole.clone(), 2, &b"name"[..]));
+        assert_eq!(
+            (of, kind, &name[..]),
+            (collection_key.clone(), 2, &b"name"[..])
+        );
         let within = |(start, end): (Bytes, Bytes)| start <= part && part < end;
         assert!(
-            within(StoreKey::parts_of(&whole)) && within(StoreKey::parts_from(&whole, 2, hash))
+            within(StoreKey::parts_of(&collection_key))
+                && within(StoreKey::parts_from(&collection_key, 2, hash))
         );
-        assert!(!within(StoreKey::parts_from(&whole, 2, hash + 1)));
+        assert!(!within(StoreKey::parts_from(&collection_key, 2, hash + 1)));
         assert!(
-            !within(StoreKey::parts_from(&whole, 1, 0))
-                && !within(StoreKey::parts_from(&whole, 3, 0))
+            !within(StoreKey::parts_from(&collection_key, 1, 0))
+                && !within(StoreKey::parts_from(&collection_key, 3, 0))
         );
         let other = StoreKey::entry(Space::Data, 1, 7, 3, b"key\0");
         assert!(!within(StoreKey::parts_of(&other)));

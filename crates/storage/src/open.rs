@@ -142,7 +142,7 @@ fn open_builtin(
         strays::sweep(kind, dir, &contents)?;
         let layers = Layers::new(kind, dir, limits)?;
         if is_emptied {
-            layers.corruption.note("the store was set aside");
+            layers.corruption.report("the store was set aside");
         }
         let survey = survey.take().filter(|_| !is_emptied);
         let expects_data = contents.is_complete && !is_emptied;
@@ -398,14 +398,14 @@ pub(crate) fn checksummed_and_cached<B: Backend>(
 /// Classifies a panic during open. One that contains an OS error is caused by limits or permissions
 /// and does not prove corruption.
 fn panicked(kind: BackendKind, dir: &Path, panic: &(dyn Any + Send)) -> Error {
-    let what = format!(
+    let message = format!(
         "{kind} panicked in {}: {}",
         dir.display(),
         panic_message(panic)
     );
-    match what.contains("Os { code:") {
-        true => Error::Broken(what),
-        false => Error::Corrupt(what),
+    match message.contains("Os { code:") {
+        true => Error::Broken(message),
+        false => Error::Corrupt(message),
     }
 }
 

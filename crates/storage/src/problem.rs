@@ -73,11 +73,11 @@ impl Problem {
         }
     }
 
-    /// Describes an engine failure with the reason `why`.
-    pub(crate) fn disk_failing(why: &str) -> Problem {
+    /// Describes an engine failure with the reason `cause`.
+    pub(crate) fn disk_failing(cause: &str) -> Problem {
         Problem {
             kind: ProblemKind::DiskFailing,
-            what: format!("the storage failed and is being reopened: {why}"),
+            what: format!("the storage failed and is being reopened: {cause}"),
         }
     }
 }

@@ -71,7 +71,7 @@ pub fn read(dir: &Path, scratch: &Path, custom: Option<&CustomBackend>) -> Resul
 /// Fails, because the scratch tree needs the Cargo feature `fjall`.
 #[cfg(not(feature = "fjall"))]
 pub fn read(dir: &Path, _: &Path, _: Option<&CustomBackend>) -> Result<Salvage, Error> {
-    Err(file::inaccessible(
+    Err(crate::error::dir_error(
         dir,
         "this program was built without the feature `fjall`, which a salvage needs",
     ))

@@ -47,7 +47,7 @@ pub type Snapshot = Box<dyn FnOnce(Result<Scan, Error>) + Send>;
 pub trait Listener: Send + Sync {
     /// Called with writes that completed together, in submission order. Runs on the thread that
     /// executed them, like [`Done`].
-    fn landed(&self, ended: Vec<WriteResult>);
+    fn landed(&self, results: Vec<WriteResult>);
 }
 
 /// Identifies a write whose result goes to a [`Listener`].
@@ -75,8 +75,8 @@ impl WriteTicket {
     pub fn tell(self, result: Result<(), Error>) {
         if let Some(listener) = self.by.upgrade() {
             let WriteTicket { of, number, .. } = self;
-            let ended = WriteResult { of, number, result };
-            listener.landed(vec![ended]);
+            let write_result = WriteResult { of, number, result };
+            listener.landed(vec![write_result]);
         }
     }
 }

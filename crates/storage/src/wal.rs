@@ -221,14 +221,14 @@ impl<B: Backend> Shared<B> {
 
     /// Rejects all further writes and returns the error that they will get.
     fn fail(&self, error: &Error) -> Error {
-        let what = match error {
-            Error::Broken(what) => what.clone(),
+        let cause = match error {
+            Error::Broken(cause) => cause.clone(),
             error => error.to_string(),
         };
         let failed = self
             .failed
             .lock()
-            .get_or_insert(Error::Broken(what))
+            .get_or_insert(Error::Broken(cause))
             .clone();
         // Take the lock so that a thread between its check and its wait cannot miss the
         // notification.

@@ -126,7 +126,7 @@ impl Group {
             return self.compact_to(base);
         }
         let before = self.log.bytes();
-        self.disk.note(Record::Base(base.clone()));
+        self.disk.push(Record::Base(base.clone()));
         self.log.compact(base);
         let bytes = before - self.log.bytes();
         self.archive.bytes += bytes;
@@ -166,7 +166,7 @@ impl Group {
         };
         let (first, end) = indexes.into_inner();
         let last = end.min(first + MAX_DELETES - 1);
-        self.disk.note(Record::Drop { first, last });
+        self.disk.push(Record::Drop { first, last });
         if last < end {
             self.archive.obsolete.push_front(last + 1..=end);
         }

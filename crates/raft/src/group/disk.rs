@@ -28,7 +28,7 @@ pub(super) struct Disk {
     number: u64,
     in_flight: VecDeque<InFlightWrite>,
     /// Messages that are held back, each with the number of the write that it waits for.
-    held: VecDeque<(u64, ReplicaId, Message)>,
+    deferred: VecDeque<(u64, ReplicaId, Message)>,
 }
 
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Disk {
             last,
             number: 0,
             in_flight: VecDeque::new(),
-            held: VecDeque::new(),
+            deferred: VecDeque::new(),
         }
     }
 
@@ -76,7 +76,7 @@ impl Disk {
         self.must_sync = true;
     }
 
-    pub(super) fn note(&mut self, record: Record) {
+    pub(super) fn push(&mut self, record: Record) {
         self.records.push(record);
     }
 
@@ -167,8 +167,13 @@ impl Group {
         while self.disk.in_flight.front().is_some_and(is_complete) {
             self.disk.in_flight.pop_front();
         }
-        while self.disk.held.front().is_some_and(|held| held.0 <= write) {
-            let (_, to, message) = self.disk.held.pop_front().expect("checked above");
+        while self
+            .disk
+            .deferred
+            .front()
+            .is_some_and(|deferred| deferred.0 <= write)
+        {
+            let (_, to, message) = self.disk.deferred.pop_front().expect("checked above");
             self.out.push(Effect::Send { to, message });
         }
         if self.written_index() > before {
@@ -184,11 +189,11 @@ impl Group {
             // Keep only the latest message of each kind per recipient, so that a stalled disk
             // cannot grow the queue.
             let kind = std::mem::discriminant(&message);
-            let is_same = |(_, other, held): &(u64, ReplicaId, Message)| {
-                *other == to && std::mem::discriminant(held) == kind
+            let is_same = |(_, other, deferred): &(u64, ReplicaId, Message)| {
+                *other == to && std::mem::discriminant(deferred) == kind
             };
-            self.disk.held.retain(|held| !is_same(held));
-            self.disk.held.push_back((write, to, message));
+            self.disk.deferred.retain(|deferred| !is_same(deferred));
+            self.disk.deferred.push_back((write, to, message));
         } else {
             self.out.push(Effect::Send { to, message });
         }

@@ -102,8 +102,8 @@ impl Group {
         for id in members.all().filter(|id| **id != self.me) {
             let next = self.log.last();
             let progress = || Progress::new(self.now, next);
-            let known = leading.followers.entry(id.clone());
-            known.or_insert_with(progress);
+            let entry = leading.followers.entry(id.clone());
+            entry.or_insert_with(progress);
         }
     }
 

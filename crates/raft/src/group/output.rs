@@ -147,9 +147,9 @@ impl Group {
         let first = self.log.base().at.index + 1;
         let last = base.at.index.min(self.log.last());
         if first <= last {
-            self.disk.note(Record::Drop { first, last });
+            self.disk.push(Record::Drop { first, last });
         }
-        self.disk.note(Record::Base(base.clone()));
+        self.disk.push(Record::Base(base.clone()));
         self.log.compact(base);
     }
 }

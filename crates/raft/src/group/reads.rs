@@ -76,7 +76,10 @@ impl Reads {
     }
 
     fn record_round_trip(&mut self, ms: u64) {
-        self.round_trip_ms = Some(self.round_trip_ms.map_or(ms, |known| ms.min(known + 1)));
+        self.round_trip_ms = Some(
+            self.round_trip_ms
+                .map_or(ms, |previous| ms.min(previous + 1)),
+        );
     }
 }
 

@@ -139,7 +139,7 @@ impl ClientSessions {
         }
     }
 
-    pub(super) fn note(&mut self, id: &WriteId, reply: &[u8]) -> Change {
+    pub(super) fn record(&mut self, id: &WriteId, reply: &[u8]) -> Change {
         let session = ClientSession {
             sequence: id.sequence,
             issued_ms: id.issued_ms,
@@ -150,10 +150,10 @@ impl ClientSessions {
 
     /// Combines a session with the one of the same ID, and returns its row.
     fn merge(&mut self, id: u128, mut session: ClientSession) -> Change {
-        if let Some(known) = self.remove(id) {
-            let issued_ms = known.issued_ms.max(session.issued_ms);
-            if known.sequence >= session.sequence {
-                session = known;
+        if let Some(existing) = self.remove(id) {
+            let issued_ms = existing.issued_ms.max(session.issued_ms);
+            if existing.sequence >= session.sequence {
+                session = existing;
             }
             session.issued_ms = issued_ms;
         }
@@ -349,9 +349,9 @@ mod tests {
         const NOW_MS: u64 = 1_000_000_000;
         const WRONG_MS: u64 = NOW_MS + 86_400_000;
         let mut sessions = ClientSessions::default();
-        sessions.note(&id(1, 1, WRONG_MS), b"evicted");
+        sessions.record(&id(1, 1, WRONG_MS), b"evicted");
         sessions.evict(WRONG_MS + 2 * CLIENT_SESSION_TTL_MS);
-        sessions.note(&id(2, 1, WRONG_MS + 2 * CLIENT_SESSION_TTL_MS), b"kept");
+        sessions.record(&id(2, 1, WRONG_MS + 2 * CLIENT_SESSION_TTL_MS), b"kept");
         assert_eq!(sessions.look(&id(3, 1, NOW_MS)), DedupResult::Closed);
         assert_eq!(sessions.rewind(WRONG_MS + CLIENT_SESSION_TTL_MS).len(), 0);
         assert_eq!(sessions.rewind(NOW_MS).len(), 2);

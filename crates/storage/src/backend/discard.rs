@@ -89,8 +89,8 @@ impl PrefixSet {
     fn next_number(&self, slot: u16, from: u32) -> Option<u32> {
         let first_from = |prefix: u32| {
             let mut later = self.slots.range(prefix..);
-            let found = later.find(|(_, slots)| slots.iter().any(|it| it.contains(&slot)));
-            found.map(|(prefix, _)| *prefix)
+            let covering = later.find(|(_, slots)| slots.iter().any(|it| it.contains(&slot)));
+            covering.map(|(prefix, _)| *prefix)
         };
         let element = || Some(first_from(from.saturating_sub(ELEMENT_BIT))? | ELEMENT_BIT);
         first_from(from).or_else(element)
@@ -128,9 +128,9 @@ impl PrefixSet {
                 continue;
             }
             let room = (BATCH_ENTRIES - batch.ops.len(), BATCH_BYTES - bytes);
-            let found = page(&first, &end, room.0, room.1)?;
-            at = Some(crate::backend::covered(&found, &end, room.0, room.1));
-            for (key, value) in found {
+            let entries = page(&first, &end, room.0, room.1)?;
+            at = Some(crate::backend::covered(&entries, &end, room.0, room.1));
+            for (key, value) in entries {
                 bytes += key.len() + value.len();
                 batch.delete(key);
             }

@@ -48,8 +48,8 @@ pub(super) fn writes_survive_reopen(subject: &Subject<'_>) -> Checked {
     for n in 0..5 {
         let backend = subject.open()?;
         let expected = state_after(if backend.is_volatile() { 0 } else { n });
-        let found = all(backend.scan(&[], END))?;
-        ensure_entries("a scan after a reopen", &found, &expected)?;
+        let recovered = all(backend.scan(&[], END))?;
+        ensure_entries("a scan after a reopen", &recovered, &expected)?;
         // A clean shutdown needs no push.
         backend.apply(&batch(n))?;
     }
@@ -63,12 +63,20 @@ pub(super) fn flushed_writes_survive_process_crash(subject: &Subject<'_>) -> Che
     }
     backend.apply(&batch(0))?;
     backend.sync()?;
-    let found = entries_after_crash(subject)?;
-    ensure_entries("a scan after `sync` and a crash", &found, &state_after(1))?;
+    let recovered = entries_after_crash(subject)?;
+    ensure_entries(
+        "a scan after `sync` and a crash",
+        &recovered,
+        &state_after(1),
+    )?;
     backend.apply(&batch(1))?;
     backend.push()?;
-    let found = entries_after_crash(subject)?;
-    ensure_entries("a scan after `flush` and a crash", &found, &state_after(2))
+    let recovered = entries_after_crash(subject)?;
+    ensure_entries(
+        "a scan after `flush` and a crash",
+        &recovered,
+        &state_after(2),
+    )
 }
 
 pub(super) fn crash_leaves_a_prefix_of_whole_batches(subject: &Subject<'_>) -> Checked {
@@ -82,8 +90,8 @@ pub(super) fn crash_leaves_a_prefix_of_whole_batches(subject: &Subject<'_>) -> C
         for n in batches {
             backend.apply(&batch(n))?;
         }
-        let found = entries_after_crash(subject)?;
-        let is_prefix = (0..=written).any(|batches| found == state_after(batches));
+        let recovered = entries_after_crash(subject)?;
+        let is_prefix = (0..=written).any(|batches| recovered == state_after(batches));
         ensure(is_prefix, "a crash left part of a batch, or skipped one")?;
     }
     Ok(())
@@ -120,18 +128,18 @@ fn copy_if_stable(from: &Path, to: &Path) -> io::Result<bool> {
 
 /// Lists the paths below `root`, with the size and modification time of each file.
 fn list(root: &Path) -> io::Result<BTreeMap<PathBuf, Option<(u64, SystemTime)>>> {
-    let (mut found, mut dirs) = (BTreeMap::new(), vec![PathBuf::new()]);
+    let (mut files, mut dirs) = (BTreeMap::new(), vec![PathBuf::new()]);
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(root.join(&dir))? {
             let entry = entry?;
             let (path, metadata) = (dir.join(entry.file_name()), entry.metadata()?);
             if metadata.is_dir() {
                 dirs.push(path.clone());
-                found.insert(path, None);
+                files.insert(path, None);
             } else {
-                found.insert(path, Some((metadata.len(), metadata.modified()?)));
+                files.insert(path, Some((metadata.len(), metadata.modified()?)));
             }
         }
     }
-    Ok(found)
+    Ok(files)
 }

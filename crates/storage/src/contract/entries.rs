@@ -11,22 +11,22 @@ use crate::key_encoding::{Space, StoreKey, after};
 
 /// Reads a range in pages of at most 7 entries and about 100 bytes.
 fn pages(backend: &dyn Backend, start: &Bytes, end: &[u8]) -> Checked<Entries> {
-    let (mut found, mut from) = (Vec::new(), start.clone());
+    let (mut entries, mut from) = (Vec::new(), start.clone());
     loop {
         let page = backend.page(&from, end, 7, 100)?;
         let Some((last, _)) = page.last() else {
-            return Ok(found);
+            return Ok(entries);
         };
         ensure(page.len() <= 7, "a page exceeds its limit")?;
         ensure(*last >= from, "a page ends before its range")?;
         from = after(last);
-        found.extend(page);
+        entries.extend(page);
     }
 }
 
 /// Reads a range backwards in pages of `entries`, and returns it in ascending order.
 fn pages_back(backend: &dyn Backend, start: &[u8], end: &[u8], entries: usize) -> Checked<Entries> {
-    let (mut found, mut end) = (Vec::new(), Bytes::copy_from_slice(end));
+    let (mut result, mut end) = (Vec::new(), Bytes::copy_from_slice(end));
     loop {
         let page = backend.page_back(start, &end, entries, usize::MAX)?;
         ensure(page.len() <= entries, "a page exceeds its limit")?;
@@ -35,10 +35,10 @@ fn pages_back(backend: &dyn Backend, start: &[u8], end: &[u8], entries: usize) -
             ensure(*last < end, "a backward page ends after its range")?;
             end = last.clone();
         }
-        found.extend(page);
+        result.extend(page);
         if is_last {
-            found.reverse();
-            return Ok(found);
+            result.reverse();
+            return Ok(result);
         }
     }
 }
@@ -70,8 +70,8 @@ pub(super) fn entries_match_ordered_map(subject: &Subject<'_>) -> Checked {
     }
     let expected: Entries = model.clone().into_iter().collect();
     ensure_entries("a full scan", &all(backend.scan(&[], END))?, &expected)?;
-    let found = pages_back(backend, &[], END, 100)?;
-    ensure_entries("a full backward read", &found, &expected)?;
+    let actual = pages_back(backend, &[], END, 100)?;
+    ensure_entries("a full backward read", &actual, &expected)?;
 
     let slots = [0..=u16::MAX, 0..=16383, 256..=511, 300..=4000, 1..=255];
     let ranges = [Space::Data, Space::Hint].into_iter().flat_map(|space| {
@@ -84,8 +84,8 @@ pub(super) fn entries_match_ordered_map(subject: &Subject<'_>) -> Checked {
         let expected: Entries = range.map(|(k, v)| (k.clone(), v.clone())).collect();
         ensure_entries("a scan", &all(backend.scan(&start, &end))?, &expected)?;
         ensure_entries("a paged read", &pages(backend, &start, &end)?, &expected)?;
-        let found = pages_back(backend, &start, &end, 7)?;
-        ensure_entries("a backward read", &found, &expected)?;
+        let actual = pages_back(backend, &start, &end, 7)?;
+        ensure_entries("a backward read", &actual, &expected)?;
         let is_right = backend.is_empty(&start, &end)? == expected.is_empty();
         ensure(is_right, "a range is wrongly reported as empty or not")?;
     }
@@ -112,8 +112,8 @@ pub(super) fn last_operation_on_a_key_in_a_batch_wins(subject: &Subject<'_>) -> 
     batch.delete(a.clone());
     backend.apply(&batch)?;
     backend.apply(&Batch::default())?;
-    let found = all(backend.scan(&[], END))?;
-    ensure_entries("a scan", &found, &[(b, v(1)), (c, v(99))])
+    let actual = all(backend.scan(&[], END))?;
+    ensure_entries("a scan", &actual, &[(b, v(1)), (c, v(99))])
 }
 
 pub(super) fn scan_ignores_later_writes(subject: &Subject<'_>) -> Checked {
@@ -163,10 +163,10 @@ pub(super) fn concurrent_reads_see_whole_batches(subject: &Subject<'_>) -> Check
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| (1..200).try_for_each(write));
         while !writer.is_finished() {
-            let mut found = all(backend.scan(&[], END))?;
-            ensure(found.len() == keys.len(), "a scan misses a rewritten key")?;
-            found.dedup_by(|a, b| a.1 == b.1);
-            ensure(found.len() == 1, "a scan sees part of a batch")?;
+            let mut actual = all(backend.scan(&[], END))?;
+            ensure(actual.len() == keys.len(), "a scan misses a rewritten key")?;
+            actual.dedup_by(|a, b| a.1 == b.1);
+            ensure(actual.len() == 1, "a scan sees part of a batch")?;
             let page = backend.page(&[], END, usize::MAX, usize::MAX)?;
             ensure(page.len() == keys.len(), "a page misses a rewritten key")?;
             let value = backend.get(&keys[0])?;
@@ -239,15 +239,15 @@ pub(super) fn edge_case_keys_and_values_round_trip(subject: &Subject<'_>) -> Che
     entries.dedup_by(|a, b| a.0 == b.0);
     let check = |backend: &dyn Backend| -> Checked {
         ensure_entries("a scan", &all(backend.scan(&[], END))?, &entries)?;
-        let found = pages_back(backend, &[], END, 5)?;
-        ensure_entries("a backward read", &found, &entries)?;
+        let actual = pages_back(backend, &[], END, 5)?;
+        ensure_entries("a backward read", &actual, &entries)?;
         for (at, (key, value)) in entries.iter().enumerate() {
             let is_right = backend.get(key)?.as_ref() == Some(value);
             ensure(is_right, "`get` returned a wrong value")?;
-            let found = all(backend.scan(key, &after(key)))?;
-            ensure_entries("a scan of one key", &found, &entries[at..=at])?;
-            let found = backend.page(&after(key), END, 1000, usize::MAX)?;
-            ensure_entries("a page", &found, &entries[at + 1..])?;
+            let actual = all(backend.scan(key, &after(key)))?;
+            ensure_entries("a scan of one key", &actual, &entries[at..=at])?;
+            let actual = backend.page(&after(key), END, 1000, usize::MAX)?;
+            ensure_entries("a page", &actual, &entries[at + 1..])?;
         }
         Ok(())
     };

@@ -28,8 +28,8 @@ const MIN_BYTES: u64 = 2 << 20;
 
 /// Returns the size that a ballast of `bytes` should have next.
 fn next_bytes(bytes: u64, headroom: Headroom, store_bytes: u64) -> u64 {
-    let most = RESERVE_BYTES.min(headroom.total / DISK_SHARE);
-    let target = (MIN_BYTES + 2 * store_bytes).min(most);
+    let max_bytes = RESERVE_BYTES.min(headroom.total / DISK_SHARE);
+    let target = (MIN_BYTES + 2 * store_bytes).min(max_bytes);
     let affordable = headroom.free.saturating_sub(2 * headroom.reserve);
     let chunks = target.saturating_sub(bytes).min(affordable) / CHUNK_BYTES;
     bytes + chunks.min(MAX_GROWTH_CHUNKS) * CHUNK_BYTES

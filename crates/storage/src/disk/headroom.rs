@@ -58,10 +58,10 @@ pub(crate) struct Headroom {
 impl Headroom {
     /// Returns the headroom of a store of `store_bytes`, which is evaluated only if it matters.
     pub(crate) fn new((free, total): (u64, u64), store_bytes: impl FnOnce() -> u64) -> Headroom {
-        let (least, most) = (reserve(total), total / DISK_SHARE);
-        let reserve = match least < most && free < 2 * most {
-            true => (store_bytes() / STORE_SHARE).clamp(least, most),
-            false => least,
+        let (min_bytes, max_bytes) = (reserve(total), total / DISK_SHARE);
+        let reserve = match min_bytes < max_bytes && free < 2 * max_bytes {
+            true => (store_bytes() / STORE_SHARE).clamp(min_bytes, max_bytes),
+            false => min_bytes,
         };
         Headroom {
             free,

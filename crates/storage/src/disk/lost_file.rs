@@ -20,8 +20,8 @@ pub(crate) fn lost(dir: &Path) -> Result<Option<String>, Error> {
 }
 
 /// Durably records in the `LOST` file that synced writes are missing.
-pub(crate) fn record_loss(dir: &Path, what: &str) -> Result<(), Error> {
-    append_lines(&dir.join(LOST), what).map_err(|error| dir_error(dir, error))
+pub(crate) fn record_loss(dir: &Path, cause: &str) -> Result<(), Error> {
+    append_lines(&dir.join(LOST), cause).map_err(|error| dir_error(dir, error))
 }
 
 /// Acknowledges a data loss in `dir`, so that the next [`open`](fn@crate::open) does not report it

@@ -71,9 +71,9 @@ fn read(dir: &Path) -> Result<DirContents, Error> {
     match (format.parse::<u32>(), rest) {
         (Ok(format), _) if format > UPGRADED_FORMAT => {
             let path = path.display();
-            let why =
+            let reason =
                 format!("{path} has format {format}, this version reads up to {UPGRADED_FORMAT}");
-            Err(dir_error(dir, why))
+            Err(dir_error(dir, reason))
         }
         // Any other name beside the files of a built-in engine is corrupt.
         (Ok(format @ FIRST_FORMAT..), ["backend", name])
@@ -91,21 +91,21 @@ fn read(dir: &Path) -> Result<DirContents, Error> {
     }
 }
 
-/// Fails if a backend other than `wanted` wrote `dir`, or may have.
-pub(crate) fn check_marker(dir: &Path, wanted: &str) -> Result<DirContents, OpenError> {
+/// Fails if a backend other than `backend` wrote `dir`, or may have.
+pub(crate) fn check_marker(dir: &Path, backend: &str) -> Result<DirContents, OpenError> {
     let contents = read(dir)?;
-    let is_memory = wanted == BackendKind::Memory.as_str() && !dir.join(CUSTOM).exists();
+    let is_memory = backend == BackendKind::Memory.as_str() && !dir.join(CUSTOM).exists();
     match &contents.backend {
         // There is no data, so the name is corrupt or no longer matters.
         Some(holds) if is_memory && holds.parse::<BackendKind>().is_err() => Ok(contents),
-        Some(holds) if holds != wanted => Err(OpenError::OtherBackend {
+        Some(holds) if holds != backend => Err(OpenError::OtherBackend {
             dir: dir.to_owned(),
             holds: holds.clone(),
-            wanted: wanted.to_owned(),
+            wanted: backend.to_owned(),
         }),
         None if contents.is_damaged && !is_memory => {
-            let why = format!("{} is malformed", dir.join(MARKER).display());
-            Err(dir_error(dir, why).into())
+            let reason = format!("{} is malformed", dir.join(MARKER).display());
+            Err(dir_error(dir, reason).into())
         }
         _ => Ok(contents),
     }
@@ -132,11 +132,11 @@ pub(crate) fn write_marker(dir: &Path, backend: &str, is_upgraded: bool) -> Resu
         if read(dir).is_ok_and(|contents| contents.is_damaged) {
             tracing::warn!("{} is damaged; rewriting it", path.display());
         }
-        let draft = dir.join(format!("{MARKER}.new"));
-        let mut file = File::create(&draft)?;
+        let temporary = dir.join(format!("{MARKER}.new"));
+        let mut file = File::create(&temporary)?;
         file.write_all(marker.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&draft, &path)?;
+        fs::rename(&temporary, &path)?;
         File::open(dir)?.sync_all()
     };
     write().map_err(|error| dir_error(dir, at(&path)(error)))

@@ -75,8 +75,8 @@ pub fn keep_file(storage_dir: &Path, file: &Path, cause: &str) -> Result<PathBuf
             return append_lines(&dir.join(CAUSE), cause).map(|()| dir);
         }
         let dir = unused_dir(storage_dir);
-        publish(storage_dir, &dir, cause, |draft| {
-            clone::file(&file, draft, relative)
+        publish(storage_dir, &dir, cause, |staging_dir| {
+            clone::file(&file, staging_dir, relative)
         })?;
         Ok(dir)
     };
@@ -103,9 +103,9 @@ pub fn keep_store(storage_dir: &Path, cause: &str, successor: Successor) -> Resu
     let dir = unused_dir(storage_dir);
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     record_loss(storage_dir, &format!("{cause}\n{KEPT_IN}{name}"))?;
-    let fill = |draft: &Path| {
-        File::create(draft.join(AWAITS_REBUILD))?;
-        clone::store(storage_dir, draft, successor)
+    let fill = |staging_dir: &Path| {
+        File::create(staging_dir.join(AWAITS_REBUILD))?;
+        clone::store(storage_dir, staging_dir, successor)
     };
     publish(storage_dir, &dir, cause, fill).map_err(failed)?;
     Ok(dir)
@@ -172,17 +172,17 @@ fn publish(
     cause: &str,
     fill: impl FnOnce(&Path) -> io::Result<()>,
 ) -> io::Result<()> {
-    let draft = sibling(storage_dir, ".set-aside.new");
-    remove_all(&draft)?;
+    let staging_dir = sibling(storage_dir, ".set-aside.new");
+    remove_all(&staging_dir)?;
     let build = || {
-        let created = DirBuilder::new().mode(0o700).create(&draft);
-        created.map_err(at(&draft))?;
-        fill(&draft)?;
-        append_lines(&draft.join(CAUSE), cause)?;
-        fs::rename(&draft, dir).map_err(at(dir))
+        let created = DirBuilder::new().mode(0o700).create(&staging_dir);
+        created.map_err(at(&staging_dir))?;
+        fill(&staging_dir)?;
+        append_lines(&staging_dir.join(CAUSE), cause)?;
+        fs::rename(&staging_dir, dir).map_err(at(dir))
     };
     // The disk may be full.
-    build().inspect_err(|_| drop(remove_all(&draft)))?;
+    build().inspect_err(|_| drop(remove_all(&staging_dir)))?;
     sync_named_dir(data_dir(dir))
 }
 

@@ -56,7 +56,7 @@ impl DirWatch {
     }
 
     /// Returns the error for writes, if the last check did not find the store.
-    pub(crate) fn refusal(&self) -> Option<Error> {
+    pub(crate) fn write_error(&self) -> Option<Error> {
         self.is_gone.load(Ordering::Relaxed).then(|| Error::Folder {
             dir: self.dir.clone(),
             why: format!("it or its file {MARKER} has been deleted or replaced"),
@@ -64,7 +64,7 @@ impl DirWatch {
     }
 
     pub(crate) fn problem(&self) -> Option<Problem> {
-        self.refusal().map(|error| Problem {
+        self.write_error().map(|error| Problem {
             kind: ProblemKind::DiskFailing,
             what: format!(
                 "{error}, so new values are rejected. Unless other nodes have the data, run \

@@ -264,8 +264,8 @@ impl Fjall {
                 .inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))?;
             if since.elapsed() > STALL_TIMEOUT {
                 self.is_stuck.store(true, Ordering::Relaxed);
-                let what = "no table could be written to disk for a minute";
-                return Err(Error::Broken(format!("fjall: {what}")));
+                let message = "no table could be written to disk for a minute";
+                return Err(Error::Broken(format!("fjall: {message}")));
             }
             std::thread::sleep(POLL_INTERVAL);
             let now = self.backlog();

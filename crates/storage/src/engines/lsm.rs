@@ -239,7 +239,7 @@ impl Lsm {
     /// Reads keys only, and no more than it needs to decide.
     fn should_filter(&self, discard: &Discard) -> Result<bool, Error> {
         let (set, usage) = (&discard.set, self.shared.usage());
-        let (mut found, mut cursor) = (Amount::default(), Bytes::new());
+        let (mut discarded, mut cursor) = (Amount::default(), Bytes::new());
         while let Some((start, end)) = set.next_range(&cursor) {
             let mut entries = self.shared.range(&start, &set.end());
             let mut reached = lsm_tree::UserKey::from(&start[..]);
@@ -253,9 +253,9 @@ impl Lsm {
                 if *key >= *end {
                     break Bytes::copy_from_slice(&key);
                 }
-                found.entries += 1;
-                found.bytes += self.shared.size_of(&key).unwrap_or(0);
-                if usage.is_worth_filtering(found) {
+                discarded.entries += 1;
+                discarded.bytes += self.shared.size_of(&key).unwrap_or(0);
+                if usage.is_worth_filtering(discarded) {
                     return Ok(true);
                 }
                 reached = key;
@@ -272,13 +272,13 @@ impl Shared {
 
     /// Rejects all further writes and returns the error that they will get.
     fn fail(&self, error: &Error) -> Error {
-        let what = match error {
-            Error::Broken(what) => what.clone(),
+        let cause = match error {
+            Error::Broken(cause) => cause.clone(),
             error => error.to_string(),
         };
         self.failed
             .lock()
-            .get_or_insert(Error::Broken(what))
+            .get_or_insert(Error::Broken(cause))
             .clone()
     }
 

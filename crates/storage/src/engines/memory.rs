@@ -128,7 +128,7 @@ impl Shard {
     }
 
     fn put(&mut self, key: &SplitKey<'_>, value: &[u8]) {
-        self.bytes += (key.whole.len() + value.len()) as u64;
+        self.bytes += (key.bytes.len() + value.len()) as u64;
         let replaced = match self.find(key) {
             Ok(at) => {
                 self.latest = at;
@@ -353,7 +353,7 @@ impl Memory {
         end: &[u8],
         direction: Direction,
         mut limit: PageLimit,
-        copy: impl Fn((Bytes, &[u8])) -> (Bytes, Bytes),
+        to_owned: impl Fn((Bytes, &[u8])) -> (Bytes, Bytes),
     ) -> Page {
         let mut page = Page::new();
         if start >= end {
@@ -364,7 +364,7 @@ impl Memory {
             in_order,
         } = Memory::touched(start, end);
         // Without an order among the shards, each contributes a page of candidates.
-        let whole = limit;
+        let shard_limit = limit;
         while limit.entries > 0
             && let Some(shard) = direction.next(&mut shards)
         {
@@ -376,12 +376,12 @@ impl Memory {
             while limit.entries > 0
                 && let Some(entry) = direction.next(&mut entries)
             {
-                let entry = copy(entry);
+                let entry = to_owned(entry);
                 limit.take(&entry);
                 page.push(entry);
             }
             if !in_order {
-                limit = whole;
+                limit = shard_limit;
             }
         }
         if !in_order {
@@ -459,10 +459,10 @@ impl Backend for Memory {
         let Some(first) = ops.next() else {
             return Ok(());
         };
-        if let Some(refusal) = self.refusal()
+        if let Some(error) = self.refusal()
             && batch.needs_room()
         {
-            return Err(refusal);
+            return Err(error);
         }
         let shard = Memory::shard_of(first.key());
         if ops.all(|op| Memory::shard_of(op.key()) == shard) {
@@ -555,7 +555,7 @@ impl Backend for Memory {
     }
 
     fn refusal(&self) -> Option<Error> {
-        self.capacity.as_ref()?.refusal()
+        self.capacity.as_ref()?.write_error()
     }
 
     fn is_volatile(&self) -> bool {

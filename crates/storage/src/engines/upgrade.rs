@@ -258,8 +258,8 @@ impl Shared {
                 Ok(None) => return,
                 Ok(Some(pause)) => pause,
                 Err(error) => {
-                    if let (Error::Corrupt(what), Some(log)) = (&error, self.corruption.get()) {
-                        log.lose_store(&format!("failed to read {}: {what}", self.dir.display()));
+                    if let (Error::Corrupt(cause), Some(log)) = (&error, self.corruption.get()) {
+                        log.lose_store(&format!("failed to read {}: {cause}", self.dir.display()));
                     }
                     tracing::warn!(%error, "failed to migrate entries to disk layout 2; will retry");
                     RETRY_DELAY

@@ -60,7 +60,7 @@ pub struct CorruptionLog {
 /// The keys of corrupt values.
 #[derive(Default)]
 struct CorruptKeys {
-    known: BTreeSet<Bytes>,
+    all: BTreeSet<Bytes>,
     /// Keys that have not been reported yet.
     unreported: Vec<Bytes>,
 }
@@ -108,7 +108,7 @@ impl CorruptionLog {
     }
 
     /// Counts an encounter with corruption, and logs it at a limited rate.
-    pub(crate) fn note(&self, cause: &str) {
+    pub(crate) fn report(&self, cause: &str) {
         let count = self.count.fetch_add(1, Ordering::Relaxed) + 1;
         let mut warned = self.warned.lock();
         if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
@@ -118,11 +118,11 @@ impl CorruptionLog {
     }
 
     /// Remembers `key` for [`CorruptionLog::take_keys`].
-    pub(crate) fn note_key(&self, key: &[u8]) {
+    pub(crate) fn remember_key(&self, key: &[u8]) {
         let keys = &mut *self.keys.lock();
-        if keys.known.len() < MAX_KNOWN_KEYS && !keys.known.contains(key) {
+        if keys.all.len() < MAX_KNOWN_KEYS && !keys.all.contains(key) {
             let key = Bytes::copy_from_slice(key);
-            keys.known.insert(key.clone());
+            keys.all.insert(key.clone());
             keys.unreported.push(key);
         }
     }

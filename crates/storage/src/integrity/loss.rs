@@ -65,8 +65,8 @@ impl LossExtent {
 pub type DataLossCallback<'a> = &'a dyn Fn(&str) -> Result<(), Error>;
 
 /// A [`DataLossCallback`] that aborts the open.
-pub(crate) fn fail_on_missing(what: &str) -> Result<(), Error> {
-    Err(Error::Corrupt(what.to_owned()))
+pub(crate) fn fail_on_missing(cause: &str) -> Result<(), Error> {
+    Err(Error::Corrupt(cause.to_owned()))
 }
 
 fn overlaps(range: &Range<Bytes>, start: &[u8], end: &[u8]) -> bool {

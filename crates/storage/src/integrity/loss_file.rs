@@ -52,11 +52,11 @@ pub(crate) fn write(storage_dir: &Path, losses: &[(LossExtent, String)]) -> Resu
         return remove(storage_dir);
     }
     let replace = || -> io::Result<()> {
-        let draft = storage_dir.join(format!("{NAME}.new"));
-        let mut file = File::create(&draft)?;
+        let temporary = storage_dir.join(format!("{NAME}.new"));
+        let mut file = File::create(&temporary)?;
         file.write_all(&encode(losses))?;
         file.sync_all()?;
-        std::fs::rename(draft, storage_dir.join(NAME))?;
+        std::fs::rename(temporary, storage_dir.join(NAME))?;
         File::open(storage_dir)?.sync_all()
     };
     replace().map_err(|error| failure("write", storage_dir, &error))

@@ -286,7 +286,7 @@ impl<B: Backend> Backend for Checksummed<B> {
         let engine_key = shortened.as_deref().unwrap_or(key);
         match self.checked(self.values.engine.may_contain(engine_key)) {
             Err(Error::Corrupt(_)) => Ok(true),
-            found => found,
+            result => result,
         }
     }
 

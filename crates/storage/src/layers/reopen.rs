@@ -99,7 +99,7 @@ struct Shared {
 #[derive(Default)]
 struct Failure {
     /// Why the engine failed or could not be reopened.
-    what: String,
+    cause: String,
     /// When the current reopen started.
     reopening_since: Option<Instant>,
     is_closing: bool,
@@ -130,7 +130,7 @@ impl Shared {
                 engine,
                 generation: self.generation.load(Ordering::Relaxed),
             }),
-            None => Err(Error::Broken(self.failure.lock().what.clone())),
+            None => Err(Error::Broken(self.failure.lock().cause.clone())),
         }
     }
 
@@ -167,17 +167,17 @@ impl Shared {
     ) -> Result<T, Error> {
         let result = catch_unwind(AssertUnwindSafe(|| call(&**guard.engine)))
             .unwrap_or_else(|_| Err(Error::Broken("the engine panicked".to_owned())));
-        if let Err(Error::Broken(what)) = &result {
+        if let Err(Error::Broken(cause)) = &result {
             // The guard is still held, so this cannot mark a replacement engine as failed.
-            self.fail(what);
+            self.fail(cause);
         }
         result
     }
 
-    fn fail(&self, what: &str) {
+    fn fail(&self, cause: &str) {
         let mut failure = self.failure.lock();
         if !self.is_broken.swap(true, Ordering::Relaxed) {
-            failure.what = what.to_owned();
+            failure.cause = cause.to_owned();
             self.failed.notify_all();
         }
     }
@@ -195,16 +195,16 @@ impl Shared {
         if !is_fresh || space_check.written >= self.check_every_bytes.load(Ordering::Relaxed) {
             self.check_space(&mut space_check);
         }
-        self.refusal().map_or(Ok(()), Err)
+        self.write_error().map_or(Ok(()), Err)
     }
 
-    fn refusal(&self) -> Option<Error> {
+    fn write_error(&self) -> Option<Error> {
         let full = || self.is_full().then_some(Error::Full);
         self.dir_error().or_else(full)
     }
 
     fn dir_error(&self) -> Option<Error> {
-        self.dir.get()?.refusal()
+        self.dir.get()?.write_error()
     }
 
     fn check_space(&self, space_check: &mut SpaceCheck) {
@@ -307,12 +307,12 @@ impl Shared {
                 tracing::info!(
                     target: LOG_TARGET,
                     "the storage engine was opened again after a failure: {}",
-                    failure.what
+                    failure.cause
                 );
                 Ok(())
             }
             Err(error) => {
-                failure.what = reason(error.clone());
+                failure.cause = reason(error.clone());
                 Err(error)
             }
         }
@@ -328,7 +328,7 @@ impl Shared {
 /// Returns the error's message without the generic "storage failed" prefix.
 fn reason(error: Error) -> String {
     match error {
-        Error::Broken(what) => what,
+        Error::Broken(cause) => cause,
         error => error.to_string(),
     }
 }
@@ -412,7 +412,7 @@ impl Backend for Reopening {
         let shared = &self.shared;
         let check_every_bytes = shared.check_every_bytes.load(Ordering::Relaxed);
         let is_check_due = shared.inline_bytes.load(Ordering::Relaxed) >= check_every_bytes;
-        if is_check_due || shared.refusal().is_some() {
+        if is_check_due || shared.write_error().is_some() {
             return None;
         }
         let guard = shared.engine().ok()?;
@@ -565,13 +565,13 @@ impl Backend for Reopening {
         let full = *self.shared.full.lock();
         let full = full.map(|(free, total)| Problem::disk_full(free, total));
         let failing = self.shared.is_broken.load(Ordering::Relaxed);
-        let failing = failing.then(|| Problem::disk_failing(&self.shared.failure.lock().what));
+        let failing = failing.then(|| Problem::disk_failing(&self.shared.failure.lock().cause));
         let gone = self.shared.dir.get().and_then(DirWatch::problem);
         full.into_iter().chain(failing.or(gone)).collect()
     }
 
     fn refusal(&self) -> Option<Error> {
-        self.shared.refusal()
+        self.shared.write_error()
     }
 
     fn is_congested(&self) -> bool {

@@ -101,8 +101,8 @@ fn check_unused(dir: &Path) -> Result<(), Error> {
             Ok(()) => drop(file.unlock()),
             Err(TryLockError::Error(error)) => return Err(in_file(&path)(error)),
             Err(TryLockError::WouldBlock) => {
-                let what = "fjall: the directory is locked by another process";
-                return Err(Error::Broken(what.to_owned()));
+                let message = "fjall: the directory is locked by another process";
+                return Err(Error::Broken(message.to_owned()));
             }
         }
     }

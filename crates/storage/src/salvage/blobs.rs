@@ -52,16 +52,16 @@ fn decode(blob: &[u8], key: &[u8], value_bytes: usize) -> Option<Bytes> {
 }
 
 impl Blobs {
-    /// Verifies the `listed` files in `dir`.
-    pub(super) fn open(dir: PathBuf, listed: &[ListedFile]) -> Result<Blobs, Error> {
+    /// Verifies the `blob_file` files in `dir`.
+    pub(super) fn open(dir: PathBuf, blob_files: &[ListedFile]) -> Result<Blobs, Error> {
         let mut faults = BTreeMap::new();
-        for listed in listed {
-            let fault = match DamagedFile::open(&dir.join(listed.id.to_string()))? {
+        for blob_file in blob_files {
+            let fault = match DamagedFile::open(&dir.join(blob_file.id.to_string()))? {
                 None => Fault::Missing,
-                Some(file) if file.checksum() != listed.checksum => Fault::Corrupt,
+                Some(file) if file.checksum() != blob_file.checksum => Fault::Corrupt,
                 Some(_) => continue,
             };
-            faults.insert(listed.id, (fault, 0));
+            faults.insert(blob_file.id, (fault, 0));
         }
         let open = BTreeMap::new();
         Ok(Blobs { dir, open, faults })

@@ -12,19 +12,19 @@ use super::findings::END;
 use super::recovered::ENGINE;
 use super::{Fault, Findings, Loader, file};
 use crate::backend::Backend;
-use crate::error::{Error, panic_message};
+use crate::error::{Error, dir_error, panic_message};
 use crate::key_encoding::after;
 
 /// Copies a directory with all its contents. The copies are writable.
 pub(super) fn copy_dir(from: &Path, to: &Path) -> Result<(), Error> {
-    std::fs::create_dir_all(to).map_err(|error| file::inaccessible(to, error))?;
+    std::fs::create_dir_all(to).map_err(|error| dir_error(to, error))?;
     for path in file::list(from)? {
         let target = to.join(path.file_name().unwrap_or_default());
         if path.is_dir() {
             copy_dir(&path, &target)?;
         } else if let Some(source) = file::DamagedFile::open(&path)? {
             let copied = source.copy_to(&target);
-            copied.map_err(|error| file::inaccessible(&target, error))?;
+            copied.map_err(|error| dir_error(&target, error))?;
         }
     }
     Ok(())

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::error::Error;
+use crate::error::{Error, dir_error};
 
 const SECTOR_BYTES: usize = 4096;
 const CHUNK_BYTES: usize = 1 << 20;
@@ -18,21 +18,14 @@ pub(crate) struct DamagedFile {
     pub(crate) bytes: u64,
 }
 
-pub(crate) fn inaccessible(path: &Path, why: impl ToString) -> Error {
-    Error::Folder {
-        dir: path.to_owned(),
-        why: why.to_string(),
-    }
-}
-
 /// Returns the paths in a directory, sorted; none if it does not exist.
 pub(crate) fn list(dir: &Path) -> Result<Vec<PathBuf>, Error> {
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(|error| inaccessible(dir, error))?,
+        entries => entries.map_err(|error| dir_error(dir, error))?,
     };
     let paths: Result<Vec<_>, _> = entries.map(|entry| entry.map(|it| it.path())).collect();
-    let mut paths = paths.map_err(|error| inaccessible(dir, error))?;
+    let mut paths = paths.map_err(|error| dir_error(dir, error))?;
     paths.sort();
     Ok(paths)
 }
@@ -48,9 +41,9 @@ impl DamagedFile {
     pub(crate) fn open(path: &Path) -> Result<Option<DamagedFile>, Error> {
         let file = match File::open(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            file => file.map_err(|error| inaccessible(path, error))?,
+            file => file.map_err(|error| dir_error(path, error))?,
         };
-        let metadata = file.metadata().map_err(|error| inaccessible(path, error))?;
+        let metadata = file.metadata().map_err(|error| dir_error(path, error))?;
         let bytes = metadata.len();
         Ok(metadata.is_file().then_some(DamagedFile { file, bytes }))
     }

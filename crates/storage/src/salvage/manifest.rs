@@ -99,19 +99,19 @@ pub(super) fn read(dir: &Path, findings: &mut Findings) -> Result<Listing, Error
         }
         table_count = table_count.or(Some(manifest.runs.iter().map(Vec::len).sum()));
     }
-    let (path, fault, what) = match (named, &current) {
+    let (path, fault, summary) = match (named, &current) {
         (_, None) => (current_path, Fault::Missing, "it names the manifest"),
         (None, _) => (current_path, Fault::Truncated, "it names the manifest"),
         (Some((number, ..)), _) if !numbers.contains(&number) => {
             (path_of(number), Fault::Missing, "it is the manifest")
         }
         (Some((number, ..)), _) => {
-            let what = "the manifest does not match the checksum in `current`";
-            (path_of(number), Fault::Corrupt, what)
+            let summary = "the manifest does not match the checksum in `current`";
+            (path_of(number), Fault::Corrupt, summary)
         }
     };
     let detail =
-        format!("{what}; reading all table files, of which a missing one may go unnoticed");
+        format!("{summary}; reading all table files, of which a missing one may go unnoticed");
     findings.add_damage(&path, fault, detail);
     Ok(Listing::Unverified(table_count))
 }

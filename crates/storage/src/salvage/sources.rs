@@ -14,7 +14,7 @@ use crate::disk::strays;
 use crate::engines::custom::CustomBackend;
 use crate::engines::lsm::manifest::Manifest;
 use crate::engines::upgrade::Upgradable;
-use crate::error::Error;
+use crate::error::{Error, dir_error};
 use crate::integrity::loss::LossExtent;
 use crate::integrity::loss_file;
 use crate::key_encoding::MARK;
@@ -34,11 +34,11 @@ pub(super) fn read(
     findings: &mut Findings,
 ) -> Result<(), Error> {
     let has = |name| dir.join(name).is_dir();
-    let copy = scratch.join("copy");
+    let scratch_copy = scratch.join("copy");
     check_marker(dir, findings)?;
     if has(TREE) || has(DATABASE) || has(WAL) {
         match has("fjall/keyspaces") || has(DATABASE) && !has(TREE) {
-            true => read_layout_1(dir, &copy, loader, findings)?,
+            true => read_layout_1(dir, &scratch_copy, loader, findings)?,
             false => tree::read(&dir.join(TREE), loader, findings)?,
         }
         let has_mark = loader.get(MARK)?.is_some() || findings.has_gap_at(MARK);
@@ -48,9 +48,9 @@ pub(super) fn read(
             findings.add_total_gap(ENGINE);
         }
     } else if has(SLED) {
-        read_sled(&dir.join(SLED), &copy, loader, findings)?;
+        read_sled(&dir.join(SLED), &scratch_copy, loader, findings)?;
     } else if has(CUSTOM) {
-        read_custom(dir, &copy, custom, loader, findings)?;
+        read_custom(dir, &scratch_copy, custom, loader, findings)?;
     } else {
         findings.add_damage(
             dir,
@@ -69,14 +69,15 @@ fn check_marker(dir: &Path, findings: &mut Findings) -> Result<(), Error> {
         return Ok(());
     };
     if marker.ends_with(b"backend memory\n") {
-        let why = "the backend `memory` keeps no data on disk";
-        return Err(file::inaccessible(dir, why));
+        let reason = "the backend `memory` keeps no data on disk";
+        return Err(dir_error(dir, reason));
     }
     let is_known = |(format, backend)| {
         marker == format!("rkv-storage\nformat {format}\nbackend {backend}\n").as_bytes()
     };
-    let mut known = (1..=UPGRADED_FORMAT).flat_map(|format| [(format, DATABASE), (format, SLED)]);
-    if !known.any(is_known) && !dir.join(CUSTOM).is_dir() {
+    let mut versions =
+        (1..=UPGRADED_FORMAT).flat_map(|format| [(format, DATABASE), (format, SLED)]);
+    if !versions.any(is_known) && !dir.join(CUSTOM).is_dir() {
         let detail = "it is malformed, or a newer version has written the store";
         findings.add_damage(&path, Fault::Corrupt, detail);
     }
@@ -130,19 +131,19 @@ fn lose_engine(dir: &Path, error: &Error, findings: &mut Findings) {
 /// Reads a fjall database, which may be partly migrated to layout 2.
 fn read_layout_1(
     dir: &Path,
-    copy: &Path,
+    scratch_copy: &Path,
     loader: &mut Loader,
     findings: &mut Findings,
 ) -> Result<(), Error> {
-    copy_dir(&dir.join(DATABASE), &copy.join(DATABASE))?;
+    copy_dir(&dir.join(DATABASE), &scratch_copy.join(DATABASE))?;
     let tree = Some(dir.join(TREE)).filter(|tree| tree.join("tables").is_dir());
     if let Some(tree) = &tree {
-        copy_dir(tree, &copy.join(TREE))?;
+        copy_dir(tree, &scratch_copy.join(TREE))?;
     }
-    strays::sweep_fjall(copy).map_err(|error| file::inaccessible(copy, error))?;
+    strays::sweep_fjall(scratch_copy).map_err(|error| dir_error(scratch_copy, error))?;
     let (database, losses) = (dir.join(DATABASE), RefCell::new(Vec::new()));
-    let missing = |what: &str| {
-        losses.borrow_mut().push(what.to_owned());
+    let missing = |cause: &str| {
+        losses.borrow_mut().push(cause.to_owned());
         Ok(())
     };
     // lsm-tree does not verify a manifest, and deletes the tables that a corrupt one omits.
@@ -151,9 +152,9 @@ fn read_layout_1(
     trees.extend(tree);
     let open = || {
         for path in &trees {
-            Manifest::verify(&copy.join(path.strip_prefix(dir).unwrap_or(path)))?;
+            Manifest::verify(&scratch_copy.join(path.strip_prefix(dir).unwrap_or(path)))?;
         }
-        Upgradable::open(copy, MemoryLimits::default(), &missing)
+        Upgradable::open(scratch_copy, MemoryLimits::default(), &missing)
     };
     match guarded(open) {
         Ok(engine) => copy::read(&database, &engine, checksum::decode, loader, findings)?,
@@ -166,8 +167,8 @@ fn read_layout_1(
             lose_engine(&database, &error, findings);
         }
     }
-    for what in losses.into_inner() {
-        findings.add_damage(&database, Fault::Corrupt, what);
+    for cause in losses.into_inner() {
+        findings.add_damage(&database, Fault::Corrupt, cause);
         findings.add_total_gap(ENGINE);
     }
     Ok(())
@@ -176,13 +177,13 @@ fn read_layout_1(
 #[cfg(feature = "sled")]
 fn read_sled(
     dir: &Path,
-    copy: &Path,
+    scratch_copy: &Path,
     loader: &mut Loader,
     findings: &mut Findings,
 ) -> Result<(), Error> {
-    copy_dir(dir, &copy.join(SLED))?;
-    strays::sweep_sled(copy).map_err(|error| file::inaccessible(copy, error))?;
-    match guarded(|| crate::engines::sled::Sled::open(&copy.join(SLED))) {
+    copy_dir(dir, &scratch_copy.join(SLED))?;
+    strays::sweep_sled(scratch_copy).map_err(|error| dir_error(scratch_copy, error))?;
+    match guarded(|| crate::engines::sled::Sled::open(&scratch_copy.join(SLED))) {
         Ok(engine) => {
             copy::read(dir, &engine, checksum::decode, loader, findings)?;
             if engine.check_complete().is_err() {
@@ -207,16 +208,20 @@ fn read_sled(dir: &Path, _: &Path, _: &mut Loader, _: &mut Findings) -> Result<(
 
 fn read_custom(
     dir: &Path,
-    copy: &Path,
+    scratch_copy: &Path,
     custom: Option<&CustomBackend>,
     loader: &mut Loader,
     findings: &mut Findings,
 ) -> Result<(), Error> {
-    let why = "a custom backend wrote it; run the program that has this backend";
-    let custom = custom.ok_or_else(|| file::inaccessible(dir, why))?;
+    let reason = "a custom backend wrote it; run the program that has this backend";
+    let custom = custom.ok_or_else(|| dir_error(dir, reason))?;
     let engine_dir = dir.join(CUSTOM);
-    copy_dir(&engine_dir, &copy.join(CUSTOM))?;
-    let opened = custom.open_with(copy, MemoryLimits::default(), crate::OnDamage::Refuse);
+    copy_dir(&engine_dir, &scratch_copy.join(CUSTOM))?;
+    let opened = custom.open_with(
+        scratch_copy,
+        MemoryLimits::default(),
+        crate::OnDamage::Refuse,
+    );
     match opened.map_err(|error| error.into_error(dir)) {
         Ok(opened) if opened.fresh => {
             let error = Error::Corrupt("it has no data".to_owned());

@@ -17,7 +17,7 @@ use super::manifest::{self, ListedFile, Listing};
 use super::recovered::ENGINE;
 use super::table::{Hole, Survey, Table};
 use super::{Fault, Findings, Loader, Version};
-use crate::error::Error;
+use crate::error::{Error, dir_error};
 use crate::key_encoding::after;
 
 /// A table that has readable entries.
@@ -54,10 +54,10 @@ fn numbered(dir: &Path, findings: &mut Findings) -> Result<Vec<PathBuf>, Error> 
     Ok(paths)
 }
 
-/// Reads a whole table and reports its damage. `listed` is its entry in the manifest.
+/// Reads a whole table and reports its damage. `manifest_entry` is its entry in the manifest.
 fn survey(
     path: &Path,
-    listed: Option<&ListedFile>,
+    manifest_entry: Option<&ListedFile>,
     findings: &mut Findings,
 ) -> Result<Survey, Error> {
     let mut lose = |fault, detail: &str| {
@@ -71,11 +71,12 @@ fn survey(
     let Some(file) = DamagedFile::open(path)? else {
         return lose(Fault::Missing, "the manifest lists this table");
     };
-    let has_changed = listed.is_some_and(|listed| listed.checksum != file.checksum());
+    let has_changed =
+        manifest_entry.is_some_and(|manifest_entry| manifest_entry.checksum != file.checksum());
     let (file_bytes, table) = (file.bytes, Table::new(file));
-    if listed
+    if manifest_entry
         .zip(table.id())
-        .is_some_and(|(listed, id)| listed.id != id)
+        .is_some_and(|(manifest_entry, id)| manifest_entry.id != id)
     {
         return lose(Fault::Corrupt, "the file contains another table");
     }
@@ -109,9 +110,9 @@ fn survey_run(
 ) -> Result<Vec<Source>, Error> {
     let (mut sources, mut lower_bound) = (Vec::new(), Bytes::new());
     let mut open_gap: Option<Bytes> = None;
-    for listed in run {
-        let path = dir.join(listed.id.to_string());
-        let Survey { keys, holes, .. } = survey(&path, Some(listed), findings)?;
+    for manifest_entry in run {
+        let path = dir.join(manifest_entry.id.to_string());
+        let Survey { keys, holes, .. } = survey(&path, Some(manifest_entry), findings)?;
         if let Some((first_key, _)) = &keys
             && let Some(start) = open_gap.take()
         {
@@ -223,7 +224,7 @@ fn merge(
         let is_due = |it: &(usize, &Source)| lowest.is_none_or(|key| *it.1.first_key <= **key);
         let (index, mut cursor) = if let Some((index, source)) = waiting.next_if(is_due) {
             let file = DamagedFile::open(&source.path)?;
-            let file = file.ok_or_else(|| file::inaccessible(&source.path, "it was deleted"))?;
+            let file = file.ok_or_else(|| dir_error(&source.path, "it was deleted"))?;
             let (table, block) = (Table::new(file), Vec::new().into_iter());
             (index, Cursor { table, block })
         } else if let Some((Reverse(key), version, index)) = heap.pop() {

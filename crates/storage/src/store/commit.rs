@@ -389,7 +389,10 @@ impl Store for Writer {
         let mut problems: Vec<Problem> = injected.into_iter().collect();
         let slow = self.latency.problem(Instant::now());
         for problem in self.backend.problems().into_iter().chain(slow) {
-            if !problems.iter().any(|known| known.kind == problem.kind) {
+            if !problems
+                .iter()
+                .any(|existing| existing.kind == problem.kind)
+            {
                 problems.push(problem);
             }
         }
@@ -397,7 +400,7 @@ impl Store for Writer {
     }
 
     fn refusal(&self) -> Option<Error> {
-        self.faults.refusal().or_else(|| self.backend.refusal())
+        self.faults.write_error().or_else(|| self.backend.refusal())
     }
 
     fn is_congested(&self) -> bool {
@@ -503,7 +506,7 @@ impl Completion {
 #[derive(Default)]
 struct ListenerBatch {
     by: Option<Weak<dyn Listener>>,
-    ended: Vec<WriteResult>,
+    results: Vec<WriteResult>,
 }
 
 impl ListenerBatch {
@@ -513,14 +516,14 @@ impl ListenerBatch {
             self.deliver();
             self.by = Some(by);
         }
-        self.ended.push(WriteResult { of, number, result });
+        self.results.push(WriteResult { of, number, result });
     }
 
     fn deliver(&mut self) {
         let listener = self.by.take().and_then(|by| by.upgrade());
-        let ended = std::mem::take(&mut self.ended);
+        let results = std::mem::take(&mut self.results);
         if let Some(listener) = listener {
-            listener.landed(ended);
+            listener.landed(results);
         }
     }
 }

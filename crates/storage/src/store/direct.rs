@@ -120,7 +120,7 @@ impl Store for Direct {
     }
 
     fn refusal(&self) -> Option<Error> {
-        self.faults.refusal().or_else(|| self.backend.refusal())
+        self.faults.write_error().or_else(|| self.backend.refusal())
     }
 
     fn stats(&self) -> Stats {

@@ -52,8 +52,8 @@ impl DiskLatency {
         let slow = match in_progress.filter(|waits| *waits >= SLOW_THRESHOLD) {
             Some(waits) => waits,
             None => {
-                let (ended, took) = state.slow?;
-                (now.saturating_duration_since(ended) < RECOVERY_PERIOD).then_some(took)?
+                let (finished_at, took) = state.slow?;
+                (now.saturating_duration_since(finished_at) < RECOVERY_PERIOD).then_some(took)?
             }
         };
         Some(Problem {

@@ -89,8 +89,8 @@ pub(super) fn create(dir: &Path, number: u64) -> io::Result<(Name, File)> {
 }
 
 /// Returns the path of a spare or draft file.
-fn numbered_path(dir: &Path, number: u64, what: &str) -> PathBuf {
-    dir.join(format!("{number}.{what}"))
+fn numbered_path(dir: &Path, number: u64, extension: &str) -> PathBuf {
+    dir.join(format!("{number}.{extension}"))
 }
 
 /// Creates the WAL directory durably.
@@ -110,9 +110,9 @@ pub(super) fn prepare(
     if !spares(dir)?.is_empty() {
         return Ok(());
     }
-    let draft = numbered_path(dir, UNUSED, DRAFT);
+    let temporary = numbered_path(dir, UNUSED, DRAFT);
     let write = || -> io::Result<bool> {
-        let file = File::create(&draft)?;
+        let file = File::create(&temporary)?;
         let chunk = vec![0; usize::try_from(bytes).map_or(CHUNK_BYTES, |all| all.min(CHUNK_BYTES))];
         let mut written = 0;
         while written < bytes {
@@ -126,7 +126,7 @@ pub(super) fn prepare(
             written += next.len() as u64;
             std::thread::sleep(begun.elapsed() * PAUSE_FACTOR);
         }
-        std::fs::rename(&draft, numbered_path(dir, UNUSED, SPARE))?;
+        std::fs::rename(&temporary, numbered_path(dir, UNUSED, SPARE))?;
         sync_dir(dir)?;
         Ok(true)
     };
@@ -142,15 +142,15 @@ pub(super) fn remove_draft(dir: &Path) {
     let _ = std::fs::remove_file(numbered_path(dir, UNUSED, DRAFT));
 }
 
-/// Returns the entries with the extension `what` whose names this module could have chosen.
-fn entries(dir: &Path, what: &str) -> io::Result<Vec<(Name, PathBuf)>> {
+/// Returns the entries with the extension `extension` whose names this module could have chosen.
+fn entries(dir: &Path, extension: &str) -> io::Result<Vec<(Name, PathBuf)>> {
     let mut entries = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(at(dir))? {
         let path = entry.map_err(at(dir))?.path();
         let stem = path.file_stem().and_then(|stem| stem.to_str());
-        let is_canonical = |name: &Name| match what {
+        let is_canonical = |name: &Name| match extension {
             LOG => path == name.path(dir),
-            _ => path == numbered_path(dir, name.number, what),
+            _ => path == numbered_path(dir, name.number, extension),
         };
         let name = stem.and_then(Name::parse).filter(is_canonical);
         let name = name.filter(|name| name.number <= MAX_NUMBER);
@@ -159,9 +159,9 @@ fn entries(dir: &Path, what: &str) -> io::Result<Vec<(Name, PathBuf)>> {
     Ok(entries)
 }
 
-/// Returns the names of all files with the extension `what`, in ascending order.
-fn names(dir: &Path, what: &str) -> io::Result<Vec<Name>> {
-    let files = entries(dir, what)?.into_iter();
+/// Returns the names of all files with the extension `extension`, in ascending order.
+fn names(dir: &Path, extension: &str) -> io::Result<Vec<Name>> {
+    let files = entries(dir, extension)?.into_iter();
     let files = files.filter(|(_, path)| !path.is_dir());
     let mut names: Vec<Name> = files.map(|(name, _)| name).collect();
     names.sort_unstable();

@@ -90,17 +90,17 @@ pub(super) fn flush(
     let (truncated, live): (Vec<_>, Vec<_>) =
         log_keys.into_iter().partition(|key| next.has_deleted(key));
     if !truncated.is_empty() && !next.is_truncation_synced() {
-        copy(&table.values, truncated, &mut batches)?;
+        copy_values(&table.values, truncated, &mut batches)?;
     }
-    copy(&table.values, live, &mut batches)?;
+    copy_values(&table.values, live, &mut batches)?;
     // Write the segment number last, so that its presence implies all other entries.
     let number = [Bytes::from_static(number::KEY)];
-    copy(&table.values, number, &mut batches)?;
+    copy_values(&table.values, number, &mut batches)?;
     batches.apply()?;
     engine.sync()
 }
 
-fn copy(
+fn copy_values(
     values: &Memory,
     keys: impl IntoIterator<Item = Bytes>,
     batches: &mut Batches<'_>,

@@ -97,7 +97,7 @@ fn drop_deleted(
         let start = low.map_or_else(|| covered.start.clone(), |low| after(low));
         start..high.unwrap_or(&covered.end).clone()
     };
-    let mut found = Vec::new();
+    let mut new_gaps = Vec::new();
     let (mut kept, mut run) = (0usize, 0);
     for at in 0..entries.len() {
         let key = &entries[at].0;
@@ -107,16 +107,16 @@ fn drop_deleted(
         }
         let previous = kept.checked_sub(1).map(|previous| &entries[previous].0);
         if previous.is_none() || run >= MIN_INNER_GAP_ENTRIES {
-            found.push(between(previous, Some(key)));
+            new_gaps.push(between(previous, Some(key)));
         }
         entries.swap(kept, at);
         (kept, run) = (kept + 1, 0);
     }
     let deleted = entries.len() - kept;
     entries.truncate(kept);
-    found.push(between(entries.last().map(|(key, _)| key), None));
+    new_gaps.push(between(entries.last().map(|(key, _)| key), None));
     let mut gaps = table.gaps.lock();
-    found
+    new_gaps
         .iter()
         .for_each(|gap| gaps.insert(&gap.start, &gap.end));
     deleted

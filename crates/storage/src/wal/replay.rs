@@ -168,8 +168,8 @@ impl Header {
 
 /// Returns whether `header` and `changes` match the checksum in `header`.
 fn is_intact(header: &[u8], changes: &[u8]) -> bool {
-    let found = crc32c::crc32c_append(crc32c::crc32c(&header[4..]), changes);
-    found == Header::read(header).sum
+    let actual = crc32c::crc32c_append(crc32c::crc32c(&header[4..]), changes);
+    actual == Header::read(header).sum
 }
 
 /// Reads a segment.
@@ -259,7 +259,7 @@ impl Reader {
         self.file.seek(SeekFrom::Start(self.valid))?;
         self.file.read_to_end(&mut rest)?;
         let rest = Bytes::from(rest);
-        let (mut found, mut at) = (Vec::new(), 1);
+        let (mut records, mut at) = (Vec::new(), 1);
         while let Some(header) = rest.get(at..at + HEADER_BYTES) {
             at += 1;
             if header[NONCE_AT..] != self.nonce.to_le_bytes() {
@@ -278,11 +278,11 @@ impl Reader {
             self.salvaged
                 .push(self.valid + begins as u64..self.valid + ends as u64);
             if let Some(record) = self.decode(changes)? {
-                found.push(record);
+                records.push(record);
                 at = ends;
             }
         }
-        Ok(found)
+        Ok(records)
     }
 }
 

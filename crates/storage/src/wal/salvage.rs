@@ -12,10 +12,10 @@ use bytes::Bytes;
 use super::files::{self, Name};
 use super::log::{HEADER_BYTES, NONCE_AT};
 use super::number;
-use super::replay::{Record, Reference, decode};
+use super::replay::{self, Record, Reference, decode};
 use super::synced::Synced;
 use crate::backend::Op;
-use crate::error::Error;
+use crate::error::{Error, dir_error};
 use crate::salvage::{Fault, Findings, Loader, UNVERIFIED, file};
 
 /// Maximum size of a record in which a flipped bit is searched. The chance that other damage looks
@@ -197,7 +197,7 @@ impl Evidence {
         for position in [previous, current] {
             evidence.add_synced(Some((position.name.number, position.bytes)));
         }
-        let inaccessible = |error| file::inaccessible(dir, error);
+        let inaccessible = |error| dir_error(dir, error);
         // An empty segment is retired without reaching the engine, but leaves a file.
         let next_number = files::next_number(dir).map_err(inaccessible)?;
         let may_be_empty = current.bytes == 0 && current.name.number < next_number;
@@ -270,7 +270,7 @@ pub(crate) fn replay(
         findings.add_total_gap(loader.next_version());
         return Ok(());
     }
-    let inaccessible = |error| file::inaccessible(dir, error);
+    let inaccessible = |error| dir_error(dir, error);
     let names = files::unretired(dir).map_err(inaccessible)?;
     let retired = replay::last_retired(dir).map_err(inaccessible)?;
     let mut flushed = number::decode(loader.get(number::KEY)?.as_deref());

@@ -111,10 +111,10 @@ impl SyncedFile {
     /// Records that the current segment is complete, and that the file of `next` exists durably.
     pub(super) fn rotate(&mut self, next: Option<Name>) {
         let name = next.unwrap_or_default();
-        let ended = std::mem::replace(&mut self.synced.current, Position { name, bytes: 0 });
+        let finished = std::mem::replace(&mut self.synced.current, Position { name, bytes: 0 });
         // An empty segment never reaches the engine.
-        if ended.bytes > 0 {
-            self.synced.previous = ended;
+        if finished.bytes > 0 {
+            self.synced.previous = finished;
         }
         self.write();
     }

@@ -21,25 +21,34 @@ const MAX_DEPTH: usize = 16;
 
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Puts `file` into `draft` under the path `relative`.
-pub(super) fn file(file: &Path, draft: &Path, relative: &Path) -> io::Result<()> {
-    let target = draft.join(relative);
-    fs::create_dir_all(target.parent().unwrap_or(draft))?;
+/// Puts `file` into `staging_dir` under the path `relative`.
+pub(super) fn file(file: &Path, staging_dir: &Path, relative: &Path) -> io::Result<()> {
+    let target = staging_dir.join(relative);
+    fs::create_dir_all(target.parent().unwrap_or(staging_dir))?;
     link(file, &target)?;
     let mut dirs = relative.ancestors().skip(1);
-    dirs.try_for_each(|dir| sync_named_dir(&draft.join(dir)))
+    dirs.try_for_each(|dir| sync_named_dir(&staging_dir.join(dir)))
 }
 
-/// Puts the files of the store in `storage_dir` into `draft`.
-pub(super) fn store(storage_dir: &Path, draft: &Path, successor: Successor) -> io::Result<()> {
-    directory(storage_dir, draft, Path::new(""), successor)
+/// Puts the files of the store in `storage_dir` into `staging_dir`.
+pub(super) fn store(
+    storage_dir: &Path,
+    staging_dir: &Path,
+    successor: Successor,
+) -> io::Result<()> {
+    directory(storage_dir, staging_dir, Path::new(""), successor)
 }
 
-fn directory(root: &Path, draft: &Path, relative: &Path, successor: Successor) -> io::Result<()> {
+fn directory(
+    root: &Path,
+    staging_dir: &Path,
+    relative: &Path,
+    successor: Successor,
+) -> io::Result<()> {
     let dir = root.join(relative);
     for entry in fs::read_dir(&dir).map_err(at(&dir))? {
         let relative = relative.join(entry.map_err(at(&dir))?.file_name());
-        let (from, to) = (root.join(&relative), draft.join(&relative));
+        let (from, to) = (root.join(&relative), staging_dir.join(&relative));
         if !has_data(&relative) {
             continue;
         }
@@ -49,7 +58,7 @@ fn directory(root: &Path, draft: &Path, relative: &Path, successor: Successor) -
         };
         if metadata.is_dir() && relative.iter().count() < MAX_DEPTH {
             fs::create_dir(&to).map_err(at(&to))?;
-            directory(root, draft, &relative, successor)?;
+            directory(root, staging_dir, &relative, successor)?;
         } else if metadata.is_file() {
             let cloned = match may_change(&relative, metadata.len(), successor) {
                 true => copy(&from, &to),
@@ -58,7 +67,7 @@ fn directory(root: &Path, draft: &Path, relative: &Path, successor: Successor) -
             cloned.map_err(at(&from))?;
         }
     }
-    sync_named_dir(&draft.join(relative))
+    sync_named_dir(&staging_dir.join(relative))
 }
 
 /// Returns `false` for the entries that salvaging the store does not need.

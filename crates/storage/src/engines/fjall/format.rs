@@ -29,10 +29,10 @@ pub(crate) fn check(dir: &Path) -> Result<(), Error> {
     };
     match version.strip_prefix(MAGIC) {
         Some([format]) if *format != FORMAT => {
-            let what = format!(
+            let detail = format!(
                 "its file `version` has format {format} of fjall, this version reads {FORMAT}"
             );
-            return Err(unknown(dir, &what));
+            return Err(unknown(dir, &detail));
         }
         _ => {}
     }
@@ -64,9 +64,9 @@ pub(crate) fn check_manifest(dir: &Path, manifest: &[u8]) -> Result<(), Error> {
     if let [format, ..] = manifest
         && *format != FORMAT
     {
-        let what =
+        let detail =
             format!("a keyspace has format {format} of lsm-tree, this version reads {FORMAT}");
-        return Err(unknown(dir, &what));
+        return Err(unknown(dir, &detail));
     }
     Ok(())
 }
@@ -80,7 +80,7 @@ pub(super) fn version_error(dir: &Path, error: &fjall::Error) -> Option<Error> {
     let is_unknown = match storage {
         LsmError::InvalidVersion(_) => true,
         // A block's type is read before its checksum is verified, so it may be corrupt.
-        LsmError::InvalidTag((what, _)) => *what != "BlockType",
+        LsmError::InvalidTag((tag, _)) => *tag != "BlockType",
         _ => false,
     };
     let are_intact = || {
@@ -91,11 +91,11 @@ pub(super) fn version_error(dir: &Path, error: &fjall::Error) -> Option<Error> {
     (is_unknown && are_intact()).then(|| unknown(dir, &storage.to_string()))
 }
 
-fn unknown(dir: &Path, what: &str) -> Error {
+fn unknown(dir: &Path, detail: &str) -> Error {
     Error::Folder {
         dir: dir.to_owned(),
         why: format!(
-            "another version of rkv wrote it ({what}); start that version, or set node.data_dir to another directory"
+            "another version of rkv wrote it ({detail}); start that version, or set node.data_dir to another directory"
         ),
     }
 }

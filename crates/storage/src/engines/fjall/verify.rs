@@ -48,7 +48,7 @@ impl Tables {
         let corruption = Arc::downgrade(corruption);
         let search = move || {
             if let (Some(cause), Some(corruption)) = (self.find_corrupt(), corruption.upgrade()) {
-                corruption.note(&cause);
+                corruption.report(&cause);
                 corruption.lose_store(&cause);
             }
         };

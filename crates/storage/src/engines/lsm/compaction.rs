@@ -161,8 +161,8 @@ impl Shared {
             if progress() != seen {
                 (seen, since) = (progress(), Instant::now());
             } else if since.elapsed() > STALL_TIMEOUT {
-                let what = "fjall: no table could be written to disk for a minute";
-                return Err(self.fail(&Error::Broken(what.to_owned())));
+                let message = "fjall: no table could be written to disk for a minute";
+                return Err(self.fail(&Error::Broken(message.to_owned())));
             }
             std::thread::sleep(POLL_INTERVAL);
         }

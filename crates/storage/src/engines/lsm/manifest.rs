@@ -64,8 +64,8 @@ pub(super) fn to_io(error: lsm_tree::Error) -> io::Error {
     }
 }
 
-fn invalid(what: impl ToString) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, what.to_string())
+fn invalid(detail: impl ToString) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, detail.to_string())
 }
 
 impl Manifest {
@@ -91,10 +91,10 @@ impl Manifest {
             return Err(in_file(&pointer)(invalid("it is truncated")));
         };
         let path = dir.join(format!("v{number}"));
-        let mismatch = |what: &str| {
+        let mismatch = |detail: &str| {
             let (path, pointer) = (path.display(), pointer.display());
             Error::Corrupt(format!(
-                "the manifest {path} {what}, or {pointer} is corrupt"
+                "the manifest {path} {detail}, or {pointer} is corrupt"
             ))
         };
         let content = fs::read(&path).map_err(|error| match error.kind() {

@@ -59,7 +59,7 @@ struct State {
     /// The files that are beyond repair, with their faults.
     abandoned: BTreeMap<FileId, String>,
     /// Number of repairs that have ended.
-    ended: u64,
+    completed: u64,
     /// The fault that has stopped all compactions.
     stall: Option<String>,
     /// The lowest number of a table that an unfinished compaction may have left.
@@ -106,7 +106,7 @@ impl Repairs {
     /// Counts an encounter with corruption, and queues the repair of the file if that is known.
     pub(super) fn report(&self, suspect: Option<FileId>, cause: &str) {
         if let Some(corruption) = self.corruption.get() {
-            corruption.note(cause);
+            corruption.report(cause);
         }
         let mut state = self.state.lock();
         if let Some(id) = suspect.filter(|id| !state.abandoned.contains_key(id)) {
@@ -222,7 +222,7 @@ impl Shared {
         let (id, mut fault) = (file.id(), None);
         let mut attempts = 0;
         while attempts < MAX_ATTEMPTS && !self.repairs.state.lock().abandoned.contains_key(&id) {
-            let ended = self.repairs.state.lock().ended;
+            let completed = self.repairs.state.lock().completed;
             let attempt = || self.try_repair(file, corruption, &mut fault);
             let outcome = catch_unwind(AssertUnwindSafe(attempt))
                 .unwrap_or_else(|_| Err(Obstacle::Failed("the repair panicked".to_owned())));
@@ -234,7 +234,7 @@ impl Shared {
                     self.settle(&other, corruption, waiting);
                     waiting.pop();
                     // Only a repair of the other file is progress.
-                    attempts += u32::from(self.repairs.state.lock().ended == ended);
+                    attempts += u32::from(self.repairs.state.lock().completed == completed);
                 }
                 Err(Obstacle::Needs(_)) => break,
                 Err(Obstacle::Failed(error)) => {
@@ -285,7 +285,7 @@ impl Shared {
             TreeFile::Table(table) => repair.replace_table(table)?,
             TreeFile::Blob(blob) => repair.replace_blob_file(blob)?,
         };
-        self.repairs.state.lock().ended += 1;
+        self.repairs.state.lock().completed += 1;
         tracing::error!(lost_ranges, "{cause}; replaced it with its readable data");
         Ok(())
     }

@@ -38,13 +38,13 @@ impl Capacity {
     }
 
     /// Returns the error for a put if the limit has been reached.
-    pub(super) fn refusal(&self) -> Option<Error> {
+    pub(super) fn write_error(&self) -> Option<Error> {
         let is_full = self.used.load(Ordering::Relaxed) >= self.limit.cast_signed();
         is_full.then_some(Error::MemoryFull { most: self.limit })
     }
 
     pub(super) fn problem(&self) -> Option<Problem> {
-        self.refusal()?;
+        self.write_error()?;
         Some(Problem {
             kind: ProblemKind::MemoryFull,
             what: format!(

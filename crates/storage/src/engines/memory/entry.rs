@@ -147,7 +147,7 @@ impl Stem {
 /// A key split into its parts, for lookups.
 #[derive(Clone, Copy)]
 pub(super) struct SplitKey<'a> {
-    pub(super) whole: &'a [u8],
+    pub(super) bytes: &'a [u8],
     /// The first 8 bytes, zero-padded.
     pub(super) prefix: u64,
     /// The further bytes that all keys of its run share. Empty for most keys.
@@ -171,7 +171,7 @@ impl<'a> SplitKey<'a> {
         let (stem, remainder) = remainder.split_at(stem.min(remainder.len()));
         let (head, rest) = part_of(remainder);
         SplitKey {
-            whole: key,
+            bytes: key,
             prefix,
             stem: Stem::of(stem),
             head,

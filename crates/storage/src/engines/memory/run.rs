@@ -109,7 +109,7 @@ impl Run {
         let prefixes = self.prefix.cmp(&key.prefix);
         let order = prefixes.then_with(|| match self.stem.len() == key.stem.len() {
             true => order(key),
-            false => order(&SplitKey::with_stem(key.whole, self.stem.len())),
+            false => order(&SplitKey::with_stem(key.bytes, self.stem.len())),
         });
         order.is_le()
     }
@@ -148,8 +148,7 @@ impl Run {
         let less = entries.iter().filter(is_less).count();
         let is_like = |entry: &&Entry| entry.head() == key.head;
         let like = entries[less..].iter().take_while(is_like).count();
-        let found = entries[less..less + like].binary_search_by(|entry| entry.order(key));
-        match found {
+        match entries[less..less + like].binary_search_by(|entry| entry.order(key)) {
             Ok(position) => Ok((at, less + position)),
             Err(position) => Err((at, less + position)),
         }
@@ -490,7 +489,7 @@ mod tests {
             if turn % 50 == 0 {
                 let from = self::key(n % 300);
                 let to = self::key(n % 300 + n % 400 + 1);
-                let found: Vec<(Bytes, Vec<u8>)> = run
+                let position: Vec<(Bytes, Vec<u8>)> = run
                     .between(&from, &to)
                     .map(|(key, value)| (key, value.to_vec()))
                     .collect();
@@ -498,7 +497,7 @@ mod tests {
                 let expected: Vec<_> = expected
                     .map(|(key, value)| (key.clone().into(), vec![7; *value]))
                     .collect();
-                assert_eq!(found, expected);
+                assert_eq!(position, expected);
                 if turn % 500 == 0 {
                     let bytes = expected.iter().map(|(key, value)| key.len() + value.len());
                     let dropped = (expected.len() as u64, bytes.sum::<usize>() as u64);

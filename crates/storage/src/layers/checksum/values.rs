@@ -60,8 +60,8 @@ impl<B: Backend> Values<B> {
     /// Queues the removal of the corrupt value under `engine_key`, and returns the read's error.
     pub(super) fn report(self: &Arc<Self>, engine_key: &[u8]) -> Error {
         let cause = describe(&self.corruption, engine_key);
-        self.corruption.note(&cause);
-        self.corruption.note_key(engine_key);
+        self.corruption.report(&cause);
+        self.corruption.remember_key(engine_key);
         let mut queue = self.queue.lock();
         if self.corruption.dir().is_some() && queue.engine_keys.len() < MAX_QUEUED_KEYS {
             queue.engine_keys.insert(Bytes::copy_from_slice(engine_key));
@@ -113,9 +113,9 @@ impl<B: Backend> Values<B> {
 
 fn describe(corruption: &CorruptionLog, engine_key: &[u8]) -> String {
     let key = engine_key[..engine_key.len().min(SHOWN_KEY_BYTES)].escape_ascii();
-    let place = corruption.dir().map(|dir| format!(" in {}", dir.display()));
-    let place = place.unwrap_or_default();
-    format!("the value of the key `{key}`{place} has a wrong checksum")
+    let location = corruption.dir().map(|dir| format!(" in {}", dir.display()));
+    let location = location.unwrap_or_default();
+    format!("the value of the key `{key}`{location} has a wrong checksum")
 }
 
 /// Handles the error of an engine's read, and returns it for the caller. An engine that
@@ -126,9 +126,9 @@ pub(super) fn read_failure(
     error: Error,
 ) -> Error {
     match (error, corruption.dir()) {
-        (Error::Corrupt(what), Some(dir)) if !repairs_in_place => {
-            let cause = format!("failed to read the store in {}: {what}", dir.display());
-            corruption.note(&cause);
+        (Error::Corrupt(detail), Some(dir)) if !repairs_in_place => {
+            let cause = format!("failed to read the store in {}: {detail}", dir.display());
+            corruption.report(&cause);
             corruption.lose_store(&cause);
             Error::Corrupt(cause)
         }

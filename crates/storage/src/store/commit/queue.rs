@@ -94,7 +94,7 @@ impl JobQueue {
     /// Queues a job, or rejects it if the queue is full or closed.
     pub(super) fn push(self: &Arc<Self>, work: Work) {
         let (bytes, defers) = (work.bytes(), DEFERS_NEXT_JOB.take());
-        let refusal = {
+        let rejection = {
             let mut queue = self.queue.lock();
             let max_bytes = queue.max_bytes.unwrap_or(MAX_QUEUE_BYTES);
             // A large job must neither starve behind small ones nor lock them out. Its memory is
@@ -122,7 +122,7 @@ impl JobQueue {
                 return;
             }
         };
-        work.reject(refusal);
+        work.reject(rejection);
     }
 
     fn wake_if_due(&self, mut queue: MutexGuard<'_, Queue>) {

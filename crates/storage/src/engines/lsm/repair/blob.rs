@@ -38,8 +38,8 @@ impl Repair<'_> {
     pub(super) fn replace_blob_file(&self, damaged: &BlobFile) -> Result<usize, Obstacle> {
         let shared = self.shared;
         let scratch = Scratch::create(shared)?;
-        let draft = scratch.0.join(damaged.id().to_string());
-        let mut output = BufWriter::new(File::create(&draft)?);
+        let temporary = scratch.0.join(damaged.id().to_string());
+        let mut output = BufWriter::new(File::create(&temporary)?);
         let mut lost = self.copy_records(damaged, &mut output)?;
         output.flush()?;
         output.get_ref().sync_all()?;
@@ -58,7 +58,7 @@ impl Repair<'_> {
         // Whatever hides a record of zeros must be durable before it.
         shared.flush()?;
         drop(writing);
-        std::fs::rename(&draft, damaged.path())?;
+        std::fs::rename(&temporary, damaged.path())?;
         shared.close_descriptor(self.file.id());
         sync_dir(&shared.dir.join(BLOBS))?;
         Ok(ranges.len())

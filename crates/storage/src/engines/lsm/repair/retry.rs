@@ -33,7 +33,7 @@ impl Shared {
             if let Some(cause) = &state.stall {
                 return Err(Error::Corrupt(cause.clone()));
             }
-            let (ended, first_table) = (state.ended, self.tree.next_table_id());
+            let (completed, first_table) = (state.completed, self.tree.next_table_id());
             drop(state);
             let finished = self.filters.finished();
             let mut tables = self.tables().into_iter();
@@ -71,7 +71,12 @@ impl Shared {
                     self.wait_for_repair(id, &cause)?;
                 }
                 // A read may have started the repair first. The lock waits for its end.
-                None if (self.repairs.gate.read(), self.repairs.state.lock().ended).1 != ended => {}
+                None if (
+                    self.repairs.gate.read(),
+                    self.repairs.state.lock().completed,
+                )
+                    .1
+                    != completed => {}
                 // Either a write has failed, or the repair has not helped.
                 _ => return Err(self.fail(&convert(error))),
             }

@@ -183,14 +183,14 @@ impl<'a> Replacement<'a> {
                 last = Some(entry.key.user_key.clone());
                 entry.key.seqno += table.global_seqno();
                 if !was_lost {
-                    self.copy(entry, is_newest)?;
+                    self.copy_entry(entry, is_newest)?;
                 }
             }
         }
         Ok(())
     }
 
-    fn copy(&mut self, entry: InternalValue, is_newest: bool) -> Result<(), Obstacle> {
+    fn copy_entry(&mut self, entry: InternalValue, is_newest: bool) -> Result<(), Obstacle> {
         let Some(pointer) = Pointer::of(&entry) else {
             return Ok(self.writer.write(entry)?);
         };
