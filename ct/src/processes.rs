@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Output, Stdio};
 use std::sync::{OnceLock, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
@@ -56,17 +56,11 @@ pub fn binary() -> &'static Path {
     })
 }
 
-/// Polls until `holds` returns true. Fails after [`DEFAULT_TIMEOUT`] with an error that quotes
-/// `what`.
-pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) -> Result<()> {
-    let begun = Instant::now();
-    while !holds() {
-        ensure!(
-            begun.elapsed() < DEFAULT_TIMEOUT,
-            "timed out waiting for: {what}"
-        );
-        std::thread::park_timeout(Duration::from_millis(40));
-    }
+/// Polls until `condition` holds. Fails after [`DEFAULT_TIMEOUT`] with an error that quotes
+/// `description`.
+pub fn eventually(description: &str, condition: impl FnMut() -> bool) -> Result<()> {
+    let holds = rkv_testkit::holds_within(DEFAULT_TIMEOUT, Duration::from_millis(40), condition);
+    ensure!(holds, "timed out waiting for: {description}");
     Ok(())
 }
 

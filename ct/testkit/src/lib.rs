@@ -9,12 +9,16 @@
 //! **Invariant:** a seed determines a run. Recorded seeds depend on the order of events and on the
 //! exact sequence of [`Rng`], so neither may change.
 //!
+//! Tests that run in real time wait with [`eventually`].
+//!
 //! The crate has no dependencies, so the tests of any crate can use it.
 
 mod event_queue;
+mod polling;
 mod rng;
 
 pub use event_queue::EventQueue;
+pub use polling::{eventually, holds_within};
 pub use rng::Rng;
 
 /// Returns the seeds that a test runs: `count` of them, starting at `first`. The environment

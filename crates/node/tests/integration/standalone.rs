@@ -5,10 +5,10 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use rkv_node::prelude::*;
 use rkv_resp::Reply;
+use rkv_testkit::eventually;
 
 use crate::support::TIMEOUT;
 
@@ -154,14 +154,6 @@ async fn transaction_includes_commands_about_the_node() {
         .find(|it| it.starts_with("cmdstat_lpop:calls=2,"));
     assert!(lpop.unwrap().ends_with("failed_calls=2"), "{info}");
     node.shutdown().await.unwrap();
-}
-
-fn eventually(mut is_met: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !is_met() {
-        assert!(Instant::now() < deadline, "timed out");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

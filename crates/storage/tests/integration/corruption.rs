@@ -4,12 +4,12 @@ use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rkv_storage::{
     Backend, BackendKind, Batch, Error, LossExtent, Owner, Sizes, Space, StoreKey, open_sized,
 };
+use rkv_testkit::eventually;
 
 const KEYS: u16 = 3_000;
 
@@ -66,14 +66,6 @@ fn damaged(dir: &Path, is_upgraded: bool) -> (Arc<dyn Backend>, String) {
     }));
     flip(&table, table.metadata().unwrap().len() / 2);
     (open(dir), table.display().to_string())
-}
-
-fn eventually(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out");
-        std::thread::sleep(Duration::from_millis(5));
-    }
 }
 
 fn scrub(backend: &dyn Backend) -> Vec<String> {

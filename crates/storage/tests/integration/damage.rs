@@ -5,13 +5,13 @@ use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rkv_storage::{
     Backend, BackendKind, Batch, Error, LossExtent, MemoryLimits, OnDamage, OpenError, Opened,
     Sizes, Space, StoreKey, folders_set_aside, loss_is_known, open_backend_with, set_aside,
 };
+use rkv_testkit::eventually;
 use tempfile::TempDir;
 
 use crate::power_cut::disk::copy;
@@ -416,14 +416,6 @@ fn write_until_failure(store: &Store, backend: &dyn Backend) -> u32 {
     fs::create_dir(store.dir.join("fjall.log/1.spare")).unwrap();
     let failed = (0..).find(|n| put(backend, key(*n), vec![1; 1_000]).is_err());
     failed.unwrap()
-}
-
-fn eventually(mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out");
-        std::thread::sleep(Duration::from_millis(5));
-    }
 }
 
 #[test]

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use rkv_storage::{
     Backend, BackendKind, Batch, Discard, Durability, Error, Faults, Layout, Opened, PrefixSet,
     Sizes, Space, StoreKey, open_sized, start,
 };
+use rkv_testkit::eventually;
 
 const SIZES: Sizes = Sizes {
     log_bytes: 1 << 20,
@@ -65,14 +66,6 @@ fn disk_bytes(path: &Path) -> u64 {
         _ if path.ends_with("BALLAST") => 0,
         Ok(files) => files.flatten().map(|file| disk_bytes(&file.path())).sum(),
         Err(_) => path.metadata().map_or(0, |file| file.len()),
-    }
-}
-
-fn eventually(mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out");
-        std::thread::sleep(Duration::from_millis(5));
     }
 }
 

@@ -1,6 +1,8 @@
 //! Tests a tree on a small simulated disk.
 
-use super::tests::{discard, eventually, key, noise};
+use rkv_testkit::eventually;
+
+use super::tests::{discard, key, noise};
 use super::*;
 use crate::disk::headroom::simulated::Disk;
 

@@ -1,4 +1,4 @@
-use std::time::{Duration, Instant};
+use rkv_testkit::eventually;
 
 use super::*;
 use crate::backend::discard::PrefixSet;
@@ -59,14 +59,6 @@ fn file_bytes(lsm: &Lsm, subdirectory: &str) -> u64 {
     files
         .filter_map(|file| Some(file.ok()?.metadata().ok()?.len()))
         .sum()
-}
-
-pub(super) fn eventually(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out");
-        std::thread::sleep(Duration::from_millis(5));
-    }
 }
 
 #[test]

@@ -8,11 +8,11 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use lsm_tree::AbstractTree as _;
 use lsm_tree::compaction::PullDown;
+use rkv_testkit::eventually;
 use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -45,14 +45,6 @@ fn key(number: u64) -> Bytes {
 fn value(seed: u64, bytes: u64) -> Bytes {
     let words = (0..bytes / 8).map(|at| random(seed, at.min(bytes / 16)));
     words.flat_map(u64::to_le_bytes).collect()
-}
-
-fn eventually(mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out");
-        std::thread::sleep(Duration::from_millis(1));
-    }
 }
 
 fn overwrite(path: &Path, offset: u64, change: impl Fn(&mut [u8]), length: usize) {
