@@ -1,147 +1,13 @@
 //! Scripted scenarios in which messages and writes complete instantly.
 
-use std::collections::{BTreeMap, VecDeque};
-
 use bytes::Bytes;
 use rkv_raft::{
     Append, Content, Effect, Entry, Event, Group, Members, Message, Options, PersistentState,
-    Position, Proposal, Rejection, ReplicaId, RequestId, Role, SnapshotMeta, StepDown,
-    StoreAddress, StoreId, Vote,
+    Position, Proposal, Rejection, ReplicaId, RequestId, SnapshotMeta, StepDown, StoreAddress,
+    Vote,
 };
-use rkv_ring::NodeName;
 
-fn replica(name: &str, number: u64) -> ReplicaId {
-    let site = StoreAddress {
-        node: NodeName::from(name),
-        store: StoreId(number),
-    };
-    ReplicaId { site, number }
-}
-
-/// A set of replicas without a simulated network or disks.
-#[derive(Default)]
-struct Cluster {
-    now: u64,
-    groups: BTreeMap<ReplicaId, Group>,
-    applied: BTreeMap<ReplicaId, Vec<Bytes>>,
-    completed: Vec<RequestId>,
-    refused: Vec<(RequestId, Rejection)>,
-    leaders: Vec<ReplicaId>,
-    stopped: Vec<ReplicaId>,
-    options: Options,
-    /// The applied index of each replica.
-    at: BTreeMap<ReplicaId, u64>,
-}
-
-impl Cluster {
-    /// Returns a newly bootstrapped group of three.
-    fn of_three() -> Cluster {
-        Cluster::of(&[replica("a", 1), replica("b", 2), replica("c", 3)])
-    }
-
-    fn of(voters: &[ReplicaId]) -> Cluster {
-        let mut cluster = Cluster::default();
-        for voter in voters {
-            cluster.open(voter, PersistentState::default());
-            let members = Members::of(voters.iter().cloned());
-            cluster.step(voter, Event::Found(members));
-        }
-        cluster
-    }
-
-    fn open(&mut self, id: &ReplicaId, saved: PersistentState) {
-        let options = self.options.clone();
-        let group = Group::open(id.clone(), saved, id.number, self.now, options);
-        self.groups.insert(id.clone(), group.unwrap());
-    }
-
-    /// Passes an event to a replica, and processes all resulting events.
-    fn step(&mut self, to: &ReplicaId, event: Event) {
-        let mut events = VecDeque::from([(to.clone(), event)]);
-        while let Some((id, event)) = events.pop_front() {
-            let mut effects = Vec::new();
-            let Some(group) = self.groups.get_mut(&id) else {
-                continue;
-            };
-            group.step(self.now, event, &mut effects);
-            for effect in effects {
-                events.extend(self.execute(&id, effect));
-            }
-        }
-    }
-
-    fn execute(&mut self, id: &ReplicaId, effect: Effect) -> Vec<(ReplicaId, Event)> {
-        match effect {
-            Effect::Write { write, .. } => return vec![(id.clone(), Event::Landed { write })],
-            Effect::Send { to, message } => {
-                let from = id.clone();
-                return vec![(to, Event::Heard { from, message })];
-            }
-            Effect::SendSnapshot { to } => return self.send_snapshot(id, to),
-            Effect::Apply {
-                index,
-                entry,
-                request,
-            } => {
-                self.at.insert(id.clone(), index);
-                self.apply(id, entry, request);
-            }
-            Effect::ReadAt { request, .. } => self.completed.push(request),
-            Effect::Refused { request, why } => self.refused.push((request, why)),
-            Effect::Role(Role::Leader) => self.leaders.push(id.clone()),
-            Effect::Stopped { .. } => self.stopped.push(id.clone()),
-            _ => {}
-        }
-        Vec::new()
-    }
-
-    /// Transfers a snapshot, if the recipient exists.
-    fn send_snapshot(&mut self, from: &ReplicaId, to: ReplicaId) -> Vec<(ReplicaId, Event)> {
-        let ended = (from.clone(), Event::SnapshotEnded { to: to.clone() });
-        let base = self.groups[from].head(self.at[from]);
-        let Some(base) = base.filter(|_| self.groups.contains_key(&to)) else {
-            return vec![ended];
-        };
-        self.applied.insert(to.clone(), self.applied[from].clone());
-        vec![(to, Event::Received(base)), ended]
-    }
-
-    fn apply(&mut self, id: &ReplicaId, entry: Entry, request: Option<RequestId>) {
-        if let Content::Proposal(Proposal::Command { body, .. }) = entry.content {
-            self.applied.entry(id.clone()).or_default().push(body);
-            self.completed.extend(request);
-        }
-    }
-
-    /// Advances time until `ready` holds. Panics after one simulated minute.
-    fn wait(&mut self, ready: impl Fn(&Cluster) -> bool) {
-        let end = self.now + 60_000;
-        while !ready(self) {
-            assert!(self.now < end, "timed out waiting for the condition");
-            let due = |group: &Group| group.due();
-            let next = self.groups.values().filter_map(due).min();
-            self.now = next.unwrap_or(end).max(self.now + 1).min(end);
-            let late = |group: &Group| group.due().is_some_and(|due| due <= self.now);
-            let late = self.groups.iter().filter(|(_, group)| late(group));
-            let late: Vec<ReplicaId> = late.map(|(id, _)| id.clone()).collect();
-            for id in late {
-                self.step(&id, Event::Tick);
-            }
-        }
-    }
-
-    fn leader(&mut self) -> ReplicaId {
-        self.wait(|cluster| !cluster.leaders.is_empty());
-        self.leaders.last().unwrap().clone()
-    }
-
-    fn propose(&mut self, to: &ReplicaId, number: u64, body: &'static [u8]) {
-        let request = RequestId(number);
-        let body = Bytes::from_static(body);
-        let proposal = Proposal::Command { id: None, body };
-        self.step(to, Event::Propose { request, proposal });
-    }
-}
+use crate::cluster::{Cluster, replica};
 
 #[test]
 fn elected_leader_replicates_proposals_to_all() {
@@ -165,12 +31,7 @@ fn elected_leader_replicates_proposals_to_all() {
 fn follower_redirects_to_the_leader() {
     let mut cluster = Cluster::of_three();
     let leader = cluster.leader();
-    let other = cluster
-        .groups
-        .keys()
-        .find(|id| **id != leader)
-        .unwrap()
-        .clone();
+    let other = cluster.follower_of(&leader);
     cluster.propose(&other, 1, b"one");
     let leader = Some(leader);
     assert_eq!(
@@ -183,24 +44,14 @@ fn follower_redirects_to_the_leader() {
 fn read_waits_for_a_majority() {
     let mut cluster = Cluster::of_three();
     let leader = cluster.leader();
-    cluster.step(
-        &leader,
-        Event::Read {
-            request: RequestId(1),
-        },
-    );
-    assert_eq!(cluster.completed, [RequestId(1)]);
+    let first = cluster.read(&leader);
+    assert_eq!(cluster.completed, [first]);
     cluster.groups.retain(|id, _| *id == leader);
-    cluster.step(
-        &leader,
-        Event::Read {
-            request: RequestId(2),
-        },
-    );
-    assert_eq!(cluster.completed, [RequestId(1)]);
+    let second = cluster.read(&leader);
+    assert_eq!(cluster.completed, [first]);
     cluster.wait(|cluster| !cluster.refused.is_empty());
     let why = Rejection::NotLeader { leader: None };
-    assert_eq!(cluster.refused, [(RequestId(2), why)]);
+    assert_eq!(cluster.refused, [(second, why)]);
 }
 
 #[test]
@@ -226,12 +77,7 @@ fn idle_group_quiesces_and_wakes_on_a_request() {
     let mut cluster = Cluster::of_three();
     let leader = cluster.leader();
     cluster.wait(|cluster| cluster.groups.values().all(|group| group.due().is_none()));
-    let follower = cluster
-        .groups
-        .keys()
-        .find(|id| **id != leader)
-        .unwrap()
-        .clone();
+    let follower = cluster.follower_of(&leader);
     cluster.propose(&leader, 1, b"one");
     assert_eq!(cluster.completed, [RequestId(1)]);
     cluster.wait(|cluster| cluster.groups.values().all(|group| group.due().is_none()));
@@ -274,12 +120,7 @@ fn leadership_transfer_needs_no_election_timeout() {
     let mut cluster = Cluster::of_three();
     let leader = cluster.leader();
     let began = cluster.now;
-    let to = cluster
-        .groups
-        .keys()
-        .find(|id| **id != leader)
-        .unwrap()
-        .clone();
+    let to = cluster.follower_of(&leader);
     cluster.step(&leader, Event::Transfer { to: to.clone() });
     assert_eq!((cluster.leader(), cluster.now), (to, began));
 }
@@ -288,12 +129,7 @@ fn leadership_transfer_needs_no_election_timeout() {
 fn entry_of_a_newer_release_stops_the_replica() {
     let mut cluster = Cluster::of_three();
     let leader = cluster.leader();
-    let other = cluster
-        .groups
-        .keys()
-        .find(|id| **id != leader)
-        .unwrap()
-        .clone();
+    let other = cluster.follower_of(&leader);
     let status = cluster.groups[&leader].status();
     let append = Append {
         term: status.term,
@@ -333,7 +169,7 @@ fn leader_with_uncommitted_self_removal_can_campaign() {
         Content::Members(new),
     ];
     let entries: Vec<Bytes> = contents.map(|content| entry(content).encode()).into();
-    let mut cluster = Cluster::default();
+    let mut cluster = Cluster::of(&[]);
     for (id, has) in [(&a, 2), (&c, 3), (&d, 2)] {
         let saved = PersistentState {
             vote: Vote {
@@ -395,7 +231,7 @@ fn forced_recovery_keeps_the_survivors_whole_log() {
         applied: 1,
     };
     let survivor = replica("a", 9);
-    let mut cluster = Cluster::default();
+    let mut cluster = Cluster::of(&[]);
     cluster.open(&survivor, saved.succeeded_by(survivor.clone()).unwrap());
     assert_eq!(cluster.leader(), survivor);
     assert_eq!(cluster.applied[&survivor], [body]);
@@ -478,7 +314,7 @@ fn learner_is_promoted_only_after_catching_up() {
 
 #[test]
 fn uncommitted_proposals_are_bounded() {
-    let mut cluster = Cluster::default();
+    let mut cluster = Cluster::of(&[]);
     cluster.options.pending_bytes = 1_000;
     let all = [replica("a", 1), replica("b", 2), replica("c", 3)];
     for id in &all {
@@ -506,7 +342,7 @@ fn log_limit_overrides_retention_for_an_absent_member() {
         group.set_log_limit(limit);
         for number in 1..=100 {
             cluster.propose(&leader, number, &[0; 1_000]);
-            let index = cluster.at[&leader];
+            let index = cluster.applied_index[&leader];
             cluster.step(&leader, Event::Synced { index });
         }
         cluster.groups[&leader].log_bytes()
@@ -560,7 +396,7 @@ fn batch_size_limits_the_entries_per_message() {
 
 #[test]
 fn unconfigured_replica_cannot_be_made_to_campaign() {
-    let (mut cluster, id) = (Cluster::default(), replica("a", 1));
+    let (mut cluster, id) = (Cluster::of(&[]), replica("a", 1));
     cluster.open(&id, PersistentState::default());
     cluster.step(&id, Event::Campaign);
     cluster.wait(|cluster| cluster.now > 10_000);
