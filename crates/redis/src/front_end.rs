@@ -1,5 +1,9 @@
 //! The lifetime of the front end, apart from its TCP listener.
 
+pub(crate) mod listener;
+pub(crate) mod threads;
+pub(crate) mod tunnel;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -8,9 +12,9 @@ use rkv_messages::redis::RedisReport;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::minority;
-use super::server::{RedisConfig, Server};
-use super::tunnel::Tunnels;
+use crate::front_end::tunnel::Tunnels;
+use crate::server::minority;
+use crate::server::{RedisConfig, Server};
 
 /// A running Redis front end. Dropping it closes all its connections.
 ///
@@ -25,38 +29,40 @@ pub struct FrontEnd {
 impl FrontEnd {
     /// Starts a front end without a listener on the current runtime. Rust clients reach it if
     /// `config.peers` is set.
-    pub fn start(engine: Arc<NodeCore>, config: RedisConfig) -> FrontEnd {
-        FrontEnd::start_at(engine, config, None)
+    pub fn start(node_core: Arc<NodeCore>, config: RedisConfig) -> FrontEnd {
+        FrontEnd::start_at(node_core, config, None)
     }
 
     /// Starts a front end that reports `local` as the address of its listener.
     pub(crate) fn start_at(
-        engine: Arc<NodeCore>,
+        node_core: Arc<NodeCore>,
         config: RedisConfig,
         local: Option<SocketAddr>,
     ) -> FrontEnd {
         if local.is_some() {
-            engine.host().set_redis_report(RedisReport {
+            node_core.host().set_redis_report(RedisReport {
                 mode: config.mode().to_owned(),
                 databases: config.databases.clone(),
             });
         }
         let local = local.unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));
-        let server = Arc::new(Server::new(engine, config, local));
+        let server = Arc::new(Server::new(node_core, config, local));
         if let Some(peers) = &server.peers {
             peers.listen(Arc::downgrade(&server));
         }
         server.config.handle.attach(&server);
-        super::script_node::attach(&server);
-        super::hot_keys::attach(&server);
+        crate::commands::script_node::attach(&server);
+        crate::stats::hot_keys::attach(&server);
         let events = server.start_events();
         let tunnels = Tunnels::start(server.clone());
         let tasks = [
             events,
             server.start_user_replication(),
             tokio::spawn(server.clone().poll_settings()),
-            tokio::spawn(super::database_agreement::announce(Arc::downgrade(&server))),
-            tokio::spawn(super::pubsub::cluster::serve(&server)),
+            tokio::spawn(crate::server::database_agreement::announce(Arc::downgrade(
+                &server,
+            ))),
+            tokio::spawn(crate::pubsub::cluster::serve(&server)),
             tokio::spawn(minority::watch(Arc::downgrade(&server))),
             tokio::spawn(Tunnels::maintain(Arc::downgrade(&tunnels))),
         ];

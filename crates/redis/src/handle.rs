@@ -5,9 +5,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::functions::{Catalog, Update};
-use super::rdb_transfer::{RdbContents, RdbExport, RdbExporter};
-use super::server::Server;
+use crate::replication::rdb_transfer::{RdbContents, RdbExport, RdbExporter};
+use crate::scripting::functions::{Catalog, Update};
+use crate::server::Server;
 
 /// A handle to the front end that is started with the [`RedisConfig`](crate::RedisConfig) which
 /// contains it. It does not keep that front end alive.

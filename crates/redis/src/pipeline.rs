@@ -1,8 +1,8 @@
 //! Tracks a connection's operations in flight and their results.
 //!
 //! Operations start as requests are parsed, and run concurrently up to [`MAX_IN_FLIGHT`] and the
-//! memory limit for replies. Operations on the same key wait for each other ([`super::key_order`]).
-//! Replies are sent in request order ([`super::reply_queue`]).
+//! memory limit for replies. Operations on the same key wait for each other ([`crate::pipeline::key_order`]).
+//! Replies are sent in request order ([`crate::replies::queue`]).
 //!
 //! ```text
 //! request -> KeyOrder -> store -> Inbox -> ReplyQueue -> Output -> socket
@@ -10,6 +10,9 @@
 //!
 //! A plain GET or SET on an otherwise idle connection can complete inline and skip the queues. If
 //! such a write still needs a flush, the output is held back until the flush completes.
+
+pub(crate) mod blocking_command;
+pub(crate) mod key_order;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,23 +27,24 @@ use rkv_resp::{Args, Name, Reply};
 use rkv_server::request_metrics::{op_of, result_of_error, result_of_reply};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::batch::{Batchable, Kind, PipelineBatch};
-use super::blocking_command::{BlockingCommand, cancellation};
-use super::blocking_keys::BlockingKeys;
-use super::client::Client;
-use super::commands::WriteBatch;
-use super::inbox::{Answer, Inbox, ReplyHandle, Ticket};
-use super::key_order::{Access, KeyOrder};
-use super::multi_key::{Each, MultiKeyRequest};
-use super::operation::{KeyOp, Operation};
-use super::output::Output;
-use super::reply_queue::{ReplyOptions, ReplyQueue};
-use super::scope::Scope;
-use super::server::Server;
-use super::slow_log;
-use super::stats::{RequestCounts, TurnStats};
-use super::strong::{self, Next};
-use super::unblock::{Unblock, Unblocking};
+use crate::clients::blocking_keys::BlockingKeys;
+use crate::clients::client::Client;
+use crate::clients::unblock::{Unblock, Unblocking};
+use crate::commands::WriteBatch;
+use crate::pipeline::blocking_command::{BlockingCommand, cancellation};
+use crate::pipeline::key_order::{Access, KeyOrder};
+use crate::quorum::multi_key::{Each, MultiKeyRequest};
+use crate::quorum::operation::{KeyOp, Operation};
+use crate::raft::batch::{Batchable, Kind, PipelineBatch};
+use crate::raft::send as strong;
+use crate::raft::send::Next;
+use crate::replies::inbox::{Answer, Inbox, ReplyHandle, Ticket};
+use crate::replies::output::Output;
+use crate::replies::queue::{ReplyOptions, ReplyQueue};
+use crate::server::Server;
+use crate::server::scope::Scope;
+use crate::stats::slow_log;
+use crate::stats::{RequestCounts, TurnStats};
 
 /// Maximum number of running or waiting operations per connection, and also of queued replies.
 const MAX_IN_FLIGHT: usize = 1024;
@@ -322,10 +326,10 @@ impl Pipeline {
             && at_ms.is_some()
             && self.in_flight == 0
         {
-            let engine = &self.server.engine;
+            let node_core = &self.server.node_core;
             let keyspace = &self.scope.keyspace;
-            let flush = engine.landing();
-            if engine.put_at_once(keyspace, &key, None, body, *at_ms) {
+            let flush = node_core.landing();
+            if node_core.put_at_once(keyspace, &key, None, body, *at_ms) {
                 let awaits_flush = flush.is_some();
                 self.require_flush(flush);
                 self.remember(&key);
@@ -355,12 +359,12 @@ impl Pipeline {
         if !self.is_empty() {
             return false;
         }
-        let engine = &self.server.engine;
+        let node_core = &self.server.node_core;
         let keyspace = &self.scope.keyspace;
         let mut awaits_flush = false;
         let reply = match (name, &args[1..]) {
             (Name::GET, [key]) => {
-                let Some(object) = engine.get_at_once(keyspace, key, located) else {
+                let Some(object) = node_core.get_at_once(keyspace, key, located) else {
                     return false;
                 };
                 if object
@@ -369,14 +373,14 @@ impl Pipeline {
                 {
                     return false;
                 }
-                let live = object.filter(|o| o.version().is_live_by(|| engine.wall_ms()));
+                let live = object.filter(|o| o.version().is_live_by(|| node_core.wall_ms()));
                 let value = live.map(Object::into_body);
                 note_value(value.as_ref(), &mut self.value_bytes, &mut self.counted);
                 value.map_or(Reply::Null, Reply::Bulk)
             }
             (Name::SET, [key, value]) => {
-                let flush = engine.landing();
-                if !engine.put_at_once(keyspace, key, located, value, None) {
+                let flush = node_core.landing();
+                if !node_core.put_at_once(keyspace, key, located, value, None) {
                     return false;
                 }
                 awaits_flush = flush.is_some();
@@ -524,14 +528,14 @@ impl Pipeline {
             &mut self.counted,
             &mut requests,
         );
-        requests.publish(&self.server.engine, us);
+        requests.publish(&self.server.node_core, us);
         if let Some(reply) = reply {
             self.reply_queue.reply(ended.batch.slot, reply);
         }
     }
 
     fn is_in_memory(&self) -> bool {
-        self.server.engine.host().store().is_volatile()
+        self.server.node_core.host().store().is_volatile()
     }
 
     fn require_flush(&mut self, flush: Option<PendingFlush>) {
@@ -544,7 +548,7 @@ impl Pipeline {
     /// times out, their replies become errors.
     pub(crate) fn flush_writes(&mut self, output: &mut Output) -> bool {
         if let FlushState::Needed(flush) = self.flush_state {
-            let flushed = self.server.engine.land_at_once(flush);
+            let flushed = self.server.node_core.land_at_once(flush);
             self.flush_state = match flushed {
                 Some(Ok(())) => FlushState::None,
                 Some(Err(_)) => FlushState::Lost,
@@ -574,12 +578,12 @@ impl Pipeline {
             access: Access::Write,
         };
         let handle = ReplyHandle::new(self.inbox.clone(), ticket);
-        self.server.engine.land(flush, move |flushed| {
+        self.server.node_core.land(flush, move |flushed| {
             handle.complete(Answer::Flushed(flushed.is_ok()));
         });
         self.next += 1;
         self.in_flight += 1;
-        let timeout_ms = self.server.engine.default_keyspace().defaults.timeout_ms;
+        let timeout_ms = self.server.node_core.default_keyspace().defaults.timeout_ms;
         FlushState::InFlight {
             operation,
             until: Instant::now() + Duration::from_millis(timeout_ms),
@@ -841,7 +845,7 @@ impl Pipeline {
             };
             let us = (!note.may_block).then_some(us);
             self.server
-                .engine
+                .node_core
                 .count_requests(op, result, count.into(), us);
         }
     }

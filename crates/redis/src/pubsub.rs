@@ -5,6 +5,8 @@
 
 pub(crate) mod cluster;
 mod directory;
+pub(crate) mod events;
+pub(crate) mod subscription;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use rkv_resp::reply::{write_bulk, write_length};
 use rkv_resp::{Protocol, glob};
 
 use self::directory::Count;
-use super::client::Client;
+use crate::clients::client::Client;
 
 /// Hard limit on a subscriber's backlog, as in Redis's `client-output-buffer-limit pubsub 32mb 8mb
 /// 60`.

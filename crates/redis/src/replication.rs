@@ -5,5 +5,6 @@
 //! - `wait`: WAIT and WAITAOF, which query the members
 
 pub(crate) mod progress;
+pub(crate) mod rdb_transfer;
 pub(crate) mod table;
 pub(crate) mod wait;

@@ -1,6 +1,12 @@
 //! The state that all Redis connections share: the node core, configuration, clients, statistics
 //! and the memory budget for buffers.
 
+pub(crate) mod client_counts;
+pub(crate) mod database_agreement;
+pub(crate) mod minority;
+pub(crate) mod scope;
+pub(crate) mod visible_clients;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,31 +22,31 @@ use rkv_ring::keyspace::{DEFAULT_NAME, Rule, is_created_on_first_use};
 use rkv_server::{RedisPeers, Strong};
 use rkv_types::EventClasses;
 
-use super::acl_log::AclLog;
-use super::client::{Client, NO_SOCKET};
-use super::client_ids::ClientIds;
-use super::commands::{Saves, Snapshots};
-use super::credentials::DEFAULT_USER;
-use super::events;
-use super::functions::Functions;
-use super::loaded_scripts::LoadedScripts;
-use super::monitor::Monitors;
-use super::pause::Pause;
-use super::peers::{Done, Peers};
-use super::pubsub::PubSub;
-use super::pubsub::cluster::ClusterCounts;
-use super::replication::table::ReplicaTable;
-use super::running_scripts::BusyThreshold;
-use super::scripts::ScriptCache;
-use super::settings::{RememberedValues, SharedSettings};
-use super::slow_log::SlowLog;
-use super::stats::Stats;
-use super::tracking::Tracking;
-use super::users::{UserReplication, Users};
+use crate::acl::log::AclLog;
+use crate::acl::users::credentials::DEFAULT_USER;
+use crate::acl::users::{UserReplication, Users};
+use crate::clients::client::{Client, NO_SOCKET};
+use crate::clients::ids::ClientIds;
+use crate::clients::pause::Pause;
+use crate::cluster::peers::{Done, Peers};
+use crate::commands::{Saves, Snapshots};
+use crate::pubsub::PubSub;
+use crate::pubsub::cluster::ClusterCounts;
+use crate::pubsub::events;
+use crate::replication::table::ReplicaTable;
+use crate::scripting::cache::ScriptCache;
+use crate::scripting::functions::Functions;
+use crate::scripting::loaded::LoadedScripts;
+use crate::scripting::running::BusyThreshold;
+use crate::settings::{RememberedValues, SharedSettings};
+use crate::stats::Stats;
+use crate::stats::monitor::Monitors;
+use crate::stats::slow_log::SlowLog;
+use crate::tracking::Tracking;
 
-use super::metrics::RedisMetrics;
-use super::sentinel::Sentinel;
-use super::slow_clients::ClientTimeouts;
+use crate::net::slow_clients::ClientTimeouts;
+use crate::sentinel::Sentinel;
+use crate::stats::metrics::RedisMetrics;
 use rkv_resp::acl::Account;
 use rkv_server::memory_budget::MemoryBudget;
 use rkv_tls::gate::TlsGate;
@@ -143,7 +149,7 @@ impl RedisConfig {
 
 /// One listener and its connections.
 pub(crate) struct Server {
-    pub(crate) engine: Arc<NodeCore>,
+    pub(crate) node_core: Arc<NodeCore>,
     pub(crate) config: RedisConfig,
     pub(crate) local: SocketAddr,
     /// 40 random hexadecimal digits, generated at startup.
@@ -153,8 +159,8 @@ pub(crate) struct Server {
     pub(crate) hot_keys: Mutex<rkv_groups::HotKeys>,
     pub(crate) remembered: RememberedValues,
     pub(crate) shared_settings: SharedSettings,
-    pub(crate) activity_baseline: super::keyspace_stats::ActivityBaseline,
-    pub(crate) full_keyspaces: super::maxmemory::FullKeyspaces,
+    pub(crate) activity_baseline: crate::stats::keyspaces::ActivityBaseline,
+    pub(crate) full_keyspaces: crate::cluster::maxmemory::FullKeyspaces,
     pub(crate) saves: Mutex<Saves>,
     /// The parameter `timeout` in seconds; 0 if idle clients stay connected.
     idle_timeout_s: AtomicU64,
@@ -167,7 +173,7 @@ pub(crate) struct Server {
     /// Pub/Sub subscriptions.
     pub(crate) messages: PubSub,
     pub(crate) cluster_counts: ClusterCounts,
-    pub(crate) database_agreement: super::database_agreement::DatabaseAgreement,
+    pub(crate) database_agreement: crate::server::database_agreement::DatabaseAgreement,
     pub(crate) events: events::Setting,
     pub(crate) tracking: Tracking,
     pub(crate) monitors: Monitors,
@@ -188,20 +194,20 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub(crate) fn new(engine: Arc<NodeCore>, config: RedisConfig, local: SocketAddr) -> Server {
+    pub(crate) fn new(node_core: Arc<NodeCore>, config: RedisConfig, local: SocketAddr) -> Server {
         let mut id = [0; 20];
         // The ID only distinguishes runs of the server, so the time is an adequate fallback.
         if getrandom::fill(&mut id).is_err() {
-            id[..8].copy_from_slice(&engine.wall_ms().to_be_bytes());
+            id[..8].copy_from_slice(&node_core.wall_ms().to_be_bytes());
         }
         let sentinel = config.sentinel.as_ref();
         let is_local = local.ip().is_loopback() && !sentinel.is_some_and(|it| it.has_remote_logins);
         Server {
             users: Users::new(&config, is_local),
             user_replication: UserReplication::default(),
-            saves: Saves::since(engine.wall_ms()),
+            saves: Saves::since(node_core.wall_ms()),
             idle_timeout_s: AtomicU64::new(0),
-            engine,
+            node_core,
             stats: config.figures.stats.clone(),
             hot_keys: Mutex::default(),
             slow_log: config.figures.slow_log.clone(),
@@ -270,7 +276,7 @@ impl Server {
 
     /// Returns the request limits for an authenticated client.
     pub(crate) fn limits(&self) -> Limits {
-        let bounds = self.engine.bounds();
+        let bounds = self.node_core.bounds();
         let max_bulk = bounds
             .value_bytes
             .max(bounds.key_bytes)
@@ -288,7 +294,7 @@ impl Server {
     /// Returns the name if it denotes a strong keyspace. A built-in one counts even before its
     /// first request creates it.
     pub(crate) fn strong(&self, name: &str) -> Option<Arc<str>> {
-        let view = self.engine.view();
+        let view = self.node_core.view();
         let listed = view.ring().keyspaces.named(name);
         let is_strong = match listed {
             Some((_, listed)) => listed.rule == Rule::Strong,
@@ -300,14 +306,14 @@ impl Server {
     /// Returns whether a strong keyspace may have several shards. The keys of a request must then
     /// share a hash slot.
     pub(crate) fn has_shards(&self, name: &str) -> bool {
-        let view = self.engine.view();
+        let view = self.node_core.view();
         let listed = view.ring().keyspaces.named(name);
         listed.is_some_and(|(_, listed)| listed.policy.most() > 1)
     }
 
     /// Returns the first hash slot of each shard of a keyspace.
     pub(crate) fn shards_of(&self, name: &str) -> Vec<u16> {
-        let view = self.engine.view();
+        let view = self.node_core.view();
         let listed = view.ring().keyspaces.named(name);
         let beside = listed.map(|(_, listed)| listed.shards.beside.keys().copied());
         [0].into_iter()
@@ -332,7 +338,7 @@ impl Server {
         self.stats.open.fetch_add(1, Ordering::Relaxed);
         let id = match self.config.is_standalone {
             true => {
-                let (view, wall_ms) = (self.engine.view(), self.engine.wall_ms());
+                let (view, wall_ms) = (self.node_core.view(), self.node_core.wall_ms());
                 (self.client_ids).next_in_cluster(wall_ms, view.me(), view.ring().members.keys())
             }
             false => self.client_ids.next_local(),

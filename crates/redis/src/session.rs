@@ -9,22 +9,22 @@ use rkv_resp::frame::detach;
 use rkv_resp::{CommandError, Limits, Protocol, Reply};
 use rkv_ring::ClusterId;
 
-use super::acl_log::Denial;
-use super::client::{Client, ClientInfo};
-use super::credentials::DEFAULT_USER;
-use super::inbox::ReplyHandle;
-use super::isolation::check_not_internal;
-use super::key_order::Access;
-use super::monitor::Monitor;
-use super::operation::KeyOp;
-use super::pubsub::{Kind, Subscriber};
-use super::rdb_transfer::SyncOptions;
-use super::reply_queue::ReplyOptions;
-use super::scope::Scope;
-use super::server::Server;
-use super::subscription::Subscription;
-use super::tracking::ClientTracking;
-use super::users::Identity;
+use crate::acl::isolation::check_not_internal;
+use crate::acl::log::Denial;
+use crate::acl::users::Identity;
+use crate::acl::users::credentials::DEFAULT_USER;
+use crate::clients::client::{Client, ClientInfo};
+use crate::pipeline::key_order::Access;
+use crate::pubsub::subscription::Subscription;
+use crate::pubsub::{Kind, Subscriber};
+use crate::quorum::operation::KeyOp;
+use crate::replication::rdb_transfer::SyncOptions;
+use crate::replies::inbox::ReplyHandle;
+use crate::replies::queue::ReplyOptions;
+use crate::server::Server;
+use crate::server::scope::Scope;
+use crate::stats::monitor::Monitor;
+use crate::tracking::ClientTracking;
 
 /// Maximum length of each client-supplied field in CLIENT LIST.
 const MAX_SHOWN_BYTES: usize = 1024;
@@ -79,7 +79,7 @@ impl Session {
             scope: scope.for_user(identity.rules.clone()),
             identity,
             users_version,
-            cluster: server.engine.view().id().cluster,
+            cluster: server.node_core.view().id().cluster,
             deletes_own_user: false,
             server,
             client,
@@ -126,7 +126,7 @@ impl Session {
     /// Revokes all logins if the node has joined a cluster that has its own users.
     #[inline]
     pub(crate) fn follow_cluster(&mut self) {
-        let cluster = self.server.engine.view().id().cluster;
+        let cluster = self.server.node_core.view().id().cluster;
         if std::mem::replace(&mut self.cluster, cluster) != cluster {
             self.server.has_users();
         }

@@ -20,9 +20,9 @@ use rkv_ring::keyspace::Settings;
 use self::parameters::PARAMETERS;
 pub(crate) use self::shared::SharedSettings;
 use self::syntax::Syntax;
-use super::inbox::ReplyHandle;
-use super::scope::Scope;
-use super::users::Change;
+use crate::acl::users::Change;
+use crate::replies::inbox::ReplyHandle;
+use crate::server::scope::Scope;
 
 /// Maximum length of a parameter name that is echoed in an error.
 const MAX_SHOWN_BYTES: usize = 128;

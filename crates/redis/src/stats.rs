@@ -2,13 +2,22 @@
 //!
 //! Each connection counts locally and updates the shared counters once per turn.
 
+pub(crate) mod commands;
+pub(crate) mod hot_keys;
+pub(crate) mod keyspaces;
+pub(crate) mod latency;
+pub(crate) mod metrics;
+pub(crate) mod monitor;
+pub(crate) mod redact;
+pub(crate) mod slow_log;
+
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use rkv_kv::metrics::{Op, RequestResult};
 use rkv_kv::{NodeCore, PerThread};
 
-use super::command_stats::{CommandStats, TurnCommandStats};
+use crate::stats::commands::{CommandStats, TurnCommandStats};
 
 /// Counters since startup. CONFIG RESETSTAT affects only INFO, because a `/metrics` scraper would
 /// interpret a decreasing total as a restart.
@@ -91,14 +100,14 @@ impl RequestCounts {
     }
 
     /// Adds the counts to the node's request metrics, with a latency of `us` microseconds each.
-    pub(crate) fn publish(&self, engine: &NodeCore, us: u64) {
+    pub(crate) fn publish(&self, node_core: &NodeCore, us: u64) {
         for (op, counts) in Op::ALL.into_iter().zip(&self.0) {
             if *counts == [0; RequestResult::ALL.len()] {
                 continue;
             }
             for (result, &count) in RequestResult::ALL.into_iter().zip(counts) {
                 if count > 0 {
-                    engine.count_requests(op, result, count.into(), Some(us));
+                    node_core.count_requests(op, result, count.into(), Some(us));
                 }
             }
         }

@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::{RedisConfig, Runtimes, serve};
+use crate::{RedisConfig, Runtimes, serve};
 
 mod acl;
 mod collections;
@@ -38,7 +38,7 @@ mod transactions;
 mod users;
 
 /// Starts a cluster of one node, n1, with 8 partitions.
-pub(crate) fn engine(store: Arc<dyn Store>, bounds: NodeLimits) -> Arc<NodeCore> {
+pub(crate) fn node_core(store: Arc<dyn Store>, bounds: NodeLimits) -> Arc<NodeCore> {
     let mut ring = test_node::single_node_ring("n1", 8);
     // Set up the keyspaces now, because no claimant runs that could change the ring later.
     let (settings, name) = (
@@ -103,8 +103,8 @@ async fn start_on(
         calls: Handle::current(),
         pipelines,
     };
-    let engine = engine(store, bounds);
-    let served = tokio::spawn(serve(listener, engine, config, threads, stopped));
+    let node_core = node_core(store, bounds);
+    let served = tokio::spawn(serve(listener, node_core, config, threads, stopped));
     Running {
         addr,
         stop,

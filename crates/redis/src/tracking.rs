@@ -4,7 +4,7 @@
 //! - `session`: the tracking state of one connection, and the delivery of its invalidations.
 //! - `remote`: their delivery to a connection on another node.
 //!
-//! [`super::observer`] reports the requests to strong keyspaces here.
+//! [`crate::raft::observer`] reports the requests to strong keyspaces here.
 
 mod options;
 pub(crate) mod remote;
@@ -21,8 +21,8 @@ use rkv_groups::tracking::{
     ClientId, Effect, InvalidationQueue, LEASE_MS, PollId, Tracker, TrackingStats, WaitId,
 };
 
-use super::client::Client;
-use super::server::Server;
+use crate::clients::client::Client;
+use crate::server::Server;
 pub(crate) use options::{Mode, Options};
 pub(crate) use session::{ClientTracking, Target};
 
@@ -110,7 +110,7 @@ impl Server {
     fn with_tracking(self: &Arc<Self>, step: impl FnOnce(&mut State, u64, &mut Vec<Effect>)) {
         let (mut effects, mut polls, mut resumed) = (Vec::new(), Vec::new(), Vec::new());
         let mut state = self.tracking.state.lock();
-        step(&mut state, self.engine.now_ms(), &mut effects);
+        step(&mut state, self.node_core.now_ms(), &mut effects);
         for effect in effects {
             match effect {
                 // Under the lock, so that no other thread can resume a wait first.
@@ -134,7 +134,10 @@ impl Server {
             return;
         };
         let (server, runtime) = (Arc::downgrade(self), self.runtime.clone());
-        let (keyspace, until_ms) = (poll.keyspace.clone(), self.engine.now_ms() + 2 * LEASE_MS);
+        let (keyspace, until_ms) = (
+            poll.keyspace.clone(),
+            self.node_core.now_ms() + 2 * LEASE_MS,
+        );
         strong.ask(&keyspace, request, until_ms, move |result| {
             // This is the thread of the Raft groups, which must not wait for a large page.
             runtime.spawn(async move {
@@ -177,7 +180,7 @@ impl Server {
 
     /// Returns the strong databases that have been used.
     fn strong_databases(&self) -> Vec<Arc<str>> {
-        let view = self.engine.view();
+        let view = self.node_core.view();
         let exists = |name: &&String| {
             let listed = view.ring().keyspaces.named(name);
             listed.is_some_and(|(_, listed)| listed.group.is_some())
@@ -196,13 +199,13 @@ impl Server {
     /// Handles the timeouts now if the timer is late, as after the process was suspended.
     pub(crate) fn catch_up_on_tracking(self: &Arc<Self>) {
         let ticked_at = self.tracking.ticked_at.load(Ordering::Acquire);
-        if self.engine.now_ms() > ticked_at + 2 * TICK_MS {
+        if self.node_core.now_ms() > ticked_at + 2 * TICK_MS {
             self.tick_tracking();
         }
     }
 
     fn tick_tracking(self: &Arc<Self>) {
-        let (databases, began) = (self.strong_databases(), self.engine.now_ms());
+        let (databases, began) = (self.strong_databases(), self.node_core.now_ms());
         self.with_tracking(|state, now, effects| {
             if state.databases != databases {
                 for (id, recipient) in &state.recipients {

@@ -3,6 +3,16 @@
 //! Commands with more complex arguments have parsers in sibling modules, which return Redis's error
 //! texts.
 
+pub mod connection;
+pub mod expire;
+pub mod kill;
+pub mod node;
+pub mod range;
+pub mod rkv_options;
+pub mod scan;
+pub mod set;
+pub mod slot;
+
 use bytes::Bytes;
 
 use crate::frame::Args;

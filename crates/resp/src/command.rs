@@ -247,7 +247,8 @@ impl Spec {
     /// on whether an option reveals the current value.
     pub(crate) fn key_flags(&self, args: &[Bytes], index: usize) -> &'static [&'static str] {
         let reads = |arg: &Bytes| {
-            arg.eq_ignore_ascii_case(b"GET") || crate::set::Comparison::named(arg).is_some()
+            arg.eq_ignore_ascii_case(b"GET")
+                || crate::arguments::set::Comparison::named(arg).is_some()
         };
         match self.name {
             Name::SET if args.iter().skip(3).any(reads) => &["RW", "access", "update"],

@@ -3,6 +3,11 @@
 #![allow(deprecated)]
 
 #[doc(hidden)]
+pub use crate::arguments::{connection, expire, kill, node, range, rkv_options, scan, set, slot};
+#[doc(hidden)]
+pub use crate::frame::inline;
+
+#[doc(hidden)]
 #[deprecated(note = "use `reply_parser`")]
 pub mod answer {
     pub use crate::reply_parser::*;
@@ -11,7 +16,7 @@ pub mod answer {
 #[doc(hidden)]
 #[deprecated(note = "use `rkv_options`")]
 pub mod own {
-    pub use crate::rkv_options::*;
+    pub use crate::arguments::rkv_options::*;
 }
 
 #[doc(hidden)]

@@ -16,12 +16,14 @@
 //! However, a slice keeps its whole allocation alive: a 16-byte value may pin 64 KiB. Code that
 //! retains an argument beyond its request should copy it with [`detach`].
 
+pub mod inline;
+
 use bytes::{Buf, Bytes, BytesMut};
 use memchr::memchr;
 use smallvec::SmallVec;
 use thiserror::Error;
 
-use crate::{inline, integer};
+use crate::integer;
 
 #[doc(hidden)]
 pub use crate::compat::frame_names::*;

@@ -13,9 +13,7 @@
 //! - [`command`], [`keys`]: the metadata of a command, and the positions of its keys.
 //! - [`names`]: fast lookup by command name.
 //! - [`acl`]: access control rules.
-//! - [`arguments`]: the input of a command handler.
-//! - [`set`], [`expire`], [`range`], [`scan`], [`rkv_options`], [`connection`], [`kill`], [`slot`],
-//!   [`node`]: argument parsers for specific commands.
+//! - [`arguments`]: the input of a command handler, and the parsers for specific commands.
 //! - [`integer`], [`glob`]: Redis's integer syntax and glob patterns.
 //! - [`error`]: errors for invalid requests.
 //! - [`describe`], [`markdown`]: the COMMAND replies and the command reference.
@@ -28,26 +26,16 @@ pub mod arguments;
 pub mod client;
 pub mod command;
 mod compat;
-pub mod connection;
 pub mod describe;
 pub mod error;
-pub mod expire;
 pub mod frame;
 pub mod glob;
-pub mod inline;
 pub mod integer;
 pub mod keys;
-pub mod kill;
 pub mod markdown;
 pub mod names;
-pub mod node;
-pub mod range;
 pub mod reply;
 pub mod reply_parser;
-pub mod rkv_options;
-pub mod scan;
-pub mod set;
-pub mod slot;
 pub mod table;
 mod version;
 

@@ -1,16 +1,19 @@
 //! Access to the separately stored elements of one collection.
 //!
 //! All reads and writes of elements go through [`Elements`], which knows the slot that holds them
-//! (see [`crate::displaced`]) and skips the ranges that are [hidden](crate::hidden).
+//! (see [`crate::elements::displaced`]) and skips the ranges that are [hidden](crate::elements::hidden).
+
+pub(crate) mod displaced;
+pub(crate) mod hidden;
 
 use bytes::{Bytes, BytesMut};
 use rkv_ring::Slot;
 
-use crate::changes::after;
+use crate::encoding::head::{Ends, Split};
 use crate::error::Result;
-use crate::head::{Ends, Split};
-use crate::key_layout::{Stem, Tag};
-use crate::{Entry, Evaluation, Format, Table, hidden};
+use crate::store::changes::after;
+use crate::store::key_layout::{Stem, Tag};
+use crate::{Entry, Evaluation, Format, Table};
 
 /// Maximum number of entries per range read of [`Elements::walk`].
 const MAX_PAGE: usize = 1_000;

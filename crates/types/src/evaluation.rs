@@ -13,21 +13,24 @@
 //! Time, randomness and collection IDs come from the [`Context`], so the result is deterministic.
 //! An expired key is treated as missing, and a write command that encounters one deletes it.
 
+pub(crate) mod clock_offset;
+pub(crate) mod counts;
+
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply, glob, integer};
 
-use crate::access::{AccessTable, KeyHash};
-use crate::block_cache::BlockCache;
 use crate::command::Keys;
-use crate::counts::{Counts, Lookups};
-use crate::displaced::Mirror;
+use crate::elements::displaced::Mirror;
+use crate::encoding::head::{Body, Head};
 use crate::error::{Result, Stop, WRONG_TYPE, reject};
-use crate::expiry_index::TtlChange;
-use crate::head::{Body, Head};
-use crate::key_layout::{is_of, slot_of};
+use crate::evaluation::counts::{Counts, Lookups};
+use crate::reclaim::access::{AccessTable, KeyHash};
+use crate::reclaim::expiry_index::TtlChange;
+use crate::store::key_layout::{is_of, slot_of};
+use crate::values::rank::block_cache::BlockCache;
 use crate::{Budget, Changes, Format, KeyPrefix, ReadError, Spec, Table, Write, command};
 
 /// The inputs of an evaluation, other than the table.
@@ -115,7 +118,7 @@ pub struct Outcome {
     /// The latest expiry time that caused a key or field to be treated as expired. The log's time must
     /// reach it before a reply is sent, or a new leader with a slower clock could resurrect it.
     pub ended_ms: Option<u64>,
-    /// Drop markers of collections whose elements still have to be deleted. See [`crate::sweep`].
+    /// Drop markers of collections whose elements still have to be deleted. See [`crate::reclaim::sweep`].
     pub dropped: Vec<Bytes>,
     /// The arguments with which to retry a blocked command, if they differ from the original. XREAD
     /// uses this to replace `$` with a concrete ID.

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::key_layout::Tag;
+use crate::store::key_layout::Tag;
 use crate::{Context, Evaluation, KeyPrefix, ReadError, Table};
 
 fn entry_key() -> Bytes {

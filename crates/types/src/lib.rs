@@ -23,91 +23,47 @@
 //!
 //! Modules, in reading order:
 //!
-//! - [`table`]: the read interface to the store.
-//! - [`changes`], `index`: buffered writes over a table, and their index.
-//! - [`budget`]: the work and memory that a request may use.
-//! - [`key_layout`]: the layout of store keys.
-//! - `format`: the version of the stored data format.
+//! - [`store`]: the table, the layout of its keys, and buffered writes.
+//! - `encoding`: the stored form of values.
 //! - [`evaluation`]: evaluates the commands of one log entry.
 //! - [`command`], `error`: command lookup, and the ways in which a command can fail.
-//! - `head`, `pack`: a key's metadata record, and the encoding of small collections.
-//! - `elements`, `hidden`, `displaced`: a large collection's entries, its lazily deleted ranges,
-//!   and its location after RENAME.
-//! - `string`: plain and segmented strings.
-//! - `members`, `member_order`: the fields of a hash and the members of a set, and their order.
-//! - `field_ttls`: the stored form of the TTLs of hash fields.
-//! - `sorted_set`, `score`, `ranking`, `blocks`, `block_cache`: sorted sets and their rank index.
-//! - `list`: lists.
-//! - `stream`, `consumers`: streams and consumer groups.
-//! - `decimal`, `hyperloglog`, `geo`: exact addition, HyperLogLogs and geohashes.
-//! - `serialization`: values as the items of DUMP payloads.
-//! - [`stored_key`]: small values, decoded for backups.
+//! - `elements`: the separately stored entries of a large collection.
+//! - [`values`]: strings, lists, hashes, sets, sorted sets and streams.
 //! - `commands`: the handlers, with one file per command family.
 //! - `events`: keyspace events.
-//! - [`expiry_index`]: the keys with a TTL, in order of expiry.
+//! - [`reclaim`]: expiry, eviction and the deletion of dropped collections.
 //! - `import_position`: the replication position of a keyspace that is being imported.
-//! - [`sweep`]: background deletion of dropped collections.
-//! - [`access`], [`footprint`]: the use and the size of keys, for eviction.
 
-pub mod access;
-mod block_cache;
-mod blocks;
-pub mod budget;
-pub mod changes;
-mod clock_offset;
 pub mod command;
 mod commands;
 mod compat;
-mod consumers;
-mod counts;
-mod decimal;
-mod displaced;
 mod elements;
+mod encoding;
 mod error;
 pub mod evaluation;
 mod events;
-pub mod expiry_index;
-mod field_ttls;
-pub mod footprint;
-mod format;
-mod geo;
-mod head;
-mod hidden;
-mod hyperloglog;
 mod import_position;
-mod index;
-pub mod key_layout;
-mod list;
-mod member_order;
-mod members;
-mod pack;
-mod ranking;
-mod score;
-mod serialization;
-mod sorted_set;
-pub mod stored_key;
-mod stream;
-mod string;
-mod sweep;
-pub mod table;
+pub mod reclaim;
+pub mod store;
+pub mod values;
 
-pub use block_cache::BlockCache;
-pub use budget::{Allowance, Budget, Exceeded};
-pub use changes::{Changes, Write, apply, range_back_over, range_over};
-pub use clock_offset::ClockOffset;
 pub use command::Spec;
 pub use commands::sorted_ranges::shortlist::Shortlist;
 pub use commands::walk::{ExpiryScan, scan_from, scan_slot};
 #[doc(hidden)]
 pub use compat::*;
-pub use counts::Counts;
-pub use displaced::{has_displaced, relocate};
+pub use elements::displaced::{has_displaced, relocate};
+pub use encoding::format::Format;
+pub use encoding::score::number as parse_score;
+pub use evaluation::clock_offset::ClockOffset;
+pub use evaluation::counts::Counts;
 pub use evaluation::{Context, Evaluation, Limits, Outcome};
 pub use events::{EventClasses, KeyEvent};
-pub use format::Format;
 pub use import_position::import_position;
-pub use index::WriteIndex;
-pub use key_layout::KeyPrefix;
-pub use score::number as parse_score;
-pub use sweep::{ended, notes, sweep};
-pub use table::{EmptyTable, Entry, ReadError, Table};
+pub use reclaim::sweep::{ended, notes, sweep};
+pub use store::budget::{Allowance, Budget, Exceeded};
+pub use store::changes::{Changes, Write, apply, range_back_over, range_over};
+pub use store::key_layout::KeyPrefix;
+pub use store::table::{EmptyTable, Entry, ReadError, Table};
+pub use store::write_index::WriteIndex;
+pub use values::rank::block_cache::BlockCache;

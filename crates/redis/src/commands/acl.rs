@@ -5,10 +5,10 @@ use rkv_resp::error::shown;
 use rkv_resp::node::unknown_category;
 use rkv_resp::{Arguments, CommandError, Reply, integer, table};
 
-use super::super::connection::acl::check;
-use super::super::session::Session;
-use super::super::users::Change;
 use super::count;
+use crate::acl::users::Change;
+use crate::connection::acl::check;
+use crate::session::Session;
 
 /// The default and the maximum size of a password from ACL GENPASS, as in Redis.
 const PASSWORD_BITS: usize = 256;
@@ -173,5 +173,5 @@ pub(super) fn log(session: &mut Session, args: &mut Arguments) -> Result<Reply, 
         }
         _ => return Err(too_many_arguments("LOG")),
     };
-    Ok(server.acl_log.get(count, server.engine.wall_ms()))
+    Ok(server.acl_log.get(count, server.node_core.wall_ms()))
 }

@@ -3,9 +3,9 @@
 use rkv_messages::redis::ClientOp;
 use rkv_resp::{Arguments, CommandError, Reply, integer};
 
-use super::super::monitor::Monitor;
-use super::super::session::Session;
-use super::super::unblock::Unblock;
+use crate::clients::unblock::Unblock;
+use crate::session::Session;
+use crate::stats::monitor::Monitor;
 
 pub(super) fn monitor(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
     let new = || Monitor::new(session.server.clone(), session.client.clone());
@@ -87,7 +87,7 @@ fn start_pause(session: &mut Session, args: &Arguments) -> Result<(), Reply> {
         "ERR timeout is not an integer or out of range",
     ))?;
     let ms = u64::try_from(ms).map_err(|_| Reply::error("ERR timeout is negative"))?;
-    if ms.saturating_add(session.server.engine.wall_ms()) > i64::MAX.unsigned_abs() {
+    if ms.saturating_add(session.server.node_core.wall_ms()) > i64::MAX.unsigned_abs() {
         return Err(Reply::error("ERR timeout is out of range"));
     }
     check_version(session)?;

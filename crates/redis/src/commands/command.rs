@@ -3,7 +3,7 @@
 use rkv_resp::describe::{self, ListFilter, MovableKeys};
 use rkv_resp::{Arguments, CommandError, Reply, Request};
 
-use super::super::session::Session;
+use crate::session::Session;
 
 pub(super) fn command(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
     Ok(describe::rows(&[], movable_keys(session)))

@@ -11,12 +11,12 @@ use rkv_resp::kill::Kill;
 use rkv_resp::node::{on_or_off, unknown_user};
 use rkv_resp::{Arguments, CommandError, REDIS_VERSION, Reply};
 
-use super::super::client::{Client, ClientInfo};
-use super::super::cluster_clients::Lines;
-use super::super::credentials::DEFAULT_USER;
-use super::super::server::Server;
-use super::super::session::Session;
 use super::count;
+use crate::acl::users::credentials::DEFAULT_USER;
+use crate::clients::client::{Client, ClientInfo};
+use crate::server::Server;
+use crate::server::visible_clients::Lines;
+use crate::session::Session;
 
 pub(super) fn echo(_: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
     Ok(Reply::Bulk(args.take(1)?))

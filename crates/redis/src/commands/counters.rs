@@ -4,10 +4,10 @@ use rkv_kv::collections::IncrementResult;
 use rkv_kv::{KvError, StringMode};
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::super::key_order::Access;
-use super::super::operation::KeyOp;
-use super::super::scope::Scope;
 use super::{WRONG_TYPE, Work, failed, reject_if_siblings};
+use crate::pipeline::key_order::Access;
+use crate::quorum::operation::KeyOp;
+use crate::server::scope::Scope;
 
 pub(super) fn incr(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     add(server, args, |_| Ok(1))
@@ -53,7 +53,7 @@ fn add(
                 Err(error) => failed(&error),
             });
         });
-        server.engine.add(&server.keyspace, &key, by, done);
+        server.node_core.add(&server.keyspace, &key, by, done);
     });
     Ok(Work::Key(args.take(1)?, op))
 }

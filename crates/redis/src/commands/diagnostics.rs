@@ -10,12 +10,12 @@ use rkv_quorum::Object;
 use rkv_resp::{Arguments, CommandError, Reply, node};
 use rkv_server::process::resident_bytes;
 
-use super::super::info::peak_bytes;
-use super::super::key_order::Access;
-use super::super::operation::KeyOp;
-use super::super::scope::Scope;
-use super::super::session::Session;
 use super::{Found, Work, collections, count, failed, read_any};
+use crate::commands::info::peak_bytes;
+use crate::pipeline::key_order::Access;
+use crate::quorum::operation::KeyOp;
+use crate::server::scope::Scope;
+use crate::session::Session;
 
 /// More elements than Redis keeps in a compact encoding.
 const SAMPLED_ELEMENTS: u32 = 1_000;
@@ -148,10 +148,12 @@ fn sample(key: Bytes, answer: fn(Bytes, KeyRead) -> Reply) -> Work {
             };
             let key = name.clone();
             let done = Box::new(move |held| handle.reply(reply(key, held)));
-            of_scope.engine.parts(&of_scope.keyspace, &name, page, done);
+            of_scope
+                .node_core
+                .parts(&of_scope.keyspace, &name, page, done);
         });
         scope
-            .engine
+            .node_core
             .parts(&scope.keyspace, &key, ElementSelection::Any, done);
     });
     Work::Key(key, op)

@@ -14,11 +14,11 @@ use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_resp::expire::{At, ExpireIf, GetEx, Unit, condition};
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::super::inbox::{Answer, ReplyHandle};
-use super::super::key_order::Access;
-use super::super::operation::{KeyOp, value_of};
-use super::super::scope::Scope;
 use super::{Found, WRONG_TYPE, Work, failed, read_any};
+use crate::pipeline::key_order::Access;
+use crate::quorum::operation::{KeyOp, value_of};
+use crate::replies::inbox::{Answer, ReplyHandle};
+use crate::server::scope::Scope;
 
 /// The replies of the TTL commands for a missing key and for a key without expiry.
 const NO_KEY: i64 = -2;
@@ -80,7 +80,7 @@ fn expire(
         from_now,
     };
     let at = unit.at(&args.take(2)?)?;
-    let ending = ending(at, condition, server.engine.wall_ms());
+    let ending = ending(at, condition, server.node_core.wall_ms());
     Ok(Work::Key(args.take(1)?, end(ending)))
 }
 
@@ -126,8 +126,8 @@ pub(super) fn getex(change: GetEx, wall_ms: u64) -> KeyOp {
             }
         });
         let (keyspace, options) = (&server.keyspace, PutOptions::default());
-        let engine = &server.engine;
-        engine.end_string(keyspace, &key, ending, &options, done);
+        let node_core = &server.node_core;
+        node_core.end_string(keyspace, &key, ending, &options, done);
     })
 }
 
@@ -136,7 +136,7 @@ fn write(ending: ExpiryChange, answer: fn(ExpiryOutcome) -> Answer) -> KeyOp {
         let done = done(handle, answer);
         let keyspace = &server.keyspace;
         let options = PutOptions::default();
-        server.engine.end(keyspace, &key, ending, &options, done);
+        server.node_core.end(keyspace, &key, ending, &options, done);
     })
 }
 
@@ -155,7 +155,7 @@ fn done(
 fn fail_if_exists(server: &Arc<Scope>, key: &[u8], error: CommandError, handle: ReplyHandle) {
     let of = server.clone();
     let done = Box::new(move |got| {
-        handle.complete(match value_of(got, of.engine.wall_ms()) {
+        handle.complete(match value_of(got, of.node_core.wall_ms()) {
             Ok(None) => Answer::Value(None::<Bytes>),
             Ok(Some(_)) => Answer::Reply(error.into()),
             Err(error) => Answer::Reply(failed(&error)),
@@ -163,7 +163,7 @@ fn fail_if_exists(server: &Arc<Scope>, key: &[u8], error: CommandError, handle: 
     });
     let keyspace = &server.keyspace;
     let options = GetOptions::default();
-    server.engine.get(keyspace, key, &options, done);
+    server.node_core.get(keyspace, key, &options, done);
 }
 
 /// The TTL commands. `time` computes the reply from the expiry time and the current time.

@@ -2,7 +2,7 @@
 
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::super::session::Session;
+use crate::session::Session;
 
 pub(super) fn module_list(_: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
     Ok(Reply::EMPTY)

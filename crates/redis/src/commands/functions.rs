@@ -12,13 +12,13 @@ use rkv_resp::{Arguments, CommandError, Reply, node};
 use rkv_scripts::{Function, Library};
 use tokio::sync::oneshot;
 
-use super::super::functions::{Catalog, MAX_BYTES, Update};
-use super::super::inbox::ReplyHandle;
-use super::super::key_order::Access;
-use super::super::operation::KeyOp;
-use super::super::scope::Scope;
-use super::super::server::Server;
 use super::{Work, count};
+use crate::pipeline::key_order::Access;
+use crate::quorum::operation::KeyOp;
+use crate::replies::inbox::ReplyHandle;
+use crate::scripting::functions::{Catalog, MAX_BYTES, Update};
+use crate::server::Server;
+use crate::server::scope::Scope;
 
 const WRONG_POLICY: &str =
     "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.";

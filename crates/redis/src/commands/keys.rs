@@ -17,12 +17,12 @@ use rkv_resp::scan::{Options, cursor};
 use rkv_resp::{Arguments, CommandError, Reply, glob, node};
 use tokio::sync::oneshot;
 
-use super::super::inbox::ReplyHandle;
-use super::super::key_order::Access;
-use super::super::multi_key::Each;
-use super::super::operation::KeyOp;
-use super::super::scope::Scope;
 use super::{Work, count, failed, read_any};
+use crate::pipeline::key_order::Access;
+use crate::quorum::multi_key::Each;
+use crate::quorum::operation::KeyOp;
+use crate::replies::inbox::ReplyHandle;
+use crate::server::scope::Scope;
 
 pub(super) fn del(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     Ok(Work::Each(Each::Delete, args.rest(1)))
@@ -55,7 +55,7 @@ pub(super) fn flush(_: &Scope, args: &mut Arguments) -> Result<Work, CommandErro
             let done = Box::new(move |flushed: Result<u64, KvError>| {
                 handle.reply(flushed.map_or_else(|error| failed(&error), |_| Reply::OK));
             });
-            server.engine.flush(&server.keyspace, done);
+            server.node_core.flush(&server.keyspace, done);
         },
     )))
 }
@@ -64,7 +64,7 @@ pub(super) fn flush(_: &Scope, args: &mut Arguments) -> Result<Work, CommandErro
 pub(super) fn flush_all(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     node::flush(args.from(1), CommandError::Syntax)?;
     if scope.is_standalone_database() {
-        return Ok(Work::Exclusive(super::super::flush_all::operation(None)));
+        return Ok(Work::Exclusive(crate::commands::flush_all::operation(None)));
     }
     Ok(Work::Exclusive(KeyOp::run(
         Access::Write,
@@ -72,19 +72,19 @@ pub(super) fn flush_all(scope: &Scope, args: &mut Arguments) -> Result<Work, Com
             let done = Box::new(move |flushed: Result<(), KvError>| {
                 handle.reply(flushed.map_or_else(|error| failed(&error), |()| Reply::OK));
             });
-            server.engine.flush_all(done);
+            server.node_core.flush_all(done);
         },
     )))
 }
 
 fn size(server: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
-    if let Err(error) = server.engine.check_joined() {
+    if let Err(error) = server.node_core.check_joined() {
         return handle.reply(failed(&error));
     }
     let done = Box::new(move |keys: Result<u64, KvError>| {
         handle.reply(keys.map_or_else(|error| failed(&error), count));
     });
-    server.engine.try_size(&server.keyspace, done);
+    server.node_core.try_size(&server.keyspace, done);
 }
 
 fn random_key(server: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
@@ -94,7 +94,7 @@ fn random_key(server: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
             Err(error) => failed(&error),
         });
     });
-    server.engine.random_key(&server.keyspace, done);
+    server.node_core.random_key(&server.keyspace, done);
 }
 
 /// Limits on one SCAN call: the number of keys examined, regardless of COUNT, and the duration,
@@ -110,7 +110,9 @@ async fn page(server: &Arc<Scope>, position: u64, most: usize) -> Result<Page, K
         let _ = sender.send(page);
     });
     let most = u32::try_from(most).unwrap_or(u32::MAX);
-    server.engine.scan(&server.keyspace, position, most, done);
+    server
+        .node_core
+        .scan(&server.keyspace, position, most, done);
     receiver.await.unwrap_or_else(|_| {
         let why = "the node is shutting down".to_owned();
         Err(KvError::NotListed { why })
@@ -128,14 +130,14 @@ async fn what(server: &Arc<Scope>, key: &Bytes) -> Result<KeyType, KvError> {
         });
         match got {
             Ok(got) => {
-                let (engine, keyspace) = (&of.engine, &of.keyspace);
-                engine.what(keyspace, &name, got.object.as_ref(), done);
+                let (node_core, keyspace) = (&of.node_core, &of.keyspace);
+                node_core.what(keyspace, &name, got.object.as_ref(), done);
             }
             Err(error) => done(Err(error)),
         }
     });
-    let (engine, options) = (&server.engine, GetOptions::default());
-    engine.get(&server.keyspace, key, &options, done);
+    let (node_core, options) = (&server.node_core, GetOptions::default());
+    node_core.get(&server.keyspace, key, &options, done);
     receiver.await.unwrap_or(Ok(KeyType::Nothing))
 }
 
@@ -179,7 +181,7 @@ pub(super) fn keys(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError
     let pattern = Bytes::copy_from_slice(&args.all()[1]);
     let walk = async move |server: Arc<Scope>| -> Result<Reply, KvError> {
         let (mut position, mut bytes, mut found) = (0, 0, Vec::new());
-        let most = server.engine.bounds().value_bytes;
+        let most = server.node_core.bounds().value_bytes;
         loop {
             let page = page(&server, position, MAX_SCAN_KEYS).await?;
             let wanted = page.keys.into_iter();

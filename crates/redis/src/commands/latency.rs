@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use rkv_resp::{Arguments, CommandError, Reply, table};
 
-use super::super::latency_stats::Histogram;
-use super::super::session::Session;
 use super::count;
+use crate::session::Session;
+use crate::stats::latency::Histogram;
 
 /// Replies with the histograms of the named commands and their subcommands, or of all commands.
 pub(super) fn histogram(

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::super::inbox::ReplyHandle;
-use super::super::key_order::Access;
-use super::super::operation::KeyOp;
-use super::super::scope::Scope;
-use super::super::server::Server;
-use super::super::session::Session;
 use super::{Work, count};
+use crate::pipeline::key_order::Access;
+use crate::quorum::operation::KeyOp;
+use crate::replies::inbox::ReplyHandle;
+use crate::server::Server;
+use crate::server::scope::Scope;
+use crate::session::Session;
 
 const VOLATILE: &str =
     "ERR storage.backend is memory, so there is no disk to save to: use `rkv backup`";
@@ -51,14 +51,14 @@ impl Server {
 
 /// Syncs the store, and then calls `done` with the reply to SAVE.
 fn sync(server: &Arc<Server>, done: impl FnOnce(&Server, Reply) + Send + 'static) {
-    let (key_changes, store) = (server.key_changes(), server.engine.host().store());
+    let (key_changes, store) = (server.key_changes(), server.node_core.host().store());
     let server = server.clone();
     store.sync(Box::new(move |result| {
         let mut saves = server.saves.lock();
         saves.has_failed = result.is_err();
         let reply = match result {
             Ok(()) => {
-                saves.last_s = server.engine.wall_ms() / 1_000;
+                saves.last_s = server.node_core.wall_ms() / 1_000;
                 saves.key_changes = key_changes;
                 Reply::OK
             }
@@ -70,7 +70,7 @@ fn sync(server: &Arc<Server>, done: impl FnOnce(&Server, Reply) + Send + 'static
 }
 
 pub(super) fn save(scope: &Scope, _: &mut Arguments) -> Result<Work, CommandError> {
-    if scope.engine.host().store().is_volatile() {
+    if scope.node_core.host().store().is_volatile() {
         return Ok(Work::Reply(Reply::error(VOLATILE)));
     }
     let save = |scope: &Arc<Scope>, _, handle: ReplyHandle| {
@@ -86,7 +86,7 @@ pub(super) fn bgsave(session: &mut Session, args: &mut Arguments) -> Result<Repl
         _ => return Err(CommandError::Syntax),
     }
     let server = &session.server;
-    if server.engine.host().store().is_volatile() {
+    if server.node_core.host().store().is_volatile() {
         return Ok(Reply::error(VOLATILE));
     }
     if std::mem::replace(&mut server.saves.lock().is_in_background, true) {

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use rkv_messages::redis::RedisMessage;
 use rkv_resp::{Arguments, CommandError, Reply, integer};
 
-use super::super::inbox::ReplyHandle;
-use super::super::key_order::Access;
-use super::super::operation::KeyOp;
-use super::super::peers::Done;
-use super::super::pubsub::Kind;
-use super::super::scope::Scope;
-use super::super::session::Session;
 use super::{Work, count};
+use crate::cluster::peers::Done;
+use crate::pipeline::key_order::Access;
+use crate::pubsub::Kind;
+use crate::quorum::operation::KeyOp;
+use crate::replies::inbox::ReplyHandle;
+use crate::server::scope::Scope;
+use crate::session::Session;
 
 pub(super) fn publish_command(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     Ok(publish(args, false))

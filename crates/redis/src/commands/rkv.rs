@@ -14,11 +14,11 @@ use rkv_resp::rkv_options::Options;
 use rkv_resp::{Arguments, CommandError, Reply};
 use rkv_ring::{NodeName, Preflist, Slot};
 
-use super::super::key_order::Access;
-use super::super::operation::KeyOp;
-use super::super::scope::Scope;
-use super::super::session::Session;
 use super::{Work, failed};
+use crate::pipeline::key_order::Access;
+use crate::quorum::operation::KeyOp;
+use crate::server::scope::Scope;
+use crate::session::Session;
 
 pub(super) fn use_keyspace(
     session: &mut Session,
@@ -81,12 +81,12 @@ fn write_with(write: Write, context: Option<Bytes>, options: PutOptions) -> KeyO
                 Err(error) => failed(&error),
             });
         });
-        let (engine, keyspace) = (&server.engine, &server.keyspace);
+        let (node_core, keyspace) = (&server.node_core, &server.keyspace);
         if has_siblings {
             let sibling = Sibling::of(write, seen);
-            return engine.put_sibling(keyspace, &key, sibling, &options, done);
+            return node_core.put_sibling(keyspace, &key, sibling, &options, done);
         }
-        engine.put(keyspace, &key, write, &options, done);
+        node_core.put(keyspace, &key, write, &options, done);
     })
 }
 
@@ -119,18 +119,18 @@ pub(super) fn get(server: &Scope, args: &mut Arguments) -> Result<Work, CommandE
                     Err(error) => failed(&error),
                 });
             });
-            let engine = &server.engine;
-            return engine.get_siblings(&server.keyspace, &key, &quorum, done);
+            let node_core = &server.node_core;
+            return node_core.get_siblings(&server.keyspace, &key, &quorum, done);
         }
         let of = server.clone();
         let done = Box::new(move |got: Result<GetOutcome, KvError>| {
             handle.reply(match got {
-                Ok(got) => got_reply(&got, of.engine.wall_ms()),
+                Ok(got) => got_reply(&got, of.node_core.wall_ms()),
                 Err(error) => failed(&error),
             });
         });
         let keyspace = &server.keyspace;
-        server.engine.get(keyspace, &key, &quorum, done);
+        server.node_core.get(keyspace, &key, &quorum, done);
     });
     Ok(in_keyspace(server, &options, args.take(1)?, op))
 }
@@ -169,7 +169,7 @@ pub(super) fn replicas(server: &Scope, args: &mut Arguments) -> Result<Work, Com
         });
         let keyspace = &server.keyspace;
         let timeout_ms = keyspace.defaults.timeout_ms;
-        server.engine.replicas(keyspace, &key, timeout_ms, done);
+        server.node_core.replicas(keyspace, &key, timeout_ms, done);
     });
     Ok(in_keyspace(server, &options, args.take(1)?, op))
 }
@@ -188,7 +188,7 @@ fn view_reply(view: ReplicaView) -> Reply {
 }
 
 pub(super) fn preflist(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
-    let (slot, preflist) = server.engine.preflist(&args.take(1)?);
+    let (slot, preflist) = server.node_core.preflist(&args.take(1)?);
     Ok(Work::Reply(preflist_reply(slot, &preflist)))
 }
 

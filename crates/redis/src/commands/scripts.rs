@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_resp::{Arguments, CommandError, Reply, node};
 
-use super::super::inbox::ReplyHandle;
-use super::super::key_order::Access;
-use super::super::operation::KeyOp;
-use super::super::scope::Scope;
-use super::super::session::Session;
 use super::Work;
+use crate::pipeline::key_order::Access;
+use crate::quorum::operation::KeyOp;
+use crate::replies::inbox::ReplyHandle;
+use crate::server::scope::Scope;
+use crate::session::Session;
 
 pub(super) fn load(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     let source = Bytes::copy_from_slice(&args.take(2)?);

@@ -5,16 +5,18 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rkv_resp::{Arguments, CommandError, Reply, node};
 
-use super::super::client_counts::ClientCounts;
-use super::super::inbox::ReplyHandle;
-use super::super::key_order::Access;
-use super::super::maxmemory::STATUS_TIMEOUT;
-use super::super::operation::KeyOp;
-use super::super::replication::table::ReplicationStatus;
-use super::super::scope::Scope;
-use super::super::session::Session;
-use super::super::{address, info, settings};
 use super::{Work, count};
+use crate::cluster::maxmemory::STATUS_TIMEOUT;
+use crate::commands::info;
+use crate::net::address;
+use crate::pipeline::key_order::Access;
+use crate::quorum::operation::KeyOp;
+use crate::replication::table::ReplicationStatus;
+use crate::replies::inbox::ReplyHandle;
+use crate::server::client_counts::ClientCounts;
+use crate::server::scope::Scope;
+use crate::session::Session;
+use crate::settings;
 
 /// If the database has a limit, waits for its leaders to report the usage.
 pub(super) fn info_command(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {

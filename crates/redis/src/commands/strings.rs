@@ -7,10 +7,10 @@ use rkv_resp::range::Range;
 use rkv_resp::set::{Expire, SetOptions};
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::super::multi_key::Each;
-use super::super::operation::KeyOp;
-use super::super::scope::Scope;
 use super::{Work, count, expiry, read};
+use crate::quorum::multi_key::Each;
+use crate::quorum::operation::KeyOp;
+use crate::server::scope::Scope;
 
 pub(super) fn get(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     Ok(Work::Key(args.take(1)?, KeyOp::Get))
@@ -29,10 +29,10 @@ pub(super) fn psetex(server: &Scope, args: &mut Arguments) -> Result<Work, Comma
 }
 
 pub(super) fn set(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
-    let engine = &server.engine;
+    let node_core = &server.node_core;
     let options = SetOptions::parse(args.from(3))?;
     options.check_eventual(&server.keyspace.name)?;
-    let write = write_of(args.take(2)?, options.expire, engine.wall_ms());
+    let write = write_of(args.take(2)?, options.expire, node_core.wall_ms());
     Ok(Work::Key(args.take(1)?, KeyOp::Set(write)))
 }
 
@@ -65,13 +65,13 @@ fn set_until(server: &Scope, args: &mut Arguments, in_seconds: bool) -> Result<W
     let expire = match unit.positive(&args.take(2)?)? {
         At::In(ms) | At::Unix(ms) => Expire::In(ms.unsigned_abs()),
     };
-    let write = write_of(args.take(3)?, expire, server.engine.wall_ms());
+    let write = write_of(args.take(3)?, expire, server.node_core.wall_ms());
     Ok(Work::Key(args.take(1)?, KeyOp::Set(write)))
 }
 
 pub(super) fn getex(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     let change = GetEx::parse(args.from(2))?;
-    let op = expiry::getex(change, server.engine.wall_ms());
+    let op = expiry::getex(change, server.node_core.wall_ms());
     Ok(Work::Key(args.take(1)?, op))
 }
 

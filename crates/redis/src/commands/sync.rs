@@ -2,8 +2,8 @@
 
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::super::rdb_transfer::RdbContents;
-use super::super::session::Session;
+use crate::replication::rdb_transfer::RdbContents;
+use crate::session::Session;
 
 const NO_REPLICATION: &str = "is not supported for replication, because every node accepts writes: \
     change membership with 'rkv cluster', or fetch a file with 'redis-cli --rdb'";

@@ -3,9 +3,9 @@
 use rkv_messages::redis::ClientOp;
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::super::session::Session;
-use super::super::tracking::remote::RemoteTarget;
-use super::super::tracking::{ClientTracking, Mode, Options, Target};
+use crate::session::Session;
+use crate::tracking::remote::RemoteTarget;
+use crate::tracking::{ClientTracking, Mode, Options, Target};
 
 pub(super) fn tracking(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
     let current = session.tracking.as_ref().map(|it| &it.options);
@@ -58,7 +58,7 @@ fn enable(session: &mut Session, options: Options, target: Option<Target>) -> Re
             "ERR BCAST requires a strong keyspace, because the replicas of this one do not agree on an order of writes: use SELECT 1",
         ));
     }
-    if !server.engine.view().ring().format_2 {
+    if !server.node_core.view().ring().format_2 {
         return Err(Reply::error(
             "ERR CLIENT TRACKING requires data format 2: run 'rkv cluster upgrade'",
         ));

@@ -17,12 +17,12 @@ use rkv_ring::Status;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::super::inbox::ReplyHandle;
-use super::super::key_order::Access;
-use super::super::operation::KeyOp;
-use super::super::replication::wait::{MAX_TIMEOUT, Wait};
-use super::super::scope::Scope;
 use super::{Work, count, failed};
+use crate::pipeline::key_order::Access;
+use crate::quorum::operation::KeyOp;
+use crate::replication::wait::{MAX_TIMEOUT, Wait};
+use crate::replies::inbox::ReplyHandle;
+use crate::server::scope::Scope;
 
 /// The interval between polls of the owners.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -57,7 +57,7 @@ pub(super) fn wait_aof(server: &Scope, args: &mut Arguments) -> Result<Work, Com
         });
     }
     let (local, nodes) = (args.integer(1)?, args.integer(2));
-    let is_volatile = server.engine.host().store().is_volatile();
+    let is_volatile = server.node_core.host().store().is_volatile();
     let error = |text: &'static str| Ok(Work::Reply(Reply::error(text)));
     if !(0..=1).contains(&local) {
         return error("ERR value is out of range, value must between 0 and 1");
@@ -94,7 +94,7 @@ fn after_earlier_writes(reply: impl FnOnce(&Scope) -> Reply + Send + Sync + 'sta
 
 /// Returns the number of nodes that have each acknowledged write of a strong keyspace.
 fn majority_size(scope: &Scope) -> usize {
-    let view = scope.engine.view();
+    let view = scope.node_core.view();
     let ring = view.ring();
     let listed = ring.keyspaces.named(&scope.keyspace.name);
     let wanted = match listed.map_or(0, |(_, it)| it.members.len()) {
@@ -137,7 +137,7 @@ async fn ask(server: &Scope, key: &[u8], deadline: Instant) -> Result<Vec<Replic
     let left = deadline.duration_since(Instant::now()).min(POLL_TIMEOUT);
     let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
     let keyspace = &server.keyspace;
-    server.engine.replicas(keyspace, key, timeout_ms, done);
+    server.node_core.replicas(keyspace, key, timeout_ms, done);
     receiver.await.unwrap_or(Ok(Vec::new()))
 }
 
@@ -155,7 +155,7 @@ fn others_holding_the_newest(views: &[ReplicaView]) -> i64 {
 /// Returns the reply for a connection that has written nothing. Every live owner counts as up to
 /// date.
 fn without_a_write(server: &Scope) -> Reply {
-    let view = server.engine.view();
+    let view = server.node_core.view();
     let most = usize::from(view.ring().replicas).saturating_sub(1);
     let others = view.peers_up().count().min(most);
     Reply::Integer(i64::try_from(others).unwrap_or(i64::MAX))

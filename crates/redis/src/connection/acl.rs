@@ -9,9 +9,9 @@ use bytes::Bytes;
 use rkv_resp::acl::{Denied, Rules};
 use rkv_resp::{Name, Reply, Spec};
 
-use super::super::isolation;
 use super::Connection;
 use super::tunnelled::Login;
+use crate::acl::isolation;
 
 const MONITOR: Name = Name::of("monitor");
 

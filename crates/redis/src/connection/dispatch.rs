@@ -14,14 +14,14 @@ use rkv_kv::{KvError, Located};
 use rkv_resp::frame::MAX_PEEKED_ARGS;
 use rkv_resp::{Arguments, CommandError, Name, Reply, Request, Spec, integer, table};
 
-use super::super::batch::{Batchable, Kind, slices};
-use super::super::commands::{self, Handler, SessionHandler, Work};
-use super::super::isolation;
-use super::super::prefetch::ParsedRequest;
-use super::super::reply_queue::ReplyOptions;
-use super::super::strong::{RequestKind, StrongRequest};
 use super::Connection;
 use super::transactions::is_queued;
+use crate::acl::isolation;
+use crate::commands::{self, Handler, SessionHandler, Work};
+use crate::quorum::prefetch::ParsedRequest;
+use crate::raft::batch::{Batchable, Kind, slices};
+use crate::raft::send::{RequestKind, StrongRequest};
+use crate::replies::queue::ReplyOptions;
 
 const FLUSHALL: Name = Name::of("flushall");
 const WAITAOF: Name = Name::of("waitaof");
@@ -64,7 +64,7 @@ impl Connection {
         match raft_keyspace {
             Some(keyspace) => self.execute_on_raft(reply_options, &keyspace, spec, request),
             None => {
-                crate::hot_keys::record(self.session.scope(), &request.args);
+                crate::stats::hot_keys::record(self.session.scope(), &request.args);
                 self.execute(reply_options, spec.name, request, located);
             }
         }
@@ -178,7 +178,7 @@ impl Connection {
     }
 
     fn max_value_bytes(&self) -> usize {
-        self.admitted.server.engine.bounds().value_bytes
+        self.admitted.server.node_core.bounds().value_bytes
     }
 
     pub(super) fn value_too_large(&self, length: usize) -> Reply {

@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use rkv_resp::{Name, Protocol, Reply, Spec, table};
 
-use super::super::observer::{Observers, runs_script};
-use super::super::prefetch::ParsedRequest;
 use super::Connection;
 use super::transactions::is_queued;
+use crate::quorum::prefetch::ParsedRequest;
+use crate::raft::observer::{Observers, runs_script};
 
 /// A connection's view of CLIENT PAUSE.
 #[derive(Debug, Default)]
@@ -76,7 +76,7 @@ impl Connection {
         server.pause.is_on()
             && self.session.is_authenticated()
             && spec.takes(args.len())
-            && server.pause.holds(server.engine.now_ms(), is_write)
+            && server.pause.holds(server.node_core.now_ms(), is_write)
     }
 
     /// Shows an admitted request to the monitors. Fails with the error reply if the state of the

@@ -5,9 +5,9 @@ use std::task::Poll;
 
 use rkv_resp::Name;
 
-use super::super::rdb_transfer::RdbTransfer;
-use super::super::socket::ByteStream;
 use super::{Connection, until};
+use crate::net::socket::ByteStream;
+use crate::replication::rdb_transfer::RdbTransfer;
 
 const SYNC: Name = Name::of("sync");
 

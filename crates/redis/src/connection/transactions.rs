@@ -15,19 +15,19 @@ use std::sync::atomic::Ordering;
 use rkv_groups::OUT_OF_MEMORY;
 use rkv_resp::{Arguments, CommandError, Name, Reply, Request, Spec};
 
-use super::super::commands::{self, Handler};
-use super::super::flush_all;
-use super::super::inbox::ReplyHandle;
-use super::super::key_order::Access;
-use super::super::operation::KeyOp;
-use super::super::output::Output;
-use super::super::reply_queue::ReplyOptions;
-use super::super::scope::Scope;
-use super::super::server::FREE_BYTES;
-use super::super::strong::{RequestKind, command_reply};
-use super::super::transaction::{Step, Transaction, array_header, may_select};
-use super::super::watches::Watches;
 use super::{CLOSE_TIMEOUT, Connection, Turn};
+use crate::commands::flush_all;
+use crate::commands::{self, Handler};
+use crate::connection::transaction_state::{Step, Transaction, array_header, may_select};
+use crate::pipeline::key_order::Access;
+use crate::quorum::operation::KeyOp;
+use crate::raft::send::{RequestKind, command_reply};
+use crate::raft::watches::Watches;
+use crate::replies::inbox::ReplyHandle;
+use crate::replies::output::Output;
+use crate::replies::queue::ReplyOptions;
+use crate::server::FREE_BYTES;
+use crate::server::scope::Scope;
 
 const WATCH_ELSEWHERE: &str = "EXECABORT Transaction discarded because a key in another database is \
     being watched, and each database is replicated separately; send UNWATCH before SELECT";
@@ -113,7 +113,7 @@ impl Connection {
                     "BUSY this node's connection buffers are full; nothing was applied",
                 ));
             }
-            let max_bytes = self.admitted.server.engine.bounds().request_bytes;
+            let max_bytes = self.admitted.server.node_core.bounds().request_bytes;
             transaction.push(spec.name, request, max_bytes)?;
         }
         Ok(Reply::simple("QUEUED"))

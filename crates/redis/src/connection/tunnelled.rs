@@ -7,9 +7,9 @@
 use bytes::Bytes;
 use rkv_resp::{Name, Reply, Spec};
 
-use super::super::server::Admitted;
-use super::super::tunnel::Pipe;
 use super::{Connection, End};
+use crate::net::pipe::Pipe;
+use crate::server::Admitted;
 
 /// How the client of a tunnel has authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::super::inbox::ReplyHandle;
-use super::super::key_order::Access;
-use super::super::operation::KeyOp;
-use super::super::replication::wait::Wait;
-use super::super::reply_queue::ReplyOptions;
-use super::super::scope::Scope;
 use super::Connection;
+use crate::pipeline::key_order::Access;
+use crate::quorum::operation::KeyOp;
+use crate::replication::wait::Wait;
+use crate::replies::inbox::ReplyHandle;
+use crate::replies::queue::ReplyOptions;
+use crate::server::scope::Scope;
 
 impl Connection {
     /// Runs `wait` once the earlier requests have completed.

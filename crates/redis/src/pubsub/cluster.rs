@@ -13,7 +13,7 @@ use rkv_messages::redis::RedisMessage;
 use rkv_ring::{NodeName, WITH_ORDERED_PUBSUB};
 
 use super::directory::{Count, Directory, Streams, Update};
-use crate::peers::Peers;
+use crate::cluster::peers::Peers;
 use crate::server::Server;
 
 /// The interval at which missing counts are requested, and lagging peers are probed.

@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkv_server::GroupId;
 use tokio::sync::oneshot;
 
-use crate::peers::query::QueryReply;
+use crate::cluster::peers::query::QueryReply;
 use crate::server::Server;
 
 /// The size of an encoded group number, generation and index.
@@ -70,7 +70,7 @@ pub(crate) async fn serve(server: &Server) -> Option<QueryReply> {
         .map(|it| (it.group, it.status.commit.max(it.shown)))
         .collect();
     Some(QueryReply {
-        count: u64::from(!server.engine.host().store().is_volatile()),
+        count: u64::from(!server.node_core.host().store().is_volatile()),
         texts: vec![progress.encode()],
     })
 }

@@ -76,7 +76,7 @@ impl ReplicationStatus {
             let strong = server.config.strong.as_ref()?;
             position(&strong.presumed_leader(server.config.first_database(), 0)?)
         };
-        let master = position(server.engine.me()).or_else(leader).unwrap_or(0);
+        let master = position(server.node_core.me()).or_else(leader).unwrap_or(0);
         if !status.replicas.is_empty() {
             status.replicas.remove(master);
         }
@@ -94,7 +94,7 @@ impl ReplicationStatus {
         if !server.config.is_standalone {
             return ReplicationStatus::default();
         }
-        let (view, now_ms) = (server.engine.view(), server.engine.now_ms());
+        let (view, now_ms) = (server.node_core.view(), server.node_core.now_ms());
         let mut nodes = server.replicas.0.lock().clone();
         nodes.retain(|node, it| now_ms < it.at_ms + EXPIRY_MS && !server.is_down(node));
         let own = Announced {

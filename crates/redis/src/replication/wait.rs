@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::progress::{self, Progress};
-use crate::client::Client;
+use crate::clients::client::Client;
 use crate::server::Server;
 
 /// Upper bound on the client's timeout, which also replaces a timeout of 0.
@@ -78,7 +78,7 @@ impl Server {
             let link = self.config.peers.as_ref();
             link.is_some_and(|it| it.supports_queries(node) == Some(false))
         };
-        self.config.is_standalone && !self.engine.view().peers().any(is_too_old)
+        self.config.is_standalone && !self.node_core.view().peers().any(is_too_old)
     }
 }
 
@@ -112,11 +112,11 @@ impl Wait {
         timeout: Duration,
         count: &mut usize,
     ) -> Result<(), String> {
-        let until_ms = server.engine.now_ms() + timeout.as_millis() as u64;
+        let until_ms = server.node_core.now_ms() + timeout.as_millis() as u64;
         let keyspaces = context.keyspaces.iter();
         let targets = try_join_all(keyspaces.map(|it| locate(server, it, until_ms))).await?;
         let targets = Vec::from_iter(targets.into_iter().flatten());
-        let view = server.engine.view();
+        let view = server.node_core.view();
         let max_replicas = usize::from(view.ring().replicas);
         // Before a database exists, every live member has all of its writes.
         let nodes: BTreeSet<NodeName> = match targets.is_empty() {
@@ -147,7 +147,7 @@ impl Wait {
     async fn poll(&self, server: &Server, node: &NodeName, targets: &[Target]) -> NodeName {
         let [mut interval, max_interval] = POLL_INTERVALS;
         loop {
-            let reply = match node == server.engine.me() {
+            let reply = match node == server.node_core.me() {
                 true => progress::serve(server).await,
                 false => (server.query(node, ListenerQuery::CommitIndexes, &[]).await).ok(),
             };
@@ -167,7 +167,7 @@ impl Wait {
 /// Returns the target of each shard of a keyspace; none if the keyspace has not been used. Without a
 /// leader it never completes, so that the command times out.
 async fn locate(server: &Server, keyspace: &str, until_ms: u64) -> Result<Vec<Target>, String> {
-    let exists = ShardPlacement::first(&server.engine.view(), keyspace).is_some();
+    let exists = ShardPlacement::first(&server.node_core.view(), keyspace).is_some();
     let Some(strong) = server.config.strong.as_ref().filter(|_| exists) else {
         return Ok(Vec::new());
     };
@@ -183,7 +183,7 @@ async fn locate(server: &Server, keyspace: &str, until_ms: u64) -> Result<Vec<Ta
             _ => std::future::pending().await,
         };
         let position = position.ok_or("ERR the leader sent a corrupt position")?;
-        let shards = ShardPlacement::all(&server.engine.view(), keyspace).into_iter();
+        let shards = ShardPlacement::all(&server.node_core.view(), keyspace).into_iter();
         let shard = shards.filter(|it| it.group == position.holder.group);
         targets.push(Target {
             group: position.holder.group,

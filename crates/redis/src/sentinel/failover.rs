@@ -51,7 +51,7 @@ impl Sentinel {
     }
 
     async fn transfer(&self, server: &Server) -> Reply {
-        let (view, keyspace) = (server.engine.view(), server.config.first_database());
+        let (view, keyspace) = (server.node_core.view(), server.config.first_database());
         let shard = ShardPlacement::first(&view, keyspace);
         let (Some(strong), Some(shard)) = (&server.config.strong, shard) else {
             return Reply::error(format!("{NO_CANDIDATE}: database 0 has no Raft group"));
@@ -60,7 +60,11 @@ impl Sentinel {
             return Reply::error(NO_CANDIDATE);
         }
         let before = self.master();
-        let control = RaftControl::new(server.engine.clone(), strong.clone(), keyspace.to_owned());
+        let control = RaftControl::new(
+            server.node_core.clone(),
+            strong.clone(),
+            keyspace.to_owned(),
+        );
         let election = RaftChange::Election {
             slot: 0,
             candidate: None,

@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::Sentinel;
 use super::replies::SWITCH_MASTER;
 use super::session::Session;
-use crate::listener::{ACCEPT_RETRY_DELAY, reject, set_socket_options};
+use crate::front_end::listener::{ACCEPT_RETRY_DELAY, reject, set_socket_options};
+use crate::net::tls::reject_plaintext;
 use crate::server::Server;
-use crate::tls::reject_plaintext;
 
 /// The limits on a request. Sentinel commands are short.
 const LIMITS: Limits = Limits {

@@ -12,9 +12,9 @@ use rkv_vnode::View;
 
 use super::master::{Announcement, Effect, Event, Leadership, Observation};
 use super::{Sentinel, replies};
-use crate::minority::{CutoffTimer, has_majority};
 use crate::replication::progress::Progress;
 use crate::server::Server;
+use crate::server::minority::{CutoffTimer, has_majority};
 
 /// Interval between observations.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -75,7 +75,7 @@ impl Sentinel {
 impl Monitor<'_> {
     fn tick(&mut self) {
         let (server, sentinel) = (self.server, self.sentinel);
-        let now = server.engine.now_ms();
+        let now = server.node_core.now_ms();
         let observation = self.observe(now);
         self.set_cut_off(now, observation.has_majority);
 
@@ -90,7 +90,7 @@ impl Monitor<'_> {
     }
 
     fn observe(&mut self, now: u64) -> Observation {
-        let (server, view) = (self.server, self.server.engine.view());
+        let (server, view) = (self.server, self.server.node_core.view());
         let peers = self.peers(now, &view);
         let keyspace = server.strong(server.config.first_database());
         let shard = keyspace.as_ref();
@@ -104,7 +104,7 @@ impl Monitor<'_> {
         let groups = server.config.strong.as_ref().zip(keyspace.as_ref());
         let serves = view.serves()
             && !groups.is_some_and(|(groups, name)| groups.is_unserved(name))
-            && !server.engine.awaits_join()
+            && !server.node_core.awaits_join()
             && !server.database_agreement.is_outvoted()
             && !self.sentinel.is_stopping.load(Ordering::Relaxed);
         let leadership = shard.as_ref().and_then(|it| self.leadership(now, it.group));
@@ -128,7 +128,7 @@ impl Monitor<'_> {
         let (broken, check_at) = &mut self.broken_links;
         if now >= *check_at {
             *check_at = now + LINK_CHECK_INTERVAL_MS;
-            let health = self.server.engine.host().vitals().unwrap_or_default();
+            let health = self.server.node_core.host().vitals().unwrap_or_default();
             let missing = health.missing_ms.into_keys();
             *broken = missing.filter(|node| view.is_up(node)).collect();
         }
@@ -144,7 +144,7 @@ impl Monitor<'_> {
         let (term, is_leader) = strong.term(group)?;
         let is_pinned = |(pinned, until): (GroupId, u64)| pinned == group && now < until;
         if term > 0 && !self.pinned.is_some_and(is_pinned) {
-            strong.pin_leader(self.server.engine.me(), group);
+            strong.pin_leader(self.server.node_core.me(), group);
             self.pinned = Some((group, now + PIN_INTERVAL_MS));
         }
         is_leader.then_some((group.generation, term))

@@ -7,7 +7,7 @@ use rkv_resp::Reply;
 use super::failover::FAILOVER_TIMEOUT;
 use super::master::{Announcement, Topology};
 use super::subscriptions::Message;
-use crate::address::split;
+use crate::net::address::split;
 use crate::replication::table::ListedReplica;
 use rkv_resp::REDIS_VERSION;
 

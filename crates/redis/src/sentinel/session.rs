@@ -14,11 +14,11 @@ use tokio::time::timeout;
 use super::master::Topology;
 use super::subscriptions::{Kind, Message, Subscriptions};
 use super::{Sentinel, replies};
-use crate::acl_log::Denial;
-use crate::address::split;
+use crate::acl::log::Denial;
+use crate::acl::users::Identity;
+use crate::net::address::split;
 use crate::replication::table::{ListedReplica, ReplicationStatus};
 use crate::server::Server;
-use crate::users::Identity;
 use rkv_resp::REDIS_VERSION;
 
 /// How long a question waits for a master, so that an election rarely causes an error.

@@ -6,10 +6,11 @@
 use rkv_ring::keyspace::{Eviction, EvictionPolicy};
 use rkv_types::{EventClasses, Limits};
 
-use super::super::scope::Scope;
-use super::super::{latency_stats, listener, slow_log};
 use super::syntax::{self, Syntax};
 use super::{Binding, EVENT_CLASSES, Parameter};
+use crate::front_end::listener;
+use crate::server::scope::Scope;
+use crate::stats::{latency as latency_stats, slow_log};
 
 const COUNT: Syntax = Syntax::Integer(0, i64::MAX);
 const SMALL_COUNT: Syntax = Syntax::Integer(0, i32::MAX as i64);
@@ -54,7 +55,7 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     keyspace("maxmemory-samples", Syntax::Integer(1, Eviction::MAX_SAMPLES as i64), |scope| scope.eviction().samples.to_string()),
 
     // Parameters that follow from rkv's configuration or design.
-    fixed("appendonly", Syntax::Bool, |scope| yes_or_no(!scope.engine.host().store().is_volatile())),
+    fixed("appendonly", Syntax::Bool, |scope| yes_or_no(!scope.node_core.host().store().is_volatile())),
     fixed("bind", Syntax::Text, |scope| scope.local.ip().to_string()),
     fixed("client-query-buffer-limit", SIZE, |scope| scope.limits().max_request_bytes.to_string()),
     fixed("cluster-enabled", Syntax::Bool, |scope| yes_or_no(!scope.config.is_standalone)),

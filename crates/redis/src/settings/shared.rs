@@ -15,11 +15,11 @@ use rkv_resp::acl::FUNCTIONS_KEYSPACE;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout_at};
 
-use super::super::internal_store::InternalStore;
-use super::super::peers::STORED_SETTINGS;
-use super::super::scope::Scope;
-use super::super::server::Server;
 use super::parameters::PARAMETERS;
+use crate::cluster::internal_store::InternalStore;
+use crate::cluster::peers::STORED_SETTINGS;
+use crate::server::Server;
+use crate::server::scope::Scope;
 
 const KEY: Bytes = Bytes::from_static(b"settings");
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,13 +1,13 @@
 //! Tests of slow clients.
 
-use super::super::slow_clients::ClientTimeouts;
 use super::*;
+use crate::net::slow_clients::ClientTimeouts;
 
 const SHORT: Duration = Duration::from_millis(300);
 /// A generous timeout, because the host may be busy and only the close matters.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
-async fn impatient(password: Option<&str>) -> (Running, super::super::RedisMetrics) {
+async fn impatient(password: Option<&str>) -> (Running, crate::RedisMetrics) {
     let config = RedisConfig {
         password: password.map(str::to_owned),
         patience: ClientTimeouts {

@@ -19,8 +19,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::session::redirect;
-use crate::client::Client;
-use crate::peers::query::QueryError;
+use crate::clients::client::Client;
+use crate::cluster::peers::query::QueryError;
 use crate::server::Server;
 
 /// Approximate maximum size of the keys that are combined into one message.

@@ -11,9 +11,9 @@ use rkv_resp::{Protocol, Reply};
 
 use super::remote::RemoteTarget;
 use super::{Mode, Options, Recipient};
-use crate::client::Client;
-use crate::output::Output;
+use crate::clients::client::Client;
 use crate::pubsub::write_push;
+use crate::replies::output::Output;
 use crate::server::Server;
 
 /// The channel on which RESP2 clients receive invalidations.

@@ -6,9 +6,9 @@ use rkv_resp::{CommandError, Reply, integer};
 
 use super::{count, number};
 use crate::Evaluation;
+use crate::encoding::head::Head;
 use crate::error::{Result, reject};
-use crate::head::Head;
-use crate::string::{StringValue, check_in_memory};
+use crate::values::string::{StringValue, check_in_memory};
 
 /// Redis's limit: the number of bits in a 512 MiB string.
 const MAX_BITS: u64 = 512 << 23;

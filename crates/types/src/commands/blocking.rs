@@ -9,11 +9,12 @@ use super::first_of;
 use super::lists::{end, lmpop, move_one};
 use super::sorted_sets::{pop, zmpop};
 use crate::command::Keys;
+use crate::encoding::head::Type;
+use crate::encoding::score;
 use crate::error::{Result, reject};
-use crate::head::Type;
-use crate::list::{End, List};
-use crate::sorted_set::SortedSet;
-use crate::{Evaluation, ReadError, Spec, score};
+use crate::values::list::{End, List};
+use crate::values::sorted_set::SortedSet;
+use crate::{Evaluation, ReadError, Spec};
 
 pub(super) fn blpop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     pop_first(on, args, End::Left)

@@ -5,8 +5,8 @@ use rkv_resp::Reply;
 
 use super::number;
 use crate::Evaluation;
-use crate::decimal::Decimal;
 use crate::error::{OVERFLOW, Result, reject};
+use crate::values::decimal::Decimal;
 
 pub(super) fn incr(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     add(on, &args[1], 1)

@@ -6,10 +6,10 @@ use rkv_resp::{CommandError, Reply};
 
 use super::expiry::is_past;
 use super::number;
-use crate::access::KeyHash;
+use crate::encoding::head::Head;
 use crate::error::{Result, reject};
-use crate::head::Head;
-use crate::serialization::{self, BAD_FORMAT};
+use crate::reclaim::access::KeyHash;
+use crate::values::serialization::{self, BAD_FORMAT};
 use crate::{Evaluation, ReadError};
 
 /// The payload bytes per step. Decoding may pass over much data that yields no item.

@@ -5,8 +5,8 @@ use rkv_resp::Reply;
 use rkv_resp::expire::{ExpireIf, GetEx, Unit, condition};
 
 use crate::Evaluation;
+use crate::encoding::head::Head;
 use crate::error::Result;
-use crate::head::Head;
 
 pub(super) fn expire_command(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     expire(on, args, "expire", true, true)

@@ -7,9 +7,9 @@ use rkv_resp::Reply;
 
 use super::count;
 use crate::Evaluation;
+use crate::encoding::head::Type;
 use crate::error::Result;
-use crate::head::Type;
-use crate::members::Members;
+use crate::values::members::Members;
 use arguments::{Expire, NewTtl, Options, field_list};
 
 /// The replies for a field that does not exist, and for one without a TTL.

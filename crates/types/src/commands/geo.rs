@@ -6,11 +6,11 @@ use rkv_resp::{CommandError, Reply, integer};
 use super::sorted_ranges::store;
 use super::sorted_sets::zadd;
 use crate::Evaluation;
+use crate::encoding::score::{self, encode};
 use crate::error::{Result, reject};
-use crate::geo::{Area, Point, Polygon};
-use crate::ranking::Window;
-use crate::score::{self, encode};
-use crate::sorted_set::{Scored, SortedSet};
+use crate::values::geo::{Area, Point, Polygon};
+use crate::values::rank::ranking::Window;
+use crate::values::sorted_set::{Scored, SortedSet};
 
 /// The edges of a polygon that one step of the budget tests.
 const EDGES_PER_STEP: usize = 64;

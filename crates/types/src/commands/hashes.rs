@@ -6,10 +6,10 @@ use rkv_resp::{Reply, integer};
 use super::random::{self, Count};
 use super::scan::scan;
 use super::{count, number, pairs};
-use crate::decimal::Decimal;
+use crate::encoding::head::Type;
 use crate::error::{OVERFLOW, Result, reject};
-use crate::head::Type;
-use crate::members::Members;
+use crate::values::decimal::Decimal;
+use crate::values::members::Members;
 use crate::{Entry, Evaluation};
 
 pub(super) fn hset(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {

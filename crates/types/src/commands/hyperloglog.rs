@@ -6,7 +6,7 @@ use rkv_resp::Reply;
 use super::count;
 use crate::Evaluation;
 use crate::error::Result;
-use crate::hyperloglog::Registers;
+use crate::values::hyperloglog::Registers;
 
 pub(super) fn pfcount(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     Ok(count(joined(on, &args[1..])?.count()))

@@ -4,13 +4,14 @@ use bytes::Bytes;
 use rkv_resp::{CommandError, Reply};
 use rkv_ring::Slot;
 
-use crate::changes::after;
-use crate::displaced::moved_to;
+use crate::elements::displaced::moved_to;
+use crate::elements::hidden;
 use crate::elements::{Elements, Order};
+use crate::encoding::head::{Body, Head, Type};
 use crate::error::{NO_SUCH_KEY, Result, reject};
-use crate::head::{Body, Head, Type};
-use crate::key_layout::Tag;
-use crate::{Evaluation, Format, hidden};
+use crate::store::changes::after;
+use crate::store::key_layout::Tag;
+use crate::{Evaluation, Format};
 
 pub(super) fn del(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let mut deleted = 0;

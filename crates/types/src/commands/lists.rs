@@ -6,10 +6,10 @@ use rkv_resp::{CommandError, Reply, integer};
 
 use super::{count, first_of, index_range, number, positive};
 use crate::Evaluation;
+use crate::encoding::head::{Body, Type};
+use crate::encoding::pack::values;
 use crate::error::{NO_SUCH_KEY, NOT_NEGATABLE, Result, reject};
-use crate::head::{Body, Type};
-use crate::list::{End, List};
-use crate::pack::values;
+use crate::values::list::{End, List};
 
 /// The RESP overhead of a bulk string of moderate length, in bytes.
 const LENGTH_BYTES: usize = 10;

@@ -5,13 +5,13 @@ use rkv_resp::{CommandError, Reply, node};
 
 use super::{count, help};
 use crate::Evaluation;
-use crate::access::KeyHash;
 use crate::elements::{Elements, Order};
+use crate::encoding::head::{Body, Head, Type};
 use crate::error::{Result, reject};
-use crate::head::{Body, Head, Type};
-use crate::list::{End, List};
-use crate::member_order::{MAX_INTEGERS, is_intset, is_listpack};
-use crate::members::Members;
+use crate::reclaim::access::KeyHash;
+use crate::values::list::{End, List};
+use crate::values::member_order::{MAX_INTEGERS, is_intset, is_listpack};
+use crate::values::members::Members;
 
 const OBJECT_HELP: &[&str] = &[
     "ENCODING <key>",

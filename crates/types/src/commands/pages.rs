@@ -6,10 +6,10 @@ use rkv_resp::Reply;
 
 use super::{count, number, positive};
 use crate::command::Keys::First;
+use crate::encoding::head::{Body, Type};
 use crate::error::Result;
-use crate::head::{Body, Type};
-use crate::list::List;
-use crate::members::Members;
+use crate::values::list::List;
+use crate::values::members::Members;
 use crate::{Evaluation, Spec};
 
 pub(super) const COMMANDS: &[Spec] = &[

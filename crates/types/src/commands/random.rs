@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rkv_resp::{CommandError, integer};
 
 use crate::error::{NOT_NEGATABLE, Result, reject};
-use crate::members::Members;
+use crate::values::members::Members;
 use crate::{Entry, Evaluation};
 
 /// The maximum count when repeats are allowed. Redis has no limit and can run out of memory.

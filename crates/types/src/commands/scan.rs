@@ -8,9 +8,9 @@ use bytes::Bytes;
 use rkv_resp::Reply;
 use rkv_resp::scan::{Options, Scanned, cursor};
 
+use crate::encoding::head::Type;
 use crate::error::{Result, reject};
-use crate::head::Type;
-use crate::members::Members;
+use crate::values::members::Members;
 use crate::{Entry, Evaluation};
 
 /// Replies with the next cursor and a page. The callback converts each element to its reply values.

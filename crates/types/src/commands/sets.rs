@@ -8,10 +8,10 @@ use rkv_resp::{CommandError, Reply, integer};
 use super::random::Count;
 use super::scan::scan;
 use super::{count, counted_keys, positive};
+use crate::encoding::head::Type;
 use crate::error::{Result, reject};
-use crate::head::Type;
-use crate::member_order::sort_leading_integers;
-use crate::members::Members;
+use crate::values::member_order::sort_leading_integers;
+use crate::values::members::Members;
 use crate::{Entry, Evaluation};
 
 pub(super) fn smembers(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {

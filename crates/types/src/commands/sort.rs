@@ -6,13 +6,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use rkv_resp::{CommandError, Reply};
 
 use super::{count, number};
-use crate::budget::ELEMENT_BYTES;
+use crate::Evaluation;
+use crate::encoding::head::Type;
+use crate::encoding::score;
 use crate::error::{Result, WRONG_TYPE, reject};
-use crate::head::Type;
-use crate::list::{End, List};
-use crate::members::Members;
-use crate::sorted_set::SortedSet;
-use crate::{Evaluation, score};
+use crate::store::budget::ELEMENT_BYTES;
+use crate::values::list::{End, List};
+use crate::values::members::Members;
+use crate::values::sorted_set::SortedSet;
 
 pub(super) fn sort(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let query = Query::parse(&args[2..], true)?;

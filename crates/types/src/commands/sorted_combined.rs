@@ -9,11 +9,11 @@ use super::count;
 use super::sorted_ranges::store;
 use super::sorted_sets::scored;
 use crate::Evaluation;
+use crate::encoding::head::Type;
+use crate::encoding::score::{self, encode};
 use crate::error::{Result, WRONG_TYPE, reject};
-use crate::head::Type;
-use crate::members::Members;
-use crate::score::{self, encode};
-use crate::sorted_set::{Scored, score_of};
+use crate::values::members::Members;
+use crate::values::sorted_set::{Scored, score_of};
 
 pub(super) fn zunion(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     shown(on, args, "zunion", How::Union)

@@ -8,11 +8,11 @@ use rkv_resp::{CommandError, Reply};
 use super::sorted_sets::scored;
 use super::{count, number};
 use crate::Evaluation;
-use crate::changes::after;
+use crate::encoding::score::{self, encode};
 use crate::error::{Result, reject};
-use crate::ranking::{END, Window};
-use crate::score::{self, encode};
-use crate::sorted_set::{Scored, SortedSet, rank_key};
+use crate::store::changes::after;
+use crate::values::rank::ranking::{END, Window};
+use crate::values::sorted_set::{Scored, SortedSet, rank_key};
 
 pub(super) fn zrange_command(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     zrange(on, args, None, None)

@@ -9,11 +9,11 @@ use super::random::{self, Count};
 use super::scan::scan;
 use super::{count, first_of, positive};
 use crate::Evaluation;
+use crate::encoding::head::Type;
+use crate::encoding::score;
 use crate::error::{Result, reject};
-use crate::head::Type;
-use crate::ranking::{END, Window};
-use crate::score;
-use crate::sorted_set::{Scored, SortedSet, score_of};
+use crate::values::rank::ranking::{END, Window};
+use crate::values::sorted_set::{Scored, SortedSet, score_of};
 
 pub(super) fn zadd_command(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     zadd(on, args, false)

@@ -7,9 +7,9 @@ use super::stream_reads::{no_group, open};
 use super::streams::{bound, entry, id_of, shown};
 use super::{count, help, number, subcommand_syntax_error};
 use crate::Evaluation;
-use crate::consumers::{Group, Pending};
 use crate::error::{Result, reject};
-use crate::stream::{Id, Stream};
+use crate::values::consumers::{Group, Pending};
+use crate::values::stream::{Id, Stream};
 
 const HELP: &[&str] = &[
     "CREATE <key> <groupname> <id|$> [option]",

@@ -8,9 +8,9 @@ use super::stream_reads::{entries_before, has_gaps};
 use super::streams::{entries, entry, shown};
 use super::{count, help, number, subcommand_syntax_error};
 use crate::Evaluation;
-use crate::consumers::{Consumer, Group, Pending};
 use crate::error::{NO_SUCH_KEY, Result, reject};
-use crate::stream::{Id, Stream};
+use crate::values::consumers::{Consumer, Group, Pending};
+use crate::values::stream::{Id, Stream};
 
 const HELP: &[&str] = &[
     "CONSUMERS <key> <groupname>",

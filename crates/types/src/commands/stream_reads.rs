@@ -7,9 +7,9 @@ use rkv_resp::{CommandError, Reply, integer};
 use super::number;
 use super::streams::{entries, entry, id_of, shown};
 use crate::Evaluation;
-use crate::consumers::{Group, Pending};
 use crate::error::{Result, reject};
-use crate::stream::{Id, Stream};
+use crate::values::consumers::{Group, Pending};
+use crate::values::stream::{Id, Stream};
 
 /// The age of a consumer's seen time from which a blocking read that finds nothing updates it. The
 /// update costs a log entry, which a busy consumer should not pay each time it blocks.

@@ -5,9 +5,9 @@ use rkv_resp::{CommandError, Reply};
 
 use super::streams::id_of;
 use crate::command::Keys::First;
-use crate::consumers::Group;
 use crate::error::Result;
-use crate::stream::{Id, Stream};
+use crate::values::consumers::Group;
+use crate::values::stream::{Id, Stream};
 use crate::{Evaluation, Spec};
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::writes("rkv.xdelex", -5, First(1), delete)];

@@ -8,9 +8,9 @@ use super::stream_groups::no_such_group;
 use super::streams::id_of;
 use super::{number, positive};
 use crate::command::Keys::First;
-use crate::consumers::{Group, Pending};
 use crate::error::Result;
-use crate::stream::Stream;
+use crate::values::consumers::{Group, Pending};
+use crate::values::stream::Stream;
 use crate::{Evaluation, Spec};
 
 pub(super) const COMMANDS: &[Spec] = &[

@@ -6,7 +6,7 @@ use rkv_resp::{CommandError, Reply};
 use super::{count, number};
 use crate::Evaluation;
 use crate::error::{NO_SUCH_KEY, Result, reject};
-use crate::stream::{Id, Stream, fields};
+use crate::values::stream::{Id, Stream, fields};
 
 const INVALID_ID: &str = "ERR Invalid stream ID specified as stream command argument";
 /// Maximum number of batches that approximate trimming removes without a LIMIT option.

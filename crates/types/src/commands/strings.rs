@@ -11,7 +11,7 @@ use super::expiry::is_past;
 use super::{count, number, pairs};
 use crate::Evaluation;
 use crate::error::{Result, reject};
-use crate::string::StringValue;
+use crate::values::string::StringValue;
 
 pub(super) fn get(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let current = on.string(&args[1])?;

@@ -11,10 +11,10 @@ use rkv_resp::scan::{Options, cursor};
 use rkv_ring::slot::SLOTS;
 
 use super::scan::page;
-use crate::budget::ELEMENT_BYTES;
+use crate::encoding::head::{Body, Head};
 use crate::error::{Result, reject};
-use crate::head::{Body, Head};
-use crate::key_layout::key_of;
+use crate::store::budget::ELEMENT_BYTES;
+use crate::store::key_layout::key_of;
 use crate::{Evaluation, Table};
 
 /// The number of key hash bits in a position.

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::consumers::Group;
 use crate::error::{Result, Stop};
-use crate::stream::Stream;
+use crate::values::consumers::Group;
+use crate::values::stream::Stream;
 use crate::{Evaluation, ReadError};
 
 /// Returns the group and the consumer that XREADGROUP, XCLAIM or XAUTOCLAIM names.

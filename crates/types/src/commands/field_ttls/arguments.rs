@@ -5,8 +5,8 @@ use bytes::Bytes;
 use rkv_resp::integer;
 
 use crate::commands::number;
+use crate::encoding::field_ttls::MAX_FIELD_EXPIRY_MS;
 use crate::error::{Result, reject};
-use crate::field_ttls::MAX_FIELD_EXPIRY_MS;
 use crate::{Context, Evaluation};
 
 /// What a command does to the TTLs of its fields.

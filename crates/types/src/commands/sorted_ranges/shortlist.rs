@@ -12,8 +12,8 @@ use rkv_resp::Reply;
 use super::{By, Name, Query, Range};
 use crate::commands::sorted_sets::scored;
 use crate::commands::{count, index_range};
-use crate::ranking::Window;
-use crate::score::encode;
+use crate::encoding::score::encode;
+use crate::values::rank::ranking::Window;
 
 /// The state of one ZRANGE, ZCOUNT or related command.
 #[derive(Clone)]

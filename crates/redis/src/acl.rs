@@ -1,0 +1,9 @@
+//! Authentication and access control. `rkv_resp::acl` defines the rules themselves.
+//!
+//! - `users`: the users in force, their passwords, and their replication to all nodes.
+//! - `isolation`: confines a user to its keyspaces.
+//! - `log`: the denials that ACL LOG shows.
+
+pub(crate) mod isolation;
+pub(crate) mod log;
+pub(crate) mod users;

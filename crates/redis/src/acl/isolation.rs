@@ -1,0 +1,146 @@
+//! Confines a user with a `keyspace=` rule to those keyspaces, and keeps all users out of the
+//! internal ones.
+//!
+//! A command that reads or writes data is checked against the keyspace that it runs on. A command
+//! whose effect or reply spans all keyspaces is either denied or has its reply filtered.
+
+use bytes::Bytes;
+use rkv_resp::acl::{Denied, Rules, event_channel_suffix};
+use rkv_resp::{Reply, Spec};
+use rkv_server::internal_keyspaces::{denial_text, is_internal};
+
+use crate::acl::users::credentials::RUST_CLIENT_USER;
+use crate::clients::client::Client;
+use crate::commands::{self, Handler};
+use crate::server::visible_clients::VisibleClients;
+use crate::server::{RedisConfig, Server};
+use crate::session::Session;
+
+/// Commands that reveal or change the state of all keyspaces.
+const GLOBAL_COMMANDS: &[&str] = &[
+    "acl|log",
+    "client|pause",
+    "client|unpause",
+    "config|resetstat",
+    "config|set",
+    "flushall",
+    "function|delete",
+    "function|flush",
+    "function|kill",
+    "function|load",
+    "function|restore",
+    "function|stats",
+    "monitor",
+    "script|flush",
+    "script|kill",
+    "slowlog|get",
+    "slowlog|reset",
+    "sync",
+];
+
+/// Checks that a request stays within the keyspaces of `rules` on a connection that has selected
+/// the keyspace `selected`.
+pub(crate) fn check(
+    rules: &Rules,
+    spec: &Spec,
+    args: &[Bytes],
+    has_keys: bool,
+    selected: &str,
+) -> Result<(), Denied> {
+    if !rules.has_keyspaces() {
+        return Ok(());
+    }
+    if GLOBAL_COMMANDS.contains(&spec.text) {
+        return Err(Denied::Command(spec.text));
+    }
+    if let Some(name) = named_keyspace(spec, args) {
+        return rules.check_keyspace(&String::from_utf8_lossy(name));
+    }
+    match has_keys || uses_keyspace(spec) {
+        true => rules.check_keyspace(selected),
+        false => Ok(()),
+    }
+}
+
+/// Returns whether a command accesses the data of the selected keyspace.
+pub(crate) fn uses_keyspace(spec: &Spec) -> bool {
+    // ACL categories are not enough: CLUSTER GETKEYSINSLOT is only `@slow`, for example.
+    matches!(commands::handler(spec.name), Some(Handler::Quorum(_))) || spec.is_about_keys()
+}
+
+/// Fails with the error reply if `keyspace` is internal.
+pub(crate) fn check_not_internal(keyspace: &str) -> Result<(), Reply> {
+    match is_internal(keyspace) {
+        true => Err(Reply::error(denial_text(keyspace))),
+        false => Ok(()),
+    }
+}
+
+/// Returns the value of the KEYSPACE option of an `RKV.` command.
+fn named_keyspace<'a>(spec: &Spec, args: &'a [Bytes]) -> Option<&'a Bytes> {
+    let options = match spec.text {
+        "rkv.put" => args.get(3..)?,
+        name if name.starts_with("rkv.") => args.get(2..)?,
+        _ => return None,
+    };
+    let mut pairs = options.chunks_exact(2);
+    let pair = pairs.find(|pair| pair[0].eq_ignore_ascii_case(b"keyspace"));
+    pair.map(|pair| &pair[1])
+}
+
+impl Server {
+    /// Returns whether the current user of `client` may receive the events of `keyspace`.
+    pub(crate) fn may_receive_events(&self, client: &Client, keyspace: &str) -> bool {
+        let shown = client.shown.lock();
+        shown.user == RUST_CLIENT_USER || self.users.may_access(&shown.user, keyspace)
+    }
+}
+
+impl RedisConfig {
+    /// Returns whether `channel` carries the events of a keyspace that `rules` do not allow. The
+    /// name of such a channel can contain a key.
+    pub(crate) fn hides_channel(&self, rules: Option<&Rules>, channel: &[u8]) -> bool {
+        let both = rules.zip(event_channel_suffix(channel));
+        both.is_some_and(|(rules, suffix)| self.hides_database(rules, suffix))
+    }
+
+    /// Returns whether `text` starts with the number of a database that `rules` do not allow.
+    fn hides_database(&self, rules: &Rules, text: &[u8]) -> bool {
+        let digits = text.split(|byte| !byte.is_ascii_digit()).next();
+        let index = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse::<usize>().ok());
+        let name = index.and_then(|index| self.databases.get(index));
+        name.is_some_and(|name| rules.check_keyspace(name).is_err())
+    }
+}
+
+impl Session {
+    /// Returns the connections that the CLIENT commands of this session include.
+    pub(crate) fn visible_clients(&self) -> VisibleClients {
+        let is_confined = self.rules().is_some_and(|rules| rules.has_keyspaces());
+        VisibleClients {
+            server: self.server.clone(),
+            user: is_confined.then(|| self.client.shown.lock().user.clone()),
+        }
+    }
+}
+
+impl crate::server::scope::Scope {
+    /// Removes the key counts of other keyspaces from the reply to INFO.
+    pub(crate) fn filter_info(&self, info: Reply) -> Reply {
+        let (Some(rules), Reply::Verbatim(text)) = (&self.rules, &info) else {
+            return info;
+        };
+        let is_hidden = |line: &[u8]| {
+            let index = line.strip_prefix(b"db");
+            index.is_some_and(|index| self.config.hides_database(rules, index))
+        };
+        let lines = text.split_inclusive(|byte| *byte == b'\n');
+        Reply::Verbatim(
+            lines
+                .filter(|line| !is_hidden(line))
+                .flatten()
+                .copied()
+                .collect(),
+        )
+    }
+}

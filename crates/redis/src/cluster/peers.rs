@@ -1,0 +1,357 @@
+//! Requests between the Redis listeners of a cluster, for Pub/Sub, scripts, users and events.
+
+pub(crate) mod query;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rkv_messages::redis::{RedisMessage, join, split};
+use rkv_ring::NodeName;
+use rkv_server::RedisPeers;
+use rkv_types::EventClasses;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use crate::pubsub::Kind;
+use crate::server::Server;
+
+/// Timeout for the replies of peers. Later replies are ignored.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(100);
+/// Timeout for the delivery of Pub/Sub messages. A peer that misses it is lagging.
+const DELIVERY_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for script lookups. It is longer because a missed reply makes the node report an
+/// existing script as unknown.
+const SCRIPTS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for peers to apply a change of stored state.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The name of the users in [`RedisMessage::Reload`].
+pub(crate) const STORED_USERS: &[u8] = b"users";
+/// The name of the values of CONFIG SET in that message.
+pub(crate) const STORED_SETTINGS: &[u8] = b"settings";
+
+/// Called with the sum of the peers' counts and the strings that they returned.
+pub(crate) type Done = Box<dyn FnOnce(u64, Vec<Bytes>) + Send>;
+
+/// The listeners of other nodes.
+pub(crate) struct Peers {
+    link: Arc<RedisPeers>,
+    /// The runtime that runs the timeouts.
+    runtime: Handle,
+    last: AtomicU64,
+    open: Arc<Mutex<BTreeMap<u64, PendingQuery>>>,
+    /// The peers that have missed [`DELIVERY_TIMEOUT`] and not replied since.
+    lagging: Arc<Mutex<BTreeSet<NodeName>>>,
+}
+
+struct PendingQuery {
+    /// The peers whose replies it waits for.
+    missing: Vec<NodeName>,
+    /// The request completes early once `count` reaches this value.
+    enough: u64,
+    count: u64,
+    texts: Vec<Bytes>,
+    done: Done,
+}
+
+impl Peers {
+    /// The request number of a message whose reply is not needed.
+    pub(crate) const NO_REPLY: u64 = 0;
+
+    /// Must be called within a Tokio runtime.
+    pub(crate) fn new(link: Arc<RedisPeers>) -> Peers {
+        Peers {
+            link,
+            runtime: Handle::current(),
+            last: AtomicU64::new(Peers::NO_REPLY + 1),
+            open: Arc::default(),
+            lagging: Arc::default(),
+        }
+    }
+
+    /// Starts answering the requests of peers from `server`.
+    pub(crate) fn listen(&self, server: Weak<Server>) {
+        self.link.listen(move |from, message, body| {
+            if let Some(server) = server.upgrade()
+                && let Some(peers) = &server.peers
+            {
+                peers.receive(&server, from, message, body);
+            }
+        });
+    }
+
+    fn receive(&self, server: &Arc<Server>, from: &NodeName, message: RedisMessage, body: Bytes) {
+        let Some(texts) = split(body) else {
+            return;
+        };
+        let answer = |number, count, texts: &[Bytes]| {
+            let message = RedisMessage::Answer { number, count };
+            self.link.send(from, message, join(texts));
+        };
+        match message {
+            RedisMessage::Publish { number, is_sharded } => {
+                if let [channel, text] = &texts[..] {
+                    let count = server.messages.publish(is_sharded, channel, text);
+                    if number != Peers::NO_REPLY {
+                        answer(number, count, &[]);
+                    }
+                }
+            }
+            RedisMessage::Barrier { number } => {
+                // It may be about to confirm a subscription, which the next PUBLISH must count.
+                self.lagging.lock().remove(from);
+                answer(number, 0, &[]);
+            }
+            RedisMessage::Subscribers { sequence, is_first } => {
+                (server.cluster_counts).receive(from, sequence, is_first, &texts);
+            }
+            RedisMessage::Databases => server.compare_databases(from, &texts),
+            RedisMessage::ResendSubscribers => server.resend_subscribers(from),
+            RedisMessage::KeepScript { number } => {
+                for source in &texts {
+                    server.scripts.keep(source);
+                }
+                answer(number, texts.len() as u64, &[]);
+            }
+            RedisMessage::Channels { number, is_sharded } => {
+                let kind = Kind::named(is_sharded);
+                let channels = server.messages.channels(kind, texts.first());
+                answer(number, 0, &channels);
+            }
+            RedisMessage::Listeners { number, is_sharded } => {
+                let kind = Kind::named(is_sharded);
+                let count = |name| server.messages.listeners(kind, name).to_string();
+                let counts: Vec<Bytes> = texts.iter().map(|it| count(it).into()).collect();
+                answer(number, 0, &counts);
+            }
+            RedisMessage::Patterns { number } => {
+                let patterns = server.messages.channels(Kind::Pattern, None);
+                answer(number, patterns.len() as u64, &patterns);
+            }
+            RedisMessage::FindScripts { number } => {
+                let known = texts
+                    .iter()
+                    .filter_map(|digest| server.scripts.find(digest));
+                let known: Vec<Bytes> = known.collect();
+                answer(number, known.len() as u64, &known);
+            }
+            RedisMessage::Query { number, query } => self.serve(server, from, number, query, texts),
+            RedisMessage::Sentinel { leadership } => {
+                server
+                    .replicas
+                    .record(server.node_core.now_ms(), from, &texts);
+                if let Some(sentinel) = &server.config.sentinel {
+                    sentinel.receive(server.node_core.now_ms(), from, leadership, &texts);
+                }
+            }
+            RedisMessage::Events => server.publish_events(&texts),
+            RedisMessage::EventClasses { set_ms } => {
+                if let Some(classes) = texts.first().and_then(|it| EventClasses::parse(it)) {
+                    server.adopt_event_classes(set_ms, classes);
+                }
+            }
+            RedisMessage::Pause { number, ms, is_all } => {
+                let (link, from) = (self.link.clone(), from.clone());
+                server.pause_node(ms, is_all, move |is_quiet| {
+                    let count = is_quiet.into();
+                    link.send(&from, RedisMessage::Answer { number, count }, Bytes::new());
+                });
+            }
+            RedisMessage::Unpause { number } => {
+                server.unpause_node();
+                answer(number, 1, &[]);
+            }
+            RedisMessage::Reload { number } => {
+                let (link, from, server) = (self.link.clone(), from.clone(), server.clone());
+                self.runtime.spawn(async move {
+                    let is_applied = match texts.first().map(|name| &name[..]) {
+                        Some(STORED_USERS) => server.reload_users().await.is_ok(),
+                        Some(STORED_SETTINGS) => server.reload_settings().await.is_ok(),
+                        _ => false,
+                    };
+                    let count = is_applied.into();
+                    link.send(&from, RedisMessage::Answer { number, count }, Bytes::new());
+                });
+            }
+            RedisMessage::FlushScripts => server.scripts.flush(),
+            RedisMessage::KillScript { number } => {
+                let (count, texts) = server.kill_local_script(&texts);
+                answer(number, count, &texts);
+            }
+            RedisMessage::RunningFunctions { number } => {
+                answer(number, 0, &server.local_functions());
+            }
+            RedisMessage::Answer { number, count } => self.answered(from, number, count, texts),
+        }
+    }
+
+    fn answered(&self, from: &NodeName, number: u64, count: u64, texts: Vec<Bytes>) {
+        self.lagging.lock().remove(from);
+        let mut open = self.open.lock();
+        let Some(query) = open.get_mut(&number) else {
+            return;
+        };
+        query.missing.retain(|it| it != from);
+        query.count += count;
+        query.texts.extend(texts);
+        if (query.missing.is_empty() || query.count >= query.enough)
+            && let Some(query) = open.remove(&number)
+        {
+            drop(open);
+            (query.done)(query.count, query.texts);
+        }
+    }
+
+    /// See [`RedisPeers::live`].
+    pub(crate) fn live(&self) -> Vec<NodeName> {
+        self.link.live()
+    }
+
+    /// See [`RedisPeers::live_supporting`].
+    pub(crate) fn supporting(&self, version: u16) -> Vec<NodeName> {
+        self.link.live_supporting(version)
+    }
+
+    /// Sends a one-way message.
+    pub(crate) fn send(&self, to: &NodeName, message: RedisMessage, texts: &[Bytes]) {
+        self.link.send(to, message, join(texts));
+    }
+
+    /// Sends a one-way message to all live peers.
+    pub(crate) fn broadcast(&self, message: &RedisMessage, texts: &[Bytes]) {
+        let body = join(texts);
+        for node in self.link.live() {
+            self.link.send(&node, message.clone(), body.clone());
+        }
+    }
+
+    /// Sends a one-way message to one random live peer.
+    pub(crate) fn send_to_any(&self, message: RedisMessage, texts: &[Bytes]) {
+        let others = self.link.live();
+        let random = getrandom::u32().unwrap_or(0) as usize;
+        if let Some(at) = random.checked_rem(others.len()) {
+            self.link.send(&others[at], message, join(texts));
+        }
+    }
+
+    /// Sends a request to all live peers and calls `done` when all have replied or on timeout.
+    pub(crate) fn ask(&self, message: impl Fn(u64) -> RedisMessage, texts: &[Bytes], done: Done) {
+        self.ask_with_limits((REPLY_TIMEOUT, u64::MAX), message, texts, done);
+    }
+
+    /// Sends a request to `nodes`, and calls `done` when those that are not lagging have replied or
+    /// on timeout. A peer that hangs therefore delays only the requests of its first moments.
+    pub(crate) fn ask_responsive(
+        &self,
+        nodes: Vec<NodeName>,
+        message: impl Fn(u64) -> RedisMessage,
+        texts: &[Bytes],
+        done: Done,
+    ) {
+        let lagging = self.lagging.lock();
+        let (skipped, awaited): (Vec<_>, _) =
+            nodes.into_iter().partition(|it| lagging.contains(it));
+        drop(lagging);
+        for node in &skipped {
+            self.send(node, message(Peers::NO_REPLY), texts);
+        }
+        self.ask_nodes(awaited, (DELIVERY_TIMEOUT, u64::MAX), message, texts, done);
+    }
+
+    /// Sends the lagging peers a request, so that their recovery is noticed.
+    pub(crate) fn probe_lagging(&self) {
+        let live = self.link.live();
+        let mut lagging = self.lagging.lock();
+        lagging.retain(|it| live.contains(it));
+        for node in lagging.iter() {
+            // Every version answers this message.
+            let (number, is_sharded) = (Peers::NO_REPLY, false);
+            self.send(node, RedisMessage::Listeners { number, is_sharded }, &[]);
+        }
+    }
+
+    /// Sends a request to all live peers, and calls `done` with whether each has confirmed it.
+    pub(crate) fn confirm(
+        &self,
+        within: Duration,
+        message: impl Fn(u64) -> RedisMessage,
+        done: impl FnOnce(bool) + Send + 'static,
+    ) {
+        let peers = self.link.live().len() as u64;
+        let done = Box::new(move |count, _| done(count >= peers));
+        self.ask_with_limits((within, u64::MAX), message, &[], done);
+    }
+
+    /// Announces a change of the named stored state to all live peers. Returns whether each has
+    /// applied it in time.
+    pub(crate) async fn announce_change(&self, name: &'static [u8]) -> bool {
+        let message = |number| RedisMessage::Reload { number };
+        let peers = self.link.live().len() as u64;
+        let (sender, count) = oneshot::channel();
+        let done = Box::new(move |count, _| {
+            // The front end may have stopped.
+            let _ = sender.send(count);
+        });
+        self.ask_with_limits((RELOAD_TIMEOUT, u64::MAX), message, &[name.into()], done);
+        count.await.is_ok_and(|count| count >= peers)
+    }
+
+    /// Requests the scripts with these digests from all live peers.
+    pub(crate) fn find_scripts(&self, digests: &[Bytes], done: Done) {
+        let message = |number| RedisMessage::FindScripts { number };
+        // Several scripts may be spread over different nodes, so wait for every reply.
+        let enough = if digests.len() == 1 { 1 } else { u64::MAX };
+        self.ask_with_limits((SCRIPTS_TIMEOUT, enough), message, digests, done);
+    }
+
+    fn ask_with_limits(
+        &self,
+        limits: (Duration, u64),
+        message: impl Fn(u64) -> RedisMessage,
+        texts: &[Bytes],
+        done: Done,
+    ) {
+        self.ask_nodes(self.link.live(), limits, message, texts, done);
+    }
+
+    fn ask_nodes(
+        &self,
+        others: Vec<NodeName>,
+        (within, enough): (Duration, u64),
+        message: impl Fn(u64) -> RedisMessage,
+        texts: &[Bytes],
+        done: Done,
+    ) {
+        if others.is_empty() {
+            return done(0, Vec::new());
+        }
+        let number = self.last.fetch_add(1, Ordering::Relaxed);
+        let query = PendingQuery {
+            missing: others.clone(),
+            enough,
+            count: 0,
+            texts: Vec::new(),
+            done,
+        };
+        self.open.lock().insert(number, query);
+        let body = join(texts);
+        for node in &others {
+            self.link.send(node, message(number), body.clone());
+        }
+        let (open, lagging) = (self.open.clone(), self.lagging.clone());
+        self.runtime.spawn(async move {
+            tokio::time::sleep(within).await;
+            let query = open.lock().remove(&number);
+            if let Some(query) = query {
+                if within >= DELIVERY_TIMEOUT {
+                    lagging.lock().extend(query.missing);
+                }
+                (query.done)(query.count, query.texts);
+            }
+        });
+    }
+}

@@ -1,0 +1,213 @@
+//! The command handlers, with one file per command family.
+//!
+//! Each command's row in the command table (`resp/src/table/rows.rs`) names its handler. The
+//! handler parses the arguments, using the parsers of `rkv_resp` for anything beyond keys and
+//! values, and returns the [`Work`] to perform.
+//!
+//! Commands that another component evaluates share one handler. It takes the command name and raw
+//! arguments ([`Arguments::all`]) and replies from a custom operation ([`KeyOp::run`]).
+
+mod acl;
+mod client_control;
+mod cluster;
+mod collections;
+mod command;
+mod connection;
+mod counters;
+mod diagnostics;
+mod expiry;
+mod extensions;
+pub(crate) mod flush_all;
+mod functions;
+pub(crate) mod info;
+mod keys;
+mod latency;
+mod persistence;
+mod pubsub;
+mod rkv;
+pub(crate) mod script_node;
+mod scripts;
+mod server;
+mod strings;
+mod sync;
+mod tracking;
+mod wait;
+
+use std::sync::{Arc, LazyLock};
+
+use bytes::Bytes;
+use rkv_kv::collections::KeyType;
+use rkv_kv::{KvError, StringMode};
+use rkv_quorum::Object;
+use rkv_quorum::outcome::GetOutcome;
+use rkv_quorum::policy::GetOptions;
+use rkv_resp::{Args, Arguments, CommandError, Name, Reply, command_table, describe, table};
+
+pub(crate) use self::cluster::Snapshots;
+pub(crate) use self::collections::{ElementWrite, WRONG_TYPE, WriteBatch};
+pub(crate) use self::persistence::Saves;
+use crate::connection::transaction_state::Step;
+use crate::pipeline::key_order::Access;
+use crate::quorum::multi_key::Each;
+use crate::quorum::operation::KeyOp;
+use crate::replication::wait::Wait;
+use crate::server::scope::Scope;
+use crate::session::Session;
+
+/// The handler of a command. Each variant is a column of the command table.
+#[derive(Clone, Copy)]
+pub(crate) enum Handler {
+    /// Plans work on a quorum keyspace.
+    Quorum(Planner),
+    /// Plans work that is independent of the keyspace.
+    Node(Planner),
+    /// Replies immediately, and may change the session.
+    Session(SessionHandler),
+    /// MULTI, EXEC, DISCARD, WATCH or UNWATCH.
+    Transaction(Step),
+}
+
+/// Plans the work of a command. It must have no side effects, because it is also called when a
+/// command is queued in MULTI, to reject early what EXEC would reject.
+type Planner = fn(&Scope, &mut Arguments) -> Result<Work, CommandError>;
+
+/// The handler of a command about the connection or the node.
+pub(crate) type SessionHandler = fn(&mut Session, &mut Arguments) -> Result<Reply, CommandError>;
+
+/// Indexed by [`Name`].
+static HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| {
+    fn bind<T: Copy>(
+        column: &[(&'static str, T)],
+        handler: fn(T) -> Handler,
+    ) -> impl Iterator<Item = (&'static str, Handler)> {
+        column.iter().map(move |&(name, it)| (name, handler(it)))
+    }
+    table::index(
+        bind::<Planner>(command_table!(quorum), Handler::Quorum)
+            .chain(bind::<Planner>(command_table!(node), Handler::Node))
+            .chain(bind::<SessionHandler>(
+                command_table!(session),
+                Handler::Session,
+            ))
+            .chain(bind(command_table!(transaction), Handler::Transaction)),
+    )
+});
+
+/// Returns the handler of a command. `None` if it requires a subcommand, or quorum keyspaces reject
+/// it.
+#[inline]
+pub(crate) fn handler(name: Name) -> Option<Handler> {
+    HANDLERS[name.index()]
+}
+
+/// The work that a command requires.
+pub(crate) enum Work {
+    /// No work: send this reply.
+    Reply(Reply),
+    /// An operation on one key.
+    Key(Bytes, KeyOp),
+    /// An operation on one key in a keyspace other than the connection's.
+    KeyIn(Arc<Scope>, Bytes, KeyOp),
+    /// An operation on the key that the connection wrote last, and the reply to send if it has
+    /// written none.
+    LastWritten(KeyOp, Reply),
+    /// The same operation on each of one or more keys.
+    Each(Each, Args),
+    /// A keyspace-wide operation, which runs while the connection has nothing else in flight.
+    Exclusive(KeyOp),
+    /// WAIT or WAITAOF on Raft keyspaces, which runs like [`Work::Exclusive`].
+    Wait(Wait),
+}
+
+/// The result of a read.
+struct Found {
+    object: Option<Object>,
+    key_type: KeyType,
+    /// The wall-clock time against which expiry is checked.
+    wall_ms: u64,
+}
+
+impl Found {
+    /// Returns the value, or `None` if the key does not exist.
+    fn value(&self) -> Option<&Bytes> {
+        self.object.as_ref()?.read(self.wall_ms)
+    }
+}
+
+/// Reads a string key and replies with the result of `to_reply`.
+fn read(key: Bytes, to_reply: impl FnOnce(Found) -> Reply + Send + Sync + 'static) -> Work {
+    read_any(key, |found| match found.key_type {
+        KeyType::Collection(_) => Reply::error(WRONG_TYPE),
+        KeyType::Nothing | KeyType::String => to_reply(found),
+    })
+}
+
+/// Reads a key of any type and replies with the result of `to_reply`.
+fn read_any(key: Bytes, to_reply: impl FnOnce(Found) -> Reply + Send + Sync + 'static) -> Work {
+    let op = KeyOp::run(Access::Read, move |server: &Arc<Scope>, key, handle| {
+        let (scope, name) = (server.clone(), key.clone());
+        let done = Box::new(move |got: Result<GetOutcome, KvError>| {
+            let object = match got {
+                Ok(got) => got.object,
+                Err(error) => return handle.reply(failed(&error)),
+            };
+            let (stored, wall_ms) = (object.clone(), scope.node_core.wall_ms());
+            let on_type = Box::new(move |key_type: Result<KeyType, KvError>| {
+                handle.reply(match key_type {
+                    Ok(key_type) => to_reply(Found {
+                        object,
+                        key_type,
+                        wall_ms,
+                    }),
+                    Err(error) => failed(&error),
+                });
+            });
+            scope
+                .node_core
+                .what(&scope.keyspace, &name, stored.as_ref(), on_type);
+        });
+        let keyspace = &server.keyspace;
+        let options = GetOptions::default();
+        server.node_core.get(keyspace, &key, &options, done);
+    });
+    Work::Key(key, op)
+}
+
+/// Fails if the keyspace keeps siblings, because such a keyspace supports only plain values.
+fn reject_if_siblings(server: &Scope, args: &Arguments) -> Result<(), CommandError> {
+    if server.keyspace.strings != StringMode::Siblings {
+        return Ok(());
+    }
+    Err(CommandError::OnlyValues {
+        what: args.name().spec().text.to_ascii_uppercase(),
+        keyspace: server.keyspace.name.clone(),
+    })
+}
+
+pub(crate) fn failed(error: &KvError) -> Reply {
+    Reply::error(error.redis_text())
+}
+
+/// Returns a count as an integer reply.
+fn count(number: impl TryInto<i64>) -> Reply {
+    Reply::Integer(number.try_into().unwrap_or(i64::MAX))
+}
+
+/// The HELP subcommand of a container command.
+fn help(_: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+    Ok(describe::help(args.name()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_has_a_handler_or_a_rejection() {
+        for spec in table::all() {
+            let needs_subcommand = !spec.subcommands().is_empty() && spec.arity == -2;
+            let needs_handler = !needs_subcommand && spec.rejection.is_none();
+            assert_eq!(handler(spec.name).is_some(), needs_handler, "{}", spec.text);
+        }
+    }
+}

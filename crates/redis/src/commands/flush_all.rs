@@ -1,0 +1,98 @@
+//! FLUSHALL in standalone mode, which empties each database separately.
+//!
+//! A database that this node's ring does not list is flushed too, which creates it: the ring may be
+//! outdated, and another node may have written to that database.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rkv_groups::{EncodedRequest, Replies};
+use rkv_resp::{Protocol, Reply};
+use rkv_server::internal_keyspaces::is_internal;
+
+use crate::pipeline::key_order::Access;
+use crate::quorum::operation::KeyOp;
+use crate::raft::observer::Observation;
+use crate::raft::send as strong;
+use crate::raft::send::UNKNOWN_OUTCOME;
+use crate::replies::inbox::ReplyHandle;
+use crate::server::scope::Scope;
+
+/// Returns the operation that flushes all databases but `except`.
+pub(crate) fn operation(except: Option<Arc<str>>) -> KeyOp {
+    KeyOp::run(Access::Write, move |scope, _, handle| {
+        let outcome = Arc::new(Outcome {
+            handle: Some(handle),
+            error: Mutex::default(),
+        });
+        let names = BTreeSet::from_iter(scope.config.databases.iter().map(String::as_str));
+        for name in names {
+            if except.as_deref() != Some(name) && !is_internal(name) {
+                flush(scope, name, outcome.clone());
+            }
+        }
+    })
+}
+
+fn flush(scope: &Scope, keyspace: &str, outcome: Arc<Outcome>) {
+    let name = keyspace.to_owned();
+    let Some(strong_keyspace) = scope.strong(keyspace) else {
+        // A keyspace that an operator has yet to create has no keys.
+        if let Ok(keyspace) = scope.node_core.keyspace(Some(keyspace)) {
+            let done = move |result: Result<u64, rkv_kv::KvError>| {
+                if let Err(error) = result {
+                    outcome.fail(&name, &error.redis_text());
+                }
+            };
+            scope.node_core.flush(&keyspace, Box::new(done));
+        }
+        return;
+    };
+    let command = vec![Bytes::from_static(b"flushdb")];
+    let request = EncodedRequest::of(Protocol::Resp2, None, [&command].into_iter());
+    Observation::default().submit(
+        scope.server(),
+        (&strong_keyspace, strong::until_ms(scope)),
+        request,
+        move |result| match result
+            .map(|mut replies| Replies::take_first(&mut replies).unwrap_or_default())
+        {
+            Ok(reply) => {
+                if let Reply::Error(text) = strong::command_reply(reply) {
+                    outcome.fail(&name, &text);
+                }
+            }
+            Err(failure) => outcome.fail(&name, &strong::text_of(&failure)),
+        },
+    );
+}
+
+/// Replies when dropped, which happens once every flush has completed.
+struct Outcome {
+    handle: Option<ReplyHandle>,
+    error: Mutex<Option<String>>,
+}
+
+impl Outcome {
+    /// Records the first error. An unknown outcome takes precedence, since it closes the connection.
+    fn fail(&self, keyspace: &str, text: &str) {
+        let mut error = self.error.lock();
+        if text == UNKNOWN_OUTCOME {
+            *error = Some(text.to_owned());
+        } else if error.is_none() {
+            *error = Some(format!(
+                "{text} (in keyspace '{keyspace}'; FLUSHALL may have emptied the other databases)"
+            ));
+        }
+    }
+}
+
+impl Drop for Outcome {
+    fn drop(&mut self) {
+        if let Some(handle) = self.handle.take() {
+            handle.reply(self.error.get_mut().take().map_or(Reply::OK, Reply::error));
+        }
+    }
+}

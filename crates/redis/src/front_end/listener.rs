@@ -1,0 +1,172 @@
+//! Accepts Redis connections.
+
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rkv_kv::NodeCore;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::sync::watch;
+use tokio::task::{JoinError, JoinSet};
+
+use crate::connection::Connection;
+use crate::front_end::FrontEnd;
+use crate::front_end::threads::{Migration, Runtimes};
+use crate::net::tls;
+use crate::sentinel;
+use crate::server::{RedisConfig, Server};
+
+/// Idle time before TCP keepalive probes start. They close the connection if the client's host is
+/// gone.
+pub(crate) const KEEPALIVE: Duration = Duration::from_secs(300);
+/// The interval between keepalive probes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
+/// The delay after a failed accept, which indicates that the system is short of resources.
+pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The sockets on which Redis clients connect.
+#[derive(Debug)]
+pub struct Listeners {
+    /// `listen.redis`
+    pub tcp: TcpListener,
+    /// `listen.redis_socket`
+    pub unix: Option<UnixListener>,
+}
+
+impl From<TcpListener> for Listeners {
+    fn from(tcp: TcpListener) -> Listeners {
+        Listeners { tcp, unix: None }
+    }
+}
+
+/// Serves the Redis protocol on `listeners` until `shutdown` becomes true or its sender is dropped.
+///
+/// It then stops accepting connections, completes the requests in flight, and returns once all
+/// connections have closed.
+pub async fn serve(
+    listeners: impl Into<Listeners>,
+    node_core: Arc<NodeCore>,
+    config: RedisConfig,
+    threads: Runtimes,
+    mut shutdown: watch::Receiver<bool>,
+) {
+    let Listeners {
+        tcp: listener,
+        unix,
+    } = listeners.into();
+    let front_end = FrontEnd::start_at(node_core, config, listener.local_addr().ok());
+    let server = &front_end.server;
+    let mut connections = JoinSet::new();
+    let mut sentinel = Box::pin(sentinel::run(server));
+    loop {
+        tokio::select! {
+            biased;
+            // Drop the returned guard so that it is not held across an await.
+            () = async { drop(shutdown.wait_for(|stop| *stop).await) } => break,
+            () = &mut sentinel => {}
+            Some(ended) = connections.join_next() => handle_exit(ended, &threads, &mut connections),
+            accepted = after_loading(server, listener.accept()) => match accepted {
+                Ok((stream, addr)) => {
+                    let Some(connection) = admit(server, &stream, addr) else {
+                        reject(stream, server);
+                        continue;
+                    };
+                    match server.config.door.clone() {
+                        None => connections.spawn_on(connection.run(stream), &threads.calls),
+                        Some(door) => {
+                            let run = tls::run(connection, stream, door);
+                            connections.spawn_on(run, &threads.calls)
+                        }
+                    };
+                }
+                Err(error) => accept_failed(&error).await,
+            },
+            accepted = after_loading(server, accept_unix(unix.as_ref())) => match accepted {
+                Ok(stream) => {
+                    if let Some((connection, stream)) = admit_unix(server, stream) {
+                        connections.spawn_on(connection.run(stream), &threads.calls);
+                    }
+                }
+                Err(error) => accept_failed(&error).await,
+            },
+        }
+    }
+    drop((listener, unix, sentinel));
+    server.stop();
+    while let Some(ended) = connections.join_next().await {
+        handle_exit(ended, &threads, &mut connections);
+    }
+    front_end.tunnels_closed().await;
+}
+
+async fn accept_failed(error: &io::Error) {
+    tracing::warn!(target: "rkv_node::redis::listener", "failed to accept a Redis connection: {error}; retrying");
+    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+}
+
+/// Runs `accept` once the stored settings and users are loaded, or the wait has timed out.
+async fn after_loading<T>(server: &Server, accept: impl Future<Output = T>) -> T {
+    server.await_settings().await;
+    server.after_users(accept).await
+}
+
+/// Never completes if there is no listener.
+async fn accept_unix(listener: Option<&UnixListener>) -> io::Result<UnixStream> {
+    match listener {
+        Some(listener) => Ok(listener.accept().await?.0),
+        None => std::future::pending().await,
+    }
+}
+
+/// Registers a client of the Unix socket, or rejects it if it is not admitted.
+fn admit_unix(server: &Arc<Server>, stream: UnixStream) -> Option<(Connection, UnixStream)> {
+    let no_address = SocketAddr::from(([0, 0, 0, 0], 0));
+    let Some(admitted) = server.admit(no_address, stream.as_raw_fd()) else {
+        let _ = stream.into_std().ok()?.write(server.rejection());
+        return None;
+    };
+    admitted.client.shown.lock().is_on_unix_socket = true;
+    Some((Connection::new(admitted), stream))
+}
+
+fn admit(server: &Arc<Server>, stream: &TcpStream, addr: SocketAddr) -> Option<Connection> {
+    let admitted = server.admit(addr, stream.as_raw_fd())?;
+    if let Err(error) = set_socket_options(stream) {
+        tracing::debug!(target: "rkv_node::redis::listener", "failed to set socket options for Redis client {addr}: {error}");
+    }
+    Some(Connection::new(admitted))
+}
+
+/// Disables Nagle's algorithm and enables keepalive probes.
+pub(crate) fn set_socket_options(stream: &TcpStream) -> std::io::Result<()> {
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE)
+        .with_interval(KEEPALIVE_INTERVAL);
+    stream.set_nodelay(true)?;
+    SockRef::from(stream).set_tcp_keepalive(&keepalive)
+}
+
+/// Rejects a connection that was not admitted, sending the error if that does not block.
+pub(crate) fn reject(stream: TcpStream, server: &Server) {
+    if let Ok(mut stream) = stream.into_std() {
+        let _ = stream.write(server.rejection());
+    }
+}
+
+/// Handles a finished connection task, and respawns the connection if it is migrating.
+fn handle_exit(
+    ended: Result<Option<Box<Migration>>, JoinError>,
+    threads: &Runtimes,
+    connections: &mut JoinSet<Option<Box<Migration>>>,
+) {
+    match ended {
+        Ok(None) => {}
+        Ok(Some(migration)) => threads.resume(migration, connections),
+        Err(error) => {
+            tracing::error!(target: "rkv_node::redis::listener", "Redis connection closed by an internal error: {error}")
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! The socket interface of a connection, over TCP, TLS or a Unix socket.
+//!
+//! Connection code is monomorphised for each, so plaintext connections pay nothing for TLS support.
+
+use std::io::{self, IoSlice};
+use std::pin::pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+
+use crate::net::tls;
+
+/// The input and output of a connection: a socket or a tunnel.
+pub(crate) trait ByteStream: Send {
+    /// Reads into `input`, reserving `room` bytes only once the socket is readable. Returns 0 at
+    /// end of input.
+    fn poll_receive(
+        &mut self,
+        cx: &mut Context<'_>,
+        input: &mut BytesMut,
+        room: usize,
+    ) -> Poll<io::Result<usize>>;
+
+    /// Writes without blocking. After [`io::ErrorKind::WouldBlock`], the caller must pass the same
+    /// bytes again, optionally followed by more.
+    fn send(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize>;
+
+    /// Polls until `send` may accept more bytes.
+    fn poll_writable(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
+}
+
+/// The socket of a connection.
+pub(crate) trait Socket: ByteStream + Sized {
+    /// Signals the end of output.
+    fn close_notify(&mut self) {}
+
+    /// Returns the underlying stream.
+    fn transport(&mut self) -> &mut (impl AsyncRead + AsyncWrite + Unpin + Send);
+
+    /// Detaches the socket from the current runtime.
+    fn park(self) -> io::Result<Parked>;
+}
+
+/// Implements [`Socket`] for a plaintext stream. Tokio's streams have these methods but share no
+/// trait.
+macro_rules! plaintext_socket {
+    ($stream:ty, $parked:path) => {
+        impl ByteStream for $stream {
+            #[inline]
+            fn poll_receive(
+                &mut self,
+                cx: &mut Context<'_>,
+                input: &mut BytesMut,
+                room: usize,
+            ) -> Poll<io::Result<usize>> {
+                ready!(self.poll_read_ready(cx))?;
+                input.reserve(room);
+                // Unlike `try_read`, `read_buf` treats a short read as an empty socket, which saves a
+                // system call.
+                let read = pin!(self.read_buf(input)).poll(cx);
+                if read.is_pending() && input.is_empty() {
+                    // The readiness was spurious, so free the buffer.
+                    *input = BytesMut::new();
+                }
+                read
+            }
+
+            #[inline]
+            fn send(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+                match parts {
+                    [part] => self.try_write(part),
+                    parts => self.try_write_vectored(parts),
+                }
+            }
+
+            #[inline]
+            fn poll_writable(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+                self.poll_write_ready(cx)
+            }
+        }
+
+        impl Socket for $stream {
+            fn transport(&mut self) -> &mut (impl AsyncRead + AsyncWrite + Unpin + Send) {
+                self
+            }
+
+            fn park(self) -> io::Result<Parked> {
+                self.into_std().map($parked)
+            }
+        }
+    };
+}
+
+plaintext_socket!(TcpStream, Parked::Plain);
+plaintext_socket!(UnixStream, Parked::Unix);
+
+/// A socket that is migrating to another runtime.
+pub(crate) enum Parked {
+    /// A plaintext socket.
+    Plain(std::net::TcpStream),
+    /// A connection to the Unix socket.
+    Unix(std::os::unix::net::UnixStream),
+    /// A socket with its TLS session.
+    TlsSocket(Box<tls::Parked>),
+}

@@ -1,0 +1,194 @@
+//! Evaluates a collection command on the elements that a quorum read returned.
+//!
+//! The elements are loaded into a temporary in-memory keyspace, and `rkv-types` evaluates the
+//! command there, as it does on the leader of a strong keyspace. Both kinds of keyspace therefore
+//! give the same replies and errors.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rkv_kv::collections::{KeyRead, KeyType};
+use rkv_kv::collections::{score_bytes, score_of};
+use rkv_quorum::object::Collection;
+use rkv_resp::Reply;
+use rkv_types::{Context, Evaluation};
+
+/// The error for a key that holds a different type than the command expects.
+pub(crate) const WRONG_TYPE: &str =
+    "WRONGTYPE Operation against a key holding the wrong kind of value";
+
+/// From this size on, a collection lists its elements in name hash order in every keyspace.
+const MIN_LARGE_ELEMENTS: usize = 1_024;
+
+/// The elements that a command reads.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ReadSet {
+    /// The elements with these names.
+    Named(Vec<Bytes>),
+    /// The elements with these names, and then all elements through a `Summary`.
+    Streamed(Vec<Bytes>),
+    /// The names of all elements, without values.
+    Names,
+    /// All elements with their values.
+    All,
+}
+
+/// Returns the collection type of a command, based on the first letter of its name.
+pub(crate) fn type_of(name: &str) -> Collection {
+    match name.as_bytes()[0] {
+        b'h' => Collection::Hash,
+        b's' => Collection::Set,
+        _ => Collection::SortedSet,
+    }
+}
+
+/// Returns the elements that a command reads. `args` starts with the command name.
+pub(crate) fn read_set(name: &str, args: &[Bytes]) -> ReadSet {
+    let every = |from: usize, step| args.iter().skip(from).step_by(step).cloned().collect();
+    match name {
+        "hget" | "hexists" | "hstrlen" | "sismember" | "zscore" | "hmget" | "smismember"
+        | "zmscore" | "hdel" | "srem" | "zrem" | "sadd" => ReadSet::Named(every(2, 1)),
+        "hset" | "hmset" => ReadSet::Named(every(2, 2)),
+        "zadd" => ReadSet::Named(every(3, 2)),
+        "zrank" | "zrevrank" => ReadSet::Streamed(vec![args[2].clone()]),
+        "hkeys" | "smembers" => ReadSet::Names,
+        "hgetall" | "hvals" => ReadSet::All,
+        _ => ReadSet::Streamed(Vec::new()),
+    }
+}
+
+/// Returns the reply of a command, given the elements read from its keys. Its writes are discarded.
+/// `seed` is used for random selection.
+pub(crate) fn evaluate(name: &str, args: &[Bytes], keys: &[(Bytes, KeyRead)], seed: u64) -> Reply {
+    if let Some(reply) = list_large(name, keys) {
+        return reply;
+    }
+    let table = BTreeMap::new();
+    let context = Context {
+        now_ms: 1,
+        seed,
+        ..Context::default()
+    };
+    let mut evaluation = Evaluation::new(&table, context);
+    let mut run = |command: &[Bytes]| match evaluation.run(command) {
+        Ok(reply) => reply,
+        // Not expected: reads from memory do not fail.
+        Err(error) => Reply::error(format!("ERR {error}")),
+    };
+    for (key, read) in keys {
+        for command in load_commands(key, read, type_of(name)) {
+            run(&command);
+        }
+    }
+    run(args)
+}
+
+/// Answers a command that lists a large collection, without loading it into a keyspace first.
+fn list_large(name: &str, keys: &[(Bytes, KeyRead)]) -> Option<Reply> {
+    let [(_, read)] = keys else { return None };
+    if read.what != KeyType::Collection(type_of(name)) || read.parts.len() < MIN_LARGE_ELEMENTS {
+        return None;
+    }
+    let parts = read.parts.iter().cloned();
+    let parts = parts.map(|(name, value)| (Reply::Bulk(name), Reply::Bulk(value)));
+    match name {
+        "hgetall" => Some(Reply::Map(parts.collect())),
+        "hkeys" => Some(Reply::Array(parts.map(|(name, _)| name).collect())),
+        "hvals" => Some(Reply::Array(parts.map(|(_, value)| value).collect())),
+        "smembers" => Some(Reply::Set(parts.map(|(name, _)| name).collect())),
+        _ => None,
+    }
+}
+
+/// Returns the commands that recreate a key in an empty keyspace.
+fn load_commands(key: &Bytes, held: &KeyRead, wanted: Collection) -> Vec<Vec<Bytes>> {
+    let of = match held.what {
+        KeyType::Nothing => return Vec::new(),
+        KeyType::String => return vec![vec!["SET".into(), key.clone(), Bytes::new()]],
+        KeyType::Collection(of) => of,
+    };
+    let empty = (Bytes::new(), score_bytes(0.0));
+    let is_other = of != wanted;
+    // For a collection of another type, one placeholder element is enough.
+    let parts = held.parts.iter().filter(|_| !is_other);
+    let parts = parts.chain(is_other.then_some(&empty));
+    let command = |(name, value): &(Bytes, Bytes)| match of {
+        Collection::Text => vec!["SET".into(), key.clone(), value.clone()],
+        Collection::Hash => vec!["HSET".into(), key.clone(), name.clone(), value.clone()],
+        Collection::Set => vec!["SADD".into(), key.clone(), name.clone()],
+        Collection::SortedSet => {
+            let score = score_of(value).to_string();
+            vec!["ZADD".into(), key.clone(), score.into(), name.clone()]
+        }
+    };
+    parts.map(command).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words(line: &str) -> Vec<Bytes> {
+        let words = line.split(' ');
+        words
+            .map(|word| Bytes::copy_from_slice(word.as_bytes()))
+            .collect()
+    }
+
+    fn eval(line: &str, what: KeyType, parts: &[(&str, Bytes)]) -> Reply {
+        let args = words(line);
+        let parts = parts.iter();
+        let parts =
+            parts.map(|(name, value)| (Bytes::copy_from_slice(name.as_bytes()), value.clone()));
+        let held = KeyRead {
+            what,
+            parts: parts.collect(),
+            ..KeyRead::default()
+        };
+        let name = line.split(' ').next().unwrap().to_ascii_lowercase();
+        evaluate(&name, &args, &[(args[1].clone(), held)], 1)
+    }
+
+    #[test]
+    fn wrong_type_is_rejected() {
+        for what in [
+            KeyType::String,
+            KeyType::Collection(Collection::Set),
+            KeyType::Collection(Collection::SortedSet),
+        ] {
+            let refused = eval("HSET h a 1", what, &[]);
+            assert_eq!(refused, Reply::error(WRONG_TYPE));
+        }
+        assert_eq!(eval("HGET h a", KeyType::Nothing, &[]), Reply::Null);
+    }
+
+    #[test]
+    fn score_encoding_round_trips_and_preserves_order() {
+        let scores = [
+            f64::NEG_INFINITY,
+            -2.5,
+            -1e-300,
+            0.0,
+            1e-300,
+            0.1,
+            17.0,
+            f64::INFINITY,
+        ];
+        let stored: Vec<Bytes> = scores.iter().map(|score| score_bytes(*score)).collect();
+        assert!(stored.is_sorted());
+        assert!(
+            scores
+                .iter()
+                .zip(&stored)
+                .all(|(score, bytes)| score_of(bytes) == *score)
+        );
+        assert_eq!(score_bytes(-0.0), score_bytes(0.0));
+        let zset = KeyType::Collection(Collection::SortedSet);
+        let first = eval(
+            "ZRANGE z 0 0",
+            zset,
+            &[("a", score_bytes(3.0)), ("b", score_bytes(-1.0))],
+        );
+        assert_eq!(first, Reply::bulks(["b"]));
+    }
+}

@@ -1,0 +1,186 @@
+//! Commands that visit a whole collection but return little of it: counts, ranks, sorted set ranges
+//! and random elements. They stream the elements, so their memory depends only on the reply.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkv_kv::KvError;
+use rkv_kv::collections::{ElementFold, Folded, KeyRead, KeyType, score_of};
+use rkv_resp::{Reply, integer};
+use rkv_types::Shortlist;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::Command;
+use super::state::type_of;
+use crate::commands::failed;
+use crate::replies::inbox::ReplyHandle;
+use crate::server::scope::Scope;
+
+/// Minimum size of the sample from which random elements are picked. A negative count picks with
+/// repetition, and a small sample would repeat elements too often.
+const MIN_SAMPLE: u64 = 1_024;
+
+/// The state of one such command.
+#[derive(Clone)]
+pub(crate) enum Summary {
+    /// The number of elements.
+    Count(i64),
+    /// The number of members on one `side` of a member, which is its rank.
+    Rank {
+        member: Bytes,
+        score: Bytes,
+        side: Ordering,
+        rank: i64,
+        with_score: bool,
+    },
+    /// A sorted set range, or its size.
+    Range(Shortlist),
+    /// A uniform sample: the elements whose names have the lowest hashes under a random seed.
+    Sample {
+        seed: u64,
+        capacity: u64,
+        kept: BTreeMap<(u64, Bytes), Bytes>,
+        bytes: usize,
+        has_values: bool,
+    },
+}
+
+impl Summary {
+    /// Starts the summary that answers `command`, given the result of reading the elements that it
+    /// names. Returns `None` if that result already determines the reply.
+    pub(crate) fn of(command: &Command, named: &KeyRead, seed: u64) -> Option<Summary> {
+        let (name, args) = (command.name, &command.args);
+        match name {
+            "hlen" | "scard" | "zcard" => Some(Summary::Count(0)),
+            "zrank" | "zrevrank" => {
+                let with_score = match &args[3..] {
+                    [] => false,
+                    [option] if option.eq_ignore_ascii_case(b"WITHSCORE") => true,
+                    _ => return None,
+                };
+                let (member, score) = named.parts.first().cloned()?;
+                let side = match name {
+                    "zrank" => Ordering::Less,
+                    _ => Ordering::Greater,
+                };
+                Some(Summary::Rank {
+                    member,
+                    score,
+                    side,
+                    rank: 0,
+                    with_score,
+                })
+            }
+            "hrandfield" | "srandmember" | "zrandmember" => {
+                let count = args.get(2).and_then(|count| integer::parse(count));
+                Some(Summary::Sample {
+                    seed,
+                    capacity: match count.unwrap_or(1) {
+                        count @ 0.. => count.unsigned_abs().max(1),
+                        count => count.unsigned_abs().max(MIN_SAMPLE),
+                    },
+                    kept: BTreeMap::new(),
+                    bytes: 0,
+                    has_values: args.len() > 3,
+                })
+            }
+            _ => Shortlist::new(name, args).map(Summary::Range),
+        }
+    }
+
+    /// Streams the collection `key` through this summary and replies.
+    pub(crate) fn run(self, scope: &Arc<Scope>, key: Bytes, command: Command, handle: ReplyHandle) {
+        let (own_scope, own_key, of) = (scope.clone(), key.clone(), type_of(command.name));
+        let done = Box::new(move |folded: Result<Folded<Summary>, KvError>| {
+            let (what, summary) = match folded {
+                Ok(folded) => folded,
+                Err(error) => return handle.reply(failed(&error)),
+            };
+            let parts = match summary {
+                _ if what != KeyType::Collection(of) => Vec::new(),
+                Summary::Rank {
+                    rank,
+                    score,
+                    with_score: true,
+                    ..
+                } => {
+                    let score = Reply::Double(score_of(&score));
+                    return handle.reply(Reply::Array(vec![Reply::Integer(rank), score]));
+                }
+                Summary::Count(count) | Summary::Rank { rank: count, .. } => {
+                    return handle.reply(Reply::Integer(count));
+                }
+                Summary::Range(shortlist) => return handle.reply(shortlist.reply()),
+                Summary::Sample { kept, .. } => {
+                    let kept = kept.into_iter();
+                    kept.map(|((_, name), value)| (name, value)).collect()
+                }
+            };
+            let read = KeyRead {
+                what,
+                parts,
+                ..KeyRead::default()
+            };
+            handle.reply(command.evaluate(&own_scope, &[(own_key, read)]));
+        });
+        let node = &scope.node_core;
+        node.fold_parts(&scope.keyspace, &key, (of, self), done);
+    }
+}
+
+impl ElementFold for Summary {
+    fn needs_values(&self) -> bool {
+        match self {
+            Summary::Count(_) => false,
+            Summary::Rank { .. } | Summary::Range(_) => true,
+            Summary::Sample { has_values, .. } => *has_values,
+        }
+    }
+
+    fn add(&mut self, name: &[u8], value: &[u8]) {
+        match self {
+            Summary::Count(count) => *count += 1,
+            Summary::Rank {
+                member,
+                score,
+                side,
+                rank,
+                ..
+            } => {
+                // Encoded scores sort as the numbers do.
+                let order = (value, name).cmp(&(score, member));
+                *rank += i64::from(order == *side && name != member);
+            }
+            Summary::Range(shortlist) => shortlist.add(name, score_of(value)),
+            Summary::Sample {
+                seed,
+                capacity,
+                kept,
+                bytes,
+                ..
+            } => {
+                let hash = xxh3_64_with_seed(name, *seed);
+                if kept.len() as u64 >= *capacity {
+                    let Some(last) = kept.last_entry().filter(|it| it.key().0 > hash) else {
+                        return;
+                    };
+                    let ((_, name), value) = last.remove_entry();
+                    *bytes -= name.len() + value.len();
+                }
+                *bytes += name.len() + value.len();
+                let copy = Bytes::copy_from_slice;
+                kept.insert((hash, copy(name)), copy(value));
+            }
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Summary::Count(_) | Summary::Rank { .. } => 0,
+            Summary::Range(shortlist) => shortlist.bytes(),
+            Summary::Sample { bytes, .. } => *bytes,
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! Starts single-key operations.
+//!
+//! The frequent commands have their own variants: GET, SET, and each key of MGET, MSET, DEL and
+//! EXISTS. Each key is read or written separately, with the quorums of its keyspace.
+//!
+//! DEL reads a key only to count it. The tombstone is written regardless of the result, so that it
+//! also deletes values that the read missed. If the read fails, the key counts as deleted once its
+//! tombstone is acknowledged.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkv_kv::collections::KeyType;
+use rkv_kv::{KvError, Write};
+use rkv_quorum::Object;
+use rkv_quorum::outcome::GetOutcome;
+use rkv_quorum::policy::{GetOptions, PutOptions};
+use rkv_resp::Reply;
+
+use crate::commands::{ElementWrite, WRONG_TYPE, WriteBatch};
+use crate::pipeline::key_order::Access;
+use crate::replies::inbox::{Answer, ReplyHandle};
+use crate::server::scope::Scope;
+
+/// The part of a request that concerns one key. Key and value are slices of the receive buffer; the
+/// store copies the data that it keeps.
+#[derive(Debug)]
+pub(crate) struct Operation {
+    pub(crate) key: Bytes,
+    pub(crate) op: KeyOp,
+}
+
+/// The operation to perform on a key.
+pub(crate) enum KeyOp {
+    /// GET
+    Get,
+    /// SET
+    Set(Write),
+    /// One key of MGET.
+    GetPart,
+    /// One key of MSET.
+    SetPart(Write),
+    /// One key of DEL.
+    Delete,
+    /// One key of EXISTS.
+    Exists,
+    /// A write of elements of a collection.
+    Elements(ElementWrite),
+    /// A custom operation, for all other commands.
+    Run(Access, Run),
+}
+
+/// Starts an operation on a key. The handle is completed once, possibly before the call returns.
+pub(crate) type Run = Box<dyn FnOnce(&Arc<Scope>, Bytes, ReplyHandle) + Send + Sync>;
+
+impl KeyOp {
+    /// Creates a custom operation with the given access to its key.
+    pub(crate) fn run(
+        access: Access,
+        run: impl FnOnce(&Arc<Scope>, Bytes, ReplyHandle) + Send + Sync + 'static,
+    ) -> KeyOp {
+        KeyOp::Run(access, Box::new(run))
+    }
+}
+
+impl std::fmt::Debug for KeyOp {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            KeyOp::Get => "Get",
+            KeyOp::Set(_) => "Set",
+            KeyOp::GetPart => "GetPart",
+            KeyOp::SetPart(_) => "SetPart",
+            KeyOp::Delete => "Delete",
+            KeyOp::Exists => "Exists",
+            KeyOp::Elements(_) => "Elements",
+            KeyOp::Run(..) => "Run",
+        })
+    }
+}
+
+impl Operation {
+    pub(crate) fn access(&self) -> Access {
+        match self.op {
+            KeyOp::Get | KeyOp::GetPart | KeyOp::Exists => Access::Read,
+            KeyOp::Set(_) | KeyOp::SetPart(_) | KeyOp::Delete | KeyOp::Elements(_) => Access::Write,
+            KeyOp::Run(access, _) => access,
+        }
+    }
+
+    /// Starts the operation. The handle is completed once, possibly before this returns.
+    pub(crate) fn begin(self, server: &Arc<Scope>, handle: ReplyHandle) {
+        let key = self.key;
+        match self.op {
+            KeyOp::Get => get(server.clone(), &key, handle),
+            KeyOp::Set(write) => set(server, &key, write, handle),
+            KeyOp::GetPart => get_part(server.clone(), &key, handle),
+            KeyOp::SetPart(write) => set_part(server, &key, write, handle),
+            KeyOp::Delete => delete(server.clone(), key, handle),
+            KeyOp::Exists => exists(server.clone(), &key, handle),
+            KeyOp::Elements(write) => WriteBatch::new(key, write, handle).start(server),
+            KeyOp::Run(_, run) => run(server, key, handle),
+        }
+    }
+}
+
+/// Returns the object if it is the metadata record of a collection, which needs a further read.
+fn collection_metadata(got: &Result<GetOutcome, KvError>) -> Option<Object> {
+    let object = got.as_ref().ok()?.object.as_ref()?;
+    object.version().collection()?;
+    Some(object.clone())
+}
+
+/// Calls `then` with whether `key` exists, given the object that was read for it.
+fn is_there(
+    server: &Scope,
+    key: &[u8],
+    object: &Object,
+    then: impl FnOnce(Result<bool, KvError>) + Send + 'static,
+) {
+    let done =
+        move |what: Result<KeyType, KvError>| then(what.map(|what| what != KeyType::Nothing));
+    let keyspace = &server.keyspace;
+    let node_core = &server.node_core;
+    node_core.what(keyspace, key, Some(object), Box::new(done));
+}
+
+/// GET
+fn get(server: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
+    let (of, name) = (server.clone(), Bytes::copy_from_slice(key));
+    let done = Box::new(move |got: Result<GetOutcome, KvError>| {
+        if let Some(head) = collection_metadata(&got) {
+            return is_there(&of, &name, &head, |is_there| {
+                handle.complete(match is_there {
+                    Ok(true) => Answer::Reply(Reply::error(WRONG_TYPE)),
+                    Ok(false) => Answer::Value(None),
+                    Err(error) => Answer::Reply(Reply::error(error.redis_text())),
+                });
+            });
+        }
+        handle.complete(match value_of(got, of.node_core.wall_ms()) {
+            Ok(value) => Answer::Value(value),
+            Err(error) => Answer::Reply(Reply::error(error.redis_text())),
+        });
+    });
+    let keyspace = &server.keyspace;
+    let options = GetOptions::default();
+    server.node_core.get(keyspace, key, &options, done);
+}
+
+/// Returns the value that is live at time `wall_ms`.
+pub(crate) fn value_of(
+    got: Result<GetOutcome, KvError>,
+    wall_ms: u64,
+) -> Result<Option<Bytes>, KvError> {
+    let object = got?.object;
+    Ok(object.and_then(|object| object.read(wall_ms).cloned()))
+}
+
+/// One key of MGET.
+fn get_part(server: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
+    let of = server.clone();
+    let done = Box::new(move |got: Result<GetOutcome, KvError>| {
+        handle.complete(Answer::Part(value_of(got, of.node_core.wall_ms())));
+    });
+    let keyspace = &server.keyspace;
+    let options = GetOptions::default();
+    server.node_core.get(keyspace, key, &options, done);
+}
+
+/// One key of MSET.
+fn set_part(server: &Scope, key: &[u8], write: Write, handle: ReplyHandle) {
+    let done = Box::new(move |put: Result<_, KvError>| {
+        handle.complete(Answer::Counts(put.map(|_| true)));
+    });
+    let keyspace = &server.keyspace;
+    let options = PutOptions::default();
+    server.node_core.put(keyspace, key, write, &options, done);
+}
+
+/// SET
+fn set(server: &Scope, key: &[u8], write: Write, handle: ReplyHandle) {
+    let done = Box::new(move |put: Result<_, KvError>| {
+        handle.reply(match put {
+            Ok(_) => Reply::OK,
+            Err(error) => Reply::error(error.redis_text()),
+        });
+    });
+    let keyspace = &server.keyspace;
+    let options = PutOptions::default();
+    server.node_core.put(keyspace, key, write, &options, done);
+}
+
+/// One key of EXISTS.
+fn exists(server: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
+    let (of, name) = (server.clone(), Bytes::copy_from_slice(key));
+    let done = Box::new(move |got: Result<GetOutcome, KvError>| {
+        if let Some(head) = collection_metadata(&got) {
+            return is_there(&of, &name, &head, |is_there| {
+                handle.complete(Answer::Counts(is_there));
+            });
+        }
+        let wall_ms = of.node_core.wall_ms();
+        handle.complete(Answer::Counts(got.map(|got| is_live(&got, wall_ms))));
+    });
+    let keyspace = &server.keyspace;
+    let options = GetOptions::default();
+    server.node_core.get(keyspace, key, &options, done);
+}
+
+/// One key of DEL.
+fn delete(server: Arc<Scope>, key: Bytes, handle: ReplyHandle) {
+    let (of, name) = (server.clone(), key.clone());
+    let and_write = Box::new(move |got: Result<GetOutcome, KvError>| {
+        if let Some(head) = collection_metadata(&got) {
+            let (server, key) = (of.clone(), name.clone());
+            return is_there(&of, &name, &head, move |was_there| {
+                write_tombstone(&server, &key, was_there.unwrap_or(true), handle);
+            });
+        }
+        let wall_ms = of.node_core.wall_ms();
+        let was_live = got.map_or(true, |got| is_live(&got, wall_ms));
+        write_tombstone(&of, &name, was_live, handle);
+    });
+    let keyspace = &server.keyspace;
+    let options = GetOptions::default();
+    server.node_core.get(keyspace, &key, &options, and_write);
+}
+
+fn write_tombstone(server: &Scope, key: &[u8], was_there: bool, handle: ReplyHandle) {
+    let done = Box::new(move |put: Result<_, KvError>| {
+        handle.complete(Answer::Counts(put.map(|_| was_there)));
+    });
+    let (keyspace, options) = (&server.keyspace, PutOptions::default());
+    let node_core = &server.node_core;
+    node_core.put(keyspace, key, Write::Delete, &options, done);
+}
+
+fn is_live(got: &GetOutcome, wall_ms: u64) -> bool {
+    let object = got.object.as_ref();
+    object.is_some_and(|object| object.version().is_live(wall_ms))
+}

@@ -1,0 +1,142 @@
+//! Delivers the results of operations to their connection.
+//!
+//! An operation completes exactly once, on any thread, possibly before the call that started it
+//! returns. Its result goes into the inbox. The connection checks the inbox after each call and is
+//! woken only if it is waiting, so an inline result needs no task and no channel.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rkv_groups::Failure;
+use rkv_kv::KvError;
+use rkv_resp::Reply;
+
+use crate::pipeline::key_order::Access;
+
+/// Identifies the operation that a result belongs to.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Ticket {
+    /// The operation's sequence number on its connection.
+    pub(crate) operation: u64,
+    /// The reply queue entry of its request.
+    pub(crate) slot: u64,
+    /// The index of its key within the request.
+    pub(crate) part: u32,
+    /// The hash of its key.
+    pub(crate) key: u64,
+    /// Whether it reads or writes the key.
+    pub(crate) access: Access,
+}
+
+/// The result of an operation.
+#[derive(Debug)]
+pub(crate) enum Answer {
+    /// GET: the value, if there is one.
+    Value(Option<Bytes>),
+    /// For one key of DEL or EXISTS, whether it counts. For one key of MSET, whether it was
+    /// written.
+    Counts(Result<bool, KvError>),
+    /// One key of MGET.
+    Part(Result<Option<Bytes>, KvError>),
+    /// The encoded replies to a batch on a strong keyspace.
+    Batch(Result<Bytes, Failure>),
+    /// Whether the flush of the inline writes succeeded.
+    Flushed(bool),
+    /// The reply to any other command.
+    Reply(Reply),
+}
+
+/// The results that a connection has not processed yet.
+#[derive(Debug, Default)]
+pub(crate) struct Inbox {
+    state: Mutex<InboxState>,
+}
+
+#[derive(Debug, Default)]
+struct InboxState {
+    answers: Vec<(Ticket, Answer)>,
+    /// The connection's waker, while it is waiting.
+    waker: Option<Waker>,
+}
+
+impl Inbox {
+    fn put(&self, ticket: Ticket, answer: Answer) {
+        let mut state = self.state.lock();
+        state.answers.push((ticket, answer));
+        if let Some(waker) = state.waker.take() {
+            drop(state);
+            waker.wake();
+        }
+    }
+
+    /// Moves all results to `into`, which must be empty.
+    pub(crate) fn take(&self, into: &mut Vec<(Ticket, Answer)>) {
+        debug_assert!(into.is_empty(), "earlier results must be processed first");
+        std::mem::swap(&mut self.state.lock().answers, into);
+    }
+
+    /// Returns `Ready` if there are results. Otherwise the next result wakes the task.
+    pub(crate) fn poll(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut state = self.state.lock();
+        if !state.answers.is_empty() {
+            return Poll::Ready(());
+        }
+        match &mut state.waker {
+            Some(waker) => waker.clone_from(cx.waker()),
+            none => *none = Some(cx.waker().clone()),
+        }
+        Poll::Pending
+    }
+}
+
+/// Completes one operation. If dropped unused, it replies with an error so that the connection does
+/// not wait forever.
+#[derive(Debug)]
+pub(crate) struct ReplyHandle {
+    inbox: Arc<Inbox>,
+    ticket: Ticket,
+    is_completed: bool,
+}
+
+impl ReplyHandle {
+    pub(crate) fn new(inbox: Arc<Inbox>, ticket: Ticket) -> ReplyHandle {
+        ReplyHandle {
+            inbox,
+            ticket,
+            is_completed: false,
+        }
+    }
+
+    /// Returns the position of the request among those of its connection, counted from 1.
+    pub(crate) fn position(&self) -> u64 {
+        self.ticket.slot + 1
+    }
+
+    /// Completes the operation with a result.
+    pub(crate) fn complete(mut self, answer: Answer) {
+        self.is_completed = true;
+        self.inbox.put(self.ticket, answer);
+    }
+
+    /// Completes the operation with a reply.
+    pub(crate) fn reply(self, reply: Reply) {
+        self.complete(Answer::Reply(reply));
+    }
+}
+
+impl Drop for ReplyHandle {
+    fn drop(&mut self) {
+        if !self.is_completed {
+            let text = match self.ticket.access {
+                Access::Read => "TRYAGAIN the node aborted the request",
+                Access::Write => {
+                    "UNKNOWN the node aborted the request; the write may have been applied"
+                }
+            };
+            self.inbox
+                .put(self.ticket, Answer::Reply(Reply::error(text)));
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Rejects clients while this node maps a database number to another keyspace than the majority.
+//!
+//! Such a node would answer from the wrong keyspace, so existing keys would seem to be missing. A
+//! node that has lost its `redis.mode` setting is the usual cause.
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rkv_messages::alarm::AlarmKind;
+use rkv_messages::redis::RedisMessage;
+use rkv_ring::{NodeName, WITH_DATABASE_CHECK};
+
+use crate::server::Server;
+use crate::server::minority::has_majority;
+
+/// The interval at which a node sends its databases to its peers.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The databases that the peers have last reported.
+#[derive(Default)]
+pub(crate) struct DatabaseAgreement {
+    /// The keyspace names, by database number.
+    peers: Mutex<BTreeMap<NodeName, Vec<Bytes>>>,
+    is_outvoted: AtomicBool,
+}
+
+impl DatabaseAgreement {
+    /// Returns whether the node must reject clients.
+    pub(crate) fn is_outvoted(&self) -> bool {
+        self.is_outvoted.load(Ordering::Relaxed)
+    }
+}
+
+/// Returns the first database number that names different keyspaces. One list may be longer.
+fn first_conflict(own: &[String], other: &[Bytes]) -> Option<usize> {
+    own.iter().zip(other).position(|(own, other)| other != own)
+}
+
+impl Server {
+    /// Handles a [`RedisMessage::Databases`].
+    pub(crate) fn compare_databases(&self, from: &NodeName, databases: &[Bytes]) {
+        // A node without a listener has no clients that select databases.
+        if self.local.port() == 0 {
+            return;
+        }
+        let copies = databases.iter().map(|it| Bytes::copy_from_slice(it));
+        (self.database_agreement.peers.lock()).insert(from.clone(), copies.collect());
+        self.review_databases();
+    }
+
+    fn review_databases(&self) {
+        let (own, view) = (&self.config.databases, self.node_core.view());
+        let peers = self.database_agreement.peers.lock();
+        let conflict = |node| {
+            let theirs = peers.get(node)?;
+            first_conflict(own, theirs).map(|number| (number, theirs[number].clone()))
+        };
+        let conflicts = Vec::from_iter(view.ring().electorate().map(conflict));
+        let is_outvoted = has_majority(conflicts.iter().map(Option::is_some));
+        (self.database_agreement.is_outvoted).store(is_outvoted, Ordering::Relaxed);
+        let (host, cause) = (self.node_core.host(), AlarmKind::DatabaseConflict);
+        let Some((number, theirs)) = conflicts.into_iter().flatten().find(|_| is_outvoted) else {
+            host.recovered(cause);
+            return;
+        };
+        let what = format!(
+            "its database {number} is keyspace {}, but other members use {}; it rejects Redis \
+             clients",
+            own[number],
+            String::from_utf8_lossy(&theirs)
+        );
+        let remedy = "set redis.mode and redis.databases as on the other members, and restart it";
+        if host.troubled(cause, what.clone(), remedy) {
+            tracing::error!("{what}; {remedy}");
+            let clients = self.clients().into_iter();
+            (clients.filter(|it| it.has_socket())).for_each(|it| it.kill());
+        }
+    }
+}
+
+/// Sends this node's databases to its peers until the server is dropped.
+pub(crate) async fn announce(server: Weak<Server>) {
+    while let Some(server) = server.upgrade().filter(|it| it.local.port() != 0) {
+        let databases = &server.config.databases;
+        let body = Vec::from_iter(databases.iter().map(|it| Bytes::from(it.clone())));
+        if let Some(peers) = &server.peers {
+            for node in peers.supporting(WITH_DATABASE_CHECK) {
+                peers.send(&node, RedisMessage::Databases, &body);
+            }
+        }
+        // The members may have changed.
+        server.review_databases();
+        drop(server);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn additional_databases_are_no_conflict() {
+        let own = ["a", "b"].map(String::from);
+        assert_eq!(first_conflict(&own, &["a".into()]), None);
+        let longer = ["a".into(), "b".into(), "c".into()];
+        assert_eq!(first_conflict(&own, &longer), None);
+        assert_eq!(first_conflict(&own, &["a".into(), "c".into()]), Some(1));
+    }
+}

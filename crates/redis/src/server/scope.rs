@@ -1,0 +1,114 @@
+//! The context of an operation: the server, and the keyspace that its connection had selected when
+//! the request was read.
+//!
+//! SELECT and RKV.USE switch keyspaces, as do AUTH and HELLO for a user with a home keyspace.
+//! Operations in flight keep their original scope.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use rkv_kv::{Keyspace, KeyspaceTable, KvError};
+use rkv_resp::Reply;
+use rkv_resp::acl::Rules;
+use rkv_server::internal_keyspaces::is_internal;
+
+use crate::acl::isolation::check_not_internal;
+use crate::server::Server;
+
+/// The server together with one keyspace.
+#[derive(Clone)]
+pub(crate) struct Scope {
+    server: Arc<Server>,
+    pub(crate) keyspace: Keyspace,
+    /// The name of the keyspace if it is strong. Requests then go to its Raft groups.
+    pub(crate) strong: Option<Arc<str>>,
+    /// Whether the keyspace is internal. The scope then leads to no data.
+    pub(crate) is_internal: bool,
+    /// The table in which the keyspace was looked up.
+    table: Arc<KeyspaceTable>,
+    /// The rules of the connection's user; `None` allows everything.
+    pub(crate) rules: Option<Arc<Rules>>,
+}
+
+impl Scope {
+    /// Returns the scope of the named keyspace. If it does not exist, each request fails with an
+    /// error.
+    pub(crate) fn new(server: &Arc<Server>, name: &str) -> Arc<Scope> {
+        let missing = || Keyspace::missing(name);
+        Scope::of(server, name).unwrap_or_else(|_| Scope::with(server, missing(), None))
+    }
+
+    /// Returns the scope of the named keyspace. Fails if it does not exist.
+    pub(crate) fn of(server: &Arc<Server>, name: &str) -> Result<Arc<Scope>, KvError> {
+        if is_internal(name) {
+            return Ok(Scope::with(server, Keyspace::missing(name), None));
+        }
+        if let Some(strong) = server.strong(name) {
+            return Ok(Scope::with(server, Keyspace::missing(name), Some(strong)));
+        }
+        let table = server.node_core.keyspaces();
+        let keyspace = Keyspace::clone(table.named(name)?);
+        Ok(Scope::with(server, keyspace, None))
+    }
+
+    pub(crate) fn server(&self) -> &Arc<Server> {
+        &self.server
+    }
+
+    /// Returns whether the node is in standalone mode and the keyspace is one of its databases.
+    pub(crate) fn is_standalone_database(&self) -> bool {
+        let config = &self.server.config;
+        config.is_standalone && config.databases.iter().any(|it| *it == *self.keyspace.name)
+    }
+
+    /// Returns the scope of the quorum keyspace that a KEYSPACE option names, or the error reply.
+    pub(crate) fn elsewhere(&self, name: &str) -> Result<Arc<Scope>, Reply> {
+        check_not_internal(name)?;
+        if self.server.strong(name).is_some() {
+            return Err(Reply::error(format!(
+                "ERR '{name}' is a strong keyspace, which does not support this command; use RKV.USE and plain Redis commands"
+            )));
+        }
+        Scope::of(&self.server, name).map_err(|error| Reply::error(error.redis_text()))
+    }
+
+    /// Returns the same keyspace for a user with these rules.
+    pub(crate) fn for_user(&self, rules: Option<Arc<Rules>>) -> Arc<Scope> {
+        Arc::new(Scope {
+            rules,
+            ..self.clone()
+        })
+    }
+
+    /// Returns a function that tells whether a channel is hidden from the connection's user.
+    pub(crate) fn channel_filter(&self) -> impl Fn(&[u8]) -> bool + use<> {
+        let (server, rules) = (self.server.clone(), self.rules.clone());
+        move |channel| server.config.hides_channel(rules.as_deref(), channel)
+    }
+
+    fn with(server: &Arc<Server>, keyspace: Keyspace, strong: Option<Arc<str>>) -> Arc<Scope> {
+        Arc::new(Scope {
+            table: server.node_core.keyspaces(),
+            server: server.clone(),
+            is_internal: is_internal(&keyspace.name),
+            keyspace,
+            strong,
+            rules: None,
+        })
+    }
+
+    /// Returns an updated scope if the keyspace table has changed.
+    pub(crate) fn renewed(&self) -> Option<Arc<Scope>> {
+        let is_current = self.server.node_core.has_keyspaces(&self.table);
+        (!is_current)
+            .then(|| Scope::new(&self.server, &self.keyspace.name).for_user(self.rules.clone()))
+    }
+}
+
+impl Deref for Scope {
+    type Target = Server;
+
+    fn deref(&self) -> &Server {
+        &self.server
+    }
+}

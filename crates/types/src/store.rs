@@ -1,0 +1,12 @@
+//! The ordered key-value table that holds a keyspace, and buffered writes to it.
+//!
+//! - [`key_layout`]: the layout of store keys.
+//! - [`table`]: the read interface.
+//! - [`changes`], `write_index`: buffered writes over a table, and their index.
+//! - [`budget`]: the work and memory that a request may use.
+
+pub mod budget;
+pub mod changes;
+pub mod key_layout;
+pub mod table;
+pub(crate) mod write_index;

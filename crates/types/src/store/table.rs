@@ -1,0 +1,114 @@
+//! The read interface to the store: an ordered key-value table.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use rkv_ring::slot::SLOTS;
+
+use crate::KeyPrefix;
+use crate::store::key_layout;
+
+#[doc(hidden)]
+pub use crate::compat::table_names::*;
+
+/// A store key and its value.
+pub type Entry = (Bytes, Bytes);
+
+/// A storage read failed or returned corrupt data. The evaluation must be aborted.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the store cannot be read: {0}")]
+pub struct ReadError(pub String);
+
+/// An ordered key-value table. It must not change while an evaluation reads it.
+pub trait Table {
+    /// Returns the value of `key`.
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError>;
+
+    /// Calls `see` with the value of `key`, without copying it if the table allows.
+    fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), ReadError> {
+        see(self.get(key)?.as_deref());
+        Ok(())
+    }
+
+    /// Returns the first `max_count` entries in `from..to`, in order. A shorter result means that
+    /// there are no more.
+    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, ReadError>;
+
+    /// Returns the last `max_count` entries in `from..to`, in reverse order. A shorter result means
+    /// that there are no more.
+    fn range_back(&self, from: &[u8], to: &[u8], max_count: usize)
+    -> Result<Vec<Entry>, ReadError>;
+
+    /// Returns the first slot at or after `slot` that may have keys, or `None` if there is none.
+    /// Key scans use it to skip empty slots.
+    fn next_slot(&self, place: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
+        let mut slot = slot;
+        while slot < SLOTS {
+            let (from, _) = place.heads(slot, 0);
+            let (_, end) = place.heads(SLOTS - 1, 0);
+            let Some((first, _)) = self.range(&from, &end, 1)?.pop() else {
+                return Ok(None);
+            };
+            let (found, is_head) = key_layout::slot_of(&first);
+            if is_head {
+                return Ok(Some(found));
+            }
+            slot = found + 1;
+        }
+        Ok(None)
+    }
+}
+
+/// An empty table.
+pub struct EmptyTable;
+
+impl Table for EmptyTable {
+    fn get(&self, _: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        Ok(None)
+    }
+
+    fn range(&self, _: &[u8], _: &[u8], _: usize) -> Result<Vec<Entry>, ReadError> {
+        Ok(Vec::new())
+    }
+
+    fn range_back(&self, _: &[u8], _: &[u8], _: usize) -> Result<Vec<Entry>, ReadError> {
+        Ok(Vec::new())
+    }
+}
+
+impl Table for BTreeMap<Bytes, Bytes> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        Ok(BTreeMap::get(self, key).cloned())
+    }
+
+    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, ReadError> {
+        if from >= to {
+            return Ok(Vec::new());
+        }
+        let entries = BTreeMap::range::<[u8], _>(self, between(from, to));
+        Ok(entries.take(max_count).map(owned).collect())
+    }
+
+    fn range_back(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        max_count: usize,
+    ) -> Result<Vec<Entry>, ReadError> {
+        if from >= to {
+            return Ok(Vec::new());
+        }
+        let entries = BTreeMap::range::<[u8], _>(self, between(from, to));
+        Ok(entries.rev().take(max_count).map(owned).collect())
+    }
+}
+
+/// Returns the bounds of the half-open range `from..to`.
+pub(crate) fn between<'a>(from: &'a [u8], to: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
+    (Bound::Included(from), Bound::Excluded(to))
+}
+
+fn owned((key, value): (&Bytes, &Bytes)) -> Entry {
+    (key.clone(), value.clone())
+}
