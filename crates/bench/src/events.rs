@@ -58,8 +58,8 @@ impl Events {
     pub(crate) fn finish(self) -> io::Result<bool> {
         // If the thread has already exited, the join returns its error.
         let _ = self.finish.send(());
-        let ended = self.thread.join();
-        ended.unwrap_or_else(|_| Err(io::Error::other("the thread that copies events panicked")))
+        let joined = self.thread.join();
+        joined.unwrap_or_else(|_| Err(io::Error::other("the thread that copies events panicked")))
     }
 }
 

@@ -166,7 +166,7 @@ impl KeyChooser {
     }
 
     /// Returns an existing key to read or update.
-    pub(crate) fn known(&mut self, rng: &mut impl Rng) -> u64 {
+    pub(crate) fn existing(&mut self, rng: &mut impl Rng) -> u64 {
         match self.keys {
             Keys::Uniform(n) => rng.random_range(0..n),
             Keys::Sequential(n) => {
@@ -186,7 +186,7 @@ impl KeyChooser {
     pub(crate) fn put(&mut self, operation: u64, rng: &mut impl Rng) -> u64 {
         match self.keys {
             Keys::Latest(_) => self.fresh(operation),
-            _ => self.known(rng),
+            _ => self.existing(rng),
         }
     }
 
@@ -263,12 +263,12 @@ mod tests {
     fn zipfian_favours_first_key_and_stays_in_range() {
         let mut rng = ChaCha8Rng::seed_from_u64(3);
         let mut keys = KeyChooser::new(Keys::Zipfian(1000), ALONE);
-        let chosen: Vec<u64> = (0..20_000).map(|_| keys.known(&mut rng)).collect();
+        let chosen: Vec<u64> = (0..20_000).map(|_| keys.existing(&mut rng)).collect();
         assert!(chosen.iter().all(|number| *number < 1000));
         // The first key's share is 1 / (1 + 1/2^0.99 + ... + 1/1000^0.99).
         let first = chosen.iter().filter(|number| **number == 0).count();
         assert!((2300..2900).contains(&first), "{first}");
-        let one = KeyChooser::new(Keys::Zipfian(1), ALONE).known(&mut rng);
+        let one = KeyChooser::new(Keys::Zipfian(1), ALONE).existing(&mut rng);
         assert_eq!(one, 0);
     }
 
@@ -297,9 +297,9 @@ mod tests {
         );
         assert_eq!((keys.fresh(0), keys.fresh(1)), (11, 13));
         keys.advance(3, 4);
-        assert!((0..100).all(|_| keys.known(&mut rng) < 10));
+        assert!((0..100).all(|_| keys.existing(&mut rng) < 10));
         keys.advance(4, 4);
-        let read: BTreeSet<u64> = (0..500).map(|_| keys.known(&mut rng)).collect();
+        let read: BTreeSet<u64> = (0..500).map(|_| keys.existing(&mut rng)).collect();
         assert!(read.contains(&11) && !read.contains(&13) && read.contains(&9));
         assert_eq!(keys.put(9, &mut rng), 15);
     }
@@ -308,7 +308,7 @@ mod tests {
     fn sequential_wraps_around() {
         let mut rng = ChaCha8Rng::seed_from_u64(5);
         let mut keys = KeyChooser::new(Keys::Sequential(3), ALONE);
-        let chosen: Vec<u64> = (0..5).map(|_| keys.known(&mut rng)).collect();
+        let chosen: Vec<u64> = (0..5).map(|_| keys.existing(&mut rng)).collect();
         assert_eq!(chosen, [0, 1, 2, 0, 1]);
     }
 }

@@ -105,7 +105,7 @@ impl Ledger {
         let mut round = Round {
             start,
             reported: vec![Some(0); start.workers],
-            ended: 0,
+            end_ns: 0,
             first: 0,
             open: VecDeque::new(),
             latencies: self.entries.iter().map(|_| histogram()).collect(),
@@ -119,7 +119,7 @@ impl Ledger {
             }
             round.reported[report.worker] = (!report.is_last).then_some(report.until);
             if report.is_last {
-                round.ended = round.ended.max(report.until);
+                round.end_ns = round.end_ns.max(report.until);
             }
             let reported = round.reported.iter().flatten().min().copied();
             while let Some(until) = reported
@@ -128,11 +128,11 @@ impl Ledger {
                 self.close_window(&mut round, progress)?;
             }
         }
-        let last = round.ended.max(1).div_ceil(SECOND) - 1;
+        let last = round.end_ns.max(1).div_ceil(SECOND) - 1;
         while !round.open.is_empty() || round.first <= round.window_index(last) {
             self.close_window(&mut round, progress)?;
         }
-        self.nanos += round.ended;
+        self.nanos += round.end_ns;
         Ok(round_results(&round))
     }
 
@@ -170,10 +170,10 @@ impl Ledger {
 
     fn record_sample(&mut self, round: &mut Round, sample: &Sample) -> io::Result<()> {
         let index = self.indices[sample.operation as usize];
-        let window = self.window(round, sample.ended);
+        let window = self.window(round, sample.end_ns);
         let recorded = window.latencies[index].record(sample.latency);
         recorded.expect("the histogram resizes automatically");
-        let unix_micros = round.start.unix_micros + sample.ended / 1000;
+        let unix_micros = round.start.unix_micros + sample.end_ns / 1000;
         let latency_micros = (sample.latency + 500) / 1000;
         let files = &mut self.entries[index].files;
         files.single(unix_micros, latency_micros)
@@ -181,7 +181,7 @@ impl Ledger {
 
     fn record_error(&mut self, round: &mut Round, failure: Failure) {
         let index = self.indices[failure.operation as usize];
-        self.window(round, failure.ended).errors[index] += 1;
+        self.window(round, failure.end_ns).errors[index] += 1;
         self.entries[index].errors += 1;
         let mut kind = failure.failed.kind.into_owned();
         if self.errors.len() >= MAX_ERROR_KINDS && !self.errors.contains_key(&kind) {
@@ -193,9 +193,9 @@ impl Ledger {
         *self.errors.entry(kind).or_insert(0) += 1;
     }
 
-    /// Returns the window for an operation that completed at `ended`.
-    fn window<'a>(&mut self, round: &'a mut Round, ended: u64) -> &'a mut Window {
-        let index = round.window_index(ended / SECOND).max(round.first) - round.first;
+    /// Returns the window for an operation that completed at `end_ns`.
+    fn window<'a>(&mut self, round: &'a mut Round, end_ns: u64) -> &'a mut Window {
+        let index = round.window_index(end_ns / SECOND).max(round.first) - round.first;
         while round.open.len() as u64 <= index {
             let fresh = || Window {
                 latencies: self.entries.iter().map(|_| histogram()).collect(),
@@ -209,9 +209,9 @@ impl Ledger {
     fn close_window(&mut self, round: &mut Round, progress: &mut Progress) -> io::Result<()> {
         let begin = round.first * SECOND;
         let end = match round.end_of(round.first) {
-            u64::MAX => round.ended.max(begin + 1),
+            u64::MAX => round.end_ns.max(begin + 1),
             end if round.reported.iter().all(Option::is_none) => {
-                end.min(round.ended.max(begin + 1))
+                end.min(round.end_ns.max(begin + 1))
             }
             end => end,
         };
@@ -239,7 +239,7 @@ impl Ledger {
 
 fn round_results(round: &Round) -> Vec<RoundFigures> {
     let figures = round.latencies.iter().map(|latencies| RoundFigures {
-        per_s: per_s(latencies.len(), round.ended),
+        per_s: per_s(latencies.len(), round.end_ns),
         median: Latencies::of(latencies).median,
     });
     figures.collect()
@@ -257,7 +257,7 @@ struct Round {
     /// The time up to which each worker has reported; `None` once it has finished.
     reported: Vec<Option<u64>>,
     /// When the last worker finished.
-    ended: u64,
+    end_ns: u64,
     /// The index of the first open window, and the open windows.
     first: u64,
     open: VecDeque<Window>,
@@ -297,15 +297,15 @@ mod tests {
 
     const MILLI: u64 = 1_000_000;
 
-    fn report(worker: usize, until: u64, ended: &[u64], is_last: bool) -> Report {
-        let sample = |ended: &u64| Sample {
+    fn report(worker: usize, until: u64, end_ns: &[u64], is_last: bool) -> Report {
+        let sample = |end_ns: &u64| Sample {
             operation: Operation::Get,
-            ended: *ended,
+            end_ns: *end_ns,
             latency: 5 * MILLI,
         };
         Report {
             worker,
-            samples: ended.iter().map(sample).collect(),
+            samples: end_ns.iter().map(sample).collect(),
             failures: Vec::new(),
             until,
             is_last,
@@ -375,7 +375,7 @@ mod tests {
         failed.failures = (0..100)
             .map(|i| Failure {
                 operation: Operation::Get,
-                ended: 2050 * MILLI,
+                end_ns: 2050 * MILLI,
                 failed: Failed::new(format!("kind{i}"), "why"),
             })
             .collect();

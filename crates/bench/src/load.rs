@@ -34,9 +34,9 @@ pub(crate) async fn load(plan: &Plan, target: &Target, pool: &Pool) -> Result<()
         };
         loaders.spawn(loader.run());
     }
-    while let Some(ended) = loaders.join_next().await {
+    while let Some(joined) = loaders.join_next().await {
         let loaded =
-            ended.map_err(|error| BenchError::Failed(format!("loader task failed: {error}")))?;
+            joined.map_err(|error| BenchError::Failed(format!("loader task failed: {error}")))?;
         loaded.map_err(|failed| {
             BenchError::Failed(format!("failed to preload keys: {}", failed.message))
         })?;
@@ -87,7 +87,7 @@ impl Loader {
             let put = put.unwrap_or_else(|_| Err(Failed::new("timeout", "request timed out")));
             match put {
                 Err(_) if attempt < MAX_ATTEMPTS => self.connection.abandon(),
-                ended => return ended,
+                result => return result,
             }
             attempt += 1;
         }

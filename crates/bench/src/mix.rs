@@ -143,7 +143,7 @@ impl FromStr for Mix {
                     "{part:?}: a weight must be a whole number from 1 to {MAX_WEIGHT}, as in put:10"
                 )
             })?;
-            if weights.iter().any(|(known, _)| *known == operation) {
+            if weights.iter().any(|(earlier, _)| *earlier == operation) {
                 return Err(format!("{operation} is listed twice; give it one weight"));
             }
             weights.push((operation, weight));

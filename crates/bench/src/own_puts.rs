@@ -47,8 +47,8 @@ impl OwnPuts {
 
     /// Records the outcome of a put: its value, or `None` if it failed.
     pub(crate) fn end(&mut self, number: u64, expected: Option<ValueRef>) {
-        if let Some(known) = self.expected.get_mut(&number) {
-            *known = expected;
+        if let Some(entry) = self.expected.get_mut(&number) {
+            *entry = expected;
         }
     }
 

@@ -268,7 +268,7 @@ impl Plan {
     }
 
     fn times_error(&self) -> Option<String> {
-        let (is_enough, what) = match self.extent {
+        let (is_enough, problem) = match self.extent {
             RunLength::Duration(duration) => (
                 duration / self.rounds >= Duration::from_millis(1),
                 "--duration must be at least 1ms per round",
@@ -279,7 +279,7 @@ impl Plan {
             ),
         };
         if !is_enough {
-            return Some(what.to_owned());
+            return Some(problem.to_owned());
         }
         let duration = match self.extent {
             RunLength::Duration(duration) => duration,

@@ -35,7 +35,7 @@ impl Progress {
     }
 
     /// Prints a message on its own line.
-    pub(crate) fn note(&mut self, text: &str) {
+    pub(crate) fn announce(&mut self, text: &str) {
         self.end_line();
         self.print(&format!("{text}\n"));
     }

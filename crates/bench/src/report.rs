@@ -17,11 +17,11 @@ const MAX_REPORT_LEN: usize = 1024;
 /// measurements.
 pub(crate) const MAX_QUEUED_REPORTS: usize = 1024;
 
-/// A successful operation. Times are in nanoseconds; `ended` counts from the start of recording.
+/// A successful operation. Times are in nanoseconds; `end_ns` counts from the start of recording.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sample {
     pub(crate) operation: Operation,
-    pub(crate) ended: u64,
+    pub(crate) end_ns: u64,
     pub(crate) latency: u64,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct Sample {
 #[derive(Debug, Clone)]
 pub(crate) struct Failure {
     pub(crate) operation: Operation,
-    pub(crate) ended: u64,
+    pub(crate) end_ns: u64,
     pub(crate) failed: Failed,
 }
 
@@ -74,16 +74,16 @@ impl Reporter {
         now: Instant,
         result: Result<(), Failed>,
     ) {
-        let ended = self.nanos_since_start(now);
+        let end_ns = self.nanos_since_start(now);
         match result {
             Ok(()) => self.samples.push(Sample {
                 operation,
-                ended,
+                end_ns,
                 latency: now.saturating_duration_since(from).as_nanos() as u64,
             }),
             Err(failed) => self.failures.push(Failure {
                 operation,
-                ended,
+                end_ns,
                 failed,
             }),
         }

@@ -69,7 +69,7 @@ pub fn run(plan: &Plan) -> Result<Finished, BenchError> {
     {
         let file = plan.events.as_deref().unwrap_or(Path::new(""));
         let text = format!("no events: {} was never created", file.display());
-        bench.progress.note(&text);
+        bench.progress.announce(&text);
     }
     let finished = executed.and_then(|()| bench.close());
     // Do not wait for connections that hang.
@@ -183,7 +183,7 @@ impl<'a> Bench<'a> {
         {
             let count = self.plan.keys.count();
             self.progress
-                .note(&format!("loading {count} keys into {}", side.name));
+                .announce(&format!("loading {count} keys into {}", side.name));
             let loading = load(self.plan, &side.target, &self.pool);
             let loaded = self.runtime.block_on(async {
                 tokio::select! {
@@ -205,8 +205,8 @@ impl<'a> Bench<'a> {
             _ => &mut self.side,
         };
         if plan.against.is_some() {
-            let (number, of) = (round + 1, plan.rounds);
-            self.progress.label = format!("{} {number}/{of} ", side.name);
+            let (number, rounds) = (round + 1, plan.rounds);
+            self.progress.label = format!("{} {number}/{rounds} ", side.name);
         }
         let connecting = async {
             let mut connections = Vec::new();
@@ -218,7 +218,7 @@ impl<'a> Bench<'a> {
         let connections = self.runtime.block_on(connecting)?;
         if !plan.warmup.is_zero() {
             let text = format!("{}warm-up {:?}", self.progress.label, plan.warmup);
-            self.progress.note(&text);
+            self.progress.announce(&text);
         }
         let (begin, begin_unix) = (Instant::now(), SystemTime::now());
         let extent = plan.extent_of(round);
@@ -256,9 +256,9 @@ impl<'a> Bench<'a> {
         let figures = side.ledger.round(start, receiver, &mut self.progress);
         side.not_begun += schedule.not_begun(Instant::now());
         stopper.abort();
-        let ended = self.runtime.block_on(workers.join_all());
+        let results = self.runtime.block_on(workers.join_all());
         side.rounds.push(figures?);
-        ended.into_iter().collect::<io::Result<()>>()?;
+        results.into_iter().collect::<io::Result<()>>()?;
         let has_failed = side.ledger.has_errors();
         self.shut_down = plan.shutdown_on_error && has_failed;
         Ok(())
@@ -316,14 +316,14 @@ fn ratios(plan: &Plan, side: &Side, other: &Side) -> BTreeMap<&'static str, Rati
         // Both targets serve the offered rate unless overloaded, so compare latency instead.
         Mode::Rate(_) => theirs.median / ours.median,
     };
-    let of = match plan.mode {
+    let measure = match plan.mode {
         Mode::Max => "throughput",
         Mode::Rate(_) => "median latency",
     };
     let of_operation = |(index, operation): (usize, Operation)| {
         let rounds = side.rounds.iter().zip(&other.rounds);
         let ratios = rounds.map(|(ours, theirs)| ratio(&ours[index], &theirs[index]));
-        Some((operation.name(), Ratio::new(of, ratios.collect())?))
+        Some((operation.name(), Ratio::new(measure, ratios.collect())?))
     };
     let operations = plan.mix.operations().enumerate();
     operations.filter_map(of_operation).collect()

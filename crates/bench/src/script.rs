@@ -28,7 +28,7 @@ pub(crate) struct Script {
     keys: KeyChooser,
     values: Values,
     /// Present only if the mix includes `get-own-puts`.
-    own: Option<OwnPuts>,
+    own_puts: Option<OwnPuts>,
     /// Maximum number of in-flight operations of this worker.
     max_in_flight: u64,
     begun: u64,
@@ -46,7 +46,7 @@ impl Script {
             mix: plan.mix.clone(),
             keys: KeyChooser::new(plan.keys, id),
             values: plan.values,
-            own: reads_own.then(|| OwnPuts::new(plan.workers)),
+            own_puts: reads_own.then(|| OwnPuts::new(plan.workers)),
             max_in_flight: plan.pipeline as u64,
             begun: 0,
         }
@@ -66,7 +66,7 @@ impl Script {
             },
             Operation::Put => (sampled, self.put()),
             Operation::Insert => (sampled, self.keys.fresh(begun)),
-            _ => (sampled, self.keys.known(&mut self.rng)),
+            _ => (sampled, self.keys.existing(&mut self.rng)),
         };
         Action {
             operation,
@@ -77,27 +77,29 @@ impl Script {
 
     /// Records the outcome of a put: its value if it was acknowledged, otherwise `None`.
     pub(crate) fn put_ended(&mut self, number: u64, expected: Option<ValueRef>) {
-        if let Some(own) = &mut self.own {
-            own.end(number, expected);
+        if let Some(own_puts) = &mut self.own_puts {
+            own_puts.end(number, expected);
         }
     }
 
     /// Returns the expected value of a key that this worker has put, if known.
     pub(crate) fn expected(&self, number: u64) -> Option<ValueRef> {
-        self.own.as_ref().and_then(|own| own.expected(number))
+        self.own_puts
+            .as_ref()
+            .and_then(|own_puts| own_puts.expected(number))
     }
 
     fn own_put(&mut self) -> Option<u64> {
-        self.own.as_ref()?.any(&mut self.rng)
+        self.own_puts.as_ref()?.any(&mut self.rng)
     }
 
     fn put(&mut self) -> u64 {
         let number = self.keys.put(self.begun - 1, &mut self.rng);
-        let Some(own) = &mut self.own else {
+        let Some(own_puts) = &mut self.own_puts else {
             return number;
         };
         let number = self.keys.owned(number);
-        own.begin(number, &mut self.rng);
+        own_puts.begin(number, &mut self.rng);
         number
     }
 }

@@ -197,7 +197,7 @@ impl Worker {
             let expected = action.value.filter(|_| result.is_ok());
             self.script.put_ended(action.number, expected);
         }
-        let ended = match (action.operation, result) {
+        let outcome = match (action.operation, result) {
             (_, Err(failed)) => Err(failed),
             (Operation::ReadModifyWrite, Ok(Response::Got(Some(_)))) if step == Step::First => {
                 return;
@@ -222,7 +222,7 @@ impl Worker {
             }
             _ => Ok(()),
         };
-        self.end(i, ended);
+        self.end(i, outcome);
     }
 
     fn end(&mut self, i: usize, result: Result<(), Failed>) {

@@ -89,9 +89,9 @@ pub struct Response(pub String);
 impl Response {
     /// Parses the body as JSON.
     pub(crate) fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        serde_json::from_str(&self.0).map_err(|why| {
+        serde_json::from_str(&self.0).map_err(|cause| {
             Failure::internal(format!(
-                "failed to parse the node's response ({why}): {}",
+                "failed to parse the node's response ({cause}): {}",
                 self.0
             ))
         })
@@ -201,7 +201,7 @@ impl Node {
             request = request.header("Authorization", format!("Bearer {token}"));
         }
         let request = request.config().timeout_global(Some(timeout)).build();
-        self.answer(request.call(), Effect::Reads)
+        self.receive(request.call(), Effect::Reads)
     }
 
     /// Sends a GET request and parses the response.
@@ -241,7 +241,7 @@ impl Node {
             request = request.header("Authorization", format!("Bearer {token}"));
         }
         let request = request.config().timeout_global(Some(timeout)).build();
-        self.answer(request.send_json(body), effect)
+        self.receive(request.send_json(body), effect)
     }
 
     /// Sends a GET request and returns a reader for a response body of any length.
@@ -264,7 +264,7 @@ impl Node {
         let outcome = config.build().call();
         let response = outcome.map_err(|error| self.failed(&error, Effect::Reads))?;
         if !response.status().is_success() {
-            let error = self.answer(Ok(response), Effect::Reads).err();
+            let error = self.receive(Ok(response), Effect::Reads).err();
             return Err(error.unwrap_or_else(|| Failure::internal("the response has no body")));
         }
         let body = response.into_body().into_with_config();
@@ -287,10 +287,10 @@ impl Node {
             request = request.header("Authorization", format!("Bearer {token}"));
         }
         let request = request.config().timeout_global(Some(timeout)).build();
-        self.answer(request.send(lines), Effect::Writes)
+        self.receive(request.send(lines), Effect::Writes)
     }
 
-    fn answer(
+    fn receive(
         &self,
         outcome: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
         effect: Effect,
@@ -317,15 +317,15 @@ impl Node {
 
     fn failed(&self, error: &ureq::Error, effect: Effect) -> Failure {
         let base = &self.base;
-        if let Some(why) = trust::describe_error(error) {
-            let message = format!("TLS connection to {base} failed: {why}");
+        if let Some(description) = trust::describe_error(error) {
+            let message = format!("TLS connection to {base} failed: {description}");
             return Failure::new(Kind::Unreachable, "tls", message);
         }
         match error {
             ureq::Error::Timeout(ureq::Timeout::Connect | ureq::Timeout::Resolve)
             | ureq::Error::ConnectionFailed
             | ureq::Error::HostNotFound => self.unreachable(&error.to_string()),
-            ureq::Error::Io(why) if why.kind() == std::io::ErrorKind::ConnectionRefused => {
+            ureq::Error::Io(cause) if cause.kind() == std::io::ErrorKind::ConnectionRefused => {
                 self.unreachable("connection refused")
             }
             ureq::Error::BadUri(_) | ureq::Error::Http(_) | ureq::Error::TlsRequired => {
@@ -340,11 +340,11 @@ impl Node {
                 json!({"maybe_applied": effect == Effect::Writes}),
             ),
             _ => match port::describe_listener(base) {
-                Some(found) => Failure::new(
+                Some(listener) => Failure::new(
                     Kind::Unreachable,
                     "connection",
                     format!(
-                        "{base} is {found}: --node (or RKV_NODE) must be the node's HTTP \
+                        "{base} is {listener}: --node (or RKV_NODE) must be the node's HTTP \
                          address (`listen.http`), by default \
                          http://127.0.0.1:8098"
                     ),
@@ -360,12 +360,12 @@ impl Node {
         }
     }
 
-    fn unreachable(&self, why: &str) -> Failure {
+    fn unreachable(&self, reason: &str) -> Failure {
         Failure::new(
             Kind::Unreachable,
             "connect",
             format!(
-                "cannot reach the node at {}: {why}. Is it running, and is --node (or RKV_NODE) its HTTP address?",
+                "cannot reach the node at {}: {reason}. Is it running, and is --node (or RKV_NODE) its HTTP address?",
                 self.base
             ),
         )

@@ -249,7 +249,7 @@ fn backup_keyspace(
     let writer = BackupWriter::begin(dir, &name, stored, begun_ms, CheckpointInterval::default())?;
     if writer.taken_at_ms() != begun_ms {
         let since = time_format::timestamp(writer.taken_at_ms());
-        global.output().note(&format!(
+        global.output().inform(&format!(
             "{name}: resuming the backup started on {since} UTC"
         ));
     }
@@ -366,15 +366,15 @@ pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Fa
         }
     }
     let to = |name: &String| args.name.clone().unwrap_or_else(|| name.clone());
-    let listed: Keyspaces = node.get_json("/v1/keyspaces")?;
+    let catalog: Keyspaces = node.get_json("/v1/keyspaces")?;
     for (name, _) in &keyspaces {
-        ensure_not_importing(&node, &listed, &to(name))?;
+        ensure_not_importing(&node, &catalog, &to(name))?;
     }
     // Nothing is created before all user state has passed its checks.
     for (name, stored) in keyspaces.iter().filter(|(_, it)| is_user_state(it)) {
         let to = to(name);
-        user_state::check(&node, &listed, &dir, (&to, stored))?;
-        if listed.exports(&to) && !args.overwrite {
+        user_state::check(&node, &catalog, &dir, (&to, stored))?;
+        if catalog.exports(&to) && !args.overwrite {
             ensure_empty(&node, &to)?;
         }
     }
@@ -382,14 +382,14 @@ pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Fa
         prepare(&node, &to(name), stored, args.overwrite)?;
     }
     for (name, stored) in &keyspaces {
-        user_state::register(&node, &listed, (&to(name), stored))?;
+        user_state::register(&node, &catalog, (&to(name), stored))?;
         restore_quorum(&node, &to(name), stored)?;
     }
     let (mut rate, mut results, mut text) = (RateLimiter::of(args.rate), Vec::new(), String::new());
     for (name, stored) in &keyspaces {
         let (to, taken_at_ms) = (to(name), stored.taken_at_ms().unwrap_or(0));
         let sent = restore_keyspace(global, &node, &dir, stored, &to, &mut rate)?;
-        if sent.keys > 0 && listed.keyspaces.iter().all(|it| it.name != to) {
+        if sent.keys > 0 && catalog.keyspaces.iter().all(|it| it.name != to) {
             user_state::restore_policy(&node, &to, stored)?;
         }
         text.push_str(&format!(
@@ -399,7 +399,7 @@ pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Fa
             sent.losses()
         ));
         results.push(
-            json!({"name": to, "keys": sent.keys, "ended": sent.ended, "evicted": sent.evicted, "taken_at_ms": taken_at_ms}),
+            json!({"name": to, "keys": sent.keys, "ended": sent.expired, "evicted": sent.evicted, "taken_at_ms": taken_at_ms}),
         );
     }
     let omitted = dir.omitted(args.keyspace.as_ref());
@@ -435,9 +435,9 @@ fn prepare(
 }
 
 /// Fails if a live migration is writing the keyspace, which would reject the restore midway.
-fn ensure_not_importing(node: &Node, listed: &Keyspaces, name: &str) -> Result<(), Failure> {
+fn ensure_not_importing(node: &Node, catalog: &Keyspaces, name: &str) -> Result<(), Failure> {
     let is_target = |it: &Keyspace| it.name == name && it.rule == "strong";
-    if !listed.keyspaces.iter().any(is_target) {
+    if !catalog.keyspaces.iter().any(is_target) {
         return Ok(());
     }
     let position = match retry(|| node.get("/v1/import/position", &[("keyspace", name)])) {
@@ -504,7 +504,7 @@ fn restore_keyspace(
     let mut progress = Progress::of(global, format!("restored {to}"));
     let mut layers = Layers::open(dir, &stored.layers, 0, KeyOrder::of(&stored.rule))?;
     let mut sender = Sender::to(node, to);
-    while layers.place().is_some() {
+    while layers.next_sort_key().is_some() {
         layers.take(&mut |line| {
             rate.spend(line.len());
             sender.push(None, line)

@@ -148,7 +148,7 @@ pub(crate) fn bench(global: &Global, args: BenchArgs) -> Result<Outcome, Failure
     let finished = rkv_bench::run(&plan).map_err(failure)?;
     let summary = &finished.summary;
     let document = serde_json::to_string(summary)
-        .map_err(|why| Failure::internal(format!("summary: {why}")))?;
+        .map_err(|error| Failure::internal(format!("summary: {error}")))?;
     output.result(&document, || report(summary))?;
     let only_errors =
         summary.figures.failed() > 0 && summary.figures.operations.values().all(|it| it.n == 0);
@@ -222,8 +222,9 @@ impl BenchArgs {
         let Some(path) = &self.secret_file else {
             return Ok(None);
         };
-        let text = rkv_config::text::read_secret(path)
-            .map_err(|why| Failure::usage(format!("--secret-file {}: {why}", path.display())))?;
+        let text = rkv_config::text::read_secret(path).map_err(|error| {
+            Failure::usage(format!("--secret-file {}: {error}", path.display()))
+        })?;
         Ok(Some(text))
     }
 
@@ -385,7 +386,7 @@ mod tests {
 
     #[test]
     fn invalid_flags_are_rejected_before_the_run() {
-        for (line, why) in [
+        for (line, expected) in [
             ("--driver http", "native, redis, quorum or strong"),
             ("--target nowhere", "host:port"),
             ("--mode fast", "rate:N"),
@@ -417,7 +418,7 @@ mod tests {
             ("--against here", "host:port"),
         ] {
             let error = plan(line).unwrap_err();
-            assert!(error.contains(why), "{line}: {error}");
+            assert!(error.contains(expected), "{line}: {error}");
         }
     }
 

@@ -17,9 +17,9 @@ const JOIN_PATH: &str = "/v1/cluster/join";
 
 /// `rkv cluster join PEER`.
 pub(crate) fn join(global: &Global, peer: &str) -> Result<Outcome, Failure> {
-    keys::address(peer).map_err(|why| {
+    keys::address(peer).map_err(|problem| {
         Failure::usage(format!(
-            "PEER {why}: use the node's peer address, not its HTTP address"
+            "PEER {problem}: use the node's peer address, not its HTTP address"
         ))
     })?;
     let request = JoinRequest {
@@ -38,13 +38,13 @@ fn stage(
     describe: impl FnOnce(&Change) -> String,
 ) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
-    let answer = node.post(path, request, RESPONSE_TIMEOUT)?;
-    let staged: Staged = answer.read()?;
-    output.result(&answer.0, || {
+    let response = node.post(path, request, RESPONSE_TIMEOUT)?;
+    let staged: Staged = response.read()?;
+    output.result(&response.0, || {
         format!("Success: staged {}\n", describe(&staged.staged))
     })?;
     // A joining node is not a member yet, so it does not know the cluster's plan.
-    output.note(match path {
+    output.inform(match path {
         JOIN_PATH => "review the plan on a member of that cluster: rkv cluster plan",
         _ => "review the plan: rkv cluster plan",
     });
@@ -125,21 +125,21 @@ pub(crate) fn resize(global: &Global, partitions: u16) -> Result<Outcome, Failur
 /// `rkv cluster down NODE`.
 pub(crate) fn down(global: &Global, node: String) -> Result<Outcome, Failure> {
     let (client, output) = (global.node()?, global.output());
-    let answer = client.post("/v1/cluster/down", &NodeRequest { node }, RESPONSE_TIMEOUT)?;
-    let marked: MarkedDown = answer.read()?;
-    output.result(&answer.0, || {
+    let response = client.post("/v1/cluster/down", &NodeRequest { node }, RESPONSE_TIMEOUT)?;
+    let marked: MarkedDown = response.read()?;
+    output.result(&response.0, || {
         format!("Success: {} marked as down\n", marked.down)
     })?;
-    output.note("the mark is cleared automatically when the node rejoins");
+    output.inform("the mark is cleared automatically when the node rejoins");
     Ok(Outcome::Done)
 }
 
 /// `rkv cluster cancel`.
 pub(crate) fn cancel(global: &Global) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
-    let answer = node.post("/v1/cluster/cancel", &json!({}), RESPONSE_TIMEOUT)?;
-    let cancelled: Cancelled = answer.read()?;
-    output.result(&answer.0, || match cancelled.cancelled {
+    let response = node.post("/v1/cluster/cancel", &json!({}), RESPONSE_TIMEOUT)?;
+    let cancelled: Cancelled = response.read()?;
+    output.result(&response.0, || match cancelled.cancelled {
         0 => "There were no transfers to cancel\n".to_owned(),
         1 => "Cancelled 1 transfer; its replica stays on its current node\n".to_owned(),
         count => {
@@ -160,9 +160,9 @@ pub(crate) fn recover(
         without,
         accept_data_loss,
     };
-    let answer = node.post("/v1/cluster/recover", &request, RESPONSE_TIMEOUT)?;
-    let recovered: Recovered = answer.read()?;
-    output.result(&answer.0, || match recovered.without.is_empty() {
+    let response = node.post("/v1/cluster/recover", &request, RESPONSE_TIMEOUT)?;
+    let recovered: Recovered = response.read()?;
+    output.result(&response.0, || match recovered.without.is_empty() {
         true => "Success: strong keyspaces continue from their surviving replicas\n".to_owned(),
         false => format!(
             "Success: the cluster continues without {}, epoch {}\n",
@@ -170,47 +170,47 @@ pub(crate) fn recover(
             recovered.epoch
         ),
     })?;
-    output.note("wait for the replicas to be rebuilt: rkv cluster wait");
+    output.inform("wait for the replicas to be rebuilt: rkv cluster wait");
     Ok(Outcome::Done)
 }
 
 /// `rkv cluster commit [--plan ID]`.
 pub(crate) fn commit(global: &Global, plan: Option<String>) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
-    let answer = node.post(
+    let response = node.post(
         "/v1/cluster/commit",
         &CommitRequest { plan },
         RESPONSE_TIMEOUT,
     )?;
-    let committed: Committed = answer.read()?;
-    output.result(&answer.0, || {
+    let committed: Committed = response.read()?;
+    output.result(&response.0, || {
         format!(
             "Cluster changes committed: plan {}, epoch {}\n",
             committed.plan, committed.epoch
         )
     })?;
-    output.note("wait for the transfers to complete: rkv cluster wait");
+    output.inform("wait for the transfers to complete: rkv cluster wait");
     Ok(Outcome::Done)
 }
 
 /// `rkv cluster handoff [pause|resume|limit N]`. Without a subcommand, shows the current settings.
 pub(crate) fn handoff(global: &Global, change: Option<HandoffRequest>) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
-    let answer = match change {
+    let response = match change {
         Some(change) => node.post("/v1/cluster/handoff", &change, RESPONSE_TIMEOUT)?,
         None => node.get("/v1/cluster/handoff", &[])?,
     };
-    let setting: HandoffSetting = answer.read()?;
-    output.result(&answer.0, || table::handoff(&setting))?;
+    let setting: HandoffSetting = response.read()?;
+    output.result(&response.0, || table::handoff(&setting))?;
     Ok(Outcome::Done)
 }
 
 /// `rkv cluster bootstrap`.
 pub(crate) fn bootstrap(global: &Global) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
-    let answer = node.post("/v1/cluster/bootstrap", &json!({}), RESPONSE_TIMEOUT)?;
-    let bootstrapped: Bootstrapped = answer.read()?;
-    output.result(&answer.0, || match bootstrapped.changed {
+    let response = node.post("/v1/cluster/bootstrap", &json!({}), RESPONSE_TIMEOUT)?;
+    let bootstrapped: Bootstrapped = response.read()?;
+    output.result(&response.0, || match bootstrapped.changed {
         true => "Success: the node serves as a new cluster\n".to_owned(),
         false => "The node already serves requests\n".to_owned(),
     })?;
@@ -220,9 +220,9 @@ pub(crate) fn bootstrap(global: &Global) -> Result<Outcome, Failure> {
 /// `rkv cluster clear`.
 pub(crate) fn clear(global: &Global) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
-    let answer = node.post("/v1/cluster/clear", &json!({}), RESPONSE_TIMEOUT)?;
-    let cleared: Cleared = answer.read()?;
-    output.result(&answer.0, || match cleared.cleared.len() {
+    let response = node.post("/v1/cluster/clear", &json!({}), RESPONSE_TIMEOUT)?;
+    let cleared: Cleared = response.read()?;
+    output.result(&response.0, || match cleared.cleared.len() {
         0 => "There were no staged changes\n".to_owned(),
         count => format!("Cleared staged cluster changes: {count}\n"),
     })?;

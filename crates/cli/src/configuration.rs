@@ -20,7 +20,7 @@ pub(crate) fn check(global: &Global, sources: &Sources) -> Result<Outcome, Failu
     let security = config.security_warnings();
     let notes = loaded.notes.iter().chain(&weak).chain(&expiry);
     for note in notes.chain(&security) {
-        global.output().note(&format!("note: {note}"));
+        global.output().inform(&format!("note: {note}"));
     }
     let from = match &sources.file {
         Some(path) => path.display().to_string(),
@@ -50,7 +50,7 @@ pub(crate) fn from_redis(global: &Global, file: &Path) -> Result<Outcome, Failur
     document["ok"] = true.into();
     output.result(&document.to_string(), || conversion.toml.clone())?;
     if !output.is_json() {
-        report(&conversion).iter().for_each(|it| output.note(it));
+        report(&conversion).iter().for_each(|it| output.inform(it));
     }
     Ok(Outcome::Done)
 }

@@ -59,7 +59,9 @@ pub(crate) fn run(output: &Output, backend: BackendKind, keep: bool) -> Result<O
     let mut temp_dir = tempfile::Builder::new()
         .prefix("rkv-demo-")
         .tempdir()
-        .map_err(|why| Failure::internal(format!("cannot create a temporary directory: {why}")))?;
+        .map_err(|error| {
+            Failure::internal(format!("cannot create a temporary directory: {error}"))
+        })?;
     let dir = temp_dir.path().to_owned();
     let nodes = Nodes::configure(&dir, backend)?;
     nodes.kill_on_signal((!keep).then(|| dir.clone()))?;
@@ -145,16 +147,17 @@ impl Demo<'_> {
     /// Prints and records a check with its observed result. Fails unless `passed` is set.
     fn check(
         &mut self,
-        what: &str,
+        description: &str,
         observed: impl std::fmt::Display,
         passed: bool,
     ) -> Result<(), Failure> {
         let (observed, word) = (observed.to_string(), if passed { "ok" } else { "FAILED" });
         let at = self.begun.elapsed().as_secs_f64();
-        self.output
-            .report(&format!("  {at:5.1} s  {word:<6}  {what}: {observed}"));
+        self.output.report(&format!(
+            "  {at:5.1} s  {word:<6}  {description}: {observed}"
+        ));
         self.steps
-            .push(json!({"check": what, "figure": observed, "held": passed, "at_s": at}));
+            .push(json!({"check": description, "figure": observed, "held": passed, "at_s": at}));
         if passed {
             Ok(())
         } else {
@@ -238,12 +241,12 @@ impl Demo<'_> {
             observed,
             plan.plan.is_some() && !plan.transfers.is_empty(),
         )?;
-        let answer = api.post(
+        let response = api.post(
             "/v1/cluster/commit",
             &CommitRequest { plan: plan.plan },
             RESPONSE_TIMEOUT,
         )?;
-        let committed: Committed = answer.read()?;
+        let committed: Committed = response.read()?;
         self.check("committed", format!("epoch {}", committed.epoch), true)?;
         let begun = Instant::now();
         let (status, _) = show::settled(&api, SETTLE_TIMEOUT, self.output)?;
@@ -258,8 +261,8 @@ impl Demo<'_> {
     fn check_ring(&mut self) -> Result<(), Failure> {
         let members: Members = self.nodes.api(0).get_json("/v1/cluster/members")?;
         let ring: RingTable = self.nodes.api(0).get_json("/v1/cluster/ring")?;
-        let shown = table::membership(&members.members) + &table::ring(&ring);
-        self.output.report(shown.trim_end());
+        let tables = table::membership(&members.members) + &table::ring(&ring);
+        self.output.report(tables.trim_end());
         let valid = members
             .members
             .iter()
@@ -335,12 +338,12 @@ impl Demo<'_> {
     fn ping(&mut self) -> Result<(), Failure> {
         let mut answers = Vec::new();
         for sent in [3, 5, 7] {
-            let answer = self.nodes.api(0).query(
+            let response = self.nodes.api(0).query(
                 "/v1/ping",
                 &PingRequest { value: sent },
                 RESPONSE_TIMEOUT,
             )?;
-            let pong: Pong = answer.read()?;
+            let pong: Pong = response.read()?;
             answers.push((
                 pong.pong == sent + 1,
                 format!(
@@ -507,7 +510,7 @@ impl Demo<'_> {
             .partition(|(begun, _)| allowed.contains(begun));
         let first = late
             .first()
-            .map(|(_, why)| format!(", first: {why}"))
+            .map(|(_, error)| format!(", first: {error}"))
             .unwrap_or_default();
         let observed = format!(
             "{} (and {} within {DETECTION:?} of the kill){first}",
@@ -518,7 +521,7 @@ impl Demo<'_> {
         let first = results
             .stale
             .first()
-            .map(|what| format!(", first: {what}"))
+            .map(|example| format!(", first: {example}"))
             .unwrap_or_default();
         self.check(
             "reads that missed an acknowledged write",
@@ -543,12 +546,12 @@ impl Demo<'_> {
                         .is_some_and(|it| counter.allows(it)),
                 );
             }
-            let what = format!(
+            let description = format!(
                 "load keys with the correct value at {}",
                 self.nodes.info(i).name
             );
             self.check(
-                &what,
+                &description,
                 format!("{correct} of {}", counters.len()),
                 correct == counters.len(),
             )?;
@@ -579,11 +582,15 @@ impl Demo<'_> {
             equal == sample.len(),
         )?;
         let correct = self.readable(VICTIM)?;
-        let what = format!(
+        let description = format!(
             "initial writes readable from {}",
             self.nodes.info(VICTIM).name
         );
-        self.check(&what, format!("{correct} of {KEYS}"), correct == KEYS)
+        self.check(
+            &description,
+            format!("{correct} of {KEYS}"),
+            correct == KEYS,
+        )
     }
 
     fn stop_nodes(&mut self) -> Result<(), Failure> {
@@ -608,9 +615,9 @@ impl Demo<'_> {
     ) -> Result<T, Failure> {
         let until = Instant::now() + POLL_TIMEOUT;
         loop {
-            let answer = fetch()?;
-            if passed(&answer) || Instant::now() >= until {
-                return Ok(answer);
+            let observed = fetch()?;
+            if passed(&observed) || Instant::now() >= until {
+                return Ok(observed);
             }
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -625,8 +632,8 @@ fn value(i: usize) -> String {
     format!("value of {i}")
 }
 
-fn connection_failure(why: std::io::Error) -> Failure {
-    Failure::internal(format!("lost the Redis connection: {why}"))
+fn connection_failure(error: std::io::Error) -> Failure {
+    Failure::internal(format!("lost the Redis connection: {error}"))
 }
 
 /// Returns whether an RKV.REPLICAS reply shows three values with the same version and digest on

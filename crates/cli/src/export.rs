@@ -125,18 +125,18 @@ impl<'a> ExportStream<'a> {
         };
         self.line.clear();
         let read = response.read_until(b'\n', &mut self.line);
-        let why = match read {
+        let cause = match read {
             Ok(_) if self.line.ends_with(b"\n") => return Ok(()),
             Ok(_) => "the response was truncated".to_owned(),
-            Err(why) => why.to_string(),
+            Err(error) => error.to_string(),
         };
-        let text = format!("lost the connection to the node: {why}");
+        let text = format!("lost the connection to the node: {cause}");
         Err(Failure::new(Kind::Unreachable, "connection", text))
     }
 }
 
-fn parse_failure(why: serde_json::Error) -> Failure {
-    Failure::internal(format!("failed to parse the node's response: {why}"))
+fn parse_failure(error: serde_json::Error) -> Failure {
+    Failure::internal(format!("failed to parse the node's response: {error}"))
 }
 
 /// Returns whether retrying the request may succeed.
@@ -216,18 +216,18 @@ impl Read for IdleTimeoutReader {
 /// Periodically prints the progress of a long operation.
 pub(crate) struct Progress<'a> {
     global: &'a Global,
-    what: String,
+    label: String,
     last_report: Instant,
     /// The keys and bytes at which the clock was last read.
     checked: (u64, u64),
 }
 
 impl Progress<'_> {
-    pub(crate) fn of(global: &Global, what: String) -> Progress<'_> {
+    pub(crate) fn of(global: &Global, label: String) -> Progress<'_> {
         let last_report = Instant::now();
         Progress {
             global,
-            what,
+            label,
             last_report,
             checked: (0, 0),
         }
@@ -243,10 +243,10 @@ impl Progress<'_> {
         self.checked = (keys, bytes);
         if self.last_report.elapsed() >= PROGRESS_INTERVAL {
             self.last_report = Instant::now();
-            let (what, size) = (&self.what, table::bytes(bytes));
+            let (label, size) = (&self.label, table::bytes(bytes));
             self.global
                 .output()
-                .note(&format!("{what}: {keys} keys, {size}"));
+                .inform(&format!("{label}: {keys} keys, {size}"));
         }
     }
 }
@@ -275,11 +275,11 @@ fn write_lines(
 ) -> Result<Outcome, Failure> {
     // The file may hold an earlier export: keep it if the node rejects the request.
     let mut next = stream.next_item()?;
-    let cannot = |why: io::Error| {
-        let text = match why.kind() {
+    let cannot = |error: io::Error| {
+        let text = match error.kind() {
             // The reader closed the pipe (`| head`), which needs no error message.
             io::ErrorKind::BrokenPipe => String::new(),
-            _ => format!("cannot write to {}: {why}", file.display()),
+            _ => format!("cannot write to {}: {error}", file.display()),
         };
         Failure::new(Kind::Internal, "output", text)
     };
@@ -314,7 +314,7 @@ fn write_lines(
         table::bytes(bytes)
     );
     if is_stdout {
-        output.note(&text);
+        output.inform(&text);
         return Ok(Outcome::Done);
     }
     let document = json!({"ok": true, "keyspace": keyspace, "file": PathBuf::from(file), "keys": keys, "bytes": bytes});

@@ -119,7 +119,7 @@ impl RedisAccess {
     /// Returns the password of the file, else that of the URL, else that of the environment.
     fn password(&self, global: &Global, in_url: Option<String>) -> Result<Option<String>, Failure> {
         if in_url.is_some() {
-            global.output().note(
+            global.output().inform(
                 "warning: a password in --redis is visible in the process list: use \
                  --redis-password-file or RKV_IMPORT_PASSWORD",
             );
@@ -128,20 +128,20 @@ impl RedisAccess {
             let variable = std::env::var("RKV_IMPORT_PASSWORD").ok();
             return Ok(in_url.or(variable.filter(|it| !it.is_empty())));
         };
-        let why = match rkv_config::text::read_secret(path) {
+        let problem = match rkv_config::text::read_secret(path) {
             Ok(password) if !password.is_empty() => return Ok(Some(password)),
             Ok(_) => "the file is empty".to_owned(),
-            Err(why) => why.to_string(),
+            Err(error) => error.to_string(),
         };
         let path = path.display();
         Err(Failure::usage(format!(
-            "--redis-password-file {path}: {why}"
+            "--redis-password-file {path}: {problem}"
         )))
     }
 
     fn files(self) -> Files {
         let source = |name, path| Source { name, path };
-        let own = self.redis_cert_file.zip(self.redis_key_file);
+        let identity = self.redis_cert_file.zip(self.redis_key_file);
         Files {
             authorities: self
                 .redis_ca_file
@@ -174,7 +174,7 @@ pub(crate) fn import(
     }
     if let Some(url) = from.redis {
         let mut address = redis::Address::parse(&url)
-            .map_err(|why| Failure::usage(format!("invalid --redis URL: {why}")))?;
+            .map_err(|problem| Failure::usage(format!("invalid --redis URL: {problem}")))?;
         address.password = access.password(global, address.password.take())?;
         if options.live.is_live() {
             return follow::run(global, (address, access.files()), keyspace, &options.live);
@@ -199,7 +199,7 @@ fn import_lines(global: &Global, target: Target<'_>, file: &Path) -> Result<Outc
         // A wrong file is reported even if the node is down.
         FileType::JsonLines.require(open(file)?, file)?;
         let verified = Decompressed::new(open(file)?).and_then(Decompressed::verify);
-        verified.map_err(|why| unreadable(file, &why).nothing_written())?;
+        verified.map_err(|error| unreadable(file, &error).nothing_written())?;
     }
     node.check_reachable()?;
     let keyspace = &*retry(|| target.resolve(&node, global.output()))?;
@@ -215,7 +215,7 @@ fn import_lines(global: &Global, target: Target<'_>, file: &Path) -> Result<Outc
     read_file(file, input, &mut sender, &mut progress)?;
     let sent = sender.finish()?;
     let document = json!({
-        "ok": true, "keyspace": keyspace, "keys": sent.keys, "ended": sent.ended, "skipped": 0,
+        "ok": true, "keyspace": keyspace, "keys": sent.keys, "ended": sent.expired, "skipped": 0,
         "evicted": sent.evicted,
     });
     let text = || describe(keyspace, sent);
@@ -230,7 +230,7 @@ fn describe(keyspace: &str, sent: ImportTotals) -> String {
 }
 
 /// Returns the start of a key as printable text.
-pub(crate) fn shown(key: &[u8]) -> String {
+pub(crate) fn printable(key: &[u8]) -> String {
     const MAX_BYTES: usize = 200;
     let start = &key[..key.len().min(MAX_BYTES)];
     let text = match str::from_utf8(start) {
@@ -249,15 +249,15 @@ fn now_ms() -> u64 {
 /// reports why.
 fn is_user_state(node: &Node, name: &str) -> bool {
     let service = format!("{NAME_PREFIX}{name}");
-    let listed = (name != DEFAULT_NAME).then(|| node.get_json::<Keyspaces>("/v1/keyspaces"));
-    matches!(listed, Some(Ok(listed)) if listed.exports(name) || listed.exports(&service))
+    let keyspaces = (name != DEFAULT_NAME).then(|| node.get_json::<Keyspaces>("/v1/keyspaces"));
+    matches!(keyspaces, Some(Ok(keyspaces)) if keyspaces.exports(name) || keyspaces.exports(&service))
 }
 
-fn unreadable(path: &Path, why: &io::Error) -> Failure {
-    if let Some(error) = DecompressionError::inside(why) {
+fn unreadable(path: &Path, cause: &io::Error) -> Failure {
+    if let Some(error) = DecompressionError::inside(cause) {
         return error.failure(path);
     }
-    let text = format!("cannot read {}: {why}", path.display());
+    let text = format!("cannot read {}: {cause}", path.display());
     Failure::new(Kind::Usage, "input", text)
 }
 
@@ -265,7 +265,7 @@ fn open(path: &Path) -> Result<Box<dyn Read>, Failure> {
     if path == Path::new("-") {
         return Ok(Box::new(io::stdin().lock()));
     }
-    let file = File::open(path).map_err(|why| unreadable(path, &why))?;
+    let file = File::open(path).map_err(|error| unreadable(path, &error))?;
     Ok(Box::new(file))
 }
 
@@ -275,7 +275,7 @@ fn read_file(
     sender: &mut Sender,
     progress: &mut Progress,
 ) -> Result<(), Failure> {
-    let cannot = |why: io::Error| unreadable(path, &why);
+    let cannot = |error: io::Error| unreadable(path, &error);
     let mut input = BufReader::new(FileType::JsonLines.require(input, path)?);
     let (mut line, mut number) = (Vec::new(), 0);
     loop {

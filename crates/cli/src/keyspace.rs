@@ -115,10 +115,10 @@ pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure>
 }
 
 fn list(global: &Global) -> Result<Outcome, Failure> {
-    let answer = global.node()?.get("/v1/keyspaces", &[])?;
-    let all: Keyspaces = answer.read()?;
+    let response = global.node()?.get("/v1/keyspaces", &[])?;
+    let all: Keyspaces = response.read()?;
     let output = global.output();
-    output.result(&answer.0, || table::keyspaces(&all.keyspaces))?;
+    output.result(&response.0, || table::keyspaces(&all.keyspaces))?;
     Ok(Outcome::Done)
 }
 
@@ -134,10 +134,10 @@ pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
 
 fn show(global: &Global, name: &str) -> Result<Outcome, Failure> {
     check_name(name)?;
-    let answer = global.node()?.get(&format!("/v1/keyspaces/{name}"), &[])?;
-    let one: Keyspace = answer.read()?;
+    let response = global.node()?.get(&format!("/v1/keyspaces/{name}"), &[])?;
+    let one: Keyspace = response.read()?;
     let output = global.output();
-    output.result(&answer.0, || {
+    output.result(&response.0, || {
         let mut text = table::keyspaces(std::slice::from_ref(&one));
         if !one.shards.is_empty() {
             text.push('\n');
@@ -164,14 +164,14 @@ fn change(
     let (node, output) = (global.node()?, global.output());
     let request = KeyspaceRequest { name, properties };
     let path = format!("/v1/keyspaces/{verb}");
-    let answer = node.post(&path, &request, RESPONSE_TIMEOUT)?;
-    let changed: KeyspaceChanged = answer.read()?;
+    let response = node.post(&path, &request, RESPONSE_TIMEOUT)?;
+    let changed: KeyspaceChanged = response.read()?;
     let done = if verb == "create" {
         "created"
     } else {
         "changed"
     };
-    output.result(&answer.0, || {
+    output.result(&response.0, || {
         format!("Success: {done} keyspace {}\n", changed.keyspace.name)
     })?;
     Ok(Outcome::Done)
@@ -183,13 +183,13 @@ fn drop(global: &Global, name: &str, yes: bool) -> Result<Outcome, Failure> {
         return Err(Failure::usage(text));
     }
     let (node, output) = (global.node()?, global.output());
-    let answer = node.post(
+    let response = node.post(
         "/v1/keyspaces/drop",
         &json!({"name": name}),
         RESPONSE_TIMEOUT,
     )?;
-    let dropped: KeyspaceDropped = answer.read()?;
-    output.result(&answer.0, || {
+    let dropped: KeyspaceDropped = response.read()?;
+    output.result(&response.0, || {
         format!("Success: dropped keyspace {}\n", dropped.dropped)
     })?;
     Ok(Outcome::Done)

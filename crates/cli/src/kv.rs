@@ -131,28 +131,28 @@ pub(crate) fn get(global: &Global, key: OsString, args: &ReadArgs) -> Result<Out
         context: args.context.clone(),
         ..args.common.request(key)
     };
-    let answer = node.query("/v1/kv/get", &request, args.common.response_timeout())?;
-    let got: GetResponse = answer.read()?;
+    let response = node.query("/v1/kv/get", &request, args.common.response_timeout())?;
+    let got: GetResponse = response.read()?;
     let absent = match args.exit_code {
         true => Outcome::Failed,
         false => Outcome::Done,
     };
     if output.is_json() {
-        output.result(&document(&answer, &keyspace)?, String::new)?;
+        output.result(&document(&response, &keyspace)?, String::new)?;
         return Ok(if got.found { Outcome::Done } else { absent });
     }
     let has_quorum_flags = args.common.n.or(args.r).or(args.pr).is_some();
     let list = table::replicas(&got.replicas);
     if !got.found {
-        output.note("not found");
+        output.inform("not found");
         if has_quorum_flags || output.is_verbose() {
-            output.note(list.trim_end());
+            output.inform(list.trim_end());
         }
         return Ok(absent);
     }
-    output.bytes(&shown(value(&got)?, args.raw))?;
+    output.bytes(&displayed(value(&got)?, args.raw))?;
     if got.siblings.len() > 1 {
-        output.note(&format!(
+        output.inform(&format!(
             "showing the latest of {} siblings: --json shows all of them and the context needed to \
              replace them",
             got.siblings.len()
@@ -161,7 +161,7 @@ pub(crate) fn get(global: &Global, key: OsString, args: &ReadArgs) -> Result<Out
     if has_quorum_flags && !args.raw {
         output.bytes(list.as_bytes())?;
     } else if output.is_verbose() {
-        output.note(list.trim_end());
+        output.inform(list.trim_end());
     }
     Ok(Outcome::Done)
 }
@@ -177,14 +177,14 @@ fn value(got: &GetResponse) -> Result<Vec<u8>, Failure> {
     match (&got.value_base64, &got.value) {
         (Some(encoded), _) => STANDARD
             .decode(encoded)
-            .map_err(|why| Failure::internal(format!("invalid base64 in the response: {why}"))),
+            .map_err(|error| Failure::internal(format!("invalid base64 in the response: {error}"))),
         (None, Some(text)) => Ok(text.clone().into_bytes()),
         (None, None) => Err(Failure::internal("the response contains no value")),
     }
 }
 
 /// Appends a newline to text that lacks one, unless `raw` is set. Binary values are unchanged.
-fn shown(mut value: Vec<u8>, raw: bool) -> Vec<u8> {
+fn displayed(mut value: Vec<u8>, raw: bool) -> Vec<u8> {
     if !raw && !value.ends_with(b"\n") && std::str::from_utf8(&value).is_ok() {
         value.push(b'\n');
     }
@@ -225,9 +225,9 @@ fn write(
     let node = global.node()?;
     let keyspace = args.common.keyspace(global, &node)?;
     request.keyspace = Some(keyspace.clone());
-    let answer = node.post(path, &request, args.common.response_timeout())?;
-    let put: PutResponse = answer.read()?;
-    output.result(&document(&answer, &keyspace)?, || {
+    let response = node.post(path, &request, args.common.response_timeout())?;
+    let put: PutResponse = response.read()?;
+    output.result(&document(&response, &keyspace)?, || {
         let list = if args.has_quorum_flags() || output.is_verbose() {
             table::replicas(&put.replicas)
         } else {
@@ -242,10 +242,10 @@ fn stdin() -> Result<Vec<u8>, Failure> {
     let mut value = Vec::new();
     match std::io::stdin().lock().read_to_end(&mut value) {
         Ok(_) => Ok(value),
-        Err(why) => Err(Failure::new(
+        Err(error) => Err(Failure::new(
             Kind::Internal,
             "stdin",
-            format!("cannot read the value from stdin: {why}"),
+            format!("cannot read the value from stdin: {error}"),
         )),
     }
 }
@@ -270,7 +270,7 @@ mod tests {
             (b"\xff", false, b"\xff"),
             (b"", false, b"\n"),
         ] {
-            assert_eq!(shown(value.to_vec(), raw), out);
+            assert_eq!(displayed(value.to_vec(), raw), out);
         }
     }
 }

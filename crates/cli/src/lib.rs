@@ -178,8 +178,8 @@ impl Global {
     pub(crate) fn node(&self) -> Result<Node, Failure> {
         let token = match &self.token_file {
             Some(path) => {
-                let text = rkv_config::text::read(path).map_err(|why| {
-                    Failure::usage(format!("--token-file {}: {why}", path.display()))
+                let text = rkv_config::text::read(path).map_err(|error| {
+                    Failure::usage(format!("--token-file {}: {error}", path.display()))
                 })?;
                 Some(text.trim().to_owned())
             }

@@ -20,10 +20,13 @@ pub(crate) fn fetch(node: &Node) -> Result<Vec<Vec<u8>>, Failure> {
 
 /// Like [`fetch`], without retries.
 pub(crate) fn fetch_once(node: &Node, timeout: Duration) -> Result<Vec<Vec<u8>>, Failure> {
-    let listed: Libraries = node.get_within(PATH, timeout)?.read()?;
-    let sources = listed.libraries_base64.iter().map(|it| STANDARD.decode(it));
+    let libraries: Libraries = node.get_within(PATH, timeout)?.read()?;
+    let sources = libraries
+        .libraries_base64
+        .iter()
+        .map(|it| STANDARD.decode(it));
     let sources: Result<_, _> = sources.collect();
-    sources.map_err(|why| Failure::internal(format!("the node sent an invalid library: {why}")))
+    sources.map_err(|error| Failure::internal(format!("the node sent an invalid library: {error}")))
 }
 
 /// Returns the reason that the cluster cannot store a library, if any. Without `replace`, fails
@@ -75,7 +78,7 @@ pub(crate) fn delete(node: &Node, name: Option<&str>, timeout: Duration) -> Resu
 pub(crate) fn name_of(source: &[u8]) -> String {
     let line = source.split(|it| *it == b'\n').next().unwrap_or_default();
     let mut words = line.split(u8::is_ascii_whitespace);
-    super::import::shown(
+    super::import::printable(
         words
             .find_map(|it| it.strip_prefix(b"name="))
             .unwrap_or(line),

@@ -22,9 +22,9 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// `rkv cluster upgrade`.
 pub(crate) fn upgrade(global: &Global) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
-    let answer = node.post("/v1/cluster/upgrade", &json!({}), RESPONSE_TIMEOUT)?;
-    let upgraded: Upgraded = answer.read()?;
-    output.result(&answer.0, || {
+    let response = node.post("/v1/cluster/upgrade", &json!({}), RESPONSE_TIMEOUT)?;
+    let upgraded: Upgraded = response.read()?;
+    output.result(&response.0, || {
         let result = match upgraded.changed {
             true => "Success: the cluster now uses",
             false => "The cluster already uses",
@@ -35,7 +35,7 @@ pub(crate) fn upgrade(global: &Global) -> Result<Outcome, Failure> {
         )
     })?;
     if upgraded.changed {
-        output.note("follow the migration: rkv status");
+        output.inform("follow the migration: rkv status");
     }
     Ok(Outcome::Done)
 }
@@ -76,7 +76,7 @@ pub(crate) fn compact(global: &Global, only: Option<String>) -> Result<Outcome, 
     };
     let mut done = Vec::new();
     for name in names {
-        output.note(&format!("compacting {name}"));
+        output.inform(&format!("compacting {name}"));
         done.push(compact_member(&node, name)?);
     }
     let freed_bytes: u64 = done.iter().map(freed).sum();

@@ -70,7 +70,7 @@ impl Output {
     }
 
     /// Prints a progress message to stderr, unless `--quiet` was given.
-    pub(crate) fn note(&self, text: &str) {
+    pub(crate) fn inform(&self, text: &str) {
         if !self.quiet {
             // A closed stderr must not fail the command.
             let _ = writeln!(std::io::stderr(), "{text}");
@@ -129,13 +129,13 @@ fn raw(bytes: &[u8]) -> Result<(), Failure> {
     stdout
         .write_all(bytes)
         .and_then(|()| stdout.flush())
-        .map_err(|why| match why.kind() {
+        .map_err(|error| match error.kind() {
             // The reader closed the pipe (`| head`), which needs no error message.
             ErrorKind::BrokenPipe => Failure::new(Kind::Internal, "output", ""),
             _ => Failure::new(
                 Kind::Internal,
                 "output",
-                format!("cannot write to stdout: {why}"),
+                format!("cannot write to stdout: {error}"),
             ),
         })
 }

@@ -27,8 +27,8 @@ pub(crate) fn describe_listener(base: &str) -> Option<&'static str> {
 }
 
 /// Identifies a listener by the first bytes of its reply.
-fn name(answer: &[u8]) -> Option<&'static str> {
-    match answer {
+fn name(greeting: &[u8]) -> Option<&'static str> {
+    match greeting {
         [b'+' | b'-', ..] => Some("a Redis port (`listen.redis`)"),
         [b'H', b'T', ..] => None,
         _ => Some("not an HTTP port, but possibly a peer port (`listen.peer`)"),

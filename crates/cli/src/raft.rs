@@ -130,13 +130,13 @@ pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure>
 
 fn status(global: &Global, keyspace: &str) -> Result<Outcome, Failure> {
     super::keyspace::check_name(keyspace)?;
-    let answer = global
+    let response = global
         .node()?
         .get(&format!("/v1/raft/status/{keyspace}"), &[])?;
-    let status: RaftStatus = answer.read()?;
+    let status: RaftStatus = response.read()?;
     global
         .output()
-        .result(&answer.0, || render(keyspace, &status))?;
+        .result(&response.0, || render(keyspace, &status))?;
     Ok(Outcome::Done)
 }
 
@@ -154,8 +154,8 @@ fn elect(
     };
     post(global, "/v1/raft/elect", &request, target, |status| {
         let group = status.group_at(slot);
-        let leader = known(group.and_then(|it| it.leader.as_ref()));
-        let term = known(group.and_then(|it| it.term));
+        let leader = or_unknown(group.and_then(|it| it.leader.as_ref()));
+        let term = or_unknown(group.and_then(|it| it.term));
         format!("Success: {leader} is the leader in term {term}\n")
     })
 }
@@ -178,9 +178,9 @@ fn post(
     text: impl FnOnce(&RaftStatus) -> String,
 ) -> Result<Outcome, Failure> {
     let timeout = target.timeout() + RESPONSE_TIMEOUT;
-    let answer = global.node()?.post(path, request, timeout)?;
-    let status: RaftStatus = answer.read()?;
-    global.output().result(&answer.0, || text(&status))?;
+    let response = global.node()?.post(path, request, timeout)?;
+    let status: RaftStatus = response.read()?;
+    global.output().result(&response.0, || text(&status))?;
     Ok(Outcome::Done)
 }
 
@@ -240,11 +240,11 @@ fn render_group(group: &GroupStatus) -> String {
             member
                 .is_voter
                 .map_or(UNKNOWN, |it| if it { "yes" } else { "no" }),
-            &known(member.term),
-            &known(member.commit_index),
-            &known(member.applied_index),
-            &known(member.last_index),
-            &known(member.lag),
+            &or_unknown(member.term),
+            &or_unknown(member.commit_index),
+            &or_unknown(member.applied_index),
+            &or_unknown(member.last_index),
+            &or_unknown(member.lag),
         ]);
     }
     for member in group.members.iter().filter(|it| it.is_rebuilding) {
@@ -254,7 +254,7 @@ fn render_group(group: &GroupStatus) -> String {
     text
 }
 
-fn known(value: Option<impl ToString>) -> String {
+fn or_unknown(value: Option<impl ToString>) -> String {
     value.map_or(UNKNOWN.to_owned(), |value| value.to_string())
 }
 

@@ -63,9 +63,9 @@ pub(crate) fn repair(global: &Global, args: RepairArgs) -> Result<Outcome, Failu
         partition: args.partition,
         node: args.member,
     };
-    let answer = node.post("/v1/cluster/repair", &request, RESPONSE_TIMEOUT)?;
-    let begun: RepairStarted = answer.read()?;
-    output.result(&answer.0, || {
+    let response = node.post("/v1/cluster/repair", &request, RESPONSE_TIMEOUT)?;
+    let started: RepairStarted = response.read()?;
+    output.result(&response.0, || {
         if begun.begun == 0 {
             return "Nothing to repair: no selected replica has a reachable peer\n".to_owned();
         }
@@ -77,7 +77,7 @@ pub(crate) fn repair(global: &Global, args: RepairArgs) -> Result<Outcome, Failu
         format!("Started anti-entropy repair of {} {noun}\n", begun.begun)
     })?;
     report_unreachable(&output, &begun.unreachable);
-    output.note("check the results: rkv cluster repair --status");
+    output.inform("check the results: rkv cluster repair --status");
     Ok(Outcome::Done)
 }
 
@@ -89,16 +89,16 @@ fn status(global: &Global, args: &RepairArgs) -> Result<Outcome, Failure> {
         .map(|partition| ("partition", partition));
     let member = args.member.as_deref().map(|member| ("node", member));
     let query: Vec<(&str, &str)> = partition.into_iter().chain(member).collect();
-    let answer = node.get("/v1/cluster/repair", &query)?;
-    let repairs: Repairs = answer.read()?;
-    output.result(&answer.0, || table(&repairs))?;
+    let response = node.get("/v1/cluster/repair", &query)?;
+    let repairs: Repairs = response.read()?;
+    output.result(&response.0, || table(&repairs))?;
     report_unreachable(&output, &repairs.unreachable);
     Ok(Outcome::Done)
 }
 
 fn report_unreachable(output: &Output, names: &[String]) {
     if !names.is_empty() {
-        output.note(&format!("no response from: {}", names.join(", ")));
+        output.inform(&format!("no response from: {}", names.join(", ")));
     }
 }
 
@@ -124,8 +124,8 @@ fn table(repairs: &Repairs) -> String {
             text,
             "{partition:>5}  {node:<16} {state:<24} {ago:>13} {repaired:>8} {differ:>7}"
         );
-        if let Some(why) = &it.last_error {
-            let _ = writeln!(text, "{:7}last error: {why}", "");
+        if let Some(error) = &it.last_error {
+            let _ = writeln!(text, "{:7}last error: {error}", "");
         }
     }
     let (mut repaired, mut differ) = (0, 0);

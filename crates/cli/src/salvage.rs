@@ -150,7 +150,7 @@ fn run(
 
     global
         .output()
-        .note(&format!("reading {}", dir.storage.display()));
+        .inform(&format!("reading {}", dir.storage.display()));
     let custom = services.backend.as_ref();
     let store = rkv_storage::salvage::read(&dir.storage, scratch.path(), custom).map_err(failed)?;
     let catalog = catalog::read(dir, &store.entries, services).map_err(failed)?;

@@ -132,7 +132,7 @@ pub(crate) fn run(
         if now >= noted_at + PROGRESS_INTERVAL {
             noted_at = now;
             let lines = Vec::from_iter(results.pending(now).map(summary));
-            output.note(&lines.join("; "));
+            output.inform(&lines.join("; "));
             if results.pending(now).any(|it| it.state == ScrubState::Idle) {
                 // If this fails too, the member is reported as not scrubbed.
                 let _ = start(Some(results.number));

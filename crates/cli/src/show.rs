@@ -25,9 +25,9 @@ const WATCH: Duration = Duration::from_secs(1);
 
 /// `rkv status`.
 pub(crate) fn status(global: &Global) -> Result<Outcome, Failure> {
-    let (answer, output) = (global.node()?.get("/v1/status", &[])?, global.output());
-    let status: Status = answer.read()?;
-    output.result(&answer.0, || {
+    let (response, output) = (global.node()?.get("/v1/status", &[])?, global.output());
+    let status: Status = response.read()?;
+    output.result(&response.0, || {
         let alarm = |line: &str| output.paint(Colour::Red, line);
         status::status(&status, &output.health(&status.health), alarm)
     })?;
@@ -36,11 +36,11 @@ pub(crate) fn status(global: &Global) -> Result<Outcome, Failure> {
 
 /// `rkv ping [VALUE]`.
 pub(crate) fn ping(global: &Global, value: i64) -> Result<Outcome, Failure> {
-    let answer = global
+    let response = global
         .node()?
         .query("/v1/ping", &PingRequest { value }, RESPONSE_TIMEOUT)?;
-    let pong: Pong = answer.read()?;
-    global.output().result(&answer.0, || {
+    let pong: Pong = response.read()?;
+    global.output().result(&response.0, || {
         format!(
             "pong {} {} partition {}\n",
             pong.pong, pong.node, pong.partition
@@ -51,11 +51,11 @@ pub(crate) fn ping(global: &Global, value: i64) -> Result<Outcome, Failure> {
 
 /// `rkv cluster members`.
 pub(crate) fn members(global: &Global) -> Result<Outcome, Failure> {
-    let answer = global.node()?.get("/v1/cluster/members", &[])?;
-    let members: Members = answer.read()?;
+    let response = global.node()?.get("/v1/cluster/members", &[])?;
+    let members: Members = response.read()?;
     global
         .output()
-        .result(&answer.0, || table::membership(&members.members))?;
+        .result(&response.0, || table::membership(&members.members))?;
     Ok(Outcome::Done)
 }
 
@@ -64,14 +64,14 @@ pub(crate) fn ring(global: &Global, key: Option<&str>) -> Result<Outcome, Failur
     let (node, output) = (global.node()?, global.output());
     match key {
         Some(key) => {
-            let answer = node.get("/v1/cluster/ring", &[("key", key)])?;
-            let place: KeyLocation = answer.read()?;
-            output.result(&answer.0, || table::key_place(&place))?;
+            let response = node.get("/v1/cluster/ring", &[("key", key)])?;
+            let location: KeyLocation = response.read()?;
+            output.result(&response.0, || table::key_place(&location))?;
         }
         None => {
-            let answer = node.get("/v1/cluster/ring", &[])?;
-            let ring: RingTable = answer.read()?;
-            output.result(&answer.0, || table::ring(&ring))?;
+            let response = node.get("/v1/cluster/ring", &[])?;
+            let ring: RingTable = response.read()?;
+            output.result(&response.0, || table::ring(&ring))?;
         }
     }
     Ok(Outcome::Done)
@@ -79,19 +79,19 @@ pub(crate) fn ring(global: &Global, key: Option<&str>) -> Result<Outcome, Failur
 
 /// `rkv cluster plan`.
 pub(crate) fn plan(global: &Global) -> Result<Outcome, Failure> {
-    let answer = global.node()?.get("/v1/cluster/plan", &[])?;
-    let plan: Plan = answer.read()?;
-    global.output().result(&answer.0, || table::plan(&plan))?;
+    let response = global.node()?.get("/v1/cluster/plan", &[])?;
+    let plan: Plan = response.read()?;
+    global.output().result(&response.0, || table::plan(&plan))?;
     Ok(Outcome::Done)
 }
 
 /// `rkv cluster status`.
 pub(crate) fn cluster_status(global: &Global) -> Result<Outcome, Failure> {
-    let answer = global.node()?.get("/v1/cluster/status", &[])?;
-    let status: ClusterStatus = answer.read()?;
+    let response = global.node()?.get("/v1/cluster/status", &[])?;
+    let status: ClusterStatus = response.read()?;
     global
         .output()
-        .result(&answer.0, || table::cluster_status(&status))?;
+        .result(&response.0, || table::cluster_status(&status))?;
     Ok(Outcome::Done)
 }
 
@@ -100,9 +100,9 @@ pub(crate) fn transfers(global: &Global, watch: bool) -> Result<Outcome, Failure
     let (node, output) = (global.node()?, global.output());
     let mut blocks = Watch::default();
     loop {
-        let answer = node.get("/v1/cluster/transfers", &[])?;
-        let list: Transfers = answer.read()?;
-        output.result(&answer.0, || match watch {
+        let response = node.get("/v1/cluster/transfers", &[])?;
+        let list: Transfers = response.read()?;
+        output.result(&response.0, || match watch {
             true => blocks.draw(&list.transfers, &output),
             false => table::transfers(&list.transfers),
         })?;
@@ -116,12 +116,12 @@ pub(crate) fn transfers(global: &Global, watch: bool) -> Result<Outcome, Failure
 /// `rkv cluster can-stop [NODE]`. Exits with 4 if the node cannot stop.
 pub(crate) fn can_stop(global: &Global, node: Option<&str>) -> Result<Outcome, Failure> {
     let query: Vec<(&str, &str)> = node.map(|node| ("node", node)).into_iter().collect();
-    let answer = global.node()?.get("/v1/cluster/can-stop", &query)?;
-    let found: CanStop = answer.read()?;
+    let response = global.node()?.get("/v1/cluster/can-stop", &query)?;
+    let verdict: CanStop = response.read()?;
     global
         .output()
-        .result(&answer.0, || table::can_stop(&found))?;
-    Ok(if found.can_stop {
+        .result(&response.0, || table::can_stop(&verdict))?;
+    Ok(if verdict.can_stop {
         Outcome::Done
     } else {
         Outcome::No
@@ -152,14 +152,14 @@ pub(crate) fn settled(
         let left = until.saturating_duration_since(Instant::now());
         let poll_timeout = left.clamp(MIN_POLL_TIMEOUT, RESPONSE_TIMEOUT);
         match node.get_within("/v1/cluster/status", poll_timeout) {
-            Ok(answer) => {
-                let status: ClusterStatus = answer.read()?;
+            Ok(response) => {
+                let status: ClusterStatus = response.read()?;
                 if status.settled {
-                    return Ok((status, answer.0));
+                    return Ok((status, response.0));
                 }
                 let waits = table::unsettled(&status);
                 if waits != last_message {
-                    output.note(&waits);
+                    output.inform(&waits);
                     last_message = waits;
                 }
                 last_status = Some(status);

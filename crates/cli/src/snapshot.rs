@@ -60,7 +60,7 @@ impl<'a> Source<'a> {
             Ok(ExportItem::Record(line)) => serde_json::from_slice(line).ok(),
             Ok(_) => None,
             Err(failure) if is_too_old(&failure) => {
-                self.global.output().note(
+                self.global.output().inform(
                     "warning: snapshots need data format 2 (see `rkv cluster upgrade`); reading the \
                      keys separately, so the result is not one point in time",
                 );
@@ -117,7 +117,7 @@ impl Retries {
             return Err(failure);
         }
         let text = format!("{}; starting again", failure.message);
-        global.output().note(&text);
+        global.output().inform(&text);
         std::thread::sleep(RETRY_DELAY * self.attempts);
         Ok(())
     }
@@ -130,11 +130,11 @@ pub(crate) fn read<T>(
     keyspaces: &[&str],
     mut attempt: impl FnMut(&mut Source<'_>) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let listed: Keyspaces = node.get_json("/v1/keyspaces")?;
+    let catalog: Keyspaces = node.get_json("/v1/keyspaces")?;
     let is_raft = |name: &&str| {
-        let found = listed.keyspaces.iter().find(|it| it.name == *name);
+        let keyspace = catalog.keyspaces.iter().find(|it| it.name == *name);
         // A database may get its first key before the snapshot is opened.
-        found.map_or(is_created_on_first_use(name), |it| has_snapshots(&it.rule))
+        keyspace.map_or(is_created_on_first_use(name), |it| has_snapshots(&it.rule))
     };
     let mut retries = Retries::default();
     loop {

@@ -45,7 +45,7 @@ pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> Stri
             (shards.changing, "being split or merged"),
         ];
         let counts = counts.into_iter().filter(|(count, _)| *count > 0);
-        let counts = counts.map(|(count, what)| format!(", {count} {what}"));
+        let counts = counts.map(|(count, label)| format!(", {count} {label}"));
         row(
             "Shards",
             format!("{}{}", shards.all, counts.collect::<String>()),
@@ -69,7 +69,7 @@ pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> Stri
         let waits: Vec<String> = status
             .reaping_waits_for
             .iter()
-            .map(|why| format!("; awaiting {why}"))
+            .map(|condition| format!("; awaiting {condition}"))
             .collect();
         row(
             "Deleted",

@@ -93,11 +93,11 @@ pub(crate) fn ring(ring: &RingTable) -> String {
         *counts.entry(first).or_default() += 1;
     }
     let letter = |node: &str| {
-        let place = counts
+        let index = counts
             .keys()
             .position(|name| *name == node)
             .unwrap_or(usize::MAX);
-        LETTERS.chars().nth(place).unwrap_or('?')
+        LETTERS.chars().nth(index).unwrap_or('?')
     };
     let mut text = title("Nodes");
     for (node, count) in &counts {
@@ -116,13 +116,13 @@ pub(crate) fn ring(ring: &RingTable) -> String {
 }
 
 /// Renders the slot, partition and preference list of a key.
-pub(crate) fn key_place(place: &KeyLocation) -> String {
+pub(crate) fn key_location(location: &KeyLocation) -> String {
     let mut text = format!(
         "key {:?} slot {} partition {}\n",
-        place.key, place.slot, place.partition
+        location.key, location.slot, location.partition
     );
     let _ = writeln!(text, "{:<9}{:<10}Node", "Replica", "Role");
-    for entry in &place.preflist {
+    for entry in &location.preflist {
         let _ = writeln!(text, "{:<9}{:<10}{}", entry.replica, entry.role, entry.node);
     }
     text
@@ -291,11 +291,11 @@ pub(crate) fn transfers(transfers: &[Transfer]) -> String {
                 it.keys_per_s
             );
         }
-        if let Some(why) = &it.waiting_for {
-            let _ = writeln!(text, "{:17}{}", "", waits(why));
+        if let Some(reason) = &it.waiting_for {
+            let _ = writeln!(text, "{:17}{}", "", waits(reason));
         }
-        if let Some(why) = &it.last_error {
-            let _ = writeln!(text, "{:17}last error: {why}", "");
+        if let Some(error) = &it.last_error {
+            let _ = writeln!(text, "{:17}last error: {error}", "");
         }
     }
     let active = transfers.iter().filter(|it| it.state == "active").count();
@@ -304,10 +304,10 @@ pub(crate) fn transfers(transfers: &[Transfer]) -> String {
 }
 
 /// Describes what a transfer waits for. The reason for a pause is already a complete phrase.
-pub(crate) fn waits(why: &str) -> String {
-    match why == PAUSED {
-        true => why.to_owned(),
-        false => format!("waits for {why}"),
+pub(crate) fn waits(reason: &str) -> String {
+    match reason == PAUSED {
+        true => reason.to_owned(),
+        false => format!("waits for {reason}"),
     }
 }
 
@@ -419,7 +419,7 @@ pub(crate) fn cluster_status(status: &ClusterStatus) -> String {
         .handoff_paused
         .then(|| ("Handoff", PAUSED.to_owned()));
     let waits = status.waits_for.iter();
-    let waits = waits.map(|why| ("Waits for", why.clone()));
+    let waits = waits.map(|reason| ("Waits for", reason.clone()));
     for (name, value) in rows.into_iter().chain(paused).chain(waits) {
         let _ = writeln!(text, "{:<14}{value}", format!("{name}:"));
     }
@@ -455,20 +455,20 @@ pub(crate) fn unsettled(status: &ClusterStatus) -> String {
 }
 
 /// Renders whether a node can be stopped safely.
-pub(crate) fn can_stop(answer: &CanStop) -> String {
-    let node = &answer.node;
-    if answer.can_stop {
+pub(crate) fn can_stop(verdict: &CanStop) -> String {
+    let node = &verdict.node;
+    if verdict.can_stop {
         return format!("{node} can stop: every partition keeps a quorum without it\n");
     }
-    let reason = answer
+    let reason = verdict
         .reason
         .as_deref()
         .unwrap_or("partitions would lose their quorum");
     let mut text = wrapped("", "  ", &format!("{node} cannot stop: {reason}"));
-    if !answer.partitions.is_empty() {
-        let shown = answer.partitions.iter().take(MAX_LISTED_PARTITIONS);
-        let list: Vec<String> = shown.map(u16::to_string).collect();
-        let more = match answer
+    if !verdict.partitions.is_empty() {
+        let first_partitions = verdict.partitions.iter().take(MAX_LISTED_PARTITIONS);
+        let list: Vec<String> = first_partitions.map(u16::to_string).collect();
+        let more = match verdict
             .partitions
             .len()
             .saturating_sub(MAX_LISTED_PARTITIONS)
@@ -510,9 +510,9 @@ mod tests {
 
     #[test]
     fn membership_matches_riak_console() {
-        let shown = membership(&three());
+        let first_partitions = membership(&three());
         assert_eq!(
-            shown,
+            first_partitions,
             "\
 ================================= Membership ==================================
 Status     Ring    Pending    Node
@@ -524,15 +524,15 @@ valid      31.3%      --      node3
 Valid:3 / Leaving:0 / Exiting:0 / Joining:0 / Down:0
 "
         );
-        assert!(shown.lines().all(|line| line.len() <= WIDTH));
+        assert!(first_partitions.lines().all(|line| line.len() <= WIDTH));
     }
 
     #[test]
     fn membership_shows_pending_shares_zones_and_unreachable_nodes() {
         let mut away = member("b", "valid", 0.0, Some(50.0));
         (away.reachable, away.zone) = (false, Some("rack-1".into()));
-        let shown = membership(&[away, member("a", "joining", 100.0, Some(50.0))]);
-        let rows: Vec<&str> = shown.lines().skip(3).collect();
+        let first_partitions = membership(&[away, member("a", "joining", 100.0, Some(50.0))]);
+        let rows: Vec<&str> = first_partitions.lines().skip(3).collect();
         assert_eq!(rows[0], "joining   100.0%     50.0%    a");
         assert_eq!(
             rows[1],
@@ -556,14 +556,14 @@ Valid:3 / Leaving:0 / Exiting:0 / Joining:0 / Down:0
                 ]
             })
             .collect();
-        let shown = ring(&RingTable {
+        let first_partitions = ring(&RingTable {
             epoch: 7,
             partitions: 16,
             replicas: 3,
             owners,
         });
         assert_eq!(
-            shown,
+            first_partitions,
             "\
 ==================================== Nodes ====================================
 Node a: 6 ( 37.5%) node1
@@ -592,13 +592,19 @@ abca|bcab|cabc|abca|
             {"name": "c", "rule": "lww", "properties": {}, "keys": 0},
         ]))
         .unwrap();
-        let shown = keyspaces(&all);
-        let counts = shown.lines().skip(2).map(|line| line.rsplit(' ').next());
-        assert!(counts.eq(["unknown", "unknown", "0"].map(Some)), "{shown}");
+        let first_partitions = keyspaces(&all);
+        let counts = first_partitions
+            .lines()
+            .skip(2)
+            .map(|line| line.rsplit(' ').next());
+        assert!(
+            counts.eq(["unknown", "unknown", "0"].map(Some)),
+            "{first_partitions}"
+        );
         assert!(shards(&all[1].shards).contains("unknown"));
         let transfer = json!({"kind": "ownership", "partition": 0, "from": "a", "to": "b", "keys_known": false});
-        let shown = planned(&[serde_json::from_value(transfer).unwrap()]);
-        assert_eq!(shown, "  1 transfer from a to b: size unknown\n");
+        let first_partitions = planned(&[serde_json::from_value(transfer).unwrap()]);
+        assert_eq!(first_partitions, "  1 transfer from a to b: size unknown\n");
     }
 
     #[test]
@@ -613,9 +619,9 @@ abca|bcab|cabc|abca|
             "transfers": [transfer(0, "node2"), transfer(1, "node2")],
             "warnings": ["Not all replicas will be on distinct nodes"],
         });
-        let shown = plan(&serde_json::from_value(it).unwrap());
+        let first_partitions = plan(&serde_json::from_value(it).unwrap());
         assert_eq!(
-            shown,
+            first_partitions,
             "\
 =============================== Staged Changes ================================
 Action         Details(s)

@@ -43,7 +43,7 @@ impl Target<'_> {
             (Some(name), None) => return Ok(name.to_owned()),
             (None, _) => {}
         }
-        let listed: Databases = match node.get_within("/v1/databases", timeout) {
+        let node_databases: Databases = match node.get_within("/v1/databases", timeout) {
             Err(failure) if failure.has_reason("unknown_path") => {
                 return match self.database {
                     Some(_) => Err(databases::not_listed()),
@@ -52,11 +52,11 @@ impl Target<'_> {
             }
             response => response?.read()?,
         };
-        let Some(number) = self.database.or(listed.standalone.then_some(0)) else {
+        let Some(number) = self.database.or(node_databases.standalone.then_some(0)) else {
             return Ok(DEFAULT_NAME.to_owned());
         };
-        let name = databases::keyspace_of(&listed, number).map_err(Failure::usage)?;
-        output.note(&format!("using database {number} (keyspace {name})"));
+        let name = databases::keyspace_of(&node_databases, number).map_err(Failure::usage)?;
+        output.inform(&format!("using database {number} (keyspace {name})"));
         if self.database.is_none() && name != DEFAULT_NAME && default_has_keys(node) {
             output.warn("keyspace default has keys too: use `--keyspace default` to reach them");
         }
@@ -67,9 +67,9 @@ impl Target<'_> {
 /// Returns `false` if the node does not tell in time.
 fn default_has_keys(node: &Node) -> bool {
     let response = node.get_within("/v1/keyspaces", COUNT_TIMEOUT);
-    let listed = response.and_then(|it| it.read::<Keyspaces>());
-    listed.is_ok_and(|listed| {
-        let mut keyspaces = listed.keyspaces.iter();
+    let catalog = response.and_then(|it| it.read::<Keyspaces>());
+    catalog.is_ok_and(|catalog| {
+        let mut keyspaces = catalog.keyspaces.iter();
         keyspaces.any(|it| it.name == DEFAULT_NAME && it.keys > 0)
     })
 }

@@ -39,7 +39,7 @@ struct Snapshot {
     /// Keyed by member name.
     stats: BTreeMap<String, MemberStats>,
     /// A message about the polling itself, such as an error or a switch to another member.
-    note: Option<String>,
+    notice: Option<String>,
 }
 
 /// Polls the cluster, and keeps the previous metrics to compute rates.
@@ -48,7 +48,7 @@ struct Poller {
     /// The HTTP addresses of the members.
     members: BTreeMap<String, String>,
     before: BTreeMap<String, Scrape>,
-    note: Option<String>,
+    notice: Option<String>,
 }
 
 impl Poller {
@@ -57,7 +57,7 @@ impl Poller {
             node,
             members: BTreeMap::new(),
             before: BTreeMap::new(),
-            note: None,
+            notice: None,
         }
     }
 
@@ -65,8 +65,8 @@ impl Poller {
         let status = self.status()?;
         let mut keyspaces = Vec::new();
         if !status.awaits_join {
-            let answer = self.node.get_within("/v1/keyspaces", STATUS_TIMEOUT)?;
-            keyspaces = answer.read::<Keyspaces>()?.keyspaces;
+            let response = self.node.get_within("/v1/keyspaces", STATUS_TIMEOUT)?;
+            keyspaces = response.read::<Keyspaces>()?.keyspaces;
         }
         let reachable = status.members.iter().filter(|member| member.reachable);
         let addresses = reachable.filter_map(|it| Some((it.name.clone(), it.http.clone()?)));
@@ -82,7 +82,7 @@ impl Poller {
             status,
             keyspaces,
             stats,
-            note: self.note.clone(),
+            notice: self.notice.clone(),
         })
     }
 
@@ -101,7 +101,7 @@ impl Poller {
         for (name, address) in &self.members {
             let other = self.node.with_address(address);
             if let Ok(status) = fetch(&other) {
-                self.note = Some(format!(
+                self.notice = Some(format!(
                     "{} did not respond: switched to {name}",
                     self.node.url()
                 ));
@@ -122,8 +122,8 @@ impl Poller {
             });
             let requests: Vec<_> = requests.collect();
             let results = requests.into_iter().filter_map(|(name, thread)| {
-                let (answer, at) = thread.join().ok()?;
-                Some((name.clone(), Scrape::new(&answer.ok()?.0, at)))
+                let (response, at) = thread.join().ok()?;
+                Some((name.clone(), Scrape::new(&response.ok()?.0, at)))
             });
             results.collect()
         })
@@ -199,7 +199,7 @@ fn show(
         }
         match results.try_recv() {
             Ok(Ok(update)) => snapshot = update,
-            Ok(Err(failure)) => snapshot.note = Some(failure.message),
+            Ok(Err(failure)) => snapshot.notice = Some(failure.message),
             Err(_) => {}
         }
         let now = screen::size();

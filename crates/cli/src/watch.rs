@@ -231,16 +231,16 @@ fn one(
     let route = route(it);
     let start = format!("{kind:<9} {partition:>5}  {route:<width$.width$}  ");
     let available = WIDTH - start.chars().count();
-    if let Some(why) = &it.last_error {
-        return start + &paint(Colour::Red, &cut(&format!("failed: {why}"), available)) + "\n";
+    if let Some(error) = &it.last_error {
+        return start + &paint(Colour::Red, &cut(&format!("failed: {error}"), available)) + "\n";
     }
     if it.state != "active" {
-        let why = match it.waiting_for.as_deref() {
+        let state = match it.waiting_for.as_deref() {
             Some(PAUSED) => PAUSED.to_owned(),
-            Some(why) => format!("waiting: {why}"),
+            Some(reason) => format!("waiting: {reason}"),
             None => "waiting".to_owned(),
         };
-        return start + &paint(Colour::Yellow, &cut(&why, available)) + "\n";
+        return start + &paint(Colour::Yellow, &cut(&state, available)) + "\n";
     }
     let filled = match it.keys_total {
         0 => 0,

@@ -116,8 +116,8 @@ impl<T> Blocking<T> {
 
 /// Defines methods that wait for the async method of the same name.
 macro_rules! blocking_methods {
-    ($of:literal: $(fn $name:ident($($arg:ident: $type:ty),*) -> $output:ty;)*) => {
-        $(#[doc = concat!("See [`", $of, "::", stringify!($name), "`].")]
+    ($async_type:literal: $(fn $name:ident($($arg:ident: $type:ty),*) -> $output:ty;)*) => {
+        $(#[doc = concat!("See [`", $async_type, "::", stringify!($name), "`].")]
         pub fn $name(&self, $($arg: $type),*) -> Result<$output> {
             self.block_on(self.inner.$name($($arg),*))
         })*

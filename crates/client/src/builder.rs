@@ -208,7 +208,7 @@ impl Builder {
             own: None,
         };
         let config = files.config();
-        let config = config.map_err(|why| Error::invalid("ca_file", why.to_string()))?;
+        let config = config.map_err(|error| Error::invalid("ca_file", error.to_string()))?;
         Ok(Some(Tls::Client(config)))
     }
 

@@ -134,8 +134,8 @@ impl Error {
     }
 
     /// Returns whether this is an [`Error::Invalid`] with this reason.
-    pub(crate) fn has_reason(&self, wanted: &str) -> bool {
-        matches!(self, Error::Invalid { reason, .. } if reason == wanted)
+    pub(crate) fn has_reason(&self, expected: &str) -> bool {
+        matches!(self, Error::Invalid { reason, .. } if reason == expected)
     }
 
     /// Returns whether a node has rejected one of the client's own services or commands as unknown.

@@ -13,17 +13,17 @@ use rkv_ring::{NodeName, Partition};
 pub(crate) struct Leaders(ArcSwap<BTreeMap<(Bytes, Partition), NodeName>>);
 
 impl Leaders {
-    pub(crate) fn find(&self, of: &(Bytes, Partition)) -> Option<NodeName> {
-        self.0.load().get(of).cloned()
+    pub(crate) fn find(&self, shard: &(Bytes, Partition)) -> Option<NodeName> {
+        self.0.load().get(shard).cloned()
     }
 
     /// Records the leader that replied to a request.
-    pub(crate) fn note(&self, of: (Bytes, Partition), leader: &NodeName) {
-        if self.0.load().get(&of) != Some(leader) {
-            self.0.rcu(|known| {
-                let mut known = BTreeMap::clone(known);
-                known.insert(of.clone(), leader.clone());
-                known
+    pub(crate) fn record(&self, shard: (Bytes, Partition), leader: &NodeName) {
+        if self.0.load().get(&shard) != Some(leader) {
+            self.0.rcu(|leaders| {
+                let mut leaders = BTreeMap::clone(leaders);
+                leaders.insert(shard.clone(), leader.clone());
+                leaders
             });
         }
     }

@@ -468,18 +468,18 @@ pub struct Replicated<M> {
 impl<M: Machine> Replicated<M> {
     /// Applies a command and returns its reply.
     pub async fn write(&self, command: M::Command) -> Result<M::Reply> {
-        self.ask(MachineRequest::Write(command), self.all.timeout)
+        self.submit(MachineRequest::Write(command), self.all.timeout)
             .await
     }
 
     /// Evaluates a query. With Raft, the result reflects every command that was acknowledged before
     /// the call.
     pub async fn read(&self, query: M::Query) -> Result<M::Answer> {
-        let ask = match self.is_stale {
+        let request = match self.is_stale {
             true => MachineRequest::Stale(query),
             false => MachineRequest::Read(query),
         };
-        self.ask(ask, self.all.timeout).await
+        self.submit(request, self.all.timeout).await
     }
 
     /// Like [`read`](Replicated::read), but returns `None` without evaluating the query if the key
@@ -523,7 +523,8 @@ impl<M: Machine> Replicated<M> {
 
     /// Returns the leader's node, waiting for an election if necessary.
     pub async fn leader(&self) -> Result<NodeName> {
-        self.ask(MachineRequest::Leader(()), self.all.timeout).await
+        self.submit(MachineRequest::Leader(()), self.all.timeout)
+            .await
     }
 
     /// Transfers leadership to the replica on node `to`, for example before maintenance. `None`
@@ -540,20 +541,20 @@ impl<M: Machine> Replicated<M> {
         };
         loop {
             let new_leader: NodeName = self
-                .ask(MachineRequest::HandOver(to.cloned()), left()?)
+                .submit(MachineRequest::HandOver(to.cloned()), left()?)
                 .await?;
             for _ in 0..MAX_TRANSFER_POLLS {
                 if self
-                    .ask::<NodeName>(MachineRequest::Leader(()), left()?)
+                    .submit::<NodeName>(MachineRequest::Leader(()), left()?)
                     .await?
                     == new_leader
                 {
                     // The same request to the new leader pins leadership there, unless the
                     // balancer has moved it in between.
                     let pin = MachineRequest::HandOver(Some(new_leader.clone()));
-                    self.ask::<NodeName>(pin, left()?).await?;
+                    self.submit::<NodeName>(pin, left()?).await?;
                     if self
-                        .ask::<NodeName>(MachineRequest::Leader(()), left()?)
+                        .submit::<NodeName>(MachineRequest::Leader(()), left()?)
                         .await?
                         == new_leader
                     {
@@ -565,13 +566,13 @@ impl<M: Machine> Replicated<M> {
         }
     }
 
-    async fn ask<T: Data>(
+    async fn submit<T: Data>(
         &self,
-        ask: MachineRequest<M::Command, M::Query>,
+        request: MachineRequest<M::Command, M::Query>,
         timeout: Option<Duration>,
     ) -> Result<T> {
-        let is_repeatable = !matches!(ask, MachineRequest::Write(_));
-        let (service, command) = (self.all.name.to_string(), encode(&ask)?);
+        let is_repeatable = !matches!(request, MachineRequest::Write(_));
+        let (service, command) = (self.all.name.to_string(), encode(&request)?);
         if command.len() > MAX_BODY / 2 {
             let message = format!("the command is too large: {} bytes", command.len());
             return Err(Error::invalid("value_too_large", message));

@@ -94,7 +94,7 @@ impl Operation {
 
     /// Fails if the request does not fit into a message.
     fn check_size(&self) -> Result<(), Error> {
-        let (what, inline_bytes) = match &self.request {
+        let (subject, inline_bytes) = match &self.request {
             Request::Custom {
                 service,
                 key,
@@ -102,7 +102,7 @@ impl Operation {
             } => ("the call", service.len() + key.len() + command.len()),
             _ => ("the key", self.key.len()),
         };
-        check_size(what, inline_bytes, MAX_INLINE_BYTES)
+        check_size(subject, inline_bytes, MAX_INLINE_BYTES)
             .and_then(|()| check_size("the value", self.value.len(), MAX_BODY))
             .map_err(|message| Error::invalid("value_too_large", message))
     }
@@ -272,7 +272,7 @@ impl Client {
                 Verdict::Done(reply, body) => {
                     if let (Some(leader_scope), Reply::Custom { node, .. }) = (leader_scope, &reply)
                     {
-                        shared.leaders.note(leader_scope, node);
+                        shared.leaders.record(leader_scope, node);
                     }
                     return Ok((reply, body));
                 }
@@ -314,12 +314,12 @@ impl Client {
     ) -> PendingCall<'_> {
         let shared = self.shared();
         let within = remains - REPLY_MARGIN.min(remains / 5);
-        let what = (
+        let message = (
             routing.cluster(),
             session.map_or_else(|| operation.request.clone(), session::Write::attempt),
             operation.value.clone(),
         );
-        shared.calls.send(&shared.transport, peer, within, what)
+        shared.calls.send(&shared.transport, peer, within, message)
     }
 
     fn classify(&self, peer: &Peer, response: Response, operation: &Operation) -> Verdict {

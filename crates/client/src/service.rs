@@ -176,8 +176,8 @@ impl ServiceClient {
     pub async fn ping(&self, value: i64) -> Result<Located<i64>, Error> {
         let key = Bytes::from(format!("ping{value}"));
         let call = ("ping".to_owned(), key, Bytes::from(value.to_string()));
-        let (answer, node, partition) = self.client.command("ping", call, true, None).await?;
-        let text = std::str::from_utf8(&answer).ok();
+        let (reply, node, partition) = self.client.command("ping", call, true, None).await?;
+        let text = std::str::from_utf8(&reply).ok();
         let pong = text.and_then(|text| text.parse().ok());
         let pong =
             pong.ok_or_else(|| Error::Protocol(format!("{node} did not reply with a number")))?;

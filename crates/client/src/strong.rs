@@ -405,8 +405,8 @@ fn decode<V: Data>(bytes: &Bytes) -> Result<V> {
     }
 }
 
-fn type_mismatch(wanted: &str) -> Error {
-    Error::Value(format!("the stored value is not valid {wanted}"))
+fn type_mismatch(expected: &str) -> Error {
+    Error::Value(format!("the stored value is not valid {expected}"))
 }
 
 #[cfg(test)]

@@ -287,8 +287,8 @@ impl TestCluster {
 
     fn number(&self, node: impl NodeSelector) -> Result<usize> {
         let names: Vec<&str> = self.nodes.iter().map(|entry| entry.name.as_str()).collect();
-        let found = node.place(&names);
-        found.ok_or_else(|| TestClusterError(format!("there is no such node among {names:?}")))
+        let index = node.place(&names);
+        index.ok_or_else(|| TestClusterError(format!("there is no such node among {names:?}")))
     }
 
     fn member_mut(&mut self, i: usize) -> Result<&mut TestNode> {
@@ -304,8 +304,8 @@ impl TestCluster {
             all.filter_map(|entry| Some((entry, entry.running.as_ref()?.node.node_core())))
         };
         let mut first = None;
-        for (entry, engine) in running() {
-            let (name, view) = (&entry.name, engine.view());
+        for (entry, node_core) in running() {
+            let (name, view) = (&entry.name, node_core.view());
             let ring = view.ring();
             if *first.get_or_insert(view.id()) != view.id() {
                 return Some(format!("{name} has a different ring"));
@@ -330,10 +330,10 @@ impl TestCluster {
                     ));
                 }
             }
-            let report = engine.host().report();
+            let report = node_core.host().report();
             let is_catching_up =
                 |state| matches!(state, ReplicaState::CatchingUp | ReplicaState::Receiving);
-            if report.copies.iter().any(|copy| is_catching_up(copy.state)) {
+            if report.copies.iter().any(|it| is_catching_up(it.state)) {
                 return Some(format!("replicas on {name} are catching up"));
             }
             if report.transfers.iter().any(|transfer| {
@@ -350,11 +350,11 @@ impl TestCluster {
     /// Returns whether a Raft group has no leader, or lacks a replica that it could have.
     fn has_unsettled_groups(&self) -> bool {
         let running = self.nodes.iter().filter_map(|entry| entry.running.as_ref());
-        let listed = running.clone().map(|running| {
+        let group_counts = running.clone().map(|running| {
             let groups = seen_by_groups(&running.node.node_core().view()).groups;
             groups.iter().filter(|group| !group.is_expected).count()
         });
-        let wanted = running.clone().next().map_or(0, |running| {
+        let expected_replicas = running.clone().next().map_or(0, |running| {
             let groups = seen_by_groups(&running.node.node_core().view()).groups;
             let existing = groups.iter().filter(|group| !group.is_expected);
             existing.map(|group| group.row.len()).sum()
@@ -367,9 +367,9 @@ impl TestCluster {
         let leaders: usize = figures.iter().map(|it| it.leaders).sum();
         // The statistics are up to 250 ms old, so only the ring lists a group that was just
         // created.
-        let is_whole = replicas >= wanted && Some(leaders) >= listed.max();
+        let is_complete = replicas >= expected_replicas && Some(leaders) >= group_counts.max();
         let all_run = figures.len() == self.nodes.len();
-        all_run && !is_whole || replicas > 0 && (leaders == 0 || voters < replicas)
+        all_run && !is_complete || replicas > 0 && (leaders == 0 || voters < replicas)
     }
 
     async fn run(&mut self, i: usize) -> Result<()> {
@@ -423,7 +423,7 @@ impl TestCluster {
         running.node.node_core().admin(request, done);
         match tokio::time::timeout(TIMEOUT, receiver).await {
             Ok(Ok(Ok(_))) => Ok(()),
-            Ok(Ok(Err(refusal))) => Err(TestClusterError(refusal.message())),
+            Ok(Ok(Err(rejection))) => Err(TestClusterError(rejection.message())),
             Ok(Err(_)) | Err(_) => {
                 Err(TestClusterError("no reply to the admin request".to_owned()))
             }
@@ -437,9 +437,9 @@ impl Running {
     where
         F: Future<Output: Send + 'static + Into<ShutdownResult>> + Send + 'static,
     {
-        let ended = self.runtime.spawn(how(self.node, self.redis)).await;
+        let stopped = self.runtime.spawn(how(self.node, self.redis)).await;
         self.runtime.shutdown_background();
-        ended.map_err(error)?.into().0
+        stopped.map_err(error)?.into().0
     }
 }
 

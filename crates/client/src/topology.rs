@@ -83,7 +83,7 @@ impl Shared {
                 let is_lost = match peer {
                     Some(peer) => match self.transport.connect(&peer.address).await {
                         // A node that is shutting down accepts connections but rejects requests.
-                        Ok(found) => found.name != *name || self.ring_of(peer).await.is_err(),
+                        Ok(identity) => identity.name != *name || self.ring_of(peer).await.is_err(),
                         Err(_) => true,
                     },
                     // No longer a member.

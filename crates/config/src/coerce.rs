@@ -9,7 +9,7 @@ use toml::Value;
 pub(crate) fn number(value: &Value) -> Option<i64> {
     match value {
         Value::Integer(it) => Some(*it),
-        Value::Float(it) => whole(*it),
+        Value::Float(it) => exact_integer(*it),
         Value::String(text) => text.trim().replace('_', "").parse().ok(),
         _ => None,
     }
@@ -47,7 +47,7 @@ pub(crate) fn size(value: &Value) -> Option<i64> {
         _ => return None,
     };
     let digits: f64 = digits.replace('_', "").parse().ok()?;
-    whole(digits * bytes)
+    exact_integer(digits * bytes)
 }
 
 /// Parses a size on the command line, which is spelled like one in the configuration.
@@ -56,7 +56,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     bytes.ok_or_else(|| format!("{text:?} is not a size such as 512KiB or 10MB"))
 }
 
-fn whole(it: f64) -> Option<i64> {
+fn exact_integer(it: f64) -> Option<i64> {
     // Above 2^53, an `f64` cannot distinguish adjacent integers.
     let is_exact = it.fract() == 0.0 && it.abs() <= 9_007_199_254_740_992.0;
     is_exact.then_some(it as i64)
@@ -65,8 +65,8 @@ fn whole(it: f64) -> Option<i64> {
 /// Returns the entry of `words` that matches `text`, ignoring case and surrounding whitespace.
 pub(crate) fn word(text: &str, words: &[&'static str]) -> Option<&'static str> {
     let mut words = words.iter();
-    let found = words.find(|word| word.eq_ignore_ascii_case(text.trim()));
-    found.copied()
+    let matching = words.find(|word| word.eq_ignore_ascii_case(text.trim()));
+    matching.copied()
 }
 
 /// The levels allowed in `log.level`.

@@ -265,7 +265,7 @@ impl Kind {
             },
             (Kind::Users, Value::Table(users)) => {
                 for (name, it) in &users {
-                    user::check(it).map_err(|why| format!("is invalid: {name} {why}"))?;
+                    user::check(it).map_err(|problem| format!("is invalid: {name} {problem}"))?;
                 }
                 Ok(Value::Table(users))
             }

@@ -120,7 +120,7 @@ pub(crate) fn load_embedded(
     for (name, text) in values {
         match keys::find(name).map(|key| (key, key.parse(text))) {
             Some((key, Ok(value))) => layers.insert(key.name, value, Origin::Set),
-            Some((_, Err(why))) => layers.errors.push(why),
+            Some((_, Err(problem))) => layers.errors.push(problem),
             None => layers.errors.push(unknown(name)),
         }
     }
@@ -155,25 +155,25 @@ fn read(sources: &Sources, is_embedded: bool) -> Layers {
 
 impl Layers {
     fn file(&mut self, path: &Path) {
-        let shown = path.display();
+        let file_name = path.display();
         let text = match text::read(path) {
             Ok(text) => text,
-            Err(why) => {
+            Err(error) => {
                 let flag = if self.is_embedded { "" } else { "--config " };
                 return self
                     .errors
-                    .push(format!("cannot read {flag}{shown}: {why}"));
+                    .push(format!("cannot read {flag}{file_name}: {error}"));
             }
         };
         match text.parse::<Table>() {
             Ok(table) => self.table("", table, path),
             Err(_) if redis_conf::is_redis_conf(&text) => self.errors.push(format!(
-                "{shown} is a configuration file of Redis, not TOML: convert it with \
-                 `rkv config from-redis {shown} > rkv.toml`"
+                "{file_name} is a configuration file of Redis, not TOML: convert it with \
+                 `rkv config from-redis {file_name} > rkv.toml`"
             )),
-            Err(why) => self
+            Err(error) => self
                 .errors
-                .push(format!("{shown}: {}", syntax_error(&text, &why))),
+                .push(format!("{file_name}: {}", syntax_error(&text, &error))),
         }
     }
 
@@ -188,7 +188,7 @@ impl Layers {
             match (key, value) {
                 (Some(key), value) => match key.check(value) {
                     Ok(value) => self.insert(key.name, Some(value), Origin::File(path.to_owned())),
-                    Err(why) => self.errors.push(format!("{}: {why}", path.display())),
+                    Err(error) => self.errors.push(format!("{}: {error}", path.display())),
                 },
                 (None, Value::Table(inner)) if is_section(&name) => self.table(&name, inner, path),
                 (None, Value::Table(inner)) if prefix.is_empty() && !inner.is_empty() => {
@@ -213,7 +213,7 @@ impl Layers {
         };
         match key.parse(text) {
             Ok(value) => self.insert(key.name, value, Origin::Environment(name.to_owned())),
-            Err(why) => self.errors.push(format!("{name}: {why}")),
+            Err(problem) => self.errors.push(format!("{name}: {problem}")),
         }
     }
 
@@ -235,7 +235,7 @@ impl Layers {
         }
         match key.parse(text) {
             Ok(value) => self.insert(key.name, value, Origin::Set),
-            Err(why) => self.errors.push(format!("--set: {why}")),
+            Err(problem) => self.errors.push(format!("--set: {problem}")),
         }
     }
 
@@ -339,8 +339,8 @@ impl Layers {
         }
         let mut config: Config = match Value::Table(all).try_into() {
             Ok(config) => config,
-            Err(why) => {
-                self.errors.push(why.to_string());
+            Err(error) => {
+                self.errors.push(error.to_string());
                 return Err(ConfigError(self.errors));
             }
         };
@@ -429,12 +429,12 @@ fn read_secrets(config: &mut Config, errors: &mut Vec<String>, notes: &mut Vec<S
                 path.display()
             ));
         }
-        let found = match text::read_secret(path) {
+        let message = match text::read_secret(path) {
             Ok(secret) if secret.is_empty() => format!("{key}: {} is empty", path.display()),
             Ok(secret) => return Some(secret),
-            Err(why) => format!("{key}: cannot read {}: {why}", path.display()),
+            Err(error) => format!("{key}: cannot read {}: {error}", path.display()),
         };
-        errors.push(found);
+        errors.push(message);
         None
     };
     let pairs = [
@@ -474,11 +474,11 @@ fn read_secrets(config: &mut Config, errors: &mut Vec<String>, notes: &mut Vec<S
                         Ok(Err(_)) => {
                             errors.push(format!("redis.users_file: {name} is not a valid user"))
                         }
-                        Err(why) => errors.push(format!("redis.users_file: {name} {why}")),
+                        Err(problem) => errors.push(format!("redis.users_file: {name} {problem}")),
                     }
                 }
             }
-            Err(why) => errors.push(format!("redis.users_file {why}")),
+            Err(problem) => errors.push(format!("redis.users_file {problem}")),
         }
     }
 }

@@ -590,32 +590,32 @@ impl Config {
 
     /// Returns an error message for each conflict between keys that are valid individually.
     fn contradictions(&self) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut problems = Vec::new();
         let (n, key) = match self.default.n {
             Some(n) => (n, "default.n"),
             None => (self.ring.replicas, "ring.replicas"),
         };
         if n > self.ring.replicas {
-            found.push(format!(
+            problems.push(format!(
                 "default.n must be from 1 to ring.replicas ({}), not {n}",
                 self.ring.replicas
             ));
         }
         for (name, quorum) in [("default.r", self.default.r), ("default.w", self.default.w)] {
             if let Some(quorum) = quorum.filter(|quorum| *quorum > n) {
-                found.push(format!(
+                problems.push(format!(
                     "{name} must be from 1 to {key} ({n}), not {quorum}"
                 ));
             }
         }
         if self.cluster.expect.is_some_and(|nodes| nodes > 1) && self.cluster.seeds.is_empty() {
-            found.push("cluster.expect needs cluster.seeds: set both".to_owned());
+            problems.push("cluster.expect needs cluster.seeds: set both".to_owned());
         }
-        found.extend(self.tls.contradiction());
-        found.extend(self.sentinel_contradiction());
+        problems.extend(self.tls.contradiction());
+        problems.extend(self.sentinel_contradiction());
         let listen = &self.listen;
         if listen.redis_socket.is_some() && listen.redis.is_empty() {
-            found.push("listen.redis_socket needs listen.redis: set both".to_owned());
+            problems.push("listen.redis_socket needs listen.redis: set both".to_owned());
         }
         let sentinel = listen.sentinel.clone().unwrap_or_default();
         let listeners = [
@@ -627,13 +627,13 @@ impl Config {
         for (i, (key, address)) in listeners.iter().enumerate() {
             for (other, taken) in &listeners[..i] {
                 if listener_auth::addresses_conflict(address, taken) {
-                    found.push(format!(
+                    problems.push(format!(
                         "{key} and {other} are both {address}: give each listener its own port"
                     ));
                 }
             }
         }
-        found
+        problems
     }
 }
 

@@ -103,8 +103,8 @@ impl Config {
         if self.http.token.is_some() && allowed.is_empty() {
             return None;
         }
-        let own = self.advertise.http.iter().chain([&self.listen.http]);
-        Some(allowed.iter().chain(own).cloned().collect())
+        let local_addresses = self.advertise.http.iter().chain([&self.listen.http]);
+        Some(allowed.iter().chain(local_addresses).cloned().collect())
     }
 }
 

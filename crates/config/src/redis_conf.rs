@@ -46,7 +46,7 @@ pub fn convert(directives: Vec<syntax::Directive>) -> Result<Conversion, String>
     let is_empty = directives.is_empty();
     let mut converter = converter::Converter::new(directives);
     if is_empty {
-        converter.note("the file has no directives, so the defaults of Redis were converted");
+        converter.add_note("the file has no directives, so the defaults of Redis were converted");
     }
     server::convert(&mut converter)?;
     let needs_password = users::convert(&mut converter)?;

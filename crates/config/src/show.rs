@@ -40,11 +40,11 @@ impl Loaded {
     pub fn text(&self) -> String {
         let mut text = String::new();
         for (key, value, origin) in self.rows() {
-            let shown = match &value {
+            let rendered = match &value {
                 Value::Null => format!("{key} (none)"),
                 value => format!("{key} = {value}"),
             };
-            text.push_str(&format!("{shown:<44} # {origin}\n"));
+            text.push_str(&format!("{rendered:<44} # {origin}\n"));
         }
         text
     }

@@ -45,7 +45,7 @@ pub struct Described {
 struct Rules(String);
 
 impl Rules {
-    fn shown(&self) -> String {
+    fn redacted(&self) -> String {
         let hidden = |rule: &str| match rule.split_at_checked(1) {
             Some((sign @ (">" | "<" | "#" | "!"), _)) => format!("{sign}{}", Secret::HIDDEN),
             _ => rule.to_owned(),
@@ -57,13 +57,13 @@ impl Rules {
 
 impl fmt::Debug for Rules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.shown())
+        f.write_str(&self.redacted())
     }
 }
 
 impl Serialize for Rules {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.shown())
+        serializer.serialize_str(&self.redacted())
     }
 }
 
@@ -122,11 +122,11 @@ pub(crate) fn check(value: &Value) -> Result<(), String> {
     let unknown = "may only have the string fields password, keyspace and rules";
     let described: Described = value.clone().try_into().map_err(|_| unknown.to_owned())?;
     if let Some(keyspace) = &described.keyspace {
-        node_name(keyspace).map_err(|why| format!("has a keyspace whose name {why}"))?;
+        node_name(keyspace).map_err(|problem| format!("has a keyspace whose name {problem}"))?;
     }
     let rules = described.rules.as_ref().map_or("", |rules| &rules.0);
-    let user =
-        acl::User::parse(rules).map_err(|why| format!("has a rule that is invalid: {why}"))?;
+    let user = acl::User::parse(rules)
+        .map_err(|problem| format!("has a rule that is invalid: {problem}"))?;
     let password = described.password.as_ref().map(Secret::expose);
     let has_password = password.is_some_and(|it| !it.is_empty()) || user.has_password();
     match has_password || user.needs_no_password || user.is_off {
@@ -200,13 +200,13 @@ mod tests {
             User::from("x").account().rules.is_none(),
             "a user without rules is unrestricted"
         );
-        let shown = serde_json::to_string(&ann).unwrap();
+        let redacted = serde_json::to_string(&ann).unwrap();
         assert!(
-            !shown.contains("one") && !shown.contains("two") && shown.contains("~a* +get"),
-            "{shown}"
+            !redacted.contains("one") && !redacted.contains("two") && redacted.contains("~a* +get"),
+            "{redacted}"
         );
-        let why = check(&user("{ password = 'x', rules = 'hunter2 +get' }")).unwrap_err();
-        assert!(!why.contains("hunter2"), "{why}");
+        let problem = check(&user("{ password = 'x', rules = 'hunter2 +get' }")).unwrap_err();
+        assert!(!problem.contains("hunter2"), "{problem}");
     }
 
     #[test]
@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     fn password_hashes_and_removed_passwords_are_hidden() {
-        let shown = Rules(format!("#{} >hunter2 <hunter2", "ab".repeat(32))).shown();
-        assert_eq!(shown, "#*** >*** <***");
+        let redacted = Rules(format!("#{} >hunter2 <hunter2", "ab".repeat(32))).redacted();
+        assert_eq!(redacted, "#*** >*** <***");
     }
 }

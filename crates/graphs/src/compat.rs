@@ -13,3 +13,11 @@ pub(crate) mod results_operation_names {
     #[deprecated(note = "use `Sample`")]
     pub type Single = crate::results::operation::Sample;
 }
+
+impl crate::figure::scale::Scale {
+    #[doc(hidden)]
+    #[deprecated(note = "use `fraction`")]
+    pub fn place(&self, value: f64) -> f64 {
+        self.fraction(value)
+    }
+}

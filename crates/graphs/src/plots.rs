@@ -63,13 +63,13 @@ fn latency_axis(title: &str, latencies: impl Iterator<Item = f64>) -> Axis {
 /// empty one. A run that ends at 59.99 s thus gets a tick at 60, and one that ends at 60.01 s is
 /// not extended to 61.
 fn time_axis(until_s: f64) -> Axis {
-    let whole = match until_s > 5.0 {
+    let rounded_s = match until_s > 5.0 {
         true => (until_s - 0.2).ceil(),
         false => 0.0,
     };
     Axis {
         title: "Time since start (s)".to_owned(),
-        scale: Scale::up_to(until_s.max(whole), Unit::Count),
+        scale: Scale::up_to(until_s.max(rounded_s), Unit::Count),
     }
 }
 

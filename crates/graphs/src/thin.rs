@@ -130,8 +130,8 @@ pub fn over_time(points: &[(f64, f64)], parts: usize, quantiles: &[f64]) -> Vec<
     for (at, bucket) in buckets.iter_mut().enumerate() {
         bucket.sort_by(f64::total_cmp);
         let middle = span.0 + (at as f64 + 0.5) * step;
-        for (line, wanted) in lines.iter_mut().zip(quantiles) {
-            line.extend(quantile(bucket, *wanted).map(|value| (middle, value)));
+        for (line, fraction) in lines.iter_mut().zip(quantiles) {
+            line.extend(quantile(bucket, *fraction).map(|value| (middle, value)));
         }
     }
     lines

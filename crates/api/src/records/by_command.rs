@@ -113,8 +113,8 @@ fn pairs(reply: &Reply) -> impl Iterator<Item = (Bytes, Bytes)> {
 /// Returns a field of a map that is encoded as a flat array.
 fn value<'a>(reply: &'a Reply, name: &str) -> Option<&'a Reply> {
     let mut pairs = list(reply).chunks_exact(2);
-    let found = pairs.find(|pair| text(&pair[0]).is_some_and(|it| it == name))?;
-    Some(&found[1])
+    let pair = pairs.find(|pair| text(&pair[0]).is_some_and(|it| it == name))?;
+    Some(&pair[1])
 }
 
 fn field(reply: &Reply, name: &str) -> Option<Bytes> {
@@ -382,13 +382,13 @@ impl KeyReader {
                 let pending: Vec<Pending> = pending.collect();
                 let next = pending.last().filter(|_| pending.len() >= count);
                 let next = next.map(|last| exclusive_start(&last.id));
-                let of = match &next {
+                let group = match &next {
                     Some(_) => groups.last().cloned(),
                     None => groups.pop(),
                 };
-                let of = of.filter(|_| !pending.is_empty());
+                let group = group.filter(|_| !pending.is_empty());
                 let stream = Stream {
-                    groups: of.map(|of| Group { pending, ..of }).into_iter().collect(),
+                    groups: Vec::from_iter(group.map(|group| Group { pending, ..group })),
                     ..Stream::default()
                 };
                 let next = match next {

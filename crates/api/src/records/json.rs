@@ -350,9 +350,9 @@ fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
     // IDs are always plain text.
     let id = |id: &Bytes| Encoding::Text.write(id).into_owned();
     let encoding = Encoding::of(stream.entries.iter().flat_map(|(_, fields)| fields));
-    let entry = |(of, fields): &(Bytes, Vec<Bytes>)| {
+    let entry = |(entry_id, fields): &(Bytes, Vec<Bytes>)| {
         let fields = fields.iter().map(|it| encoding.write(it).into_owned());
-        (id(of), fields.collect::<Vec<_>>())
+        (id(entry_id), fields.collect::<Vec<_>>())
     };
     let entries: Vec<_> = stream.entries.iter().map(entry).collect();
     put(out, "stream", encoding, &entries);
@@ -394,13 +394,13 @@ fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
 impl Line {
     fn content(self) -> Result<Content, String> {
         let (text, base64) = (Encoding::Text, Encoding::Base64);
-        let mut found = Vec::new();
+        let mut contents = Vec::new();
         if self.deleted {
-            found.push(Content::Nothing);
+            contents.push(Content::Nothing);
         }
         for (encoding, value) in [(text, self.value), (base64, self.value_base64)] {
             if let Some(value) = value {
-                found.push(Content::String(encoding.read(value)?));
+                contents.push(Content::String(encoding.read(value)?));
             }
         }
         for (encoding, values) in [(text, self.siblings), (base64, self.siblings_base64)] {
@@ -408,7 +408,7 @@ impl Line {
                 if all.is_empty() {
                     return Err("`siblings` must not be empty".to_owned());
                 }
-                found.push(Content::Siblings(encoding.read_all(all)?));
+                contents.push(Content::Siblings(encoding.read_all(all)?));
             }
         }
         let mut times = BTreeMap::new();
@@ -423,7 +423,7 @@ impl Line {
                 let pairs = all
                     .into_iter()
                     .map(|(a, b)| Ok((encoding.read(a)?, encoding.read(b)?)));
-                found.push(with_ttls(pairs.collect::<Result<_, String>>()?, &mut times));
+                contents.push(with_ttls(pairs.collect::<Result<_, String>>()?, &mut times));
             }
         }
         if let Some(name) = times.keys().next() {
@@ -441,17 +441,17 @@ impl Line {
                 let pairs = all.into_iter();
                 let pairs =
                     pairs.map(|(member, score)| Ok((encoding.read(member)?, score.read()?)));
-                found.push(Content::SortedSet(pairs.collect::<Result<_, String>>()?));
+                contents.push(Content::SortedSet(pairs.collect::<Result<_, String>>()?));
             }
         }
         for (encoding, set) in [(text, self.set), (base64, self.set_base64)] {
             if let Some(all) = set {
-                found.push(Content::Set(encoding.read_all(all)?));
+                contents.push(Content::Set(encoding.read_all(all)?));
             }
         }
         for (encoding, list) in [(text, self.list), (base64, self.list_base64)] {
             if let Some(all) = list {
-                found.push(Content::List(encoding.read_all(all)?));
+                contents.push(Content::List(encoding.read_all(all)?));
             }
         }
         let (mut stream, mut is_stream) = (Stream::default(), self.last_id.is_some());
@@ -473,9 +473,9 @@ impl Line {
             stream.last = self.last_id.map(Bytes::from);
             stream.entries_added = self.entries_added;
             stream.max_deleted_id = self.max_deleted_id.map(Bytes::from);
-            found.push(Content::Stream(stream));
+            contents.push(Content::Stream(stream));
         }
-        match (found.pop(), found.pop()) {
+        match (contents.pop(), contents.pop()) {
             (Some(content), None) => Ok(content),
             (None, _) => Err(
                 "missing value: expected `value`, `hash`, `set`, `zset`, `list` or `stream`"

@@ -238,8 +238,8 @@ impl RedisConnection {
         }
     }
 
-    fn lost(&mut self, why: impl std::fmt::Display) -> Failed {
-        let message = format!("connection to {} lost: {why}", self.address());
+    fn lost(&mut self, cause: impl std::fmt::Display) -> Failed {
+        let message = format!("connection to {} lost: {cause}", self.address());
         self.abandon();
         Failed::new(LOST, message)
     }

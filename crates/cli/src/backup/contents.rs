@@ -57,25 +57,25 @@ pub(super) fn verify(
     check: &mut dyn FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut layers = Layers::open(dir, &stored.layers, 0, KeyOrder::of(&stored.rule))?;
-    let mut found = Contents::default();
-    while layers.place().is_some() {
+    let mut actual = Contents::default();
+    while layers.next_sort_key().is_some() {
         let mut key = KeyDigest::default();
         let exists = layers.take(&mut |line| {
             key.add(line);
             check(line)
         })?;
         if exists {
-            found.add(key);
+            actual.add(key);
         }
     }
     let recorded = stored.layers.last().and_then(|layer| layer.contents);
-    let expected = recorded.unwrap_or(found);
-    let why = match (found.keys, expected.keys) {
-        _ if found == expected => return Ok(()),
-        (found, expected) if found != expected => {
-            format!("the files of {name} have {found} keys, expected {expected}")
+    let expected = recorded.unwrap_or(actual);
+    let problem = match (actual.keys, expected.keys) {
+        _ if actual == expected => return Ok(()),
+        (actual, expected) if actual != expected => {
+            format!("the files of {name} have {actual} keys, expected {expected}")
         }
         _ => format!("the keys in the files of {name} have another digest"),
     };
-    Err(corrupt(&dir.path_of(MANIFEST), &why))
+    Err(corrupt(&dir.path_of(MANIFEST), &problem))
 }

@@ -122,17 +122,17 @@ fn failure(reason: &str, text: String) -> Failure {
 }
 
 /// Converts an I/O error on `path` into a failure.
-pub(super) fn io_failure(path: &Path, why: &io::Error) -> Failure {
+pub(super) fn io_failure(path: &Path, error: &io::Error) -> Failure {
     Failure::new(
         Kind::Internal,
         "folder",
-        format!("{}: {why}", path.display()),
+        format!("{}: {error}", path.display()),
     )
 }
 
-pub(super) fn corrupt(path: &Path, why: &str) -> Failure {
+pub(super) fn corrupt(path: &Path, problem: &str) -> Failure {
     let text = format!(
-        "{} is corrupt: {why}. Use another copy of this backup, or start a new backup in an empty \
+        "{} is corrupt: {problem}. Use another copy of this backup, or start a new backup in an empty \
          directory",
         path.display()
     );
@@ -143,10 +143,10 @@ impl BackupDir {
     /// Opens and locks a directory for writing, creating it if necessary. Fails if it is locked or
     /// contains something other than a backup.
     pub(super) fn open_for_writing(path: &Path) -> Result<BackupDir, Failure> {
-        permissions::create_dir(path).map_err(|why| io_failure(path, &why))?;
+        permissions::create_dir(path).map_err(|error| io_failure(path, &error))?;
         let lock = path.join(LOCK);
         let is_empty = fs::read_dir(path)
-            .map_err(|why| io_failure(path, &why))?
+            .map_err(|error| io_failure(path, &error))?
             .next()
             .is_none();
         if !is_empty && !lock.exists() && !path.join(MANIFEST).exists() {
@@ -158,14 +158,14 @@ impl BackupDir {
         }
         // This fails on a mount point of another user; the files in it are private all the same.
         let _ = permissions::restrict(path);
-        let file = permissions::create_file(&lock).map_err(|why| io_failure(&lock, &why))?;
+        let file = permissions::create_file(&lock).map_err(|error| io_failure(&lock, &error))?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
                 let text = format!("another backup is being written into {}", path.display());
                 return Err(failure("in_use", text));
             }
-            Err(TryLockError::Error(why)) => return Err(io_failure(&lock, &why)),
+            Err(TryLockError::Error(error)) => return Err(io_failure(&lock, &error)),
         }
         let manifest = match path.join(MANIFEST).exists() {
             true => read(path)?,
@@ -235,7 +235,7 @@ impl BackupDir {
             return Ok(());
         }
         let mut text = serde_json::to_string(&self.manifest)
-            .map_err(|why| Failure::internal(why.to_string()))?;
+            .map_err(|error| Failure::internal(error.to_string()))?;
         text.push('\n');
         let trailer = json!({"blake3": blake3::hash(text.as_bytes()).to_hex().as_str()});
         let (path, new) = (self.path_of(MANIFEST), self.path_of("manifest.new"));
@@ -246,7 +246,7 @@ impl BackupDir {
             fs::rename(&new, &path)?;
             File::open(&self.path)?.sync_all()
         };
-        write().map_err(|why| io_failure(&path, &why))
+        write().map_err(|error| io_failure(&path, &error))
     }
 
     /// Deletes data files that the manifest does not list: obsolete layers and leftovers of an
@@ -266,13 +266,13 @@ impl BackupDir {
             .flat_map(|it| &it.files)
             .map(|it| it.name.as_str())
             .collect();
-        let entries = fs::read_dir(&self.path).map_err(|why| io_failure(&self.path, &why))?;
+        let entries = fs::read_dir(&self.path).map_err(|error| io_failure(&self.path, &error))?;
         for entry in entries.flatten() {
             let name = entry.file_name();
             let name = name.to_string_lossy();
             if is_data_file(&name) && !named.contains(&*name) {
                 let path = entry.path();
-                fs::remove_file(&path).map_err(|why| io_failure(&path, &why))?;
+                fs::remove_file(&path).map_err(|error| io_failure(&path, &error))?;
             }
         }
         Ok(())
@@ -297,17 +297,17 @@ impl BackupDir {
             let path = self.path_of(&data_file.name);
             match checksum(&path) {
                 Ok((bytes, _)) if bytes != data_file.bytes => {
-                    let why = format!("found {bytes} bytes, expected {}", data_file.bytes);
-                    return Err(corrupt(&path, &why));
+                    let problem = format!("found {bytes} bytes, expected {}", data_file.bytes);
+                    return Err(corrupt(&path, &problem));
                 }
                 Ok((_, checksum)) if checksum != data_file.blake3 => {
                     return Err(corrupt(&path, "checksum mismatch"));
                 }
                 Ok(_) => on_verified(data_file.bytes),
-                Err(why) if why.kind() == io::ErrorKind::NotFound => {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     return Err(corrupt(&path, "the file is missing"));
                 }
-                Err(why) => return Err(io_failure(&path, &why)),
+                Err(error) => return Err(io_failure(&path, &error)),
             }
         }
         Ok(())
@@ -358,7 +358,7 @@ fn read(dir: &Path) -> Result<Manifest, Failure> {
         format: u32,
     }
     let path = dir.join(MANIFEST);
-    let text = fs::read(&path).map_err(|why| io_failure(&path, &why))?;
+    let text = fs::read(&path).map_err(|error| io_failure(&path, &error))?;
     let end = text
         .iter()
         .position(|byte| *byte == b'\n')
@@ -377,7 +377,7 @@ fn read(dir: &Path) -> Result<Manifest, Failure> {
         return Err(failure("too_new", text));
     }
     let manifest: Manifest =
-        serde_json::from_slice(text).map_err(|why| corrupt(&path, &why.to_string()))?;
+        serde_json::from_slice(text).map_err(|error| corrupt(&path, &error.to_string()))?;
     let all = manifest
         .keyspaces
         .values()

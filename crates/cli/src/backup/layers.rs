@@ -32,8 +32,11 @@ impl Layers {
     }
 
     /// Returns the sort key of the next key, or `None` at the end.
-    pub(super) fn place(&self) -> Option<&Bytes> {
-        self.0.iter().filter_map(|lines| lines.place.as_ref()).min()
+    pub(super) fn next_sort_key(&self) -> Option<&Bytes> {
+        self.0
+            .iter()
+            .filter_map(|lines| lines.sort_key.as_ref())
+            .min()
     }
 
     /// Passes each line of the next key to `visit` and advances past the key. Returns `false`,
@@ -42,13 +45,13 @@ impl Layers {
         &mut self,
         visit: &mut dyn FnMut(&[u8]) -> Result<(), Failure>,
     ) -> Result<bool, Failure> {
-        let Some(key) = self.place().cloned() else {
+        let Some(key) = self.next_sort_key().cloned() else {
             return Ok(false);
         };
         let mut exists = None;
         for lines in self.0.iter_mut().rev() {
             let is_newest = exists.is_none();
-            while lines.place.as_ref() == Some(&key) {
+            while lines.sort_key.as_ref() == Some(&key) {
                 if is_newest {
                     let is_live = !json::is_deletion(&lines.line);
                     exists = Some(is_live);
@@ -70,7 +73,7 @@ pub(super) struct Lines {
     file: Option<(PathBuf, BufReader<File>)>,
     line: Vec<u8>,
     /// The sort key of `line`, or `None` at the end of the layer.
-    place: Option<Bytes>,
+    sort_key: Option<Bytes>,
     order: KeyOrder,
 }
 
@@ -84,14 +87,14 @@ impl Lines {
                 .collect(),
             file: None,
             line: Vec::new(),
-            place: None,
+            sort_key: None,
             order,
         };
         lines.advance()?;
         while lines
-            .place
+            .sort_key
             .as_ref()
-            .is_some_and(|place| position(place) < from)
+            .is_some_and(|sort_key| position(sort_key) < from)
         {
             lines.advance()?;
         }
@@ -104,25 +107,25 @@ impl Lines {
                 Some(file) => file,
                 None => {
                     let Some(path) = self.files.pop_front() else {
-                        self.place = None;
+                        self.sort_key = None;
                         return Ok(());
                     };
-                    let file = File::open(&path).map_err(|why| io_failure(&path, &why))?;
+                    let file = File::open(&path).map_err(|error| io_failure(&path, &error))?;
                     self.file
                         .insert((path, BufReader::with_capacity(256 << 10, file)))
                 }
             };
             self.line.clear();
             let read = file.read_until(b'\n', &mut self.line);
-            if read.map_err(|why| io_failure(path, &why))? == 0 {
+            if read.map_err(|error| io_failure(path, &error))? == 0 {
                 self.file = None;
                 continue;
             }
-            let Some(place) = json::with_key(&self.line, self.order.place) else {
+            let Some(sort_key) = json::with_key(&self.line, self.order.sort_key) else {
                 let text = format!("{} contains a line without a key", path.display());
                 return Err(Failure::internal(text));
             };
-            self.place = Some(place);
+            self.sort_key = Some(sort_key);
             return Ok(());
         }
     }

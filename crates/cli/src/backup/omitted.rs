@@ -26,42 +26,42 @@ impl Omission {
     }
 }
 
-/// Returns everything that a backup of all `listed` keyspaces omits, sorted.
-pub(super) fn find(listed: &Keyspaces) -> Vec<Omission> {
+/// Returns everything that a backup of all `catalog` keyspaces omits, sorted.
+pub(super) fn find(catalog: &Keyspaces) -> Vec<Omission> {
     let omission = |kind: &str, name: Option<&String>| Omission {
         kind: kind.to_owned(),
         name: name.cloned(),
     };
-    let keyspaces = listed.keyspaces.iter();
+    let keyspaces = catalog.keyspaces.iter();
     let machines = keyspaces.filter(|it| it.rule == MACHINE_RULE);
-    let mut found: Vec<_> = machines
+    let mut omissions: Vec<_> = machines
         .map(|it| omission("machine", Some(&it.name)))
         .collect();
-    match &listed.custom {
+    match &catalog.custom {
         Some(custom) => {
-            found.extend(
+            omissions.extend(
                 custom
                     .machines
                     .iter()
                     .map(|it| omission("machine", Some(it))),
             );
-            found.extend(
+            omissions.extend(
                 custom
                     .services
                     .iter()
                     .map(|it| omission("service", Some(it))),
             );
         }
-        None => found.push(omission("unknown", None)),
+        None => omissions.push(omission("unknown", None)),
     }
-    found.retain(|it| match (it.kind.as_str(), &it.name) {
-        ("machine", Some(name)) => !listed.exports(name),
-        (_, Some(name)) => !listed.exports(&format!("{NAME_PREFIX}{name}")),
+    omissions.retain(|it| match (it.kind.as_str(), &it.name) {
+        ("machine", Some(name)) => !catalog.exports(name),
+        (_, Some(name)) => !catalog.exports(&format!("{NAME_PREFIX}{name}")),
         (_, None) => true,
     });
-    found.sort();
-    found.dedup();
-    found
+    omissions.sort();
+    omissions.dedup();
+    omissions
 }
 
 /// Returns one line of text for each omission.
@@ -88,8 +88,8 @@ mod tests {
     fn node_that_does_not_list_its_services_is_reported() {
         let machine =
             json!({"name": "store", "number": 2, "rule": "machine", "properties": {}, "keys": 1});
-        let listed = serde_json::from_value(json!({"keyspaces": [machine]})).unwrap();
-        let omitted = find(&listed);
+        let catalog = serde_json::from_value(json!({"keyspaces": [machine]})).unwrap();
+        let omitted = find(&catalog);
         assert_eq!(
             json!(omitted),
             json!([{"kind": "machine", "name": "store"}, {"kind": "unknown", "name": null}])

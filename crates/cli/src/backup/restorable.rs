@@ -4,7 +4,7 @@ use rkv_api::databases::Databases;
 use rkv_api::records::{MAX_STATE_BYTES, Record, RequiredLimits};
 
 use super::super::failure::{Failure, Kind};
-use super::super::import::shown;
+use super::super::import::printable;
 use super::directory::KeyspaceBackup;
 use super::user_state::is_user_state;
 
@@ -14,15 +14,15 @@ pub(super) fn check_line(
     line: &[u8],
     required: &mut RequiredLimits,
 ) -> Result<(), Failure> {
-    let rejected = |why: String| {
-        let text = format!("the backup of {name} cannot be restored: {why}");
+    let rejected = |reason: String| {
+        let text = format!("the backup of {name} cannot be restored: {reason}");
         Failure::new(Kind::Refused, "not_restorable", text)
     };
     let record = Record::read_line(line.trim_ascii_end()).map_err(rejected)?;
     if !is_user_state(stored) {
         required.add(&record, stored.rule == "strong");
     } else if record.content.bytes() > MAX_STATE_BYTES {
-        let (key, bytes) = (shown(&record.key), record.content.bytes());
+        let (key, bytes) = (printable(&record.key), record.content.bytes());
         return Err(rejected(format!(
             "the state '{key}' has {bytes} bytes; the maximum is {MAX_STATE_BYTES}"
         )));

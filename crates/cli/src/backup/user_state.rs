@@ -19,7 +19,7 @@ const SERVICE_RULE: &str = "service";
 /// Converts between the keys of an export and the sort keys that it is ordered by.
 #[derive(Clone, Copy)]
 pub(super) struct KeyOrder {
-    pub(super) place: fn(&[u8]) -> Bytes,
+    pub(super) sort_key: fn(&[u8]) -> Bytes,
     pub(super) key_at: fn(&Bytes) -> Bytes,
 }
 
@@ -27,11 +27,11 @@ impl KeyOrder {
     pub(super) fn of(rule: &str) -> KeyOrder {
         match rule {
             SERVICE_RULE => KeyOrder {
-                place: service::place,
+                sort_key: service::place,
                 key_at: service::key_at,
             },
             _ => KeyOrder {
-                place: records::place,
+                sort_key: records::place,
                 key_at: records::key_at,
             },
         }
@@ -44,7 +44,7 @@ pub(super) fn is_user_state(stored: &KeyspaceBackup) -> bool {
 
 /// Returns the name, the rule and the properties of everything that the node can export: the
 /// keyspaces, then the machines that have been used, then the services.
-pub(super) fn sources(listed: &Keyspaces) -> Vec<(String, KeyspaceBackup)> {
+pub(super) fn sources(catalog: &Keyspaces) -> Vec<(String, KeyspaceBackup)> {
     let source = |name: &String, rule: &str, machine, properties| {
         let backup = KeyspaceBackup {
             rule: rule.to_owned(),
@@ -58,14 +58,14 @@ pub(super) fn sources(listed: &Keyspaces) -> Vec<(String, KeyspaceBackup)> {
         Some(text) => text.to_owned(),
         None => value.to_string(),
     };
-    let keyspaces = listed.keyspaces.iter();
-    let keyspaces = keyspaces.filter(|it| it.rule != MACHINE_RULE || listed.exports(&it.name));
+    let keyspaces = catalog.keyspaces.iter();
+    let keyspaces = keyspaces.filter(|it| it.rule != MACHINE_RULE || catalog.exports(&it.name));
     let keyspaces = keyspaces.map(|it| {
         let properties = it.properties.iter();
         let properties = properties.map(|(name, value)| (name.clone(), text(value)));
         source(&it.name, &it.rule, it.machine.clone(), properties.collect())
     });
-    let services = listed.custom.iter().flat_map(|it| &it.exportable);
+    let services = catalog.custom.iter().flat_map(|it| &it.exportable);
     let services = services.filter(|name| name.starts_with(service::NAME_PREFIX));
     let services = services.map(|name| source(name, SERVICE_RULE, None, BTreeMap::new()));
     let mut all: Vec<_> = keyspaces.chain(services).collect();
@@ -77,33 +77,36 @@ pub(super) fn sources(listed: &Keyspaces) -> Vec<(String, KeyspaceBackup)> {
 /// the backup. Writes nothing.
 pub(super) fn check(
     node: &Node,
-    listed: &Keyspaces,
+    catalog: &Keyspaces,
     dir: &BackupDir,
     (name, stored): (&str, &KeyspaceBackup),
 ) -> Result<(), Failure> {
     let mut layers = Layers::open(dir, &stored.layers, 0, KeyOrder::of(&stored.rule))?;
     let is_service = stored.rule == SERVICE_RULE;
-    let mut others = listed.keyspaces.iter().filter(|it| it.rule != MACHINE_RULE);
+    let mut others = catalog
+        .keyspaces
+        .iter()
+        .filter(|it| it.rule != MACHINE_RULE);
     let program_name = stored.machine.as_deref().unwrap_or(name);
-    let has_target = listed.exports(program_name)
+    let has_target = catalog.exports(program_name)
         && is_service == name.starts_with(service::NAME_PREFIX)
         && !others.any(|it| it.name == name);
     let mut sender = Sender::checking(node, name);
     sender.machine = stored.machine.as_deref();
     let mut has_states = false;
-    while layers.place().is_some() {
+    while layers.next_sort_key().is_some() {
         has_states |= layers.take(&mut |line| match has_target {
             true => sender.push(None, line),
             false => Ok(()),
         })?;
     }
     if has_states && !has_target {
-        let what = match name.strip_prefix(service::NAME_PREFIX) {
+        let subject = match name.strip_prefix(service::NAME_PREFIX) {
             Some(name) => format!("service or merging machine {name}"),
             None => format!("Raft-backed {} {program_name}", stored.rule),
         };
         let text = format!(
-            "nothing was restored: this node cannot import the {what}. Use a node whose program \
+            "nothing was restored: this node cannot import the {subject}. Use a node whose program \
              has it, in a cluster with data format 2, or select other data with --keyspace"
         );
         return Err(Failure::new(Kind::Refused, "no_such_machine", text));
@@ -114,10 +117,10 @@ pub(super) fn check(
 /// Creates the keyspace `name` if it is named differently from its machine, which the node has.
 pub(super) fn register(
     node: &Node,
-    listed: &Keyspaces,
+    catalog: &Keyspaces,
     (name, stored): (&str, &KeyspaceBackup),
 ) -> Result<(), Failure> {
-    let is_needed = |machine: &&str| !listed.exports(name) && listed.exports(machine);
+    let is_needed = |machine: &&str| !catalog.exports(name) && catalog.exports(machine);
     let Some(machine) = stored.machine.as_deref().filter(is_needed) else {
         return Ok(());
     };

@@ -71,7 +71,7 @@ pub(super) struct BackupWriter<'a> {
 
 /// The key whose lines are being received.
 struct CurrentKey {
-    place: Bytes,
+    sort_key: Bytes,
     /// The file offset of its first line.
     start: u64,
     digest: KeyDigest,
@@ -174,11 +174,15 @@ impl<'a> BackupWriter<'a> {
 
     /// Processes one line of the export.
     pub(super) fn line(&mut self, line: &[u8]) -> Result<(), Failure> {
-        let place = json::with_key(line, self.order.place)
+        let sort_key = json::with_key(line, self.order.sort_key)
             .ok_or_else(|| Failure::internal("the node exported a line without a key"))?;
-        if self.key.as_ref().is_none_or(|open| open.place != place) {
+        if self
+            .key
+            .as_ref()
+            .is_none_or(|open| open.sort_key != sort_key)
+        {
             self.close()?;
-            self.open(place)?;
+            self.open(sort_key)?;
         } else if !json::continues(line) {
             // The node restarted this key, so its earlier lines are obsolete.
             let start = self.key.as_ref().map_or(0, |open| open.start);
@@ -203,10 +207,10 @@ impl<'a> BackupWriter<'a> {
     }
 
     /// Starts a key. Earlier keys of the existing layers that the export skipped have been deleted.
-    fn open(&mut self, place: Bytes) -> Result<(), Failure> {
-        self.write_deletions(|before| *before < place)?;
+    fn open(&mut self, sort_key: Bytes) -> Result<(), Failure> {
+        self.write_deletions(|before| *before < sort_key)?;
         let mut before = None;
-        if self.before.place() == Some(&place) {
+        if self.before.next_sort_key() == Some(&sort_key) {
             let lines = self.lines.reset();
             let exists = self.before.take(&mut |line| {
                 lines.update(line);
@@ -216,7 +220,7 @@ impl<'a> BackupWriter<'a> {
             lines.reset();
         }
         self.key = Some(CurrentKey {
-            place,
+            sort_key,
             start: self.length(),
             digest: KeyDigest::default(),
             is_deleted: false,
@@ -233,7 +237,7 @@ impl<'a> BackupWriter<'a> {
         if open.is_deleted {
             self.truncate(open.start)?;
             return match open.before {
-                Some(_) => self.write_deletion(&open.place),
+                Some(_) => self.write_deletion(&open.sort_key),
                 None => Ok(()),
             };
         }
@@ -249,17 +253,22 @@ impl<'a> BackupWriter<'a> {
 
     /// Writes a deletion for each key of the existing layers, for as long as `are_gone` holds.
     fn write_deletions(&mut self, are_gone: impl Fn(&Bytes) -> bool) -> Result<(), Failure> {
-        while let Some(place) = self.before.place().filter(|place| are_gone(place)).cloned() {
+        while let Some(sort_key) = self
+            .before
+            .next_sort_key()
+            .filter(|sort_key| are_gone(sort_key))
+            .cloned()
+        {
             if self.before.take(&mut |_| Ok(()))? {
-                self.write_deletion(&place)?;
+                self.write_deletion(&sort_key)?;
             }
         }
         Ok(())
     }
 
-    fn write_deletion(&mut self, place: &Bytes) -> Result<(), Failure> {
+    fn write_deletion(&mut self, sort_key: &Bytes) -> Result<(), Failure> {
         let record = Record {
-            key: (self.order.key_at)(place),
+            key: (self.order.key_at)(sort_key),
             content: Content::Nothing,
             ends_ms: None,
             continues: false,
@@ -272,7 +281,7 @@ impl<'a> BackupWriter<'a> {
     /// Records that all keys before `next` have been exported. `None` marks the end of the export.
     pub(super) fn mark(&mut self, next: Option<u64>) -> Result<(), Failure> {
         self.close()?;
-        self.write_deletions(|place| next.is_none_or(|next| position(place) < next))?;
+        self.write_deletions(|sort_key| next.is_none_or(|next| position(sort_key) < next))?;
         self.marked = self.length();
         self.begun.next = next.unwrap_or(self.begun.next);
         (self.begun.keys, self.begun.layer.contents) = (self.keys, self.contents);
@@ -331,14 +340,15 @@ impl<'a> BackupWriter<'a> {
             self.out = Some(OutputFile::create(self.dir.path_of(&name), name)?);
         }
         let out = self.out.as_mut().expect("the file was created above");
-        out.write(line).map_err(|why| io_failure(&out.path, &why))
+        out.write(line)
+            .map_err(|error| io_failure(&out.path, &error))
     }
 
     fn truncate(&mut self, length: u64) -> Result<(), Failure> {
         match &mut self.out {
             Some(out) => out
                 .truncate(length)
-                .map_err(|why| io_failure(&out.path, &why)),
+                .map_err(|error| io_failure(&out.path, &error)),
             None => Ok(()),
         }
     }
@@ -349,7 +359,7 @@ impl<'a> BackupWriter<'a> {
         };
         let flushed = out.flush().and_then(|()| out.file.sync_all());
         let summed = flushed.and_then(|()| checksum(&out.path));
-        let (bytes, blake3) = summed.map_err(|why| io_failure(&out.path, &why))?;
+        let (bytes, blake3) = summed.map_err(|error| io_failure(&out.path, &error))?;
         self.written += bytes;
         self.marked = 0;
         self.begun.layer.files.push(DataFile {
@@ -376,7 +386,7 @@ impl OutputFile {
     fn create(path: PathBuf, name: String) -> Result<OutputFile, Failure> {
         let file = permissions::create_file(&path);
         Ok(OutputFile {
-            file: file.map_err(|why| io_failure(&path, &why))?,
+            file: file.map_err(|error| io_failure(&path, &error))?,
             path,
             name,
             written: 0,
@@ -483,7 +493,7 @@ mod tests {
         contents::verify(&dir, ("default", stored), &mut |_| Ok(())).unwrap();
         let mut layers = Layers::open(&dir, &stored.layers, 0, KeyOrder::of("lww")).unwrap();
         let mut keys = Keys::new();
-        while layers.place().is_some() {
+        while layers.next_sort_key().is_some() {
             let mut visit = |line: &[u8]| {
                 let record = Record::read_line(line).unwrap();
                 let Content::String(value) = record.content else {

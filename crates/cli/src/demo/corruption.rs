@@ -74,9 +74,9 @@ impl Demo<'_> {
         self.nodes.stop(DAMAGED)?;
         let table = flip_bit(&info.data.join("storage/lsm/tables"), &value(CORRUPT_KEY))?;
         let table = table.strip_prefix(&info.data).unwrap_or(&table);
-        let what = format!("{} stopped, and one bit flipped", info.name);
+        let description = format!("{} stopped, and one bit flipped", info.name);
         let observed = format!("{} in {}", key(CORRUPT_KEY), table.display());
-        self.check(&what, observed, true)?;
+        self.check(&description, observed, true)?;
         self.nodes.start(DAMAGED)?;
 
         let connections = (0..COUNT).map(|i| connect(&self.nodes, i));
@@ -94,8 +94,8 @@ impl Demo<'_> {
         self.elect(POLL_TIMEOUT)?;
         let mut reads = Reads::default();
         reads.read_all(&mut connect(&self.nodes, DAMAGED)?)?;
-        let what = format!("correct reads with {} as the leader", info.name);
-        self.check_reads(&what, &reads)
+        let description = format!("correct reads with {} as the leader", info.name);
+        self.check_reads(&description, &reads)
     }
 
     fn write_accounts(&mut self) -> Result<(), Failure> {
@@ -129,13 +129,13 @@ impl Demo<'_> {
         // The repair may be too quick for a poll of the status to see the alarm, so read the log.
         let logged = |text: &str| {
             let log =
-                fs::read_to_string(&info.log).map_err(|why| cannot("read", &info.log, &why))?;
+                fs::read_to_string(&info.log).map_err(|error| cannot("read", &info.log, &error))?;
             Ok(log.contains(text))
         };
         let table = table.display().to_string();
         let is_detected = self.poll_until(|| logged(&table), |is_logged| *is_logged)?;
-        let what = format!("{} reports the corrupt file", info.name);
-        self.check(&what, &table, is_detected)?;
+        let description = format!("{} reports the corrupt file", info.name);
+        self.check(&description, &table, is_detected)?;
 
         let is_replaced = self.poll_until(|| logged("replaced a lost state"), |it| *it)?;
         let observed = format!("after {} ms", started_at.elapsed().as_millis());
@@ -152,12 +152,12 @@ impl Demo<'_> {
         self.check("nodes that a scrub finds intact", observed, clean == COUNT)
     }
 
-    fn check_reads(&mut self, what: &str, reads: &Reads) -> Result<(), Failure> {
+    fn check_reads(&mut self, description: &str, reads: &Reads) -> Result<(), Failure> {
         let Reads { correct, incorrect } = reads;
         let first = incorrect.first().map(|it| format!(", first: {it}"));
         let total = correct + incorrect.len();
         let observed = format!("{correct} of {total}{}", first.unwrap_or_default());
-        self.check(what, observed, incorrect.is_empty())
+        self.check(description, observed, incorrect.is_empty())
     }
 }
 
@@ -197,7 +197,7 @@ fn flip_bit(tables: &Path, value: &str) -> Result<PathBuf, Failure> {
         }
         Err(std::io::Error::other("none has the value"))
     };
-    flip().map_err(|why| cannot("corrupt a table in", tables, &why))
+    flip().map_err(|error| cannot("corrupt a table in", tables, &error))
 }
 
 #[cfg(test)]

@@ -150,7 +150,7 @@ fn run(address: &str, keys: &[Counter], stop: &AtomicBool, request: Request) -> 
         let begun = Instant::now();
         let outcome = match connection.take() {
             Some(redis) => Ok(redis),
-            None => resp::connect(address).map_err(|why| why.to_string()),
+            None => resp::connect(address).map_err(|error| error.to_string()),
         };
         let outcome =
             outcome.and_then(|mut redis| request(&mut redis, counter, &mut tally).map(|()| redis));
@@ -159,8 +159,8 @@ fn run(address: &str, keys: &[Counter], stop: &AtomicBool, request: Request) -> 
                 connection = Some(redis);
                 std::thread::sleep(PAUSE);
             }
-            Err(why) => {
-                tally.errors.push((begun, why));
+            Err(error) => {
+                tally.errors.push((begun, error));
                 std::thread::sleep(BACK_OFF);
             }
         }
@@ -172,7 +172,7 @@ fn write(redis: &mut Redis, counter: &Counter, tally: &mut Tally) -> Result<(), 
     let next = counter.attempted.fetch_add(1, Ordering::AcqRel) + 1;
     let reply = redis
         .call(&["SET", &counter.key, &next.to_string()])
-        .map_err(|why| why.to_string())?;
+        .map_err(|error| error.to_string())?;
     if reply != Reply::OK {
         return Err(format!("SET {}: {reply:?}", counter.key));
     }
@@ -185,7 +185,7 @@ fn read(redis: &mut Redis, counter: &Counter, tally: &mut Tally) -> Result<(), S
     let min = counter.acknowledged.load(Ordering::Acquire);
     let reply = redis
         .call(&["GET", &counter.key])
-        .map_err(|why| why.to_string())?;
+        .map_err(|error| error.to_string())?;
     let value = match &reply {
         Reply::Null => 0,
         Reply::Bulk(_) => resp::text(&reply)

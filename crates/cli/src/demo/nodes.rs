@@ -75,7 +75,7 @@ impl Nodes {
                 name,
             };
             let text = info.configuration(backend);
-            fs::write(&info.config, text).map_err(|why| cannot("write", &info.config, &why))?;
+            fs::write(&info.config, text).map_err(|error| cannot("write", &info.config, &error))?;
             Ok(info)
         });
         Ok(Nodes {
@@ -97,9 +97,9 @@ impl Nodes {
     /// Opens a Redis connection to node `i`.
     pub(super) fn redis(&self, i: usize) -> Result<Redis, Failure> {
         let info = &self.nodes[i];
-        resp::connect(&info.redis).map_err(|why| {
+        resp::connect(&info.redis).map_err(|error| {
             Failure::internal(format!(
-                "cannot connect to {} at {}: {why}",
+                "cannot connect to {} at {}: {error}",
                 info.name, info.redis
             ))
         })
@@ -132,7 +132,7 @@ impl Nodes {
     pub(super) fn kill(&self, i: usize) -> Result<(), Failure> {
         match self.running.lock()[i].take() {
             Some(child) => kill_and_wait(child)
-                .map_err(|why| Failure::internal(format!("cannot kill a node: {why}"))),
+                .map_err(|error| Failure::internal(format!("cannot kill a node: {error}"))),
             None => Ok(()),
         }
     }
@@ -145,13 +145,13 @@ impl Nodes {
             let pid = i32::try_from(child.id())
                 .map_err(|_| Failure::internal("process ID out of range"))?;
             kill(Pid::from_raw(pid), Signal::SIGTERM)
-                .map_err(|why| Failure::internal(why.to_string()))?;
+                .map_err(|error| Failure::internal(error.to_string()))?;
         }
         loop {
             if let Some(child) = &mut self.running.lock()[i]
                 && let Some(status) = child
                     .try_wait()
-                    .map_err(|why| Failure::internal(why.to_string()))?
+                    .map_err(|error| Failure::internal(error.to_string()))?
             {
                 return Ok(status);
             }
@@ -167,8 +167,9 @@ impl Nodes {
     /// Installs a signal handler that kills the nodes, deletes `dir` if given, and exits.
     pub(super) fn kill_on_signal(&self, dir: Option<PathBuf>) -> Result<(), Failure> {
         let running = self.running.clone();
-        let failed =
-            |why: std::io::Error| Failure::internal(format!("cannot listen for signals: {why}"));
+        let failed = |error: std::io::Error| {
+            Failure::internal(format!("cannot listen for signals: {error}"))
+        };
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -240,10 +241,11 @@ impl NodeInfo {
     }
 
     fn spawn(&self) -> Result<Child, Failure> {
-        let program = std::env::current_exe()
-            .map_err(|why| Failure::internal(format!("cannot locate the rkv executable: {why}")))?;
+        let program = std::env::current_exe().map_err(|error| {
+            Failure::internal(format!("cannot locate the rkv executable: {error}"))
+        })?;
         let log = File::options().create(true).append(true).open(&self.log);
-        let log = log.map_err(|why| cannot("write", &self.log, &why))?;
+        let log = log.map_err(|error| cannot("write", &self.log, &error))?;
         let mut command = Command::new(program);
         command.arg("start").arg("--config").arg(&self.config);
         // The user's own configuration must not affect the demo's nodes.
@@ -254,35 +256,35 @@ impl NodeInfo {
         }
         let stdout = log
             .try_clone()
-            .map_err(|why| cannot("write", &self.log, &why))?;
+            .map_err(|error| cannot("write", &self.log, &error))?;
         command.stdin(Stdio::null()).stdout(stdout).stderr(log);
         command
             .spawn()
-            .map_err(|why| Failure::internal(format!("cannot start {}: {why}", self.name)))
+            .map_err(|error| Failure::internal(format!("cannot start {}: {error}", self.name)))
     }
 
     /// Returns a failure that includes the last lines of the node's log.
-    fn failed(&self, what: &str) -> Failure {
+    fn failed(&self, problem: &str) -> Failure {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         let tail = lines[lines.len().saturating_sub(10)..].join("\n  ");
         Failure::internal(format!(
-            "{} {what}; last lines of {}:\n  {tail}",
+            "{} {problem}; last lines of {}:\n  {tail}",
             self.name,
             self.log.display()
         ))
     }
 }
 
-pub(super) fn cannot(what: &str, path: &Path, why: &std::io::Error) -> Failure {
-    Failure::internal(format!("cannot {what} {}: {why}", path.display()))
+pub(super) fn cannot(verb: &str, path: &Path, error: &std::io::Error) -> Failure {
+    Failure::internal(format!("cannot {verb} {}: {error}", path.display()))
 }
 
 /// Returns `count` loopback ports that are free for both TCP and UDP.
 fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
     let mut random = [0; 2];
     getrandom::fill(&mut random)
-        .map_err(|why| Failure::internal(format!("cannot get random bytes: {why}")))?;
+        .map_err(|error| Failure::internal(format!("cannot get random bytes: {error}")))?;
     let first = usize::from(u16::from_le_bytes(random)) % PORTS.len();
     // Start at a random port, so that concurrent demos are unlikely to collide.
     let around = PORTS.skip(first).chain(PORTS.take(first));

@@ -17,7 +17,7 @@ use tempfile::NamedTempFile;
 use super::{ExportItem, ExportStream, Progress};
 use crate::api::Node;
 use crate::failure::{Failure, Kind};
-use crate::import::shown;
+use crate::import::printable;
 use crate::snapshot::{self, Source};
 use crate::target::Target;
 use crate::{Global, Outcome, databases, libraries};
@@ -104,9 +104,9 @@ pub(crate) fn export(
 /// Returns the databases that can have keys, and warns about the other keyspaces with keys.
 fn all_databases(global: &Global, node: &Node) -> Result<Vec<(u64, String)>, Failure> {
     let names = databases::fetch(node)?.keyspaces;
-    let mut listed = node.get_json::<Keyspaces>("/v1/keyspaces")?.keyspaces;
-    listed.retain(|it| it.rule != "machine" && !is_internal(&it.name));
-    for other in listed
+    let mut existing = node.get_json::<Keyspaces>("/v1/keyspaces")?.keyspaces;
+    existing.retain(|it| it.rule != "machine" && !is_internal(&it.name));
+    for other in existing
         .iter()
         .filter(|it| it.keys > 0 && !names.contains(&it.name))
     {
@@ -121,7 +121,7 @@ fn all_databases(global: &Global, node: &Node) -> Result<Vec<(u64, String)>, Fai
             global.output().warn(&format!(
                 "databases {first} and {number} share keyspace {name}: it is exported as {first}"
             ));
-        } else if is_created_on_first_use(&name) || listed.iter().any(|it| it.name == name) {
+        } else if is_created_on_first_use(&name) || existing.iter().any(|it| it.name == name) {
             databases.push((number, name));
         }
     }
@@ -133,11 +133,11 @@ impl Export<'_> {
         self.path == Path::new("-")
     }
 
-    fn unwritable(&self, why: &io::Error) -> Failure {
-        let text = match why.kind() {
+    fn unwritable(&self, error: &io::Error) -> Failure {
+        let text = match error.kind() {
             // The reader closed the pipe, which needs no error message.
             io::ErrorKind::BrokenPipe => String::new(),
-            _ => format!("cannot write to {}: {why}", self.path.display()),
+            _ => format!("cannot write to {}: {error}", self.path.display()),
         };
         Failure::new(Kind::Internal, "output", text)
     }
@@ -157,7 +157,7 @@ impl Export<'_> {
 
     /// Writes the whole file.
     fn write(&self, source: &mut Source<'_>) -> Result<Totals, Failure> {
-        let cannot = |why: io::Error| self.unwritable(&why);
+        let cannot = |error: io::Error| self.unwritable(&error);
         let libraries = self.open(source)?;
         let (out, replacement) = create(self.path).map_err(cannot)?;
         if replacement.is_none() {
@@ -200,7 +200,7 @@ impl Export<'_> {
             if let Some(key) = accept(&mut assembler, &item)? {
                 self.check_key(database, &key)?;
                 let is_written = key.write(database, file);
-                keys += u64::from(is_written.map_err(|why| self.unwritable(&why))?);
+                keys += u64::from(is_written.map_err(|error| self.unwritable(&error))?);
                 progress.at(keys, bytes);
             }
             if item == ExportItem::Next(None) {
@@ -211,7 +211,7 @@ impl Export<'_> {
 
     /// Fails if the dialect cannot represent the key, and warns if it does so imperfectly.
     fn check_key(&self, database: u64, key: &SpooledKey) -> Result<(), Failure> {
-        let which = || format!("key '{}' of database {database}", shown(key.name()));
+        let which = || format!("key '{}' of database {database}", printable(key.name()));
         if key.has_field_ttls() && self.dialect == Dialect::Common {
             let text = format!(
                 "{} has field TTLs, for which Redis and Valkey have different formats: add \
@@ -242,7 +242,7 @@ impl Export<'_> {
             "exported {keys} keys from {count} databases, and {libraries} function libraries"
         );
         if self.is_stdout() {
-            self.global.output().note(&text);
+            self.global.output().inform(&text);
             return Ok(());
         }
         let document = json!({
@@ -292,9 +292,9 @@ fn create(path: &Path) -> io::Result<(Box<dyn Write>, Option<Replacement>)> {
 /// Returns the key that `item` shows to be complete, if any.
 fn accept(assembler: &mut Assembler, item: &ExportItem<'_>) -> Result<Option<SpooledKey>, Failure> {
     match item {
-        ExportItem::Record(line) => assembler
-            .accept(line)
-            .map_err(|why| Failure::internal(format!("failed to buffer an exported key: {why}"))),
+        ExportItem::Record(line) => assembler.accept(line).map_err(|error| {
+            Failure::internal(format!("failed to buffer an exported key: {error}"))
+        }),
         ExportItem::Next(_) => Ok(assembler.complete()),
         ExportItem::Retry => {
             assembler.retry();

@@ -66,7 +66,7 @@ impl FileType {
         input: impl Read + 'a,
         path: &Path,
     ) -> Result<Chain<Cursor<Vec<u8>>, Decompressed<'a>>, Failure> {
-        let cannot = |why| unreadable(path, &why).nothing_written();
+        let cannot = |error| unreadable(path, &error).nothing_written();
         let mut input = Decompressed::new(input).map_err(cannot)?;
         let start = read_start(&mut input).map_err(cannot)?;
         match FileType::of(&start).mismatch(self, path) {

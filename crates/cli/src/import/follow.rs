@@ -146,8 +146,8 @@ pub(super) fn run(
 }
 
 impl Follower<'_> {
-    fn note(&self, text: &str) {
-        self.global.output().note(text);
+    fn inform(&self, text: &str) {
+        self.global.output().inform(text);
     }
 
     fn coordinator(&self) -> Option<&Position> {
@@ -182,7 +182,7 @@ impl Follower<'_> {
                 }
                 result => result?,
             }
-            self.note(&format!("{failure}; reconnecting"));
+            self.inform(&format!("{failure}; reconnecting"));
             std::thread::sleep(RECONNECT_DELAY);
         }
     }
@@ -274,13 +274,13 @@ impl Follower<'_> {
     fn warn(&self, info: &info::Info) {
         let unknown = info.unknown_commands().join(", ");
         if !unknown.is_empty() {
-            self.note(&format!(
+            self.inform(&format!(
                 "warning: the source's clients have used commands that rkv lacks: {unknown}"
             ));
         }
         let backlog = info.number("repl_backlog_size");
         if backlog < ADVISED_BACKLOG_BYTES {
-            self.note(&format!(
+            self.inform(&format!(
                 "warning: the source's repl-backlog-size is {}: an interruption during which it \
                  writes more needs a new snapshot",
                 crate::table::bytes(backlog)

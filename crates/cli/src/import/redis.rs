@@ -151,20 +151,20 @@ fn connect_tls(
     files: &Files,
     mut stream: TcpStream,
 ) -> Result<Box<dyn Stream>, Failure> {
-    let refused = |why: String| {
+    let refused = |reason: String| {
         let text = format!(
-            "TLS connection to the Redis server at {} failed: {why}",
+            "TLS connection to the Redis server at {} failed: {reason}",
             address.host
         );
         Failure::new(Kind::Unreachable, "tls", text)
     };
     let config = files
         .config()
-        .map_err(|why| Failure::usage(why.to_string()))?;
+        .map_err(|error| Failure::usage(error.to_string()))?;
     let name = ServerName::try_from(address.name().to_owned());
-    let name = name.map_err(|why| refused(why.to_string()))?;
+    let name = name.map_err(|error| refused(error.to_string()))?;
     let connection = ClientConnection::new(config, name);
-    let mut connection = connection.map_err(|why| refused(rkv_tls::why(&why)))?;
+    let mut connection = connection.map_err(|error| refused(rkv_tls::error(&error)))?;
     while connection.is_handshaking() {
         let done = connection.complete_io(&mut stream);
         done.map_err(|error| refused(describe_error(&error)))?;
@@ -173,7 +173,7 @@ fn connect_tls(
 }
 
 /// Returns the failure for an error reply of the Redis server at `host`.
-pub(super) fn refusal(host: &str, reply: &str) -> Failure {
+pub(super) fn rejection(host: &str, reply: &str) -> Failure {
     // The error for an unknown command quotes its arguments, which may be a password.
     let reply = reply.split(", with args").next().unwrap_or(reply);
     let (reply, starts) = (reply.trim_end_matches('.'), |code| reply.starts_with(code));
@@ -204,8 +204,8 @@ pub(super) fn open(
     timeout: Duration,
 ) -> Result<(Box<dyn Stream>, TcpStream), Failure> {
     let host = address.host.clone();
-    let unreachable = |why: io::Error| {
-        let text = format!("cannot reach the Redis server at {host}: {why}");
+    let unreachable = |error: io::Error| {
+        let text = format!("cannot reach the Redis server at {host}: {error}");
         Failure::new(Kind::Unreachable, "connect", text)
     };
     let mut last = io::Error::from(io::ErrorKind::NotFound);
@@ -216,7 +216,7 @@ pub(super) fn open(
                 connected = Some(stream);
                 break;
             }
-            Err(why) => last = why,
+            Err(error) => last = error,
         }
     }
     let stream = connected.ok_or(last).map_err(unreachable)?;
@@ -260,7 +260,7 @@ impl Redis {
     pub(super) fn call(&mut self, words: &[&str]) -> Result<Reply, Failure> {
         let reply = self.client.call(words);
         match reply.map_err(|error| self.lost(describe_error(&error)))? {
-            Reply::Error(text) => Err(refusal(&self.host, &text)),
+            Reply::Error(text) => Err(rejection(&self.host, &text)),
             reply => Ok(reply),
         }
     }
@@ -271,9 +271,9 @@ impl Redis {
         replies.map_err(|error| self.lost(describe_error(&error)))
     }
 
-    fn lost(&self, why: impl std::fmt::Display) -> Failure {
+    fn lost(&self, cause: impl std::fmt::Display) -> Failure {
         let host = &self.host;
-        let text = format!("lost the connection to the Redis server at {host}: {why}");
+        let text = format!("lost the connection to the Redis server at {host}: {cause}");
         Failure::new(Kind::Unreachable, "connection", text)
     }
 
@@ -392,24 +392,24 @@ fn read_keys(redis: &mut Redis, keys: &[Bytes], to: &mut Destination) -> Result<
             .flat_map(|key| [command("TYPE", key), command("PTTL", key)]);
         let probes: Vec<_> = probes.collect();
         let (replies, now_ms) = (redis.pipeline(&probes)?, now_ms());
-        let mut known = Vec::new();
+        let mut typed_keys = Vec::new();
         for (key, replies) in left.drain(..).zip(replies.chunks(2)) {
             let ends_ms = match replies.get(1) {
                 Some(Reply::Integer(left_ms @ 0..)) => Some(now_ms + left_ms.unsigned_abs()),
                 _ => None,
             };
             if let Reply::Error(text) = &replies[0] {
-                let failure = refusal(&redis.host, text);
+                let failure = rejection(&redis.host, text);
                 return Err(failure.about(&format!("key '{}'", key.escape_ascii()), None));
             }
             match Type::of(&replies[0]) {
-                Some(kind) => known.push((key, kind, ends_ms)),
+                Some(kind) => typed_keys.push((key, kind, ends_ms)),
                 None if text(&replies[0]).is_some_and(|it| it == "none") => {}
                 None => to.skip(&key, &text(&replies[0]).unwrap_or_default()),
             }
         }
-        let replies = redis.prefetch(&known)?;
-        for ((key, kind, ends_ms), prefetched) in known.into_iter().zip(replies) {
+        let replies = redis.prefetch(&typed_keys)?;
+        for ((key, kind, ends_ms), prefetched) in typed_keys.into_iter().zip(replies) {
             match redis.send_key((&key, kind, ends_ms), prefetched, to)? {
                 Ok(()) => {}
                 Err(ReadError::Changed) => left.push(key),

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::redis::{self, Address, Redis};
 use super::sender::{ImportTotals, Sender};
-use super::{clamp, describe, shown};
+use super::{clamp, describe, printable};
 use crate::api::Node;
 use crate::export::Progress;
 use crate::failure::{Failure, Kind};
@@ -84,7 +84,7 @@ fn call_if_allowed(source: &mut Redis, words: &[&str]) -> Result<Result<Bytes, F
 struct Import<'a> {
     global: &'a Global,
     node: &'a Node,
-    listed: Option<Databases>,
+    node_databases: Option<Databases>,
     source: Redis,
     routes: Routes,
     libraries: Vec<Bytes>,
@@ -118,13 +118,13 @@ impl<'a> Import<'a> {
         let (mut source, output) = (Redis::connect(address, files)?, global.output());
         // Fails if the server demands a password.
         source.call(&["SCAN", "0", "COUNT", "1"])?;
-        let listed = databases::fetch_if_listed(node)?;
+        let node_databases = databases::fetch_if_listed(node)?;
         let in_url = address.has_database.then_some(address.database.into());
         let used = match call_if_allowed(&mut source, &["INFO", "keyspace"])? {
             Ok(info) => used_databases(&String::from_utf8_lossy(&info)),
             Err(_) if in_url.is_some() => Vec::new(),
-            Err(why) => {
-                output.warn(&format!("only database 0 is imported, because {why}"));
+            Err(failure) => {
+                output.warn(&format!("only database 0 is imported, because {failure}"));
                 Vec::new()
             }
         };
@@ -134,10 +134,10 @@ impl<'a> Import<'a> {
             output.warn("the source is in cluster mode: import each master of a Redis Cluster");
         }
         let mut import = Import {
-            routes: Routes::choose(in_url, keyspace, &used, listed.as_ref()),
+            routes: Routes::choose(in_url, keyspace, &used, node_databases.as_ref()),
             global,
             node,
-            listed,
+            node_databases,
             source,
             libraries: Vec::new(),
             omitted_libraries: 0,
@@ -157,17 +157,17 @@ impl<'a> Import<'a> {
                 restore_functions(&payload, Limits::default()).map_err(|it| it.to_string())
             }
             // Redis has functions from version 7.0 on.
-            Err(why) if why.message.contains("unknown command") => Ok(Vec::new()),
-            Err(why) => Err(why.message),
+            Err(failure) if failure.message.contains("unknown command") => Ok(Vec::new()),
+            Err(failure) => Err(failure.message),
         };
-        let sources = sources.unwrap_or_else(|why| {
-            output.warn(&format!("failed to read the function libraries: {why}"));
+        let sources = sources.unwrap_or_else(|reason| {
+            output.warn(&format!("failed to read the function libraries: {reason}"));
             Vec::new()
         });
         for source in sources {
-            let obstacle = match &self.listed {
-                Some(listed) if self.routes.is_whole => {
-                    libraries::obstacle(self.node, listed, &source, true)?
+            let obstacle = match &self.node_databases {
+                Some(node_databases) if self.routes.is_whole => {
+                    libraries::obstacle(self.node, node_databases, &source, true)?
                 }
                 Some(_) => Some("--keyspace imports only keys".to_owned()),
                 None => Some("the node's version has no functions".to_owned()),
@@ -192,9 +192,11 @@ impl<'a> Import<'a> {
         let (output, omitted) = (self.global.output(), &self.routes.omitted);
         let is_selected = self.routes.is_whole || is_in_url;
         for number in omitted {
-            let listed = self.listed.as_ref().filter(|_| is_selected);
-            match listed.map(|it| databases::keyspace_of(it, *number)) {
-                Some(Err(why)) => output.report(&format!("cannot import database {number}: {why}")),
+            let node_databases = self.node_databases.as_ref().filter(|_| is_selected);
+            match node_databases.map(|it| databases::keyspace_of(it, *number)) {
+                Some(Err(reason)) => {
+                    output.report(&format!("cannot import database {number}: {reason}"))
+                }
                 _ => output.warn(&format!(
                     "database {number} has keys and is not imported: append /{number} to the URL, \
                      and choose its --keyspace"
@@ -225,7 +227,10 @@ impl<'a> Import<'a> {
                 let select = self.source.call(&["SELECT", &number.to_string()]);
                 select.map_err(partly)?;
             }
-            let value_bytes = self.listed.as_ref().map_or(usize::MAX, |it| it.value_bytes);
+            let value_bytes = self
+                .node_databases
+                .as_ref()
+                .map_or(usize::MAX, |it| it.value_bytes);
             let mut to = Destination {
                 sender: Sender::to(self.node, keyspace).within(value_bytes),
                 output: self.global.output(),
@@ -238,7 +243,7 @@ impl<'a> Import<'a> {
             let mut progress = Progress::of(self.global, format!("imported into {keyspace}"));
             redis::read(&mut self.source, &mut to, &mut progress).map_err(partly)?;
             let sent = to.sender.finish().map_err(partly)?;
-            (total.keys, total.ended) = (total.keys + sent.keys, total.ended + sent.ended);
+            (total.keys, total.expired) = (total.keys + sent.keys, total.expired + sent.expired);
             total.evicted += sent.evicted;
             (skipped, reduced) = (skipped + to.skipped, reduced + to.reduced);
             text += &describe(keyspace, sent);
@@ -257,7 +262,7 @@ impl<'a> Import<'a> {
         }
         let document = json!({
             "ok": true, "keyspace": self.routes.imported.first().map(|it| &it.1),
-            "keys": total.keys, "ended": total.ended, "skipped": skipped, "incomplete": reduced,
+            "keys": total.keys, "ended": total.expired, "skipped": skipped, "incomplete": reduced,
             "evicted": total.evicted, "databases": results,
             "omitted_databases": self.routes.omitted,
             "libraries": self.libraries.len(), "omitted_libraries": self.omitted_libraries,
@@ -293,12 +298,12 @@ impl Destination<'_> {
         self.skipped += 1;
         self.warn(
             key,
-            &format!("skipped, because type {} is not supported", shown(kind)),
+            &format!("skipped, because type {} is not supported", printable(kind)),
         );
     }
 
     fn warn(&self, key: &[u8], text: &str) {
-        let (key, database) = (shown(key), self.database);
+        let (key, database) = (printable(key), self.database);
         self.output
             .warn(&format!("key '{key}' of database {database}: {text}"));
     }

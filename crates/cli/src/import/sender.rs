@@ -15,7 +15,7 @@ use super::super::api::Node;
 use super::super::export::is_transient;
 use super::super::failure::{Failure, Kind};
 use super::chunked_key::{ChunkedKey, Loss};
-use super::{now_ms, shown};
+use super::{now_ms, printable};
 use rkv_api::documents::Imported;
 use rkv_api::records::{Content, Record, WITH_STREAM_DETAILS, json};
 
@@ -33,7 +33,7 @@ pub(crate) struct ImportTotals {
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
     /// Keys that were skipped because they had expired.
-    pub(crate) ended: u64,
+    pub(crate) expired: u64,
     /// Keys that were left out because they were evicted or deleted between two chunks.
     pub(crate) evicted: u64,
 }
@@ -42,9 +42,9 @@ impl ImportTotals {
     /// Returns the end of a summary line, which counts the keys that were not written.
     pub(crate) fn losses(&self) -> String {
         let evicted = "evicted or deleted while being written";
-        let counts = [(self.ended, "expired"), (self.evicted, evicted)].into_iter();
+        let counts = [(self.expired, "expired"), (self.evicted, evicted)].into_iter();
         let counts = counts.filter(|(count, _)| *count > 0);
-        String::from_iter(counts.map(|(count, why)| format!("; skipped {count} {why}")))
+        String::from_iter(counts.map(|(count, reason)| format!("; skipped {count} {reason}")))
     }
 }
 
@@ -173,7 +173,7 @@ impl<'a> Sender<'a> {
         match loss {
             None => return Ok(()),
             // The node's count has been added already.
-            Some(Loss::Expired) => self.sent.ended += u64::from(response.ended == 0),
+            Some(Loss::Expired) => self.sent.expired += u64::from(response.ended == 0),
             Some(Loss::Removed) => self.sent.evicted += 1,
         }
         self.delete(number, chunk)
@@ -234,13 +234,13 @@ impl<'a> Sender<'a> {
         query.extend(self.is_check.then_some(("check", "true")));
         query.extend(self.machine.map(|machine| ("machine", machine)));
         loop {
-            let answer = self
+            let result = self
                 .node
                 .write("/v1/import", &query, &self.body, BATCH_TIMEOUT);
-            match answer {
-                Ok(answer) => {
-                    let imported: Imported = answer.read()?;
-                    self.sent.ended += imported.ended;
+            match result {
+                Ok(response) => {
+                    let imported: Imported = response.read()?;
+                    self.sent.expired += imported.ended;
                     self.sent.bytes += self.body.len() as u64;
                     self.body.clear();
                     self.numbers.clear();
@@ -270,7 +270,7 @@ impl<'a> Sender<'a> {
         let line = self.body.split(|byte| *byte == b'\n').nth(at);
         let which = match (number, line.and_then(json::key_of)) {
             (Some(number), _) => format!("line {number}"),
-            (None, Some(key)) => format!("key '{}'", shown(&key)),
+            (None, Some(key)) => format!("key '{}'", printable(&key)),
             (None, None) => return failure.clone(),
         };
         failure.about(&which, number)
@@ -288,7 +288,7 @@ fn continuation(line: &[u8]) -> Option<Record> {
 fn orphaned(number: Option<u64>, chunk: &Record) -> Failure {
     let text = format!(
         "cannot continue key '{}', which does not exist: import all its lines together and in order",
-        shown(&chunk.key)
+        printable(&chunk.key)
     );
     let failure = Failure::new(Kind::Usage, "bad_line", text);
     match number {

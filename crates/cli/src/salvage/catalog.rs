@@ -28,7 +28,7 @@ const ELEMENTS: u32 = 1 << 31;
 /// A keyspace of the key-value service.
 pub(super) struct QuorumKeyspace {
     pub(super) number: u32,
-    pub(super) listed: Keyspace,
+    pub(super) definition: Keyspace,
 }
 
 /// Where the keys of a dataset come from.
@@ -54,33 +54,33 @@ pub(super) struct Catalog {
     pub(super) omitted_services: Vec<String>,
 }
 
-fn describe(listed: &Keyspace) -> Description {
-    let settings = match listed.rule.is_eventual() {
-        true => listed.properties.set(),
-        false => listed.policy.set(),
+fn describe(definition: &Keyspace) -> Description {
+    let settings = match definition.rule.is_eventual() {
+        true => definition.properties.set(),
+        false => definition.policy.set(),
     };
     Description {
-        name: listed.name.clone(),
-        rule: listed.rule.as_str().to_owned(),
-        machine: listed.machine_name().map(str::to_owned),
+        name: definition.name.clone(),
+        rule: definition.rule.as_str().to_owned(),
+        machine: definition.machine_name().map(str::to_owned),
         properties: settings.0,
     }
 }
 
-fn raft_dataset(listed: &Keyspace, keyspace: SalvagedKeyspace) -> Dataset {
+fn raft_dataset(definition: &Keyspace, keyspace: SalvagedKeyspace) -> Dataset {
     Dataset {
-        description: describe(listed),
+        description: describe(definition),
         notes: keyspace.notes.clone(),
         source: Source::Raft(keyspace),
     }
 }
 
-fn quorum_dataset(dir: &DataDir, number: u32, listed: Keyspace) -> Dataset {
-    let note = "a flush may be lost with the ring, so all keys are suspect";
+fn quorum_dataset(dir: &DataDir, number: u32, definition: Keyspace) -> Dataset {
+    let warning = "a flush may be lost with the ring, so all keys are suspect";
     Dataset {
-        description: describe(&listed),
-        source: Source::Quorum(Box::new(QuorumKeyspace { number, listed })),
-        notes: Vec::from_iter(dir.may_lack_ring.then(|| note.to_owned())),
+        description: describe(&definition),
+        source: Source::Quorum(Box::new(QuorumKeyspace { number, definition })),
+        notes: Vec::from_iter(dir.may_lack_ring.then(|| warning.to_owned())),
     }
 }
 
@@ -95,7 +95,7 @@ fn unlisted_quorum_keyspaces(dir: &DataDir, recovered: &Recovered) -> Result<Vec
     }
     numbers.retain(|number| Some(*number) > highest);
     let dataset = |number| {
-        let listed = Keyspace {
+        let definition = Keyspace {
             name: match number {
                 DEFAULT_KEYSPACE => DEFAULT_NAME.to_owned(),
                 number => format!("keyspace-{number}"),
@@ -106,14 +106,14 @@ fn unlisted_quorum_keyspaces(dir: &DataDir, recovered: &Recovered) -> Result<Vec
             },
             ..Keyspace::default()
         };
-        quorum_dataset(dir, number, listed)
+        quorum_dataset(dir, number, definition)
     };
     Ok(numbers.into_iter().map(dataset).collect())
 }
 
 fn unlisted_raft_keyspace((origin, keyspace): (Origin, SalvagedKeyspace)) -> Dataset {
     let machine = keyspace.machine().map(str::to_owned);
-    let listed = Keyspace {
+    let definition = Keyspace {
         name: match origin {
             Origin::Keyspace(number) => format!("keyspace-{number}"),
             Origin::Prefix(prefix) => format!("unknown-{prefix}"),
@@ -122,7 +122,7 @@ fn unlisted_raft_keyspace((origin, keyspace): (Origin, SalvagedKeyspace)) -> Dat
         machine,
         ..Keyspace::default()
     };
-    raft_dataset(&listed, keyspace)
+    raft_dataset(&definition, keyspace)
 }
 
 fn add_services(
@@ -131,10 +131,10 @@ fn add_services(
     services: &Services,
 ) -> Result<(), Error> {
     let fixed = services.on_ring.iter().map(|it| (it.id().0, it.clone()));
-    let mut known: BTreeMap<u8, Arc<dyn Service>> = fixed.collect();
+    let mut services_by_number: BTreeMap<u8, Arc<dyn Service>> = fixed.collect();
     for (number, name) in &dir.services {
         let service = services.unnumbered.iter().find(|it| it.name == name);
-        known.extend(service.map(|it| (*number, (it.build)(ServiceId(*number)))));
+        services_by_number.extend(service.map(|it| (*number, (it.build)(ServiceId(*number)))));
     }
     for number in FIRST_SERVICE..=u8::MAX {
         let (from, to) = StoreKey::range(Space::Data, number, 0..=u16::MAX);
@@ -142,7 +142,7 @@ fn add_services(
         let is_named = |it: &Arc<dyn Service>| name.is_none_or(|name| name == it.name());
         let has_entries = recovered.first(&from, &to)?.is_some();
         let may_have_entries = name.is_some() && recovered.newest_gap(&from, &to).is_some();
-        match known.remove(&number).filter(is_named) {
+        match services_by_number.remove(&number).filter(is_named) {
             Some(service) if service.has_entries() => catalog.datasets.push(Dataset {
                 description: Description {
                     name: format!("{NAME_PREFIX}{}", service.name()),
@@ -171,12 +171,12 @@ pub(super) fn read(
     let ring = dir.ring.as_deref();
     let mut groups = rkv_groups::salvage::keyspaces(recovered, ring, &services.machines)?;
     let mut catalog = Catalog::default();
-    for (number, listed) in ring.iter().flat_map(|ring| ring.keyspaces.all()) {
-        catalog.datasets.push(match listed.rule.is_eventual() {
-            true => quorum_dataset(dir, number, listed.clone()),
+    for (number, definition) in ring.iter().flat_map(|ring| ring.keyspaces.all()) {
+        catalog.datasets.push(match definition.rule.is_eventual() {
+            true => quorum_dataset(dir, number, definition.clone()),
             false => {
                 let keyspace = groups.remove(&Origin::Keyspace(number));
-                raft_dataset(listed, keyspace.unwrap_or_default())
+                raft_dataset(definition, keyspace.unwrap_or_default())
             }
         });
     }

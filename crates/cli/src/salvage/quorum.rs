@@ -47,16 +47,16 @@ fn tally_slots(tally: &mut Tally<'_>, ownership: &[Ownership], has_gap: impl Fn(
 
 pub(super) fn export_keyspace(
     input: &Input<'_>,
-    QuorumKeyspace { number, listed }: &QuorumKeyspace,
+    QuorumKeyspace { number, definition }: &QuorumKeyspace,
     tally: &mut Tally<'_>,
 ) -> Result<(), Failure> {
     let recovered = input.recovered;
-    let ownership = input.dir.ownership(recovered, KV, listed.properties.n);
+    let ownership = input.dir.ownership(recovered, KV, definition.properties.n);
     let ownership = ownership.map_err(failed)?;
     tally_slots(tally, &ownership, |slot| {
         recovered.has_gap_in(KV.0, slot, *number)
     });
-    let strings = match listed.rule {
+    let strings = match definition.rule {
         Rule::Siblings => StringMode::Siblings,
         _ => StringMode::Counted,
     };
@@ -69,7 +69,7 @@ pub(super) fn export_keyspace(
         }
         let object = head.value.clone().and_then(|it| Object::decode(it).ok());
         let is_readable = object.is_some() && head.is_verified();
-        let settings = (strings, listed.floor);
+        let settings = (strings, definition.floor);
         let pages = object.and_then(|object| {
             KeyPages::new(recovered, (&head.key, object), settings, input.now_ms)
         });

@@ -137,12 +137,12 @@ impl KeyspaceReport {
                 let _ = writeln!(text, "  {title}: {items}{more}");
             }
         };
-        for (what, count, keys) in [
+        for (state, count, keys) in [
             ("suspect", self.suspect_count, &self.suspect_keys),
             ("lost", self.lost_count, &self.lost_keys),
         ] {
             let mut keys = keys.iter().map(ListedKey::text);
-            list(format!("{count} {what}"), count, &mut keys);
+            list(format!("{count} {state}"), count, &mut keys);
         }
         for (title, ranges) in [
             ("keys may be missing in slots", &self.missing_slots),

@@ -87,7 +87,7 @@ impl MemberStats {
                 if !answered(name) || !matches(name) {
                     continue;
                 }
-                match buckets.iter_mut().find(|(known, _)| *known == limit) {
+                match buckets.iter_mut().find(|(bound, _)| *bound == limit) {
                     Some((_, count)) => *count += grown,
                     None => buckets.push((limit, grown)),
                 }
@@ -148,11 +148,11 @@ fn label<'a>(name: &'a str, label: &str) -> &'a str {
 
 /// Interpolates the quantile `part` from cumulative histogram buckets of (upper bound, count).
 fn quantile(buckets: &[(f64, f64)], part: f64) -> Option<f64> {
-    let wanted = buckets.last().map(|(_, all)| all * part)?;
+    let rank = buckets.last().map(|(_, all)| all * part)?;
     let (mut from, mut below) = (0.0, 0.0);
     for (limit, count) in buckets {
-        if *count >= wanted && *count > below {
-            let share = (wanted - below) / (count - below);
+        if *count >= rank && *count > below {
+            let share = (rank - below) / (count - below);
             return Some(match limit.is_finite() {
                 true => from + (limit - from) * share,
                 false => from,

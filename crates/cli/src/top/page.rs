@@ -185,7 +185,7 @@ pub(super) fn page(
         page.extend(fit(sections, max_lines).into_iter().map(|line| vec![line]));
     } else {
         let (left, right) = (fit(left.into(), max_lines), fit(right.into(), max_lines));
-        let at = |of: &[Cell], line: usize| of.get(line).cloned().unwrap_or_default();
+        let at = |cells: &[Cell], line: usize| cells.get(line).cloned().unwrap_or_default();
         page.extend((0..left.len().max(right.len())).map(|line| {
             let gap = Cell::plain(" ".repeat(GAP));
             vec![
@@ -211,21 +211,21 @@ fn fit(mut sections: Vec<Section>, max_lines: usize) -> Vec<Cell> {
     while sections.len() * 2 > max_lines {
         sections.pop();
     }
-    let mut shown: Vec<usize> = sections.iter().map(|section| section.lines.len()).collect();
-    while shown.iter().map(|lines| lines + 1).sum::<usize>() > max_lines {
-        match shown.iter_mut().max() {
+    let mut line_counts: Vec<usize> = sections.iter().map(|section| section.lines.len()).collect();
+    while line_counts.iter().map(|lines| lines + 1).sum::<usize>() > max_lines {
+        match line_counts.iter_mut().max() {
             Some(longest) if *longest > 1 => *longest -= 1,
             _ => break,
         }
     }
     let mut lines = Vec::new();
-    for (section, shown) in sections.into_iter().zip(shown) {
+    for (section, allotted) in sections.into_iter().zip(shown) {
         lines.push(Cell::of(Colour::Bold, section.heading));
         let all = section.lines.len();
-        let whole = if shown < all { shown - 1 } else { all };
-        lines.extend(section.lines.into_iter().take(whole));
-        if whole < all {
-            lines.push(Cell::plain(format!("  and {} more", all - whole)));
+        let visible = if allotted < all { allotted - 1 } else { all };
+        lines.extend(section.lines.into_iter().take(visible));
+        if visible < all {
+            lines.push(Cell::plain(format!("  and {} more", all - visible)));
         }
     }
     lines
@@ -241,14 +241,14 @@ fn head(snapshot: &Snapshot, width: usize) -> Vec<Cell> {
     let partitions = status.partitions;
     let name = status.cluster.as_deref().unwrap_or("rkv");
     let mut first = format!("{name}: {}", status.health);
-    for (count, what) in [
+    for (count, label) in [
         (partitions.ok, "partitions healthy"),
         (partitions.degraded, "partitions degraded"),
         (partitions.no_quorum, "partitions without quorum"),
         (status.hints.unwrap_or(0), "hints"),
     ] {
         if count > 0 {
-            first += &format!(", {count} {what}");
+            first += &format!(", {count} {label}");
         }
     }
     let seen_by = format!(
@@ -263,16 +263,16 @@ fn head(snapshot: &Snapshot, width: usize) -> Vec<Cell> {
     let mut lines = vec![Cell::of(colour, first)];
     lines.extend(
         snapshot
-            .note
+            .notice
             .iter()
-            .map(|note| Cell::of(Colour::Red, note.clone())),
+            .map(|notice| Cell::of(Colour::Red, notice.clone())),
     );
     if snapshot.stats.is_empty() {
         lines.push(Cell::plain("request rates unknown".to_owned()));
         return lines;
     }
     let all = MemberStats::of_all(snapshot.stats.values());
-    let p99 = |of: Option<f64>| of.map_or(String::new(), |of| format!(" (p99 {})", duration(of)));
+    let p99 = |s: Option<f64>| s.map_or(String::new(), |s| format!(" (p99 {})", duration(s)));
     lines.push(Cell::plain(format!(
         "{} reads/s{}, {} writes/s{}, {} failed/s, {} Redis commands/s",
         rate(all.reads_per_s),
@@ -359,10 +359,10 @@ fn table(
 fn members(snapshot: &Snapshot, order: Order, width: usize) -> Section {
     let status = &snapshot.status;
     let none = MemberStats::default();
-    let of = |member: &Member| snapshot.stats.get(&member.name);
+    let stats_of = |member: &Member| snapshot.stats.get(&member.name);
     let mut all: Vec<&Member> = status.members.iter().collect();
     all.sort_by(|one, other| {
-        let stats = [one, other].map(|it| of(it).unwrap_or(&none));
+        let stats = [one, other].map(|it| stats_of(it).unwrap_or(&none));
         order.of((*one, stats[0]), (*other, stats[1]))
     });
     let rows = all.into_iter().map(|member| {
@@ -378,9 +378,10 @@ fn members(snapshot: &Snapshot, order: Order, width: usize) -> Section {
             }
             (true, _) => (None, "up".to_owned()),
         };
-        let stat = |render: fn(&MemberStats) -> String| of(member).map_or("--".to_owned(), render);
+        let stat =
+            |render: fn(&MemberStats) -> String| stats_of(member).map_or("--".to_owned(), render);
         // A node without `/proc` exports neither its memory nor its CPU time.
-        let measured = of(member).filter(|it| it.memory_bytes > 0.0);
+        let measured = stats_of(member).filter(|it| it.memory_bytes > 0.0);
         let process = |render: fn(&MemberStats) -> String| measured.map_or("--".to_owned(), render);
         let cells = vec![
             member.name.clone(),
@@ -431,13 +432,13 @@ fn transfers(status: &Status, width: usize) -> Section {
     let rows = groups
         .into_iter()
         .map(|((_, from, to, kind, waiting_for, error), all)| {
-            let sum = |of: fn(&Transfer) -> u64| all.iter().map(|it| of(it)).sum::<u64>();
+            let sum = |field: fn(&Transfer) -> u64| all.iter().map(|it| field(it)).sum::<u64>();
             let (done, total) = (sum(|it| it.keys_done), sum(|it| it.keys_total));
             let per_s: f64 = all.iter().map(|it| it.keys_per_s).sum();
             let left = all.iter().filter_map(|it| it.eta_s).reduce(f64::max);
-            let why = match (error, waiting_for) {
+            let obstacle = match (error, waiting_for) {
                 (Some(error), _) => error.clone(),
-                (None, Some(what)) => format!("waits for {what}"),
+                (None, Some(condition)) => format!("waits for {condition}"),
                 (None, None) => left.map_or(String::new(), |left| {
                     format!("{} left", span((left * 1_000.0) as u64))
                 }),
@@ -445,7 +446,7 @@ fn transfers(status: &Status, width: usize) -> Section {
             let cells = vec![
                 format!("{from} -> {to}"),
                 kind.clone(),
-                why,
+                obstacle,
                 all.len().to_string(),
                 format!("{done}/{total}"),
                 rate(per_s),
@@ -602,7 +603,7 @@ mod tests {
             stats: [("node1", 10.0), ("node3", 2_000.0)]
                 .map(|(name, reads)| (name.to_owned(), stats(reads)))
                 .into(),
-            note: None,
+            notice: None,
         }
     }
 

@@ -49,7 +49,7 @@ pub(super) fn size() -> (usize, usize) {
 
 impl Screen {
     pub(super) fn open() -> Result<Screen, Failure> {
-        let failed = |why| Failure::internal(format!("cannot set up the terminal: {why}"));
+        let failed = |error| Failure::internal(format!("cannot set up the terminal: {error}"));
         let should_quit = watch_signals().map_err(failed)?;
         let before = tcgetattr(stdin()).map_err(failed)?;
         let mut raw = before.clone();

@@ -70,8 +70,8 @@ impl Watch {
     /// Runs a command now, usually to read a watched key.
     pub async fn command(&mut self, command: impl Into<Command>) -> Result<Value> {
         let input = Input::of(&[command.into()])?;
-        let ended = || Error::Unreachable("the watch has lost its connection".to_owned());
-        let mut tunnel = self.tunnel.take().ok_or_else(ended)?;
+        let connection_lost = || Error::Unreachable("the watch has lost its connection".to_owned());
+        let mut tunnel = self.tunnel.take().ok_or_else(connection_lost)?;
         let result = input.results(tunnel.call(&input).await?).pop();
         self.tunnel = Some(tunnel);
         result.ok_or_else(unexpected_reply)?

@@ -92,9 +92,10 @@ impl Converter {
         key: &str,
         value: impl Into<Value>,
     ) -> Result<(), String> {
-        let known = keys::find(key).expect("the converter names existing keys");
-        let value = known.check(value.into());
-        let value = value.map_err(|why| source.error(&format!("cannot be converted: {why}")))?;
+        let definition = keys::find(key).expect("the converter names existing keys");
+        let value = definition.check(value.into());
+        let value =
+            value.map_err(|problem| source.error(&format!("cannot be converted: {problem}")))?;
         self.set(key, value);
         Ok(())
     }
@@ -109,7 +110,7 @@ impl Converter {
         Ok(true)
     }
 
-    pub(super) fn note(&mut self, text: impl Into<String>) {
+    pub(super) fn add_note(&mut self, text: impl Into<String>) {
         self.notes.push(text.into());
     }
 

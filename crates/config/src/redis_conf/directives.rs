@@ -64,6 +64,6 @@ const REASONS: &[(&str, &str)] = &[
 pub fn reason(name: &str) -> Option<&'static str> {
     let matches = |pattern: &str| rkv_resp::glob::matches(pattern.as_bytes(), name.as_bytes());
     let mut reasons = REASONS.iter();
-    let found = reasons.find(|(_, patterns)| patterns.split(' ').any(matches));
-    found.map(|(reason, _)| *reason)
+    let matching = reasons.find(|(_, patterns)| patterns.split(' ').any(matches));
+    matching.map(|(reason, _)| *reason)
 }

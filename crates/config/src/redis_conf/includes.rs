@@ -56,7 +56,7 @@ impl Reader {
         if self.file_count > MAX_FILES {
             return Err(error(&format!("more than {MAX_FILES} files are included")));
         }
-        let text = read_text(path).map_err(|why| error(&why.to_string()))?;
+        let text = read_text(path).map_err(|cause| error(&cause.to_string()))?;
         self.open_files.push(canonical);
         for directive in syntax::parse(&text, path) {
             let directive = directive?;
@@ -94,9 +94,11 @@ impl Reader {
         for base in bases {
             let base = glob::Pattern::escape(&base.to_string_lossy());
             let paths = glob::glob_with(&Path::new(&base).join(pattern).to_string_lossy(), options)
-                .map_err(|why| include.error(&format!("has an invalid pattern: {}", why.msg)))?;
+                .map_err(|cause| {
+                    include.error(&format!("has an invalid pattern: {}", cause.msg))
+                })?;
             let paths: Result<Vec<_>, _> = paths.collect();
-            let paths = paths.map_err(|why| include.error(&format!("failed: {why}")))?;
+            let paths = paths.map_err(|cause| include.error(&format!("failed: {cause}")))?;
             if !paths.is_empty() {
                 return Ok(paths);
             }

@@ -17,7 +17,7 @@ pub(super) fn convert(converter: &mut Converter, needs_password: bool) -> Result
         tls(converter, plain_port)?;
     }
     let Some(port) = [tls_port, plain_port].into_iter().find(|it| *it != 0) else {
-        converter.note("port 0 has no equivalent: the node listens on 127.0.0.1:6379 too");
+        converter.add_note("port 0 has no equivalent: the node listens on 127.0.0.1:6379 too");
         return Ok(());
     };
     let address = bind(converter, port, needs_password)?;
@@ -50,7 +50,7 @@ fn bind(converter: &mut Converter, port: u16, needs_password: bool) -> Result<St
     let chosen = match external {
         Some(external) if needs_password => external.clone(),
         Some(external) => {
-            converter.note(format!(
+            converter.add_note(format!(
                 "the node listens on loopback instead of {external}, which needs a password for \
                  every user: set redis.password_file, then listen.redis"
             ));
@@ -59,7 +59,7 @@ fn bind(converter: &mut Converter, port: u16, needs_password: bool) -> Result<St
         None => addresses[0].clone(),
     };
     if addresses.len() > 1 {
-        converter.note(format!(
+        converter.add_note(format!(
             "bind has several addresses, but the node listens only on {chosen}"
         ));
     }
@@ -83,7 +83,7 @@ fn advertise(
     ]);
     let Some(host) = hosts.pop().filter(|it| it.args != [b""]) else {
         if is_unspecified(listen) {
-            converter.note(format!(
+            converter.add_note(format!(
                 "the node listens on {listen} and starts only with advertise.redis: set it to the \
                  address at which clients reach this host"
             ));
@@ -113,17 +113,20 @@ fn tls(converter: &mut Converter, plain_port: u16) -> Result<(), String> {
         Some(true) => {
             converter.set("tls.auth_clients", "yes");
             if !has_ca {
-                converter.note("the node starts only with tls.ca_file: put the CAs in one file");
+                converter
+                    .add_note("the node starts only with tls.ca_file: put the CAs in one file");
             }
         }
         Some(false) => {}
-        None => converter.note("tls-auth-clients is optional: the node requests no certificate"),
+        None => {
+            converter.add_note("tls-auth-clients is optional: the node requests no certificate")
+        }
     }
     // The HTTP listener stays on loopback, where the command line expects plaintext by default.
     converter.set("tls.http", "off");
     if plain_port != 0 {
         converter.set("tls.redis", "optional");
-        converter.note(format!(
+        converter.add_note(format!(
             "the node accepts TLS and plaintext on tls-port: move the clients of port {plain_port} \
              there"
         ));

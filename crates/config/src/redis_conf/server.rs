@@ -50,7 +50,7 @@ fn mode(converter: &mut Converter) -> Result<(), String> {
         let available = STANDALONE_DATABASES.len();
         let count = converter.parse("databases", Directive::number)?;
         if let Some(count) = count.filter(|it| *it as usize > available) {
-            converter.note(format!(
+            converter.add_note(format!(
                 "databases is {count}, but standalone mode has {available}: for more, create strong \
                  keyspaces and list all databases in redis.databases"
             ));
@@ -69,7 +69,7 @@ fn limits(converter: &mut Converter) -> Result<(), String> {
     if let Some(length) = converter.take("proto-max-bulk-len") {
         let bytes = u32::try_from(length.bytes()?).unwrap_or(u32::MAX);
         if bytes > MAX_VALUE_BYTES {
-            converter.note("proto-max-bulk-len is lowered to 512 MiB, the largest value size");
+            converter.add_note("proto-max-bulk-len is lowered to 512 MiB, the largest value size");
         }
         converter.set_from(&length, "limits.value_bytes", bytes.min(MAX_VALUE_BYTES))?;
     }
@@ -88,7 +88,7 @@ fn eviction(converter: &mut Converter) -> Result<(), String> {
             command += &format!(" {name} {}", directive.text()?.to_lowercase());
         }
     }
-    converter.note(format!(
+    converter.add_note(format!(
         "maxmemory applies to each database and is stored in the cluster: once the node runs, \
          select the database and send `{command}`"
     ));

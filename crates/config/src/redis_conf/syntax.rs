@@ -34,10 +34,10 @@ pub fn parse(text: &str, file: &Path) -> impl Iterator<Item = Result<Directive, 
         }),
         Err(problem) => Err(match text.chars().find(is_invisible) {
             None => format!("{}:{line}: {problem}", file.display()),
-            Some(found) => format!(
+            Some(character) => format!(
                 "{}:{line}: the line has the invisible character U+{:04X}: type it again",
                 file.display(),
-                u32::from(found)
+                u32::from(character)
             ),
         }),
     })
@@ -88,8 +88,8 @@ impl Directive {
     /// Returns the value that `choices` has for the argument, ignoring case.
     pub fn choice<T: Copy>(&self, choices: &[(&str, T)]) -> Result<T, String> {
         let text = self.text()?;
-        let found = choices.iter().find(|it| it.0.eq_ignore_ascii_case(text));
-        found.map(|it| it.1).ok_or_else(|| {
+        let choice = choices.iter().find(|it| it.0.eq_ignore_ascii_case(text));
+        choice.map(|it| it.1).ok_or_else(|| {
             let words = Vec::from_iter(choices.iter().map(|it| it.0));
             self.error(&format!("must be one of {}", words.join(", ")))
         })

@@ -25,18 +25,18 @@ pub(super) fn convert(converter: &mut Converter) -> Result<bool, String> {
         return Err("Redis does not accept both `user` and `aclfile`: remove one".to_owned());
     }
     if has_file {
-        converter.note(
+        converter.add_note(
             "a user in redis.users_file is enabled unless its rules say `off`, and clients without \
              a password need a user `default` with `nopass`",
         );
     }
     let password = converter.take_unless_empty("requirepass");
     match (&password, users.contains_key(DEFAULT_USER)) {
-        (Some(_), true) => converter.note("as in Redis, `user default` overrides requirepass"),
+        (Some(_), true) => converter.add_note("as in Redis, `user default` overrides requirepass"),
         (Some(password), false) => {
             converter.set_from(password, "redis.password", password.text()?)?;
         }
-        (None, false) if !users.is_empty() => converter.note(
+        (None, false) if !users.is_empty() => converter.add_note(
             "every client must now authenticate: to admit local clients without a password, add a \
              user `default` with the rules `nopass ~* &* +@all`",
         ),
@@ -44,7 +44,7 @@ pub(super) fn convert(converter: &mut Converter) -> Result<bool, String> {
     }
     let has_secrets = password.is_some() || !users.is_empty();
     if has_secrets {
-        converter.note("the output contains passwords: let only the node's user read it");
+        converter.add_note("the output contains passwords: let only the node's user read it");
     }
     Ok((has_secrets || has_file) && !has_open_user)
 }
@@ -62,7 +62,7 @@ fn user(directive: &Directive) -> Result<(&str, String, bool), String> {
         )));
     }
     let parsed = acl::User::parse(&rules.join(" "))
-        .map_err(|why| directive.error(&format!("{name} has an invalid rule: {why}")))?;
+        .map_err(|problem| directive.error(&format!("{name} has an invalid rule: {problem}")))?;
     // Redis disables a user until `on`, whereas rkv enables it until `off`.
     let mut latest_first = rules.iter().rev().map(|rule| rule.to_ascii_lowercase());
     let switch = latest_first.find(|rule| ["on", "off", "reset"].contains(&rule.as_str()));

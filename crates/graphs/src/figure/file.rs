@@ -94,6 +94,6 @@ fn render_svg(figure: &Figure) -> Result<String, Error> {
     }
     // Display the supersampled drawing at the same size as the PNG.
     let drawn = format!("width=\"{width}\" height=\"{height}\" viewBox");
-    let shown = format!("width=\"{}\" height=\"{}\" viewBox", SIZE.0, SIZE.1);
-    Ok(svg.replacen(&drawn, &shown, 1))
+    let displayed = format!("width=\"{}\" height=\"{}\" viewBox", SIZE.0, SIZE.1);
+    Ok(svg.replacen(&drawn, &displayed, 1))
 }

@@ -53,13 +53,13 @@ pub struct Area {
 
 impl Area {
     /// Converts a position on the x axis (0 to 1) to a pixel coordinate.
-    pub fn x(&self, place: f64) -> f64 {
-        self.left + place * (self.right - self.left)
+    pub fn x(&self, fraction: f64) -> f64 {
+        self.left + fraction * (self.right - self.left)
     }
 
     /// Converts a position on the y axis (0 to 1) to a pixel coordinate.
-    pub fn y(&self, place: f64) -> f64 {
-        self.bottom - place * (self.bottom - self.top)
+    pub fn y(&self, fraction: f64) -> f64 {
+        self.bottom - fraction * (self.bottom - self.top)
     }
 }
 
@@ -174,14 +174,14 @@ fn legend(figure: &Figure, width: f64, top: f64, measure: Measure<'_>) -> (Vec<E
     };
     let row = 1.2 * size::LEGEND;
     let (mut x, mut baseline) = (LEFT, top + 0.75 * size::LEGEND);
-    for (series, shown) in panel.series.iter().enumerate() {
-        let swatch = swatch_width(&shown.shape);
-        let wide = swatch + GAP + measure(&shown.name, size::LEGEND);
+    for (series, entry) in panel.series.iter().enumerate() {
+        let swatch = swatch_width(&entry.shape);
+        let wide = swatch + GAP + measure(&entry.name, size::LEGEND);
         if x > LEFT && x + wide > width - RIGHT {
             (x, baseline) = (LEFT, baseline + row);
         }
         let word = Label {
-            text: shown.name.clone(),
+            text: entry.name.clone(),
             x: x + swatch + GAP,
             baseline,
         };
@@ -221,14 +221,14 @@ fn layout_panel(panel: &Panel, outer: Area, measure: Measure<'_>) -> PanelLayout
     if panel.heading.is_some() {
         plot.top += 1.3 * size::AXIS;
     }
-    let shown = panel
+    let visible_marks = panel
         .marks
         .iter()
         .filter(|mark| panel.x.scale.shows(mark.at));
-    let shown: Vec<(f64, &Mark)> = shown
-        .map(|mark| (plot.x(panel.x.scale.place(mark.at)), mark))
+    let visible_marks: Vec<(f64, &Mark)> = visible_marks
+        .map(|mark| (plot.x(panel.x.scale.fraction(mark.at)), mark))
         .collect();
-    let (marks, rows) = layout_marks(&shown, plot, outer.right, measure);
+    let (marks, rows) = layout_marks(&visible_marks, plot, outer.right, measure);
     plot.top += rows as f64 * 1.15 * size::MARK + 8.0;
     PanelLayout {
         plot,
@@ -241,14 +241,14 @@ fn layout_panel(panel: &Panel, outer: Area, measure: Measure<'_>) -> PanelLayout
 
 /// Places each event label in the topmost row that has space. Also returns the number of rows.
 fn layout_marks(
-    shown: &[(f64, &Mark)],
+    visible_marks: &[(f64, &Mark)],
     plot: Area,
     end: f64,
     measure: Measure<'_>,
 ) -> (Vec<(f64, Label)>, usize) {
     let mut taken: Vec<f64> = Vec::new();
     let mut words = Vec::new();
-    for (x, mark) in shown {
+    for (x, mark) in visible_marks {
         let wide = measure(&mark.label, size::MARK);
         let first = (x - wide / 2.0).min(end - wide).max(plot.left);
         let free = taken.iter().position(|until| *until + LABEL_GAP <= first);

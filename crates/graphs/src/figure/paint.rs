@@ -20,28 +20,36 @@ pub(crate) fn paint<DB: DrawingBackend>(
     figure: &Figure,
     layout: &Layout,
 ) -> Result<(), Error> {
-    for (panel, place) in figure.panels.iter().zip(&layout.panels) {
-        grid(pen, place)?;
+    for (panel, panel_layout) in figure.panels.iter().zip(&layout.panels) {
+        grid(pen, panel_layout)?;
         for series in &panel.series {
-            paint_series(pen, panel, series, place.plot)?;
+            paint_series(pen, panel, series, panel_layout.plot)?;
         }
-        marks(pen, place)?;
-        axes(pen, panel, place)?;
+        marks(pen, panel_layout)?;
+        axes(pen, panel, panel_layout)?;
     }
     headings(pen, &layout.headings)?;
     legend(pen, figure, layout)
 }
 
-fn grid<DB: DrawingBackend>(pen: &Pen<'_, DB>, place: &PanelLayout) -> Result<(), Error> {
-    let plot = place.plot;
+fn grid<DB: DrawingBackend>(pen: &Pen<'_, DB>, panel_layout: &PanelLayout) -> Result<(), Error> {
+    let plot = panel_layout.plot;
     for has_label in [false, true] {
         let (color, width) = if has_label { (GRID, 1.2) } else { (FAINT, 1.0) };
         let is_wanted = |label: &Option<String>| label.is_some() == has_label;
-        for tick in place.x_ticks.iter().filter(|tick| is_wanted(&tick.label)) {
+        for tick in panel_layout
+            .x_ticks
+            .iter()
+            .filter(|tick| is_wanted(&tick.label))
+        {
             let x = plot.x(tick.place);
             pen.line(&[(x, plot.top), (x, plot.bottom)], color, width)?;
         }
-        for tick in place.y_ticks.iter().filter(|tick| is_wanted(&tick.label)) {
+        for tick in panel_layout
+            .y_ticks
+            .iter()
+            .filter(|tick| is_wanted(&tick.label))
+        {
             let y = plot.y(tick.place);
             pen.line(&[(plot.left, y), (plot.right, y)], color, width)?;
         }
@@ -55,13 +63,13 @@ fn paint_series<DB: DrawingBackend>(
     series: &Series,
     plot: Area,
 ) -> Result<(), Error> {
-    let place = |(x, y): (f64, f64)| {
+    let to_pixels = |(x, y): (f64, f64)| {
         (
-            plot.x(panel.x.scale.place(x)),
-            plot.y(panel.y.scale.place(y)),
+            plot.x(panel.x.scale.fraction(x)),
+            plot.y(panel.y.scale.fraction(y)),
         )
     };
-    let points: Vec<(f64, f64)> = series.points.iter().copied().map(place).collect();
+    let points: Vec<(f64, f64)> = series.points.iter().copied().map(to_pixels).collect();
     match &series.shape {
         Shape::Line(stroke) => line(pen, &points, series.color, *stroke),
         Shape::Rings(filled) => {
@@ -128,12 +136,12 @@ fn steps<DB: DrawingBackend>(
     pen.line(&outline, color, LINE)
 }
 
-fn marks<DB: DrawingBackend>(pen: &Pen<'_, DB>, place: &PanelLayout) -> Result<(), Error> {
-    for (x, word) in &place.marks {
+fn marks<DB: DrawingBackend>(pen: &Pen<'_, DB>, panel_layout: &PanelLayout) -> Result<(), Error> {
+    for (x, word) in &panel_layout.marks {
         let from = word.baseline + 0.34 * size::MARK;
-        pen.dashes(&[(*x, from), (*x, place.plot.bottom)], INK, 1.6)?;
+        pen.dashes(&[(*x, from), (*x, panel_layout.plot.bottom)], INK, 1.6)?;
     }
-    for (_, word) in &place.marks {
+    for (_, word) in &panel_layout.marks {
         pen.text(
             &word.text,
             (word.x, word.baseline),
@@ -148,9 +156,9 @@ fn marks<DB: DrawingBackend>(pen: &Pen<'_, DB>, place: &PanelLayout) -> Result<(
 fn axes<DB: DrawingBackend>(
     pen: &Pen<'_, DB>,
     panel: &Panel,
-    place: &PanelLayout,
+    panel_layout: &PanelLayout,
 ) -> Result<(), Error> {
-    let plot = place.plot;
+    let plot = panel_layout.plot;
     let corner = [
         (plot.left, plot.top),
         (plot.left, plot.bottom),
@@ -158,13 +166,13 @@ fn axes<DB: DrawingBackend>(
     ];
     pen.line(&corner, SOFT, 1.6)?;
     let beneath = plot.bottom + 0.95 * size::TICK;
-    for tick in &place.x_ticks {
+    for tick in &panel_layout.x_ticks {
         if let Some(label) = &tick.label {
             let at = (plot.x(tick.place), beneath);
             pen.text(label, at, size::TICK, SOFT, Align::Middle)?;
         }
     }
-    for tick in &place.y_ticks {
+    for tick in &panel_layout.y_ticks {
         if let Some(label) = &tick.label {
             let at = (plot.left - 10.0, plot.y(tick.place) + 0.26 * size::TICK);
             pen.text(label, at, size::TICK, SOFT, Align::Right)?;
@@ -173,7 +181,7 @@ fn axes<DB: DrawingBackend>(
     let middle = (plot.left + plot.right) / 2.0;
     let at = (middle, beneath + 1.35 * size::AXIS);
     pen.text(&panel.x.title, at, size::AXIS, INK, Align::Middle)?;
-    let at = (place.y_title_x, (plot.top + plot.bottom) / 2.0);
+    let at = (panel_layout.y_title_x, (plot.top + plot.bottom) / 2.0);
     pen.upward_text(&panel.y.title, at, size::AXIS, INK)?;
     match &panel.heading {
         Some(heading) => {

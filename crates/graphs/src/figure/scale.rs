@@ -44,63 +44,96 @@ const TICKS: f64 = 8.0;
 const DECADES_WITH_STEPS: f64 = 2.6;
 
 impl Scale {
-    /// Returns a linear scale from 0 to a round number that is at least `most`.
-    pub fn from_zero(most: f64, unit: Unit) -> Scale {
-        let step = step(most.max(f64::MIN_POSITIVE), TICKS);
+    /// Returns a linear scale from 0 to a round number that is at least `max`.
+    pub fn from_zero(max: f64, unit: Unit) -> Scale {
+        let step = step(max.max(f64::MIN_POSITIVE), TICKS);
         let range = Range {
             least: 0.0,
-            most: (most / step).ceil().max(1.0) * step,
+            most: (max / step).ceil().max(1.0) * step,
         };
         Scale::Linear(range, unit)
     }
 
-    /// Returns a linear scale from 0 to exactly `most`.
-    pub fn up_to(most: f64, unit: Unit) -> Scale {
-        let most = most.max(f64::MIN_POSITIVE);
-        Scale::Linear(Range { least: 0.0, most }, unit)
+    /// Returns a linear scale from 0 to exactly `max`.
+    pub fn up_to(max: f64, unit: Unit) -> Scale {
+        let max = max.max(f64::MIN_POSITIVE);
+        Scale::Linear(
+            Range {
+                least: 0.0,
+                most: max,
+            },
+            unit,
+        )
     }
 
     /// Returns a logarithmic scale that covers the positive `values`, extended to round numbers.
     pub fn log_around(values: impl Iterator<Item = f64>, unit: Unit) -> Scale {
         let values = values.filter(|value| value.is_finite() && *value > 0.0);
         let start = (f64::INFINITY, 0.0);
-        let (least, most) = values.fold(start, |(least, most), value| {
-            (f64::min(least, value), f64::max(most, value))
+        let (min, max) = values.fold(start, |(min, max), value| {
+            (f64::min(min, value), f64::max(max, value))
         });
-        let (least, most) = match most > 0.0 {
-            true => (round_down(least), round_up(most)),
+        let (min, max) = match max > 0.0 {
+            true => (round_down(min), round_up(max)),
             false => (1.0, 10.0),
         };
-        let most = if most <= least { least * 10.0 } else { most };
-        Scale::Log(Range { least, most }, unit)
+        let max = if max <= min { min * 10.0 } else { max };
+        Scale::Log(
+            Range {
+                least: min,
+                most: max,
+            },
+            unit,
+        )
     }
 
     /// Returns a percentile scale that covers the highest of `percentiles` below 100.
     pub fn nines(percentiles: impl Iterator<Item = f64>) -> Scale {
         let below = percentiles.filter(|percentile| *percentile < 100.0);
-        let most = below.map(nines_of).fold(2.0, f64::max);
+        let max = below.map(nines_of).fold(2.0, f64::max);
         // Leave space for the maximum to the right of the last percentile.
-        Scale::Nines(most.min(9.0) + 0.35)
+        Scale::Nines(max.min(9.0) + 0.35)
     }
 
     /// Returns the position of `value` on the axis, clamped to the range 0 to 1.
-    pub fn place(&self, value: f64) -> f64 {
-        let place = match *self {
-            Scale::Linear(Range { least, most }, _) => (value - least) / (most - least),
-            Scale::Log(Range { least, most }, _) => {
-                (value.max(least) / least).log10() / (most / least).log10()
-            }
-            Scale::Nines(most) => nines_of(value) / most,
+    pub fn fraction(&self, value: f64) -> f64 {
+        let fraction = match *self {
+            Scale::Linear(
+                Range {
+                    least: min,
+                    most: max,
+                },
+                _,
+            ) => (value - min) / (max - min),
+            Scale::Log(
+                Range {
+                    least: min,
+                    most: max,
+                },
+                _,
+            ) => (value.max(min) / min).log10() / (max / min).log10(),
+            Scale::Nines(max) => nines_of(value) / max,
         };
-        place.clamp(0.0, 1.0)
+        fraction.clamp(0.0, 1.0)
     }
 
     /// Returns whether `value` is within the axis range.
     pub fn shows(&self, value: f64) -> bool {
         match *self {
-            Scale::Linear(Range { least, most }, _) | Scale::Log(Range { least, most }, _) => {
-                (least..=most).contains(&value)
-            }
+            Scale::Linear(
+                Range {
+                    least: min,
+                    most: max,
+                },
+                _,
+            )
+            | Scale::Log(
+                Range {
+                    least: min,
+                    most: max,
+                },
+                _,
+            ) => (min..=max).contains(&value),
             Scale::Nines(_) => (0.0..=100.0).contains(&value),
         }
     }
@@ -108,29 +141,41 @@ impl Scale {
     /// Returns the ticks of the axis.
     pub fn ticks(&self) -> Vec<Tick> {
         let tick = |value: f64, label: Option<String>| Tick {
-            place: self.place(value),
+            place: self.fraction(value),
             label,
         };
         match *self {
-            Scale::Linear(Range { least, most }, unit) => {
-                let step = step(most - least, TICKS);
-                let first = (least / step).ceil() as i64;
-                let last = (most / step * (1.0 + 1e-9)).floor() as i64;
+            Scale::Linear(
+                Range {
+                    least: min,
+                    most: max,
+                },
+                unit,
+            ) => {
+                let step = step(max - min, TICKS);
+                let first = (min / step).ceil() as i64;
+                let last = (max / step * (1.0 + 1e-9)).floor() as i64;
                 let values = (first..=last).map(|at| at as f64 * step);
                 values
                     .map(|value| tick(value, Some(unit.text(value))))
                     .collect()
             }
-            Scale::Log(Range { least, most }, unit) => {
-                let with_steps = (most / least).log10() <= DECADES_WITH_STEPS;
-                log_values(least, most)
+            Scale::Log(
+                Range {
+                    least: min,
+                    most: max,
+                },
+                unit,
+            ) => {
+                let with_steps = (max / min).log10() <= DECADES_WITH_STEPS;
+                log_values(min, max)
                     .map(|(value, digit)| {
                         let has_label = digit == 1 || with_steps && (digit == 2 || digit == 5);
                         tick(value, has_label.then(|| unit.text(value)))
                     })
                     .collect()
             }
-            Scale::Nines(most) => nines_ticks(most)
+            Scale::Nines(max) => nines_ticks(max)
                 .into_iter()
                 .map(|(value, label)| tick(value, Some(label)))
                 .collect(),
@@ -183,12 +228,12 @@ fn round_up(value: f64) -> f64 {
 }
 
 /// Returns the single-digit multiples of powers of ten within the range, each with its digit.
-fn log_values(least: f64, most: f64) -> impl Iterator<Item = (f64, i32)> {
-    let first = least.log10().floor() as i32;
-    let last = most.log10().ceil() as i32;
+fn log_values(min: f64, max: f64) -> impl Iterator<Item = (f64, i32)> {
+    let first = min.log10().floor() as i32;
+    let last = max.log10().ceil() as i32;
     let all = (first..=last)
         .flat_map(|power| (1..10).map(move |digit| (f64::from(digit) * 10_f64.powi(power), digit)));
-    all.filter(move |(value, _)| *value >= least * (1.0 - 1e-9) && *value <= most * (1.0 + 1e-9))
+    all.filter(move |(value, _)| *value >= min * (1.0 - 1e-9) && *value <= max * (1.0 + 1e-9))
 }
 
 /// Returns the number of nines: 1 for 90, 2 for 99, 3 for 99.9. For 100, the result is beyond the
@@ -197,11 +242,11 @@ fn nines_of(percentile: f64) -> f64 {
     (100.0 / (100.0 - percentile).max(f64::MIN_POSITIVE)).log10()
 }
 
-fn nines_ticks(most: f64) -> Vec<(f64, String)> {
+fn nines_ticks(max: f64) -> Vec<(f64, String)> {
     let mut ticks = vec![(0.0, "0 %".to_owned()), (50.0, "50 %".to_owned())];
     let mut nines = 1;
     // Omit ticks that would overlap the label of the maximum.
-    while f64::from(nines) <= most - 0.3 {
+    while f64::from(nines) <= max - 0.3 {
         let percentile = 100.0 - 10_f64.powi(2 - nines);
         let digits = usize::try_from(nines - 2).unwrap_or(0);
         ticks.push((percentile, format!("{percentile:.digits$} %")));
@@ -246,14 +291,14 @@ mod tests {
     #[test]
     fn nines_are_equally_spaced() {
         let scale = Scale::nines([50.0, 99.0, 99.99, 100.0].into_iter());
-        let places = [90.0, 99.0, 99.9, 99.99].map(|value| scale.place(value));
-        let steps: Vec<f64> = places.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        let fractions = [90.0, 99.0, 99.9, 99.99].map(|value| scale.fraction(value));
+        let steps: Vec<f64> = fractions.windows(2).map(|pair| pair[1] - pair[0]).collect();
         assert!(
-            steps.iter().all(|step| (step - places[0]).abs() < 1e-9),
-            "{places:?}"
+            steps.iter().all(|step| (step - fractions[0]).abs() < 1e-9),
+            "{fractions:?}"
         );
-        assert_eq!(scale.place(100.0), 1.0);
-        assert!(scale.place(99.99) < 1.0);
+        assert_eq!(scale.fraction(100.0), 1.0);
+        assert!(scale.fraction(99.99) < 1.0);
         let expected = ["0 %", "50 %", "90 %", "99 %", "99.9 %", "99.99 %", "max"];
         assert_eq!(labels(scale), expected);
     }
@@ -268,8 +313,11 @@ mod tests {
             Scale::nines(std::iter::empty()),
         ] {
             for value in [0.0, 1.0, 100.0, 1e12] {
-                let place = scale.place(value);
-                assert!((0.0..=1.0).contains(&place), "{scale:?} {value} {place}");
+                let fraction = scale.fraction(value);
+                assert!(
+                    (0.0..=1.0).contains(&fraction),
+                    "{scale:?} {value} {fraction}"
+                );
             }
             assert!(scale.ticks().len() < 50, "{scale:?}");
         }

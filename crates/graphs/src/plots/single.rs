@@ -64,11 +64,11 @@ fn cloud(points: &[(f64, f64)]) -> Series {
 /// Returns the subtitles, with a note if the file contains only the first operations of the run.
 fn subtitles(results: &Results, operation: &Operation) -> Vec<String> {
     let mut subtitles = subtitles::describe(results, operation);
-    let shown = operation.single.len() as u64;
+    let plotted = operation.single.len() as u64;
     let summary = results.summary.as_ref();
     let total = summary.and_then(|summary| summary.operations.get(&operation.name));
-    if total.is_some_and(|total| total.n > shown) {
-        let first = format!(" · showing the first {}", subtitles::grouped(shown));
+    if total.is_some_and(|total| total.n > plotted) {
+        let first = format!(" · showing the first {}", subtitles::grouped(plotted));
         subtitles[0].push_str(&first);
     }
     subtitles

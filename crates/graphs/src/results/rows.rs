@@ -85,12 +85,14 @@ pub(super) fn read<T>(
         let text = line.trim_end();
         if number == 1 {
             if text != header {
-                let what = format!("line 1 should be {header:?}, not {text:?}");
-                return Err(Error::broken(file, what));
+                let problem = format!("line 1 should be {header:?}, not {text:?}");
+                return Err(Error::broken(file, problem));
             }
         } else if !text.is_empty() {
             let row = row(&mut Fields { rest: Some(text) });
-            rows.push(row.map_err(|what| Error::broken(file, format!("line {number}: {what}")))?);
+            rows.push(
+                row.map_err(|problem| Error::broken(file, format!("line {number}: {problem}")))?,
+            );
         }
     }
     Ok(rows)

@@ -34,16 +34,19 @@ pub(crate) struct Eventual {
 
 /// A cursor into a collection.
 pub(crate) struct Cursor {
-    birth: CollectionVersion,
+    collection_version: CollectionVersion,
     /// The hash of the next element's name.
     from: u64,
-    most: u32,
+    max_elements: u32,
 }
 
 impl Eventual {
     /// Lists a page of keys starting at `position`.
-    pub(super) async fn page(&self, position: u64, most: u32) -> Result<Page, RecordError> {
-        let scan = |done| self.node_core.scan(&self.keyspace, position, most, done);
+    pub(super) async fn page(&self, position: u64, max_keys: u32) -> Result<Page, RecordError> {
+        let scan = |done| {
+            self.node_core
+                .scan(&self.keyspace, position, max_keys, done)
+        };
         Ok(await_callback(scan).await??)
     }
 
@@ -69,16 +72,16 @@ impl Eventual {
                 let content = self.with_siblings(key, value.clone()).await?;
                 return Ok(Some(piece(key, content, version.ends_ms(), None)));
             }
-            let Some(birth) = version.collection_at(wall_ms) else {
+            let Some(collection_version) = version.collection_at(wall_ms) else {
                 return Ok(None);
             };
-            let held = match self.parts(key, ElementSelection::All).await {
-                Ok(held) => held,
+            let key_read = match self.parts(key, ElementSelection::All).await {
+                Ok(key_read) => key_read,
                 Err(RecordError::Kv(KvError::Collection { .. })) => {
                     let next = Cursor {
-                        birth,
+                        collection_version,
                         from: 0,
-                        most: INITIAL_PAGE_ELEMENTS,
+                        max_elements: INITIAL_PAGE_ELEMENTS,
                     };
                     match self.page_of(key, next).await? {
                         Some(piece) => return Ok(Some(piece)),
@@ -87,10 +90,11 @@ impl Eventual {
                 }
                 Err(error) => return Err(error),
             };
-            match held.what {
+            match key_read.what {
                 KeyType::Nothing => return Ok(None),
-                KeyType::Collection(of) => {
-                    let (ends_ms, content) = (held.ends_ms(), content_of(of, held.parts));
+                KeyType::Collection(collection) => {
+                    let (ends_ms, content) =
+                        (key_read.ends_ms(), content_of(collection, key_read.parts));
                     return Ok(Some(piece(key, content, ends_ms, None)));
                 }
                 KeyType::String => {}
@@ -117,8 +121,12 @@ impl Eventual {
         })
     }
 
-    async fn parts(&self, key: &Bytes, wanted: ElementSelection) -> Result<KeyRead, RecordError> {
-        let read = |done| self.node_core.parts(&self.keyspace, key, wanted, done);
+    async fn parts(
+        &self,
+        key: &Bytes,
+        selection: ElementSelection,
+    ) -> Result<KeyRead, RecordError> {
+        let read = |done| self.node_core.parts(&self.keyspace, key, selection, done);
         Ok(await_callback(read).await??)
     }
 
@@ -139,24 +147,41 @@ impl Eventual {
 
     /// Reads one page of a collection. Returns `None` if the collection has been replaced.
     async fn page_of(&self, key: &Bytes, next: Cursor) -> Result<Option<Piece>, RecordError> {
-        let Cursor { birth, from, most } = next;
-        let of = birth.of;
-        let held = self
-            .parts(key, ElementSelection::Page { of, from, most })
+        let Cursor {
+            collection_version,
+            from,
+            max_elements,
+        } = next;
+        let collection = collection_version.collection;
+        let key_read = self
+            .parts(
+                key,
+                ElementSelection::Page {
+                    collection,
+                    from,
+                    max_elements,
+                },
+            )
             .await?;
         let wall_ms = self.node_core.wall_ms();
-        let head = held.head.as_ref();
-        if head.and_then(|head| head.version().collection_at(wall_ms)) != Some(birth) {
+        let head = key_read.head.as_ref();
+        if head.and_then(|head| head.version().collection_at(wall_ms)) != Some(collection_version) {
             return Ok(None);
         }
-        let (ends_ms, from) = (held.ends_ms(), held.next);
-        let content = content_of(of, held.parts);
-        let most = match content.bytes() {
-            bytes if bytes > MAX_CHUNK_BYTES => (most / 2).max(1),
-            bytes if bytes < MAX_CHUNK_BYTES / 4 => (most * 2).min(4_096),
-            _ => most,
+        let (ends_ms, from) = (key_read.ends_ms(), key_read.next);
+        let content = content_of(collection, key_read.parts);
+        let max_elements = match content.bytes() {
+            bytes if bytes > MAX_CHUNK_BYTES => (max_elements / 2).max(1),
+            bytes if bytes < MAX_CHUNK_BYTES / 4 => (max_elements * 2).min(4_096),
+            _ => max_elements,
         };
-        let rest = from.map(|from| Rest::Eventual(Cursor { birth, from, most }));
+        let rest = from.map(|from| {
+            Rest::Eventual(Cursor {
+                collection_version,
+                from,
+                max_elements,
+            })
+        });
         Ok(Some(piece(key, content, ends_ms, rest)))
     }
 
@@ -232,7 +257,7 @@ impl Eventual {
             ends_ms,
             continues,
         } = record;
-        let (of, parts) = match content {
+        let (collection, parts) = match content {
             Content::Nothing => return self.put(&key, Write::Delete).await,
             Content::String(_) if continues => {
                 let text = "a string longer than limits.value_bytes requires a strong keyspace";
@@ -268,10 +293,10 @@ impl Eventual {
                 return Err(RecordError::Refused(text));
             }
         };
-        let mut held = self.head(&key).await?;
-        if !continues && held.what != KeyType::Nothing {
+        let mut key_read = self.head(&key).await?;
+        if !continues && key_read.what != KeyType::Nothing {
             self.put(&key, Write::Delete).await?;
-            held = self.head(&key).await?;
+            key_read = self.head(&key).await?;
         }
         if parts.is_empty() {
             return Ok(());
@@ -280,12 +305,13 @@ impl Eventual {
         let parts: HashMap<Bytes, Bytes> = parts.into_iter().collect();
         let parts = parts.into_iter().map(|(name, value)| (name, Some(value)));
         let change = Change {
-            of,
+            collection,
             parts: parts.collect(),
         };
         let options = PutOptions::default();
         let (node_core, keyspace) = (&self.node_core, &self.keyspace);
-        let write = |done| node_core.change_parts(keyspace, &key, (change, held), &options, done);
+        let write =
+            |done| node_core.change_parts(keyspace, &key, (change, key_read), &options, done);
         if await_callback(write).await?? == Changed::OtherType {
             return Err(RecordError::changes(&key));
         }
@@ -315,9 +341,9 @@ fn piece(key: &Bytes, content: Content, ends_ms: Option<u64>, rest: Option<Rest>
     Piece { record, rest }
 }
 
-fn content_of(of: Collection, parts: Vec<(Bytes, Bytes)>) -> Content {
+fn content_of(collection: Collection, parts: Vec<(Bytes, Bytes)>) -> Content {
     let parts = parts.into_iter();
-    match of {
+    match collection {
         Collection::Hash => Content::Hash(parts.collect()),
         Collection::Set => Content::Set(parts.map(|(member, _)| member).collect()),
         Collection::Text => unreachable!("the node core returns Text collections as strings"),

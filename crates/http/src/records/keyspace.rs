@@ -136,8 +136,8 @@ impl Keyspace {
     /// Lists a page of keys starting at `position`, in storage order.
     async fn page(&self, position: u64) -> Result<Page, RecordError> {
         let mut page = match self {
-            Keyspace::Eventual(of) => of.page(position, KEYS_PER_PAGE).await?,
-            Keyspace::Strong(of) => of.page(position, KEYS_PER_PAGE).await?,
+            Keyspace::Eventual(eventual) => eventual.page(position, KEYS_PER_PAGE).await?,
+            Keyspace::Strong(strong) => strong.page(position, KEYS_PER_PAGE).await?,
         };
         page.keys
             .sort_by_cached_key(|key| rkv_api::records::place(key));
@@ -146,15 +146,17 @@ impl Keyspace {
 
     pub(super) async fn read(&self, keys: &[Bytes]) -> Result<Vec<Option<Piece>>, RecordError> {
         match self {
-            Keyspace::Eventual(of) => of.read(keys).await,
-            Keyspace::Strong(of) => of.read(keys).await,
+            Keyspace::Eventual(eventual) => eventual.read(keys).await,
+            Keyspace::Strong(strong) => strong.read(keys).await,
         }
     }
 
     async fn read_next(&self, key: &Bytes, rest: Rest) -> Result<Option<Piece>, RecordError> {
         match (self, rest) {
-            (Keyspace::Eventual(of), Rest::Eventual(next)) => of.read_next(key, next).await,
-            (Keyspace::Strong(of), Rest::Strong(next)) => of.read_next(key, next).await,
+            (Keyspace::Eventual(eventual), Rest::Eventual(next)) => {
+                eventual.read_next(key, next).await
+            }
+            (Keyspace::Strong(strong), Rest::Strong(next)) => strong.read_next(key, next).await,
             _ => unreachable!("the cursor belongs to this keyspace"),
         }
     }
@@ -167,8 +169,8 @@ impl Keyspace {
         records: Vec<Record>,
     ) -> Result<Option<u64>, (usize, RecordError)> {
         match self {
-            Keyspace::Eventual(of) => of.write(records).await.map(|()| None),
-            Keyspace::Strong(of) => of.write(records).await,
+            Keyspace::Eventual(eventual) => eventual.write(records).await.map(|()| None),
+            Keyspace::Strong(strong) => strong.write(records).await,
         }
     }
 

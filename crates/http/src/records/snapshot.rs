@@ -57,7 +57,7 @@ impl Snapshot {
         }
         let mut keyspaces: Vec<Source> = Vec::new();
         for name in names.split(',').map(str::trim) {
-            let bad = |why: &str| ApiError::usage("bad_keyspace", format!("{name} {why}"));
+            let bad = |problem: &str| ApiError::usage("bad_keyspace", format!("{name} {problem}"));
             let is_machine = match Dataset::named(http, name, None)? {
                 _ if keyspaces.iter().any(|it| it.keyspace.name == name) => {
                     return Err(bad("is named twice"));
@@ -78,7 +78,8 @@ impl Snapshot {
             });
         }
         Ok(Snapshot {
-            id: getrandom::u64().map_err(|why| ApiError::internal("random", why.to_string()))?,
+            id: getrandom::u64()
+                .map_err(|error| ApiError::internal("random", error.to_string()))?,
             keyspaces,
             open: Mutex::default(),
         })

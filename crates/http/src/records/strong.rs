@@ -79,11 +79,11 @@ fn fitting(sizes: impl Iterator<Item = usize>, max_bytes: usize) -> usize {
 }
 
 /// Divides the replies of a request among its keys.
-fn replies_per_key(of_keys: &[Commands], replies: Vec<Reply>) -> impl Iterator<Item = Vec<Reply>> {
+fn replies_per_key(per_key: &[Commands], replies: Vec<Reply>) -> impl Iterator<Item = Vec<Reply>> {
     // With `split_off`, each part would keep the capacity for all later replies.
     let mut replies = replies.into_iter();
     let take = move |commands: &Commands| replies.by_ref().take(commands.len()).collect();
-    of_keys.iter().map(take)
+    per_key.iter().map(take)
 }
 
 impl Strong {
@@ -145,12 +145,12 @@ impl Strong {
     /// key.
     async fn execute_per_key(
         &self,
-        of_keys: &[Commands],
+        per_key: &[Commands],
     ) -> Result<Vec<Vec<Reply>>, (usize, Failure)> {
         let (mut results, mut batch_keys) = (Vec::new(), MAX_BATCH_KEYS);
-        while results.len() < of_keys.len() {
+        while results.len() < per_key.len() {
             let from = results.len();
-            let next = &of_keys[from..(from + batch_keys).min(of_keys.len())];
+            let next = &per_key[from..(from + batch_keys).min(per_key.len())];
             let sizes = next.iter().map(|it| it.iter().map(command_bytes).sum());
             let now = &next[..fitting(sizes, self.max_request_bytes())];
             match self.execute(now.concat()).await {
@@ -166,12 +166,12 @@ impl Strong {
     }
 
     /// Lists a page of keys starting at `position`.
-    pub(super) async fn page(&self, position: u64, most: u32) -> Result<Page, RecordError> {
+    pub(super) async fn page(&self, position: u64, max_keys: u32) -> Result<Page, RecordError> {
         if !self.exists() {
             return Ok(Page::default());
         }
         let words = ["SCAN", &position.to_string(), "COUNT"];
-        let scan = command(words, &most.to_string().into());
+        let scan = command(words, &max_keys.to_string().into());
         let replies = self.execute(vec![scan]).await?;
         let (cursor, keys) = match replies.first() {
             Some(Reply::Array(page)) if page.len() == 2 => (&page[0], &page[1]),
@@ -208,8 +208,8 @@ impl Strong {
             let [kind, ends] = ["TYPE", "PEXPIRETIME"].map(|name| command([name], key));
             vec![kind, ends, self.reader(Kind::String).command(key, 1)]
         };
-        let of_keys: Vec<Commands> = keys.iter().map(inspect).collect();
-        let results = self.execute_per_key(&of_keys).await?;
+        let per_key: Vec<Commands> = keys.iter().map(inspect).collect();
+        let results = self.execute_per_key(&per_key).await?;
         let (mut pieces, mut collections) = (Vec::new(), Vec::new());
         for (key, replies) in keys.iter().zip(&results) {
             let kind = replies.first().and_then(Kind::of);
@@ -229,8 +229,8 @@ impl Strong {
             let reading = self.reader(*kind);
             page_of(&keys[*at], &reading, PAGE_ELEMENTS)
         };
-        let of_keys: Vec<Commands> = collections.iter().map(begin).collect();
-        let results = match self.execute_per_key(&of_keys).await {
+        let per_key: Vec<Commands> = collections.iter().map(begin).collect();
+        let results = match self.execute_per_key(&per_key).await {
             Ok(results) => results,
             // One of the pages is too large, so read each collection separately.
             Err((_, Failure::Refused(_))) => vec![Vec::new(); collections.len()],
@@ -349,9 +349,9 @@ impl Strong {
         mut records: Vec<Record>,
     ) -> Result<Option<u64>, (usize, RecordError)> {
         records.iter_mut().for_each(|it| self.downgrade(it));
-        let (starts, of_keys) = write_commands(&records, self.max_request_bytes());
+        let (starts, per_key) = write_commands(&records, self.max_request_bytes());
         let is_first_run = |run: usize| run == 0 || starts[run - 1] != starts[run];
-        let results = self.execute_per_key(&of_keys).await;
+        let results = self.execute_per_key(&per_key).await;
         let results = results.map_err(|(run, failure)| match failure {
             Failure::Refused(_) => (starts[run], failure.into()),
             _ if is_first_run(run) => (starts[run], failure.into()),
@@ -479,9 +479,9 @@ mod tests {
 
     #[test]
     fn replies_per_key_take_memory_in_proportion_to_their_number() {
-        let of_keys: Vec<Commands> = vec![vec![Vec::new(); 2]; 1_000];
+        let per_key: Vec<Commands> = vec![vec![Vec::new(); 2]; 1_000];
         let replies = (0..2_000).map(Reply::Integer).collect();
-        let parts: Vec<Vec<Reply>> = replies_per_key(&of_keys, replies).collect();
+        let parts: Vec<Vec<Reply>> = replies_per_key(&per_key, replies).collect();
         assert_eq!(parts[999], [1_998, 1_999].map(Reply::Integer));
         assert!(parts.iter().map(Vec::capacity).sum::<usize>() <= 4_000);
     }

@@ -49,9 +49,9 @@ enum Cursor {
 pub(crate) fn exportable(node_core: &NodeCore) -> Vec<String> {
     let view = node_core.view();
     let (mut names, services) = custom_names(&view);
-    let listed = view.ring().keyspaces.all();
-    let listed = listed.filter(|(_, it)| it.rule == Rule::Machine);
-    names.extend(listed.map(|(_, it)| it.name.clone()));
+    let keyspaces = view.ring().keyspaces.all();
+    let keyspaces = keyspaces.filter(|(_, it)| it.rule == Rule::Machine);
+    names.extend(keyspaces.map(|(_, it)| it.name.clone()));
     names.retain(|_| view.ring().format_2);
     let local = services.iter();
     let local = local.filter(|name| node_core.host().local_service(name).is_some());
@@ -76,7 +76,7 @@ impl UserState {
         let (machines, services) = custom_names(&view);
         let is_machine = match view.ring().keyspaces.named(name) {
             _ if machine.is_some() => true,
-            Some((_, listed)) if listed.rule == Rule::Machine => true,
+            Some((_, keyspace)) if keyspace.rule == Rule::Machine => true,
             None if ![DEFAULT_NAME, STRONG_NAME].contains(&name) => {
                 machines.iter().any(|it| it == name)
             }
@@ -91,8 +91,8 @@ impl UserState {
         } else if service.is_some() || services.iter().any(|it| it == name) {
             let name = service.unwrap_or(name);
             let is_custom = services.iter().any(|it| it == name);
-            let found = RingService::new(node_core, name).filter(|_| is_custom);
-            Some(UserState::Service(found.ok_or_else(|| missing(name))?))
+            let custom = RingService::new(node_core, name).filter(|_| is_custom);
+            Some(UserState::Service(custom.ok_or_else(|| missing(name))?))
         } else {
             None
         })

@@ -60,8 +60,8 @@ pub(super) fn key(line: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.starts_with(b"\"").then_some((key, rest))
 }
 
-/// Parses a line exactly as [`write()`] writes it. `own` turns a part of the line into bytes.
-pub(super) fn read(line: &[u8], own: impl Fn(&[u8]) -> Bytes) -> Option<Record> {
+/// Parses a line exactly as [`write()`] writes it. `to_bytes` turns a part of the line into bytes.
+pub(super) fn read(line: &[u8], to_bytes: impl Fn(&[u8]) -> Bytes) -> Option<Record> {
     let (key, rest) = key(line)?;
     let (value, rest) = split_plain(rest.strip_prefix(VALUE)?);
     let rest = rest.strip_prefix(b"\"")?.trim_ascii_end();
@@ -74,8 +74,8 @@ pub(super) fn read(line: &[u8], own: impl Fn(&[u8]) -> Bytes) -> Option<Record> 
         }
     };
     Some(Record {
-        key: own(key),
-        content: Content::String(own(value)),
+        key: to_bytes(key),
+        content: Content::String(to_bytes(value)),
         ends_ms,
         continues: false,
     })

@@ -16,7 +16,7 @@ use super::source::{Endpoint, disconnected, unavailable, words};
 use super::spool::Spool;
 use super::stream::{Piece, Preamble};
 use crate::failure::{Failure, Kind};
-use crate::import::redis::{Stream, refusal};
+use crate::import::redis::{Stream, rejection};
 
 /// The timeout of one read, after which other work is done.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -64,7 +64,7 @@ impl Link {
         if let Some(login) = endpoint.login()
             && let Reply::Error(text) = client.call(&login).map_err(lost)?
         {
-            return Err(refusal(host, &text));
+            return Err(rejection(host, &text));
         }
         // Only Valkey knows `version`, and without it sends no field TTLs. No port is announced,
         // so that a Sentinel cannot promote this replica.
@@ -93,10 +93,13 @@ impl Link {
         Ok((link, start))
     }
 
-    fn refused(&self, why: &str) -> Failure {
-        let (host, why) = (&self.host, why.split(", with args").next().unwrap_or(why));
+    fn refused(&self, reason: &str) -> Failure {
+        let (host, reason) = (
+            &self.host,
+            reason.split(", with args").next().unwrap_or(reason),
+        );
         let text = format!(
-            "the Redis server at {host} refuses to replicate ({why}): allow the user PSYNC and \
+            "the Redis server at {host} refuses to replicate ({reason}): allow the user PSYNC and \
              REPLCONF, or import without --follow"
         );
         Failure::new(Kind::ReplicationRefused, "psync", text)
@@ -129,7 +132,7 @@ impl Link {
             match self
                 .preamble
                 .next(&mut self.input)
-                .map_err(|why| self.refused(&why))?
+                .map_err(|reason| self.refused(&reason))?
             {
                 Some(Piece::Refused(error)) => {
                     return Err(
@@ -176,7 +179,7 @@ impl Link {
         };
         let thread = std::thread::Builder::new().name("receiver".to_owned());
         let started = thread.spawn(run);
-        started.map_err(|why| Failure::internal(format!("cannot start a thread: {why}")))?;
+        started.map_err(|error| Failure::internal(format!("cannot start a thread: {error}")))?;
         Ok(receiver)
     }
 

@@ -59,7 +59,7 @@ impl Reporter {
         {
             let text = text();
             if self.last.as_ref().is_none_or(|(_, last)| *last != text) {
-                self.output.note(&text);
+                self.output.inform(&text);
             }
             self.last = Some((Instant::now(), text));
         }

@@ -29,7 +29,7 @@ fn canonical(replies: &[Reply], now_ms: u64) -> Result<Option<Value>, String> {
         [Reply::Error(text), _] | [_, Reply::Error(text)] => return Err(text.to_string()),
         _ => return Err("unexpected reply to DUMP or PEXPIRETIME".to_owned()),
     };
-    let items = payload::restore(dump, Limits::default()).map_err(|why| why.to_string())?;
+    let items = payload::restore(dump, Limits::default()).map_err(|error| error.to_string())?;
     let (mut parts, mut string) = (Vec::new(), None::<Vec<u8>>);
     for (at, item) in items.iter().enumerate() {
         let part = match item {

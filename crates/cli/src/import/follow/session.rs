@@ -60,13 +60,13 @@ impl Follower<'_> {
                         "the source has failed over",
                     )
                 })?;
-                self.note(&format!("resuming at offset {}", point.offset));
+                self.inform(&format!("resuming at offset {}", point.offset));
                 self.target.history = info.history().to_owned();
                 (link.receive(point.offset)?, point)
             }
             Start::Snapshot(history, offset) => {
                 if self.has_written {
-                    self.note(match resume {
+                    self.inform(match resume {
                         Some(_) => {
                             "the source no longer has the stream from the stored offset \
                                     (see its repl-backlog-size): starting over with a new snapshot"
@@ -157,7 +157,7 @@ impl Follower<'_> {
             self.target.apply(database, &[], Some(point))?;
         }
         self.needs_snapshot = false;
-        self.note(&format!(
+        self.inform(&format!(
             "loaded the snapshot: {total} keys at offset {}",
             point.offset
         ));
@@ -171,9 +171,9 @@ impl Follower<'_> {
         let mut result = Ok(());
         while session.batcher.offset() < limit && result.is_ok() {
             let offset = session.batcher.offset();
-            let next = session.commands.next().map_err(|why| {
+            let next = session.commands.next().map_err(|error| {
                 let text =
-                    format!("the replication stream is invalid after offset {offset}: {why}");
+                    format!("the replication stream is invalid after offset {offset}: {error}");
                 Failure::new(Kind::Corrupt, "stream", text)
             })?;
             match next {
@@ -232,7 +232,7 @@ impl Follower<'_> {
     }
 
     fn copy(&mut self, from: u64, transfer: Transfer, point: Point) -> Result<(), Failure> {
-        let key = crate::import::shown(&transfer.key);
+        let key = crate::import::printable(&transfer.key);
         let replies = self.target.read(from, &sample::commands(&transfer.key));
         let [Reply::Bulk(payload), Reply::Integer(expiry)] = &replies?[..] else {
             let text =

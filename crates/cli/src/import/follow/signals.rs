@@ -23,14 +23,14 @@ impl Signals {
     pub(super) fn install(output: Output) -> Result<Signals, Failure> {
         let signals = SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP]);
         let blocked = signals.thread_block();
-        blocked.map_err(|why| Failure::internal(format!("cannot handle signals: {why}")))?;
+        blocked.map_err(|error| Failure::internal(format!("cannot handle signals: {error}")))?;
         let shared = Arc::new(Mutex::new(State::Exit));
         let handler = Signals(shared.clone());
         std::thread::spawn(move || {
             while let Ok(signal) = signals.wait() {
                 let mut state = shared.lock();
                 if *state == State::Exit {
-                    output.note("interrupted: repeat the command to resume, or use --abandon");
+                    output.inform("interrupted: repeat the command to resume, or use --abandon");
                     std::process::exit(128 + signal as i32);
                 }
                 *state = State::Received;

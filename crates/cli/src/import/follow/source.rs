@@ -14,7 +14,7 @@ use super::info::Info;
 use super::position::Fence;
 use super::stream::Command;
 use crate::failure::{Failure, Kind};
-use crate::import::redis::{self, Address, Stream, describe_error, refusal};
+use crate::import::redis::{self, Address, Stream, describe_error, rejection};
 
 /// The timeout of a command outside the cut-over.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,11 +53,11 @@ impl Endpoint {
 
 /// Returns the failure for a broken or silent connection to the source at `host`.
 pub(super) fn disconnected(host: &str, error: &io::Error) -> Failure {
-    let why = match error.kind() {
+    let cause = match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => "it does not respond".to_owned(),
         _ => describe_error(error),
     };
-    let text = format!("lost the connection to the Redis server at {host}: {why}");
+    let text = format!("lost the connection to the Redis server at {host}: {cause}");
     Failure::new(Kind::Unreachable, DISCONNECTED, text)
 }
 
@@ -115,7 +115,7 @@ impl Source {
     pub(super) fn call(&mut self, command: Command) -> Result<Reply, Failure> {
         match self.pipeline(&[command])?.pop().unwrap_or(Reply::Null) {
             Reply::Error(text) => {
-                Err(unavailable(&self.host, &text).unwrap_or_else(|| refusal(&self.host, &text)))
+                Err(unavailable(&self.host, &text).unwrap_or_else(|| rejection(&self.host, &text)))
             }
             reply => Ok(reply),
         }

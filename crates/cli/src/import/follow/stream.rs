@@ -75,8 +75,8 @@ impl Preamble {
             Preamble::Marked(mark) => {
                 // The last bytes may be the start of the mark.
                 let mut windows = input.windows(MARK_BYTES);
-                let found = windows.position(|it| it[0] == mark[0] && it == &mark[..]);
-                found.unwrap_or(input.len().saturating_sub(MARK_BYTES - 1))
+                let mark_offset = windows.position(|it| it[0] == mark[0] && it == &mark[..]);
+                mark_offset.unwrap_or(input.len().saturating_sub(MARK_BYTES - 1))
             }
         };
         Ok((length > 0).then(|| Piece::Snapshot(input.split_to(length).freeze())))
@@ -175,7 +175,7 @@ impl Commands {
         let request = self
             .parser
             .next(&mut self.input)
-            .map_err(|why| why.to_string())?;
+            .map_err(|error| error.to_string())?;
         Ok(request.map(|it| (it.args.into_vec(), self.end - self.input.len() as u64)))
     }
 }

@@ -14,7 +14,7 @@ use super::source::{Source, words};
 use super::target::CONFLICT;
 use super::{Follower, sample};
 use crate::failure::{Failure, Kind};
-use crate::import::shown;
+use crate::import::printable;
 
 /// The number of random keys that are compared, divided among the databases.
 const SAMPLE_KEYS: usize = 128;
@@ -236,19 +236,19 @@ impl Follower<'_> {
             let commands = Vec::from_iter([words("DBSIZE")].into_iter().chain(reads));
             let replies = self.target.read(database, &commands)?;
             let expected = counts.remove(&database).unwrap_or(0);
-            if let Reply::Integer(found) = replies[0]
-                && found.unsigned_abs() != expected
+            if let Reply::Integer(actual) = replies[0]
+                && actual.unsigned_abs() != expected
             {
                 return Err(mismatch(format!(
-                    "database {database} has {expected} keys on the source and {found} on the target"
+                    "database {database} has {expected} keys on the source and {actual} on the target"
                 )));
             }
             for ((key, on_source), on_target) in keys.iter().zip(replies[1..].chunks(2)) {
-                let key = format!("key '{}' of database {database}", shown(key));
+                let key = format!("key '{}' of database {database}", printable(key));
                 match sample::is_equal(on_source, on_target, now_ms) {
                     Ok(true) => {}
                     Ok(false) => return Err(mismatch(format!("{key} differs on the target"))),
-                    Err(why) => return Err(mismatch(format!("cannot compare {key}: {why}"))),
+                    Err(reason) => return Err(mismatch(format!("cannot compare {key}: {reason}"))),
                 }
             }
         }
@@ -293,10 +293,13 @@ impl Follower<'_> {
             ));
         }
         let lifted = Source::connect(&self.endpoint).and_then(|mut it| it.unfence(fence));
-        lifted.map_err(|why| {
-            still_fenced(fence, &format!("cannot undo an earlier cut-over: {why}"))
+        lifted.map_err(|failure| {
+            still_fenced(
+                fence,
+                &format!("cannot undo an earlier cut-over: {failure}"),
+            )
         })?;
-        self.note("undid an earlier cut-over: the source accepts writes");
+        self.inform("undid an earlier cut-over: the source accepts writes");
         Ok(())
     }
 }

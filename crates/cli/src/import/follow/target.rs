@@ -70,7 +70,8 @@ impl Target {
         Ok(Target {
             nodes: [node.clone()].into_iter().chain(others).collect(),
             databases,
-            owner: owner.map_err(|why| Failure::internal(format!("no random number: {why}")))?,
+            owner: owner
+                .map_err(|error| Failure::internal(format!("no random number: {error}")))?,
             positions: BTreeMap::new(),
             history: String::new(),
             deadline: None,
@@ -86,7 +87,7 @@ impl Target {
         let keyspace = databases::keyspace_of(&self.databases, database);
         keyspace
             .map(str::to_owned)
-            .map_err(|why| Failure::new(Kind::Unsupported, "database", why))
+            .map_err(|reason| Failure::new(Kind::Unsupported, "database", reason))
     }
 
     /// Sends a request that can be repeated, to one node after the other until it gets a result.
@@ -135,9 +136,9 @@ impl Target {
             return Ok(None);
         }
         let keyspace = self.keyspace(database)?;
-        serde_json::from_str(text).map(Some).map_err(|why| {
+        serde_json::from_str(text).map(Some).map_err(|error| {
             Failure::internal(format!(
-                "keyspace {keyspace} is being imported by another version of rkv ({why})"
+                "keyspace {keyspace} is being imported by another version of rkv ({error})"
             ))
         })
     }

@@ -6,7 +6,7 @@ use rkv_rdb::payload::restore_functions;
 use rkv_resp::{integer, table};
 
 use super::stream::Command;
-use crate::import::shown;
+use crate::import::printable;
 
 /// Maximum size of the libraries in one FUNCTION RESTORE, which is the most that a cluster stores.
 const MAX_LIBRARY_BYTES: u64 = 32 << 20;
@@ -60,8 +60,8 @@ fn number(word: &[u8]) -> Option<u64> {
 
 /// Returns the start of a command for a message: its name and its first argument, usually a key.
 pub(super) fn describe(args: &[Bytes]) -> String {
-    let name = args.first().map(|it| shown(it).to_ascii_uppercase());
-    let key = args.get(1).map(|it| format!(" {}", shown(it)));
+    let name = args.first().map(|it| printable(it).to_ascii_uppercase());
+    let key = args.get(1).map(|it| format!(" {}", printable(it)));
     name.into_iter().chain(key).collect()
 }
 

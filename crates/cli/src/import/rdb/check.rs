@@ -16,7 +16,7 @@ use super::needs::{self, Needs};
 use crate::api::Node;
 use crate::export::{ExportItem, ExportStream, Progress};
 use crate::failure::{Failure, Kind};
-use crate::import::{clamp, now_ms, shown};
+use crate::import::{clamp, now_ms, printable};
 use crate::output::Output;
 use crate::{Global, databases, libraries};
 
@@ -160,8 +160,8 @@ impl Targets<'_> {
             Some(name) => name,
             None => databases::keyspace_of(&self.node, database)?,
         };
-        let listed = self.keyspaces.keyspaces.iter().find(|it| it.name == name);
-        let is_strong = match listed.map(|it| it.rule.as_str()) {
+        let keyspace = self.keyspaces.keyspaces.iter().find(|it| it.name == name);
+        let is_strong = match keyspace.map(|it| it.rule.as_str()) {
             Some("machine") => return Err(format!("keyspace {name} belongs to a state machine")),
             Some(rule) => rule == "strong",
             None if is_created_on_first_use(name) => true,
@@ -284,7 +284,7 @@ impl<'a> Checker<'a> {
             return Ok(());
         }
         let target = match plan.databases.entry(key.database) {
-            MapEntry::Occupied(known) => Ok(known.into_mut()),
+            MapEntry::Occupied(entry) => Ok(entry.into_mut()),
             MapEntry::Vacant(new) => self.targets.of(key.database).map(|it| new.insert(it)),
         };
         let obstacle = match target {
@@ -298,7 +298,7 @@ impl<'a> Checker<'a> {
         };
         let database = key.database;
         if let Some(reason) = obstacle {
-            let name = shown(&key.name);
+            let name = printable(&key.name);
             let text = format!("key '{name}' of database {database}: {reason}");
             self.reject(
                 &text,
@@ -307,7 +307,7 @@ impl<'a> Checker<'a> {
             return Ok(());
         }
         for loss in remarks.losses.into_iter().chain(adjustment) {
-            let name = shown(&key.name);
+            let name = printable(&key.name);
             self.output
                 .warn(&format!("key '{name}' of database {database}: {loss}"));
         }

@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::failure::{Failure, Kind};
 use crate::import::compression::{Decompressed, DecompressionError};
 use crate::import::file_type::{AOF_REMEDY, FileType, START_BYTES, name_of};
-use crate::import::{shown, unreadable};
+use crate::import::{printable, unreadable};
 
 /// The length of the magic string and the version.
 const HEADER_BYTES: u64 = 9;
@@ -27,7 +27,7 @@ pub(crate) struct RdbFile {
 impl RdbFile {
     /// Opens a file, or `-` for stdin, and checks its type. A pipe is copied to a temporary file.
     pub(crate) fn open(path: &Path) -> Result<RdbFile, Failure> {
-        let cannot = |why: io::Error| unreadable(path, &why);
+        let cannot = |error: io::Error| unreadable(path, &error);
         let file = if path == Path::new("-") {
             spool(io::stdin().lock(), path)?
         } else if path.is_dir() {
@@ -56,7 +56,7 @@ impl RdbFile {
         let contents = (&self.file)
             .rewind()
             .and_then(|()| Decompressed::new(&self.file))
-            .map_err(|why| unreadable(&self.path, &why))?;
+            .map_err(|error| unreadable(&self.path, &error))?;
         let file = FileReader::open(BufReader::with_capacity(1 << 16, contents), limits);
         let file = file.map_err(|error| match self.file.metadata().map(|it| it.len()) {
             Ok(length @ ..HEADER_BYTES) => describe(Error::Truncated, &self.path, length, None),
@@ -74,11 +74,11 @@ impl RdbFile {
 fn spool(pipe: impl Read, path: &Path) -> Result<File, Failure> {
     let mut pipe = FileType::Rdb.require(pipe, path)?;
     let copy = |mut file: File| io::copy(&mut pipe, &mut file).map(|_| file);
-    tempfile::tempfile().and_then(copy).map_err(|why| {
-        if let Some(error) = DecompressionError::inside(&why) {
+    tempfile::tempfile().and_then(copy).map_err(|error| {
+        if let Some(error) = DecompressionError::inside(&error) {
             return error.failure(path);
         }
-        let text = format!("cannot copy the input to a temporary file (see TMPDIR): {why}");
+        let text = format!("cannot copy the input to a temporary file (see TMPDIR): {error}");
         Failure::new(Kind::Internal, "input", text)
     })
 }
@@ -126,7 +126,7 @@ impl Reader<'_> {
             .into_rest()
             .take(START_BYTES)
             .read_to_end(&mut rest);
-        read.map_err(|why| unreadable(path, &why))?;
+        read.map_err(|error| unreadable(path, &error))?;
         match FileType::of(&rest) {
             FileType::Empty => Ok(()),
             _ if rest.len() == END_MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit) => Ok(()),
@@ -147,7 +147,7 @@ impl Reader<'_> {
 
 fn describe(error: Error, path: &Path, offset: u64, mut key: Option<Bytes>) -> Failure {
     let (kind, reason, problem, remedy) = match error {
-        Error::Io(why) => return unreadable(path, &why),
+        Error::Io(error) => return unreadable(path, &error),
         Error::Truncated => (
             Kind::Truncated,
             "truncated",
@@ -161,8 +161,8 @@ fn describe(error: Error, path: &Path, offset: u64, mut key: Option<Bytes>) -> F
             let problem = format!("has the unknown type byte {byte}");
             (Kind::UnknownType, "unknown_type", problem, remedy)
         }
-        Error::Unsupported(why) => {
-            let problem = format!("has a function library that is too large ({why})");
+        Error::Unsupported(error) => {
+            let problem = format!("has a function library that is too large ({error})");
             (
                 Kind::Unsupported,
                 "unsupported",
@@ -170,20 +170,20 @@ fn describe(error: Error, path: &Path, offset: u64, mut key: Option<Bytes>) -> F
                 "raise limits.value_bytes",
             )
         }
-        why => (
+        error => (
             Kind::Corrupt,
             "corrupt",
-            format!("is corrupt ({why})"),
+            format!("is corrupt ({error})"),
             "save or copy it again",
         ),
     };
-    let key = key.as_deref().map(shown);
-    let place = key
+    let key = key.as_deref().map(printable);
+    let location = key
         .as_ref()
         .map(|key| format!(", in key '{key}'"))
         .unwrap_or_default();
     let text = format!(
-        "{} {problem} at byte {offset}{place}: {remedy}",
+        "{} {problem} at byte {offset}{location}: {remedy}",
         name_of(path)
     );
     Failure::with(kind, reason, text, json!({"offset": offset, "key": key}))

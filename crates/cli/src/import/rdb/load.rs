@@ -28,7 +28,7 @@ impl Loaded {
     /// Sends the last records of a database, and counts its keys that were left out.
     fn finish(&mut self, sender: Sender<'_>) -> Result<(), Failure> {
         let sent = sender.finish()?;
-        self.expired += sent.ended;
+        self.expired += sent.expired;
         self.evicted += sent.evicted;
         Ok(())
     }

@@ -98,11 +98,13 @@ impl Needs {
             .then_some("lists and streams")
             .or(recent);
         Some(match (&self.unsupported, strong_only, recent) {
-            (Some(why @ (Unsupported::Module(_) | Unsupported::Array)), ..) => why.to_string(),
+            (Some(unsupported @ (Unsupported::Module(_) | Unsupported::Array)), ..) => {
+                unsupported.to_string()
+            }
             _ if self.key_bytes > max_key_bytes => {
                 format!("the key is longer than {max_key_bytes} bytes (limits.{key_limit})")
             }
-            (Some(why), ..) => format!("{why} (limits.value_bytes)"),
+            (Some(unsupported), ..) => format!("{unsupported} (limits.value_bytes)"),
             _ if self.item_bytes > max_item_bytes(node) => {
                 let limit = max_item_bytes(node);
                 format!("a field is larger than {limit} bytes (limits.value_bytes)")

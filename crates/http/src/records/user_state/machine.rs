@@ -44,7 +44,7 @@ impl RaftMachine {
             || rkv_messages::request::is_reserved_service(name)
             || machines.iter().chain(&services).any(|it| it == name);
         let machine = match view.ring().keyspaces.named(name) {
-            Some((_, listed)) => listed
+            Some((_, keyspace)) => keyspace
                 .machine_name()
                 .filter(|it| machine.is_none_or(|m| m == *it)),
             None => Some(machine.unwrap_or(name)).filter(|it| *it == name || !is_taken),
@@ -117,7 +117,7 @@ impl RaftMachine {
             return Err(RecordError::Refused(text));
         }
         let decoded = backup::decode(&*machine, key, state).map(drop);
-        decoded.map_err(|why| RecordError::Refused(format!("machine {name} {why}")))
+        decoded.map_err(|problem| RecordError::Refused(format!("machine {name} {problem}")))
     }
 
     pub(super) async fn write(&self, key: Bytes, state: Bytes) -> Result<(), RecordError> {

@@ -61,7 +61,8 @@ impl RingService {
     ) -> Result<T, RecordError> {
         let partition = self.node_core.view().ring().partition_of(slot);
         let result = guarded(|| call(&*self.service.vnode(partition)));
-        result.map_err(|why| RecordError::Refused(format!("{}: {why}", self.service.name())))
+        result
+            .map_err(|problem| RecordError::Refused(format!("{}: {problem}", self.service.name())))
     }
 
     async fn call_owners(&self, slot: Slot, command: Command, body: Bytes) -> Replies {
@@ -157,11 +158,11 @@ fn merge(
 ) -> Result<Vec<(Bytes, Bytes)>, String> {
     let mut merged = BTreeMap::<Bytes, Bytes>::new();
     for (key, entry) in entries {
-        let held = merged.entry(key).or_insert_with(|| entry.clone());
-        if *held != entry
-            && let Merged::Changed(entry) = vnode.try_merge(Some(held), &entry)?
+        let stored = merged.entry(key).or_insert_with(|| entry.clone());
+        if *stored != entry
+            && let Merged::Changed(entry) = vnode.try_merge(Some(stored), &entry)?
         {
-            *held = entry;
+            *stored = entry;
         }
     }
     merged.retain(|_, entry| vnode.nature(entry).trace_ms.is_none());
