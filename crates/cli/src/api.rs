@@ -47,6 +47,13 @@
 //! wrong token yields 401 with kind `refused` and reason `token`. The body is authoritative; the
 //! status exists for proxies.
 
+pub(crate) mod databases;
+pub(crate) mod libraries;
+mod port;
+pub(crate) mod snapshot;
+pub(crate) mod target;
+mod trust;
+
 use std::io::Read;
 use std::time::Duration;
 
@@ -56,8 +63,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use ureq::tls::TlsConfig;
 
-use super::failure::{Failure, Kind};
-use super::{port, trust};
+use crate::failure::{Failure, Kind};
 
 /// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

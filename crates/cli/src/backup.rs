@@ -30,23 +30,24 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use rkv_resp::acl::FUNCTIONS_KEYSPACE;
-use rkv_ring::keyspace::STRONG_NAME;
-use serde_json::{Value, json};
-
-use super::api::{Node, RESPONSE_TIMEOUT};
-use super::export::{ExportItem, ExportStream, Progress, retry};
-use super::failure::{Failure, Kind};
-use super::import::sender::{ImportTotals, Sender};
-use super::snapshot::is_too_old;
-use super::{Global, Outcome, libraries, table, time_format};
-use directory::{BackupDir, KeyspaceBackup};
-use layers::Layers;
-use omitted::Omission;
 use rkv_api::databases::Databases;
 use rkv_api::documents::{Keyspace, KeyspaceRequest, Keyspaces};
 use rkv_api::live_import::ImportPosition;
 use rkv_api::records::RequiredLimits;
+use rkv_resp::acl::FUNCTIONS_KEYSPACE;
+use rkv_ring::keyspace::STRONG_NAME;
+use serde_json::{Value, json};
+
+use crate::api::snapshot::is_too_old;
+use crate::api::{Node, RESPONSE_TIMEOUT, libraries};
+use crate::export::{ExportItem, ExportStream, Progress, retry};
+use crate::failure::{Failure, Kind};
+use crate::import::sender::{ImportTotals, Sender};
+use crate::output::{table, time_format};
+use crate::{Global, Outcome};
+use directory::{BackupDir, KeyspaceBackup};
+use layers::Layers;
+use omitted::Omission;
 use user_state::{KeyOrder, is_user_state};
 use writer::{BackupWriter, CheckpointInterval};
 

@@ -11,10 +11,10 @@ use rkv_bench::seed::Seed;
 use rkv_bench::summary::Results;
 use rkv_bench::values::Values;
 use rkv_bench::{BenchError, Driver, Mode, Plan, Quorum, RunLength, Summary};
-
-use super::failure::{Failure, Kind};
-use super::{Global, Outcome};
 use rkv_config::duration::{parse_millis, parse_seconds};
+
+use crate::failure::{Failure, Kind};
+use crate::{Global, Outcome};
 
 /// Default number of rounds of a comparison. The median of five is robust against outliers.
 const ROUNDS: u32 = 5;

@@ -2,6 +2,9 @@
 //!
 //! Doc comments on the clap types are the text of `--help`.
 
+mod completions;
+mod paths;
+
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -10,19 +13,16 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
-use rkv_storage::BackendKind;
-
-use crate::demo;
-use crate::failure::Failure;
-use crate::output::Output;
-use crate::target::Target;
-use crate::{
-    Global, Outcome, backup, bench, cluster, completions, configuration, export, import, keyspace,
-    kv, maintenance, paths, raft, repair, salvage, show, top,
-};
 use rkv_api::documents::HandoffRequest;
 use rkv_config::{Config, Sources};
 use rkv_server::Services;
+use rkv_storage::BackendKind;
+
+use crate::admin::{cluster, keyspace, maintenance, raft, repair, show, top};
+use crate::api::target::Target;
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::{Global, Outcome, backup, bench, configuration, demo, export, import, kv, salvage};
 
 /// A distributed key-value store with a Dynamo-style ring and Raft-backed keyspaces
 ///
@@ -660,7 +660,7 @@ fn run_cluster(global: &Global, command: Cluster) -> Result<Outcome, Failure> {
         Cluster::Repair { args } => repair::repair(global, args),
         Cluster::Upgrade => maintenance::upgrade(global),
         Cluster::Compact { name } => maintenance::compact(global, name),
-        Cluster::Scrub { rate } => crate::scrub::scrub(global, rate),
+        Cluster::Scrub { rate } => crate::admin::scrub::scrub(global, rate),
         Cluster::CanStop { name } => show::can_stop(global, name.as_deref()),
     }
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use serde_json::json;
-
-use super::failure::Failure;
-use super::{Global, Outcome};
 use rkv_config::redis_conf::{self, Conversion};
 use rkv_config::{Config, Loaded, Sources};
+use serde_json::json;
+
+use crate::failure::Failure;
+use crate::{Global, Outcome};
 
 /// `rkv config check`.
 pub(crate) fn check(global: &Global, sources: &Sources) -> Result<Outcome, Failure> {

@@ -19,10 +19,11 @@ use rkv_storage::BackendKind;
 use serde_json::{Value, json};
 
 use crate::Outcome;
+use crate::admin::show;
 use crate::api::RESPONSE_TIMEOUT;
 use crate::failure::{Failure, Kind};
 use crate::output::Output;
-use crate::{show, table};
+use crate::output::table;
 use load::{Load, LoadResults};
 use nodes::{COUNT, Nodes};
 use rkv_api::documents::{

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use clap::Parser as _;
 
+use crate::admin::repair;
 use crate::command_line::Cli;
-use crate::repair;
 
 const PAGES: [&str; 22] = [
     "README.md",

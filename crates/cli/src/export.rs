@@ -9,15 +9,16 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
+use rkv_api::records::json;
 use rkv_server::permissions;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::api::Node;
-use super::failure::{Failure, Kind};
-use super::target::Target;
-use super::{Global, Outcome, snapshot, table};
-use rkv_api::records::json;
+use crate::api::target::Target;
+use crate::api::{Node, snapshot};
+use crate::failure::{Failure, Kind};
+use crate::output::table;
+use crate::{Global, Outcome};
 
 /// A node that sends nothing for this long is considered unresponsive.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);

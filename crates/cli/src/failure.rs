@@ -245,7 +245,7 @@ impl Failure {
         let mut text = format!("error: {}", self.message);
         if !self.replicas.is_empty() {
             text.push('\n');
-            text.push_str(super::table::replicas(&self.replicas).trim_end());
+            text.push_str(super::output::table::replicas(&self.replicas).trim_end());
         }
         if self.maybe_applied {
             text.push_str("\nthe operation may have been applied: check before retrying");

@@ -32,11 +32,11 @@ use rkv_tls::Source;
 use rkv_tls::client::Files;
 use serde_json::json;
 
-use super::api::Node;
-use super::export::{Progress, retry};
-use super::failure::{Failure, Kind};
-use super::target::Target;
-use super::{Global, Outcome};
+use crate::api::Node;
+use crate::api::target::Target;
+use crate::export::{Progress, retry};
+use crate::failure::{Failure, Kind};
+use crate::{Global, Outcome};
 use compression::{Decompressed, DecompressionError};
 use file_type::FileType;
 use sender::{ImportTotals, Sender};

@@ -8,14 +8,15 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use serde_json::{Map, Value};
-
-use super::api::{Node, RESPONSE_TIMEOUT, Response, TIMEOUT_MARGIN};
-use super::failure::{Failure, Kind};
-use super::target::Target;
-use super::{Global, Outcome, table};
 use rkv_api::documents::{GetResponse, KvRequest, PutResponse};
 use rkv_config::duration::parse_millis;
+use serde_json::{Map, Value};
+
+use crate::api::target::Target;
+use crate::api::{Node, RESPONSE_TIMEOUT, Response, TIMEOUT_MARGIN};
+use crate::failure::{Failure, Kind};
+use crate::output::table;
+use crate::{Global, Outcome};
 
 /// The flags shared by get, put and delete.
 #[derive(Debug, Clone, Default, Args)]

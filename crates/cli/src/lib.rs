@@ -19,42 +19,23 @@
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
+mod admin;
 pub mod api;
 mod backup;
 mod bench;
-mod cluster;
 mod command_line;
-mod completions;
 mod configuration;
-mod databases;
 mod demo;
 #[cfg(test)]
 mod docs_tests;
 mod export;
 pub mod failure;
 mod import;
-mod keyspace;
 mod kv;
-mod libraries;
-mod maintenance;
 mod output;
 #[cfg(test)]
 mod packaging_tests;
-mod paths;
-mod port;
-mod raft;
-mod repair;
 mod salvage;
-mod scrub;
-mod show;
-mod snapshot;
-mod status;
-mod table;
-mod target;
-mod time_format;
-mod top;
-mod trust;
-mod watch;
 
 use std::path::PathBuf;
 

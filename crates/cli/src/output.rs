@@ -2,9 +2,12 @@
 //!
 //! With `--json`, stdout contains only the JSON document.
 
+pub(crate) mod table;
+pub(crate) mod time_format;
+
 use std::io::{ErrorKind, IsTerminal, Write};
 
-use super::failure::{Failure, Kind};
+use crate::failure::{Failure, Kind};
 
 /// A text style for headings, errors, success or warnings. The values are ANSI SGR codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -20,10 +20,10 @@ use rkv_server::Services;
 use rkv_server::salvage::{DataDir, SalvageError};
 use rkv_storage::salvage::Recovered;
 
-use super::backup::offline::{OfflineBackup, OfflineWriter, RecordSink};
-use super::export::Progress;
-use super::failure::{Failure, Kind};
-use super::{Global, Outcome};
+use crate::backup::offline::{OfflineBackup, OfflineWriter, RecordSink};
+use crate::export::Progress;
+use crate::failure::{Failure, Kind};
+use crate::{Global, Outcome};
 use catalog::{Dataset, Source};
 use report::{KeyList, KeyspaceReport, Report, Tally};
 

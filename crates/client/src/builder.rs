@@ -15,13 +15,13 @@ use rkv_wire::tcp::{TcpConfig, TcpTransport, Timings, Tls};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::calls::Calls;
 use crate::client::{Client, Inner};
-use crate::connection::Transport;
+use crate::dispatch::calls::Calls;
+use crate::dispatch::connection::Transport;
+use crate::dispatch::leaders::Leaders;
+use crate::dispatch::topology::{Shared, fetch_from_seeds_until};
 use crate::error::Error;
-use crate::leaders::Leaders;
 use crate::retry::{Backoff, RetryPolicy};
-use crate::topology::{Shared, fetch_from_seeds_until};
 
 /// Maximum number of in-flight operations per client. Further operations wait, and the wait counts
 /// towards their timeout. A node has the same limit per connection.
@@ -146,7 +146,7 @@ impl Builder {
             shared,
             retry: self.retry,
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
-            batch_keys: Semaphore::new(crate::batch::MAX_KEYS_IN_FLIGHT),
+            batch_keys: Semaphore::new(crate::client::batch::MAX_KEYS_IN_FLIGHT),
             updates: Default::default(),
             runtime: tokio::runtime::Handle::current(),
             timeout: self.timeout,

@@ -1,5 +1,7 @@
 //! The client and its operations.
 
+pub(crate) mod batch;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +14,14 @@ use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
 use crate::builder::Builder;
+use crate::dispatch::operation::Operation;
+use crate::dispatch::topology::Shared;
 use crate::error::{Error, Result};
 use crate::machine::{Machine, Machines, Replicated};
-use crate::operation::Operation;
 use crate::outcome::{Outcome, ReadOptions, WriteOptions};
 use crate::retry::RetryPolicy;
 use crate::service::ServiceClient;
 use crate::strong::{Strong, UpdateQueues};
-use crate::topology::Shared;
 use crate::typed::Typed;
 
 /// A handle to a cluster.

@@ -23,36 +23,28 @@
 //! - [`registry`] registers and lists keyspaces, and changes their policies
 //! - [`vnodes`], [`coverage`] call a typed service on one partition, or on all
 
-mod batch;
 pub mod blocking;
 pub mod builder;
-mod calls;
 pub mod client;
 mod compat;
-mod connection;
 pub mod coverage;
+mod dispatch;
 pub mod error;
 pub mod keyspaces;
-mod leaders;
 pub mod lock;
 pub mod machine;
-mod machine_keys;
-mod operation;
 pub mod outcome;
 pub mod prelude;
 pub mod raft;
 pub mod redis;
 pub mod registry;
 pub mod retry;
-mod routing;
 pub mod scan;
 pub mod service;
-mod session;
 pub mod siblings;
 pub mod strong;
 #[cfg(feature = "test-cluster")]
 pub mod test_cluster;
-mod topology;
 pub mod typed;
 pub mod vnodes;
 
@@ -73,9 +65,9 @@ pub use keyspaces::{Policy, Shard};
 #[doc(inline)]
 pub use lock::Lock;
 #[doc(inline)]
-pub use machine::{Cx, Machine, Machines, Merging, Replicated};
+pub use machine::keys::WriteAllOutcome;
 #[doc(inline)]
-pub use machine_keys::WriteAllOutcome;
+pub use machine::{Cx, Machine, Machines, Merging, Replicated};
 #[doc(inline)]
 pub use outcome::{Outcome, ReadOptions, Reason, WriteOptions};
 #[doc(inline)]

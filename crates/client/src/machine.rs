@@ -3,6 +3,8 @@
 //! A node program registers a state machine with `rkv_node::Node`. Any client can then call it by
 //! name.
 
+pub(crate) mod keys;
+
 use std::any::Any;
 use std::fmt;
 use std::marker::PhantomData;

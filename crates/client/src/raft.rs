@@ -16,9 +16,9 @@ pub use rkv_ring::keyspace::RaftOptions;
 use rkv_ring::{NodeName, Slot};
 
 use crate::client::Client;
+use crate::dispatch::operation::Operation;
 use crate::error::{Error, Result};
 use crate::keyspaces::{KEYSPACE_COMMAND, Policy};
-use crate::operation::Operation;
 use crate::strong::Strong;
 use crate::typed::{decode, encode};
 

@@ -12,8 +12,8 @@ use rkv_messages::batch::{MAX_BATCH_KEYS, SCAN_SERVICE, ScanRequest};
 use rkv_resp::Reply;
 
 use crate::client::{Client, unexpected_reply};
+use crate::dispatch::operation::Operation;
 use crate::error::{Error, Result};
-use crate::operation::Operation;
 use crate::strong::parse_reply;
 
 /// The number of keys that a node examines for one page.

@@ -11,9 +11,9 @@ use rkv_ring::{NodeName, Partition};
 
 use crate::client::{Client, unexpected_reply};
 use crate::coverage::{Coverage, CoverageOptions};
+use crate::dispatch::operation::Operation;
 use crate::error::{Error, Result};
 use crate::machine::Merging;
-use crate::operation::Operation;
 use crate::outcome::{Outcome, ReadOptions, WriteOptions};
 use crate::typed::{decode, encode};
 

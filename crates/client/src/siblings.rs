@@ -7,8 +7,8 @@ use rkv_messages::request::{Reply, Request};
 use rkv_messages::siblings::{SIBLINGS_SERVICE, SiblingsOp, SiblingsReply, SiblingsRequest};
 
 use crate::client::{Client, unexpected_reply};
+use crate::dispatch::operation::Operation;
 use crate::error::{Error, Result};
-use crate::operation::Operation;
 use crate::outcome::{Outcome, ReadOptions, WriteOptions};
 
 /// The causal context of a read: identifies the values that it returned. A write that passes the

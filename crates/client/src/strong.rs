@@ -14,8 +14,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::client::{Client, ttl_ms, unexpected_reply};
+use crate::dispatch::operation::Operation;
 use crate::error::{Error, Result};
-use crate::operation::Operation;
 use crate::typed;
 
 mod swap;

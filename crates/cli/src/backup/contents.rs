@@ -6,10 +6,10 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use super::super::failure::Failure;
 use super::directory::{BackupDir, KeyspaceBackup, MANIFEST, corrupt};
 use super::layers::Layers;
 use super::user_state::KeyOrder;
+use crate::failure::Failure;
 
 /// A summary of a set of keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -14,9 +14,9 @@ use rkv_server::permissions;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::super::failure::{Failure, Kind};
 use super::contents::Contents;
 use super::omitted::Omission;
+use crate::failure::{Failure, Kind};
 
 pub(super) const MANIFEST: &str = "manifest.jsonl";
 const LOCK: &str = "lock";

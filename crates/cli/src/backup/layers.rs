@@ -8,11 +8,11 @@ use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use rkv_api::records::{json, position};
 
-use super::super::failure::Failure;
 use super::directory::{BackupDir, DataFile, Layer, io_failure};
 use super::user_state::KeyOrder;
-use rkv_api::records::{json, position};
+use crate::failure::Failure;
 
 /// A merging cursor over the layers of a backup.
 pub(super) struct Layers(pub(super) Vec<Lines>);

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use rkv_api::records::Record;
 
-use super::super::failure::Failure;
 use super::directory::{BackupDir, KeyspaceBackup};
 use super::omitted::Omission;
 use super::writer::{BackupWriter, CheckpointInterval};
+use crate::failure::Failure;
 
 /// A keyspace, machine or service as a backup lists it.
 #[derive(Debug, Clone, Default)]

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use super::super::Global;
-use super::super::api::Node;
-use super::super::failure::{Failure, Kind};
-use super::super::snapshot::{Retries, Source, has_snapshots};
 use super::directory::{BackupDir, KeyspaceBackup};
 use super::writer::{BackupWriter, CheckpointInterval};
 use super::{BackupArgs, RateLimiter, Written, now_ms, user_state, write_keyspace};
+use crate::Global;
+use crate::api::Node;
+use crate::api::snapshot::{Retries, Source, has_snapshots};
+use crate::failure::{Failure, Kind};
 
 /// Returns the Raft keyspaces that the backup includes.
 fn list(node: &Node, args: &BackupArgs) -> Result<Vec<(String, KeyspaceBackup)>, Failure> {

@@ -3,10 +3,10 @@
 use rkv_api::databases::Databases;
 use rkv_api::records::{MAX_STATE_BYTES, Record, RequiredLimits};
 
-use super::super::failure::{Failure, Kind};
-use super::super::import::printable;
 use super::directory::KeyspaceBackup;
 use super::user_state::is_user_state;
+use crate::failure::{Failure, Kind};
+use crate::import::printable;
 
 /// Adds a line of a keyspace to the limits that its restore needs. Fails if no node accepts it.
 pub(super) fn check_line(

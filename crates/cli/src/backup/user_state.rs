@@ -6,12 +6,12 @@ use bytes::Bytes;
 use rkv_api::documents::{KeyspaceRequest, Keyspaces};
 use rkv_api::records::{self, service};
 
-use super::super::api::{Node, RESPONSE_TIMEOUT};
-use super::super::failure::{Failure, Kind};
-use super::super::import::sender::Sender;
 use super::directory::{BackupDir, KeyspaceBackup};
 use super::layers::Layers;
 use super::omitted::MACHINE_RULE;
+use crate::api::{Node, RESPONSE_TIMEOUT};
+use crate::failure::{Failure, Kind};
+use crate::import::sender::Sender;
 
 /// The rule under which a service or a merging machine is stored.
 const SERVICE_RULE: &str = "service";

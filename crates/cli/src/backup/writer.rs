@@ -10,17 +10,17 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rkv_api::records::{Content, Record, json, position};
+use rkv_api::snapshot::ShardPosition;
 use rkv_server::permissions;
 
-use super::super::failure::Failure;
 use super::contents::{Contents, KeyDigest};
 use super::directory::{
     BackupDir, Checkpoint, DataFile, KeyspaceBackup, Layer, checksum, file_name, io_failure,
 };
 use super::layers::Layers;
 use super::user_state::KeyOrder;
-use rkv_api::records::{Content, Record, json, position};
-use rkv_api::snapshot::ShardPosition;
+use crate::failure::Failure;
 
 /// When to complete the current file and save a checkpoint. Either limit triggers it.
 #[derive(Debug, Clone, Copy)]

@@ -12,9 +12,9 @@ use rkv_resp::Reply;
 use super::nodes::{COUNT, Nodes, cannot};
 use super::resp::{self, Redis};
 use super::{Demo, POLL_TIMEOUT, connection_failure};
+use crate::admin::scrub;
 use crate::api::RESPONSE_TIMEOUT;
 use crate::failure::Failure;
-use crate::scrub;
 
 /// The node whose table is corrupted.
 const DAMAGED: usize = 2;

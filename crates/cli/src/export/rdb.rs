@@ -16,11 +16,12 @@ use tempfile::NamedTempFile;
 
 use super::{ExportItem, ExportStream, Progress};
 use crate::api::Node;
+use crate::api::snapshot::{self, Source};
+use crate::api::target::Target;
+use crate::api::{databases, libraries};
 use crate::failure::{Failure, Kind};
 use crate::import::printable;
-use crate::snapshot::{self, Source};
-use crate::target::Target;
-use crate::{Global, Outcome, databases, libraries};
+use crate::{Global, Outcome};
 
 /// The arguments of `rkv export --rdb`.
 #[derive(Debug, Args)]

@@ -283,7 +283,7 @@ impl Follower<'_> {
             self.inform(&format!(
                 "warning: the source's repl-backlog-size is {}: an interruption during which it \
                  writes more needs a new snapshot",
-                crate::table::bytes(backlog)
+                crate::output::table::bytes(backlog)
             ));
         }
     }
@@ -353,7 +353,7 @@ impl Follower<'_> {
             .result(&document.to_string(), || match databases.is_empty() {
                 true => "no import is in progress; nothing was changed\n".to_owned(),
                 false => {
-                    let databases = crate::databases::list(databases.iter().copied());
+                    let databases = crate::api::databases::list(databases.iter().copied());
                     format!(
                         "abandoned the import; these databases are empty and accept writes: {databases}\n"
                     )

@@ -9,6 +9,8 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use bytes::Bytes;
+use rkv_api::records::by_command::{KeyReader, Kind as Type, ReadError, text};
+use rkv_api::records::{Content, MAX_CHUNK_BYTES, Record};
 use rkv_resp::Reply;
 use rkv_resp::client::Client;
 use rkv_tls::client::Files;
@@ -16,12 +18,10 @@ use rkv_tls::rustls::pki_types::ServerName;
 use rkv_tls::rustls::{CertificateError, ClientConnection, Error, StreamOwned};
 use serde_json::json;
 
-use super::super::export::Progress;
-use super::super::failure::{Failure, Kind};
 use super::now_ms;
 use super::scan::Destination;
-use rkv_api::records::by_command::{KeyReader, Kind as Type, ReadError, text};
-use rkv_api::records::{Content, MAX_CHUNK_BYTES, Record};
+use crate::export::Progress;
+use crate::failure::{Failure, Kind};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for each read from and write to the server.

@@ -15,10 +15,11 @@ use super::redis::{self, Address, Redis};
 use super::sender::{ImportTotals, Sender};
 use super::{clamp, describe, printable};
 use crate::api::Node;
+use crate::api::{databases, libraries};
 use crate::export::Progress;
 use crate::failure::{Failure, Kind};
 use crate::output::Output;
-use crate::{Global, Outcome, databases, libraries};
+use crate::{Global, Outcome};
 
 /// The databases to import with their keyspaces, and those that are left out.
 #[derive(Debug, Default, PartialEq)]

@@ -9,15 +9,15 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use memchr::memmem::Finder;
-use serde::Deserialize;
-
-use super::super::api::Node;
-use super::super::export::is_transient;
-use super::super::failure::{Failure, Kind};
-use super::chunked_key::{ChunkedKey, Loss};
-use super::{now_ms, printable};
 use rkv_api::documents::Imported;
 use rkv_api::records::{Content, Record, WITH_STREAM_DETAILS, json};
+use serde::Deserialize;
+
+use super::chunked_key::{ChunkedKey, Loss};
+use super::{now_ms, printable};
+use crate::api::Node;
+use crate::export::is_transient;
+use crate::failure::{Failure, Kind};
 
 /// Maximum size of a batch. A single line may exceed it.
 const MAX_BATCH_BYTES: usize = 1 << 20;

@@ -17,7 +17,7 @@ use rkv_storage::salvage::Recovered;
 use rkv_storage::{Error, Space, StoreKey};
 use rkv_vnode::Service;
 
-use super::super::backup::offline::Description;
+use crate::backup::offline::Description;
 
 /// The lowest number of a user-defined service.
 const FIRST_SERVICE: u8 = 7;

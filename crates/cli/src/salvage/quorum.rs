@@ -14,10 +14,10 @@ use rkv_storage::salvage::Entry;
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::Service;
 
-use super::super::failure::Failure;
 use super::catalog::QuorumKeyspace;
 use super::report::Tally;
 use super::{Input, failed};
+use crate::failure::Failure;
 
 fn content(page: Page) -> Content {
     match page {

@@ -7,10 +7,10 @@ use rkv_groups::salvage::{SalvagedKeyspace, SalvagedShard};
 use rkv_resp::Reply;
 use rkv_types::stored_key::StoredKey;
 
-use super::super::backup::offline::Description;
-use super::super::failure::Failure;
 use super::report::Tally;
 use super::{Input, failed};
+use crate::backup::offline::Description;
+use crate::failure::Failure;
 
 /// Maximum number of elements in one read of a collection.
 const MAX_PAGE_ELEMENTS: usize = 2_048;

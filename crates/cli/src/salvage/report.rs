@@ -16,10 +16,10 @@ use rkv_storage::salvage::Salvage;
 use serde::Serialize;
 use serde_json::json;
 
-use super::super::backup::offline::{Description, RecordSink};
-use super::super::export::Progress;
-use super::super::failure::Failure;
 use super::failed;
+use crate::backup::offline::{Description, RecordSink};
+use crate::export::Progress;
+use crate::failure::Failure;
 
 /// The file in the backup that has the report.
 const REPORT_FILE: &str = "salvage.json";

@@ -14,10 +14,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Redis;
 use super::command::Input;
-use crate::calls::Response;
 use crate::client::{Client, unexpected_reply};
+use crate::dispatch::calls::Response;
+use crate::dispatch::operation::Operation;
 use crate::error::{Error, Result};
-use crate::operation::Operation;
 
 /// How long the node holds a request while there is no output.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);

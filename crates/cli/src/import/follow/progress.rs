@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::output::Output;
-use crate::table;
+use crate::output::table;
 
 /// The interval between two progress messages.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);

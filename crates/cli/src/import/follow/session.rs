@@ -17,7 +17,7 @@ use super::{Follower, sample};
 use crate::api::Node;
 use crate::failure::{Failure, Kind};
 use crate::import::rdb::{self, RdbFile};
-use crate::table;
+use crate::output::table;
 
 /// The interval at which idle databases are moved forward.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);

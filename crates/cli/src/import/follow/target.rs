@@ -17,9 +17,9 @@ use super::position::{COORDINATOR, Point, Position};
 use super::stream::Command;
 use super::translate::{FunctionChange, describe};
 use crate::api::Node;
+use crate::api::{databases, libraries};
 use crate::export::is_transient;
 use crate::failure::{Failure, Kind};
-use crate::{databases, libraries};
 
 /// The timeout of one request, which exceeds the node's own.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);

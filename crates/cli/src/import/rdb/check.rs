@@ -13,12 +13,13 @@ use serde_json::{Value, json};
 
 use super::file::{RdbFile, Reader};
 use super::needs::{self, Needs};
+use crate::Global;
 use crate::api::Node;
+use crate::api::{databases, libraries};
 use crate::export::{ExportItem, ExportStream, Progress};
 use crate::failure::{Failure, Kind};
 use crate::import::{clamp, now_ms, printable};
 use crate::output::Output;
-use crate::{Global, databases, libraries};
 
 /// The number of problems in a JSON result. All are printed as text.
 const MAX_LISTED_PROBLEMS: usize = 100;

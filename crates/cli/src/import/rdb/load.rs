@@ -6,10 +6,10 @@ use rkv_rdb::Entry;
 use super::chunker::Chunker;
 use super::{Plan, RdbFile};
 use crate::api::Node;
+use crate::api::libraries;
 use crate::failure::Failure;
 use crate::import::clamp;
 use crate::import::sender::Sender;
-use crate::libraries;
 
 /// The progress or the result of [`load`].
 #[derive(Debug, Clone, Copy, Default)]

@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 use rkv_ring::handoff::PAUSED;
 
-use super::status::wrapped;
+use crate::admin::status::wrapped;
 use rkv_api::documents::{
     CanStop, Change, ClusterStatus, HandoffSetting, KeyLocation, Keyspace, Member, Plan,
     PlannedTransfer, Replica, RingTable, Shard, Transfer,

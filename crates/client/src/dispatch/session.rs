@@ -11,10 +11,10 @@ use parking_lot::Mutex;
 use rkv_messages::request::{Reply, Request, STRONG_SERVICE};
 use rkv_messages::session::{self, NO_SESSION, SESSION_SERVICE, WriteId};
 
-use crate::calls::Response;
+use super::calls::Response;
+use super::operation::Operation;
+use super::routing::Routing;
 use crate::error::Error;
-use crate::operation::Operation;
-use crate::routing::Routing;
 
 /// Time without a reply after which a small write is also sent to the next node.
 const RESEND_AFTER: Duration = Duration::from_secs(1);

@@ -12,8 +12,8 @@ use std::time::Instant;
 use rkv_ring::handoff::PAUSED;
 use terminal_size::{Height, terminal_size};
 
-use super::output::{Colour, Output};
-use super::table::{WIDTH, bytes, rule, title};
+use crate::output::table::{WIDTH, bytes, rule, title};
+use crate::output::{Colour, Output};
 use rkv_api::documents::Transfer;
 
 /// Maximum width of the `from -> to` column.

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use clap::Subcommand;
 use serde_json::json;
 
-use super::api::RESPONSE_TIMEOUT;
-use super::failure::Failure;
-use super::{Global, Outcome, table};
+use crate::api::RESPONSE_TIMEOUT;
+use crate::failure::Failure;
+use crate::output::table;
+use crate::{Global, Outcome};
 use rkv_api::documents::{Keyspace, KeyspaceChanged, KeyspaceDropped, KeyspaceRequest, Keyspaces};
 
 /// The subcommands of `rkv keyspace`.

@@ -11,10 +11,10 @@ use rkv_messages::request::{Remedy, Request};
 use tokio::time::Instant;
 
 use crate::client::{Client, ttl_ms, unexpected_reply};
+use crate::dispatch::operation::Operation;
+use crate::dispatch::routing::First;
 use crate::error::{Error, Result};
-use crate::operation::Operation;
 use crate::outcome::{ReadOptions, WriteOptions};
-use crate::routing::First;
 
 /// Maximum number of keys in the in-flight batches of one client. Further batches wait.
 pub(crate) const MAX_KEYS_IN_FLIGHT: usize = 2_048;

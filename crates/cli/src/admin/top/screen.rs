@@ -10,7 +10,7 @@ use nix::sys::termios::{
 };
 use terminal_size::{Height, Width, terminal_size};
 
-use super::super::failure::Failure;
+use crate::failure::Failure;
 
 /// Switches to the alternate screen, hides the cursor and disables line wrapping.
 const OPEN: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";

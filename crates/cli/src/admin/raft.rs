@@ -11,9 +11,10 @@ use rkv_api::raft::{
 use rkv_ring::NodeName;
 use serde::Serialize;
 
-use super::api::RESPONSE_TIMEOUT;
-use super::failure::Failure;
-use super::{Global, Outcome, table};
+use crate::api::RESPONSE_TIMEOUT;
+use crate::failure::Failure;
+use crate::output::table;
+use crate::{Global, Outcome};
 
 /// Shown for a value that no replica has reported.
 const UNKNOWN: &str = "?";

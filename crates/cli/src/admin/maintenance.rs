@@ -8,10 +8,10 @@ use rkv_api::maintenance::{
 };
 use serde_json::json;
 
-use super::api::{Node, RESPONSE_TIMEOUT};
-use super::failure::{Failure, Kind};
-use super::table::bytes;
-use super::{Global, Outcome};
+use crate::api::{Node, RESPONSE_TIMEOUT};
+use crate::failure::{Failure, Kind};
+use crate::output::table::bytes;
+use crate::{Global, Outcome};
 
 const COMPACT_PATH: &str = "/v1/cluster/compact";
 /// Interval between checks whether a compaction has finished.

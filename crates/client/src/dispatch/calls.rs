@@ -22,7 +22,7 @@ use rkv_wire::handshake::PeerInfo;
 use rkv_wire::transport::{Handler, Peer};
 use tokio::sync::{Notify, oneshot};
 
-use crate::connection::Transport;
+use super::connection::Transport;
 
 /// The outcome of one request.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ pub(crate) struct Calls {
     /// Whether a ring refresh has been requested.
     needs_refresh: AtomicBool,
     wakeup: Notify,
-    pub(crate) sessions: crate::session::Sessions,
+    pub(crate) sessions: crate::dispatch::session::Sessions,
 }
 
 struct Waiter {

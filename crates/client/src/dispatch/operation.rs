@@ -27,11 +27,11 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
 
-use crate::calls::{PendingCall, Response};
+use super::calls::{PendingCall, Response};
+use super::routing::{First, Routing};
+use super::session;
 use crate::client::Client;
 use crate::error::Error;
-use crate::routing::{First, Routing};
-use crate::session;
 
 /// Delay after which an idempotent request is also sent to a second node.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);

@@ -3,9 +3,10 @@
 use serde::Serialize;
 use serde_json::json;
 
-use super::api::RESPONSE_TIMEOUT;
-use super::failure::Failure;
-use super::{Global, Outcome, table};
+use crate::api::RESPONSE_TIMEOUT;
+use crate::failure::Failure;
+use crate::output::table;
+use crate::{Global, Outcome};
 use rkv_api::documents::{
     Bootstrapped, Cancelled, Change, Cleared, CommitRequest, Committed, HandoffRequest,
     HandoffSetting, JoinRequest, LeaveRequest, MarkedDown, NodeRequest, RecoverRequest, Recovered,

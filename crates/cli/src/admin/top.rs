@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::api::Node;
-use super::failure::{Failure, Kind};
-use super::output::Output;
-use super::{Global, Outcome};
+use crate::api::Node;
+use crate::failure::{Failure, Kind};
+use crate::output::Output;
+use crate::{Global, Outcome};
 use rkv_api::documents::{Keyspace, Keyspaces, Status};
 
 use metrics::{MemberStats, Scrape};

@@ -7,12 +7,12 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use super::super::output::Colour;
-use super::super::table::bytes;
-use super::super::time_format::span;
 use super::Snapshot;
 use super::metrics::MemberStats;
-use crate::table::key_count;
+use crate::output::Colour;
+use crate::output::table::bytes;
+use crate::output::table::key_count;
+use crate::output::time_format::span;
 use rkv_api::documents::{Member, Status, Transfer};
 
 /// Minimum terminal width for the two-column layout.
@@ -219,7 +219,7 @@ fn fit(mut sections: Vec<Section>, max_lines: usize) -> Vec<Cell> {
         }
     }
     let mut lines = Vec::new();
-    for (section, allotted) in sections.into_iter().zip(shown) {
+    for (section, allotted) in sections.into_iter().zip(line_counts) {
         lines.push(Cell::of(Colour::Bold, section.heading));
         let all = section.lines.len();
         let visible = if allotted < all { allotted - 1 } else { all };

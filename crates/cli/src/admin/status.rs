@@ -9,8 +9,8 @@ use rkv_storage::BackendKind;
 
 use super::maintenance::format_rows;
 use super::scrub;
-use super::table::{WIDTH, bytes, rule, title};
-use super::time_format::{span, timestamp};
+use crate::output::table::{WIDTH, bytes, rule, title};
+use crate::output::time_format::{span, timestamp};
 use rkv_api::documents::{Alarm, Member, Status};
 
 /// Maximum number of alarms shown in full. The rest are only counted.

@@ -9,13 +9,13 @@ use rkv_api::scrub::{
 };
 use serde_json::json;
 
-use super::api::{Node, RESPONSE_TIMEOUT};
-use super::failure::{Failure, Kind};
-use super::output::Output;
 use super::status::wrapped;
-use super::table::bytes;
-use super::time_format::span;
-use super::{Global, Outcome};
+use crate::api::{Node, RESPONSE_TIMEOUT};
+use crate::failure::{Failure, Kind};
+use crate::output::Output;
+use crate::output::table::bytes;
+use crate::output::time_format::span;
+use crate::{Global, Outcome};
 
 const PATH: &str = "/v1/cluster/scrub";
 /// Interval between checks whether the members have finished.

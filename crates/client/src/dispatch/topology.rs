@@ -17,11 +17,11 @@ use rkv_wire::tcp::ConnectError;
 use rkv_wire::transport::Peer;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::calls::{Calls, Response};
-use crate::connection::Transport;
+use super::calls::{Calls, Response};
+use super::connection::Transport;
+use super::leaders::Leaders;
+use super::routing::Routing;
 use crate::error::Error;
-use crate::leaders::Leaders;
-use crate::routing::Routing;
 
 /// Interval of periodic ring refreshes. A recovered member gets traffic again within this time.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);

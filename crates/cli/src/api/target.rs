@@ -6,8 +6,7 @@ use rkv_api::databases::Databases;
 use rkv_api::documents::Keyspaces;
 use rkv_ring::keyspace::DEFAULT_NAME;
 
-use crate::api::{Node, RESPONSE_TIMEOUT};
-use crate::databases;
+use super::{Node, RESPONSE_TIMEOUT, databases};
 use crate::failure::Failure;
 use crate::output::Output;
 

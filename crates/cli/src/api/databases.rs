@@ -3,9 +3,9 @@
 
 use rkv_api::databases::Databases;
 
-use super::api::Node;
-use super::export::retry;
-use super::failure::{Failure, Kind};
+use super::Node;
+use crate::export::retry;
+use crate::failure::{Failure, Kind};
 
 /// Returns the node's databases and limits, or `None` if its version does not list them.
 pub(crate) fn fetch_if_listed(node: &Node) -> Result<Option<Databases>, Failure> {

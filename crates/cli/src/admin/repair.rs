@@ -5,11 +5,11 @@ use std::fmt::Write;
 
 use clap::Args;
 
-use super::api::RESPONSE_TIMEOUT;
-use super::failure::Failure;
-use super::output::Output;
-use super::table::{rule, title};
-use super::{Global, Outcome};
+use crate::api::RESPONSE_TIMEOUT;
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::output::table::{rule, title};
+use crate::{Global, Outcome};
 use rkv_api::documents::{RepairRequest, RepairStarted, Repairs};
 
 /// The flags of `rkv cluster repair`.

@@ -9,10 +9,10 @@ use rkv_api::documents::Keyspaces;
 use rkv_api::snapshot::{ShardPosition, SnapshotHeader};
 use rkv_ring::keyspace::is_created_on_first_use;
 
-use super::Global;
-use super::api::Node;
-use super::export::{ExportItem, ExportStream, is_transient};
-use super::failure::Failure;
+use super::Node;
+use crate::Global;
+use crate::export::{ExportItem, ExportStream, is_transient};
+use crate::failure::Failure;
 
 /// A read fails once it has made this many attempts and [`RETRY_TIMEOUT`] has passed.
 const MIN_ATTEMPTS: u32 = 3;

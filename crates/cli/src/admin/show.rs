@@ -4,11 +4,13 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::api::{Node, RESPONSE_TIMEOUT};
-use super::failure::{Failure, Kind};
-use super::output::{Colour, Output};
+use super::status;
 use super::watch::Watch;
-use super::{Global, Outcome, status, table};
+use crate::api::{Node, RESPONSE_TIMEOUT};
+use crate::failure::{Failure, Kind};
+use crate::output::table;
+use crate::output::{Colour, Output};
+use crate::{Global, Outcome};
 use rkv_api::documents::{
     CanStop, ClusterStatus, KeyLocation, Members, PingRequest, Plan, Pong, RingTable, Status,
     Transfers,

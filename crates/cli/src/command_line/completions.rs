@@ -3,8 +3,8 @@
 use clap_complete::Shell;
 use serde_json::json;
 
-use super::failure::Failure;
-use super::{Global, Outcome};
+use crate::failure::Failure;
+use crate::{Global, Outcome};
 
 /// `rkv completions SHELL`.
 pub(crate) fn completions(

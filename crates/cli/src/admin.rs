@@ -1,0 +1,19 @@
+//! The commands that inspect and administer a running cluster.
+//!
+//! - [`show`]: the read-only commands; [`status`] and [`watch`] render two of them
+//! - [`top`]: the full-screen view
+//! - [`cluster`]: stages and commits membership changes
+//! - [`keyspace`], [`raft`]: manage keyspaces and their Raft groups
+//! - [`repair`], [`scrub`]: check and repair replicas
+//! - [`maintenance`]: format upgrades and compactions
+
+pub(crate) mod cluster;
+pub(crate) mod keyspace;
+pub(crate) mod maintenance;
+pub(crate) mod raft;
+pub(crate) mod repair;
+pub(crate) mod scrub;
+pub(crate) mod show;
+mod status;
+pub(crate) mod top;
+mod watch;
