@@ -16,11 +16,12 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::client::{Client, Inner};
+use crate::dispatch::Dispatcher;
 use crate::dispatch::calls::Calls;
 use crate::dispatch::connection::Transport;
 use crate::dispatch::leaders::Leaders;
 use crate::dispatch::topology::{Shared, fetch_from_seeds_until};
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::retry::{Backoff, RetryPolicy};
 
 /// Maximum number of in-flight operations per client. Further operations wait, and the wait counts
@@ -41,6 +42,18 @@ pub struct Builder {
     name: String,
     timeout: Duration,
     retry: Arc<dyn RetryPolicy>,
+}
+
+impl Client {
+    /// Returns a builder with the default settings.
+    pub fn builder() -> Builder {
+        Builder::new()
+    }
+
+    /// Connects with the default settings. See [`Builder::seeds`] for the format of `seeds`.
+    pub async fn connect(seeds: impl IntoIterator<Item = impl Into<String>>) -> Result<Client> {
+        Client::builder().seeds(seeds).build().await
+    }
 }
 
 impl Builder {
@@ -143,9 +156,7 @@ impl Builder {
         });
         let refresher = tokio::spawn(shared.clone().refresh_topology()).abort_handle();
         Ok(Client::new(Inner {
-            shared,
-            retry: self.retry,
-            in_flight: Semaphore::new(MAX_IN_FLIGHT),
+            dispatcher: Dispatcher::new(shared, self.retry, MAX_IN_FLIGHT),
             batch_keys: Semaphore::new(crate::client::batch::MAX_KEYS_IN_FLIGHT),
             updates: Default::default(),
             runtime: tokio::runtime::Handle::current(),

@@ -13,16 +13,12 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
-use crate::builder::Builder;
+use crate::dispatch::Dispatcher;
 use crate::dispatch::operation::Operation;
 use crate::dispatch::topology::Shared;
 use crate::error::{Error, Result};
-use crate::machine::{Machine, Machines, Replicated};
 use crate::outcome::{Outcome, ReadOptions, WriteOptions};
-use crate::retry::RetryPolicy;
-use crate::service::ServiceClient;
-use crate::strong::{Strong, UpdateQueues};
-use crate::typed::Typed;
+use crate::strong::UpdateQueues;
 
 /// A handle to a cluster.
 ///
@@ -35,9 +31,7 @@ pub struct Client {
 }
 
 pub(crate) struct Inner {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) retry: Arc<dyn RetryPolicy>,
-    pub(crate) in_flight: Semaphore,
+    pub(crate) dispatcher: Dispatcher,
     /// Limits the keys in the batches of `get_many` and `put_many`.
     pub(crate) batch_keys: Semaphore,
     pub(crate) updates: UpdateQueues,
@@ -54,16 +48,6 @@ impl Drop for Inner {
 }
 
 impl Client {
-    /// Returns a builder with the default settings.
-    pub fn builder() -> Builder {
-        Builder::new()
-    }
-
-    /// Connects with the default settings. See [`Builder::seeds`] for the format of `seeds`.
-    pub async fn connect(seeds: impl IntoIterator<Item = impl Into<String>>) -> Result<Client> {
-        Client::builder().seeds(seeds).build().await
-    }
-
     pub(crate) fn new(inner: Inner) -> Client {
         Client {
             inner: Arc::new(inner),
@@ -76,7 +60,15 @@ impl Client {
     }
 
     pub(crate) fn shared(&self) -> &Shared {
-        &self.inner.shared
+        &self.inner.dispatcher.shared
+    }
+
+    /// Executes `operation` within its timeout.
+    pub(crate) fn run(
+        &self,
+        operation: &Operation,
+    ) -> impl Future<Output = Result<(Reply, Bytes)>> {
+        self.inner.dispatcher.run(operation)
     }
 
     /// Returns a client for the keyspace `name`. If the keyspace does not exist, its first
@@ -86,34 +78,6 @@ impl Client {
             inner: self.inner.clone(),
             keyspace: Some(name.into()),
         }
-    }
-
-    /// Returns a handle whose calls also report the node and partition that replied.
-    pub fn service(&self) -> ServiceClient {
-        ServiceClient::new(self.clone())
-    }
-
-    /// Returns a handle to the same keyspace that stores values of type `V` as MessagePack.
-    pub fn typed<V>(&self) -> Typed<V> {
-        Typed::new(self.clone())
-    }
-
-    /// Returns a handle to values of type `V` in a strongly consistent keyspace. Every cluster has
-    /// one named `strong`, which is database 1 for Redis clients.
-    pub fn strong<V>(&self, keyspace: &str) -> Strong<V> {
-        Strong::new(self.clone(), keyspace)
-    }
-
-    /// Returns a handle to the single-instance state machine `name`. The nodes' program must
-    /// register it; see [`Machine`].
-    pub fn machine<M: Machine>(&self, name: &str) -> Replicated<M> {
-        self.machines(name).only()
-    }
-
-    /// Returns a handle to the per-key state machine `name`. The nodes' program must register it;
-    /// see [`Machine`].
-    pub fn machines<M: Machine>(&self, name: &str) -> Machines<M> {
-        Machines::new(self.clone(), name)
     }
 
     /// Writes `value` with the keyspace's write quorum, by default a majority of the key's
@@ -141,11 +105,6 @@ impl Client {
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<(), Error> {
         let deleted = self.delete_with(key, &WriteOptions::default()).await;
         deleted.map(drop)
-    }
-
-    /// Sends `value` through the ring to the `ping` service, which returns `value + 1`.
-    pub async fn ping(&self, value: i64) -> Result<i64, Error> {
-        self.service().ping(value).await.map(|(pong, ..)| pong)
     }
 
     /// Writes to the first `n` of the key's replicas and waits for `w` acknowledgements.

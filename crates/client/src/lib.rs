@@ -6,20 +6,14 @@
 //!
 //! - [`client`] has the handle and its key-value operations
 //! - [`builder`] configures and connects it
-//! - `operation` executes one operation, with failover, hedging and retries
-//! - `session` makes a write to a Raft group safe to retry
-//! - `routing` orders the candidate nodes for a request
-//! - `leaders` caches the leaders of shards
-//! - `calls` matches replies to in-flight requests
-//! - `connection` carries them over TCP, or to a node in the same process
-//! - `topology` refreshes the ring and probes unreachable nodes
+//! - `dispatch` delivers an operation to the nodes, with failover, hedging and retries
 //! - [`retry`], [`error`], [`outcome`] define retry policies, errors, options and results
 //! - [`service`], [`typed`], [`siblings`] add service calls, serde values and concurrent values
-//! - `batch`, [`scan`] access many keys
+//! - [`scan`] streams the keys of a keyspace
 //! - [`strong`], [`keyspaces`] add strongly consistent values and their sharding
 //! - [`lock`], [`redis`], [`blocking`] add locks, Redis commands and a blocking facade
 //! - [`raft`] inspects and controls their Raft groups
-//! - [`machine`] calls user-defined state machines, and `machine_keys` ranges of their keys
+//! - [`machine`] calls user-defined state machines
 //! - [`registry`] registers and lists keyspaces, and changes their policies
 //! - [`vnodes`], [`coverage`] call a typed service on one partition, or on all
 

@@ -331,6 +331,20 @@ impl fmt::Debug for Cx<'_> {
     }
 }
 
+impl Client {
+    /// Returns a handle to the single-instance state machine `name`. The nodes' program must
+    /// register it; see [`Machine`].
+    pub fn machine<M: Machine>(&self, name: &str) -> Replicated<M> {
+        self.machines(name).only()
+    }
+
+    /// Returns a handle to the per-key state machine `name`. The nodes' program must register it;
+    /// see [`Machine`].
+    pub fn machines<M: Machine>(&self, name: &str) -> Machines<M> {
+        Machines::new(self.clone(), name)
+    }
+}
+
 /// A handle to a per-key state machine. Created by [`Client::machines`]; cheap to clone.
 pub struct Machines<M> {
     client: Client,

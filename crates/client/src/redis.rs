@@ -106,7 +106,7 @@ impl Redis {
             };
             tries += 1;
             let left = deadline - Instant::now();
-            let delay = self.client.inner().retry.after(tries, &error);
+            let delay = self.client.inner().dispatcher.retry.after(tries, &error);
             match delay.filter(|delay| left.saturating_sub(*delay).as_millis() > 0) {
                 Some(delay) => {
                     sleep(delay).await;

@@ -186,6 +186,16 @@ impl ServiceClient {
 }
 
 impl Client {
+    /// Returns a handle whose calls also report the node and partition that replied.
+    pub fn service(&self) -> ServiceClient {
+        ServiceClient::new(self.clone())
+    }
+
+    /// Sends `value` through the ring to the `ping` service, which returns `value + 1`.
+    pub async fn ping(&self, value: i64) -> Result<i64, Error> {
+        self.service().ping(value).await.map(|(pong, ..)| pong)
+    }
+
     /// Executes `command` in `service`. The request is routed by `key`, or by the service name if
     /// the key is empty.
     pub(crate) async fn command(
@@ -265,8 +275,8 @@ impl Client {
                 },
                 body,
             ) => {
-                let answer = if answer.is_empty() { body } else { answer };
-                Ok((answer, node, partition))
+                let result = if answer.is_empty() { body } else { answer };
+                Ok((result, node, partition))
             }
             _ => Err(operation.bad_reply(unexpected_reply())),
         }

@@ -74,6 +74,14 @@ pub struct Strong<V> {
     values: PhantomData<fn() -> V>,
 }
 
+impl Client {
+    /// Returns a handle to values of type `V` in a strongly consistent keyspace. Every cluster has
+    /// one named `strong`, which is database 1 for Redis clients.
+    pub fn strong<V>(&self, keyspace: &str) -> Strong<V> {
+        Strong::new(self.clone(), keyspace)
+    }
+}
+
 impl<V> Strong<V> {
     pub(crate) fn new(client: Client, keyspace: &str) -> Strong<V> {
         Strong {

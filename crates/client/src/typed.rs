@@ -26,6 +26,13 @@ pub struct Typed<V> {
     values: PhantomData<fn() -> V>,
 }
 
+impl Client {
+    /// Returns a handle to the same keyspace that stores values of type `V` as MessagePack.
+    pub fn typed<V>(&self) -> Typed<V> {
+        Typed::new(self.clone())
+    }
+}
+
 impl<V> Typed<V> {
     pub(crate) fn new(client: Client) -> Typed<V> {
         Typed {

@@ -253,7 +253,7 @@ impl Client {
             KeyResult::Failed(failure) => {
                 let is_redirect = failure.remedy == Remedy::Elsewhere;
                 let error = Error::from(*failure);
-                match is_redirect || self.inner().retry.after(1, &error).is_some() {
+                match is_redirect || self.inner().dispatcher.retry.after(1, &error).is_some() {
                     true => Progress::Retry(error),
                     false => Progress::Done(Err(error)),
                 }

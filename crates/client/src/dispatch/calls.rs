@@ -45,7 +45,6 @@ pub(crate) struct Calls {
     /// Whether a ring refresh has been requested.
     needs_refresh: AtomicBool,
     wakeup: Notify,
-    pub(crate) sessions: crate::dispatch::session::Sessions,
 }
 
 struct Waiter {

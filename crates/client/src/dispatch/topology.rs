@@ -210,7 +210,7 @@ pub(crate) async fn fetch_from_seeds(
     Err(Error::Unreachable(texts.join("; ")))
 }
 
-/// Retries [`meet`] until the deadline `until`. Fails immediately if a seed rejects the client.
+/// Retries `meet` until the deadline `until`. Fails immediately if a seed rejects the client.
 pub(crate) async fn fetch_from_seeds_until(
     transport: &Transport,
     calls: &Calls,

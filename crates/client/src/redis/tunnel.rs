@@ -138,7 +138,12 @@ impl Tunnel {
             value: input,
             ..operation.map_err(not_sent)?
         };
-        let Some(pending) = self.client.send_to(&self.node, &operation) else {
+        let Some(pending) = self
+            .client
+            .inner()
+            .dispatcher
+            .send_to(&self.node, &operation)
+        else {
             return Err(not_sent(lost()));
         };
         let deadline = deadline.unwrap_or_else(|| Instant::now() + POLL_TIMEOUT + self.timeout);
@@ -168,7 +173,7 @@ impl Drop for Tunnel {
             // The caller may be outside any runtime. If this message is lost, so is the connection
             // that the tunnel belongs to.
             let _runtime = self.client.inner().runtime.enter();
-            drop(self.client.send_to(&self.node, &close));
+            drop(self.client.inner().dispatcher.send_to(&self.node, &close));
         }
     }
 }
