@@ -9,7 +9,9 @@ use toml::Value;
 
 use super::{coerce, user};
 use crate::duration;
-use crate::sentinel::OFF;
+
+/// The value of `listen.sentinel` that disables the listener.
+pub(crate) const OFF: &str = "off";
 
 /// One key of the configuration.
 #[derive(Debug)]
@@ -372,10 +374,6 @@ fn check_all(
         }
     }
     Ok(Value::Array(list))
-}
-
-pub(crate) fn is_non_empty_string(value: &Value) -> bool {
-    value.as_str().is_some_and(|text| !text.is_empty())
 }
 
 /// Parses `a,b` or `["a", "b"]`.

@@ -2,11 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Config;
+use crate::keys::{self, OFF};
 use crate::listener_auth::is_unspecified;
-use crate::{Config, keys};
 
-/// The value of `listen.sentinel` that disables the listener.
-pub(crate) const OFF: &str = "off";
 /// The distance between the default ports of Redis and Redis Sentinel, 6379 and 26379.
 const PORT_OFFSET: u16 = 20_000;
 

@@ -8,7 +8,7 @@ use rkv_resp::acl;
 use serde::{Deserialize, Serialize, Serializer};
 use toml::Value;
 
-use super::keys::{is_non_empty_string, node_name};
+use super::keys::node_name;
 use super::secret::Secret;
 use rkv_resp::acl::Account;
 
@@ -114,7 +114,7 @@ impl From<&str> for User {
 /// Validates a user. Errors never include a password.
 pub(crate) fn check(value: &Value) -> Result<(), String> {
     let Value::Table(_) = value else {
-        let is_password = is_non_empty_string(value);
+        let is_password = value.as_str().is_some_and(|text| !text.is_empty());
         return is_password
             .then_some(())
             .ok_or_else(|| "needs a password".to_owned());

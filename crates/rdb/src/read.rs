@@ -3,6 +3,7 @@
 //! - `input`: bytes, lengths and the running checksum.
 //! - `string`: a string in any encoding, decompressed as it is read.
 //! - `packed`: the small containers that are stored inside a string.
+//! - `sink`: the receiver of items.
 //! - `value`, `stream`, `opaque`: values, and skipping those that have no items.
 //! - `file`: the sequence of entries in a file.
 
@@ -10,6 +11,7 @@ pub(crate) mod file;
 pub(crate) mod input;
 mod opaque;
 mod packed;
+mod sink;
 mod stream;
 mod string;
 pub(crate) mod value;

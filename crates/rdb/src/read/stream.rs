@@ -16,8 +16,8 @@ use bytes::Bytes;
 
 use super::input::Input;
 use super::packed::{Layout, Packed};
+use super::sink::Sink;
 use super::string::Contents;
-use super::value::Sink;
 use crate::error::{Error, Result, ensure};
 use crate::{Consumer, Counters, Group, Item, Pending, StreamId, Unsupported, codes};
 

@@ -4,6 +4,7 @@ use std::io;
 
 use super::input::Input;
 use super::packed::{Element, Layout, Packed};
+use super::sink::Sink;
 use super::string::Contents;
 use super::{CHUNK_BYTES, Remarks, opaque, stream};
 use crate::error::{Error, Result, ensure};
@@ -11,19 +12,6 @@ use crate::{Item, codes};
 
 /// The latest expiry time that Redis accepts for a hash field.
 const MAX_FIELD_EXPIRY_MS: u64 = (1 << 48) - 1;
-
-/// The receiver of a value's items.
-pub(super) struct Sink<'s>(&'s mut dyn FnMut(Item) -> Result<()>);
-
-impl Sink<'_> {
-    /// Delivers an item, unless the value has turned out to be unsupported.
-    pub(super) fn emit(&mut self, input: &Input<'_>, item: Item) -> Result<()> {
-        match input.remarks.unsupported {
-            Some(_) => Ok(()),
-            None => (self.0)(item),
-        }
-    }
-}
 
 /// Returns whether `code` is a type byte that [`read`] understands.
 pub(super) fn is_known(input: &Input<'_>, code: u8) -> bool {
