@@ -6,20 +6,19 @@
 //! - [`scrub`]: those of scrubs and rebuilds
 //! - [`live_import`]: those that mirror a running Redis server
 //! - [`raft`]: those that inspect and control Raft groups
-//! - [`records`]: keys as export, import, backup and restore transfer them
-//! - `rdb`: those records as the keys of an RDB file
 //! - [`snapshot`]: the point in time of a backup
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
+mod compat;
 pub mod databases;
 #[cfg(feature = "json")]
 pub mod documents;
 pub mod live_import;
 pub mod maintenance;
 pub mod raft;
-#[cfg(feature = "rdb")]
-pub mod rdb;
-pub mod records;
 pub mod scrub;
 pub mod snapshot;
+
+#[doc(hidden)]
+pub use compat::*;

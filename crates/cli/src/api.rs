@@ -1,5 +1,11 @@
 //! The HTTP client of the command line.
 //!
+//! - [`Node`]: sends requests; `trust` sets up its TLS, and `port` detects a wrong listener
+//! - `retry`: repeats requests that fail transiently
+//! - `export_stream`: reads an export; `snapshot` reads several at one point in time
+//! - `databases`, `libraries`: the node's Redis databases and function libraries
+//! - `target`: chooses a keyspace by `--keyspace`, `--database` or the node's mode
+//!
 //! The table lists the `/v1` routes that the commands use. Request and response bodies are JSON;
 //! [`documents`](rkv_api::documents) describes their fields.
 //!
@@ -48,8 +54,10 @@
 //! status exists for proxies.
 
 pub(crate) mod databases;
+pub(crate) mod export_stream;
 pub(crate) mod libraries;
 mod port;
+pub(crate) mod retry;
 pub(crate) mod snapshot;
 pub(crate) mod target;
 mod trust;
@@ -64,6 +72,7 @@ use serde_json::json;
 use ureq::tls::TlsConfig;
 
 use crate::failure::{Failure, Kind};
+use crate::output::Output;
 
 /// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -101,6 +110,18 @@ impl Response {
                 self.0
             ))
         })
+    }
+
+    /// Parses the body and prints it as the command's result: unchanged with `--json`, otherwise as
+    /// `text` renders it. Returns the parsed document.
+    pub(crate) fn print<T: DeserializeOwned>(
+        &self,
+        output: Output,
+        text: impl FnOnce(&T) -> String,
+    ) -> Result<T, Failure> {
+        let document = self.read()?;
+        output.result(&self.0, || text(&document))?;
+        Ok(document)
     }
 }
 

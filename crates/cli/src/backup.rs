@@ -8,7 +8,7 @@
 //! - [`directory`]: the on-disk format and the manifest
 //! - [`writer`]: writes a new layer
 //! - [`layers`]: reads all layers as one
-//! - [`contents`]: the count and the digest of the keys
+//! - [`digest`]: the count and the digest of the keys; [`contents`] verifies them
 //! - [`restorable`]: the checks before a restore
 //! - [`point_in_time`]: Raft keyspaces from one snapshot
 //! - [`user_state`]: machines and services
@@ -16,6 +16,7 @@
 //! - [`omitted`]: the data that a backup does not include
 
 mod contents;
+mod digest;
 mod directory;
 mod layers;
 pub(crate) mod offline;
@@ -27,28 +28,30 @@ mod writer;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use rkv_api::databases::Databases;
 use rkv_api::documents::{Keyspace, KeyspaceRequest, Keyspaces};
 use rkv_api::live_import::ImportPosition;
-use rkv_api::records::RequiredLimits;
+use rkv_records::RequiredLimits;
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
 use rkv_ring::keyspace::STRONG_NAME;
 use serde_json::{Value, json};
 
+use crate::api::export_stream::{ExportItem, ExportStream};
+use crate::api::retry::retry;
 use crate::api::snapshot::is_too_old;
 use crate::api::{Node, RESPONSE_TIMEOUT, libraries};
-use crate::export::{ExportItem, ExportStream, Progress, retry};
 use crate::failure::{Failure, Kind};
 use crate::import::sender::{ImportTotals, Sender};
+use crate::output::progress::Progress;
 use crate::output::{table, time_format};
-use crate::{Global, Outcome};
+use crate::{Global, Outcome, now_ms};
 use directory::{BackupDir, KeyspaceBackup};
-use layers::Layers;
+use layers::{KeyOrder, Layers};
 use omitted::Omission;
-use user_state::{KeyOrder, is_user_state};
+use user_state::is_user_state;
 use writer::{BackupWriter, CheckpointInterval};
 
 /// The arguments of `rkv backup`.
@@ -142,11 +145,6 @@ impl RateLimiter {
             }
         }
     }
-}
-
-fn now_ms() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.map_or(0, |now| now.as_millis() as u64)
 }
 
 fn no_such_keyspace(name: &str, among: &str) -> Failure {

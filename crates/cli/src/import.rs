@@ -5,12 +5,11 @@
 //! - [`compression`]: decompresses an input file
 //! - [`file_type`]: recognises the type of an input file
 //! - [`follow`]: replicates from a running Redis server, and cuts over
-//! - [`clamp`]: adjusts numbers that only other servers accept
 //! - [`rdb`]: imports an RDB file
-//! - [`scan`]: imports the databases of a running Redis server, whose keys [`redis`] reads
+//! - [`scan`]: imports the databases of a running Redis server
+//! - [`redis`]: the connections to such a server
 
 mod chunked_key;
-pub(crate) mod clamp;
 mod compression;
 mod file_type;
 mod follow;
@@ -22,27 +21,28 @@ pub(crate) mod sender;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use rkv_api::documents::Keyspaces;
-use rkv_api::records::service::NAME_PREFIX;
+use rkv_records::service::NAME_PREFIX;
 use rkv_ring::keyspace::DEFAULT_NAME;
 use rkv_tls::Source;
 use rkv_tls::client::Files;
 use serde_json::json;
 
 use crate::api::Node;
+use crate::api::retry::retry;
 use crate::api::target::Target;
-use crate::export::{Progress, retry};
 use crate::failure::{Failure, Kind};
+use crate::output::progress::Progress;
 use crate::{Global, Outcome};
 use compression::{Decompressed, DecompressionError};
 use file_type::FileType;
+use redis::{Address, Endpoint, Mode};
 use sender::{ImportTotals, Sender};
 
 /// Maximum length of an input line. The node would reject a longer one anyway.
-const MAX_LINE_BYTES: u64 = 2 * rkv_api::records::MAX_STATE_BYTES as u64;
+const MAX_LINE_BYTES: u64 = 2 * rkv_records::MAX_STATE_BYTES as u64;
 /// The UTF-8 byte-order mark, which some editors write at the start of a file.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
@@ -173,19 +173,25 @@ pub(crate) fn import(
         return rdb::import(global, &path, &selection, options.check);
     }
     if let Some(url) = from.redis {
-        let mut address = redis::Address::parse(&url)
+        let mut address = Address::parse(&url)
             .map_err(|problem| Failure::usage(format!("invalid --redis URL: {problem}")))?;
         address.password = access.password(global, address.password.take())?;
-        if options.live.is_live() {
-            return follow::run(global, (address, access.files()), keyspace, &options.live);
-        }
-        let source = (&address, &access.files());
-        return scan::import(
-            global,
-            source,
-            keyspace.as_deref(),
-            options.skip_unsupported,
-        );
+        let mode = if options.live.is_live() {
+            Mode::Follow
+        } else {
+            Mode::Scan
+        };
+        let files = access.files();
+        let source = Endpoint {
+            address,
+            files,
+            mode,
+        };
+        let skip_unsupported = options.skip_unsupported;
+        return match mode {
+            Mode::Follow => follow::run(global, source, keyspace, &options.live),
+            Mode::Scan => scan::import(global, &source, keyspace.as_deref(), skip_unsupported),
+        };
     }
     let file = from.file.unwrap_or_else(|| PathBuf::from("-"));
     let (keyspace, database) = (keyspace.as_deref(), options.database);
@@ -229,28 +235,20 @@ fn describe(keyspace: &str, sent: ImportTotals) -> String {
     format!("imported {keys} keys into keyspace {keyspace}{losses}\n")
 }
 
-/// Returns the start of a key as printable text.
-pub(crate) fn printable(key: &[u8]) -> String {
-    const MAX_BYTES: usize = 200;
-    let start = &key[..key.len().min(MAX_BYTES)];
-    let text = match str::from_utf8(start) {
-        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
-        _ => start.escape_ascii().to_string(),
-    };
-    text + if key.len() > MAX_BYTES { "..." } else { "" }
-}
-
-fn now_ms() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.map_or(0, |now| now.as_millis() as u64)
-}
-
 /// Returns whether `name` is a machine or a service. If the node cannot tell, the import itself
 /// reports why.
 fn is_user_state(node: &Node, name: &str) -> bool {
     let service = format!("{NAME_PREFIX}{name}");
     let keyspaces = (name != DEFAULT_NAME).then(|| node.get_json::<Keyspaces>("/v1/keyspaces"));
     matches!(keyspaces, Some(Ok(keyspaces)) if keyspaces.exports(name) || keyspaces.exports(&service))
+}
+
+/// Returns the name of an input for a message.
+fn name_of(path: &Path) -> String {
+    match path == Path::new("-") {
+        true => "the standard input".to_owned(),
+        false => path.display().to_string(),
+    }
 }
 
 fn unreadable(path: &Path, cause: &io::Error) -> Failure {

@@ -6,16 +6,14 @@
 //!
 //! In reading order:
 //!
-//! - `command_line`: all commands and flags, and their dispatch; `paths`: checks their paths
-//! - `api`: the HTTP client; `trust`: its TLS setup
-//! - `output`: JSON or text output; `table` and `status` render text
-//! - `failure`: errors and the exit codes that scripts rely on
-//! - `databases`, `libraries`: the Redis databases and functions that imports and exports transfer
-//! - `target`: chooses a keyspace by `--keyspace`, `--database` or the node's mode
-//! - `snapshot`: reads several keyspaces at one point in time
-//! - one module per group of commands: `cluster`, `show` (read-only commands), `top`, `repair`,
-//!   `kv`, `keyspace`, `configuration`, `export`, `import`, `backup`, `bench`, `completions`,
-//!   `demo`, `maintenance`, `scrub`, `raft`, `salvage`
+//! - `command_line`: all commands and flags, and their dispatch
+//! - [`failure`]: errors and the exit codes that scripts rely on
+//! - `output`: JSON or text output
+//! - [`api`]: the HTTP client
+//! - `admin`: `status`, `top`, `ping`, `cluster`, `keyspace` and `raft`
+//! - `kv`: `get`, `put` and `delete`
+//! - `export`, `import`, `backup`, `salvage`: the commands that transfer records
+//! - `configuration`, `bench`, `demo`: the remaining commands
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
@@ -38,6 +36,7 @@ mod packaging_tests;
 mod salvage;
 
 use std::path::PathBuf;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 
@@ -175,4 +174,10 @@ impl Global {
     pub(crate) fn output(&self) -> Output {
         Output::new(self.json, self.quiet, self.verbose)
     }
+}
+
+/// Returns the Unix time in milliseconds.
+fn now_ms() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    now.map_or(0, |now| now.as_millis() as u64)
 }

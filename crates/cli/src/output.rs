@@ -1,7 +1,11 @@
 //! Writes results to stdout, and progress and errors to stderr.
 //!
 //! With `--json`, stdout contains only the JSON document.
+//!
+//! - [`table`], [`time_format`]: render responses and times as text
+//! - [`progress`]: reports on long transfers
 
+pub(crate) mod progress;
 pub(crate) mod table;
 pub(crate) mod time_format;
 
@@ -121,6 +125,17 @@ impl Output {
             false => text.to_owned(),
         }
     }
+}
+
+/// Returns the start of a key as printable text.
+pub(crate) fn printable(key: &[u8]) -> String {
+    const MAX_BYTES: usize = 200;
+    let start = &key[..key.len().min(MAX_BYTES)];
+    let text = match str::from_utf8(start) {
+        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
+        _ => start.escape_ascii().to_string(),
+    };
+    text + if key.len() > MAX_BYTES { "..." } else { "" }
 }
 
 fn line(document: &str) -> Result<(), Failure> {

@@ -13,7 +13,6 @@ mod raft;
 mod report;
 
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use rkv_server::Services;
@@ -21,8 +20,8 @@ use rkv_server::salvage::{DataDir, SalvageError};
 use rkv_storage::salvage::Recovered;
 
 use crate::backup::offline::{OfflineBackup, OfflineWriter, RecordSink};
-use crate::export::Progress;
 use crate::failure::{Failure, Kind};
+use crate::output::progress::Progress;
 use crate::{Global, Outcome};
 use catalog::{Dataset, Source};
 use report::{KeyList, KeyspaceReport, Report, Tally};
@@ -111,8 +110,7 @@ pub(crate) fn salvage(
     args: &SalvageArgs,
     services: &Services,
 ) -> Result<Outcome, Failure> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now_ms = now.map_or(0, |now| now.as_millis() as u64);
+    let now_ms = crate::now_ms();
     let dir = open(&args.dir)?;
     let to = (!args.check).then(|| target(args, &dir, now_ms));
     let to = to.transpose()?;

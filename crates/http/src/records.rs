@@ -1,4 +1,4 @@
-//! Reads and writes the [records](rkv_api::records) of a keyspace for export and import.
+//! Reads and writes the [records](rkv_records) of a keyspace for export and import.
 //!
 //! [`eventual`] and [`strong`] handle the two kinds of keyspace; [`keyspace`] selects between them.
 //! [`user_state`] handles machines and services. [`snapshot`] reads Raft keyspaces at one point in

@@ -40,8 +40,7 @@ fn stage(
 ) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
     let response = node.post(path, request, RESPONSE_TIMEOUT)?;
-    let staged: Staged = response.read()?;
-    output.result(&response.0, || {
+    response.print(output, |staged: &Staged| {
         format!("Success: staged {}\n", describe(&staged.staged))
     })?;
     // A joining node is not a member yet, so it does not know the cluster's plan.
@@ -127,8 +126,7 @@ pub(crate) fn resize(global: &Global, partitions: u16) -> Result<Outcome, Failur
 pub(crate) fn down(global: &Global, node: String) -> Result<Outcome, Failure> {
     let (client, output) = (global.node()?, global.output());
     let response = client.post("/v1/cluster/down", &NodeRequest { node }, RESPONSE_TIMEOUT)?;
-    let marked: MarkedDown = response.read()?;
-    output.result(&response.0, || {
+    response.print(output, |marked: &MarkedDown| {
         format!("Success: {} marked as down\n", marked.down)
     })?;
     output.inform("the mark is cleared automatically when the node rejoins");
@@ -139,8 +137,7 @@ pub(crate) fn down(global: &Global, node: String) -> Result<Outcome, Failure> {
 pub(crate) fn cancel(global: &Global) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
     let response = node.post("/v1/cluster/cancel", &json!({}), RESPONSE_TIMEOUT)?;
-    let cancelled: Cancelled = response.read()?;
-    output.result(&response.0, || match cancelled.cancelled {
+    response.print(output, |cancelled: &Cancelled| match cancelled.cancelled {
         0 => "There were no transfers to cancel\n".to_owned(),
         1 => "Cancelled 1 transfer; its replica stays on its current node\n".to_owned(),
         count => {
@@ -162,14 +159,15 @@ pub(crate) fn recover(
         accept_data_loss,
     };
     let response = node.post("/v1/cluster/recover", &request, RESPONSE_TIMEOUT)?;
-    let recovered: Recovered = response.read()?;
-    output.result(&response.0, || match recovered.without.is_empty() {
-        true => "Success: strong keyspaces continue from their surviving replicas\n".to_owned(),
-        false => format!(
-            "Success: the cluster continues without {}, epoch {}\n",
-            recovered.without.join(", "),
-            recovered.epoch
-        ),
+    response.print(output, |recovered: &Recovered| {
+        match recovered.without.is_empty() {
+            true => "Success: strong keyspaces continue from their surviving replicas\n".to_owned(),
+            false => format!(
+                "Success: the cluster continues without {}, epoch {}\n",
+                recovered.without.join(", "),
+                recovered.epoch
+            ),
+        }
     })?;
     output.inform("wait for the replicas to be rebuilt: rkv cluster wait");
     Ok(Outcome::Done)
@@ -183,8 +181,7 @@ pub(crate) fn commit(global: &Global, plan: Option<String>) -> Result<Outcome, F
         &CommitRequest { plan },
         RESPONSE_TIMEOUT,
     )?;
-    let committed: Committed = response.read()?;
-    output.result(&response.0, || {
+    response.print(output, |committed: &Committed| {
         format!(
             "Cluster changes committed: plan {}, epoch {}\n",
             committed.plan, committed.epoch
@@ -201,8 +198,7 @@ pub(crate) fn handoff(global: &Global, change: Option<HandoffRequest>) -> Result
         Some(change) => node.post("/v1/cluster/handoff", &change, RESPONSE_TIMEOUT)?,
         None => node.get("/v1/cluster/handoff", &[])?,
     };
-    let setting: HandoffSetting = response.read()?;
-    output.result(&response.0, || table::handoff(&setting))?;
+    response.print(output, table::handoff)?;
     Ok(Outcome::Done)
 }
 
@@ -210,10 +206,11 @@ pub(crate) fn handoff(global: &Global, change: Option<HandoffRequest>) -> Result
 pub(crate) fn bootstrap(global: &Global) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
     let response = node.post("/v1/cluster/bootstrap", &json!({}), RESPONSE_TIMEOUT)?;
-    let bootstrapped: Bootstrapped = response.read()?;
-    output.result(&response.0, || match bootstrapped.changed {
-        true => "Success: the node serves as a new cluster\n".to_owned(),
-        false => "The node already serves requests\n".to_owned(),
+    response.print(output, |bootstrapped: &Bootstrapped| {
+        match bootstrapped.changed {
+            true => "Success: the node serves as a new cluster\n".to_owned(),
+            false => "The node already serves requests\n".to_owned(),
+        }
     })?;
     Ok(Outcome::Done)
 }
@@ -222,8 +219,7 @@ pub(crate) fn bootstrap(global: &Global) -> Result<Outcome, Failure> {
 pub(crate) fn clear(global: &Global) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
     let response = node.post("/v1/cluster/clear", &json!({}), RESPONSE_TIMEOUT)?;
-    let cleared: Cleared = response.read()?;
-    output.result(&response.0, || match cleared.cleared.len() {
+    response.print(output, |cleared: &Cleared| match cleared.cleared.len() {
         0 => "There were no staged changes\n".to_owned(),
         count => format!("Cleared staged cluster changes: {count}\n"),
     })?;

@@ -117,9 +117,9 @@ pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure>
 
 fn list(global: &Global) -> Result<Outcome, Failure> {
     let response = global.node()?.get("/v1/keyspaces", &[])?;
-    let all: Keyspaces = response.read()?;
-    let output = global.output();
-    output.result(&response.0, || table::keyspaces(&all.keyspaces))?;
+    response.print(global.output(), |all: &Keyspaces| {
+        table::keyspaces(&all.keyspaces)
+    })?;
     Ok(Outcome::Done)
 }
 
@@ -136,10 +136,8 @@ pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
 fn show(global: &Global, name: &str) -> Result<Outcome, Failure> {
     check_name(name)?;
     let response = global.node()?.get(&format!("/v1/keyspaces/{name}"), &[])?;
-    let one: Keyspace = response.read()?;
-    let output = global.output();
-    output.result(&response.0, || {
-        let mut text = table::keyspaces(std::slice::from_ref(&one));
+    response.print(global.output(), |one: &Keyspace| {
+        let mut text = table::keyspaces(std::slice::from_ref(one));
         if !one.shards.is_empty() {
             text.push('\n');
             text.push_str(&table::shards(&one.shards));
@@ -189,8 +187,7 @@ fn drop(global: &Global, name: &str, yes: bool) -> Result<Outcome, Failure> {
         &json!({"name": name}),
         RESPONSE_TIMEOUT,
     )?;
-    let dropped: KeyspaceDropped = response.read()?;
-    output.result(&response.0, || {
+    response.print(output, |dropped: &KeyspaceDropped| {
         format!("Success: dropped keyspace {}\n", dropped.dropped)
     })?;
     Ok(Outcome::Done)

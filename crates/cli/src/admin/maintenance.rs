@@ -23,8 +23,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) fn upgrade(global: &Global) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
     let response = node.post("/v1/cluster/upgrade", &json!({}), RESPONSE_TIMEOUT)?;
-    let upgraded: Upgraded = response.read()?;
-    output.result(&response.0, || {
+    let upgraded = response.print(output, |upgraded: &Upgraded| {
         let result = match upgraded.changed {
             true => "Success: the cluster now uses",
             false => "The cluster already uses",

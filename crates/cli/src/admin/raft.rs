@@ -134,10 +134,9 @@ fn status(global: &Global, keyspace: &str) -> Result<Outcome, Failure> {
     let response = global
         .node()?
         .get(&format!("/v1/raft/status/{keyspace}"), &[])?;
-    let status: RaftStatus = response.read()?;
-    global
-        .output()
-        .result(&response.0, || render(keyspace, &status))?;
+    response.print(global.output(), |status: &RaftStatus| {
+        render(keyspace, status)
+    })?;
     Ok(Outcome::Done)
 }
 
@@ -180,8 +179,7 @@ fn post(
 ) -> Result<Outcome, Failure> {
     let timeout = target.timeout() + RESPONSE_TIMEOUT;
     let response = global.node()?.post(path, request, timeout)?;
-    let status: RaftStatus = response.read()?;
-    global.output().result(&response.0, || text(&status))?;
+    response.print(global.output(), text)?;
     Ok(Outcome::Done)
 }
 

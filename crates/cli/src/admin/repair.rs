@@ -64,8 +64,7 @@ pub(crate) fn repair(global: &Global, args: RepairArgs) -> Result<Outcome, Failu
         node: args.member,
     };
     let response = node.post("/v1/cluster/repair", &request, RESPONSE_TIMEOUT)?;
-    let started: RepairStarted = response.read()?;
-    output.result(&response.0, || {
+    response.print(output, |started: &RepairStarted| {
         if begun.begun == 0 {
             return "Nothing to repair: no selected replica has a reachable peer\n".to_owned();
         }
@@ -90,8 +89,7 @@ fn status(global: &Global, args: &RepairArgs) -> Result<Outcome, Failure> {
     let member = args.member.as_deref().map(|member| ("node", member));
     let query: Vec<(&str, &str)> = partition.into_iter().chain(member).collect();
     let response = node.get("/v1/cluster/repair", &query)?;
-    let repairs: Repairs = response.read()?;
-    output.result(&response.0, || table(&repairs))?;
+    let repairs = response.print(output, table)?;
     report_unreachable(&output, &repairs.unreachable);
     Ok(Outcome::Done)
 }

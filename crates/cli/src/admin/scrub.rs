@@ -9,11 +9,10 @@ use rkv_api::scrub::{
 };
 use serde_json::json;
 
-use super::status::wrapped;
 use crate::api::{Node, RESPONSE_TIMEOUT};
 use crate::failure::{Failure, Kind};
 use crate::output::Output;
-use crate::output::table::bytes;
+use crate::output::table::{bytes, wrapped};
 use crate::output::time_format::span;
 use crate::{Global, Outcome};
 

@@ -28,10 +28,9 @@ const WATCH: Duration = Duration::from_secs(1);
 /// `rkv status`.
 pub(crate) fn status(global: &Global) -> Result<Outcome, Failure> {
     let (response, output) = (global.node()?.get("/v1/status", &[])?, global.output());
-    let status: Status = response.read()?;
-    output.result(&response.0, || {
+    response.print(output, |status: &Status| {
         let alarm = |line: &str| output.paint(Colour::Red, line);
-        status::status(&status, &output.health(&status.health), alarm)
+        status::status(status, &output.health(&status.health), alarm)
     })?;
     Ok(Outcome::Done)
 }
@@ -41,8 +40,7 @@ pub(crate) fn ping(global: &Global, value: i64) -> Result<Outcome, Failure> {
     let response = global
         .node()?
         .query("/v1/ping", &PingRequest { value }, RESPONSE_TIMEOUT)?;
-    let pong: Pong = response.read()?;
-    global.output().result(&response.0, || {
+    response.print(global.output(), |pong: &Pong| {
         format!(
             "pong {} {} partition {}\n",
             pong.pong, pong.node, pong.partition
@@ -54,10 +52,9 @@ pub(crate) fn ping(global: &Global, value: i64) -> Result<Outcome, Failure> {
 /// `rkv cluster members`.
 pub(crate) fn members(global: &Global) -> Result<Outcome, Failure> {
     let response = global.node()?.get("/v1/cluster/members", &[])?;
-    let members: Members = response.read()?;
-    global
-        .output()
-        .result(&response.0, || table::membership(&members.members))?;
+    response.print(global.output(), |members: &Members| {
+        table::membership(&members.members)
+    })?;
     Ok(Outcome::Done)
 }
 
@@ -67,13 +64,11 @@ pub(crate) fn ring(global: &Global, key: Option<&str>) -> Result<Outcome, Failur
     match key {
         Some(key) => {
             let response = node.get("/v1/cluster/ring", &[("key", key)])?;
-            let location: KeyLocation = response.read()?;
-            output.result(&response.0, || table::key_place(&location))?;
+            response.print(output, table::key_location)?;
         }
         None => {
             let response = node.get("/v1/cluster/ring", &[])?;
-            let ring: RingTable = response.read()?;
-            output.result(&response.0, || table::ring(&ring))?;
+            response.print(output, table::ring)?;
         }
     }
     Ok(Outcome::Done)
@@ -82,18 +77,14 @@ pub(crate) fn ring(global: &Global, key: Option<&str>) -> Result<Outcome, Failur
 /// `rkv cluster plan`.
 pub(crate) fn plan(global: &Global) -> Result<Outcome, Failure> {
     let response = global.node()?.get("/v1/cluster/plan", &[])?;
-    let plan: Plan = response.read()?;
-    global.output().result(&response.0, || table::plan(&plan))?;
+    response.print(global.output(), table::plan)?;
     Ok(Outcome::Done)
 }
 
 /// `rkv cluster status`.
 pub(crate) fn cluster_status(global: &Global) -> Result<Outcome, Failure> {
     let response = global.node()?.get("/v1/cluster/status", &[])?;
-    let status: ClusterStatus = response.read()?;
-    global
-        .output()
-        .result(&response.0, || table::cluster_status(&status))?;
+    response.print(global.output(), table::cluster_status)?;
     Ok(Outcome::Done)
 }
 
@@ -103,8 +94,7 @@ pub(crate) fn transfers(global: &Global, watch: bool) -> Result<Outcome, Failure
     let mut blocks = Watch::default();
     loop {
         let response = node.get("/v1/cluster/transfers", &[])?;
-        let list: Transfers = response.read()?;
-        output.result(&response.0, || match watch {
+        let list = response.print(output, |list: &Transfers| match watch {
             true => blocks.draw(&list.transfers, &output),
             false => table::transfers(&list.transfers),
         })?;
@@ -119,10 +109,7 @@ pub(crate) fn transfers(global: &Global, watch: bool) -> Result<Outcome, Failure
 pub(crate) fn can_stop(global: &Global, node: Option<&str>) -> Result<Outcome, Failure> {
     let query: Vec<(&str, &str)> = node.map(|node| ("node", node)).into_iter().collect();
     let response = global.node()?.get("/v1/cluster/can-stop", &query)?;
-    let verdict: CanStop = response.read()?;
-    global
-        .output()
-        .result(&response.0, || table::can_stop(&verdict))?;
+    let verdict = response.print(global.output(), table::can_stop)?;
     Ok(if verdict.can_stop {
         Outcome::Done
     } else {

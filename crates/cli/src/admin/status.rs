@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use rkv_api::documents::{Alarm, Member, Status};
 use rkv_ring::handoff::PAUSED;
 use rkv_storage::BackendKind;
 
 use super::maintenance::format_rows;
 use super::scrub;
-use crate::output::table::{WIDTH, bytes, rule, title};
+use crate::output::table::{WIDTH, bytes, rule, title, wrapped};
 use crate::output::time_format::{span, timestamp};
-use rkv_api::documents::{Alarm, Member, Status};
 
 /// Maximum number of alarms shown in full. The rest are only counted.
 const MAX_ALARMS: usize = 6;
@@ -137,26 +137,6 @@ fn alarms(status: &Status, alarm: impl Fn(&str) -> String) -> String {
         let _ = writeln!(text, "and {more} more: rkv --json status lists all");
     }
     text
-}
-
-/// Wraps `words` at [`WIDTH`]. The first line is prefixed with `first`, the others with `next`.
-pub(crate) fn wrapped(first: &str, next: &str, words: &str) -> String {
-    let mut text = String::new();
-    let mut line = first.to_owned();
-    let mut is_empty = true;
-    for word in words.split_whitespace() {
-        let length = line.chars().count() + usize::from(!is_empty) + word.chars().count();
-        if !is_empty && length > WIDTH {
-            let _ = writeln!(text, "{line}");
-            (line, is_empty) = (next.to_owned(), true);
-        }
-        if !is_empty {
-            line.push(' ');
-        }
-        line += word;
-        is_empty = false;
-    }
-    text + &line + "\n"
 }
 
 /// Counts the members by storage backend. Returns `None` if all use the default.

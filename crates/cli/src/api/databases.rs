@@ -4,7 +4,7 @@
 use rkv_api::databases::Databases;
 
 use super::Node;
-use crate::export::retry;
+use super::retry::retry;
 use crate::failure::{Failure, Kind};
 
 /// Returns the node's databases and limits, or `None` if its version does not list them.

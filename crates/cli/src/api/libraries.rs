@@ -7,9 +7,10 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use rkv_api::databases::{Databases, Libraries};
 
+use super::retry::retry;
 use super::{Node, RESPONSE_TIMEOUT};
-use crate::export::retry;
 use crate::failure::{Failure, Kind};
+use crate::output::printable;
 
 const PATH: &str = "/v1/functions";
 
@@ -78,7 +79,7 @@ pub(crate) fn delete(node: &Node, name: Option<&str>, timeout: Duration) -> Resu
 pub(crate) fn name_of(source: &[u8]) -> String {
     let line = source.split(|it| *it == b'\n').next().unwrap_or_default();
     let mut words = line.split(u8::is_ascii_whitespace);
-    crate::import::printable(
+    printable(
         words
             .find_map(|it| it.strip_prefix(b"name="))
             .unwrap_or(line),

@@ -10,13 +10,13 @@ use rkv_api::snapshot::{ShardPosition, SnapshotHeader};
 use rkv_ring::keyspace::is_created_on_first_use;
 
 use super::Node;
+use super::export_stream::{ExportItem, ExportStream};
+use super::retry::{RETRY_TIMEOUT, is_transient};
 use crate::Global;
-use crate::export::{ExportItem, ExportStream, is_transient};
 use crate::failure::Failure;
 
 /// A read fails once it has made this many attempts and [`RETRY_TIMEOUT`] has passed.
 const MIN_ATTEMPTS: u32 = 3;
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before the second attempt. It grows with each, because each holds writes briefly.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 

@@ -14,12 +14,14 @@ use rkv_server::permissions;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::contents::Contents;
+use super::digest::Contents;
 use super::omitted::Omission;
 use crate::failure::{Failure, Kind};
 
 pub(super) const MANIFEST: &str = "manifest.jsonl";
 const LOCK: &str = "lock";
+/// The rule under which a service or a merging machine is stored.
+pub(super) const SERVICE_RULE: &str = "service";
 /// The format version that this program writes, and the highest that it reads.
 const FORMAT: u32 = 1;
 

@@ -8,11 +8,32 @@ use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use rkv_api::records::{json, position};
+use rkv_records::{json, position, service};
 
-use super::directory::{BackupDir, DataFile, Layer, io_failure};
-use super::user_state::KeyOrder;
+use super::directory::{BackupDir, DataFile, Layer, SERVICE_RULE, io_failure};
 use crate::failure::Failure;
+
+/// Converts between the keys of an export and the sort keys that it is ordered by.
+#[derive(Clone, Copy)]
+pub(super) struct KeyOrder {
+    pub(super) sort_key: fn(&[u8]) -> Bytes,
+    pub(super) key_at: fn(&Bytes) -> Bytes,
+}
+
+impl KeyOrder {
+    pub(super) fn of(rule: &str) -> KeyOrder {
+        match rule {
+            SERVICE_RULE => KeyOrder {
+                sort_key: service::sort_key,
+                key_at: service::key_at,
+            },
+            _ => KeyOrder {
+                sort_key: rkv_records::sort_key,
+                key_at: rkv_records::key_at,
+            },
+        }
+    }
+}
 
 /// A merging cursor over the layers of a backup.
 pub(super) struct Layers(pub(super) Vec<Lines>);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use rkv_api::records::Record;
+use rkv_records::Record;
 
 use super::directory::{BackupDir, KeyspaceBackup};
 use super::omitted::Omission;

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use rkv_api::documents::Keyspaces;
-use rkv_api::records::service::NAME_PREFIX;
+use rkv_records::service::NAME_PREFIX;
 
 /// The rule of the keyspace that holds a Raft-backed machine.
 pub(super) const MACHINE_RULE: &str = "machine";

@@ -1,12 +1,12 @@
 //! The checks that a backup must pass before a restore writes anything.
 
 use rkv_api::databases::Databases;
-use rkv_api::records::{MAX_STATE_BYTES, Record, RequiredLimits};
+use rkv_records::{MAX_STATE_BYTES, Record, RequiredLimits};
 
 use super::directory::KeyspaceBackup;
 use super::user_state::is_user_state;
 use crate::failure::{Failure, Kind};
-use crate::import::printable;
+use crate::output::printable;
 
 /// Adds a line of a keyspace to the limits that its restore needs. Fails if no node accepts it.
 pub(super) fn check_line(

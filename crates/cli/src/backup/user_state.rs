@@ -2,41 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use rkv_api::documents::{KeyspaceRequest, Keyspaces};
-use rkv_api::records::{self, service};
+use rkv_records::service;
 
-use super::directory::{BackupDir, KeyspaceBackup};
-use super::layers::Layers;
+use super::directory::{BackupDir, KeyspaceBackup, SERVICE_RULE};
+use super::layers::{KeyOrder, Layers};
 use super::omitted::MACHINE_RULE;
 use crate::api::{Node, RESPONSE_TIMEOUT};
 use crate::failure::{Failure, Kind};
 use crate::import::sender::Sender;
-
-/// The rule under which a service or a merging machine is stored.
-const SERVICE_RULE: &str = "service";
-
-/// Converts between the keys of an export and the sort keys that it is ordered by.
-#[derive(Clone, Copy)]
-pub(super) struct KeyOrder {
-    pub(super) sort_key: fn(&[u8]) -> Bytes,
-    pub(super) key_at: fn(&Bytes) -> Bytes,
-}
-
-impl KeyOrder {
-    pub(super) fn of(rule: &str) -> KeyOrder {
-        match rule {
-            SERVICE_RULE => KeyOrder {
-                sort_key: service::place,
-                key_at: service::key_at,
-            },
-            _ => KeyOrder {
-                sort_key: records::place,
-                key_at: records::key_at,
-            },
-        }
-    }
-}
 
 pub(super) fn is_user_state(stored: &KeyspaceBackup) -> bool {
     [MACHINE_RULE, SERVICE_RULE].contains(&stored.rule.as_str())

@@ -10,16 +10,15 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rkv_api::records::{Content, Record, json, position};
 use rkv_api::snapshot::ShardPosition;
+use rkv_records::{Content, Record, json, position};
 use rkv_server::permissions;
 
-use super::contents::{Contents, KeyDigest};
+use super::digest::{Contents, KeyDigest};
 use super::directory::{
     BackupDir, Checkpoint, DataFile, KeyspaceBackup, Layer, checksum, file_name, io_failure,
 };
-use super::layers::Layers;
-use super::user_state::KeyOrder;
+use super::layers::{KeyOrder, Layers};
 use crate::failure::Failure;
 
 /// When to complete the current file and save a checkpoint. Either limit triggers it.
@@ -430,7 +429,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::path::Path;
 
-    use rkv_api::records::place;
+    use rkv_records::sort_key;
 
     use super::super::contents;
     use super::*;
@@ -463,8 +462,8 @@ mod tests {
         let mut writer =
             BackupWriter::begin(&mut dir, "default", stored, now_ms, interval).unwrap();
         let mut all: Vec<&String> = keys.keys().collect();
-        all.sort_by_key(|key| place(key.as_bytes()));
-        let at = |key: &String| position(&place(key.as_bytes()));
+        all.sort_by_key(|key| sort_key(key.as_bytes()));
+        let at = |key: &String| position(&sort_key(key.as_bytes()));
         all.retain(|key| at(key) >= writer.next());
         for (number, page) in all.chunks(10).enumerate() {
             if number == pages {

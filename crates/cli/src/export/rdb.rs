@@ -6,21 +6,21 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use rkv_api::documents::Keyspaces;
-use rkv_api::rdb::{Assembler, SpooledKey};
 use rkv_rdb::{Dialect, FileWriter};
+use rkv_records::rdb::{Assembler, SpooledKey};
 use rkv_ring::keyspace::is_created_on_first_use;
 use rkv_server::internal_keyspaces::is_internal;
 use rkv_server::permissions;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use super::{ExportItem, ExportStream, Progress};
-use crate::api::Node;
+use crate::api::export_stream::{ExportItem, ExportStream};
 use crate::api::snapshot::{self, Source};
 use crate::api::target::Target;
-use crate::api::{databases, libraries};
+use crate::api::{Node, databases, libraries};
 use crate::failure::{Failure, Kind};
-use crate::import::printable;
+use crate::output::printable;
+use crate::output::progress::Progress;
 use crate::{Global, Outcome};
 
 /// The arguments of `rkv export --rdb`.
@@ -192,7 +192,7 @@ impl Export<'_> {
         file: &mut FileWriter<impl Write>,
     ) -> Result<u64, Failure> {
         let mut progress = Progress::of(self.global, format!("exported from database {database}"));
-        let (mut assembler, mut keys, mut bytes) = (Assembler::new(std::env::temp_dir()), 0, 0);
+        let (mut assembler, mut keys, mut bytes) = (Assembler::new(tempfile::tempfile), 0, 0);
         loop {
             let item = stream.next_item()?;
             if let ExportItem::Record(line) = item {
@@ -211,7 +211,7 @@ impl Export<'_> {
     }
 
     /// Fails if the dialect cannot represent the key, and warns if it does so imperfectly.
-    fn check_key(&self, database: u64, key: &SpooledKey) -> Result<(), Failure> {
+    fn check_key(&self, database: u64, key: &SpooledKey<File>) -> Result<(), Failure> {
         let which = || format!("key '{}' of database {database}", printable(key.name()));
         if key.has_field_ttls() && self.dialect == Dialect::Common {
             let text = format!(
@@ -291,7 +291,10 @@ fn create(path: &Path) -> io::Result<(Box<dyn Write>, Option<Replacement>)> {
 }
 
 /// Returns the key that `item` shows to be complete, if any.
-fn accept(assembler: &mut Assembler, item: &ExportItem<'_>) -> Result<Option<SpooledKey>, Failure> {
+fn accept(
+    assembler: &mut Assembler<File>,
+    item: &ExportItem<'_>,
+) -> Result<Option<SpooledKey<File>>, Failure> {
     match item {
         ExportItem::Record(line) => assembler.accept(line).map_err(|error| {
             Failure::internal(format!("failed to buffer an exported key: {error}"))

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use rkv_api::documents::Imported;
-use rkv_api::records::{Content, Record};
+use rkv_records::{Content, Record};
 
 /// The reason why a key cannot be completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

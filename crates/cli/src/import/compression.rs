@@ -6,7 +6,7 @@ use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
 
-use super::file_type::name_of;
+use super::name_of;
 use crate::failure::{Failure, Kind};
 
 /// The length of the longest magic number.

@@ -4,7 +4,7 @@ use std::io::{self, Chain, Cursor, Read};
 use std::path::Path;
 
 use super::compression::{Compression, Decompressed};
-use super::{BYTE_ORDER_MARK, unreadable};
+use super::{BYTE_ORDER_MARK, name_of, unreadable};
 use crate::failure::{Failure, Kind};
 
 /// The number of bytes by which a file's type is recognised.
@@ -111,14 +111,6 @@ fn read_start(input: impl Read) -> io::Result<Vec<u8>> {
         }
     }
     Ok(start)
-}
-
-/// Returns the name of an input for a message.
-pub(super) fn name_of(path: &Path) -> String {
-    match path == Path::new("-") {
-        true => "the standard input".to_owned(),
-        false => path.display().to_string(),
-    }
 }
 
 #[cfg(test)]

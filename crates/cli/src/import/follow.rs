@@ -41,16 +41,14 @@ mod translate;
 use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args};
-use rkv_tls::client::Files;
 use serde_json::json;
 
-use super::redis::Address;
+use super::redis::{DISCONNECTED, Endpoint, Redis, words};
 use crate::failure::{Failure, Kind};
 use crate::{Global, Outcome};
 use position::{COORDINATOR, Position};
 use session::RESYNC;
 use signals::Signals;
-use source::{DISCONNECTED, Endpoint, Source, words};
 use switch::Summary;
 use target::{CONFLICT, Target};
 use translate::FunctionChange;
@@ -114,11 +112,11 @@ struct Follower<'a> {
 /// Runs `--follow`, `--cut-over` or `--abandon`.
 pub(super) fn run(
     global: &Global,
-    (address, files): (Address, Files),
+    endpoint: Endpoint,
     keyspace: Option<String>,
     args: &FollowArgs,
 ) -> Result<Outcome, Failure> {
-    if address.database != 0 {
+    if endpoint.address.database != 0 {
         let text = "replication includes all databases: remove the database from the URL";
         return Err(Failure::usage(text));
     }
@@ -128,7 +126,7 @@ pub(super) fn run(
         global,
         args,
         keyspace,
-        endpoint: Endpoint { address, files },
+        endpoint,
         target: target.map_err(Failure::nothing_written)?,
         signals,
         has_written: false,
@@ -191,7 +189,7 @@ impl Follower<'_> {
         let is_first = self.streamed_at.is_none();
         // A mistake in the URL, the password or the user's permissions must not stop an importer
         // that is running.
-        let connected = Source::connect(&self.endpoint).and_then(|mut source| {
+        let connected = Redis::connect(&self.endpoint).and_then(|mut source| {
             let info = source.info("everything")?;
             if self.args.cut_over && info.obstacle().is_none() {
                 source.unfenced_settings()?;
@@ -228,7 +226,7 @@ impl Follower<'_> {
             self.target.update(COORDINATOR, &[], |it| it.fence = None)?;
         }
         // The offset must be read after the takeover, or a position could be ahead of it.
-        let info = Source::connect(&self.endpoint)?.info("everything")?;
+        let info = Redis::connect(&self.endpoint)?.info("everything")?;
         if is_first {
             self.warn(&info);
         }
@@ -262,7 +260,7 @@ impl Follower<'_> {
 
     /// Replaces the advice to empty the target if its data seems to come from a complete cut-over.
     fn explain_refusal(&self, failure: Failure) -> Failure {
-        let is_fenced = || Source::connect(&self.endpoint).and_then(|mut it| it.is_fenced());
+        let is_fenced = || Redis::connect(&self.endpoint).and_then(|mut it| it.is_fenced());
         if failure.kind != Kind::NotEmpty || is_fenced() != Ok(true) {
             return failure;
         }

@@ -5,10 +5,8 @@
 //! - [`mod@check`]: the first pass, which produces a [`Plan`]
 //! - [`needs`]: decides whether a keyspace can store a value
 //! - [`mod@load`]: the second pass
-//! - [`chunker`]: converts a value to records
 
 mod check;
-mod chunker;
 mod file;
 mod load;
 mod needs;
@@ -17,9 +15,10 @@ use std::path::Path;
 
 use serde_json::json;
 
-use crate::export::Progress;
 use crate::failure::Failure;
+use crate::output::progress::Progress;
 use crate::{Global, Outcome};
+
 pub(crate) use check::{Options, Plan, check, examine};
 pub(crate) use file::RdbFile;
 pub(crate) use load::{Loaded, for_each_record, load};

@@ -1,37 +1,26 @@
-//! Reads all keys of a running Redis server: SCAN, then each key's type, TTL and value.
-//!
-//! The result is not a snapshot. A key that is written during the import is read in its old or its
-//! new state. A long list that changes while it is read may have gaps, so its writers should be
-//! paused.
+//! Connections to the Redis server that an import reads from.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rkv_api::records::by_command::{KeyReader, Kind as Type, ReadError, text};
-use rkv_api::records::{Content, MAX_CHUNK_BYTES, Record};
 use rkv_resp::Reply;
-use rkv_resp::client::Client;
+use rkv_resp::client::{Client, encode};
 use rkv_tls::client::Files;
 use rkv_tls::rustls::pki_types::ServerName;
 use rkv_tls::rustls::{CertificateError, ClientConnection, Error, StreamOwned};
 use serde_json::json;
 
-use super::now_ms;
-use super::scan::Destination;
-use crate::export::Progress;
 use crate::failure::{Failure, Kind};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for each read from and write to the server.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The COUNT argument of SCAN.
-const SCAN_COUNT: usize = 500;
-/// The number of collection elements requested per command.
-const ELEMENTS_PER_READ: usize = 500;
-/// Maximum attempts to read a key whose type keeps changing.
-const MAX_ATTEMPTS: usize = 8;
+/// Timeout for each read from and write to a server that is scanned.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same for a server that is followed, outside the cut-over.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(10);
+/// The `reason` of a failure that a new connection to a followed server may overcome.
+pub(super) const DISCONNECTED: &str = "source_disconnected";
 
 /// A parsed `redis://[USER[:PASSWORD]@]HOST[:PORT][/DATABASE]` URL.
 #[derive(Debug, PartialEq)]
@@ -126,7 +115,7 @@ pub(super) trait Stream: Read + Write + Send {}
 impl<T: Read + Write + Send> Stream for T {}
 
 /// Describes a connection error. For TLS errors, adds the flag that may fix it.
-pub(super) fn describe_error(error: &io::Error) -> String {
+fn describe_error(error: &io::Error) -> String {
     let Some(error) = error.get_ref().and_then(|it| it.downcast_ref::<Error>()) else {
         return error.to_string();
     };
@@ -198,7 +187,7 @@ pub(super) fn rejection(host: &str, reply: &str) -> Failure {
 }
 
 /// Connects without logging in. Returns the stream, and its socket for changing `timeout`.
-pub(super) fn open(
+fn open(
     address: &Address,
     files: &Files,
     timeout: Duration,
@@ -232,206 +221,145 @@ pub(super) fn open(
     Ok((stream, socket))
 }
 
-/// A connection to a Redis server.
+/// Returns the failure for a broken or silent connection to the source at `host`.
+pub(super) fn disconnected(host: &str, error: &io::Error) -> Failure {
+    let cause = match error.kind() {
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => "it does not respond".to_owned(),
+        _ => describe_error(error),
+    };
+    let text = format!("lost the connection to the Redis server at {host}: {cause}");
+    Failure::new(Kind::Unreachable, DISCONNECTED, text)
+}
+
+/// Returns the failure for an error reply that the source gives only for a while.
+pub(super) fn unavailable(host: &str, error: &str) -> Option<Failure> {
+    let is_temporary = ["LOADING ", "BUSY ", "NOMASTERLINK "]
+        .iter()
+        .any(|it| error.starts_with(it));
+    is_temporary.then(|| disconnected(host, &io::Error::other(error)))
+}
+
+/// Splits a command line at its spaces.
+pub(super) fn words(line: &str) -> Vec<Bytes> {
+    line.split(' ')
+        .map(|it| Bytes::from(it.to_owned()))
+        .collect()
+}
+
+/// The way in which an import reads from a server. It decides timeouts and failures.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// Reads all keys once, and fails if the connection is lost.
+    Scan,
+    /// Replicates, and reconnects after a failure with the reason [`DISCONNECTED`].
+    Follow,
+}
+
+impl Mode {
+    fn timeout(self) -> Duration {
+        match self {
+            Mode::Scan => SCAN_TIMEOUT,
+            Mode::Follow => FOLLOW_TIMEOUT,
+        }
+    }
+}
+
+/// The server that an import reads from.
+pub(super) struct Endpoint {
+    pub(super) address: Address,
+    /// The files for TLS.
+    pub(super) files: Files,
+    pub(super) mode: Mode,
+}
+
+impl Endpoint {
+    pub(super) fn host(&self) -> &str {
+        &self.address.host
+    }
+
+    /// Opens a connection without logging in. Returns its stream, and its socket for timeouts.
+    pub(super) fn open(&self) -> Result<(Box<dyn Stream>, TcpStream), Failure> {
+        open(&self.address, &self.files, self.mode.timeout()).map_err(|it| match it.kind {
+            Kind::Unreachable if self.mode == Mode::Follow => {
+                Failure::new(Kind::Unreachable, DISCONNECTED, it.message)
+            }
+            _ => it,
+        })
+    }
+
+    /// Returns the AUTH command, if there is a password.
+    pub(super) fn login(&self) -> Option<Vec<&str>> {
+        let Address { user, password, .. } = &self.address;
+        let words = ["AUTH"].into_iter().chain(user.as_deref());
+        Some(words.chain([password.as_deref()?]).collect())
+    }
+}
+
+/// A logged-in connection. After a timeout it can only send.
 pub(super) struct Redis {
-    host: String,
+    pub(super) host: String,
+    mode: Mode,
     client: Client<Box<dyn Stream>>,
+    socket: TcpStream,
+    /// Replaces the usual timeout.
+    pub(super) deadline: Option<Instant>,
 }
 
 impl Redis {
-    pub(super) fn connect(address: &Address, files: &Files) -> Result<Redis, Failure> {
-        let (stream, _) = open(address, files, RESPONSE_TIMEOUT)?;
+    pub(super) fn connect(endpoint: &Endpoint) -> Result<Redis, Failure> {
+        let (stream, socket) = endpoint.open()?;
         let mut redis = Redis {
-            host: address.host.clone(),
+            host: endpoint.host().to_owned(),
+            mode: endpoint.mode,
             client: Client::new(stream),
+            socket,
+            deadline: None,
         };
-        let login = [&address.user, &address.password];
-        let login: Vec<&str> = login.into_iter().flatten().map(String::as_str).collect();
-        if address.password.is_some() {
-            redis.call(&[&["AUTH"][..], &login].concat())?;
-        }
-        if address.database != 0 {
-            redis.call(&["SELECT", &address.database.to_string()])?;
+        if let Some(login) = endpoint.login() {
+            redis.call(&login)?;
         }
         Ok(redis)
     }
 
-    /// Sends one command. Fails if the reply is an error.
-    pub(super) fn call(&mut self, words: &[&str]) -> Result<Reply, Failure> {
-        let reply = self.client.call(words);
-        match reply.map_err(|error| self.lost(describe_error(&error)))? {
-            Reply::Error(text) => Err(rejection(&self.host, &text)),
+    /// Returns the replies to commands, which may be errors.
+    pub(super) fn pipeline<A: AsRef<[u8]>>(
+        &mut self,
+        commands: &[impl AsRef<[A]>],
+    ) -> Result<Vec<Reply>, Failure> {
+        let left = |deadline: Instant| deadline.saturating_duration_since(Instant::now());
+        let timeout = self.deadline.map_or(self.mode.timeout(), left);
+        let timeout = timeout.max(Duration::from_millis(1));
+        let set = self.socket.set_read_timeout(Some(timeout));
+        let replies = set.and_then(|()| self.client.pipeline(commands));
+        replies.map_err(|error| self.lost(&error))
+    }
+
+    /// Returns the reply to a command. Fails if it is an error.
+    pub(super) fn call(&mut self, command: &[impl AsRef<[u8]>]) -> Result<Reply, Failure> {
+        match self.pipeline(&[command])?.pop().unwrap_or(Reply::Null) {
+            Reply::Error(text) => {
+                let temporary =
+                    unavailable(&self.host, &text).filter(|_| self.mode == Mode::Follow);
+                Err(temporary.unwrap_or_else(|| rejection(&self.host, &text)))
+            }
             reply => Ok(reply),
         }
     }
 
-    /// Sends commands as one pipeline and returns their replies.
-    fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>, Failure> {
-        let replies = self.client.pipeline(commands);
-        replies.map_err(|error| self.lost(describe_error(&error)))
+    /// Sends a command without waiting for its reply, and ignores a failure.
+    pub(super) fn send_only(&mut self, command: Vec<Bytes>) {
+        let _ = self.client.send(&encode(&[command]));
     }
 
-    fn lost(&self, cause: impl std::fmt::Display) -> Failure {
-        let host = &self.host;
+    /// Returns the failure for a connection that cannot be used any longer.
+    pub(super) fn lost(&self, error: &io::Error) -> Failure {
+        if self.mode == Mode::Follow {
+            return disconnected(&self.host, error);
+        }
+        let (host, cause) = (&self.host, describe_error(error));
         let text = format!("lost the connection to the Redis server at {host}: {cause}");
         Failure::new(Kind::Unreachable, "connection", text)
     }
-
-    /// Runs the first two reads of each key, each in one pipeline. They suffice for a small hash and
-    /// its field TTLs. Returns each key's replies with their times.
-    fn prefetch(
-        &mut self,
-        keys: &[(Bytes, Type, Option<u64>)],
-    ) -> Result<Vec<Vec<(Reply, u64)>>, Failure> {
-        let begin = |kind: &Type| KeyReader::begin(*kind, false);
-        let firsts = keys.iter();
-        let firsts = firsts.map(|(key, kind, _)| begin(kind).command(key, ELEMENTS_PER_READ));
-        let (firsts, first_ms) = (self.pipeline(&Vec::from_iter(firsts))?, now_ms());
-        let (mut replies, mut continued, mut seconds) = (Vec::new(), Vec::new(), Vec::new());
-        for ((key, kind, _), first) in keys.iter().zip(firsts) {
-            if let Ok((_, Some(next))) = begin(kind).take(&first, ELEMENTS_PER_READ, first_ms) {
-                continued.push(replies.len());
-                seconds.push(next.command(key, ELEMENTS_PER_READ));
-            }
-            replies.push(vec![(first, first_ms)]);
-        }
-        let (seconds, second_ms) = (self.pipeline(&seconds)?, now_ms());
-        for (at, second) in continued.into_iter().zip(seconds) {
-            replies[at].push((second, second_ms));
-        }
-        Ok(replies)
-    }
-
-    /// Reads the rest of a key, after its prefetched replies, and sends all its chunks.
-    fn send_key(
-        &mut self,
-        (key, kind, ends_ms): (&Bytes, Type, Option<u64>),
-        prefetched: Vec<(Reply, u64)>,
-        to: &mut Destination,
-    ) -> Result<Result<(), ReadError>, Failure> {
-        let mut record = Record {
-            key: key.clone(),
-            content: Content::Nothing,
-            ends_ms,
-            continues: false,
-        };
-        let (mut reading, mut prefetched) = (KeyReader::begin(kind, false), prefetched.into_iter());
-        loop {
-            let (reply, reply_ms) = match prefetched.next() {
-                Some(reply) => reply,
-                None => {
-                    let command = reading.command(key, ELEMENTS_PER_READ);
-                    let reply = self.pipeline(&[command])?.pop();
-                    (reply.unwrap_or(Reply::Null), now_ms())
-                }
-            };
-            let (content, next) = match reading.take(&reply, ELEMENTS_PER_READ, reply_ms) {
-                Ok(piece) => piece,
-                Err(stop) => return Ok(Err(stop)),
-            };
-            match record.content {
-                Content::Nothing => record.content = content,
-                _ => record.content.append(content),
-            }
-            let is_last = next.is_none();
-            if is_last || record.content.bytes() >= MAX_CHUNK_BYTES {
-                let behind = Record {
-                    key: key.clone(),
-                    content: Content::Nothing,
-                    ends_ms,
-                    continues: true,
-                };
-                to.push(std::mem::replace(&mut record, behind))?;
-            }
-            match next {
-                None => return Ok(Ok(())),
-                Some(next) => reading = next,
-            }
-        }
-    }
-}
-
-fn command(name: &'static str, key: &Bytes) -> Vec<Bytes> {
-    vec![Bytes::from_static(name.as_bytes()), key.clone()]
-}
-
-/// Sends all keys of the selected database.
-pub(super) fn read(
-    redis: &mut Redis,
-    to: &mut Destination,
-    progress: &mut Progress,
-) -> Result<(), Failure> {
-    let mut cursor = "0".to_owned();
-    loop {
-        let page = redis.call(&["SCAN", &cursor, "COUNT", &SCAN_COUNT.to_string()])?;
-        let (next, keys) = match &page {
-            Reply::Array(page) => match &page[..] {
-                [next, Reply::Array(keys)] => (text(next), keys),
-                _ => return Err(redis.lost("unexpected reply to SCAN")),
-            },
-            _ => return Err(redis.lost("unexpected reply to SCAN")),
-        };
-        let keys: Vec<Bytes> = keys.iter().filter_map(text).collect();
-        // Bound memory use, however many keys SCAN returns.
-        for keys in keys.chunks(32) {
-            read_keys(redis, keys, to)?;
-            progress.at(to.sent().keys, to.sent().bytes);
-        }
-        cursor = String::from_utf8_lossy(&next.unwrap_or_default()).into_owned();
-        if cursor == "0" || cursor.is_empty() {
-            return Ok(());
-        }
-    }
-}
-
-fn read_keys(redis: &mut Redis, keys: &[Bytes], to: &mut Destination) -> Result<(), Failure> {
-    let mut left: Vec<Bytes> = keys.to_vec();
-    for _ in 0..MAX_ATTEMPTS {
-        let probes = left
-            .iter()
-            .flat_map(|key| [command("TYPE", key), command("PTTL", key)]);
-        let probes: Vec<_> = probes.collect();
-        let (replies, now_ms) = (redis.pipeline(&probes)?, now_ms());
-        let mut typed_keys = Vec::new();
-        for (key, replies) in left.drain(..).zip(replies.chunks(2)) {
-            let ends_ms = match replies.get(1) {
-                Some(Reply::Integer(left_ms @ 0..)) => Some(now_ms + left_ms.unsigned_abs()),
-                _ => None,
-            };
-            if let Reply::Error(text) = &replies[0] {
-                let failure = rejection(&redis.host, text);
-                return Err(failure.about(&format!("key '{}'", key.escape_ascii()), None));
-            }
-            match Type::of(&replies[0]) {
-                Some(kind) => typed_keys.push((key, kind, ends_ms)),
-                None if text(&replies[0]).is_some_and(|it| it == "none") => {}
-                None => to.skip(&key, &text(&replies[0]).unwrap_or_default()),
-            }
-        }
-        let replies = redis.prefetch(&typed_keys)?;
-        for ((key, kind, ends_ms), prefetched) in typed_keys.into_iter().zip(replies) {
-            match redis.send_key((&key, kind, ends_ms), prefetched, to)? {
-                Ok(()) => {}
-                Err(ReadError::Changed) => left.push(key),
-                Err(ReadError::Refused(text)) => {
-                    let text = format!(
-                        "the Redis server at {} failed to read key '{}': {text}",
-                        redis.host,
-                        key.escape_ascii()
-                    );
-                    return Err(Failure::new(Kind::Refused, "redis", text));
-                }
-            }
-        }
-        if left.is_empty() {
-            return Ok(());
-        }
-    }
-    let text = format!(
-        "key '{}' kept changing its type during the import",
-        left[0].escape_ascii()
-    );
-    Err(Failure::new(Kind::Refused, "redis", text))
 }
 
 #[cfg(test)]

@@ -1,25 +1,28 @@
 //! The command `rkv import --redis`: chooses the databases and their keyspaces, and reports all
 //! that does not arrive.
+//!
+//! - [`keys`]: reads the keys of one database
+//! - [`destination`]: sends them to its keyspace
+
+mod destination;
+mod keys;
 
 use bytes::Bytes;
 use rkv_api::databases::Databases;
-use rkv_api::records::by_command::text;
-use rkv_api::records::{Content, Record};
 use rkv_rdb::Limits;
 use rkv_rdb::payload::restore_functions;
+use rkv_records::commands::text;
 use rkv_ring::keyspace::DEFAULT_NAME;
-use rkv_tls::client::Files;
 use serde_json::json;
 
-use super::redis::{self, Address, Redis};
+use super::describe;
+use super::redis::{Endpoint, Redis};
 use super::sender::{ImportTotals, Sender};
-use super::{clamp, describe, printable};
-use crate::api::Node;
-use crate::api::{databases, libraries};
-use crate::export::Progress;
+use crate::api::{Node, databases, libraries};
 use crate::failure::{Failure, Kind};
-use crate::output::Output;
+use crate::output::progress::Progress;
 use crate::{Global, Outcome};
+use destination::Destination;
 
 /// The databases to import with their keyspaces, and those that are left out.
 #[derive(Debug, Default, PartialEq)]
@@ -96,7 +99,7 @@ struct Import<'a> {
 /// `rkv import --redis URL`
 pub(super) fn import(
     global: &Global,
-    source: (&Address, &Files),
+    source: &Endpoint,
     keyspace: Option<&str>,
     skip_unsupported: bool,
 ) -> Result<Outcome, Failure> {
@@ -104,19 +107,23 @@ pub(super) fn import(
     let prepared = Import::prepare(global, &node, source, keyspace, skip_unsupported);
     prepared
         .map_err(Failure::nothing_written)?
-        .run(source.0.database.into())
+        .run(source.address.database.into())
 }
 
 impl<'a> Import<'a> {
     fn prepare(
         global: &'a Global,
         node: &'a Node,
-        (address, files): (&Address, &Files),
+        endpoint: &Endpoint,
         keyspace: Option<&str>,
         skip_unsupported: bool,
     ) -> Result<Import<'a>, Failure> {
         node.check_reachable()?;
-        let (mut source, output) = (Redis::connect(address, files)?, global.output());
+        let (mut source, output) = (Redis::connect(endpoint)?, global.output());
+        let address = &endpoint.address;
+        if address.database != 0 {
+            source.call(&["SELECT", &address.database.to_string()])?;
+        }
         // Fails if the server demands a password.
         source.call(&["SCAN", "0", "COUNT", "1"])?;
         let node_databases = databases::fetch_if_listed(node)?;
@@ -242,7 +249,7 @@ impl<'a> Import<'a> {
                 last_reduced: None,
             };
             let mut progress = Progress::of(self.global, format!("imported into {keyspace}"));
-            redis::read(&mut self.source, &mut to, &mut progress).map_err(partly)?;
+            keys::read(&mut self.source, &mut to, &mut progress).map_err(partly)?;
             let sent = to.sender.finish().map_err(partly)?;
             (total.keys, total.expired) = (total.keys + sent.keys, total.expired + sent.expired);
             total.evicted += sent.evicted;
@@ -272,92 +279,6 @@ impl<'a> Import<'a> {
             .output()
             .result(&document.to_string(), || text)?;
         Ok(Outcome::Done)
-    }
-}
-
-/// Sends the records of one database, in a form that the cluster accepts.
-pub(super) struct Destination<'a> {
-    sender: Sender<'a>,
-    output: Output,
-    database: u64,
-    /// The node's `limits.value_bytes`.
-    value_bytes: usize,
-    /// The number of keys of unsupported types.
-    skipped: u64,
-    /// The number of keys that have lost state, and the last of them.
-    reduced: u64,
-    last_reduced: Option<Bytes>,
-}
-
-impl Destination<'_> {
-    pub(super) fn sent(&self) -> ImportTotals {
-        self.sender.sent()
-    }
-
-    /// Reports a key whose type, as TYPE names it, is not supported.
-    pub(super) fn skip(&mut self, key: &[u8], kind: &[u8]) {
-        self.skipped += 1;
-        self.warn(
-            key,
-            &format!("skipped, because type {} is not supported", printable(kind)),
-        );
-    }
-
-    fn warn(&self, key: &[u8], text: &str) {
-        let (key, database) = (printable(key), self.database);
-        self.output
-            .warn(&format!("key '{key}' of database {database}: {text}"));
-    }
-
-    /// Sends a record of any size.
-    pub(super) fn push(&mut self, mut record: Record) -> Result<(), Failure> {
-        let has_details = matches!(
-            record.content,
-            Content::Stream(_) | Content::ExpiringHash(_)
-        );
-        let loss = match has_details && !self.sender.accepts_stream_details() {
-            true => remove_details(&mut record.content),
-            false => clamp::content(&mut record.content),
-        };
-        if let Some(loss) = loss
-            && self.last_reduced.replace(record.key.clone()).as_ref() != Some(&record.key)
-        {
-            self.reduced += 1;
-            self.warn(&record.key, loss);
-        }
-        while let Content::String(rest) = &mut record.content
-            && rest.len() > self.value_bytes
-        {
-            let content = Content::String(rest.split_to(self.value_bytes));
-            let key = record.key.clone();
-            self.sender.push_record(&Record {
-                key,
-                content,
-                ..record
-            })?;
-            record.continues = true;
-        }
-        let mut pieces = record.in_pieces();
-        pieces.try_for_each(|piece| self.sender.push_record(&piece))
-    }
-}
-
-/// Removes the state that a cluster before ring version 9 cannot store, and describes it.
-fn remove_details(content: &mut Content) -> Option<&'static str> {
-    match content {
-        Content::ExpiringHash(fields) => {
-            *content = Content::Hash(fields.drain(..).map(|it| (it.name, it.value)).collect());
-            Some("its field TTLs are dropped, because the cluster has not been upgraded")
-        }
-        Content::Stream(stream) => {
-            let complete = stream.clone();
-            stream.remove_details();
-            (*stream != complete).then_some(
-                "its counters, idle consumers and delivery times are dropped, because the cluster \
-                 has not been upgraded",
-            )
-        }
-        _ => None,
     }
 }
 

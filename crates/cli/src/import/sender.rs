@@ -10,22 +10,20 @@ use std::time::{Duration, Instant};
 
 use memchr::memmem::Finder;
 use rkv_api::documents::Imported;
-use rkv_api::records::{Content, Record, WITH_STREAM_DETAILS, json};
+use rkv_records::{Content, Record, WITH_STREAM_DETAILS, json};
 use serde::Deserialize;
 
 use super::chunked_key::{ChunkedKey, Loss};
-use super::{now_ms, printable};
 use crate::api::Node;
-use crate::export::is_transient;
+use crate::api::retry::{RETRY_DELAY, RETRY_TIMEOUT, is_transient};
 use crate::failure::{Failure, Kind};
+use crate::now_ms;
+use crate::output::printable;
 
 /// Maximum size of a batch. A single line may exceed it.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Timeout for one batch.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a batch is retried before the import fails.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Totals of an import.
 #[derive(Debug, Clone, Copy, Default)]

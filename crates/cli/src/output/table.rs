@@ -5,13 +5,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use rkv_ring::handoff::PAUSED;
-
-use crate::admin::status::wrapped;
 use rkv_api::documents::{
     CanStop, Change, ClusterStatus, HandoffSetting, KeyLocation, Keyspace, Member, Plan,
     PlannedTransfer, Replica, RingTable, Shard, Transfer,
 };
+use rkv_ring::handoff::PAUSED;
 
 /// The width of every table, in columns.
 pub(crate) const WIDTH: usize = 79;
@@ -32,6 +30,26 @@ pub(crate) fn title(text: &str) -> String {
 
 pub(crate) fn rule() -> String {
     format!("{}\n", "-".repeat(WIDTH))
+}
+
+/// Wraps `words` at [`WIDTH`]. The first line is prefixed with `first`, the others with `next`.
+pub(crate) fn wrapped(first: &str, next: &str, words: &str) -> String {
+    let mut text = String::new();
+    let mut line = first.to_owned();
+    let mut is_empty = true;
+    for word in words.split_whitespace() {
+        let length = line.chars().count() + usize::from(!is_empty) + word.chars().count();
+        if !is_empty && length > WIDTH {
+            let _ = writeln!(text, "{line}");
+            (line, is_empty) = (next.to_owned(), true);
+        }
+        if !is_empty {
+            line.push(' ');
+        }
+        line += word;
+        is_empty = false;
+    }
+    text + &line + "\n"
 }
 
 /// Rounds to one decimal, with halves rounded up as in Riak's console: 31.25 becomes 31.3.

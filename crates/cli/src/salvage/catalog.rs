@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rkv_api::records::service::NAME_PREFIX;
 use rkv_groups::salvage::{Origin, SalvagedKeyspace};
 use rkv_kv::replica::KV;
 use rkv_messages::message::ServiceId;
+use rkv_records::service::NAME_PREFIX;
 use rkv_ring::keyspace::{DEFAULT_KEYSPACE, DEFAULT_NAME, Keyspace, Properties, Rule};
 use rkv_server::Services;
 use rkv_server::salvage::DataDir;

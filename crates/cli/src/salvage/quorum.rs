@@ -1,11 +1,11 @@
 //! Converts the entries of quorum keyspaces and services to records.
 
-use rkv_api::records::{Content, key_at, service};
 use rkv_groups::machine::guarded;
 use rkv_kv::collections::salvage::{KeyPages, Page, restore_heads};
 use rkv_kv::keyspace::StringMode;
 use rkv_kv::replica::KV;
 use rkv_quorum::object::Object;
+use rkv_records::{Content, key_at, service};
 use rkv_ring::keyspace::Rule;
 use rkv_ring::slot::SLOTS;
 use rkv_ring::{Partition, Slot};

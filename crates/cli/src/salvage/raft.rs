@@ -1,9 +1,11 @@
 //! Converts the keys of Raft keyspaces and machines to records.
 
 use bytes::Bytes;
-use rkv_api::records::by_command::{KeyReader, Kind};
-use rkv_api::records::{Content, MAX_CHUNK_BYTES, Stream, key_at};
 use rkv_groups::salvage::{SalvagedKeyspace, SalvagedShard};
+use rkv_records::commands::{KeyReader, Kind};
+use rkv_records::{
+    Content, KeyExport, MAX_CHUNK_BYTES, Paging, Record, Stream, key_at, parse_stream_id,
+};
 use rkv_resp::Reply;
 use rkv_types::stored_key::StoredKey;
 
@@ -14,6 +16,14 @@ use crate::failure::Failure;
 
 /// Maximum number of elements in one read of a collection.
 const MAX_PAGE_ELEMENTS: usize = 2_048;
+const PAGING: Paging = Paging {
+    first_count: 16,
+    next_count: |count, bytes| match bytes > MAX_CHUNK_BYTES {
+        true => (count / 2).max(1),
+        false => (count * 2).min(MAX_PAGE_ELEMENTS),
+    },
+    chunk_bytes: MAX_CHUNK_BYTES,
+};
 
 pub(super) fn export(
     input: &Input<'_>,
@@ -80,48 +90,29 @@ impl Reader<'_> {
             Some(Reply::Integer(ms)) => u64::try_from(ms).ok(),
             _ => return Ok(false),
         };
-        let mut next = Some(match kind {
-            Kind::String => KeyReader::chunked_string(MAX_CHUNK_BYTES),
-            _ => KeyReader::begin(kind, true),
-        });
-        let (mut pending, mut count) = (None::<Content>, 16);
+        let reader = KeyReader::in_keyspace(kind, MAX_CHUNK_BYTES);
+        let mut export = KeyExport::new(self.key.clone(), reader, ends_ms, PAGING);
         let mut stream = StreamBounds::default();
-        let mut is_whole = true;
-        while let Some(reader) = next.take() {
-            let reply = self
-                .shard
-                .read(&reader.command(&self.key, count), self.now_ms);
-            let page = reply.ok();
-            let page = page.and_then(|it| reader.clone().take(&it, count, self.now_ms).ok());
-            let Some((mut content, rest)) = page else {
-                // The elements may be too large for one reply.
-                (next, is_whole) = ((count > 1).then_some(reader), count > 1);
-                count = 1;
-                continue;
+        let mut write = |chunk: Option<Record>| {
+            let may_be_empty = matches!(kind, Kind::String | Kind::Stream);
+            let Some(mut chunk) = chunk.filter(|it| may_be_empty || it.content.bytes() > 0) else {
+                return Ok(());
             };
-            count = match content.bytes() > MAX_CHUNK_BYTES {
-                true => (count / 2).max(1),
-                false => (count * 2).min(MAX_PAGE_ELEMENTS),
-            };
-            if let Content::Stream(chunk) = &mut content {
+            if let Content::Stream(chunk) = &mut chunk.content {
                 stream.make_consistent(chunk);
             }
-            match &mut pending {
-                Some(chunk) if kind != Kind::String && chunk.bytes() < MAX_CHUNK_BYTES => {
-                    chunk.append(content);
-                }
-                _ => {
-                    let full = pending.replace(content);
-                    full.map_or(Ok(()), |full| tally.chunk(&self.key, full, ends_ms))?;
-                }
+            tally.chunk(&self.key, chunk.content, ends_ms)
+        };
+        while let Some(command) = export.command() {
+            let reply = self.shard.read(&command, self.now_ms).ok();
+            match reply.and_then(|it| export.accept(&it, self.now_ms).ok()) {
+                Some(chunk) => write(chunk)?,
+                // The elements may be too large for one reply.
+                None if export.shrink_page() => {}
+                None => return write(export.abandon()).map(|()| false),
             }
-            next = rest;
         }
-        let may_be_empty = matches!(kind, Kind::String | Kind::Stream);
-        match pending.filter(|chunk| may_be_empty || chunk.bytes() > 0) {
-            Some(chunk) => tally.chunk(&self.key, chunk, ends_ms).map(|()| is_whole),
-            None => Ok(is_whole),
-        }
+        Ok(true)
     }
 }
 
@@ -133,11 +124,6 @@ struct StreamBounds {
     last_id: Option<Bytes>,
 }
 
-fn parse_id(id: &[u8]) -> Option<(u64, u64)> {
-    let (ms, sequence) = str::from_utf8(id).ok()?.split_once('-')?;
-    Some((ms.parse().ok()?, sequence.parse().ok()?))
-}
-
 impl StreamBounds {
     fn make_consistent(&mut self, chunk: &mut Stream) {
         self.entries += chunk.entries.len() as u64;
@@ -145,7 +131,7 @@ impl StreamBounds {
             self.last_id = Some(id.clone());
         }
         if let (Some(last), Some(last_id)) = (&mut chunk.last, &self.last_id)
-            && parse_id(last) < parse_id(last_id)
+            && parse_stream_id(last) < parse_stream_id(last_id)
         {
             last.clone_from(last_id);
         }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use rkv_api::records::{Content, Record};
+use rkv_records::{Content, Record};
 use rkv_ring::slot::SLOTS;
 use rkv_server::permissions;
 use rkv_server::salvage::DataDir;
@@ -18,8 +18,8 @@ use serde_json::json;
 
 use super::failed;
 use crate::backup::offline::{Description, RecordSink};
-use crate::export::Progress;
 use crate::failure::Failure;
+use crate::output::progress::Progress;
 
 /// The file in the backup that has the report.
 const REPORT_FILE: &str = "salvage.json";

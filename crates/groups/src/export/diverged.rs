@@ -5,15 +5,14 @@
 //! will never have. When that side learns of the new generation, its replicas are exported and then
 //! deleted.
 
-use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
-use rkv_api::records::by_command::{KeyReader, Kind, writes};
-use rkv_api::records::{MAX_CHUNK_BYTES, Record};
 use rkv_raft::GroupId;
+use rkv_records::commands::{KeyReader, Kind, PipeWriter};
+use rkv_records::{Content, KeyExport, MAX_CHUNK_BYTES, Paging, Record};
 use rkv_resp::{Protocol, Reply, ReplyLimits, ReplyParser};
 use rkv_storage::Store;
 use rkv_types::key_layout::key_of;
@@ -27,6 +26,15 @@ use crate::store::prefix_map::PrefixMap;
 
 /// Maximum number of elements that are read from a collection at a time.
 const MAX_PAGE_ELEMENTS: usize = 256;
+/// Pages grow from one element towards the size of a chunk.
+const PAGING: Paging = Paging {
+    first_count: 1,
+    next_count: |count, bytes| {
+        let fitting = count * MAX_CHUNK_BYTES / bytes.max(1);
+        fitting.clamp(1, (2 * count).min(MAX_PAGE_ELEMENTS))
+    },
+    chunk_bytes: 0,
+};
 
 /// A callback that stores a [`DivergedExport`] where operators can find it.
 pub type ExportSink = Arc<dyn Fn(DivergedExport) + Send + Sync>;
@@ -56,54 +64,6 @@ fn unreadable(error: impl std::fmt::Display) -> io::Error {
     io::Error::other(error.to_string())
 }
 
-/// Writes a command in RESP.
-fn put(out: &mut dyn Write, args: &[impl AsRef<[u8]>]) -> io::Result<()> {
-    write!(out, "*{}\r\n", args.len())?;
-    for arg in args.iter().map(AsRef::as_ref) {
-        write!(out, "${}\r\n", arg.len())?;
-        out.write_all(arg)?;
-        out.write_all(b"\r\n")?;
-    }
-    Ok(())
-}
-
-/// Writes a command of a restore in the form that a Redis client can send. `created_groups` has the
-/// consumer groups of the key so far.
-fn put_public(
-    out: &mut dyn Write,
-    command: &[Bytes],
-    created_groups: &mut BTreeSet<Bytes>,
-) -> io::Result<()> {
-    match command {
-        // The current generation may have added elements to the key.
-        [name, _] if name == "DEL" => Ok(()),
-        // Each chunk of a group creates it, and redis-cli would report an error.
-        [name, verb, _, group, ..]
-            if name == "XGROUP"
-                && verb == "CREATE"
-                && command.last().is_some_and(|it| it != "MKSTREAM")
-                && !created_groups.insert(group.clone()) =>
-        {
-            Ok(())
-        }
-        [name, key, group, consumers @ ..] if name == "RKV.CONSUMERS" => {
-            consumers.chunks_exact(3).try_for_each(|consumer| {
-                let args: [&[u8]; 5] = [b"XGROUP", b"CREATECONSUMER", key, group, &consumer[0]];
-                put(out, &args)
-            })
-        }
-        [name, key, group, pending @ ..] if name == "RKV.PENDING" => {
-            let (pending, _) = pending.as_chunks();
-            pending.iter().try_for_each(|[id, consumer, ms, count]| {
-                let claim: [&[u8]; 6] = [b"XCLAIM", key, group, consumer, b"0", id];
-                let how: [&[u8]; 6] = [b"TIME", ms, b"RETRYCOUNT", count, b"FORCE", b"JUSTID"];
-                put(out, &[claim, how].concat())
-            })
-        }
-        _ => put(out, command),
-    }
-}
-
 impl DivergedExport {
     /// Returns whether the data is state machine state, which Redis clients cannot write.
     pub fn is_machine(&self) -> bool {
@@ -116,9 +76,8 @@ impl DivergedExport {
     }
 
     /// Writes commands that recreate the keys, in the format of `redis-cli --pipe`, and returns the
-    /// number of keys. As in a rewritten append-only file of Redis, a stream loses the idle times
-    /// of its consumers and the pending entries that were deleted. State machine states are
-    /// exported in serialized form, as string values.
+    /// number of keys. See [`PipeWriter`] for the state of a stream that they cannot restore. State
+    /// machine states are exported in serialized form, as string values.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<u64> {
         self.held.write(out)
     }
@@ -126,23 +85,24 @@ impl DivergedExport {
 
 impl ReplicaData {
     fn write(&self, out: &mut dyn Write) -> io::Result<u64> {
+        let mut pipe = PipeWriter::new(out);
         if let Some((name, state)) = &self.one {
             // An error would be retried forever, and the replica would never be replaced.
             let Ok(state) = state.serialize() else {
                 return Ok(0);
             };
-            put(out, &["SET".into(), name.clone(), state])?;
+            pipe.write(Record::new(name.clone(), Content::String(state), None))?;
             return Ok(1);
         }
-        let (place, mut slot, mut keys) = (KeyPrefix::default(), 0, 0);
+        let (prefix, mut slot, mut keys) = (KeyPrefix::default(), 0, 0);
         let stored = self.stored();
-        while let Some(next) = stored.next_slot(place, slot).map_err(unreadable)? {
-            let (from, to) = place.heads(next, 0);
+        while let Some(next) = stored.next_slot(prefix, slot).map_err(unreadable)? {
+            let (from, to) = prefix.heads(next, 0);
             for (head, value) in stored.range(&from, &to, usize::MAX).map_err(unreadable)? {
                 let (key, _) = key_of(&head);
                 match self.is_machine {
-                    true => put(out, &["SET".into(), key, value])?,
-                    false => self.write_key(out, key)?,
+                    true => pipe.write(Record::new(key, Content::String(value), None))?,
+                    false => self.write_key(&mut pipe, key)?,
                 }
                 keys += 1;
             }
@@ -156,7 +116,7 @@ impl ReplicaData {
     }
 
     /// Evaluates a read. Fails if the reply is an error.
-    fn ask(&self, args: Vec<Bytes>) -> io::Result<Reply> {
+    fn read(&self, args: Vec<Bytes>) -> io::Result<Reply> {
         let request = Request {
             protocol: Protocol::Resp2,
             commands: vec![args],
@@ -174,44 +134,23 @@ impl ReplicaData {
         }
     }
 
-    fn write_key(&self, out: &mut dyn Write, key: Bytes) -> io::Result<()> {
-        let mut reader = match Kind::of(&self.ask(vec!["TYPE".into(), key.clone()])?) {
-            Some(Kind::String) => KeyReader::chunked_string(self.setting.limits.value_bytes),
-            Some(kind) => KeyReader::begin(kind, true),
+    fn write_key(&self, pipe: &mut PipeWriter<'_>, key: Bytes) -> io::Result<()> {
+        let Some(kind) = Kind::of(&self.read(vec!["TYPE".into(), key.clone()])?) else {
             // The key has expired.
-            None => return Ok(()),
+            return Ok(());
         };
-        let (mut count, mut continues, mut created_groups) = (1, false, BTreeSet::new());
-        loop {
-            let reply = self.ask(reader.command(&key, count))?;
-            let read = reader.take(&reply, count, self.setting.now_ms);
-            let (content, next) = read.map_err(|error| unreadable(format!("{error:?}")))?;
-            count = next_count(count, content.bytes());
-            let record = Record {
-                key: key.clone(),
-                content,
-                ends_ms: None,
-                continues: std::mem::replace(&mut continues, true),
-            };
-            for command in record.in_pieces().flat_map(|piece| writes(&piece)) {
-                put_public(out, &command, &mut created_groups)?;
-            }
-            match next {
-                Some(next) => reader = next,
-                None => break,
+        let ends_ms = match self.read(vec!["PEXPIRETIME".into(), key.clone()])? {
+            Reply::Integer(ms @ 1..) => Some(ms.unsigned_abs()),
+            _ => None,
+        };
+        let reader = KeyReader::in_keyspace(kind, self.setting.limits.value_bytes);
+        let mut export = KeyExport::new(key, reader, ends_ms, PAGING);
+        while let Some(command) = export.command() {
+            let chunk = export.accept(&self.read(command)?, self.setting.now_ms);
+            if let Some(chunk) = chunk.map_err(|error| unreadable(format!("{error:?}")))? {
+                pipe.write(chunk)?;
             }
         }
-        match self.ask(vec!["PEXPIRETIME".into(), key.clone()])? {
-            Reply::Integer(ms) if ms > 0 => {
-                put(out, &["PEXPIREAT".into(), key, ms.to_string().into()])
-            }
-            _ => Ok(()),
-        }
+        pipe.end_key()
     }
-}
-
-/// Returns how many elements to read after a page of `count` elements that took `bytes`.
-fn next_count(count: usize, bytes: usize) -> usize {
-    let fitting = count * MAX_CHUNK_BYTES / bytes.max(1);
-    fitting.clamp(1, (2 * count).min(MAX_PAGE_ELEMENTS))
 }

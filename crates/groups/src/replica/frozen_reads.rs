@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_api::records::MAX_STATE_BYTES;
 use rkv_messages::groups::GroupReply;
 use rkv_raft::RequestId;
+use rkv_records::MAX_STATE_BYTES;
 use rkv_types::{BlockCache, Write};
 
 use super::leader::LeaderRequest;

@@ -18,7 +18,7 @@ use crate::keyspaces::apply_change;
 use crate::records::Dataset;
 use crate::records::keyspace::{Keyspace, RecordError};
 use crate::records::user_state::UserState;
-use rkv_api::records::{MAX_CHUNK_BYTES, MAX_STATE_BYTES, Record, RequiredLimits};
+use rkv_records::{MAX_CHUNK_BYTES, MAX_STATE_BYTES, Record, RequiredLimits};
 
 /// Query parameters of an import.
 #[derive(Debug, Deserialize)]

@@ -6,14 +6,15 @@
 //!
 //! Both channels are bounded, so a slow client slows the snapshot down.
 
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rkv_api::rdb::Assembler;
 use rkv_rdb::{Dialect, FileWriter};
+use rkv_records::rdb::Assembler;
 use rkv_redis::{RdbContents, RedisData};
 use rkv_ring::keyspace::is_created_on_first_use;
 use tokio::sync::mpsc;
@@ -138,7 +139,8 @@ impl Export<'_> {
     ) -> Result<(), ApiError> {
         self.has_started = true;
         let numbers = Vec::from_iter(self.databases.iter().map(|(number, _)| *number));
-        let assembler = Assembler::new(self.spool_dir.to_owned());
+        let spool_dir = self.spool_dir.to_owned();
+        let assembler = Assembler::new(move || tempfile::tempfile_in(&spool_dir));
         let out = BufWriter::with_capacity(CHUNK_BYTES, ChunkSender(self.to.clone()));
         let write = move || write_file(&libraries, &numbers, pages, assembler, out);
         let result = tokio::task::spawn_blocking(write).await;
@@ -154,7 +156,7 @@ fn write_file(
     libraries: &[Bytes],
     mut databases: &[u64],
     mut pages: mpsc::Receiver<Bytes>,
-    mut assembler: Assembler,
+    mut assembler: Assembler<File>,
     out: impl Write,
 ) -> io::Result<()> {
     // This is the format of the Redis version that the node reports.

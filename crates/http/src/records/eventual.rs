@@ -12,12 +12,12 @@ use futures::future::try_join_all;
 use rkv_kv::collections::{Change, Changed, ElementSelection, KeyRead, KeyType, Sibling};
 use rkv_kv::scan::Page;
 use rkv_kv::{ExpiryChange, ExpiryCondition, Keyspace, KvError, NodeCore, StringMode, Write};
-use rkv_quorum::object::{Collection, CollectionVersion};
+use rkv_quorum::object::CollectionVersion;
 use rkv_quorum::policy::{GetOptions, PutOptions};
 
 use super::keyspace::{Piece, RecordError, Rest, await_callback};
-use rkv_api::records::{Content, MAX_CHUNK_BYTES, Record};
 use rkv_kv::collections::{score_bytes, score_of};
+use rkv_records::{Content, MAX_CHUNK_BYTES, Record};
 
 /// Maximum attempts to read a key whose type keeps changing.
 const MAX_READ_ATTEMPTS: usize = 8;
@@ -70,7 +70,7 @@ impl Eventual {
             let (version, wall_ms) = (object.version(), self.node_core.wall_ms());
             if let Some(value) = object.read(wall_ms) {
                 let content = self.with_siblings(key, value.clone()).await?;
-                return Ok(Some(piece(key, content, version.ends_ms(), None)));
+                return Ok(Some(Piece::new(key, content, version.ends_ms(), None)));
             }
             let Some(collection_version) = version.collection_at(wall_ms) else {
                 return Ok(None);
@@ -93,9 +93,11 @@ impl Eventual {
             match key_read.what {
                 KeyType::Nothing => return Ok(None),
                 KeyType::Collection(collection) => {
-                    let (ends_ms, content) =
-                        (key_read.ends_ms(), content_of(collection, key_read.parts));
-                    return Ok(Some(piece(key, content, ends_ms, None)));
+                    let (ends_ms, content) = (
+                        key_read.ends_ms(),
+                        Content::from_elements(collection, key_read.parts, score_of),
+                    );
+                    return Ok(Some(Piece::new(key, content, ends_ms, None)));
                 }
                 KeyType::String => {}
             }
@@ -152,14 +154,14 @@ impl Eventual {
             from,
             max_elements,
         } = next;
-        let collection = collection_version.collection;
+        let collection = collection_version.of;
         let key_read = self
             .parts(
                 key,
                 ElementSelection::Page {
-                    collection,
+                    of: collection,
                     from,
-                    max_elements,
+                    most: max_elements,
                 },
             )
             .await?;
@@ -169,7 +171,7 @@ impl Eventual {
             return Ok(None);
         }
         let (ends_ms, from) = (key_read.ends_ms(), key_read.next);
-        let content = content_of(collection, key_read.parts);
+        let content = Content::from_elements(collection, key_read.parts, score_of);
         let max_elements = match content.bytes() {
             bytes if bytes > MAX_CHUNK_BYTES => (max_elements / 2).max(1),
             bytes if bytes < MAX_CHUNK_BYTES / 4 => (max_elements * 2).min(4_096),
@@ -182,7 +184,7 @@ impl Eventual {
                 max_elements,
             })
         });
-        Ok(Some(piece(key, content, ends_ms, rest)))
+        Ok(Some(Piece::new(key, content, ends_ms, rest)))
     }
 
     /// Writes records, preserving their order per key. An error has the index of the first failed
@@ -257,7 +259,11 @@ impl Eventual {
             ends_ms,
             continues,
         } = record;
-        let (collection, parts) = match content {
+        let (name, has_field_ttls) = (
+            &self.keyspace.name,
+            matches!(content, Content::ExpiringHash(_)),
+        );
+        let elements = match content {
             Content::Nothing => return self.put(&key, Write::Delete).await,
             Content::String(_) if continues => {
                 let text = "a string longer than limits.value_bytes requires a strong keyspace";
@@ -270,28 +276,16 @@ impl Eventual {
             Content::Siblings(values) => {
                 return self.put_siblings(&key, (values, continues), ends_ms).await;
             }
-            Content::Hash(all) => (Collection::Hash, all),
-            Content::ExpiringHash(_) => {
-                let name = &self.keyspace.name;
-                let text = format!("field TTLs need a strong keyspace, and {name} is not one");
-                return Err(RecordError::Refused(text));
-            }
-            Content::Set(all) => {
-                let parts = all.into_iter().map(|member| (member, Bytes::new()));
-                (Collection::Set, parts.collect())
-            }
-            Content::SortedSet(all) => {
-                let parts = all
-                    .into_iter()
-                    .map(|(member, score)| (member, score_bytes(score)));
-                (Collection::SortedSet, parts.collect())
-            }
-            Content::List(_) | Content::Stream(_) => {
-                let name = &self.keyspace.name;
-                let text =
-                    format!("lists and streams need a strong keyspace, and {name} is not one");
-                return Err(RecordError::Refused(text));
-            }
+            collection => collection.into_elements(score_bytes),
+        };
+        let Some((collection, parts)) = elements else {
+            let feature = if has_field_ttls {
+                "field TTLs"
+            } else {
+                "lists and streams"
+            };
+            let text = format!("{feature} need a strong keyspace, and {name} is not one");
+            return Err(RecordError::Refused(text));
         };
         let mut key_read = self.head(&key).await?;
         if !continues && key_read.what != KeyType::Nothing {
@@ -305,7 +299,7 @@ impl Eventual {
         let parts: HashMap<Bytes, Bytes> = parts.into_iter().collect();
         let parts = parts.into_iter().map(|(name, value)| (name, Some(value)));
         let change = Change {
-            collection,
+            of: collection,
             parts: parts.collect(),
         };
         let options = PutOptions::default();
@@ -328,28 +322,5 @@ impl Eventual {
     /// Reads the key's current type and metadata.
     async fn head(&self, key: &Bytes) -> Result<KeyRead, RecordError> {
         self.parts(key, ElementSelection::Any).await
-    }
-}
-
-fn piece(key: &Bytes, content: Content, ends_ms: Option<u64>, rest: Option<Rest>) -> Piece {
-    let record = Record {
-        key: key.clone(),
-        content,
-        ends_ms,
-        continues: false,
-    };
-    Piece { record, rest }
-}
-
-fn content_of(collection: Collection, parts: Vec<(Bytes, Bytes)>) -> Content {
-    let parts = parts.into_iter();
-    match collection {
-        Collection::Hash => Content::Hash(parts.collect()),
-        Collection::Set => Content::Set(parts.map(|(member, _)| member).collect()),
-        Collection::Text => unreachable!("the node core returns Text collections as strings"),
-        Collection::SortedSet => {
-            let scored = parts.map(|(member, score)| (member, score_of(&score)));
-            Content::SortedSet(scored.collect())
-        }
     }
 }

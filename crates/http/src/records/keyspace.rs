@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::eventual::{self, Eventual};
 use super::strong::{self, Strong};
-use rkv_api::records::{Content, MAX_CHUNK_BYTES, Record};
+use rkv_records::{Content, MAX_CHUNK_BYTES, PageJoiner, Record};
 
 /// Keys requested per page of a listing.
 const KEYS_PER_PAGE: u32 = 2_000;
@@ -68,15 +68,13 @@ impl From<(usize, Failure)> for RecordError {
     }
 }
 
-/// Calls `ask` with a callback and waits for the result. Fails if the callback is dropped.
+/// Calls `start` with a callback and waits for the result. Fails if the callback is dropped.
 pub(super) async fn await_callback<T: Send + 'static>(
     start: impl FnOnce(Done<T>),
 ) -> Result<T, RecordError> {
     let (sender, receiver) = oneshot::channel();
     // The handler may have been cancelled.
-    start(Box::new(move |await_callback| {
-        drop(sender.send(await_callback))
-    }));
+    start(Box::new(move |result| drop(sender.send(result))));
     receiver.await.map_err(|_| RecordError::Stopping)
 }
 
@@ -84,6 +82,19 @@ pub(super) async fn await_callback<T: Send + 'static>(
 pub(crate) struct Piece {
     pub(super) record: Record,
     pub(super) rest: Option<Rest>,
+}
+
+impl Piece {
+    /// Returns a piece whose record replaces the key's value.
+    pub(super) fn new(
+        key: &Bytes,
+        content: Content,
+        ends_ms: Option<u64>,
+        rest: Option<Rest>,
+    ) -> Piece {
+        let record = Record::new(key.clone(), content, ends_ms);
+        Piece { record, rest }
+    }
 }
 
 /// A cursor into a partly read key.
@@ -140,7 +151,7 @@ impl Keyspace {
             Keyspace::Strong(strong) => strong.page(position, KEYS_PER_PAGE).await?,
         };
         page.keys
-            .sort_by_cached_key(|key| rkv_api::records::place(key));
+            .sort_by_cached_key(|key| rkv_records::sort_key(key));
         Ok(page)
     }
 
@@ -175,7 +186,7 @@ impl Keyspace {
     }
 
     /// Sends all records from `position` onwards as JSON lines, ordered by
-    /// [`rkv_api::records::place`].
+    /// [`rkv_records::sort_key`].
     ///
     /// Each page is followed by the position to resume from, such as `{"next": 17}`, which is null
     /// after the last page. Returns early if the receiver is dropped.
@@ -217,33 +228,11 @@ impl Keyspace {
         lines: &mut Vec<u8>,
         to: &mpsc::Sender<Bytes>,
     ) -> Result<bool, RecordError> {
-        let Piece {
-            mut record,
-            mut rest,
-        } = first;
+        let (key, mut page) = (first.record.key.clone(), first);
+        let mut joiner = PageJoiner::new(MAX_CHUNK_BYTES);
         loop {
-            while let Some(next) = rest.take() {
-                // A chunk of a string is already as long as a value may be.
-                let is_string = matches!(record.content, Content::String(_));
-                if is_string || record.content.bytes() >= MAX_CHUNK_BYTES {
-                    rest = Some(next);
-                    break;
-                }
-                match self.read_next(&record.key, next).await? {
-                    Some(more) if more.record.continues => {
-                        record.content.append(more.record.content);
-                        (record.ends_ms, rest) = (more.record.ends_ms, more.rest);
-                    }
-                    // The key was replaced, so its new record supersedes the pieces sent so far.
-                    Some(other) => (record, rest) = (other.record, other.rest),
-                    None => {
-                        record.content = Content::Nothing;
-                        (record.ends_ms, record.continues) = (None, false);
-                    }
-                }
-            }
-            let key = record.key.clone();
-            for piece in record.in_pieces() {
+            let chunk = joiner.push(page.record, page.rest.is_none());
+            for piece in chunk.into_iter().flat_map(Record::in_pieces) {
                 piece.write_line(lines);
                 if lines.len() >= CHUNK_BYTES
                     && to.send(std::mem::take(lines).into()).await.is_err()
@@ -251,20 +240,11 @@ impl Keyspace {
                     return Ok(false);
                 }
             }
-            let Some(next) = rest.take() else {
+            let Some(rest) = page.rest else {
                 return Ok(true);
             };
-            match self.read_next(&key, next).await? {
-                Some(more) => Piece { record, rest } = more,
-                None => {
-                    record = Record {
-                        key,
-                        content: Content::Nothing,
-                        ends_ms: None,
-                        continues: false,
-                    };
-                }
-            }
+            let deleted = || Piece::new(&key, Content::Nothing, None, None);
+            page = self.read_next(&key, rest).await?.unwrap_or_else(deleted);
         }
     }
 }

@@ -16,8 +16,8 @@ use rkv_resp::{Protocol, Reply, ReplyLimits, ReplyParser, integer};
 use rkv_ring::Slot;
 
 use super::keyspace::{Piece, RecordError, Rest, await_callback};
-use rkv_api::records::by_command::{KeyReader, Kind, ReadError, failed, text, writes};
-use rkv_api::records::{Content, Record};
+use rkv_records::commands::{KeyReader, Kind, ReadError, failed, text, writes};
+use rkv_records::{Content, Record};
 
 /// Maximum attempts to read a key whose type keeps changing.
 const MAX_READ_ATTEMPTS: usize = 8;
@@ -195,10 +195,7 @@ impl Strong {
 
     /// Returns a cursor at the start of a key. A string may be longer than one value or reply.
     fn reader(&self, kind: Kind) -> KeyReader {
-        match kind {
-            Kind::String => KeyReader::chunked_string(self.node_core.bounds().value_bytes),
-            _ => KeyReader::begin(kind, true),
-        }
+        KeyReader::in_keyspace(kind, self.node_core.bounds().value_bytes)
     }
 
     /// Returns the first piece of each key, or `None` for a key that no longer exists.
@@ -216,7 +213,12 @@ impl Strong {
             match (kind, replies.get(2).and_then(text)) {
                 (Some(Kind::String), Some(value)) if value.len() <= max_bytes => {
                     let content = Content::String(value);
-                    pieces.push(Some(piece(key, content, ends_ms(replies.get(1)))));
+                    pieces.push(Some(Piece::new(
+                        key,
+                        content,
+                        ends_ms(replies.get(1)),
+                        None,
+                    )));
                 }
                 (Some(kind), _) => {
                     collections.push((pieces.len(), kind));
@@ -324,7 +326,7 @@ impl Strong {
             // GETRANGE does not distinguish a missing key from an empty string.
             return Err(ReadError::Changed);
         }
-        let mut piece = piece(key, content, ends_ms(Some(ends)));
+        let mut piece = Piece::new(key, content, ends_ms(Some(ends)), None);
         self.downgrade(&mut piece.record);
         piece.rest = next.map(|reading| {
             let id = id.clone();
@@ -336,7 +338,7 @@ impl Strong {
     /// Removes the stream state that an older member could not import, if one may still join.
     fn downgrade(&self, record: &mut Record) {
         if let Content::Stream(stream) = &mut record.content
-            && self.node_core.view().ring().version() < rkv_api::records::WITH_STREAM_DETAILS
+            && self.node_core.view().ring().version() < rkv_records::WITH_STREAM_DETAILS
         {
             stream.remove_details();
         }
@@ -443,16 +445,6 @@ fn time_ms(reply: &Reply) -> Option<u64> {
     Some(part(0)? * 1_000 + part(1)? / 1_000)
 }
 
-fn piece(key: &Bytes, content: Content, ends_ms: Option<u64>) -> Piece {
-    let record = Record {
-        key: key.clone(),
-        content,
-        ends_ms,
-        continues: false,
-    };
-    Piece { record, rest: None }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -460,7 +452,7 @@ mod tests {
     #[test]
     fn adjacent_strings_of_one_slot_share_a_command() {
         let string = |(key, ends_ms): (&'static str, _)| {
-            piece(&key.into(), Content::String("v".into()), ends_ms).record
+            Record::new(key.into(), Content::String("v".into()), ends_ms)
         };
         let keys = ["{a}1", "{a}2", "b", "b", "b"].into_iter();
         let records = keys.zip([None, None, None, Some(5), None]).map(string);

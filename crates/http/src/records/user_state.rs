@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use rkv_api::records::service::NAME_PREFIX;
-use rkv_api::records::{Content, Record};
 use rkv_kv::NodeCore;
+use rkv_records::service::NAME_PREFIX;
+use rkv_records::{Content, Record};
 use rkv_ring::keyspace::{DEFAULT_NAME, Rule, STRONG_NAME};
 use rkv_ring::slot::SLOTS;
 use rkv_server::{Strong as Groups, custom_names};
@@ -22,7 +22,7 @@ use super::keyspace::RecordError;
 use machine::RaftMachine;
 use service::RingService;
 
-/// The number of bits of a position that follow its slot. See [`rkv_api::records::position`].
+/// The number of bits of a position that follow its slot. See [`rkv_records::position`].
 const HASH_BITS: u32 = 38;
 /// Maximum number of concurrent writes of one import.
 const MAX_CONCURRENT_WRITES: usize = 64;
@@ -150,7 +150,7 @@ impl UserState {
     fn slot_of(&self, key: &[u8]) -> u16 {
         match self {
             UserState::Machine(_) => rkv_ring::Slot::of(key).0,
-            UserState::Service(_) => service::slot_of(&rkv_api::records::service::place(key)).0,
+            UserState::Service(_) => service::slot_of(&rkv_records::service::sort_key(key)).0,
         }
     }
 

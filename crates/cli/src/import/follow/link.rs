@@ -12,11 +12,10 @@ use rkv_resp::Reply;
 use rkv_resp::client::{Client, encode};
 
 use super::progress::{Backlog, Lag};
-use super::source::{Endpoint, disconnected, unavailable, words};
 use super::spool::Spool;
 use super::stream::{Piece, Preamble};
 use crate::failure::{Failure, Kind};
-use crate::import::redis::{Stream, rejection};
+use crate::import::redis::{Endpoint, Stream, disconnected, rejection, unavailable, words};
 
 /// The timeout of one read, after which other work is done.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rkv_api::records::by_command::writes;
+use rkv_records::commands::writes;
 use rkv_resp::Reply;
 
 use super::batcher::{BATCH_BYTES, BATCH_COMMANDS, Batcher, Effect, Write, size};
@@ -10,13 +10,13 @@ use super::info::Info;
 use super::link::{Link, Receiver, Start};
 use super::position::{Point, resume_point};
 use super::progress::Reporter;
-use super::source::{DISCONNECTED, words};
 use super::stream::Commands;
 use super::translate::{FunctionChange, Transfer};
 use super::{Follower, sample};
 use crate::api::Node;
 use crate::failure::{Failure, Kind};
 use crate::import::rdb::{self, RdbFile};
+use crate::import::redis::{DISCONNECTED, words};
 use crate::output::table;
 
 /// The interval at which idle databases are moved forward.
@@ -232,7 +232,7 @@ impl Follower<'_> {
     }
 
     fn copy(&mut self, from: u64, transfer: Transfer, point: Point) -> Result<(), Failure> {
-        let key = crate::import::printable(&transfer.key);
+        let key = crate::output::printable(&transfer.key);
         let replies = self.target.read(from, &sample::commands(&transfer.key));
         let [Reply::Bulk(payload), Reply::Integer(expiry)] = &replies?[..] else {
             let text =

@@ -10,11 +10,11 @@ use super::cut_over::{self, Ending, Event, Task};
 use super::info::Info;
 use super::position::{COORDINATOR, Fence};
 use super::session::Session;
-use super::source::{Source, words};
 use super::target::CONFLICT;
 use super::{Follower, sample};
 use crate::failure::{Failure, Kind};
-use crate::import::printable;
+use crate::import::redis::{Redis, words};
+use crate::output::printable;
 
 /// The number of random keys that are compared, divided among the databases.
 const SAMPLE_KEYS: usize = 128;
@@ -40,7 +40,7 @@ pub(super) struct Summary {
 /// The state of a cut-over in progress.
 struct Switch<'a> {
     session: &'a mut Session,
-    source: Source,
+    source: Redis,
     fence: Fence,
     sample: Sample,
     /// The state of the source, which is final once it is fenced.
@@ -54,10 +54,10 @@ fn mismatch(text: String) -> Failure {
 }
 
 /// Picks random keys of moderate size.
-fn choose_sample(source: &mut Source, info: &Info) -> Result<Sample, Failure> {
+fn choose_sample(source: &mut Redis, info: &Info) -> Result<Sample, Failure> {
     let (counts, mut sample) = (info.key_counts(), BTreeMap::new());
     for database in counts.keys() {
-        source.call(words(&format!("SELECT {database}")))?;
+        source.call(&words(&format!("SELECT {database}")))?;
         let draws = vec![words("RANDOMKEY"); SAMPLE_KEYS.div_ceil(counts.len())];
         let drawn = source.pipeline(&draws)?.into_iter();
         let mut keys = Vec::from_iter(drawn.filter_map(|reply| match reply {
@@ -81,7 +81,7 @@ impl Follower<'_> {
     pub(super) fn cut_over(&mut self, session: &mut Session) -> Result<Summary, Failure> {
         let mut switch = loop {
             // The source may close an idle connection while the target catches up.
-            let mut source = Source::connect(&self.endpoint)?;
+            let mut source = Redis::connect(&self.endpoint)?;
             let (fence, info) = (source.unfenced_settings()?, source.info("default")?);
             let (started, sample) = (Instant::now(), choose_sample(&mut source, &info)?);
             while session.offset() < info.offset() {
@@ -193,7 +193,7 @@ impl Follower<'_> {
                     return Err(failure);
                 }
                 switch.source.send_unfence(&fence);
-                Source::connect(&self.endpoint)?.unfence(&fence)
+                Redis::connect(&self.endpoint)?.unfence(&fence)
             }
             Task::ForgetFence => {
                 self.target.deadline = Some(Instant::now() + FORGET_TIMEOUT);
@@ -268,7 +268,7 @@ impl Follower<'_> {
     /// Completes a cut-over that an earlier run has decided.
     pub(super) fn finish_cut_over(&mut self, fence: Fence) -> Result<Summary, Failure> {
         // A source that cannot be reached accepts no writes either.
-        let is_fenced = Source::connect(&self.endpoint).and_then(|mut it| it.is_fenced());
+        let is_fenced = Redis::connect(&self.endpoint).and_then(|mut it| it.is_fenced());
         if is_fenced == Ok(false) {
             let text = "an earlier cut-over was not completed, and the source has accepted writes \
                         since: start over after --abandon";
@@ -292,7 +292,7 @@ impl Follower<'_> {
                 "warning: an earlier cut-over may have fenced another server: {advice}"
             ));
         }
-        let lifted = Source::connect(&self.endpoint).and_then(|mut it| it.unfence(fence));
+        let lifted = Redis::connect(&self.endpoint).and_then(|mut it| it.unfence(fence));
         lifted.map_err(|failure| {
             still_fenced(
                 fence,

@@ -16,9 +16,8 @@ use super::batcher::Write;
 use super::position::{COORDINATOR, Point, Position};
 use super::stream::Command;
 use super::translate::{FunctionChange, describe};
-use crate::api::Node;
-use crate::api::{databases, libraries};
-use crate::export::is_transient;
+use crate::api::retry::is_transient;
+use crate::api::{Node, databases, libraries};
 use crate::failure::{Failure, Kind};
 
 /// The timeout of one request, which exceeds the node's own.

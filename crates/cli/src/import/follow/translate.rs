@@ -6,7 +6,7 @@ use rkv_rdb::payload::restore_functions;
 use rkv_resp::{integer, table};
 
 use super::stream::Command;
-use crate::import::printable;
+use crate::output::printable;
 
 /// Maximum size of the libraries in one FUNCTION RESTORE, which is the most that a cluster stores.
 const MAX_LIBRARY_BYTES: u64 = 32 << 20;

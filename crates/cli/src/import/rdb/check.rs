@@ -8,18 +8,18 @@ use bytes::Bytes;
 use rkv_api::databases::Databases;
 use rkv_api::documents::Keyspaces;
 use rkv_rdb::{Entry, Item, Key, Limits};
+use rkv_records::adjust;
 use rkv_ring::keyspace::is_created_on_first_use;
 use serde_json::{Value, json};
 
 use super::file::{RdbFile, Reader};
 use super::needs::{self, Needs};
-use crate::Global;
-use crate::api::Node;
-use crate::api::{databases, libraries};
-use crate::export::{ExportItem, ExportStream, Progress};
+use crate::api::export_stream::{ExportItem, ExportStream};
+use crate::api::{Node, databases, libraries};
 use crate::failure::{Failure, Kind};
-use crate::import::{clamp, now_ms, printable};
-use crate::output::Output;
+use crate::output::progress::Progress;
+use crate::output::{Output, printable};
+use crate::{Global, now_ms};
 
 /// The number of problems in a JSON result. All are printed as text.
 const MAX_LISTED_PROBLEMS: usize = 100;
@@ -270,7 +270,7 @@ impl<'a> Checker<'a> {
         let (mut needs, mut has_expired_fields) = (Needs::of_key(&key.name), false);
         let mut adjustment = None;
         let remarks = reader.read_value(|mut item| {
-            adjustment = clamp::item(&mut item).or(adjustment);
+            adjustment = adjust::clamp_item(&mut item).or(adjustment);
             match plan.includes(&item) {
                 true => needs.add(&item, node),
                 false => has_expired_fields = true,

@@ -10,8 +10,9 @@ use serde_json::json;
 
 use crate::failure::{Failure, Kind};
 use crate::import::compression::{Decompressed, DecompressionError};
-use crate::import::file_type::{AOF_REMEDY, FileType, START_BYTES, name_of};
-use crate::import::{printable, unreadable};
+use crate::import::file_type::{AOF_REMEDY, FileType, START_BYTES};
+use crate::import::{name_of, unreadable};
+use crate::output::printable;
 
 /// The length of the magic string and the version.
 const HEADER_BYTES: u64 = 9;

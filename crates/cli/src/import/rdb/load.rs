@@ -1,14 +1,12 @@
 //! The second pass over an RDB file, which writes what a [`Plan`] includes.
 
-use rkv_api::records::Record;
 use rkv_rdb::Entry;
+use rkv_records::rdb::Chunker;
+use rkv_records::{Record, adjust};
 
-use super::chunker::Chunker;
 use super::{Plan, RdbFile};
-use crate::api::Node;
-use crate::api::libraries;
+use crate::api::{Node, libraries};
 use crate::failure::Failure;
-use crate::import::clamp;
 use crate::import::sender::Sender;
 
 /// The progress or the result of [`load`].
@@ -86,7 +84,7 @@ pub(crate) fn for_each_record<'p>(
         let send = |record: &Record| visit(database, keyspace, record, offset);
         let mut chunker = Chunker::new(key, plan.value_bytes, send);
         reader.read_value(|mut item| {
-            clamp::item(&mut item);
+            adjust::clamp_item(&mut item);
             match plan.includes(&item) {
                 true => chunker.push(item),
                 false => Ok(()),

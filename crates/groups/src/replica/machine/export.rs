@@ -4,8 +4,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_api::records::MAX_STATE_BYTES;
 use rkv_messages::groups::GroupReply;
+use rkv_records::MAX_STATE_BYTES;
 use rkv_ring::slot::SLOTS;
 
 use crate::machine::backup::{Cursor, Page};

@@ -4,9 +4,9 @@
 //! whole. Only larger collections and streams are read with commands.
 
 use bytes::Bytes;
-use rkv_api::records::{Content, Field, Record};
 use rkv_groups::frozen::Position;
 use rkv_groups::machine_backup::{Cursor, Page};
+use rkv_records::{Content, Record};
 use rkv_types::stored_key::{InlineValue, StoredKey};
 use tokio::sync::mpsc;
 
@@ -97,7 +97,7 @@ fn decode(
                 Ok(StoredKey::Expired) => continue,
                 // A longer string must be sent in chunks.
                 Ok(StoredKey::Inline(value, ends_ms)) if !matches!(&value, InlineValue::String(it) if it.len() > max_bytes) => {
-                    (content(value), ends_ms)
+                    (value.into(), ends_ms)
                 }
                 Ok(_) => {
                     keys.push(Key::Unread(key));
@@ -109,27 +109,7 @@ fn decode(
                 }
             },
         };
-        keys.push(Key::Whole(Record {
-            key,
-            content,
-            ends_ms,
-            continues: false,
-        }));
+        keys.push(Key::Whole(Record::new(key, content, ends_ms)));
     }
     Ok(keys)
-}
-
-fn content(value: InlineValue) -> Content {
-    let field = |((name, value), expires_at_ms)| Field {
-        name,
-        value,
-        expires_at_ms,
-    };
-    match value {
-        InlineValue::String(value) => Content::String(value),
-        InlineValue::Hash(fields) => Content::hash(fields.into_iter().map(field).collect()),
-        InlineValue::Set(members) => Content::Set(members),
-        InlineValue::SortedSet(members) => Content::SortedSet(members),
-        InlineValue::List(elements) => Content::List(elements),
-    }
 }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_api::records::MAX_STATE_BYTES;
 use rkv_groups::{Failure, Request, machine_backup as backup};
 use rkv_kv::{Done, KvError, NodeCore};
+use rkv_records::MAX_STATE_BYTES;
 use rkv_ring::KeyspaceChange;
 use rkv_ring::keyspace::{DEFAULT_NAME, STRONG_NAME, Settings};
 use rkv_server::{Strong as Groups, custom_names};

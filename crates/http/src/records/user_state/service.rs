@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use rkv_api::records::service::{key_at, place};
 use rkv_groups::machine::guarded;
 use rkv_kv::coordinate::Reply;
 use rkv_kv::{KvError, NodeCore};
 use rkv_messages::items::read_items;
 use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
 use rkv_messages::message::{Answer, Command, VnodeId};
+use rkv_records::service::{key_at, sort_key};
 use rkv_ring::Slot;
 use rkv_ring::slot::SLOTS;
 use rkv_storage::{Space, StoreKey};
@@ -122,7 +122,7 @@ impl RingService {
     }
 
     pub(super) fn check(&self, key: &[u8], entry: &Bytes) -> Result<(), RecordError> {
-        self.with_vnode(slot_of(&place(key)), |vnode| {
+        self.with_vnode(slot_of(&sort_key(key)), |vnode| {
             check_size("the key", key.len(), MAX_INLINE_BYTES)?;
             check_size("the entry", entry.len(), rkv_messages::MAX_BODY)?;
             vnode.try_merge(Some(entry), entry).map(drop)
@@ -130,7 +130,7 @@ impl RingService {
     }
 
     pub(super) async fn write(&self, key: Bytes, entry: Bytes) -> Result<(), RecordError> {
-        let mut key = place(&key).to_vec();
+        let mut key = sort_key(&key).to_vec();
         key[1] = self.service.id().0;
         let (slot, key) = (slot_of(&key), key.into());
         let called = self.call_owners(slot, Command::Repair { key }, entry).await;

@@ -1,8 +1,9 @@
 //! The contents of a stream's record, and their division into chunks.
 
 use bytes::Bytes;
+use rkv_rdb::StreamId;
 
-use super::{ELEMENT_OVERHEAD, MAX_CHUNK_BYTES, cut};
+use crate::{ELEMENT_OVERHEAD, MAX_CHUNK_BYTES, cut};
 
 /// A stream or a chunk of one. The entries are transferred first, then the metadata.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -59,6 +60,13 @@ pub struct Pending {
     pub delivered_ms: Option<u64>,
 }
 
+/// Parses a complete stream ID, such as `5-1`.
+pub fn parse_stream_id(text: &[u8]) -> Option<StreamId> {
+    let (ms, sequence) = str::from_utf8(text).ok()?.split_once('-')?;
+    let number = |text: &str| text.parse::<u64>().ok().map(StreamId::from);
+    Some(number(ms)? << 64 | number(sequence)?)
+}
+
 fn entry_bytes((_, fields): &(Bytes, Vec<Bytes>)) -> usize {
     fields.iter().map(|it| it.len() + ELEMENT_OVERHEAD).sum()
 }
@@ -83,7 +91,7 @@ impl Group {
     }
 
     /// Returns the group without its consumers and pending entries.
-    pub(super) fn header(&self) -> Group {
+    pub(crate) fn header(&self) -> Group {
         Group {
             name: self.name.clone(),
             last: self.last.clone(),
@@ -118,12 +126,12 @@ impl Stream {
         }
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let groups = self.groups.iter().map(Group::bytes);
         self.entries.iter().map(entry_bytes).chain(groups).sum()
     }
 
-    pub(super) fn append(&mut self, more: Stream) {
+    pub(crate) fn append(&mut self, more: Stream) {
         self.entries.extend(more.entries);
         if more.last.is_some() {
             self.last = more.last;
@@ -140,7 +148,7 @@ impl Stream {
         }
     }
 
-    pub(super) fn split_off(&mut self) -> Option<Stream> {
+    pub(crate) fn split_off(&mut self) -> Option<Stream> {
         if let Some(rest) = cut(&mut self.entries, entry_bytes) {
             // The metadata follows the last entry, so it moves to the remainder.
             let entries = std::mem::replace(&mut self.entries, rest);
@@ -168,7 +176,7 @@ impl Stream {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::records::{Content, Record};
+    use crate::{Content, Record};
 
     #[test]
     fn large_groups_are_split_and_joined_again() {

@@ -1,8 +1,9 @@
-//! Adjusts the numbers that some servers store, but Redis 7.4 and rkv reject.
+//! Adjusts the values that a cluster cannot store as they are: numbers that some servers store but
+//! Redis 7.4 and rkv reject, and state that needs a later ring version.
 
-pub(crate) use rkv_api::rdb::parse_stream_id as parse_id;
-use rkv_api::records::Content;
 use rkv_rdb::Item;
+
+use crate::{Content, parse_stream_id};
 
 /// The latest expiry time of a field. Valkey allows later ones.
 const MAX_FIELD_EXPIRY_MS: u64 = (1 << 46) - 1;
@@ -12,7 +13,7 @@ const LATE_FIELD_EXPIRY: &str = "field TTLs that end after the year 4199 are sho
 const HIGH_DELETED_ID: &str = "its highest deleted ID is lowered to its last ID";
 
 /// Adjusts an item of an RDB file. Returns a description of the change, if any.
-pub(super) fn item(item: &mut Item) -> Option<&'static str> {
+pub fn clamp_item(item: &mut Item) -> Option<&'static str> {
     match item {
         Item::Field(_, _, at_ms) => expiry(at_ms),
         Item::Counters(it) if it.max_deleted_id > it.last_id => {
@@ -24,15 +25,15 @@ pub(super) fn item(item: &mut Item) -> Option<&'static str> {
 }
 
 /// Adjusts the contents of a record. Returns a description of the change, if any.
-pub(super) fn content(content: &mut Content) -> Option<&'static str> {
+pub fn clamp_content(content: &mut Content) -> Option<&'static str> {
     match content {
         Content::ExpiringHash(fields) => {
             let changes = fields.iter_mut().map(|it| expiry(&mut it.expires_at_ms));
             changes.fold(None, Option::or)
         }
         Content::Stream(it) => {
-            let deleted = parse_id(it.max_deleted_id.as_ref()?)?;
-            (deleted > parse_id(it.last.as_ref()?)?).then(|| {
+            let deleted = parse_stream_id(it.max_deleted_id.as_ref()?)?;
+            (deleted > parse_stream_id(it.last.as_ref()?)?).then(|| {
                 it.max_deleted_id.clone_from(&it.last);
                 HIGH_DELETED_ID
             })
@@ -46,12 +47,31 @@ fn expiry(at_ms: &mut Option<u64>) -> Option<&'static str> {
     Some(LATE_FIELD_EXPIRY)
 }
 
+/// Removes the state that a cluster before ring version 9 cannot store, and describes it.
+pub fn remove_details(content: &mut Content) -> Option<&'static str> {
+    match content {
+        Content::ExpiringHash(fields) => {
+            *content = Content::Hash(fields.drain(..).map(|it| (it.name, it.value)).collect());
+            Some("its field TTLs are dropped, because the cluster has not been upgraded")
+        }
+        Content::Stream(stream) => {
+            let complete = stream.clone();
+            stream.remove_details();
+            (*stream != complete).then_some(
+                "its counters, idle consumers and delivery times are dropped, because the cluster \
+                 has not been upgraded",
+            )
+        }
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use rkv_api::records::Record;
     use rkv_rdb::Counters;
 
     use super::*;
+    use crate::Record;
 
     #[test]
     fn only_numbers_beyond_the_limits_change() {
@@ -67,8 +87,8 @@ mod tests {
             (field(1 << 62), field((1 << 46) - 1)),
             (counters(6), counters(5)),
         ] {
-            assert!(item(&mut given).is_some() && given == expected);
-            assert_eq!(item(&mut given), None);
+            assert!(clamp_item(&mut given).is_some() && given == expected);
+            assert_eq!(clamp_item(&mut given), None);
         }
         let read = |fields: String| {
             let line = format!(r#"{{"key":"k",{fields}}}"#);
@@ -84,8 +104,8 @@ mod tests {
             (hash(1 << 62), hash((1 << 46) - 1)),
             (stream("10-0"), stream("9-1")),
         ] {
-            assert!(content(&mut given).is_some() && given == expected);
-            assert_eq!(content(&mut given), None);
+            assert!(clamp_content(&mut given).is_some() && given == expected);
+            assert_eq!(clamp_content(&mut given), None);
         }
     }
 }

@@ -18,21 +18,21 @@ pub const NAME_PREFIX: &str = "service:";
 pub const RAW: &[u8] = b"\0raw\0";
 
 /// Returns the store key of an exported key, with the service number 0. It is also its sort key.
-pub fn place(key: &[u8]) -> Bytes {
+pub fn sort_key(key: &[u8]) -> Bytes {
     let is_slot = |rest: &&[u8]| {
         let slot = rest.first_chunk().copied().map(u16::from_be_bytes);
         slot.is_some_and(|slot| slot < SLOTS)
     };
     match key.strip_prefix(RAW).filter(is_slot) {
         Some(rest) => [&[Space::Data as u8, 0], rest].concat().into(),
-        None => super::place(key),
+        None => crate::sort_key(key),
     }
 }
 
 /// Returns the exported key of a store key of any service.
 pub fn key_at(store_key: &Bytes) -> Bytes {
-    let (key, rest) = (super::key_at(store_key), store_key.get(2..));
-    match !key.starts_with(RAW) && super::place(&key).get(2..) == rest {
+    let (key, rest) = (crate::key_at(store_key), store_key.get(2..));
+    match !key.starts_with(RAW) && crate::sort_key(&key).get(2..) == rest {
         true => key,
         false => [RAW, rest.unwrap_or_default()].concat().into(),
     }
@@ -44,7 +44,7 @@ mod tests {
     use rkv_storage::StoreKey;
 
     use super::*;
-    use crate::records::position;
+    use crate::position;
 
     #[test]
     fn any_store_key_round_trips() {
@@ -58,7 +58,7 @@ mod tests {
             entry(Slot::of(b"\0raw\0\0\0").0, 0, b"\0raw\0\0\0"),
             Bytes::from_static(&[1, 0, 0, 7]),
         ] {
-            assert_eq!(place(&key_at(&store_key)), store_key);
+            assert_eq!(sort_key(&key_at(&store_key)), store_key);
             let slot = StoreKey::slot_of(&store_key).unwrap_or(7);
             assert_eq!(position(&store_key) >> 38, u64::from(slot));
         }

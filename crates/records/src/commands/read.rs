@@ -1,12 +1,10 @@
-//! The Redis commands that read a key in chunks and write it back, on a strong keyspace or on any
-//! Redis server.
-//!
-//! This module performs no I/O: callers send the commands and pass in the replies.
+//! The commands that read a key in pages.
 
 use bytes::Bytes;
 use rkv_resp::Reply;
 
-use super::{Consumer, Content, Field, Group, Pending, Record, Stream};
+use super::{decimal, word};
+use crate::{Consumer, Content, Field, Group, Pending, Stream};
 
 /// The type of a key, as reported by TYPE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,10 +78,6 @@ pub enum ReadError {
     Refused(String),
 }
 
-fn word(text: impl Into<Bytes>) -> Bytes {
-    text.into()
-}
-
 /// Returns the contents of a string reply, or `None` for any other reply.
 pub fn text(reply: &Reply) -> Option<Bytes> {
     match reply {
@@ -133,10 +127,6 @@ fn number(reply: &Reply, name: &str) -> Option<u64> {
     unsigned(value(reply, name)?)
 }
 
-fn decimal(number: u64) -> Bytes {
-    number.to_string().into()
-}
-
 fn exclusive_start(id: &Bytes) -> Bytes {
     [b"(", &id[..]].concat().into()
 }
@@ -167,6 +157,15 @@ impl KeyReader {
             kind: Kind::String,
             at: ReadState::Offset(0, chunk_bytes.max(1)),
             is_rkv: false,
+        }
+    }
+
+    /// Creates a cursor at the start of a key of a strong keyspace, whose strings may be longer than
+    /// one reply and are read in chunks of `string_bytes`.
+    pub fn in_keyspace(kind: Kind, string_bytes: usize) -> KeyReader {
+        match kind {
+            Kind::String => KeyReader::chunked_string(string_bytes),
+            _ => KeyReader::begin(kind, true),
         }
     }
 
@@ -452,311 +451,4 @@ fn pending(reply: &Reply, now_ms: u64) -> Option<Pending> {
         count: count.unsigned_abs(),
         delivered_ms: unsigned(idle_ms).map(|ms| now_ms.saturating_sub(ms)),
     })
-}
-
-/// Returns the commands that write a record to a strong keyspace, which must be executed atomically.
-/// They are idempotent, except for continuations of strings, lists and streams.
-pub fn writes(record: &Record) -> Vec<Vec<Bytes>> {
-    let key = || record.key.clone();
-    let ends = record.ends_ms.map(|ms| word(ms.to_string()));
-    let value = match &record.content {
-        Content::String(value) if !record.continues => Some(value),
-        Content::Siblings(values) => values.last(),
-        _ => None,
-    };
-    if let Some(value) = value {
-        let mut set = vec![word("SET"), key(), value.clone()];
-        set.extend(ends.into_iter().flat_map(|ms| [word("PXAT"), ms]));
-        return vec![set];
-    }
-    let mut all = Vec::new();
-    if !record.continues {
-        all.push(vec![word("DEL"), key()]);
-    }
-    let with = |name: &'static str, parts: Vec<Bytes>| {
-        let is_any = !parts.is_empty();
-        is_any.then(|| {
-            [word(name), key()]
-                .into_iter()
-                .chain(parts)
-                .collect::<Vec<_>>()
-        })
-    };
-    match &record.content {
-        Content::Nothing | Content::Siblings(_) => {}
-        Content::String(chunk) => all.push(vec![word("APPEND"), key(), chunk.clone()]),
-        Content::Hash(pairs) => {
-            let parts = pairs
-                .iter()
-                .flat_map(|(name, value)| [name.clone(), value.clone()]);
-            all.extend(with("HSET", parts.collect()));
-        }
-        Content::ExpiringHash(fields) => {
-            let parts = fields
-                .iter()
-                .flat_map(|it| [it.name.clone(), it.value.clone()]);
-            all.extend(with("HSET", parts.collect()));
-            for same in fields.chunk_by(|a, b| a.expires_at_ms == b.expires_at_ms) {
-                if let Some(ms) = same[0].expires_at_ms {
-                    let start = [decimal(ms), word("FIELDS"), decimal(same.len() as u64)];
-                    let names = same.iter().map(|it| it.name.clone());
-                    all.extend(with("HPEXPIREAT", start.into_iter().chain(names).collect()));
-                }
-            }
-        }
-        Content::SortedSet(pairs) => {
-            let parts = pairs
-                .iter()
-                .flat_map(|(member, score)| [word(score.to_string()), member.clone()]);
-            all.extend(with("ZADD", parts.collect()));
-        }
-        Content::Set(members) => all.extend(with("SADD", members.clone())),
-        Content::List(elements) => all.extend(with("RPUSH", elements.clone())),
-        Content::Stream(stream) => write_stream(record, stream, &mut all),
-    }
-    if let Some(ms) = ends {
-        all.push(vec![word("PEXPIREAT"), key(), ms]);
-    }
-    all
-}
-
-fn write_stream(record: &Record, stream: &Stream, all: &mut Vec<Vec<Bytes>>) {
-    let key = || record.key.clone();
-    if !record.continues && stream.entries.is_empty() {
-        // Create the empty stream by way of a temporary group.
-        let group = || [word("XGROUP"), word("CREATE"), key(), word("rkv")];
-        all.push(
-            group()
-                .into_iter()
-                .chain([word("0"), word("MKSTREAM")])
-                .collect(),
-        );
-        all.push(vec![word("XGROUP"), word("DESTROY"), key(), word("rkv")]);
-    }
-    for (id, fields) in &stream.entries {
-        let start = [word("XADD"), key(), id.clone()].into_iter();
-        all.push(start.chain(fields.iter().cloned()).collect());
-    }
-    if let Some(last) = &stream.last {
-        let mut set = vec![word("XSETID"), key(), last.clone()];
-        set.extend(option("ENTRIESADDED", stream.entries_added.map(decimal)));
-        set.extend(option("MAXDELETEDID", stream.max_deleted_id.clone()));
-        all.push(set);
-    }
-    for group in &stream.groups {
-        let create = [word("XGROUP"), word("CREATE"), key()].into_iter();
-        all.push(
-            create
-                .chain([group.name.clone(), group.last.clone()])
-                .chain(option("ENTRIESREAD", group.entries_read.map(decimal)))
-                .collect(),
-        );
-        let start = |name: &'static str| vec![word(name), key(), group.name.clone()];
-        let (mut consumers, mut deliveries) = (start("RKV.CONSUMERS"), start("RKV.PENDING"));
-        for consumer in &group.consumers {
-            let active = consumer.active_ms.map_or(word("-1"), decimal);
-            consumers.extend([consumer.name.clone(), decimal(consumer.seen_ms), active]);
-        }
-        for pending in &group.pending {
-            if let Some(ms) = pending.delivered_ms {
-                deliveries.extend([pending.id.clone(), pending.consumer.clone()]);
-                deliveries.extend([ms, pending.count].map(decimal));
-                continue;
-            }
-            let to = [
-                key(),
-                group.name.clone(),
-                pending.consumer.clone(),
-                word("0"),
-            ];
-            let how = ["RETRYCOUNT", &pending.count.to_string(), "FORCE", "JUSTID"]
-                .map(|it| word(it.to_owned()));
-            let claim = [word("XCLAIM")].into_iter().chain(to);
-            all.push(claim.chain([pending.id.clone()]).chain(how).collect());
-        }
-        all.extend(
-            [consumers, deliveries]
-                .into_iter()
-                .filter(|it| it.len() > 3),
-        );
-    }
-}
-
-/// Returns the arguments of an option, or none if it has no value.
-fn option(name: &'static str, value: Option<Bytes>) -> impl Iterator<Item = Bytes> {
-    value.into_iter().flat_map(move |value| [word(name), value])
-}
-
-/// Returns the error if a reply to one of the commands of [`writes`] indicates a failure.
-pub fn failed(reply: &Reply) -> Option<String> {
-    match reply {
-        // BUSYGROUP means that an earlier chunk has already created the group.
-        Reply::Error(text) if !text.starts_with("BUSYGROUP") => Some(text.to_string()),
-        _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use rkv_resp::{Protocol, ReplyLimits, ReplyParser};
-    use rkv_types::{Context, Evaluation, apply};
-
-    use super::*;
-
-    /// A strong keyspace in memory.
-    #[derive(Default)]
-    struct Keyspace {
-        table: BTreeMap<Bytes, Bytes>,
-        now_ms: u64,
-        last_id: u64,
-    }
-
-    impl Keyspace {
-        fn run(&mut self, args: &[Bytes]) -> Reply {
-            let context = Context {
-                now_ms: self.now_ms,
-                last_id: self.last_id,
-                format: rkv_types::Format::V2,
-                ..Context::default()
-            };
-            let mut evaluation = Evaluation::new(&self.table, context);
-            let reply = evaluation.run(args).unwrap();
-            let outcome = evaluation.finish();
-            self.last_id = outcome.last_id;
-            apply(&mut self.table, outcome.writes);
-            // Round-trip through RESP2, as a real reply would.
-            let mut out = bytes::BytesMut::new();
-            reply.write(Protocol::Resp2, &mut out);
-            let mut parser = ReplyParser::new(ReplyLimits::default());
-            parser.next(&mut out).unwrap().unwrap()
-        }
-
-        fn command(&mut self, line: &str) -> Reply {
-            let args: Vec<Bytes> = line.split(' ').map(|it| it.to_owned().into()).collect();
-            self.run(&args)
-        }
-
-        fn read(&mut self, key: &str, count: usize, has_positions: bool) -> Vec<Record> {
-            let kind = Kind::of(&self.command(&format!("type {key}"))).unwrap();
-            let mut reading = Some(KeyReader::begin(kind, has_positions));
-            let mut all: Vec<Record> = Vec::new();
-            while let Some(now) = reading {
-                let reply = self.run(&now.command(&key.to_owned().into(), count));
-                let (content, next) = now.take(&reply, count, self.now_ms).unwrap();
-                all.push(Record {
-                    key: key.to_owned().into(),
-                    content,
-                    ends_ms: Some(9_000),
-                    continues: !all.is_empty(),
-                });
-                reading = next;
-            }
-            all
-        }
-    }
-
-    #[test]
-    fn long_string_survives_a_chunked_round_trip() {
-        let key = Bytes::from("text");
-        for (value, chunks) in [("", 1), ("abcd", 1), ("abcde", 2), ("abcdefghijkl", 3)] {
-            let (mut from, mut to) = (Keyspace::default(), Keyspace::default());
-            from.command(&format!("set text {value}"));
-            to.command("set text other");
-            let (mut reading, mut count) = (Some(KeyReader::chunked_string(4)), 0);
-            while let Some(now) = reading {
-                let reply = from.run(&now.command(&key, 1));
-                let (content, next) = now.take(&reply, 1, 0).unwrap();
-                let mut line = Vec::new();
-                let record = Record {
-                    key: key.clone(),
-                    content,
-                    ends_ms: Some(9_000),
-                    continues: count > 0,
-                };
-                record.write_line(&mut line);
-                for command in writes(&Record::read_line(&line).unwrap()) {
-                    assert_eq!(failed(&to.run(&command)), None);
-                }
-                (reading, count) = (next, count + 1);
-            }
-            assert_eq!(
-                (to.command("get text"), count),
-                (Reply::bulk(value), chunks)
-            );
-            assert_eq!(to.command("pexpiretime text"), Reply::Integer(9_000));
-        }
-    }
-
-    #[test]
-    fn every_type_survives_a_chunked_round_trip() {
-        let mut from = Keyspace::default();
-        from.command("set text a");
-        for number in 0..300 {
-            from.command(&format!("hset hash f{number} {number}"));
-            from.command(&format!("sadd set m{number}"));
-            from.command(&format!("zadd zset {} m{number}", f64::from(number) / 7.0));
-            from.command(&format!("rpush list {}", number % 5));
-            from.command(&format!("xadd stream {number}-1 f {number}"));
-        }
-        from.command("xgroup create stream workers 0");
-        from.command("xgroup create stream others 7-0");
-        from.now_ms = 100;
-        from.command("xreadgroup group workers ann count 20 streams stream >");
-        from.now_ms = 200;
-        from.command("xgroup createconsumer stream others idle");
-        from.command("xclaim stream workers bob 0 7-1");
-        // The entry stays pending.
-        from.command("xdel stream 9-1");
-        from.command("hpexpireat hash 5000 fields 3 f1 f2 f299");
-        from.command("hsetex small pxat 6000 fields 1 a 1");
-        from.command("hset small b 2");
-        from.now_ms = 300;
-        from.command("xack stream workers 0-1 5-1");
-        from.command("xdel stream 299-1");
-        from.command("xgroup create empty g 0 mkstream");
-        for has_positions in [true, false] {
-            let mut to = Keyspace {
-                now_ms: from.now_ms,
-                ..Keyspace::default()
-            };
-            to.command("lpush hash other");
-            for key in "text hash small set zset list stream empty".split(' ') {
-                for record in from.read(key, 7, has_positions) {
-                    let mut line = Vec::new();
-                    record.write_line(&mut line);
-                    for command in writes(&Record::read_line(&line).unwrap()) {
-                        let reply = to.run(&command);
-                        assert_eq!(failed(&reply), None, "{command:?}");
-                    }
-                }
-            }
-            for query in [
-                "get text",
-                "hgetall hash",
-                "hpexpiretime hash fields 4 f0 f1 f2 f299",
-                "hpexpiretime small fields 2 a b",
-                "xinfo stream stream full count 0",
-                "smembers set",
-                "zrange zset 0 -1 withscores",
-                "lrange list 0 -1",
-                "xrange stream - +",
-                "xpending stream workers - + 100",
-                "xpending stream others",
-                "xlen empty",
-                "pexpiretime text",
-            ] {
-                let (before, after) = (from.command(query), to.command(query));
-                match query {
-                    "pexpiretime text" => assert_eq!(after, Reply::Integer(9_000)),
-                    _ => assert_eq!(before, after, "{query}"),
-                }
-            }
-            let last =
-                |it: &mut Keyspace| field(&it.command("xinfo stream stream"), "last-generated-id");
-            assert_eq!(last(&mut from), last(&mut to));
-            assert_eq!(to.command("pexpiretime stream"), Reply::Integer(9_000));
-        }
-    }
 }

@@ -1,31 +1,27 @@
 //! Turns the lines of an export into the keys of an RDB file, for `rkv export --rdb` and SYNC.
 
-mod spooled_key;
-
-use std::io;
-use std::path::PathBuf;
+use std::io::{self, Read, Seek, Write};
 
 use bytes::Bytes;
-use rkv_rdb::StreamId;
 
-pub use self::spooled_key::SpooledKey;
-use crate::records::{Content, Record, place};
+use super::spooled_key::SpooledKey;
+use crate::{Content, Record, sort_key};
 
 /// Turns an export stream into complete keys. Redis rejects a file with a duplicate key, so it
 /// drops the records that a retry repeats.
-pub struct Assembler {
-    spool_dir: PathBuf,
-    current: Option<SpooledKey>,
+pub struct Assembler<S> {
+    new_spool: Box<dyn Fn() -> io::Result<S> + Send>,
+    current: Option<SpooledKey<S>>,
     last_completed: Option<Bytes>,
     /// After a retry, the sort key up to which records are repetitions.
     repeated_up_to: Option<Bytes>,
 }
 
-impl Assembler {
-    /// Creates an assembler that keeps a large key in an unnamed file in `spool_dir`.
-    pub fn new(spool_dir: PathBuf) -> Assembler {
+impl<S: Read + Write + Seek> Assembler<S> {
+    /// Creates an assembler that keeps a large key in a temporary file that `new_spool` creates.
+    pub fn new(new_spool: impl Fn() -> io::Result<S> + Send + 'static) -> Assembler<S> {
         Assembler {
-            spool_dir,
+            new_spool: Box::new(new_spool),
             current: None,
             last_completed: None,
             repeated_up_to: None,
@@ -33,10 +29,10 @@ impl Assembler {
     }
 
     /// Adds the line of a record, with its newline. Returns the previous key if this starts another.
-    pub fn accept(&mut self, line: &[u8]) -> io::Result<Option<SpooledKey>> {
+    pub fn accept(&mut self, line: &[u8]) -> io::Result<Option<SpooledKey<S>>> {
         let record = Record::read_line(line).map_err(io::Error::other)?;
         self.repeated_up_to
-            .take_if(|last| place(&record.key) > *last);
+            .take_if(|last| sort_key(&record.key) > *last);
         if self.repeated_up_to.is_some() {
             return Ok(None);
         }
@@ -48,7 +44,7 @@ impl Assembler {
             .is_some_and(|it| *it.name() != record.key);
         let earlier = is_next_key.then(|| self.complete()).flatten();
         match &mut self.current {
-            Some(current) if is_appended => current.append(record, line, &self.spool_dir)?,
+            Some(current) if is_appended => current.append(record, line, &self.new_spool)?,
             // A key that is replaced while it is read starts again.
             current => *current = Some(SpooledKey::start(record)?),
         }
@@ -56,7 +52,7 @@ impl Assembler {
     }
 
     /// Returns the current key, which a mark in the stream has shown to be complete.
-    pub fn complete(&mut self) -> Option<SpooledKey> {
+    pub fn complete(&mut self) -> Option<SpooledKey<S>> {
         let key = self.current.take()?;
         self.last_completed = Some(key.name().clone());
         Some(key)
@@ -64,16 +60,9 @@ impl Assembler {
 
     /// Discards the current key, because the stream starts again at its last mark.
     pub fn retry(&mut self) {
-        self.repeated_up_to = self.last_completed.as_deref().map(place);
+        self.repeated_up_to = self.last_completed.as_deref().map(sort_key);
         self.current = None;
     }
-}
-
-/// Parses a complete stream ID, such as `5-1`.
-pub fn parse_stream_id(text: &[u8]) -> Option<StreamId> {
-    let (ms, sequence) = str::from_utf8(text).ok()?.split_once('-')?;
-    let number = |text: &str| text.parse::<u64>().ok().map(StreamId::from);
-    Some(number(ms)? << 64 | number(sequence)?)
 }
 
 #[cfg(test)]
@@ -85,10 +74,10 @@ mod tests {
     #[test]
     fn each_key_is_written_once_despite_retries_and_replacements() {
         let mut names = ["a", "b", "c", "d"];
-        names.sort_by_key(|name| place(name.as_bytes()));
+        names.sort_by_key(|name| sort_key(name.as_bytes()));
         let line = |at: usize, rest: &str| format!("{{\"key\":\"{}\",{rest}}}\n", names[at]);
         let (mut assembler, mut file) = (
-            Assembler::new(std::env::temp_dir()),
+            Assembler::new(|| Ok(io::Cursor::new(Vec::new()))),
             FileWriter::start(Vec::new(), Dialect::Common).unwrap(),
         );
         for line in [
@@ -117,11 +106,11 @@ mod tests {
                 key.write(0, &mut file).unwrap();
             }
         }
-        let (bytes, mut found) = (file.finish().unwrap(), Vec::new());
+        let (bytes, mut items) = (file.finish().unwrap(), Vec::new());
         let mut file = FileReader::open(&bytes[..], Limits::default()).unwrap();
         while let Some(Entry::Key(key)) = file.next_entry().unwrap() {
             let keep = |item| {
-                found.push((key.name.clone(), item));
+                items.push((key.name.clone(), item));
                 Ok::<(), ()>(())
             };
             file.read_value(keep).unwrap().unwrap();
@@ -129,6 +118,6 @@ mod tests {
         let expected = [(0, "1"), (1, "2"), (1, "3"), (3, "4")];
         let expected =
             expected.map(|(at, text)| (Bytes::from(names[at]), Item::Element(text.into())));
-        assert_eq!(found, expected);
+        assert_eq!(items, expected);
     }
 }

@@ -5,7 +5,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 
-use crate::records::{Content, Record};
+use crate::{Content, Record};
 
 const KEY: &[u8] = br#"{"key":""#;
 const VALUE: &[u8] = br#"","value":""#;

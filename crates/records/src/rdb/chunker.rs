@@ -1,13 +1,12 @@
 //! Converts the items of a value to records of bounded size.
 
 use bytes::{Bytes, BytesMut};
-use rkv_api::records::{Consumer, Content, Field, Group, MAX_CHUNK_BYTES, Pending, Record, Stream};
 use rkv_rdb::{Item, Key, StreamId};
 
-use crate::failure::Failure;
+use crate::{Consumer, Content, Field, Group, MAX_CHUNK_BYTES, Pending, Record, Stream};
 
 /// Collects the items of one key, and passes each full record to `send`.
-pub(super) struct Chunker<F> {
+pub struct Chunker<F> {
     record: Record,
     /// The size of the items in `record`.
     bytes: usize,
@@ -17,8 +16,9 @@ pub(super) struct Chunker<F> {
     send: F,
 }
 
-impl<F: FnMut(&Record) -> Result<(), Failure>> Chunker<F> {
-    pub(super) fn new(key: Key, value_bytes: usize, send: F) -> Chunker<F> {
+impl<E, F: FnMut(&Record) -> Result<(), E>> Chunker<F> {
+    /// Starts a key for a node whose `limits.value_bytes` is `value_bytes`.
+    pub fn new(key: Key, value_bytes: usize, send: F) -> Chunker<F> {
         Chunker {
             record: Record {
                 key: key.name,
@@ -34,7 +34,8 @@ impl<F: FnMut(&Record) -> Result<(), Failure>> Chunker<F> {
         }
     }
 
-    pub(super) fn push(&mut self, item: Item) -> Result<(), Failure> {
+    /// Adds the next item. Fails if `send` does.
+    pub fn push(&mut self, item: Item) -> Result<(), E> {
         if self.bytes > 0 && self.bytes + item.bytes() > MAX_CHUNK_BYTES.min(self.value_bytes) {
             self.flush()?;
         }
@@ -75,7 +76,7 @@ impl<F: FnMut(&Record) -> Result<(), Failure>> Chunker<F> {
         Ok(())
     }
 
-    fn push_chunk(&mut self, chunk: &[u8]) -> Result<(), Failure> {
+    fn push_chunk(&mut self, chunk: &[u8]) -> Result<(), E> {
         let mut string = self.string.take().unwrap_or_default();
         string.extend_from_slice(chunk);
         while string.len() > self.value_bytes {
@@ -86,7 +87,7 @@ impl<F: FnMut(&Record) -> Result<(), Failure>> Chunker<F> {
         Ok(())
     }
 
-    fn flush(&mut self) -> Result<(), Failure> {
+    fn flush(&mut self) -> Result<(), E> {
         let next = Record {
             key: self.record.key.clone(),
             content: Content::Nothing,
@@ -99,7 +100,7 @@ impl<F: FnMut(&Record) -> Result<(), Failure>> Chunker<F> {
     }
 
     /// Sends the last record.
-    pub(super) fn finish(mut self) -> Result<(), Failure> {
+    pub fn finish(mut self) -> Result<(), E> {
         if let Some(string) = self.string.take() {
             self.record.content = Content::String(string.freeze());
         }
@@ -150,7 +151,7 @@ mod tests {
         let mut sizes = Vec::new();
         let mut chunker = Chunker::new(key, value_bytes, |record: &Record| {
             sizes.push((record.content.bytes(), record.continues));
-            Ok(())
+            Ok::<(), ()>(())
         });
         items.into_iter().for_each(|it| chunker.push(it).unwrap());
         chunker.finish().unwrap();

@@ -31,7 +31,7 @@ use bytes::Bytes;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Consumer, Content, Field, Group, Pending, Record, Stream};
+use crate::{Consumer, Content, Field, Group, Pending, Record, Stream};
 
 /// A JSON object that preserves the order of its fields.
 #[derive(Debug)]

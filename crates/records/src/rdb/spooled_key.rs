@@ -1,30 +1,28 @@
 //! Holds the records of one key until its size is known, which an RDB file states first.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Seek, Write};
-use std::path::Path;
+use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 
 use bytes::Bytes;
 use rkv_rdb::{self as rdb, FileWriter, Item, Key, Outline, StreamId};
 
-use crate::records::{Content, Group, Record, Stream};
+use crate::{Content, Group, Record, Stream, parse_stream_id};
 
 /// The lengths of stream fields and values that Redis 7 and later servers encode differently.
 const AMBIGUOUS_LENGTHS: [usize; 2] = [16_378, 2_097_146];
 
 /// A key whose first record is in memory, and whose continuations are in a temporary file.
-pub struct SpooledKey {
+pub struct SpooledKey<S> {
     first: Record,
-    continuations: Option<File>,
+    continuations: Option<S>,
     outline: Outline,
     /// The counters and groups, if the key is a stream.
     metadata: Content,
     warning: Option<&'static str>,
 }
 
-impl SpooledKey {
-    pub(super) fn start(first: Record) -> io::Result<SpooledKey> {
+impl<S: Read + Write + Seek> SpooledKey<S> {
+    pub(super) fn start(first: Record) -> io::Result<SpooledKey<S>> {
         let mut key = SpooledKey {
             first: first.clone(),
             continuations: None,
@@ -41,11 +39,11 @@ impl SpooledKey {
         &mut self,
         record: Record,
         line: &[u8],
-        spool_dir: &Path,
+        new_spool: impl FnOnce() -> io::Result<S>,
     ) -> io::Result<()> {
         let file = match &mut self.continuations {
             Some(file) => file,
-            none => none.insert(tempfile::tempfile_in(spool_dir)?),
+            none => none.insert(new_spool()?),
         };
         file.write_all(line)?;
         self.first.ends_ms = record.ends_ms;
@@ -123,7 +121,7 @@ impl SpooledKey {
 }
 
 fn parse_id(text: &[u8]) -> io::Result<StreamId> {
-    let id = super::parse_stream_id(text);
+    let id = parse_stream_id(text);
     id.ok_or_else(|| io::Error::other(format!("invalid stream ID '{}'", text.escape_ascii())))
 }
 

@@ -1,55 +1,9 @@
-//! Records: keys with their complete values, as export, import, backup and restore transfer them.
-//!
-//! [`json`] encodes a record as a line of text. [`by_command`] reads and writes one with Redis
-//! commands. [`service`] names the entries of a user-defined service.
-//!
-//! A large collection is split into chunks, one record each. Every record after the first is a
-//! *continuation*, which appends to the earlier ones. Memory use is therefore bounded by the chunk
-//! size, however large the key is.
-
-pub mod by_command;
-#[cfg(feature = "json")]
-pub mod json;
-pub mod service;
-mod stream;
+//! A key with its value, and its division into chunks.
 
 use bytes::Bytes;
-use rkv_ring::Slot;
-use rkv_storage::key_encoding::{HASH_BYTES, HEADER_BYTES};
-use rkv_storage::{Space, StoreKey};
 
-pub use stream::{Consumer, Group, Pending, Stream};
-
-/// The approximate maximum size of a chunk. A single larger element gets a chunk of its own.
-pub const MAX_CHUNK_BYTES: usize = 1 << 20;
-
-/// The maximum size of a state of a Raft-backed machine that can be exported and restored.
-pub const MAX_STATE_BYTES: usize = 512 << 20;
-
-/// Returns the sort key of `key`. Records are exported in this order, which is the order of every
-/// store and independent of the ring.
-pub fn place(key: &[u8]) -> Bytes {
-    StoreKey::entry(Space::Data, 0, Slot::of(key).0, 0, key)
-}
-
-/// Returns the key that a sort key encodes.
-pub fn key_at(place: &Bytes) -> Bytes {
-    place.slice(HEADER_BYTES.min(place.len())..)
-}
-
-/// Converts a sort key to a position, in the format of SCAN cursors: the slot, then the upper 38
-/// bits of the key's hash.
-pub fn position(place: &[u8]) -> u64 {
-    let number = |bytes: &[u8]| {
-        bytes
-            .iter()
-            .fold(0, |sum, byte| sum << 8 | u64::from(*byte))
-    };
-    // The key of a service may be shorter than the header.
-    let hash = place.get(HEADER_BYTES - HASH_BYTES..HEADER_BYTES);
-    let hash = hash.unwrap_or_default();
-    number(&place[2..4]) << 38 | number(hash) >> 10
-}
+use crate::stream::Stream;
+use crate::{ELEMENT_OVERHEAD, cut};
 
 /// A key with its value, or with one chunk of a large value.
 #[derive(Debug, Clone, PartialEq)]
@@ -98,12 +52,6 @@ pub struct Field {
     /// The field's own expiry time, in Unix milliseconds.
     pub expires_at_ms: Option<u64>,
 }
-
-/// The ring version from which records have the complete state of a stream.
-pub const WITH_STREAM_DETAILS: u16 = 9;
-
-/// The size that an element is assumed to take, apart from its strings.
-const ELEMENT_OVERHEAD: usize = 8;
 
 impl Field {
     fn persistent((name, value): (Bytes, Bytes)) -> Field {
@@ -214,20 +162,6 @@ impl Content {
     }
 }
 
-/// Keeps the elements that fit in a chunk, and at least one. Returns the rest, if any.
-fn cut<T>(all: &mut Vec<T>, bytes: impl Fn(&T) -> usize) -> Option<Vec<T>> {
-    let mut sum = 0;
-    let mut fits = |it: &T| {
-        sum += bytes(it) + ELEMENT_OVERHEAD;
-        sum <= MAX_CHUNK_BYTES
-    };
-    let at = all.iter().take_while(|it| fits(it)).count().max(1);
-    let rest = (at < all.len()).then(|| all.split_off(at))?;
-    // Otherwise each chunk keeps the capacity for all later ones.
-    all.shrink_to_fit();
-    Some(rest)
-}
-
 /// The lowest values of `limits.key_bytes` and `limits.value_bytes` with which a node imports some
 /// records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -254,6 +188,29 @@ impl RequiredLimits {
 }
 
 impl Record {
+    /// Returns a record that replaces the value of `key`.
+    pub fn new(key: Bytes, content: Content, ends_ms: Option<u64>) -> Record {
+        Record {
+            key,
+            content,
+            ends_ms,
+            continues: false,
+        }
+    }
+
+    /// Removes and returns the first `max_bytes` of a longer string. The rest continues them.
+    pub fn take_string_chunk(&mut self, max_bytes: usize) -> Option<Record> {
+        match &mut self.content {
+            Content::String(rest) if rest.len() > max_bytes => Some(Record {
+                key: self.key.clone(),
+                content: Content::String(rest.split_to(max_bytes)),
+                ends_ms: self.ends_ms,
+                continues: std::mem::replace(&mut self.continues, true),
+            }),
+            _ => None,
+        }
+    }
+
     /// Splits the record into chunks of about `MAX_CHUNK_BYTES`.
     pub fn in_pieces(self) -> impl Iterator<Item = Record> {
         let mut rest = Some(self);
@@ -273,6 +230,7 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::MAX_CHUNK_BYTES;
 
     #[test]
     fn large_collection_is_split_between_elements() {
@@ -295,8 +253,8 @@ mod tests {
         let continues: Vec<bool> = pieces.iter().map(|it| it.continues).collect();
         assert_eq!(continues, [false, true, true, true]);
         let mut pieces = pieces.into_iter().map(|it| it.content);
-        let mut whole = pieces.next().unwrap();
-        pieces.for_each(|piece| whole.append(piece));
-        assert_eq!(whole, Content::List(all));
+        let mut joined = pieces.next().unwrap();
+        pieces.for_each(|piece| joined.append(piece));
+        assert_eq!(joined, Content::List(all));
     }
 }
