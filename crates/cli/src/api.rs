@@ -70,6 +70,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use ureq::tls::TlsConfig;
+use ureq::{Agent, RequestBuilder};
 
 use crate::failure::{Failure, Kind};
 use crate::output::Output;
@@ -92,7 +93,7 @@ const MAX_RESPONSE_BYTES: u64 = 1 << 30;
 /// An HTTP client for one node.
 #[derive(Debug, Clone)]
 pub struct Node {
-    agent: ureq::Agent,
+    agent: Agent,
     base: String,
     token: Option<String>,
 }
@@ -156,7 +157,7 @@ impl Node {
         } else {
             format!("http://{url}")
         };
-        let config = ureq::Agent::config_builder()
+        let config = Agent::config_builder()
             .http_status_as_error(false)
             .proxy(None)
             .tls_config(tls)
@@ -220,13 +221,7 @@ impl Node {
         query: &[(&str, &str)],
         timeout: Duration,
     ) -> Result<Response, Failure> {
-        let mut request = self.agent.get(format!("{}{path}", self.base));
-        for (name, value) in query {
-            request = request.query(name, value);
-        }
-        if let Some(token) = &self.token {
-            request = request.header("Authorization", format!("Bearer {token}"));
-        }
+        let request = self.prepare(Agent::get, path, query);
         let request = request.config().timeout_global(Some(timeout)).build();
         self.receive(request.call(), Effect::Reads)
     }
@@ -263,10 +258,7 @@ impl Node {
         timeout: Duration,
         effect: Effect,
     ) -> Result<Response, Failure> {
-        let mut request = self.agent.post(format!("{}{path}", self.base));
-        if let Some(token) = &self.token {
-            request = request.header("Authorization", format!("Bearer {token}"));
-        }
+        let request = self.prepare(Agent::post, path, &[]);
         let request = request.config().timeout_global(Some(timeout)).build();
         self.receive(request.send_json(body), effect)
     }
@@ -277,13 +269,7 @@ impl Node {
         path: &str,
         query: &[(&str, &str)],
     ) -> Result<impl Read + Send + use<>, Failure> {
-        let mut request = self.agent.get(format!("{}{path}", self.base));
-        for (name, value) in query {
-            request = request.query(name, value);
-        }
-        if let Some(token) = &self.token {
-            request = request.header("Authorization", format!("Bearer {token}"));
-        }
+        let request = self.prepare(Agent::get, path, query);
         let config = request
             .config()
             .timeout_send_request(Some(RESPONSE_TIMEOUT));
@@ -306,15 +292,26 @@ impl Node {
         lines: &[u8],
         timeout: Duration,
     ) -> Result<Response, Failure> {
-        let mut request = self.agent.post(format!("{}{path}", self.base));
+        let request = self.prepare(Agent::post, path, query);
+        let request = request.config().timeout_global(Some(timeout)).build();
+        self.receive(request.send(lines), Effect::Writes)
+    }
+
+    /// Starts an authorized request.
+    fn prepare<B>(
+        &self,
+        method: fn(&Agent, String) -> RequestBuilder<B>,
+        path: &str,
+        query: &[(&str, &str)],
+    ) -> RequestBuilder<B> {
+        let mut request = method(&self.agent, format!("{}{path}", self.base));
         for (name, value) in query {
             request = request.query(name, value);
         }
         if let Some(token) = &self.token {
             request = request.header("Authorization", format!("Bearer {token}"));
         }
-        let request = request.config().timeout_global(Some(timeout)).build();
-        self.receive(request.send(lines), Effect::Writes)
+        request
     }
 
     fn receive(

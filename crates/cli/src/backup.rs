@@ -454,20 +454,14 @@ fn ensure_not_importing(node: &Node, catalog: &Keyspaces, name: &str) -> Result<
 }
 
 fn ensure_empty(node: &Node, name: &str) -> Result<(), Failure> {
-    let mut keys = ExportStream::from(node, name, 0);
-    loop {
-        match keys.next_item()? {
-            ExportItem::Next(None) => return Ok(()),
-            ExportItem::Next(Some(_)) | ExportItem::Retry => {}
-            ExportItem::Record(_) => {
-                let text = format!(
-                    "keyspace {name} is not empty: use --overwrite to replace the keys that are in \
-                     the backup and keep the others"
-                );
-                return Err(Failure::new(Kind::Refused, "has_keys", text));
-            }
-        }
+    if ExportStream::from(node, name, 0).has_no_key()? {
+        return Ok(());
     }
+    let text = format!(
+        "keyspace {name} is not empty: use --overwrite to replace the keys that are in \
+         the backup and keep the others"
+    );
+    Err(Failure::new(Kind::Refused, "has_keys", text))
 }
 
 /// Applies `quorum=strict` to a keyspace that existed before the restore, as `default` always

@@ -165,7 +165,7 @@ impl Demo<'_> {
             Err(Failure::new(
                 Kind::Internal,
                 "demo",
-                format!("{what}: {observed}"),
+                format!("{description}: {observed}"),
             ))
         }
     }

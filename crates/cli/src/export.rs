@@ -15,7 +15,7 @@ use crate::api::export_stream::{ExportItem, ExportStream};
 use crate::api::retry::retry;
 use crate::api::snapshot;
 use crate::api::target::Target;
-use crate::failure::{Failure, Kind};
+use crate::failure::Failure;
 use crate::output::progress::Progress;
 use crate::output::table;
 use crate::{Global, Outcome};
@@ -44,14 +44,7 @@ fn write_lines(
 ) -> Result<Outcome, Failure> {
     // The file may hold an earlier export: keep it if the node rejects the request.
     let mut next = stream.next_item()?;
-    let cannot = |error: io::Error| {
-        let text = match error.kind() {
-            // The reader closed the pipe (`| head`), which needs no error message.
-            io::ErrorKind::BrokenPipe => String::new(),
-            _ => format!("cannot write to {}: {error}", file.display()),
-        };
-        Failure::new(Kind::Internal, "output", text)
-    };
+    let cannot = |error| Failure::unwritable(file.display(), &error);
     let is_stdout = file == Path::new("-");
     let mut out: Box<dyn Write> = match is_stdout {
         true => Box::new(BufWriter::new(io::stdout().lock())),

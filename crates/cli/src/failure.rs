@@ -1,5 +1,7 @@
 //! The errors of commands, and their exit codes.
 
+use std::io;
+
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -179,6 +181,16 @@ impl Failure {
         Failure::new(Kind::Internal, "internal", message)
     }
 
+    /// Creates the failure of a write to `destination`.
+    pub(crate) fn unwritable(destination: impl std::fmt::Display, error: &io::Error) -> Failure {
+        let text = match error.kind() {
+            // The reader closed the pipe (`| head`), which needs no error message.
+            io::ErrorKind::BrokenPipe => String::new(),
+            _ => format!("cannot write to {destination}: {error}"),
+        };
+        Failure::new(Kind::Internal, "output", text)
+    }
+
     /// Parses a node's error response. Returns `None` if `text` is not an error document.
     pub(crate) fn from_document(text: &str) -> Option<Failure> {
         let inside = serde_json::from_str::<Document>(text).ok()?.error;
@@ -239,19 +251,6 @@ impl Failure {
     pub(crate) fn document(&self) -> &str {
         &self.document
     }
-
-    /// Renders the failure as human-readable text.
-    pub(crate) fn text(&self) -> String {
-        let mut text = format!("error: {}", self.message);
-        if !self.replicas.is_empty() {
-            text.push('\n');
-            text.push_str(super::output::table::replicas(&self.replicas).trim_end());
-        }
-        if self.maybe_applied {
-            text.push_str("\nthe operation may have been applied: check before retrying");
-        }
-        text
-    }
 }
 
 impl std::fmt::Display for Failure {
@@ -309,11 +308,11 @@ mod tests {
         let failure = Failure::from_document(text).unwrap();
         assert_eq!(failure.kind, Kind::QuorumNotMet);
         assert_eq!(failure.document(), text);
-        let shown = failure.text();
+        let text = crate::output::failure_text(&failure);
         assert!(
-            shown.contains("1 of 2 answered")
-                && shown.contains("node1")
-                && shown.contains("may have been")
+            text.contains("1 of 2 answered")
+                && text.contains("node1")
+                && text.contains("may have been")
         );
         assert_eq!(Failure::from_document("<html>"), None);
         let own = Failure::new(Kind::Unreachable, "connect", "no");

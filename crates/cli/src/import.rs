@@ -146,7 +146,7 @@ impl RedisAccess {
             authorities: self
                 .redis_ca_file
                 .map(|path| source("--redis-ca-file", path)),
-            own: own.map(|(certificate, key)| {
+            own: identity.map(|(certificate, key)| {
                 let certificate = source("--redis-cert-file", certificate);
                 (certificate, source("--redis-key-file", key))
             }),

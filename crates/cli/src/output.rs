@@ -9,9 +9,9 @@ pub(crate) mod progress;
 pub(crate) mod table;
 pub(crate) mod time_format;
 
-use std::io::{ErrorKind, IsTerminal, Write};
+use std::io::{IsTerminal, Write};
 
-use crate::failure::{Failure, Kind};
+use crate::failure::Failure;
 
 /// A text style for headings, errors, success or warnings. The values are ANSI SGR codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,7 +103,7 @@ impl Output {
         if self.json {
             let _ = line(failure.document());
         } else if !failure.message.is_empty() {
-            let _ = writeln!(std::io::stderr(), "{}", failure.text());
+            let _ = writeln!(std::io::stderr(), "{}", failure_text(failure));
         }
         failure.kind.exit_code()
     }
@@ -138,6 +138,19 @@ pub(crate) fn printable(key: &[u8]) -> String {
     text + if key.len() > MAX_BYTES { "..." } else { "" }
 }
 
+/// Renders a failure as human-readable text.
+pub(crate) fn failure_text(failure: &Failure) -> String {
+    let mut text = format!("error: {}", failure.message);
+    if !failure.replicas.is_empty() {
+        text.push('\n');
+        text.push_str(table::replicas(&failure.replicas).trim_end());
+    }
+    if failure.maybe_applied {
+        text.push_str("\nthe operation may have been applied: check before retrying");
+    }
+    text
+}
+
 fn line(document: &str) -> Result<(), Failure> {
     raw(format!("{document}\n").as_bytes())
 }
@@ -147,13 +160,5 @@ fn raw(bytes: &[u8]) -> Result<(), Failure> {
     stdout
         .write_all(bytes)
         .and_then(|()| stdout.flush())
-        .map_err(|error| match error.kind() {
-            // The reader closed the pipe (`| head`), which needs no error message.
-            ErrorKind::BrokenPipe => Failure::new(Kind::Internal, "output", ""),
-            _ => Failure::new(
-                Kind::Internal,
-                "output",
-                format!("cannot write to stdout: {error}"),
-            ),
-        })
+        .map_err(|error| Failure::unwritable("stdout", &error))
 }

@@ -2,11 +2,13 @@
 //!
 //! [`eventual`] and [`strong`] handle the two kinds of keyspace; [`keyspace`] selects between them.
 //! [`user_state`] handles machines and services. [`snapshot`] reads Raft keyspaces at one point in
-//! time. [`admission`] limits concurrent requests.
+//! time. [`admission`] limits concurrent requests. [`piece`] and [`error`] have their shared types.
 
 pub(crate) mod admission;
+pub(crate) mod error;
 mod eventual;
 pub(crate) mod keyspace;
+mod piece;
 pub(crate) mod snapshot;
 mod strong;
 pub(crate) mod user_state;
@@ -15,7 +17,8 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use crate::Http;
-use keyspace::{Keyspace, RecordError};
+use error::RecordError;
+use keyspace::Keyspace;
 use user_state::UserState;
 
 /// The subject of an export or an import.

@@ -1,5 +1,11 @@
 //! The commands that change the cluster.
 
+use rkv_api::documents::{
+    Bootstrapped, Cancelled, Change, Cleared, CommitRequest, Committed, HandoffRequest,
+    JoinRequest, LeaveRequest, MarkedDown, NodeRequest, RecoverRequest, Recovered, ReplaceRequest,
+    ResizeRequest, Staged, WeightRequest, ZoneRequest,
+};
+use rkv_config::keys;
 use serde::Serialize;
 use serde_json::json;
 
@@ -7,12 +13,6 @@ use crate::api::RESPONSE_TIMEOUT;
 use crate::failure::Failure;
 use crate::output::table;
 use crate::{Global, Outcome};
-use rkv_api::documents::{
-    Bootstrapped, Cancelled, Change, Cleared, CommitRequest, Committed, HandoffRequest,
-    HandoffSetting, JoinRequest, LeaveRequest, MarkedDown, NodeRequest, RecoverRequest, Recovered,
-    ReplaceRequest, ResizeRequest, Staged, WeightRequest, ZoneRequest,
-};
-use rkv_config::keys;
 
 const JOIN_PATH: &str = "/v1/cluster/join";
 

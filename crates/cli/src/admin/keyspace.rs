@@ -164,13 +164,12 @@ fn change(
     let request = KeyspaceRequest { name, properties };
     let path = format!("/v1/keyspaces/{verb}");
     let response = node.post(&path, &request, RESPONSE_TIMEOUT)?;
-    let changed: KeyspaceChanged = response.read()?;
     let done = if verb == "create" {
         "created"
     } else {
         "changed"
     };
-    output.result(&response.0, || {
+    response.print(output, |changed: &KeyspaceChanged| {
         format!("Success: {done} keyspace {}\n", changed.keyspace.name)
     })?;
     Ok(Outcome::Done)

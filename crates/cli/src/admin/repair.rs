@@ -64,18 +64,18 @@ pub(crate) fn repair(global: &Global, args: RepairArgs) -> Result<Outcome, Failu
         node: args.member,
     };
     let response = node.post("/v1/cluster/repair", &request, RESPONSE_TIMEOUT)?;
-    response.print(output, |started: &RepairStarted| {
-        if begun.begun == 0 {
+    let started = response.print(output, |started: &RepairStarted| {
+        if started.begun == 0 {
             return "Nothing to repair: no selected replica has a reachable peer\n".to_owned();
         }
-        let noun = if begun.begun == 1 {
+        let noun = if started.begun == 1 {
             "replica"
         } else {
             "replicas"
         };
-        format!("Started anti-entropy repair of {} {noun}\n", begun.begun)
+        format!("Started anti-entropy repair of {} {noun}\n", started.begun)
     })?;
-    report_unreachable(&output, &begun.unreachable);
+    report_unreachable(&output, &started.unreachable);
     output.inform("check the results: rkv cluster repair --status");
     Ok(Outcome::Done)
 }

@@ -2,19 +2,15 @@
 
 use std::time::{Duration, Instant};
 
+use rkv_api::documents::{ClusterStatus, Members, PingRequest, Pong, Status, Transfers};
 use serde_json::json;
 
 use super::status;
 use super::watch::Watch;
 use crate::api::{Node, RESPONSE_TIMEOUT};
 use crate::failure::{Failure, Kind};
-use crate::output::table;
-use crate::output::{Colour, Output};
+use crate::output::{Colour, Output, table};
 use crate::{Global, Outcome};
-use rkv_api::documents::{
-    CanStop, ClusterStatus, KeyLocation, Members, PingRequest, Plan, Pong, RingTable, Status,
-    Transfers,
-};
 
 /// Poll interval of `cluster wait`.
 const POLL: Duration = Duration::from_millis(100);

@@ -95,6 +95,17 @@ impl<'a> ExportStream<'a> {
         Ok(ExportItem::Retry)
     }
 
+    /// Returns whether the keyspace has no key.
+    pub(crate) fn has_no_key(&mut self) -> Result<bool, Failure> {
+        loop {
+            match self.next_item()? {
+                ExportItem::Record(_) => return Ok(false),
+                ExportItem::Next(None) => return Ok(true),
+                ExportItem::Next(Some(_)) | ExportItem::Retry => {}
+            }
+        }
+    }
+
     /// Reads the next line into `self.line`, sending the request first if necessary.
     fn read(&mut self) -> Result<(), Failure> {
         let response = match &mut self.response {

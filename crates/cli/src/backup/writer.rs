@@ -266,12 +266,7 @@ impl<'a> BackupWriter<'a> {
     }
 
     fn write_deletion(&mut self, sort_key: &Bytes) -> Result<(), Failure> {
-        let record = Record {
-            key: (self.order.key_at)(sort_key),
-            content: Content::Nothing,
-            ends_ms: None,
-            continues: false,
-        };
+        let record = Record::new((self.order.key_at)(sort_key), Content::Nothing, None);
         let mut line = Vec::new();
         record.write_line(&mut line);
         self.write(&line)

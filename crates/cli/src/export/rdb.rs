@@ -135,12 +135,7 @@ impl Export<'_> {
     }
 
     fn unwritable(&self, error: &io::Error) -> Failure {
-        let text = match error.kind() {
-            // The reader closed the pipe, which needs no error message.
-            io::ErrorKind::BrokenPipe => String::new(),
-            _ => format!("cannot write to {}: {error}", self.path.display()),
-        };
-        Failure::new(Kind::Internal, "output", text)
+        Failure::unwritable(self.path.display(), error)
     }
 
     /// Opens the snapshot, and returns the function libraries as they are at that time.

@@ -153,7 +153,7 @@ fn connect_tls(
     let name = ServerName::try_from(address.name().to_owned());
     let name = name.map_err(|error| refused(error.to_string()))?;
     let connection = ClientConnection::new(config, name);
-    let mut connection = connection.map_err(|error| refused(rkv_tls::error(&error)))?;
+    let mut connection = connection.map_err(|error| refused(rkv_tls::why(&error)))?;
     while connection.is_handshaking() {
         let done = connection.complete_io(&mut stream);
         done.map_err(|error| refused(describe_error(&error)))?;

@@ -195,12 +195,7 @@ impl<'a> Sender<'a> {
 
     /// Deletes the key of `chunk`.
     fn delete(&mut self, number: Option<u64>, chunk: &Record) -> Result<(), Failure> {
-        let deletion = Record {
-            key: chunk.key.clone(),
-            content: Content::Nothing,
-            ends_ms: None,
-            continues: false,
-        };
+        let deletion = Record::new(chunk.key.clone(), Content::Nothing, None);
         deletion.write_line(&mut self.body);
         self.numbers.push(number);
         self.flush()

@@ -138,12 +138,8 @@ impl Tunnel {
             value: input,
             ..operation.map_err(not_sent)?
         };
-        let Some(pending) = self
-            .client
-            .inner()
-            .dispatcher
-            .send_to(&self.node, &operation)
-        else {
+        let dispatcher = &self.client.inner().dispatcher;
+        let Some(pending) = dispatcher.send_to(&self.node, &operation) else {
             return Err(not_sent(lost()));
         };
         let deadline = deadline.unwrap_or_else(|| Instant::now() + POLL_TIMEOUT + self.timeout);
@@ -172,8 +168,9 @@ impl Drop for Tunnel {
         if let Ok(close) = Operation::of_service("redis", TUNNEL_SERVICE, &request, self.timeout) {
             // The caller may be outside any runtime. If this message is lost, so is the connection
             // that the tunnel belongs to.
-            let _runtime = self.client.inner().runtime.enter();
-            drop(self.client.inner().dispatcher.send_to(&self.node, &close));
+            let inner = self.client.inner();
+            let _runtime = inner.runtime.enter();
+            drop(inner.dispatcher.send_to(&self.node, &close));
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::Http;
 use crate::error::ApiError;
 use crate::input::Params;
 use crate::records::Dataset;
-use crate::records::keyspace::RecordError;
+use crate::records::error::RecordError;
 use crate::records::snapshot::Snapshot;
 
 /// Maximum number of chunks buffered for a slow client.

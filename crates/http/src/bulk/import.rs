@@ -16,7 +16,8 @@ use crate::error::ApiError;
 use crate::input::{Params, Raw, discard_body};
 use crate::keyspaces::apply_change;
 use crate::records::Dataset;
-use crate::records::keyspace::{Keyspace, RecordError};
+use crate::records::error::RecordError;
+use crate::records::keyspace::Keyspace;
 use crate::records::user_state::UserState;
 use rkv_records::{MAX_CHUNK_BYTES, MAX_STATE_BYTES, Record, RequiredLimits};
 

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use crate::Http;
 use crate::error::ApiError;
 use crate::input::{Params, Raw};
-use crate::records::keyspace::RecordError;
+use crate::records::error::RecordError;
 
 /// The first ring version whose nodes all respect the importing state.
 const WITH_LIVE_IMPORT: u16 = WITH_FORMAT_2;

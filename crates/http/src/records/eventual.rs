@@ -9,15 +9,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::try_join_all;
-use rkv_kv::collections::{Change, Changed, ElementSelection, KeyRead, KeyType, Sibling};
+use rkv_kv::collections::{
+    Change, Changed, ElementSelection, KeyRead, KeyType, Sibling, score_bytes, score_of,
+};
 use rkv_kv::scan::Page;
 use rkv_kv::{ExpiryChange, ExpiryCondition, Keyspace, KvError, NodeCore, StringMode, Write};
-use rkv_quorum::object::CollectionVersion;
 use rkv_quorum::policy::{GetOptions, PutOptions};
-
-use super::keyspace::{Piece, RecordError, Rest, await_callback};
-use rkv_kv::collections::{score_bytes, score_of};
 use rkv_records::{Content, MAX_CHUNK_BYTES, Record};
+
+use super::error::{RecordError, await_callback};
+use super::piece::{EventualCursor, Piece, Rest};
 
 /// Maximum attempts to read a key whose type keeps changing.
 const MAX_READ_ATTEMPTS: usize = 8;
@@ -30,14 +31,6 @@ const INITIAL_PAGE_ELEMENTS: u32 = 64;
 pub(crate) struct Eventual {
     pub(super) node_core: Arc<NodeCore>,
     pub(super) keyspace: Arc<Keyspace>,
-}
-
-/// A cursor into a collection.
-pub(crate) struct Cursor {
-    collection_version: CollectionVersion,
-    /// The hash of the next element's name.
-    from: u64,
-    max_elements: u32,
 }
 
 impl Eventual {
@@ -78,10 +71,10 @@ impl Eventual {
             let key_read = match self.parts(key, ElementSelection::All).await {
                 Ok(key_read) => key_read,
                 Err(RecordError::Kv(KvError::Collection { .. })) => {
-                    let next = Cursor {
-                        collection_version,
+                    let next = EventualCursor {
+                        version: collection_version,
                         from: 0,
-                        max_elements: INITIAL_PAGE_ELEMENTS,
+                        count: INITIAL_PAGE_ELEMENTS,
                     };
                     match self.page_of(key, next).await? {
                         Some(piece) => return Ok(Some(piece)),
@@ -93,10 +86,8 @@ impl Eventual {
             match key_read.what {
                 KeyType::Nothing => return Ok(None),
                 KeyType::Collection(collection) => {
-                    let (ends_ms, content) = (
-                        key_read.ends_ms(),
-                        Content::from_elements(collection, key_read.parts, score_of),
-                    );
+                    let ends_ms = key_read.ends_ms();
+                    let content = Content::from_elements(collection, key_read.parts, score_of);
                     return Ok(Some(Piece::new(key, content, ends_ms, None)));
                 }
                 KeyType::String => {}
@@ -136,7 +127,7 @@ impl Eventual {
     pub(super) async fn read_next(
         &self,
         key: &Bytes,
-        next: Cursor,
+        next: EventualCursor,
     ) -> Result<Option<Piece>, RecordError> {
         match self.page_of(key, next).await? {
             Some(mut piece) => {
@@ -148,40 +139,35 @@ impl Eventual {
     }
 
     /// Reads one page of a collection. Returns `None` if the collection has been replaced.
-    async fn page_of(&self, key: &Bytes, next: Cursor) -> Result<Option<Piece>, RecordError> {
-        let Cursor {
-            collection_version,
-            from,
-            max_elements,
-        } = next;
-        let collection = collection_version.of;
-        let key_read = self
-            .parts(
-                key,
-                ElementSelection::Page {
-                    of: collection,
-                    from,
-                    most: max_elements,
-                },
-            )
-            .await?;
+    async fn page_of(
+        &self,
+        key: &Bytes,
+        next: EventualCursor,
+    ) -> Result<Option<Piece>, RecordError> {
+        let (collection, count) = (next.version.of, next.count);
+        let page = ElementSelection::Page {
+            of: collection,
+            from: next.from,
+            most: count,
+        };
+        let key_read = self.parts(key, page).await?;
         let wall_ms = self.node_core.wall_ms();
         let head = key_read.head.as_ref();
-        if head.and_then(|head| head.version().collection_at(wall_ms)) != Some(collection_version) {
+        if head.and_then(|head| head.version().collection_at(wall_ms)) != Some(next.version) {
             return Ok(None);
         }
         let (ends_ms, from) = (key_read.ends_ms(), key_read.next);
         let content = Content::from_elements(collection, key_read.parts, score_of);
-        let max_elements = match content.bytes() {
-            bytes if bytes > MAX_CHUNK_BYTES => (max_elements / 2).max(1),
-            bytes if bytes < MAX_CHUNK_BYTES / 4 => (max_elements * 2).min(4_096),
-            _ => max_elements,
+        let count = match content.bytes() {
+            bytes if bytes > MAX_CHUNK_BYTES => (count / 2).max(1),
+            bytes if bytes < MAX_CHUNK_BYTES / 4 => (count * 2).min(4_096),
+            _ => count,
         };
         let rest = from.map(|from| {
-            Rest::Eventual(Cursor {
-                collection_version,
+            Rest::Eventual(EventualCursor {
                 from,
-                max_elements,
+                count,
+                ..next
             })
         });
         Ok(Some(Piece::new(key, content, ends_ms, rest)))
@@ -191,16 +177,16 @@ impl Eventual {
     /// record.
     pub(super) async fn write(&self, records: Vec<Record>) -> Result<(), (usize, RecordError)> {
         let mut indexes = HashMap::new();
-        let mut of_keys: Vec<Vec<(usize, Record)>> = Vec::new();
+        let mut per_key: Vec<Vec<(usize, Record)>> = Vec::new();
         for (at, record) in records.into_iter().enumerate() {
-            let index = *indexes.entry(record.key.clone()).or_insert(of_keys.len());
-            match of_keys.get_mut(index) {
+            let index = *indexes.entry(record.key.clone()).or_insert(per_key.len());
+            match per_key.get_mut(index) {
                 Some(same) => same.push((at, record)),
-                None => of_keys.push(vec![(at, record)]),
+                None => per_key.push(vec![(at, record)]),
             }
         }
-        let mut writing = Vec::with_capacity(of_keys.len());
-        for all in of_keys {
+        let mut writing = Vec::with_capacity(per_key.len());
+        for all in per_key {
             writing.push(self.write_in_order(all));
         }
         let writing = futures::stream::iter(writing).buffer_unordered(MAX_CONCURRENT_WRITES);
@@ -259,10 +245,10 @@ impl Eventual {
             ends_ms,
             continues,
         } = record;
-        let (name, has_field_ttls) = (
-            &self.keyspace.name,
-            matches!(content, Content::ExpiringHash(_)),
-        );
+        let unsupported = match content {
+            Content::ExpiringHash(_) => "field TTLs",
+            _ => "lists and streams",
+        };
         let elements = match content {
             Content::Nothing => return self.put(&key, Write::Delete).await,
             Content::String(_) if continues => {
@@ -279,12 +265,8 @@ impl Eventual {
             collection => collection.into_elements(score_bytes),
         };
         let Some((collection, parts)) = elements else {
-            let feature = if has_field_ttls {
-                "field TTLs"
-            } else {
-                "lists and streams"
-            };
-            let text = format!("{feature} need a strong keyspace, and {name} is not one");
+            let name = &self.keyspace.name;
+            let text = format!("{unsupported} need a strong keyspace, and {name} is not one");
             return Err(RecordError::Refused(text));
         };
         let mut key_read = self.head(&key).await?;

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_groups::Failure;
+use rkv_kv::NodeCore;
 use rkv_kv::scan::Page;
-use rkv_kv::{Done, KvError, NodeCore};
-use rkv_server::{Strong as Groups, plain_values};
-use tokio::sync::{mpsc, oneshot};
-
-use super::eventual::{self, Eventual};
-use super::strong::{self, Strong};
 use rkv_records::{Content, MAX_CHUNK_BYTES, PageJoiner, Record};
+use rkv_server::{Strong as Groups, plain_values};
+use tokio::sync::mpsc;
+
+use super::error::RecordError;
+use super::eventual::Eventual;
+use super::piece::{Piece, Rest};
+use super::strong::Strong;
 
 /// Keys requested per page of a listing.
 const KEYS_PER_PAGE: u32 = 2_000;
@@ -22,86 +23,6 @@ const MAX_BATCH_KEYS: usize = 512;
 const TARGET_BATCH_BYTES: usize = 2 << 20;
 /// Buffered lines are sent once they reach this size.
 const CHUNK_BYTES: usize = 64 << 10;
-
-/// A failure to read or write records.
-#[derive(Debug)]
-pub(crate) enum RecordError {
-    /// An error from an eventual keyspace.
-    Kv(KvError),
-    /// A strong keyspace has no leader. Nothing was applied.
-    NoLeader,
-    /// The request may have been applied.
-    Unknown,
-    /// The request was rejected with this message.
-    Refused(String),
-    /// The node is shutting down.
-    Stopping,
-}
-
-impl RecordError {
-    /// Returns the error for a key whose type changed during every attempt.
-    pub(super) fn changes(key: &Bytes) -> RecordError {
-        let key = key.escape_ascii();
-        RecordError::Refused(format!("the type of key '{key}' keeps changing; try again"))
-    }
-}
-
-impl From<KvError> for RecordError {
-    fn from(error: KvError) -> RecordError {
-        RecordError::Kv(error)
-    }
-}
-
-impl From<Failure> for RecordError {
-    fn from(failure: Failure) -> RecordError {
-        match failure {
-            Failure::NoLeader => RecordError::NoLeader,
-            Failure::Unknown => RecordError::Unknown,
-            Failure::Refused(text) => RecordError::Refused(text),
-        }
-    }
-}
-
-impl From<(usize, Failure)> for RecordError {
-    fn from((_, failure): (usize, Failure)) -> RecordError {
-        failure.into()
-    }
-}
-
-/// Calls `start` with a callback and waits for the result. Fails if the callback is dropped.
-pub(super) async fn await_callback<T: Send + 'static>(
-    start: impl FnOnce(Done<T>),
-) -> Result<T, RecordError> {
-    let (sender, receiver) = oneshot::channel();
-    // The handler may have been cancelled.
-    start(Box::new(move |result| drop(sender.send(result))));
-    receiver.await.map_err(|_| RecordError::Stopping)
-}
-
-/// A record, with a cursor if more of its key remains to be read.
-pub(crate) struct Piece {
-    pub(super) record: Record,
-    pub(super) rest: Option<Rest>,
-}
-
-impl Piece {
-    /// Returns a piece whose record replaces the key's value.
-    pub(super) fn new(
-        key: &Bytes,
-        content: Content,
-        ends_ms: Option<u64>,
-        rest: Option<Rest>,
-    ) -> Piece {
-        let record = Record::new(key.clone(), content, ends_ms);
-        Piece { record, rest }
-    }
-}
-
-/// A cursor into a partly read key.
-pub(crate) enum Rest {
-    Eventual(eventual::Cursor),
-    Strong(strong::Cursor),
-}
 
 /// Returns the size of the next read batch, given that of the last and its result.
 pub(super) fn next_batch_keys(keys: usize, pieces: &[Option<Piece>]) -> usize {

@@ -15,7 +15,8 @@ use rkv_ring::slot::SLOTS;
 use tokio::sync::mpsc;
 
 use super::Dataset;
-use super::keyspace::{Keyspace, RecordError};
+use super::error::RecordError;
+use super::keyspace::Keyspace;
 use super::strong::Strong;
 use super::user_state::UserState;
 use crate::Http;

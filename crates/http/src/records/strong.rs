@@ -12,12 +12,13 @@ use rkv_groups::frozen::Position;
 use rkv_groups::{EncodedRequest, Failure, Replies};
 use rkv_kv::scan::Page;
 use rkv_kv::{Done, NodeCore};
+use rkv_records::commands::{KeyReader, Kind, ReadError, failed, text, writes};
+use rkv_records::{Content, Record};
 use rkv_resp::{Protocol, Reply, ReplyLimits, ReplyParser, integer};
 use rkv_ring::Slot;
 
-use super::keyspace::{Piece, RecordError, Rest, await_callback};
-use rkv_records::commands::{KeyReader, Kind, ReadError, failed, text, writes};
-use rkv_records::{Content, Record};
+use super::error::{RecordError, await_callback};
+use super::piece::{Piece, Rest, StrongCursor};
 
 /// Maximum attempts to read a key whose type keeps changing.
 const MAX_READ_ATTEMPTS: usize = 8;
@@ -39,14 +40,6 @@ pub(crate) struct Strong {
     pub(super) name: String,
     /// The shard's snapshot that commands read; `None` for the current state.
     pub(super) snapshot: Option<Position>,
-}
-
-/// A cursor into a collection.
-pub(crate) struct Cursor {
-    reading: KeyReader,
-    /// The reply to `RKV.ID`, which changes when the collection is replaced.
-    id: Reply,
-    parts: usize,
 }
 
 type Commands = Vec<Vec<Bytes>>;
@@ -273,9 +266,9 @@ impl Strong {
     pub(super) async fn read_next(
         &self,
         key: &Bytes,
-        next: Cursor,
+        next: StrongCursor,
     ) -> Result<Option<Piece>, RecordError> {
-        let Cursor { reading, id, parts } = next;
+        let StrongCursor { reading, id, parts } = next;
         match self.step(key, reading, parts).await? {
             Some((mut piece, same)) if same == id => {
                 piece.record.continues = true;
@@ -330,7 +323,7 @@ impl Strong {
         self.downgrade(&mut piece.record);
         piece.rest = next.map(|reading| {
             let id = id.clone();
-            Rest::Strong(Cursor { reading, id, parts })
+            Rest::Strong(StrongCursor { reading, id, parts })
         });
         Ok((piece, id.clone()))
     }

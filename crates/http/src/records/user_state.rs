@@ -18,7 +18,7 @@ use rkv_ring::slot::SLOTS;
 use rkv_server::{Strong as Groups, custom_names};
 use tokio::sync::mpsc;
 
-use super::keyspace::RecordError;
+use super::error::RecordError;
 use machine::RaftMachine;
 use service::RingService;
 
@@ -127,12 +127,7 @@ impl UserState {
                 if let Some(slot) = next_slot.filter(|slot| *slot == self.slot_of(&key)) {
                     mark(slot, &mut lines);
                 }
-                let record = Record {
-                    key,
-                    content: Content::String(state),
-                    ends_ms: None,
-                    continues: false,
-                };
+                let record = Record::new(key, Content::String(state), None);
                 record.write_line(&mut lines);
             }
             match next_slot {

@@ -73,12 +73,11 @@ pub(super) fn read(line: &[u8], to_bytes: impl Fn(&[u8]) -> Bytes) -> Option<Rec
             Some(std::str::from_utf8(digits).ok()?.parse().ok()?)
         }
     };
-    Some(Record {
-        key: to_bytes(key),
-        content: Content::String(to_bytes(value)),
+    Some(Record::new(
+        to_bytes(key),
+        Content::String(to_bytes(value)),
         ends_ms,
-        continues: false,
-    })
+    ))
 }
 
 #[cfg(test)]

@@ -19,14 +19,10 @@ pub struct Chunker<F> {
 impl<E, F: FnMut(&Record) -> Result<(), E>> Chunker<F> {
     /// Starts a key for a node whose `limits.value_bytes` is `value_bytes`.
     pub fn new(key: Key, value_bytes: usize, send: F) -> Chunker<F> {
+        // SET rejects the time 0.
+        let ends_ms = key.expires_at_ms.map(|it| it.max(1));
         Chunker {
-            record: Record {
-                key: key.name,
-                content: Content::Nothing,
-                // SET rejects the time 0.
-                ends_ms: key.expires_at_ms.map(|it| it.max(1)),
-                continues: false,
-            },
+            record: Record::new(key.name, Content::Nothing, ends_ms),
             bytes: 0,
             string: None,
             value_bytes: value_bytes.max(1),

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::file::{RdbFile, Reader};
 use super::needs::{self, Needs};
-use crate::api::export_stream::{ExportItem, ExportStream};
+use crate::api::export_stream::ExportStream;
 use crate::api::{Node, databases, libraries};
 use crate::failure::{Failure, Kind};
 use crate::output::progress::Progress;
@@ -131,20 +131,14 @@ fn expiry_cutoff_ms(node: &Node) -> u64 {
 
 /// Fails with [`Kind::NotEmpty`] if the keyspace has a key.
 pub(crate) fn ensure_empty(node: &Node, keyspace: &str) -> Result<(), Failure> {
-    let mut keys = ExportStream::from(node, keyspace, 0);
-    loop {
-        match keys.next_item()? {
-            ExportItem::Next(None) => return Ok(()),
-            ExportItem::Record(_) => {
-                let text = format!(
-                    "keyspace {keyspace} is not empty: use --overwrite to replace the imported \
-                     keys and keep the others"
-                );
-                return Err(Failure::new(Kind::NotEmpty, "has_keys", text));
-            }
-            _ => {}
-        }
+    if ExportStream::from(node, keyspace, 0).has_no_key()? {
+        return Ok(());
     }
+    let text = format!(
+        "keyspace {keyspace} is not empty: use --overwrite to replace the imported \
+         keys and keep the others"
+    );
+    Err(Failure::new(Kind::NotEmpty, "has_keys", text))
 }
 
 /// The node's keyspaces and limits, and the user's selection.

@@ -11,7 +11,8 @@ use rkv_types::stored_key::{InlineValue, StoredKey};
 use tokio::sync::mpsc;
 
 use super::{Source, send};
-use crate::records::keyspace::{INITIAL_BATCH_KEYS, Keyspace, RecordError, next_batch_keys};
+use crate::records::error::RecordError;
+use crate::records::keyspace::{INITIAL_BATCH_KEYS, Keyspace, next_batch_keys};
 use crate::records::strong::Strong;
 
 /// Timeout of a page of a machine. Serializing a large state takes seconds.

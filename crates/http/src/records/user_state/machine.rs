@@ -11,7 +11,7 @@ use rkv_ring::keyspace::{DEFAULT_NAME, STRONG_NAME, Settings};
 use rkv_server::{Strong as Groups, custom_names};
 
 use super::{Cursor, Page, missing};
-use crate::records::keyspace::{RecordError, await_callback};
+use crate::records::error::{RecordError, await_callback};
 
 /// Timeout of one request. Serializing or decoding a large state takes seconds.
 const TIMEOUT_MS: u64 = 30_000;

@@ -21,7 +21,7 @@ use rkv_storage::{Space, StoreKey};
 use rkv_vnode::{Merged, Service, Vnode};
 
 use super::{Cursor, Page};
-use crate::records::keyspace::{RecordError, await_callback};
+use crate::records::error::{RecordError, await_callback};
 
 /// Maximum number of entries in one owner's page.
 const MAX_PAGE_ENTRIES: u32 = 2_000;
