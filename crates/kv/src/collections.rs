@@ -29,11 +29,7 @@
 //! - [`salvage`]: reads the keys in a damaged store.
 
 mod counter;
-mod counter_state;
 mod fan_out;
-mod fold;
-mod page_quorum;
-mod pages;
 mod read;
 pub mod salvage;
 mod score;
@@ -52,8 +48,8 @@ use crate::keyspace::Keyspace;
 
 pub(crate) use counter::CounterQueues;
 pub use counter::IncrementResult;
-pub use fold::{ElementFold, Folded};
-pub use pages::ElementSelection;
+pub use read::fold::{ElementFold, Folded};
+pub use read::pages::ElementSelection;
 pub use score::{score_bytes, score_of};
 pub use siblings::{CausalContext, MAX_SIBLINGS, Replaces, Sibling, Siblings, ending_of};
 pub use write::{Change, Changed};

@@ -1,6 +1,18 @@
 //! Deprecated names of released items.
 
 #[doc(hidden)]
+pub use crate::cluster::flush;
+#[doc(hidden)]
+pub use crate::cluster::repair;
+#[doc(hidden)]
+pub use crate::listing::key_count;
+#[doc(hidden)]
+pub use crate::listing::scan;
+#[doc(hidden)]
+pub use crate::metrics::per_thread;
+#[doc(hidden)]
+pub use crate::service::coverage;
+#[doc(hidden)]
 #[deprecated(note = "use `NodeLimits`")]
 pub type Bounds = crate::NodeLimits;
 
@@ -122,7 +134,7 @@ pub(crate) mod expire_names {
 pub(crate) mod key_count_names {
     #[doc(hidden)]
     #[deprecated(note = "use `MAX_KEYS`")]
-    pub const MOST_KEYS: u32 = crate::key_count::MAX_KEYS;
+    pub const MOST_KEYS: u32 = crate::listing::key_count::MAX_KEYS;
 }
 
 /// Re-exported by `keyspace`.
@@ -166,9 +178,9 @@ pub(crate) mod node_core_names {
 pub(crate) mod repair_names {
     #[doc(hidden)]
     #[deprecated(note = "use `RepairRequest`")]
-    pub type Ask = crate::repair::RepairRequest;
+    pub type Ask = crate::cluster::repair::RepairRequest;
 
     #[doc(hidden)]
     #[deprecated(note = "use `RepairStatus`")]
-    pub type Told = crate::repair::RepairStatus;
+    pub type Told = crate::cluster::repair::RepairStatus;
 }

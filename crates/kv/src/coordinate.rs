@@ -21,6 +21,7 @@
 
 mod in_flight;
 mod joint_quorums;
+pub(crate) mod replica_failure;
 mod request;
 mod suspicion;
 mod translate;

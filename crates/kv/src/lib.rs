@@ -33,50 +33,34 @@
 //! - [`metrics`] and [`per_thread`]: counters for metrics.
 //! - [`error`]: request errors.
 
-mod admin_requests;
+mod clock;
+pub mod cluster;
 pub mod collections;
 mod compat;
 pub mod coordinate;
-pub mod coverage;
 pub mod error;
 pub mod expire;
-pub mod flush;
-mod gather;
-mod health;
-mod inspect;
-mod joining;
-pub mod key_count;
 pub mod keyspace;
-mod local_fast_path;
-mod majority_clock;
+pub mod listing;
 pub mod metrics;
-mod newcomers;
 pub mod node_core;
-pub mod per_thread;
-pub mod repair;
+mod peers;
 pub mod replica;
-mod replica_change;
-mod replica_failure;
-mod round_trips;
-pub mod scan;
-mod service_call;
-mod service_each;
+pub mod service;
 pub mod store;
 #[doc(hidden)]
 pub mod test_node;
-mod untried;
-mod vnode_call;
 
 #[doc(hidden)]
 pub use compat::*;
 pub use error::KvError;
 pub use expire::{ExpiryChange, ExpiryCondition, ExpiryOutcome};
-pub use inspect::ReplicaView;
 pub use keyspace::{Keyspace, KeyspaceTable, StringMode};
-pub use local_fast_path::{Located, PendingFlush};
+pub use metrics::per_thread::PerThread;
 pub use node_core::{Done, Environment, NodeCore, NodeLimits, SenderStatus};
-pub use per_thread::PerThread;
 pub use replica::KvService;
-pub use service_call::ServiceError;
-pub use service_each::EachResult;
+pub use service::call::ServiceError;
+pub use service::each::EachResult;
 pub use store::Write;
+pub use store::fast_path::{Located, PendingFlush};
+pub use store::inspect::ReplicaView;

@@ -4,6 +4,8 @@
 //! readings that are needed anyway. A request that completes inline has no second reading, so one
 //! in `SAMPLE_INTERVAL` of those is timed and weighted accordingly.
 
+pub mod per_thread;
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +17,7 @@ use rkv_quorum::outcome::ErrorKind;
 use rkv_ring::NodeName;
 
 use crate::error::KvError;
-use crate::per_thread::PerThread;
+use crate::metrics::per_thread::PerThread;
 
 #[doc(hidden)]
 pub use crate::compat::metrics_names::*;
@@ -345,7 +347,7 @@ fn read(total: &AtomicU64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::per_thread::THREADS;
+    use crate::metrics::per_thread::THREADS;
 
     #[test]
     fn snapshot_sums_the_counters_of_all_threads() {

@@ -35,23 +35,23 @@ use rkv_ring::plan::AdminError;
 use rkv_ring::{Incarnation, Keyspaces, NodeName, Partition, Ring, RingId, boot};
 use rkv_vnode::{Fault, Host, HostEvents, Router, View, World};
 
-use crate::admin_requests::AdminRequests;
+use crate::clock::majority::MajorityClock;
+use crate::cluster::flush::Flush;
+use crate::cluster::gather::Gatherer;
+use crate::cluster::joining::Joining;
+use crate::cluster::repair::RepairStatus;
+use crate::cluster::replica_change::ReplicaChangeDriver;
+use crate::cluster::ring_requests::AdminRequests;
 use crate::collections::CounterQueues;
 use crate::coordinate::{Coordinator, Now};
 use crate::error::KvError;
-use crate::flush::Flush;
-use crate::gather::Gatherer;
-use crate::health::SharedHealthMonitor;
-use crate::joining::Joining;
-use crate::key_count::KeyCountCache;
 use crate::keyspace::{Keyspace, KeyspaceTable};
-use crate::majority_clock::MajorityClock;
+use crate::listing::key_count::KeyCountCache;
 use crate::metrics::{Metrics, Op, RequestResult};
-use crate::newcomers::Newcomers;
-use crate::repair::RepairStatus;
-use crate::replica_change::ReplicaChangeDriver;
-use crate::round_trips::{self, PROBE_ID};
-use crate::untried::Untried;
+use crate::peers::health::SharedHealthMonitor;
+use crate::peers::newcomers::Newcomers;
+use crate::peers::round_trips::{self, PROBE_ID};
+use crate::peers::untried::Untried;
 
 #[doc(hidden)]
 pub use crate::compat::node_core_names::*;
@@ -891,9 +891,7 @@ impl HostEvents for HostEventForwarder {
 }
 
 #[cfg(test)]
-#[path = "sender_identity_tests.rs"]
-mod sender_identity;
+mod identity_tests;
 
 #[cfg(test)]
-#[path = "adoption_tests.rs"]
-mod adoption;
+mod tests;

@@ -2,6 +2,9 @@
 //!
 //! No call blocks. The callback runs exactly once, possibly before the call returns.
 
+pub(crate) mod fast_path;
+pub(crate) mod inspect;
+
 use std::sync::Arc;
 
 use bytes::Bytes;

@@ -14,6 +14,8 @@
 //! a partial read, the element must also have been started since the last change of the ring or of
 //! a member's liveness. Otherwise the counter may have been deleted in between, unseen.
 
+pub(crate) mod elements;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -26,8 +28,8 @@ use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy, majority};
 use rkv_quorum::put::WriteOp;
 use rkv_ring::Preflist;
 
-use super::counter_state::{OwnElement, OwnElements, SloppyWrite};
-use super::pages::ElementQuery;
+use super::counter::elements::{OwnElement, OwnElements, SloppyWrite};
+use super::read::pages::ElementQuery;
 use super::sloppy::{has_fallback, renewal};
 use super::text::{beneath, counted, number_of, sum_of};
 use super::{ElementSelection, KeyRead, KeyType, place_of, place_of_key};
@@ -515,5 +517,4 @@ fn add_up(held: &KeyRead, seen: i128, by: &[i64]) -> (Vec<IncrementResult>, Opti
 }
 
 #[cfg(test)]
-#[path = "counter_tests.rs"]
 mod tests;

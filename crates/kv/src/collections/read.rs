@@ -1,5 +1,9 @@
 //! Reads elements by name, each with a quorum get, and determines the type of a key.
 
+pub(crate) mod fold;
+pub(crate) mod page_quorum;
+pub(crate) mod pages;
+
 use std::sync::Arc;
 
 use bytes::Bytes;

@@ -368,5 +368,4 @@ pub fn ending_of(at_ms: Option<u64>) -> ExpiryChange {
 }
 
 #[cfg(test)]
-#[path = "siblings_tests.rs"]
 mod tests;

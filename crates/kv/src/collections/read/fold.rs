@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rkv_quorum::object::Collection;
 
 use super::pages::{ElementQuery, MAX_PAGE_ELEMENTS};
-use super::{ElementSelection, KeyRead, KeyType};
+use crate::collections::{ElementSelection, KeyRead, KeyType};
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::node_core::{Done, NodeCore};

@@ -21,13 +21,13 @@ use rkv_storage::key_encoding::{HASH_BYTES, HEADER_BYTES, after};
 use rkv_storage::{Space, StoreKey};
 
 use crate::collections::{ElementSelection, KeyRead, KeyType};
+use crate::coordinate::replica_failure::ReplicaFailure;
 use crate::coordinate::{Reply, VnodeCommand};
 use crate::error::KvError;
-use crate::key_count::{MAX_KEYS, PAGE_TIMEOUT_MS, next_in_keyspace};
 use crate::keyspace::Keyspace;
+use crate::listing::key_count::{MAX_KEYS, PAGE_TIMEOUT_MS, next_in_keyspace};
 use crate::node_core::{Done, NodeCore};
 use crate::replica::KV;
-use crate::replica_failure::ReplicaFailure;
 
 /// Number of key hash bits in a cursor.
 const HASH_BITS: u32 = 38;

@@ -7,7 +7,7 @@ use rkv_messages::message::{Command, ServiceId};
 use rkv_ring::{NodeName, Slot};
 
 use crate::coordinate::{Reply, VnodeCommand};
-use crate::key_count::PAGE_TIMEOUT_MS;
+use crate::listing::key_count::PAGE_TIMEOUT_MS;
 use crate::node_core::{Done, NodeCore};
 
 impl NodeCore {

@@ -16,7 +16,7 @@ use rkv_ring::{NodeName, Partition, RingId, Slot};
 
 use crate::coordinate::{Reply, VnodeCommand};
 use crate::node_core::{Done, NodeCore};
-use crate::service_call::{ServiceError, owners_running};
+use crate::service::call::{ServiceError, owners_running};
 
 use page_read::{PageRead, Step};
 

@@ -278,5 +278,4 @@ fn holds_all_replicas(view: &View, preflist: &Preflist, n: u8) -> bool {
 }
 
 #[cfg(test)]
-#[path = "local_fast_path_tests.rs"]
 mod tests;

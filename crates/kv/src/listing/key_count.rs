@@ -18,12 +18,12 @@ use rkv_storage::key_encoding::after;
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::View;
 
+use crate::coordinate::replica_failure::ReplicaFailure;
 use crate::coordinate::{Reply, VnodeCommand};
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::node_core::{Done, NodeCore};
 use crate::replica::KV;
-use crate::replica_failure::ReplicaFailure;
 
 #[doc(hidden)]
 pub use crate::compat::key_count_names::*;

@@ -10,7 +10,7 @@ use rkv_ring::{NodeName, Partition, Slot};
 
 use crate::coordinate::Reply;
 use crate::node_core::{Done, NodeCore};
-use crate::service_call::{ServiceCall, ServiceError, owners_running};
+use crate::service::call::{ServiceCall, ServiceError, owners_running};
 
 /// The replies of the first owners that executed the command, in order of arrival.
 pub type EachResult = Result<Vec<(NodeName, Bytes)>, ServiceError>;

@@ -23,16 +23,16 @@ use rkv_storage::key_encoding::after;
 use rkv_vnode::Fault;
 
 use super::page_quorum::{PageQuorum, Status, Step};
-use super::{KeyRead, KeyType, living, place_of_key};
+use crate::collections::{KeyRead, KeyType, living, place_of_key};
+use crate::coordinate::replica_failure::ReplicaFailure;
 use crate::coordinate::{KeyLocation, OnSuspicion, Reply, VnodeCommand};
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::node_core::{Done, NodeCore};
 use crate::replica::KV;
-use crate::replica_failure::ReplicaFailure;
 
 /// Maximum number of elements per reply.
-pub(super) const MAX_PAGE_ELEMENTS: u32 = 4_096;
+pub(crate) const MAX_PAGE_ELEMENTS: u32 = 4_096;
 /// Number of elements in the first reply when one live element is enough.
 const PROBE_ELEMENTS: u32 = 8;
 
@@ -58,11 +58,11 @@ pub enum ElementSelection {
 
 /// A selection of elements, and whether their values are read.
 #[derive(Debug, Clone)]
-pub(super) struct ElementQuery {
-    pub(super) wanted: ElementSelection,
-    pub(super) has_values: bool,
+pub(crate) struct ElementQuery {
+    pub(crate) wanted: ElementSelection,
+    pub(crate) has_values: bool,
     /// The store key of the element to report in [`KeyRead::probed`].
-    pub(super) probe: Option<Bytes>,
+    pub(crate) probe: Option<Bytes>,
 }
 
 impl From<ElementSelection> for ElementQuery {
@@ -124,7 +124,7 @@ impl NodeCore {
         self.query_parts(keyspace, key, wanted.into(), done);
     }
 
-    pub(super) fn query_parts(
+    pub(crate) fn query_parts(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
@@ -162,7 +162,7 @@ impl NodeCore {
 
     /// Returns whether the ring allows multi-record values in this keyspace, which implies that all
     /// members support them.
-    pub(super) fn allows_collections(&self, keyspace: &Keyspace) -> bool {
+    pub(crate) fn allows_collections(&self, keyspace: &Keyspace) -> bool {
         let view = self.view();
         let listed = view.ring().keyspaces.named(&keyspace.name);
         listed.is_some_and(|(_, listed)| {
@@ -172,7 +172,7 @@ impl NodeCore {
     }
 
     /// Like [`NodeCore::parts`], but assumes that all members support the element query.
-    pub(super) fn read_parts(
+    pub(crate) fn read_parts(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],

@@ -3,7 +3,7 @@
 //!
 //! Gossip also spreads liveness indirectly, so a member can be up although this node cannot connect
 //! to it. Such a link counts as cut once connection attempts have failed for a while without any
-//! success, or once [probes](crate::round_trips) get no reply.
+//! success, or once [probes](crate::peers::round_trips) get no reply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use rkv_ring::{NodeName, Status};
 use rkv_vnode::{Fault, View};
 
 use crate::node_core::NodeCore;
-use crate::round_trips::{self, RoundTrips};
+use crate::peers::round_trips::{self, RoundTrips};
 
 /// Interval between health checks.
 const CHECK_INTERVAL_MS: u64 = 250;
@@ -295,5 +295,4 @@ impl NodeCore {
 pub(crate) type SharedHealthMonitor = Mutex<HealthMonitor>;
 
 #[cfg(test)]
-#[path = "health_tests.rs"]
 mod tests;

@@ -1,0 +1,3 @@
+//! The clocks of a node.
+
+pub(crate) mod majority;
