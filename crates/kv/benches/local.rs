@@ -18,8 +18,8 @@ const KEYS: u64 = 100_000;
 
 fn local(c: &mut Criterion) {
     let ring = single_node_ring("n1", 64);
-    let engine = start_as("n1".into(), ring, memory_store(), NodeLimits::default());
-    let keyspace = engine.default_keyspace().clone();
+    let node_core = start_as("n1".into(), ring, memory_store(), NodeLimits::default());
+    let keyspace = node_core.catalog().default_keyspace().clone();
     let value = Bytes::from(vec![7; 100]);
     let answered = Arc::new(AtomicU64::new(0));
     let key = |number: u64| format!("user:{:012}", number % KEYS);
@@ -34,7 +34,7 @@ fn local(c: &mut Criterion) {
             answered.fetch_add(1, Ordering::Relaxed);
         });
         let key = key(number);
-        engine.put(
+        node_core.keys().put(
             &keyspace,
             key.as_bytes(),
             write,
@@ -62,7 +62,9 @@ fn local(c: &mut Criterion) {
                 drop(black_box(result.expect("get failed")));
             });
             let key = key(number);
-            engine.get(&keyspace, key.as_bytes(), &GetOptions::default(), done);
+            node_core
+                .keys()
+                .get(&keyspace, key.as_bytes(), &GetOptions::default(), done);
         });
     });
 }

@@ -4,22 +4,21 @@
 use std::hint::black_box;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use parking_lot::Mutex;
-use rkv_kv::{Environment, NodeCore, NodeLimits, SenderStatus, Write, test_node};
+
+use rkv_kv::test_node::{self, TestNetwork};
+use rkv_kv::{NodeCore, NodeLimits, SenderStatus, Write};
 use rkv_messages::codec::{Batch, Decoder, Limits};
-use rkv_messages::message::{Envelope, Message};
+use rkv_messages::message::Envelope;
 use rkv_quorum::clock::Clock;
 use rkv_quorum::policy::{GetOptions, PutOptions};
-use rkv_ring::cluster::{ClusterMessage, Event, GossipState, Target};
+
 use rkv_ring::plan::{commit, stage_join};
 use rkv_ring::{
     Addresses, ClusterId, Incarnation, Member, NodeName, PartitionCount, Ring, Status, moves,
 };
-use rkv_vnode::World;
 
 /// The allocator that the `rkv` binary uses.
 #[global_allocator]
@@ -29,53 +28,6 @@ const KEYS: u64 = 100_000;
 const NODES: u64 = 3;
 /// Number of concurrent requests, as in a client pipeline.
 const PIPELINE_DEPTH: u64 = 16;
-
-/// A node's outgoing messages, indexed by destination.
-#[derive(Default)]
-struct Sent {
-    batches: [Batch; NODES as usize],
-}
-
-/// The environment of one of the three nodes.
-struct NodeWorld {
-    started: Instant,
-    clock: Arc<Clock>,
-    sent: Mutex<Sent>,
-}
-
-impl World for NodeWorld {
-    fn now_ms(&self) -> u64 {
-        self.now_us() / 1_000
-    }
-    fn now_us(&self) -> u64 {
-        1_000_000 + self.started.elapsed().as_micros() as u64
-    }
-    fn wall_ms(&self) -> u64 {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH);
-        since.map_or(0, |since| since.as_millis() as u64)
-    }
-    fn send(&self, to: &NodeName, message: Message) {
-        let envelope = Envelope {
-            clock: self.clock.reading(self.wall_ms()),
-            message,
-        };
-        let batch = &mut self.sent.lock().batches[number(to)];
-        batch
-            .push(&envelope)
-            .expect("message exceeds the codec limits");
-    }
-}
-
-impl Environment for NodeWorld {
-    fn tell_keeper(&self, _: Event) {}
-    fn send_cluster(&self, _: Target, _: ClusterMessage) {}
-    fn publish(&self, _: GossipState) {}
-    fn adopted(&self, _: &Arc<Ring>) {}
-    fn left(&self) {}
-    fn warn(&self, text: String) {
-        panic!("{text}");
-    }
-}
 
 fn name(number: u64) -> NodeName {
     format!("node{number}").into()
@@ -116,8 +68,10 @@ fn ring() -> Ring {
 
 /// Three nodes and the messages in transit between them.
 struct Cluster {
-    worlds: Vec<Arc<NodeWorld>>,
-    engines: Vec<Arc<NodeCore>>,
+    network: Arc<TestNetwork>,
+    /// The encoded messages, indexed by sender and recipient.
+    batches: [[Batch; NODES as usize]; NODES as usize],
+    node_cores: Vec<Arc<NodeCore>>,
     buffer: BytesMut,
     decoder: Decoder,
 }
@@ -126,31 +80,28 @@ impl Cluster {
     fn new() -> Cluster {
         let ring = Arc::new(ring());
         let mut cluster = Cluster {
-            worlds: Vec::new(),
-            engines: Vec::new(),
+            network: TestNetwork::with_real_time(),
+            batches: Default::default(),
+            node_cores: Vec::new(),
             buffer: BytesMut::new(),
             decoder: Decoder::new(Limits::NODE),
         };
         for number in 0..NODES {
             let clock = Arc::new(Clock::new(boot(number), 500));
-            let world = Arc::new(NodeWorld {
-                started: Instant::now(),
-                clock: clock.clone(),
-                sent: Mutex::default(),
-            });
-            let engine = test_node::start(
+            let env = Arc::new(cluster.network.attach(name(number)).strict());
+            let node_core = test_node::start(
                 (name(number), boot(number)),
                 ring.clone(),
                 test_node::memory_store(),
-                world.clone(),
+                env,
                 clock,
                 NodeLimits::default(),
             );
             for other in (0..NODES).filter(|other| *other != number) {
-                engine.suspect(&name(other), true);
+                node_core.suspect(&name(other), true);
             }
-            cluster.worlds.push(world);
-            cluster.engines.push(engine);
+
+            cluster.node_cores.push(node_core);
         }
         cluster
     }
@@ -171,20 +122,28 @@ impl Cluster {
     /// Delivers one node's pending messages to another as a single write. Returns whether there
     /// were any.
     fn deliver(&mut self, from: u64, to: u64) -> bool {
-        {
-            let batch = &mut self.worlds[from as usize].sent.lock().batches[to as usize];
-            if batch.is_empty() {
-                return false;
-            }
-            batch.copy_to(&mut self.buffer);
-            batch.clear();
+        while let Some((sender, recipient, message)) = self.network.take(|_| true) {
+            let (sender, recipient) = (number(&sender), number(&recipient));
+            let clock = self.node_cores[sender].clock().reading();
+            let pushed = self.batches[sender][recipient].push(&Envelope { clock, message });
+            pushed.expect("message exceeds the codec limits");
         }
-        let (engine, name) = (&self.engines[to as usize], name(from));
+        let batch = &mut self.batches[from as usize][to as usize];
+        if batch.is_empty() {
+            return false;
+        }
+        batch.copy_to(&mut self.buffer);
+        batch.clear();
+        let (node_core, name) = (&self.node_cores[to as usize], name(from));
         while let Some(frame) = self.decoder.next(&mut self.buffer).expect("frames") {
             let envelope: Envelope = frame.into_message().expect("a message");
-            let heard = engine.hears(&name, (incarnation(from), boot(from)), &envelope.message);
+            let heard = node_core.peers().classify(
+                &name,
+                (incarnation(from), boot(from)),
+                &envelope.message,
+            );
             assert_eq!(heard, SenderStatus::Itself);
-            engine.message(&name, envelope);
+            node_core.message(&name, envelope);
         }
         true
     }
@@ -196,8 +155,8 @@ fn boot(number: u64) -> u64 {
 
 fn quorum(c: &mut Criterion) {
     let mut cluster = Cluster::new();
-    let engine = cluster.engines[0].clone();
-    let keyspace = engine.default_keyspace().clone();
+    let node_core = cluster.node_cores[0].clone();
+    let keyspace = node_core.catalog().default_keyspace().clone();
     let value = Bytes::from(vec![7; 100]);
     let answered = Arc::new(AtomicU64::new(0));
     let key = |number: u64| format!("user:{:012}", number % KEYS);
@@ -212,7 +171,9 @@ fn quorum(c: &mut Criterion) {
             answered.fetch_add(1, Ordering::Relaxed);
         });
         let options = PutOptions::default();
-        engine.put(&keyspace, key(number).as_bytes(), write, &options, done);
+        node_core
+            .keys()
+            .put(&keyspace, key(number).as_bytes(), write, &options, done);
     };
     for first in (0..KEYS).step_by(PIPELINE_DEPTH as usize) {
         (first..first + PIPELINE_DEPTH).for_each(put);
@@ -243,7 +204,9 @@ fn quorum(c: &mut Criterion) {
                     drop(black_box(result.expect("get failed")));
                 });
                 let options = GetOptions::default();
-                engine.get(&keyspace, key(next()).as_bytes(), &options, done);
+                node_core
+                    .keys()
+                    .get(&keyspace, key(next()).as_bytes(), &options, done);
             }
             cluster.settle();
         });

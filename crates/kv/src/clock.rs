@@ -1,3 +1,219 @@
-//! The clocks of a node.
+//! The hybrid logical clock (HLC) of this node, and the checks of its wall clock.
+//!
+//! Every message carries its sender's HLC reading. [`ClockGuard`] compares those readings with the
+//! local clock and decides two things: whether this node may timestamp writes ([`Drift`]), and
+//! whether it may purge data that has expired (`majority`).
 
-pub(crate) mod majority;
+mod majority;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use rkv_messages::clock::ClockReading;
+use rkv_quorum::clock::{Clock, Drift, Timestamp};
+use rkv_ring::NodeName;
+use rkv_vnode::{Fault, View};
+
+use crate::error::KvError;
+use crate::local_node::LocalNode;
+
+use majority::MajorityClock;
+
+/// A reading of both clocks that takes longer is repeated.
+const MAX_CLOCK_READ_MS: u64 = 2;
+
+/// Issues timestamps, and tracks whether the wall clock agrees with those of the peers.
+pub struct ClockGuard {
+    node: Arc<LocalNode>,
+    hlc: Arc<Clock>,
+    drift: Mutex<Drift>,
+    /// Lock-free copy of `drift.may_stamp()`.
+    may_stamp: AtomicBool,
+    majority: Mutex<MajorityClock>,
+}
+
+impl ClockGuard {
+    pub(crate) fn new(node: &Arc<LocalNode>, hlc: Arc<Clock>, drift: Drift) -> Arc<ClockGuard> {
+        Arc::new(ClockGuard {
+            node: node.clone(),
+            hlc,
+            may_stamp: AtomicBool::new(drift.may_stamp()),
+            majority: Mutex::new(MajorityClock::new(drift.max_drift_ms())),
+            drift: Mutex::new(drift),
+        })
+    }
+
+    // ---- timestamps ----
+
+    /// Returns the HLC reading to attach to outgoing messages.
+    pub fn reading(&self) -> u64 {
+        self.hlc.reading(self.node.env().wall_ms())
+    }
+
+    /// Like [`ClockGuard::reading`], but by the wall clock that decides expiry.
+    pub(crate) fn corrected_reading(&self) -> u64 {
+        self.hlc.reading(self.node.wall_ms())
+    }
+
+    /// Returns the next HLC timestamp. It uses the uncorrected wall clock even if the peers
+    /// disagree with it: following a majority of wrong clocks would add this node to that majority.
+    pub(crate) fn next_stamp(&self) -> Timestamp {
+        self.hlc.now(self.node.env().wall_ms())
+    }
+
+    /// Returns a timestamp that directly follows `stamp`; see [`Clock::after`].
+    pub(crate) fn after(&self, stamp: &Timestamp) -> Timestamp {
+        self.hlc.after(stamp)
+    }
+
+    /// Returns a timestamp for a new write. It is above every flush watermark in `view`, even one
+    /// that is ahead of this node's clock.
+    pub(crate) fn stamp(&self, view: &View) -> Timestamp {
+        let stamp = self.next_stamp();
+        let floor = view.floors().highest();
+        if stamp.time > floor {
+            stamp
+        } else {
+            self.after(&Timestamp::last_of(floor))
+        }
+    }
+
+    /// Returns a timestamp for a new write that is above `seen`. Fails if this node's clock has
+    /// drifted.
+    pub(crate) fn stamp_above(&self, seen: Option<Timestamp>) -> Result<Timestamp, KvError> {
+        self.check_drift()?;
+        let now = self.stamp(&self.node.host().view_now());
+        Ok(match seen.filter(|seen| seen.time >= now.time) {
+            Some(seen) => self.after(&Timestamp::last_of(seen.time)),
+            None => now,
+        })
+    }
+
+    // ---- agreement with the peers ----
+
+    /// Fails if this node's clock is not accurate enough to timestamp a write. Call it immediately
+    /// before timestamping, because drift may have been detected since the request arrived.
+    pub(crate) fn check_drift(&self) -> Result<(), KvError> {
+        match self.may_stamp.load(Ordering::Acquire) {
+            true => Ok(()),
+            false => Err(KvError::Drift {
+                median_ms: -self.ahead_ms(),
+            }),
+        }
+    }
+
+    /// Returns the median offset of the peers' clocks in milliseconds (positive if they are ahead),
+    /// and whether this node's clock agrees with them.
+    pub fn drift(&self) -> (i64, bool) {
+        let drift = self.drift.lock();
+        (drift.median_ms(), drift.may_coordinate())
+    }
+
+    /// Returns how far this node's wall clock is ahead of its peers'. Negative if it is behind.
+    pub fn ahead_ms(&self) -> i64 {
+        -self.drift.lock().behind_ms()
+    }
+
+    /// Returns the Unix time and the majority's evidence for it.
+    pub fn majority_time(&self) -> ClockReading {
+        let ((now_ms, wall_ms), view) = (self.read_clocks(), self.node.view());
+        if self.node.host().fault() == Fault::FirstClockTrusted
+            && !self.majority.lock().was_confirmed()
+        {
+            return ClockReading::agreed(now_ms, wall_ms);
+        }
+        self.majority.lock().read(now_ms, wall_ms, &view)
+    }
+
+    /// Observes another node's HLC reading, the latest in a batch of messages. A value of 0 is
+    /// ignored.
+    pub fn observe(&self, from: &NodeName, clock: u64) {
+        if clock != 0 {
+            let wall_ms = self.node.env().wall_ms();
+            let local = self.hlc.reading(wall_ms);
+            self.update_drift(|drift| drift.observe(from, clock, local, wall_ms));
+            self.hlc.witness(clock, wall_ms);
+            let (now_ms, unix_ms) = (self.node.now_ms(), Timestamp::last_of(clock).wall_ms());
+            self.majority.lock().observe(from, now_ms, unix_ms);
+        }
+    }
+
+    /// Forgets the clock of a peer that is down.
+    pub(crate) fn forget(&self, peer: &NodeName) {
+        self.update_drift(|drift| drift.forget(peer));
+    }
+
+    /// Returns whether the wall clock has been stepped since the last call. If so, the caller
+    /// should obtain new readings from the peers.
+    pub(crate) fn detect_step(&self, now_ms: u64) -> bool {
+        let wall_ms = self.node.env().wall_ms();
+        let local = self.hlc.reading(wall_ms);
+        let has_stepped = self.update_drift(|drift| drift.passes(now_ms, wall_ms, local));
+        if self.update_drift(Drift::is_left_ahead) {
+            self.hlc.set_back(wall_ms);
+        }
+        has_stepped
+    }
+
+    /// Tells the vnodes whether they may purge expired values and tombstones.
+    pub(crate) fn review_purging(&self) {
+        let ((now_ms, wall_ms), view) = (self.read_clocks(), self.node.view());
+        let is_confirmed = self.majority.lock().tick(now_ms, wall_ms, &view);
+        self.node.host().clock_fits(is_confirmed && self.drift().1);
+    }
+
+    fn update_drift<T>(&self, update: impl FnOnce(&mut Drift) -> T) -> T {
+        let mut drift = self.drift.lock();
+        let output = update(&mut drift);
+        self.may_stamp.store(drift.may_stamp(), Ordering::Release);
+        self.node.host().correct_clock(drift.correction_ms());
+        output
+    }
+
+    /// Returns the monotonic and the wall clock at one instant. A pause between the two readings
+    /// would look like a step of the wall clock.
+    fn read_clocks(&self) -> (u64, u64) {
+        let env = self.node.env();
+        let read = || (env.now_ms(), env.wall_ms(), env.now_ms());
+        let (before_ms, wall_ms, after_ms) = read();
+        if after_ms <= before_ms + MAX_CLOCK_READ_MS {
+            return (before_ms, wall_ms);
+        }
+        let (_, wall_ms, after_ms) = read();
+        (after_ms, wall_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_node::{Foundation, ring_of_three};
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    #[test]
+    fn writes_are_rejected_while_the_peers_disagree_with_the_clock() {
+        let Foundation { node, clock, .. } = Foundation::new(&ring_of_three());
+        let peers = ["b", "c"].map(NodeName::from);
+        let wall_ms = node.wall_ms();
+        let observe = |ms: u64| peers.iter().for_each(|peer| clock.observe(peer, ms << 16));
+        observe(wall_ms + HOUR_MS);
+        assert!(matches!(
+            clock.stamp_above(None),
+            Err(KvError::Drift { .. })
+        ));
+        assert!(clock.ahead_ms() < 0 && !clock.drift().1);
+        assert!(node.wall_ms() > wall_ms, "expiry must follow the peers");
+        observe(wall_ms);
+        assert_eq!((clock.check_drift(), node.wall_ms()), (Ok(()), wall_ms));
+    }
+
+    #[test]
+    fn timestamp_exceeds_one_from_a_clock_that_is_ahead() {
+        let Foundation { node, clock, .. } = Foundation::new(&ring_of_three());
+        let seen = Timestamp::last_of((node.wall_ms() + HOUR_MS) << 16);
+        assert!(clock.stamp_above(Some(seen)).unwrap() > seen);
+        assert!(clock.next_stamp() < seen, "other keys must be unaffected");
+    }
+}

@@ -1,8 +1,22 @@
-//! Operations on the cluster as a whole.
+//! Operations on the cluster as a whole, as opposed to those on a key.
+//!
+//! - `ring_requests`: submits operator requests to the ring's state machine.
+//! - `queries`: queries all members, using `gather` to collect the replies.
+//! - [`repair`]: anti-entropy requests and their status.
+//! - `joining`: restricts requests while this node joins another cluster.
+//! - [`flush`]: the FLUSHALL command.
+//! - `replica_change`: ends the stages of a change of n.
 
 pub mod flush;
-pub(crate) mod gather;
-pub(crate) mod joining;
+mod gather;
+mod joining;
+mod queries;
 pub mod repair;
-pub(crate) mod replica_change;
-pub(crate) mod ring_requests;
+mod replica_change;
+mod ring_requests;
+
+pub use flush::Flusher;
+pub use joining::JoinGate;
+pub use queries::ClusterQueries;
+pub(crate) use replica_change::ReplicaChangeDriver;
+pub(crate) use ring_requests::RingRequests;

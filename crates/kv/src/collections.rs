@@ -14,18 +14,14 @@
 //! Each element carries the collection version under which it was written. Deleting the key only
 //! updates the metadata record, which invalidates the elements of all earlier versions.
 //!
-//! - `read`: reads elements by name.
-//! - `pages`: reads all elements, or a page of them.
-//! - `page_quorum`: chooses the replicas for a page.
-//! - `fold`: streams all elements in bounded memory.
+//! - `read`: reads elements by name, in pages or through a fold.
 //! - `write`: writes and deletes elements.
+//! - `counter`: INCR and related commands.
+//! - `siblings`: concurrently written values.
+//! - `text`: assembles strings that are stored as elements.
 //! - `sloppy`: writes while most owners are unreachable.
 //! - `fan_out`: runs many requests concurrently.
-//! - `text`: assembles strings that are stored as elements.
-//! - `counter`: INCR and related commands.
-//! - `counter_state`: the element of each counter that this boot writes.
 //! - `score`: the encoding of sorted set scores.
-//! - `siblings`: concurrently written values.
 //! - [`salvage`]: reads the keys in a damaged store.
 
 mod counter;
@@ -46,13 +42,12 @@ use rkv_storage::StoreKey;
 use crate::coordinate::KeyLocation;
 use crate::keyspace::Keyspace;
 
-pub(crate) use counter::CounterQueues;
-pub use counter::IncrementResult;
-pub use read::fold::{ElementFold, Folded};
-pub use read::pages::ElementSelection;
+pub use crate::limits::MAX_SIBLINGS;
+pub use counter::{CounterStore, IncrementResult};
+pub use read::{CollectionReader, ElementFold, ElementSelection, Folded};
 pub use score::{score_bytes, score_of};
-pub use siblings::{CausalContext, MAX_SIBLINGS, Replaces, Sibling, Siblings, ending_of};
-pub use write::{Change, Changed};
+pub use siblings::{CausalContext, Replaces, Sibling, SiblingStore, Siblings, ending_of};
+pub use write::{Change, Changed, CollectionWriter};
 
 #[doc(hidden)]
 pub use crate::compat::collections_names::*;

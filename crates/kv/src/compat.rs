@@ -1,5 +1,32 @@
 //! Deprecated names of released items.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkv_messages::message::{Command, Message, Report, ServiceId};
+use rkv_messages::service::CallScope;
+use rkv_quorum::object::{Collection, Object};
+use rkv_quorum::outcome::{GetOutcome, PutOutcome};
+use rkv_quorum::policy::{GetOptions, PutOptions};
+use rkv_ring::{Incarnation, NodeName, Partition, Slot};
+use rkv_storage::Error;
+
+use crate::cluster::repair::{ByNode, RepairRequest};
+use crate::collections::{
+    Change, Changed, ElementFold, ElementSelection, Folded, IncrementResult, KeyRead, KeyType,
+    Sibling, Siblings,
+};
+use crate::coordinate::Reply;
+use crate::listing::key_count::KeyActivity;
+use crate::listing::scan::Page;
+use crate::metrics::{Metrics, Op, RequestResult};
+use crate::service::coverage::{PageQuery, PageResult};
+use crate::{
+    Done, EachResult, ExpiryChange, ExpiryOutcome, Keyspace, KeyspaceTable, KvError, Located,
+    NodeCore, PendingFlush, ReplicaView, SenderStatus, Write,
+};
+
 #[doc(hidden)]
 pub use crate::cluster::flush;
 #[doc(hidden)]
@@ -12,6 +39,7 @@ pub use crate::listing::scan;
 pub use crate::metrics::per_thread;
 #[doc(hidden)]
 pub use crate::service::coverage;
+
 #[doc(hidden)]
 #[deprecated(note = "use `NodeLimits`")]
 pub type Bounds = crate::NodeLimits;
@@ -161,17 +189,20 @@ pub(crate) mod metrics_names {
 pub(crate) mod node_core_names {
     #[doc(hidden)]
     #[deprecated(note = "use `NodeLimits`")]
-    pub type Bounds = crate::node_core::NodeLimits;
+    pub type Bounds = crate::NodeLimits;
 
     #[doc(hidden)]
     #[deprecated(note = "use `NodeCore`")]
     pub type Engine = crate::node_core::NodeCore;
 
     #[doc(hidden)]
-    pub use crate::node_core::SenderStatus as Heard;
+    pub use crate::{Done, Environment, NodeLimits, SenderStatus};
 
     #[doc(hidden)]
-    pub use crate::node_core::Environment as Surroundings;
+    pub use crate::SenderStatus as Heard;
+
+    #[doc(hidden)]
+    pub use crate::Environment as Surroundings;
 }
 
 /// Re-exported by `repair`.
@@ -183,4 +214,205 @@ pub(crate) mod repair_names {
     #[doc(hidden)]
     #[deprecated(note = "use `RepairStatus`")]
     pub type Told = crate::cluster::repair::RepairStatus;
+}
+
+/// Re-exported by `test_node`.
+pub(crate) mod test_node_names {
+    #[doc(hidden)]
+    #[deprecated(note = "use `TestEnvironment`")]
+    pub type NullWorld = crate::test_node::TestEnvironment;
+}
+
+type Fallible<T> = Done<Result<T, KvError>>;
+
+/// Defines methods of [`NodeCore`] that call a method of one of its components.
+macro_rules! forward {
+    ($receiver:ty; $(
+        fn $name:ident($($arg:ident: $type:ty),*) $(-> $output:ty)?
+            => $($component:ident).+::$method:ident;
+    )*) => {
+        impl NodeCore {$(
+            #[doc(hidden)]
+            pub fn $name(self: $receiver, $($arg: $type),*) $(-> $output)? {
+                self$(.$component())+.$method($($arg),*)
+            }
+        )*}
+    };
+}
+
+forward! {
+    &Self;
+    fn clock_reading() -> u64 => clock::reading;
+    fn drift() -> (i64, bool) => clock::drift;
+    fn clock_ahead_ms() -> i64 => clock::ahead_ms;
+    fn hears_clock(from: &NodeName, clock: u64) => clock::observe;
+    fn hears(from: &NodeName, start: (Incarnation, u64), message: &Message) -> SenderStatus
+        => peers::classify;
+    fn hears_itself(from: &NodeName, incarnation: Incarnation, message: &Message) -> SenderStatus
+        => peers::classify_verified;
+    fn is_itself(node: &NodeName, incarnation: Incarnation, number: u64) -> bool
+        => peers::verify_identity;
+    fn awaited_newcomers() -> Vec<NodeName> => peers::awaited_newcomers;
+    fn lost_lately(within_ms: u64) -> Vec<NodeName> => peers::recently_lost;
+    fn tell_clock() => peers::probe_all;
+    fn default_keyspace() -> &Keyspace => catalog::default_keyspace;
+    fn keyspace(name: Option<&str>) -> Result<Arc<Keyspace>, KvError> => catalog::keyspace;
+    fn keyspaces() -> Arc<KeyspaceTable> => catalog::table;
+    fn has_keyspaces(table: &Arc<KeyspaceTable>) -> bool => catalog::is_current;
+    fn in_flight() -> usize => coordinator::in_flight;
+    fn in_flight_bytes() -> usize => coordinator::in_flight_bytes;
+    fn figures() -> Metrics => coordinator.counters::read;
+    fn count_requests(op: Op, result: RequestResult, count: u64, us: Option<u64>)
+        => coordinator.counters::record_requests;
+    fn reports(timeout_ms: u64, done: Done<BTreeMap<NodeName, Report>>) => queries::reports;
+    fn mend(request: &RepairRequest, done: Done<ByNode>) => queries::repair;
+    fn awaits_join() -> bool => join_gate::awaits_join;
+    fn check_joined() -> Result<(), KvError> => join_gate::check_joined;
+    fn asked() -> Option<String> => join_gate::contact;
+    fn has_asked(member: Option<String>) => join_gate::set_contact;
+    fn resume_join(contact: Option<String>, has_seeds: bool) => join_gate::resume;
+    fn expect_join(is_expected: bool) => join_gate::set_expected;
+    fn has_namesake(has: bool) => join_gate::set_name_taken;
+    fn locate(keyspace: &Keyspace, key: &[u8]) -> Located => records::locate;
+    fn landing() -> Option<PendingFlush> => records::pending_flush;
+    fn land_at_once(pending: PendingFlush) -> Option<Result<(), Error>> => records::try_persist;
+    fn get_at_once(
+        keyspace: &Keyspace, key: &[u8], located: Option<Located>
+    ) -> Option<Option<Object>> => records::get_inline;
+    fn put_at_once(
+        keyspace: &Keyspace, key: &[u8], located: Option<Located>, body: &Bytes,
+        at_ms: Option<u64>
+    ) -> bool => records::put_inline;
+    fn replicas(keyspace: &Keyspace, key: &[u8], timeout_ms: u64, done: Fallible<Vec<ReplicaView>>)
+        => records::inspect;
+    fn get(keyspace: &Keyspace, key: &[u8], options: &GetOptions, done: Fallible<GetOutcome>)
+        => keys::get;
+    fn strong_mean_ttl_ms(name: &str) -> Option<u64> => key_counter::strong_mean_ttl_ms;
+    fn strong_hashes_with_ttls(name: &str) -> Option<u64> => key_counter::strong_hashes_with_ttls;
+}
+
+forward! {
+    &Arc<Self>;
+    fn flush(keyspace: &Keyspace, done: Fallible<u64>) => flusher::flush;
+    fn flush_all(done: Fallible<()>) => flusher::flush_all;
+    fn land(pending: PendingFlush, done: impl FnOnce(Result<(), Error>) + Send + 'static)
+        => records::persist;
+    fn put(
+        keyspace: &Keyspace, key: &[u8], write: Write, options: &PutOptions,
+        done: Fallible<PutOutcome>
+    ) => keys::put;
+    fn end(
+        keyspace: &Keyspace, key: &[u8], ending: ExpiryChange, options: &PutOptions,
+        done: Fallible<ExpiryOutcome>
+    ) => expiry::change;
+    fn end_string(
+        keyspace: &Keyspace, key: &[u8], ending: ExpiryChange, options: &PutOptions,
+        done: Fallible<ExpiryOutcome>
+    ) => expiry::change_string;
+    fn parts(keyspace: &Keyspace, key: &[u8], selection: ElementSelection, done: Fallible<KeyRead>)
+        => collection_reader::read;
+    fn parts_named(
+        keyspace: &Keyspace, key: &[u8], names: (Collection, Vec<Bytes>),
+        done: Fallible<KeyRead>
+    ) => collection_reader::read_named;
+    fn what(keyspace: &Keyspace, key: &[u8], object: Option<&Object>, done: Fallible<KeyType>)
+        => collection_reader::key_type;
+    fn change_parts(
+        keyspace: &Keyspace, key: &[u8], change: (Change, KeyRead), options: &PutOptions,
+        done: Fallible<Changed>
+    ) => collection_writer::apply;
+    fn add(keyspace: &Keyspace, key: &[u8], by: i64, done: Fallible<IncrementResult>)
+        => counters::add;
+    fn get_siblings(keyspace: &Keyspace, key: &[u8], options: &GetOptions, done: Fallible<Siblings>)
+        => siblings::get;
+    fn put_sibling(
+        keyspace: &Keyspace, key: &[u8], sibling: Sibling, options: &PutOptions,
+        done: Fallible<PutOutcome>
+    ) => siblings::put;
+    fn size_known(keyspace: &Keyspace) -> (u64, u64) => key_counter::cached_count;
+    fn strong_size_known(name: &str) -> (u64, u64) => key_counter::cached_strong_count;
+    fn activity_of_peers() -> KeyActivity => key_counter::activity_of_peers;
+    fn scan(keyspace: &Keyspace, position: u64, limit: u32, done: Fallible<Page>) => scanner::scan;
+    fn random_key(keyspace: &Keyspace, done: Fallible<Option<Bytes>>) => scanner::random_key;
+    fn keys_in_slot(keyspace: &Keyspace, slot: Slot, limit: u32, done: Fallible<(u64, Vec<Bytes>)>)
+        => scanner::keys_in_slot;
+    fn ask_scoped(
+        service: (ServiceId, Option<String>), key: &[u8], command: (Bytes, CallScope),
+        timeout_ms: u64, done: Done<Option<(Partition, Reply)>>
+    ) => services::call;
+    fn ask_each(
+        service: (ServiceId, String), command: (Bytes, Bytes), quorum: (Option<u8>, Option<u8>),
+        timeout_ms: u64, done: Done<(Partition, EachResult)>
+    ) => services::call_each;
+    fn cover(query: PageQuery, timeout_ms: u64, done: Done<PageResult>) => services::cover;
+    fn call_vnode(
+        node: &NodeName, vnode: (ServiceId, Slot), command: (Command, Bytes),
+        done: Done<Option<Reply>>
+    ) => services::call_vnode;
+}
+
+#[doc(hidden)]
+impl NodeCore {
+    pub fn expect<'a>(&self, located: impl Iterator<Item = &'a Located>) {
+        self.records().prefetch(located);
+    }
+
+    pub fn expect_keys<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
+        self.records().prefetch_keys(keys);
+    }
+
+    pub fn fold_parts<F: ElementFold>(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        fold: (Collection, F),
+        done: Fallible<Folded<F>>,
+    ) {
+        self.collection_reader().fold(keyspace, key, fold, done);
+    }
+
+    pub fn size(self: &Arc<Self>, keyspace: &Keyspace, done: Done<u64>) {
+        let (counter, id) = (self.key_counter(), keyspace.id);
+        counter.finished_counts(Box::new(move |counts| done(counts.total(id).0)));
+    }
+
+    pub fn ask(
+        self: &Arc<Self>,
+        service: ServiceId,
+        key: &[u8],
+        command: Bytes,
+        timeout_ms: u64,
+        done: Done<Option<(Partition, Reply)>>,
+    ) {
+        let command = (command, CallScope::default());
+        self.services()
+            .call((service, None), key, command, timeout_ms, done);
+    }
+
+    pub fn ask_named(
+        self: &Arc<Self>,
+        service: (ServiceId, Option<String>),
+        key: &[u8],
+        command: Bytes,
+        timeout_ms: u64,
+        done: Done<Option<(Partition, Reply)>>,
+    ) {
+        let command = (command, CallScope::default());
+        self.services()
+            .call(service, key, command, timeout_ms, done);
+    }
+}
+
+forward! {
+    &Self;
+    fn majority_time() -> rkv_messages::clock::ClockReading => clock::majority_time;
+    fn silent_peers() -> std::collections::BTreeSet<NodeName> => peers::silent;
+    fn discover(discovery: &mut rkv_ring::discovery::Discovery, seeds: &[rkv_ring::discovery::Seed]) -> rkv_ring::discovery::Action => join_gate::discover;
+    fn confirm_bootstrap() => join_gate::confirm_bootstrap;
+    fn set_conflict(conflict: Option<&rkv_ring::cluster::Conflict>) => join_gate::set_conflict;
+}
+
+forward! {
+    &Arc<Self>;
+    fn try_size(keyspace: &Keyspace, done: Fallible<u64>) => key_counter::count;
 }

@@ -13,15 +13,16 @@
 //! A state machine steps under the lock of its table. Its effects run after the lock is released,
 //! so the messages of two steps may be reordered, just as they may be in the network.
 //!
-//! - `request`: the parameters of a request.
+//! - `request`: the parameters and inputs of a request.
 //! - `in_flight`: the state of an in-flight request.
 //! - `joint_quorums`: additional write quorums while a keyspace's n changes.
 //! - `suspicion`: how long requests wait for suspected nodes.
+//! - `replica_failure`: keeps a replica's error while a listing tries other replicas.
 //! - `translate`: conversion to and from wire messages.
 
 mod in_flight;
 mod joint_quorums;
-pub(crate) mod replica_failure;
+mod replica_failure;
 mod request;
 mod suspicion;
 mod translate;
@@ -43,17 +44,20 @@ use rkv_vnode::Router;
 use rkv_vnode::router::Route;
 use smallvec::SmallVec;
 
+use crate::environment::Done;
 use crate::error::KvError;
 use crate::metrics::{Counters, Op, RequestResult, SAMPLE_INTERVAL};
-use crate::node_core::Done;
 use crate::replica::KV;
 
-use in_flight::{Event, InFlight, Machine, ONLY_ASK, Output, Table};
+use in_flight::{InFlight, Machine, ONLY_ASK, Output, Table};
 use joint_quorums::JointQuorums;
+use request::Event;
 use suspicion::ClosedConnections;
 use translate::{number_and_ask, wire_id, wire_role, within};
 
+pub use crate::limits::MAX_REQUEST_BYTES;
 pub(crate) use in_flight::OnSuspicion;
+pub(crate) use replica_failure::ReplicaFailure;
 pub use request::{KeyLocation, Now, Reply, RequestTiming, VnodeCommand};
 
 #[doc(hidden)]
@@ -63,9 +67,6 @@ pub use crate::compat::coordinate_names::*;
 const SHARDS: usize = 16;
 /// Maximum number of in-flight requests. Further requests fail immediately with BUSY.
 pub const MAX_REQUESTS: usize = 32_768;
-/// Default limit on the total size of the keys and values of in-flight requests. Below the limit, a
-/// request of any size is accepted.
-pub const MAX_REQUEST_BYTES: usize = 512 << 20;
 /// How long gets avoid relying on an owner after it was slow enough to trigger a hedge.
 const SLOW_MS: u64 = 1_000;
 /// Number of low bits of a request ID that identify the sub-request ([`ReplicaRequestId`]).
@@ -116,7 +117,7 @@ impl Coordinator {
     }
 
     /// Returns the total size of the keys and values of in-flight requests.
-    pub(crate) fn in_flight_bytes(&self) -> usize {
+    pub fn in_flight_bytes(&self) -> usize {
         self.shards.iter().map(|table| table.lock().bytes()).sum()
     }
 
@@ -132,6 +133,11 @@ impl Coordinator {
     /// Returns the number of in-flight requests.
     pub fn in_flight(&self) -> usize {
         self.in_flight.load(Ordering::Relaxed)
+    }
+
+    /// Returns the monotonic time.
+    pub(crate) fn now(&self) -> Now {
+        Now::at_us(self.router.now_us())
     }
 
     pub(crate) fn joint_quorums(&self) -> &JointQuorums {

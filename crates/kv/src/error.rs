@@ -4,7 +4,7 @@ use rkv_messages::alarm::apart;
 use rkv_quorum::outcome::{ErrorKind, QuorumError, Replicas};
 use rkv_quorum::policy::PolicyError;
 
-use crate::collections::MAX_SIBLINGS;
+use crate::limits::MAX_SIBLINGS;
 
 /// The reason why a request failed. Each variant belongs to one of three classes:
 ///

@@ -13,11 +13,14 @@ use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy};
 use rkv_quorum::put::WriteOp;
 use rkv_vnode::Fault;
 
-use crate::collections::KeyType;
+use crate::clock::ClockGuard;
+use crate::collections::{CollectionReader, KeyType};
+use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::{Keyspace, StringMode};
+use crate::local_node::LocalNode;
 use crate::metrics::Op;
-use crate::node_core::{Done, NodeCore};
+use crate::store::RecordStore;
 
 #[doc(hidden)]
 pub use crate::compat::expire_names::*;
@@ -75,9 +78,31 @@ pub struct ExpiryOutcome {
     pub put: Option<PutOutcome>,
 }
 
-impl NodeCore {
+/// Changes the expiry times of keys of any type.
+pub struct KeyExpiry {
+    node: Arc<LocalNode>,
+    clock: Arc<ClockGuard>,
+    records: Arc<RecordStore>,
+    reader: Arc<CollectionReader>,
+}
+
+impl KeyExpiry {
+    pub(crate) fn new(
+        node: &Arc<LocalNode>,
+        clock: &Arc<ClockGuard>,
+        records: &Arc<RecordStore>,
+        reader: &Arc<CollectionReader>,
+    ) -> Arc<KeyExpiry> {
+        Arc::new(KeyExpiry {
+            node: node.clone(),
+            clock: clock.clone(),
+            records: records.clone(),
+            reader: reader.clone(),
+        })
+    }
+
     /// Reads `key` and changes its expiry time if the key exists and the condition holds.
-    pub fn end(
+    pub fn change(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
@@ -85,11 +110,11 @@ impl NodeCore {
         options: &PutOptions,
         done: Done<Result<ExpiryOutcome, KvError>>,
     ) {
-        self.end_if(keyspace, key, (ending, |_| true), options, done);
+        self.change_if(keyspace, key, (ending, |_| true), options, done);
     }
 
-    /// Like [`NodeCore::end`], but changes only strings.
-    pub fn end_string(
+    /// Like [`KeyExpiry::change`], but changes only strings.
+    pub fn change_string(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
@@ -100,10 +125,10 @@ impl NodeCore {
         let is_string =
             |object: &Object| object.version().is_text() || object.version().collection().is_none();
         if keyspace.strings == StringMode::Whole {
-            return self.end_if(keyspace, key, (ending, is_string), options, done);
+            return self.change_if(keyspace, key, (ending, is_string), options, done);
         }
         // The caller needs the assembled string, not just the record that carries the expiry.
-        let (engine, space, name, options) =
+        let (expiry, space, name, options) =
             (self.clone(), keyspace.clone(), key.to_vec(), *options);
         let and_end = Box::new(move |got: Result<GetOutcome, KvError>| {
             let read = match got {
@@ -116,12 +141,13 @@ impl NodeCore {
                     ..ended
                 }));
             });
-            engine.end_if(&space, &name, (ending, is_string), &options, callback);
+            expiry.change_if(&space, &name, (ending, is_string), &options, callback);
         });
-        self.get(keyspace, key, &GetOptions::default(), and_end);
+        self.reader
+            .get_text(keyspace, key, &GetOptions::default(), and_end);
     }
 
-    fn end_if(
+    fn change_if(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
@@ -129,22 +155,18 @@ impl NodeCore {
         options: &PutOptions,
         done: Done<Result<ExpiryOutcome, KvError>>,
     ) {
-        let view = self.view();
-        let checked = self.may_write(&view, keyspace, key, 0).and_then(|()| {
-            let ring_n = view.ring().replicas;
-            Ok(PutPolicy::new(options, &keyspace.defaults, ring_n)?)
-        });
-        let policy = match checked {
+        let view = self.node.view();
+        let policy = match self.records.put_policy(&view, keyspace, key, 0, options) {
             Ok(policy) => policy,
-            Err(error) => return self.reject(Op::Put, error, done),
+            Err(error) => return self.records.reject(Op::Put, error, done),
         };
         let read = GetOptions {
             n: Some(u32::from(policy.n)),
             timeout_ms: Some(policy.timeout_ms),
             ..GetOptions::default()
         };
-        let until_ms = self.now_ms().saturating_add(policy.timeout_ms);
-        let (engine, space, name) = (self.clone(), keyspace.clone(), key.to_vec());
+        let until_ms = self.node.now_ms().saturating_add(policy.timeout_ms);
+        let (expiry, space, name) = (self.clone(), keyspace.clone(), key.to_vec());
         let and_write = Box::new(move |read: Result<Option<Object>, KvError>| {
             let object = match read {
                 Ok(object) => object,
@@ -154,17 +176,22 @@ impl NodeCore {
             let admitted = wanted.and_then(|object| {
                 let of = object.version().ending()?;
                 let admits = ending.when.admits(object.version().ends_ms(), ending.at_ms);
-                admits.then(|| (engine.draft(object, of, ending.at_ms), object.version()))
+                admits.then(|| {
+                    (
+                        expiry.expiry_write(object, of, ending.at_ms),
+                        object.version(),
+                    )
+                })
             });
             let Some((draft, version)) = admitted else {
                 return done(Ok(ExpiryOutcome { object, put: None }));
             };
-            if let Err(error) = engine.clock_agrees() {
-                return engine.reject(Op::Put, error, done);
+            if let Err(error) = expiry.clock.check_drift() {
+                return expiry.records.reject(Op::Put, error, done);
             }
-            let stamp = engine.stamp_above(version);
+            let stamp = expiry.stamp_above_expiry(version);
             // The read has used part of the timeout.
-            let left_ms = until_ms.saturating_sub(engine.now_ms());
+            let left_ms = until_ms.saturating_sub(expiry.node.now_ms());
             let policy = PutPolicy {
                 timeout_ms: left_ms,
                 ..policy
@@ -175,20 +202,22 @@ impl NodeCore {
                     put: Some(put),
                 }));
             });
-            engine.start_put(&space, &name, (draft, stamp), policy, callback);
+            expiry
+                .records
+                .start_put(&space, &name, (draft, stamp), policy, callback);
         });
-        self.get_living(keyspace, key, &read, and_write);
+        self.get_existing(keyspace, key, &read, and_write);
     }
 
     /// Reads a key's object. The result is `None` if the key does not exist.
-    fn get_living(
+    fn get_existing(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
         options: &GetOptions,
         done: Done<Result<Option<Object>, KvError>>,
     ) {
-        let (engine, space, name) = (self.clone(), keyspace.clone(), key.to_vec());
+        let (expiry, space, name) = (self.clone(), keyspace.clone(), key.to_vec());
         let looked = Box::new(move |got: Result<GetOutcome, KvError>| {
             let object = match got {
                 Ok(got) => got.object,
@@ -198,13 +227,15 @@ impl NodeCore {
             let callback = Box::new(move |what: Result<KeyType, KvError>| {
                 done(what.map(|what| object.filter(|_| what != KeyType::Nothing)));
             });
-            engine.what(&space, &name, held.as_ref(), callback);
+            expiry
+                .reader
+                .key_type(&space, &name, held.as_ref(), callback);
         });
-        self.get_record(keyspace, key, options, looked);
+        self.records.get_record(keyspace, key, options, looked);
     }
 
-    fn draft(&self, object: &Object, of: Timestamp, at_ms: Option<u64>) -> WriteOp {
-        if self.host().fault() == Fault::ExpireRewritesValue {
+    fn expiry_write(&self, object: &Object, of: Timestamp, at_ms: Option<u64>) -> WriteOp {
+        if self.node.host().fault() == Fault::ExpireRewritesValue {
             let body = object.body().clone();
             return WriteOp::Value { body, at_ms };
         }
@@ -214,14 +245,14 @@ impl NodeCore {
 
     /// Returns a timestamp above the stored expiry's timestamp and above the collection version.
     /// Replicas would otherwise reject the write of a coordinator whose clock is behind.
-    fn stamp_above(&self, version: &Version) -> Timestamp {
-        let now = self.stamp(&self.host().view_now());
+    fn stamp_above_expiry(&self, version: &Version) -> Timestamp {
+        let now = self.clock.stamp(&self.node.host().view_now());
         let held = version.deadline().map(|held| held.stamp);
         let born = version
             .collection()
             .map(|birth| Timestamp::last_of(birth.time));
         match held.max(born).filter(|held| *held >= now) {
-            Some(held) => self.clock().after(&held),
+            Some(held) => self.clock.after(&held),
             None => now,
         }
     }
@@ -230,6 +261,7 @@ impl NodeCore {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_node::{await_result, node_core, ring};
 
     #[test]
     fn conditions_treat_missing_expiry_as_infinite() {
@@ -259,5 +291,30 @@ mod tests {
         assert!(
             ExpiryCondition::Set.admits(soon, none) && !ExpiryCondition::Set.admits(none, none)
         );
+    }
+
+    #[test]
+    fn expiry_changes_only_for_an_existing_key_that_meets_the_condition() {
+        let node_core = node_core(&ring());
+        let (keyspace, options) = (
+            node_core.catalog().default_keyspace(),
+            PutOptions::default(),
+        );
+        let at_ms = Some(node_core.wall_ms() + 60_000);
+        let is_changed = |when| {
+            let (expiry, change) = (node_core.expiry(), ExpiryChange { at_ms, when });
+            let outcome =
+                await_result(|done| expiry.change(keyspace, b"k", change, &options, done));
+            outcome.put.is_some()
+        };
+        assert!(!is_changed(ExpiryCondition::Always));
+        assert!(
+            node_core
+                .records()
+                .put_inline(keyspace, b"k", None, &"v".into(), None)
+        );
+        assert!(!is_changed(ExpiryCondition::Set));
+        assert!(is_changed(ExpiryCondition::Unset));
+        assert!(!is_changed(ExpiryCondition::Unset));
     }
 }

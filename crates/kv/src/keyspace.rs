@@ -5,11 +5,13 @@
 
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use rkv_quorum::policy::{Defaults, PutOptions, PutPolicy, majority};
 use rkv_ring::keyspace::{DEFAULT_NAME, Properties, Quorum, Rule};
 use rkv_ring::{DEFAULT_KEYSPACE, Keyspaces, Slot};
 use rkv_storage::{Space, StoreKey};
+use rkv_vnode::{Fault, View};
 
 use crate::error::KvError;
 use crate::replica::KV;
@@ -18,7 +20,7 @@ use crate::replica::KV;
 pub use crate::compat::keyspace_names::*;
 
 /// The ID of a keyspace that does not exist.
-pub(crate) const MISSING_ID: u32 = u32::MAX;
+const MISSING_ID: u32 = u32::MAX;
 
 /// How a keyspace stores strings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -79,6 +81,15 @@ impl Keyspace {
         keyspace
     }
 
+    /// Fails if the keyspace is a placeholder or has been dropped. Succeeds if the view's ring is
+    /// too old to know the keyspace.
+    pub(crate) fn check_exists(&self, view: &View) -> Result<(), KvError> {
+        match self.id == MISSING_ID || view.floors().is_dropped(self.id) {
+            true => Err(KvError::Keyspace(self.name.clone())),
+            false => Ok(()),
+        }
+    }
+
     /// Returns the slot and store key of `key`.
     pub fn locate(&self, key: &[u8]) -> (Slot, Bytes) {
         let slot = Slot::of(key);
@@ -107,7 +118,7 @@ pub struct KeyspaceTable {
 
 impl KeyspaceTable {
     /// Builds the table from a ring's keyspaces and the node's `default.*` settings.
-    pub(crate) fn new(listed: &Keyspaces, defaults: &Defaults) -> KeyspaceTable {
+    fn new(listed: &Keyspaces, defaults: &Defaults) -> KeyspaceTable {
         // Strong keyspaces are served by Raft groups.
         let eventual = listed.all().filter(|(_, listed)| listed.rule.is_eventual());
         let served = eventual.map(|(id, listed)| {
@@ -141,11 +152,6 @@ impl KeyspaceTable {
         properties.flatten().filter_map(policy).collect()
     }
 
-    /// Returns whether the table was built from `listed`.
-    pub(crate) fn is_of(&self, listed: &Keyspaces) -> bool {
-        self.listed == *listed
-    }
-
     /// Returns all keyspaces in ID order, starting with `default`.
     pub fn all(&self) -> &[Arc<Keyspace>] {
         &self.all
@@ -159,6 +165,75 @@ impl KeyspaceTable {
     }
 }
 
+/// The current eventual keyspaces of this node.
+pub struct KeyspaceCatalog {
+    /// The keyspace `default` according to this node's `default.*` settings.
+    default: Keyspace,
+    table: ArcSwap<KeyspaceTable>,
+}
+
+impl KeyspaceCatalog {
+    /// Creates a catalog with the keyspaces of the node's first ring.
+    pub(crate) fn new(
+        default: Keyspace,
+        keyspaces: &Keyspaces,
+        fault: Fault,
+    ) -> Arc<KeyspaceCatalog> {
+        let table = ArcSwap::from_pointee(build_table(keyspaces, &default.defaults, fault));
+        Arc::new(KeyspaceCatalog { default, table })
+    }
+
+    /// Returns the keyspace `default` as configured on this node, ignoring its properties in the
+    /// ring.
+    pub fn default_keyspace(&self) -> &Keyspace {
+        &self.default
+    }
+
+    /// Returns the named keyspace, or `default` for `None`. Fails if there is no such eventual
+    /// keyspace.
+    pub fn keyspace(&self, name: Option<&str>) -> Result<Arc<Keyspace>, KvError> {
+        let name = name.unwrap_or(DEFAULT_NAME);
+        self.table.load().named(name).cloned()
+    }
+
+    /// Returns the keyspace table. It is replaced whenever a keyspace changes.
+    pub fn table(&self) -> Arc<KeyspaceTable> {
+        self.table.load_full()
+    }
+
+    /// Returns whether `table` is still the result of [`KeyspaceCatalog::table`].
+    pub fn is_current(&self, table: &Arc<KeyspaceTable>) -> bool {
+        Arc::ptr_eq(&self.table.load(), table)
+    }
+
+    /// Replaces the table if `keyspaces` differs from it. Calls `prepare` with the old and the new
+    /// table before requests can use the new one.
+    pub(crate) fn update(
+        &self,
+        keyspaces: &Keyspaces,
+        fault: Fault,
+        prepare: impl FnOnce(&KeyspaceTable, &KeyspaceTable),
+    ) {
+        let current = self.table();
+        if current.listed != *keyspaces {
+            let table = build_table(keyspaces, &self.default.defaults, fault);
+            prepare(&current, &table);
+            self.table.store(Arc::new(table));
+        }
+    }
+}
+
+fn build_table(keyspaces: &Keyspaces, defaults: &Defaults, fault: Fault) -> KeyspaceTable {
+    let mut keyspaces = keyspaces.clone();
+    if fault == Fault::NewReplicasCountAtOnce {
+        for keyspace in keyspaces.0.values_mut() {
+            keyspace.replica_change = None;
+        }
+    }
+    KeyspaceTable::new(&keyspaces, defaults)
+}
+
+/// Returns `defaults`, overridden by the properties that are set.
 fn with(properties: &Properties, defaults: &Defaults) -> Defaults {
     Defaults {
         n: properties.n.or(defaults.n),
@@ -178,6 +253,7 @@ mod tests {
     use rkv_ring::keyspace::Settings;
 
     use super::*;
+    use crate::test_node::{Foundation, ring, ring_with};
 
     #[test]
     fn keyspace_properties_override_node_defaults() {
@@ -196,6 +272,22 @@ mod tests {
         assert_eq!((orders.defaults.r, orders.defaults.w), (Some(3), Some(1)));
         assert_eq!((orders.id, orders.ends_ms(1_000)), (1, Some(1_500)));
         assert_eq!(table.named("default").unwrap().defaults, own);
-        assert!(table.named("order").is_err() && table.is_of(&listed));
+        assert!(table.named("order").is_err());
+    }
+
+    #[test]
+    fn catalog_publishes_a_changed_table_after_preparing_for_it() {
+        let catalog = Foundation::new(&ring()).catalog();
+        let first = catalog.table();
+        catalog.update(&ring().keyspaces, Fault::default(), |_, _| {
+            panic!("unchanged")
+        });
+        let changed = ring_with("ttl_ms", "500").keyspaces;
+        catalog.update(&changed, Fault::default(), |_, _| {
+            assert!(catalog.is_current(&first))
+        });
+        assert!(!catalog.is_current(&first));
+        assert_eq!(catalog.keyspace(None).unwrap().ttl_ms, Some(500));
+        assert_eq!(catalog.default_keyspace().ttl_ms, None);
     }
 }

@@ -3,45 +3,38 @@
 //! **Invariant:** every request completes exactly once, no later than its deadline. A write is
 //! reported as "not applied" only if it is on no disk and in no message.
 //!
-//! Modules in reading order:
+//! [`NodeCore`] assembles the components and hands them out. Modules in reading order:
 //!
-//! - [`store`]: quorum put, get and delete.
-//! - `local_fast_path`: inline execution when this node holds all replicas of a key.
-//! - `service_call`: routes a command of any service to an owner of its key.
-//! - `service_each`: executes such a command on each owner.
-//! - [`coverage`]: runs a service's query on one page of its entries.
-//! - `inspect`: reports the contents of each replica of a key.
+//! - [`node_core`]: assembles the components, and passes messages and ticks to them.
+//! - `environment`: what the components need from the process that runs them.
+//! - `local_node`: the vnode host, the time and the next tick, which all components use.
 //! - [`keyspace`]: keyspace settings and the mapping of keys to store keys.
-//! - [`collections`]: hashes, sets, sorted sets, counters and siblings.
+//! - `key_store`: GET, SET and DEL.
+//! - [`store`]: quorum reads and writes of single records, and the inline fast path.
 //! - [`coordinate`]: drives the state machines of in-flight requests.
-//! - [`expire`]: EXPIRE and PERSIST.
 //! - [`replica`]: the key-value vnode.
-//! - [`flush`]: the FLUSHALL command.
-//! - [`key_count`] and [`scan`]: count and iterate over the keys of the cluster.
-//!   `replica_failure` keeps the cause if they fail.
-//! - [`repair`]: starts anti-entropy and reports its status.
-//! - `vnode_call`: sends a command to one replica of a service.
-//! - `gather`: collects the replies of several members to one query.
-//! - [`node_core`]: the node core, which connects a node's state machines.
-//! - `admin_requests`: pending operator requests.
-//! - `joining`: restricts requests while the node joins a cluster.
-//! - `newcomers`: recently admitted members.
-//! - `untried`: members whose liveness is still unknown.
-//! - `round_trips`: probes that find the peers that do not reply.
-//! - `majority_clock`: whether the wall clock agrees with a majority.
-//! - `health`: alarms for clock drift, broken links and loss of majority.
-//! - [`metrics`] and [`per_thread`]: counters for metrics.
-//! - [`error`]: request errors.
+//! - [`collections`]: hashes, sets, sorted sets, counters and siblings.
+//! - [`expire`]: EXPIRE and PERSIST.
+//! - [`listing`]: counts, scans and searches the keys of the cluster.
+//! - [`service`]: routes the commands and queries of any service to its vnodes.
+//! - [`cluster`]: operator requests, queries to all members, joins and flushes.
+//! - `clock`: timestamps, and whether the wall clock agrees with those of the peers.
+//! - `peers`: the identity and reachability of other nodes, and the alarms about them.
+//! - `limits`, [`metrics`] and [`error`]: request limits, counters and errors.
 
 mod clock;
 pub mod cluster;
 pub mod collections;
 mod compat;
 pub mod coordinate;
+mod environment;
 pub mod error;
 pub mod expire;
+mod key_store;
 pub mod keyspace;
+mod limits;
 pub mod listing;
+mod local_node;
 pub mod metrics;
 pub mod node_core;
 mod peers;
@@ -51,16 +44,19 @@ pub mod store;
 #[doc(hidden)]
 pub mod test_node;
 
+pub use clock::ClockGuard;
+pub use cluster::JoinGate;
 #[doc(hidden)]
 pub use compat::*;
+pub use environment::{Done, Environment};
 pub use error::KvError;
 pub use expire::{ExpiryChange, ExpiryCondition, ExpiryOutcome};
+pub use key_store::KeyStore;
 pub use keyspace::{Keyspace, KeyspaceTable, StringMode};
+pub use limits::NodeLimits;
 pub use metrics::per_thread::PerThread;
-pub use node_core::{Done, Environment, NodeCore, NodeLimits, SenderStatus};
+pub use node_core::NodeCore;
+pub use peers::{PeerTracker, SenderStatus};
 pub use replica::KvService;
-pub use service::call::ServiceError;
-pub use service::each::EachResult;
-pub use store::Write;
-pub use store::fast_path::{Located, PendingFlush};
-pub use store::inspect::ReplicaView;
+pub use service::{EachResult, ServiceError};
+pub use store::{Located, PendingFlush, ReplicaView, Write};

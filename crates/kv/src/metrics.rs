@@ -17,7 +17,8 @@ use rkv_quorum::outcome::ErrorKind;
 use rkv_ring::NodeName;
 
 use crate::error::KvError;
-use crate::metrics::per_thread::PerThread;
+
+use per_thread::PerThread;
 
 #[doc(hidden)]
 pub use crate::compat::metrics_names::*;
@@ -254,11 +255,11 @@ pub(crate) fn is_sampled() -> bool {
 impl Counters {
     /// Counts a completed request.
     pub(crate) fn ended(&self, op: Op, end: RequestResult) {
-        self.ended_many(op, end, 1);
+        self.count_many(op, end, 1);
     }
 
     /// Counts several completed requests with the same result.
-    pub(crate) fn ended_many(&self, op: Op, end: RequestResult, count: u64) {
+    fn count_many(&self, op: Op, end: RequestResult, count: u64) {
         add(
             &self.shards.mine().requests[op as usize][end as usize],
             count,
@@ -271,6 +272,15 @@ impl Counters {
         let bucket = BOUNDS_US.partition_point(|bound| *bound < us);
         add(&timed.buckets[bucket], weight);
         add(&timed.sum_us, us * weight);
+    }
+
+    /// Counts requests that bypass the quorum coordinator, such as those to Raft keyspaces. `us` is
+    /// the latency of each in microseconds, or `None` to leave them out of the histograms.
+    pub fn record_requests(&self, op: Op, result: RequestResult, count: u64, us: Option<u64>) {
+        self.count_many(op, result, count);
+        if let Some(us) = us {
+            self.took(op, result, us, count);
+        }
     }
 
     /// Counts a read repair.

@@ -1,6 +1,67 @@
 //! Routes the commands of any service to its vnodes.
+//!
+//! - `call`: executes a command on one owner of its key.
+//! - `each`: executes it on each owner.
+//! - [`coverage`]: runs a query on one page of a service's entries.
 
-pub(crate) mod call;
+mod call;
 pub mod coverage;
-pub(crate) mod each;
-pub(crate) mod vnode_call;
+mod each;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkv_messages::message::{Command, ServiceId};
+use rkv_ring::{NodeName, Slot};
+
+use crate::clock::ClockGuard;
+use crate::coordinate::{Coordinator, Reply, VnodeCommand};
+use crate::environment::Done;
+use crate::local_node::LocalNode;
+
+pub use call::ServiceError;
+pub use each::EachResult;
+
+/// Timeout for a command that is addressed to one replica.
+const VNODE_CALL_TIMEOUT_MS: u64 = 2_000;
+
+/// Sends the commands and queries of services to the owners of their keys.
+pub struct ServiceRouter {
+    node: Arc<LocalNode>,
+    clock: Arc<ClockGuard>,
+    coordinator: Arc<Coordinator>,
+}
+
+impl ServiceRouter {
+    pub(crate) fn new(
+        node: &Arc<LocalNode>,
+        clock: &Arc<ClockGuard>,
+        coordinator: &Arc<Coordinator>,
+    ) -> Arc<ServiceRouter> {
+        Arc::new(ServiceRouter {
+            node: node.clone(),
+            clock: clock.clone(),
+            coordinator: coordinator.clone(),
+        })
+    }
+
+    /// Sends a command to the vnode of `service` for `slot` on `node`. Calls `done` with the reply,
+    /// or with `None` if there is none in time.
+    pub fn call_vnode(
+        &self,
+        node: &NodeName,
+        (service, slot): (ServiceId, Slot),
+        (command, body): (Command, Bytes),
+        done: Done<Option<Reply>>,
+    ) {
+        let command = VnodeCommand {
+            service,
+            slot,
+            ring: self.node.view().id(),
+            command,
+            body,
+            timeout_ms: VNODE_CALL_TIMEOUT_MS,
+        };
+        self.coordinator.ask(node, command, self.node.now(), done);
+    }
+}

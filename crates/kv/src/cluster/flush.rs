@@ -13,7 +13,7 @@
 //! `quorum/ALGORITHM.md`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rkv_messages::alarm::AlarmKind;
@@ -24,11 +24,15 @@ use rkv_ring::plan::AdminError;
 use rkv_ring::{NodeName, RingId};
 use rkv_vnode::Fault;
 
+use super::joining::JoinGate;
+use super::queries::ClusterQueries;
+use super::ring_requests::RingRequests;
+use crate::clock::ClockGuard;
+use crate::environment::Done;
 use crate::error::KvError;
-use crate::keyspace::Keyspace;
-use crate::node_core::{Done, NodeCore};
+use crate::keyspace::{Keyspace, KeyspaceCatalog};
+use crate::local_node::LocalNode;
 use crate::replica::KV;
-use crate::store::check_exists;
 
 /// Timeout for a flush. Diagnosing a failure may take another [`REPORT_TIMEOUT_MS`]. A new epoch
 /// takes at most a second, and a failure to agree on one takes five seconds to detect.
@@ -39,7 +43,7 @@ const REPORT_TIMEOUT_MS: u64 = 1_000;
 const RETRY_DELAY_MS: u64 = 100;
 
 /// A flush in progress.
-pub(crate) struct Flush {
+struct Flush {
     keyspace: u32,
     /// The keyspace's write quorum.
     w: u8,
@@ -55,19 +59,52 @@ enum FlushState {
     AwaitingAdoption { ring: RingId, floor: u64 },
 }
 
-impl NodeCore {
+/// Runs the flushes that this node coordinates.
+pub struct Flusher {
+    node: Arc<LocalNode>,
+    clock: Arc<ClockGuard>,
+    catalog: Arc<KeyspaceCatalog>,
+    join_gate: Arc<JoinGate>,
+    queries: Arc<ClusterQueries>,
+    ring_requests: Arc<RingRequests>,
+    /// The flushes that are waiting for a retry or for ring adoption.
+    waiting: Mutex<Vec<Flush>>,
+}
+
+impl Flusher {
+    pub(crate) fn new(
+        node: &Arc<LocalNode>,
+        clock: &Arc<ClockGuard>,
+        catalog: &Arc<KeyspaceCatalog>,
+        join_gate: &Arc<JoinGate>,
+        queries: &Arc<ClusterQueries>,
+        ring_requests: &Arc<RingRequests>,
+    ) -> Arc<Flusher> {
+        Arc::new(Flusher {
+            node: node.clone(),
+            clock: clock.clone(),
+            catalog: catalog.clone(),
+            join_gate: join_gate.clone(),
+            queries: queries.clone(),
+            ring_requests: ring_requests.clone(),
+            waiting: Mutex::default(),
+        })
+    }
+
     /// Deletes everything in `keyspace` that was acknowledged before this call. Calls `done` with
     /// the new watermark.
     pub fn flush(self: &Arc<Self>, keyspace: &Keyspace, done: Done<Result<u64, KvError>>) {
-        if !self.view().serves() {
+        if !self.node.view().serves() {
             return done(Err(KvError::NotServing));
         }
-        if let Err(error) = self.check_joined() {
+        if let Err(error) = self.join_gate.check_joined() {
             return done(Err(error));
         }
-        let n = self.view().ring().replicas;
+        let n = self.node.view().ring().replicas;
         let policy = PutPolicy::new(&PutOptions::default(), &keyspace.defaults, n);
-        let checked = check_exists(&self.view(), keyspace).and_then(|()| Ok(policy?));
+        let checked = keyspace
+            .check_exists(&self.node.view())
+            .and_then(|()| Ok(policy?));
         let w = match checked {
             Ok(policy) => policy.w,
             Err(error) => return done(Err(error)),
@@ -75,7 +112,7 @@ impl NodeCore {
         self.request_reports(Flush {
             keyspace: keyspace.id,
             w,
-            until_ms: self.now_ms() + FLUSH_TIMEOUT_MS,
+            until_ms: self.node.now_ms() + FLUSH_TIMEOUT_MS,
             state: FlushState::AwaitingRetry {
                 not_before_ms: 0,
                 why: String::new(),
@@ -87,7 +124,7 @@ impl NodeCore {
     /// Flushes all eventual keyspaces. When all flushes have completed, calls `done` with the first
     /// error, if any.
     pub fn flush_all(self: &Arc<Self>, done: Done<Result<(), KvError>>) {
-        let keyspaces = self.keyspaces();
+        let keyspaces = self.catalog.table();
         let left = keyspaces.all().len();
         let all = Arc::new(Mutex::new((left, Ok(()), Some(done))));
         for keyspace in keyspaces.all() {
@@ -116,13 +153,14 @@ impl NodeCore {
     }
 
     fn request_reports(self: &Arc<Self>, flush: Flush) {
-        let engine = Arc::downgrade(self);
+        let flusher = Arc::downgrade(self);
         let on_reports = move |reports| {
-            if let Some(engine) = Weak::upgrade(&engine) {
-                engine.handle_reports(flush, &reports);
+            if let Some(flusher) = flusher.upgrade() {
+                flusher.handle_reports(flush, &reports);
             }
         };
-        self.reports(REPORT_TIMEOUT_MS, Box::new(on_reports));
+        self.queries
+            .reports(REPORT_TIMEOUT_MS, Box::new(on_reports));
     }
 
     fn handle_reports(self: &Arc<Self>, mut flush: Flush, reports: &BTreeMap<NodeName, Report>) {
@@ -130,10 +168,10 @@ impl NodeCore {
             Ok(floor) => self.raise(flush, floor),
             Err(why) => {
                 flush.state = FlushState::AwaitingRetry {
-                    not_before_ms: self.now_ms() + RETRY_DELAY_MS,
+                    not_before_ms: self.node.now_ms() + RETRY_DELAY_MS,
                     why,
                 };
-                self.flush_later(flush);
+                self.waiting.lock().push(flush);
             }
         }
     }
@@ -141,7 +179,7 @@ impl NodeCore {
     /// Returns an HLC time at or above every acknowledged write. Fails if too few complete replicas
     /// of some partition have reported.
     fn floor_above(&self, reports: &BTreeMap<NodeName, Report>, w: u8) -> Result<u64, String> {
-        let view = self.view();
+        let view = self.node.view();
         let ring = view.ring();
         let is_whole = |node: &NodeName, partition| {
             reports.get(node).is_some_and(|report| {
@@ -167,13 +205,13 @@ impl NodeCore {
                 ));
             }
         }
-        if self.host().fault() == Fault::FloorOfOneClock {
-            return Ok(self.clock_reading());
+        if self.node.host().fault() == Fault::FloorOfOneClock {
+            return Ok(self.clock.reading());
         }
         let reported = reports
             .values()
             .map(|report| report.newest.max(report.clock));
-        Ok(reported.max().unwrap_or(0).max(self.clock_reading()))
+        Ok(reported.max().unwrap_or(0).max(self.clock.reading()))
     }
 
     fn raise(self: &Arc<Self>, flush: Flush, floor: u64) {
@@ -181,19 +219,19 @@ impl NodeCore {
             keyspace: flush.keyspace,
             floor,
         };
-        let engine = Arc::downgrade(self);
+        let flusher = Arc::downgrade(self);
         let chosen = move |result: Result<AdminReply, AdminError>| {
-            let Some(engine) = Weak::upgrade(&engine) else {
+            let Some(flusher) = flusher.upgrade() else {
                 return;
             };
             match result {
                 Ok(AdminReply::Done { ring }) => {
                     let state = FlushState::AwaitingAdoption { ring, floor };
-                    engine.flush_later(Flush { state, ..flush });
+                    flusher.waiting.lock().push(Flush { state, ..flush });
                 }
                 Ok(AdminReply::Plan(_)) | Err(AdminError::NoMajority) => {
                     let why = AdminError::NoMajority.message();
-                    engine.give_up(flush, why, |why| KvError::MaybeFlushed { why });
+                    flusher.give_up(flush, why, |why| KvError::MaybeFlushed { why });
                 }
                 Err(refusal) => {
                     let why = refusal.message();
@@ -201,13 +239,14 @@ impl NodeCore {
                 }
             }
         };
-        self.admin(request, Box::new(chosen));
+        self.ring_requests.submit(request, Box::new(chosen));
     }
 
     /// Advances the waiting flushes.
-    pub(crate) fn run_flushes(self: &Arc<Self>) {
-        let now_ms = self.now_ms();
-        for flush in self.flushes_due() {
+    pub(crate) fn tick(self: &Arc<Self>) {
+        let now_ms = self.node.now_ms();
+        let waiting = std::mem::take(&mut *self.waiting.lock());
+        for flush in waiting {
             let is_late = now_ms >= flush.until_ms;
             match &flush.state {
                 FlushState::AwaitingRetry { why, .. } if is_late => {
@@ -217,14 +256,14 @@ impl NodeCore {
                 FlushState::AwaitingRetry { not_before_ms, .. } if now_ms >= *not_before_ms => {
                     self.request_reports(flush);
                 }
-                FlushState::AwaitingRetry { .. } => self.flush_later(flush),
+                FlushState::AwaitingRetry { .. } => self.waiting.lock().push(flush),
                 FlushState::AwaitingAdoption { ring, floor } => {
                     match self.missing_adopters(*ring, flush.w) {
                         None => (flush.done)(Ok(*floor)),
                         Some(why) if is_late => {
                             self.give_up(flush, why, |why| KvError::MaybeFlushed { why });
                         }
-                        Some(_) => self.flush_later(flush),
+                        Some(_) => self.waiting.lock().push(flush),
                     }
                 }
             }
@@ -243,12 +282,13 @@ impl NodeCore {
             let why: Vec<String> = std::iter::once(why).chain(unable).collect();
             (flush.done)(Err(error(why.join("; "))));
         };
-        self.reports(REPORT_TIMEOUT_MS, Box::new(on_reports));
+        self.queries
+            .reports(REPORT_TIMEOUT_MS, Box::new(on_reports));
     }
 
     /// Describes the members that must still adopt `ring`. `None` if there are none.
     fn missing_adopters(&self, ring: RingId, w: u8) -> Option<String> {
-        let view = self.view();
+        let view = self.node.view();
         let has = |node: &NodeName| {
             let seen = view.seen(node);
             seen.is_some_and(|seen| seen == ring || seen.supersedes(&ring))
@@ -271,4 +311,62 @@ impl NodeCore {
 fn needed(n: usize, w: u8) -> usize {
     let n = u8::try_from(n).unwrap_or(u8::MAX);
     usize::from(n - w.clamp(1, majority(n)) + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::Receiver;
+
+    use rkv_ring::Ring;
+    use rkv_ring::cluster::Event;
+
+    use super::*;
+    use crate::test_node::{Foundation, callback, ring, ring_of_three};
+
+    fn start_flush(ring: &Ring) -> (Foundation, Arc<Flusher>, Receiver<Result<u64, KvError>>) {
+        let base = Foundation::new(ring);
+        let (node, catalog) = (&base.node, base.catalog());
+        let requests = RingRequests::new(node, &base.coordinator);
+        let gate = JoinGate::new(node, &catalog, &requests);
+        let queries = ClusterQueries::new(node, &base.coordinator);
+        let flusher = Flusher::new(node, &base.clock, &catalog, &gate, &queries, &requests);
+        let (done, result) = callback();
+        flusher.flush(catalog.default_keyspace(), done);
+        (base, flusher, result)
+    }
+
+    #[test]
+    fn flush_completes_once_its_watermark_is_in_the_ring() {
+        let (base, flusher, result) = start_flush(&ring());
+        let Ok(Event::Admin {
+            id,
+            request: AdminRequest::Flush { floor, .. },
+        }) = base.ring_events.try_recv()
+        else {
+            panic!("the ring driver must get the watermark");
+        };
+        assert!(floor >= base.clock.reading());
+        flusher.tick();
+        assert!(result.try_recv().is_err());
+        let ring = base.node.view().id();
+        flusher
+            .ring_requests
+            .complete(id, Ok(AdminReply::Done { ring }));
+        flusher.tick();
+        assert_eq!(result.try_recv(), Ok(Ok(floor)));
+    }
+
+    #[test]
+    fn nothing_is_flushed_without_reports_from_enough_replicas() {
+        let (base, flusher, result) = start_flush(&ring_of_three());
+        flusher.queries.expire(u64::MAX);
+        base.network.advance(FLUSH_TIMEOUT_MS);
+        flusher.tick();
+        flusher.queries.expire(u64::MAX);
+        assert!(matches!(
+            result.try_recv(),
+            Ok(Err(KvError::NotFlushed { .. }))
+        ));
+        assert!(base.ring_events.try_recv().is_err());
+    }
 }

@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use rkv_messages::message::RequestId;
 use rkv_ring::NodeName;
 
-use crate::node_core::Done;
+use crate::environment::Done;
 
 /// The in-flight queries of one type.
-pub(crate) struct Gatherer<T>(Mutex<BTreeMap<RequestId, Query<T>>>);
+pub(super) struct Gatherer<T>(Mutex<BTreeMap<RequestId, Query<T>>>);
 
 struct Query<T> {
     waiting_for: BTreeSet<NodeName>,
@@ -30,7 +30,7 @@ impl<T> Default for Gatherer<T> {
 impl<T> Gatherer<T> {
     /// Waits for the replies of `waiting_for` to query `id`. `answers` holds the replies that are
     /// already known.
-    pub(crate) fn wait(
+    pub(super) fn wait(
         &self,
         id: RequestId,
         waiting_for: BTreeSet<NodeName>,
@@ -51,7 +51,7 @@ impl<T> Gatherer<T> {
     }
 
     /// Records a member's reply.
-    pub(crate) fn record_reply(&self, from: &NodeName, id: RequestId, answer: T) {
+    pub(super) fn record_reply(&self, from: &NodeName, id: RequestId, answer: T) {
         if let Some(query) = self.0.lock().get_mut(&id) {
             query.waiting_for.remove(from);
             query.answers.insert(from.clone(), answer);
@@ -60,7 +60,7 @@ impl<T> Gatherer<T> {
     }
 
     /// Stops waiting for a suspected member.
-    pub(crate) fn suspect(&self, node: &NodeName) {
+    pub(super) fn suspect(&self, node: &NodeName) {
         for query in self.0.lock().values_mut() {
             query.waiting_for.remove(node);
         }
@@ -68,7 +68,7 @@ impl<T> Gatherer<T> {
     }
 
     /// Completes the queries that have timed out.
-    pub(crate) fn expire(&self, now_ms: u64) {
+    pub(super) fn expire(&self, now_ms: u64) {
         self.end(|query| query.until_ms <= now_ms);
     }
 

@@ -9,6 +9,7 @@
 //! - A node that another cluster lists as a member rejects them too, whatever data it holds.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -17,22 +18,16 @@ use rkv_messages::message::VnodeId;
 use rkv_ring::cluster::{AdminReply, AdminRequest, Conflict, Event};
 use rkv_ring::discovery::{Action, Discovery, LocalState, Seed};
 use rkv_ring::plan::AdminError;
+use rkv_vnode::View;
 
+use super::ring_requests::{AdminDone, RingRequests};
 use crate::error::KvError;
-use crate::node_core::{Done, NodeCore};
+use crate::keyspace::{Keyspace, KeyspaceCatalog};
+use crate::local_node::LocalNode;
 use crate::replica::KV;
 
 /// Maximum number of another cluster's members that an alarm names.
 const MAX_NAMED_MEMBERS: usize = 5;
-
-/// The progress of a join, with lock-free copies of the results that every request reads.
-#[derive(Debug, Default)]
-pub(crate) struct Joining {
-    state: Mutex<JoinState>,
-    is_requested: AtomicBool,
-    rejects_requests: AtomicBool,
-    has_conflict: AtomicBool,
-}
 
 #[derive(Debug, Default)]
 struct JoinState {
@@ -60,16 +55,42 @@ impl JoinState {
     }
 }
 
-impl NodeCore {
+/// The progress of a join, with lock-free copies of the results that every request reads.
+pub struct JoinGate {
+    node: Arc<LocalNode>,
+    catalog: Arc<KeyspaceCatalog>,
+    ring_requests: Arc<RingRequests>,
+    state: Mutex<JoinState>,
+    is_requested: AtomicBool,
+    rejects_requests: AtomicBool,
+    has_conflict: AtomicBool,
+}
+
+impl JoinGate {
+    pub(crate) fn new(
+        node: &Arc<LocalNode>,
+        catalog: &Arc<KeyspaceCatalog>,
+        ring_requests: &Arc<RingRequests>,
+    ) -> Arc<JoinGate> {
+        Arc::new(JoinGate {
+            node: node.clone(),
+            catalog: catalog.clone(),
+            ring_requests: ring_requests.clone(),
+            state: Mutex::default(),
+            is_requested: AtomicBool::new(false),
+            rejects_requests: AtomicBool::new(false),
+            has_conflict: AtomicBool::new(false),
+        })
+    }
+
     /// Returns whether this node rejects requests until it is a member of another cluster: it holds
     /// no data, or that cluster lists it already.
     pub fn awaits_join(&self) -> bool {
-        let joining = self.joining();
-        joining.rejects_requests.load(Ordering::Acquire)
-            && (self.is_only_member() || joining.has_conflict.load(Ordering::Acquire))
+        self.rejects_requests.load(Ordering::Acquire)
+            && (self.is_only_member() || self.has_conflict.load(Ordering::Acquire))
     }
 
-    /// Fails while this node [awaits its join](NodeCore::awaits_join).
+    /// Fails while this node [awaits its join](JoinGate::awaits_join).
     pub fn check_joined(&self) -> Result<(), KvError> {
         match self.awaits_join() {
             true => Err(KvError::AwaitsJoin),
@@ -78,50 +99,50 @@ impl NodeCore {
     }
 
     /// Returns the member of another cluster through which this node's join is staged.
-    pub fn asked(&self) -> Option<String> {
-        self.joining().state.lock().contact.clone()
+    pub fn contact(&self) -> Option<String> {
+        self.state.lock().contact.clone()
     }
 
     /// Restores the state of a join at startup. Call it before the node accepts clients.
-    pub fn resume_join(&self, contact: Option<String>, has_seeds: bool) {
+    pub fn resume(self: &Arc<Self>, contact: Option<String>, has_seeds: bool) {
         if !self.is_only_member() || (contact.is_none() && !has_seeds) {
             return;
         }
         let is_empty = !self.has_entries();
-        self.update_join(|state| {
+        self.update(|state| {
             state.contact = contact;
             state.is_expected = has_seeds;
             state.is_empty = is_empty;
         });
-        let engine = self.myself().clone();
+        let gate = Arc::downgrade(self);
         let found = move |strong: Vec<String>| {
-            if let Some(engine) = engine.upgrade() {
-                engine.update_join(|state| state.is_empty &= strong.is_empty());
+            if let Some(gate) = gate.upgrade() {
+                gate.update(|state| state.is_empty &= strong.is_empty());
             }
         };
-        self.surroundings().strong_keys(Box::new(found));
+        self.node.env().strong_keys(Box::new(found));
     }
 
     /// Records whether the seeds lead to another cluster, or this node bootstraps one.
-    pub fn expect_join(&self, is_expected: bool) {
-        self.update_join(|state| state.is_expected = is_expected);
+    pub fn set_expected(&self, is_expected: bool) {
+        self.update(|state| state.is_expected = is_expected);
     }
 
     /// Runs a round of `discovery`, and starts or stops rejecting requests accordingly. The caller
     /// sends the operator request that the action may call for.
     pub fn discover(&self, discovery: &mut Discovery, seeds: &[Seed]) -> Action {
-        let view = self.view();
+        let view = self.node.view();
         let local = LocalState {
-            name: self.me(),
+            name: self.node.me(),
             ring: view.ring(),
-            is_joining: self.joins(),
+            is_joining: self.is_requested.load(Ordering::Acquire),
             is_serving: !self.awaits_join(),
-            has_conflict: self.joining().has_conflict.load(Ordering::Acquire),
+            has_conflict: self.has_conflict.load(Ordering::Acquire),
         };
-        let action = discovery.step(self.now_ms(), local, seeds);
+        let action = discovery.step(self.node.now_ms(), local, seeds);
         match action {
-            Action::Join(_) => self.expect_join(true),
-            Action::Bootstrap => self.expect_join(false),
+            Action::Join(_) => self.set_expected(true),
+            Action::Bootstrap => self.set_expected(false),
             _ => {}
         }
         action
@@ -130,17 +151,17 @@ impl NodeCore {
     /// Makes this node serve as a cluster of its own, without waiting for its seeds. A conflict
     /// with another cluster is dismissed shortly afterwards, unless a member of that one is up.
     pub fn confirm_bootstrap(&self) {
-        self.expect_join(false);
-        self.surroundings().tell_keeper(Event::DismissConflict);
+        self.set_expected(false);
+        self.node.env().tell_keeper(Event::DismissConflict);
     }
 
     /// Raises or clears the alarm that another cluster lists this node, and starts or stops
     /// rejecting requests.
     pub fn set_conflict(&self, conflict: Option<&Conflict>) {
         let has_conflict = conflict.is_some_and(|conflict| conflict.rejects_requests);
-        self.update_join(|state| state.has_conflict = has_conflict);
+        self.update(|state| state.has_conflict = has_conflict);
         let Some(conflict) = conflict else {
-            self.host().recovered(AlarmKind::OtherCluster);
+            self.node.host().recovered(AlarmKind::OtherCluster);
             return;
         };
         let members = conflict.members.iter().take(MAX_NAMED_MEMBERS);
@@ -149,7 +170,7 @@ impl NodeCore {
             "the cluster of {} lists {} as a member, but this data directory belongs to a \
              different cluster",
             members.join(", "),
-            self.me()
+            self.node.me()
         );
         let (what, remedy) = match has_conflict {
             true => (
@@ -161,57 +182,88 @@ impl NodeCore {
             false => (listed, "stop the nodes of the cluster that is obsolete"),
         };
         let warning = format!("{what}; {remedy}");
-        if self.host().troubled(AlarmKind::OtherCluster, what, remedy) {
-            self.log_warning(warning);
+        if self
+            .node
+            .host()
+            .troubled(AlarmKind::OtherCluster, what, remedy)
+        {
+            self.node.env().warn(warning);
         }
     }
 
+    /// Raises or clears the alarm that a join was rejected because a member with this node's name
+    /// is up.
+    pub fn set_name_taken(&self, is_taken: bool) {
+        if !is_taken {
+            self.node.host().recovered(AlarmKind::NameTaken);
+            return;
+        }
+        let what = format!(
+            "cannot join: a member named {} is up already",
+            self.node.me()
+        );
+        let remedy =
+            "restart this node with a unique node.name and an empty node.data_dir, then join again";
+        self.node.env().warn(format!("{what}; {remedy}"));
+        self.node
+            .host()
+            .troubled(AlarmKind::NameTaken, what, remedy);
+    }
+
     /// Records the member through which the join is staged; `None` if no join is staged.
-    pub fn has_asked(&self, member: Option<String>) {
+    pub fn set_contact(&self, member: Option<String>) {
         let is_only_member = self.is_only_member();
-        self.update_join(|state| {
+        self.update(|state| {
             state.was_accepted = false;
             state.contact = member;
             state.is_expected &= is_only_member;
         });
     }
 
-    /// Returns whether a join is requested, so that writes which it would lose must be rejected.
-    pub(crate) fn joins(&self) -> bool {
-        self.joining().is_requested.load(Ordering::Acquire)
+    /// Fails if a requested join would lose a write to `keyspace`, or move it to members that do
+    /// not support it. Call it for all writes except those of plain strings to `default`.
+    pub(crate) fn check_not_joining(
+        &self,
+        view: &View,
+        keyspace: &Keyspace,
+    ) -> Result<(), KvError> {
+        match self.is_requested.load(Ordering::Acquire) && view.ring().members.len() == 1 {
+            true => Err(KvError::Joins(keyspace.name.clone())),
+            false => Ok(()),
+        }
     }
 
     /// Requests to join another cluster, unless that would lose keys or mix them with others.
-    pub(crate) fn join(&self, request: AdminRequest, done: Done<Result<AdminReply, AdminError>>) {
+    pub(crate) fn join(self: &Arc<Self>, request: AdminRequest, done: AdminDone) {
         // Stop the writes first, so that the check below cannot miss one.
-        self.update_join(|state| state.in_flight += 1);
-        let engine = self.myself().clone();
+        self.update(|state| state.in_flight += 1);
+        let gate = Arc::downgrade(self);
         let found = move |strong| {
-            if let Some(engine) = engine.upgrade() {
-                engine.check_and_join(request, strong, done);
+            if let Some(gate) = gate.upgrade() {
+                gate.check_and_join(request, strong, done);
             }
         };
-        self.surroundings().strong_keys(Box::new(found));
+        self.node.env().strong_keys(Box::new(found));
     }
 
     /// `strong` lists the strong keyspaces in which this node has keys.
     fn check_and_join(
-        &self,
+        self: &Arc<Self>,
         request: AdminRequest,
         strong: Vec<String>,
-        done: Done<Result<AdminReply, AdminError>>,
+        done: AdminDone,
     ) {
-        let engine = self.myself().clone();
+        let gate = Arc::downgrade(self);
         let done = move |result: Result<AdminReply, AdminError>| {
-            if let Some(engine) = engine.upgrade() {
-                engine.update_join(|state| {
+            if let Some(gate) = gate.upgrade() {
+                gate.update(|state| {
                     state.in_flight -= 1;
                     state.was_accepted |= result.is_ok();
                 });
             }
             done(result);
         };
-        let is_counted = self.host().is_counted();
+        let is_counted = self.node.host().is_counted();
         let keyspaces = self.keyspaces_with_keys();
         if !strong.is_empty() {
             let keyspaces = strong;
@@ -224,37 +276,34 @@ impl NodeCore {
             return done(Err(AdminError::HasKeyspaceData { keyspaces }));
         }
         let is_empty = !self.has_entries();
-        self.update_join(|state| state.is_empty = is_empty);
-        self.surroundings()
-            .tell_keeper(Event::DataChecked { is_empty });
-        self.submit_to_ring_driver(request, Box::new(done));
+        self.update(|state| state.is_empty = is_empty);
+        self.node.env().tell_keeper(Event::DataChecked { is_empty });
+        self.ring_requests.submit(request, Box::new(done));
     }
 
-    fn update_join(&self, change: impl FnOnce(&mut JoinState)) {
-        let joining = self.joining();
-        let mut state = joining.state.lock();
+    fn update(&self, change: impl FnOnce(&mut JoinState)) {
+        let mut state = self.state.lock();
         change(&mut state);
         // Without a pending join the node accepts writes, so it may no longer be empty.
         state.is_empty &= state.is_pending();
         let (holds, rejects) = (state.is_requested(), state.is_empty || state.has_conflict);
-        joining
-            .has_conflict
+        self.has_conflict
             .store(state.has_conflict, Ordering::Release);
-        if joining.is_requested.swap(holds, Ordering::AcqRel) != holds {
-            self.surroundings().hold_strong_writes(holds);
+        if self.is_requested.swap(holds, Ordering::AcqRel) != holds {
+            self.node.env().hold_strong_writes(holds);
         }
-        if joining.rejects_requests.swap(rejects, Ordering::AcqRel) != rejects {
-            self.surroundings().reject_strong_requests(rejects);
+        if self.rejects_requests.swap(rejects, Ordering::AcqRel) != rejects {
+            self.node.env().reject_strong_requests(rejects);
         }
     }
 
     fn is_only_member(&self) -> bool {
-        self.host().view_now().ring().has_sole_member()
+        self.node.host().view_now().ring().has_sole_member()
     }
 
     /// Returns whether any vnode, of any service, may hold more than tombstones.
     fn has_entries(&self) -> bool {
-        let report = self.host().report();
+        let report = self.node.host().report();
         report
             .copies
             .iter()
@@ -263,12 +312,12 @@ impl NodeCore {
 
     /// Returns the keyspaces besides `default` in which this node has keys.
     fn keyspaces_with_keys(&self) -> Vec<String> {
-        let report = self.host().report();
+        let report = self.node.host().report();
         let copies = report.copies.iter();
         let numbers: BTreeSet<u32> = copies
             .flat_map(|copy| copy.elsewhere.iter().map(|keys| keys.keyspace))
             .collect();
-        let keyspaces = self.keyspaces();
+        let keyspaces = self.catalog.table();
         let all = keyspaces.all().iter();
         all.filter(|keyspace| numbers.contains(&keyspace.id))
             .map(|keyspace| keyspace.name.clone())
@@ -277,15 +326,63 @@ impl NodeCore {
 
     /// Returns whether this node has hashes, sets or sorted sets.
     fn has_collections(&self) -> bool {
-        let view = self.view();
+        let view = self.node.view();
         let mut partitions = view.ring().partitions.partitions();
         partitions.any(|partition| {
             let copy = VnodeId {
                 service: KV,
                 partition,
             };
-            let parts = self.host().inspect(copy, |_, actor| actor.part_count());
+            let parts = self
+                .node
+                .host()
+                .inspect(copy, |_, actor| actor.part_count());
             parts.is_some_and(|parts| parts > 0)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_node::{Foundation, ring, ring_of_three};
+
+    fn gate(base: &Foundation) -> Arc<JoinGate> {
+        let ring_requests = RingRequests::new(&base.node, &base.coordinator);
+        JoinGate::new(&base.node, &base.catalog(), &ring_requests)
+    }
+
+    #[test]
+    fn empty_node_with_seeds_rejects_requests_until_it_bootstraps() {
+        let gate = gate(&Foundation::new(&ring()));
+        gate.resume(None, true);
+        assert_eq!(gate.check_joined(), Err(KvError::AwaitsJoin));
+        gate.confirm_bootstrap();
+        assert_eq!(gate.check_joined(), Ok(()));
+    }
+
+    #[test]
+    fn staged_join_blocks_writes_until_it_is_cleared() {
+        let base = Foundation::new(&ring());
+        let (gate, keyspace) = (gate(&base), Keyspace::missing("orders"));
+        let check = || gate.check_not_joining(&base.node.view(), &keyspace);
+        gate.set_contact(Some("b".to_owned()));
+        assert_eq!(check(), Err(KvError::Joins("orders".to_owned())));
+        gate.set_contact(None);
+        assert_eq!(check(), Ok(()));
+    }
+
+    #[test]
+    fn member_rejects_requests_only_during_a_conflict() {
+        let gate = gate(&Foundation::new(&ring_of_three()));
+        gate.resume(None, true);
+        assert!(!gate.awaits_join());
+        gate.set_conflict(Some(&Conflict {
+            members: vec!["x".into()],
+            rejects_requests: true,
+        }));
+        assert!(gate.awaits_join());
+        gate.set_conflict(None);
+        assert!(!gate.awaits_join());
     }
 }

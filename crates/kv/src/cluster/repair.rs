@@ -1,20 +1,16 @@
-//! Queries the anti-entropy status of the members, and starts exchanges on request.
+//! A request for the anti-entropy status of the members, which may also start exchanges.
 //!
 //! Each member repairs its own replicas. A member that is up but does not reply in time is listed
 //! as missing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use rkv_messages::message::{Message, RepairReport};
+use rkv_messages::message::RepairReport;
 use rkv_ring::{NodeName, Partition};
-
-use crate::node_core::{Done, NodeCore};
+use rkv_vnode::Host;
 
 #[doc(hidden)]
 pub use crate::compat::repair_names::*;
-
-/// Timeout for the members' replies.
-const REPLY_TIMEOUT_MS: u64 = 2_000;
 
 /// An anti-entropy request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,35 +35,19 @@ pub struct RepairStatus {
 /// The replies, by member.
 pub type ByNode = BTreeMap<NodeName, RepairStatus>;
 
-impl NodeCore {
-    /// Sends the request to all reachable members, and calls `done` with the replies that arrive in
-    /// time.
-    pub fn mend(&self, ask: &RepairRequest, done: Done<ByNode>) {
-        let view = self.view();
-        let wanted = |node: &&NodeName| ask.node.as_ref().is_none_or(|wanted| wanted == *node);
-        let mut replies = ByNode::new();
-        if wanted(&self.me()) {
-            let host = self.host();
-            let begun = match ask.begin {
-                true => host.begin_repair(ask.partition),
-                false => 0,
-            };
-            let copies = host.repair_reports(ask.partition);
-            replies.insert(self.me().clone(), RepairStatus { begun, copies });
-        }
-        let others: BTreeSet<NodeName> = view.peers_up().filter(wanted).cloned().collect();
-        let id = self.coordinator().fresh_id();
-        let until_ms = self.now_ms() + REPLY_TIMEOUT_MS;
-        self.repairs()
-            .wait(id, others.clone(), until_ms, replies, done);
-        for node in others {
-            let message = Message::AskRepair {
-                id,
-                ring: view.id(),
-                partition: ask.partition,
-                begin: ask.begin,
-            };
-            self.send(&node, message);
-        }
+impl RepairRequest {
+    /// Returns whether the request applies to `member`.
+    pub(super) fn selects(&self, member: &NodeName) -> bool {
+        self.node.as_ref().is_none_or(|node| node == member)
+    }
+
+    /// Executes the request on the replicas of `host`.
+    pub(super) fn execute(&self, host: &Host) -> RepairStatus {
+        let begun = match self.begin {
+            true => host.begin_repair(self.partition),
+            false => 0,
+        };
+        let copies = host.repair_reports(self.partition);
+        RepairStatus { begun, copies }
     }
 }

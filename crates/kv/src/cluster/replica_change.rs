@@ -10,8 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rkv_messages::message::Report;
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::{KeyspaceChange, NodeName, Ring, Status};
+use rkv_vnode::View;
 
-use crate::node_core::NodeCore;
+use super::queries::ClusterQueries;
+use super::ring_requests::RingRequests;
 
 /// The interval between two requests for reports.
 const POLL_INTERVAL_MS: u64 = 250;
@@ -25,31 +27,38 @@ pub(crate) struct ReplicaChangeDriver {
 }
 
 impl ReplicaChangeDriver {
-    pub(crate) fn tick(&self, core: &Arc<NodeCore>, now_ms: u64) {
+    /// Requests reports if a poll is due, and then the end of each stage that they show complete.
+    pub(crate) fn tick(
+        &self,
+        now_ms: u64,
+        view: &View,
+        queries: &ClusterQueries,
+        ring_requests: &Arc<RingRequests>,
+    ) {
         if now_ms < self.due_ms.load(Ordering::Relaxed) {
             return;
         }
         self.due_ms
             .store(now_ms + POLL_INTERVAL_MS, Ordering::Relaxed);
-        let ring = core.view().ring().clone();
+        let ring = view.ring().clone();
         let is_changing = ring
             .keyspaces
             .all()
             .any(|(_, it)| it.replica_change.is_some());
-        if !is_changing || ring.claimant != *core.me() {
+        if !is_changing || ring.claimant != *view.me() {
             return;
         }
-        let weak = Arc::downgrade(core);
+        let ring_requests = Arc::downgrade(ring_requests);
         let on_reports = move |reports: BTreeMap<NodeName, Report>| {
-            let Some(core) = weak.upgrade() else {
+            let Some(ring_requests) = ring_requests.upgrade() else {
                 return;
             };
             for change in completed_stages(&ring, &reports) {
                 // After a failure, the next poll repeats the request if it is still needed.
-                core.admin(AdminRequest::Keyspace(change), Box::new(drop));
+                ring_requests.submit(AdminRequest::Keyspace(change), Box::new(drop));
             }
         };
-        core.reports(REPORT_TIMEOUT_MS, Box::new(on_reports));
+        queries.reports(REPORT_TIMEOUT_MS, Box::new(on_reports));
     }
 }
 

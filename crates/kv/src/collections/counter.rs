@@ -14,7 +14,7 @@
 //! a partial read, the element must also have been started since the last change of the ring or of
 //! a member's liveness. Otherwise the counter may have been deleted in between, unseen.
 
-pub(crate) mod elements;
+mod elements;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,16 +28,20 @@ use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy, majority};
 use rkv_quorum::put::WriteOp;
 use rkv_ring::Preflist;
 
-use super::counter::elements::{OwnElement, OwnElements, SloppyWrite};
-use super::read::pages::ElementQuery;
-use super::sloppy::{has_fallback, renewal};
+use super::read::{CollectionReader, ElementQuery};
+use super::sloppy::{for_write, has_fallback, renewal};
 use super::text::{beneath, counted, number_of, sum_of};
 use super::{ElementSelection, KeyRead, KeyType, place_of, place_of_key};
+use crate::clock::ClockGuard;
+use crate::environment::Done;
 use crate::error::KvError;
-use crate::expire::{ExpiryChange, ExpiryCondition};
+use crate::expire::{ExpiryChange, ExpiryCondition, KeyExpiry};
 use crate::keyspace::{Keyspace, StringMode};
+use crate::local_node::LocalNode;
 use crate::metrics::Op;
-use crate::node_core::{Done, NodeCore};
+use crate::store::RecordStore;
+
+use elements::{OwnElement, OwnElements, SloppyWrite};
 
 const TEXT: Collection = Collection::Text;
 /// Maximum number of retries after replicas reject a sum.
@@ -63,10 +67,7 @@ struct Increment {
     done: Done<Result<IncrementResult, KvError>>,
 }
 
-/// The counter increments in progress on this node.
-#[derive(Default)]
-pub(crate) struct CounterQueues(Mutex<State>);
-
+/// The increments in progress on this node, and the elements that it writes.
 #[derive(Default)]
 struct State {
     /// For each store key with a round in progress, the increments queued for the next round.
@@ -74,15 +75,14 @@ struct State {
     elements: OwnElements,
 }
 
-impl CounterQueues {
+impl State {
     /// Queues the increment if a round is in progress for `key`. Otherwise returns it, and the
     /// caller must start a round.
-    fn enqueue(&self, key: &Bytes, increment: Increment) -> Option<Increment> {
-        let mut state = self.0.lock();
-        match state.waiting.get_mut(key) {
+    fn enqueue(&mut self, key: &Bytes, increment: Increment) -> Option<Increment> {
+        match self.waiting.get_mut(key) {
             Some(waiting) => waiting.push(increment),
             None => {
-                state.waiting.insert(key.clone(), Vec::new());
+                self.waiting.insert(key.clone(), Vec::new());
                 return Some(increment);
             }
         }
@@ -90,26 +90,13 @@ impl CounterQueues {
     }
 
     /// Takes the queued increments. If there are none, marks the key as idle.
-    fn next(&self, key: &Bytes) -> Vec<Increment> {
-        let mut state = self.0.lock();
-        let waiting = state.waiting.get_mut(key);
+    fn next(&mut self, key: &Bytes) -> Vec<Increment> {
+        let waiting = self.waiting.get_mut(key);
         let next = waiting.map(std::mem::take).unwrap_or_default();
         if next.is_empty() {
-            state.waiting.remove(key);
+            self.waiting.remove(key);
         }
         next
-    }
-
-    fn element(&self, key: &Bytes) -> OwnElement {
-        self.0.lock().elements.get(key)
-    }
-
-    fn retire_element(&self, key: &Bytes) -> OwnElement {
-        self.0.lock().elements.retire(key)
-    }
-
-    fn element_written(&self, key: &Bytes, element: OwnElement) {
-        self.0.lock().elements.written(key, element);
     }
 }
 
@@ -152,7 +139,34 @@ struct Sum {
     ends_ms: Option<u64>,
 }
 
-impl NodeCore {
+/// Increments the counters of keyspaces that have them enabled.
+pub struct CounterStore {
+    node: Arc<LocalNode>,
+    clock: Arc<ClockGuard>,
+    records: Arc<RecordStore>,
+    reader: Arc<CollectionReader>,
+    expiry: Arc<KeyExpiry>,
+    state: Mutex<State>,
+}
+
+impl CounterStore {
+    pub(crate) fn new(
+        node: &Arc<LocalNode>,
+        clock: &Arc<ClockGuard>,
+        records: &Arc<RecordStore>,
+        reader: &Arc<CollectionReader>,
+        expiry: &Arc<KeyExpiry>,
+    ) -> Arc<CounterStore> {
+        Arc::new(CounterStore {
+            node: node.clone(),
+            clock: clock.clone(),
+            records: records.clone(),
+            reader: reader.clone(),
+            expiry: expiry.clone(),
+            state: Mutex::default(),
+        })
+    }
+
     /// Adds `by` to the counter `key` and calls `done` with the new value.
     pub fn add(
         self: &Arc<Self>,
@@ -163,12 +177,13 @@ impl NodeCore {
     ) {
         if keyspace.strings != StringMode::Counted {
             let error = KvError::NotCounted(keyspace.name.clone());
-            return self.reject(Op::Put, error, done);
+            return self.records.reject(Op::Put, error, done);
         }
         let whole = place_of_key(keyspace, key).key;
-        let until_ms = self.now_ms() + keyspace.defaults.timeout_ms;
+        let until_ms = self.node.now_ms() + keyspace.defaults.timeout_ms;
         let increment = Increment { by, until_ms, done };
-        if let Some(first) = self.numbers().enqueue(&whole, increment) {
+        let first = self.state.lock().enqueue(&whole, increment);
+        if let Some(first) = first {
             let key = Bytes::copy_from_slice(key);
             self.start_round(keyspace.clone(), (key, whole), vec![first]);
         }
@@ -188,7 +203,7 @@ impl NodeCore {
                 pw: 0,
                 timeout_ms: 0,
             },
-            element: self.numbers().element(&whole),
+            element: self.state.lock().elements.get(&whole),
             keyspace,
             key,
             whole,
@@ -210,59 +225,61 @@ impl NodeCore {
     /// Read and write quorums must intersect, because a stale sum would undo acknowledged
     /// increments.
     fn policy_to_count(&self, round: &Round) -> Result<PutPolicy, KvError> {
-        let (view, keyspace) = (self.view(), &round.keyspace);
-        self.may_write(&view, keyspace, &round.key, 0)?;
-        if self.joins() && view.ring().members.len() == 1 {
-            return Err(KvError::Joins(keyspace.name.clone()));
-        }
+        let (view, keyspace) = (self.node.view(), &round.keyspace);
+        self.records
+            .may_write_elements(&view, keyspace, &round.key, 0)?;
         let options = PutOptions::default();
         let policy = PutPolicy::new(&options, &keyspace.defaults, view.ring().replicas)?;
         let w = policy.w.max(majority(policy.n));
         let policy = PutPolicy { w, ..policy };
-        self.reachable(&round.key, Some(policy.n)).check(policy)?;
+        self.records
+            .reachable(&round.key, Some(policy.n))
+            .check(policy)?;
         Ok(policy)
     }
 
     fn read_number(self: &Arc<Self>, round: Round) {
         let PutPolicy { n, w, .. } = round.policy;
-        let keyspace = self.for_write(&round.keyspace, &round.key, round.policy);
+        let reachable = self.records.reachable(&round.key, Some(n));
+        let keyspace = for_write(&round.keyspace, round.policy, reachable);
         let usual = keyspace.defaults.r.unwrap_or(majority(n));
         let options = GetOptions {
             n: Some(u32::from(n)),
             r: Some(u32::from(usual.max(n + 1 - w).min(n))),
-            timeout_ms: Some(round.left_ms(self).max(1)),
+            timeout_ms: Some(round.left_ms(self.node.now_ms()).max(1)),
             ..GetOptions::default()
         };
-        let (engine, key) = (self.clone(), round.key.clone());
+        let (counters, key) = (self.clone(), round.key.clone());
         let own = place_of(&keyspace, &key, TEXT, &self.element_name(&round.element));
         let query = ElementQuery {
             probe: Some(own.key),
             ..ElementSelection::All.into()
         };
         let callback = Box::new(move |held: Result<KeyRead, KvError>| match held {
-            Ok(held) => engine.number_read(round, held),
+            Ok(held) => counters.number_read(round, held),
             Err(KvError::NotListed { .. }) => {
                 let counted = (0, usize::from(w));
                 let error = QuorumError::of_put(ErrorKind::Timeout, counted, false);
-                engine.fail_round(round, error.into());
+                counters.fail_round(round, error.into());
             }
-            Err(error) => engine.fail_round(round, error),
+            Err(error) => counters.fail_round(round, error),
         });
-        self.read_parts(&keyspace, &key, query, &options, callback);
+        self.reader
+            .read_elements(&keyspace, &key, query, &options, callback);
     }
 
     fn number_read(self: &Arc<Self>, mut round: Round, held: KeyRead) {
-        let wall_ms = self.wall_ms();
+        let wall_ms = self.node.wall_ms();
         let head = held.head.as_ref().map(|head| *head.version());
         let head = head.unwrap_or_default();
-        round.partial_under = held.is_partial.then(|| self.preflist(&round.key).1);
+        round.partial_under = held.is_partial.then(|| self.node.preflist(&round.key).1);
         let is_continued = match &round.tried {
             // The earlier attempt is void if the key has been deleted or overwritten since.
             Some(tried) => tried.birth.time > head.buries(wall_ms),
             None => round.may_continue(&head, held.probed.as_ref(), wall_ms),
         };
         if !is_continued {
-            round.element = self.numbers().retire_element(&round.whole);
+            round.element = self.state.lock().elements.retire(&round.whole);
             round.tried = None;
         }
         let stored = held.probed.filter(|_| is_continued);
@@ -317,7 +334,7 @@ impl NodeCore {
 
     /// Returns the name of one of this boot's elements.
     fn element_name(&self, element: &OwnElement) -> Bytes {
-        let (boot, number) = (self.next_stamp().boot, element.number);
+        let (boot, number) = (self.clock.next_stamp().boot, element.number);
         let name = [&boot.to_be_bytes()[..], &number.to_be_bytes()].concat();
         Bytes::from(name)
     }
@@ -328,32 +345,33 @@ impl NodeCore {
         sum: Sum,
         (draft, head): (WriteOp, Version),
     ) {
-        let stamp = match self.next_stamp_above(head.all_seen()) {
+        let stamp = match self.clock.stamp_above(head.all_seen()) {
             Ok(stamp) => stamp,
             Err(error) => return self.fail_round(round, error),
         };
         let place = place_of_key(&round.keyspace, &round.key);
-        let (policy, engine) = (round.policy_now(self), self.clone());
+        let (policy, counters) = (round.policy_at(self.node.now_ms()), self.clone());
         let callback = Box::new(move |put: Result<PutOutcome, KvError>| match put {
             Ok(put) => {
                 round.used_fallback |= has_fallback(&put.replicas);
                 let time = put.stamp.time;
-                engine.write_sum(round, sum, CollectionVersion { time, of: TEXT });
+                counters.write_sum(round, sum, CollectionVersion { time, of: TEXT });
             }
             // The metadata write alone does not change the count.
             Err(KvError::Quorum(error)) => {
                 let counted = (error.got, error.needed);
                 let error = QuorumError::of_put(error.kind, counted, false);
-                engine.fail_round(round, error.into());
+                counters.fail_round(round, error.into());
             }
-            Err(error) => engine.fail_round(round, error),
+            Err(error) => counters.fail_round(round, error),
         });
-        self.start_put_at(place, (draft, stamp), policy, callback);
+        self.records
+            .start_put_at(place, (draft, stamp), policy, callback);
     }
 
     fn write_sum(self: &Arc<Self>, mut round: Round, sum: Sum, birth: CollectionVersion) {
         let seen = sum.last_stamp.max(Some(Timestamp::last_of(birth.time)));
-        let stamp = match self.next_stamp_above(seen) {
+        let stamp = match self.clock.stamp_above(seen) {
             Ok(stamp) => stamp,
             Err(error) => return self.fail_round(round, error),
         };
@@ -361,17 +379,22 @@ impl NodeCore {
         let body = Some(Bytes::copy_from_slice(
             &(sum.before + sum.more).to_be_bytes(),
         ));
-        let (policy, engine) = (round.policy_now(self), self.clone());
+        let (policy, counters) = (round.policy_at(self.node.now_ms()), self.clone());
         let callback = Box::new(move |put: Result<PutOutcome, KvError>| match put {
             Ok(put) => {
                 let element = round.element_after(&put);
-                engine.numbers().element_written(&round.whole, element);
-                engine.end_number(&round, sum.ends_ms);
-                engine.added(round, sum.replies);
+                counters
+                    .state
+                    .lock()
+                    .elements
+                    .written(&round.whole, element);
+                counters.end_number(&round, sum.ends_ms);
+                counters.added(round, sum.replies);
             }
             Err(error) => {
                 let is_refused = matches!(&error, KvError::Quorum(error) if error.kind == ErrorKind::QuorumNotMet);
-                let may_go_on = round.tries < MAX_RETRIES && round.left_ms(&engine) > 0;
+                let may_go_on =
+                    round.tries < MAX_RETRIES && round.left_ms(counters.node.now_ms()) > 0;
                 if error.was_maybe_applied() {
                     let (before, error) = (sum.before, error.clone());
                     round.tried = Some(UncertainWrite {
@@ -381,13 +404,15 @@ impl NodeCore {
                     });
                 }
                 if !(is_refused && may_go_on) {
-                    return engine.fail_round(round, error);
+                    return counters.fail_round(round, error);
                 }
                 round.tries += 1;
-                engine.later(Box::new(move |engine| engine.read_number(round)));
+                counters
+                    .node
+                    .defer(&counters, move |counters| counters.read_number(round));
             }
         });
-        self.start_put_at(
+        self.records.start_put_at(
             place,
             (WriteOp::Part { birth, body }, stamp),
             policy,
@@ -397,11 +422,11 @@ impl NodeCore {
 
     /// Applies the keyspace's default TTL to a new counter. The increment stands even if this write
     /// fails.
-    fn end_number(self: &Arc<Self>, round: &Round, at_ms: Option<u64>) {
+    fn end_number(&self, round: &Round, at_ms: Option<u64>) {
         if at_ms.is_some() {
             let when = ExpiryCondition::Unset;
             let (ending, options) = (ExpiryChange { at_ms, when }, PutOptions::default());
-            self.end(
+            self.expiry.change(
                 &round.keyspace,
                 &round.key,
                 ending,
@@ -419,7 +444,7 @@ impl NodeCore {
     fn fail_round(self: &Arc<Self>, mut round: Round, error: KvError) {
         let error = match round.tried.take() {
             Some(tried) => {
-                self.numbers().retire_element(&round.whole);
+                self.state.lock().elements.retire(&round.whole);
                 tried.error
             }
             None => error,
@@ -434,7 +459,7 @@ impl NodeCore {
         round: Round,
         replies: Vec<Result<IncrementResult, KvError>>,
     ) {
-        let next = self.numbers().next(&round.whole);
+        let next = self.state.lock().next(&round.whole);
         for (increment, reply) in round.increments.into_iter().zip(replies) {
             (increment.done)(reply);
         }
@@ -480,13 +505,13 @@ impl Round {
         }
     }
 
-    fn left_ms(&self, engine: &NodeCore) -> u64 {
-        self.until_ms.saturating_sub(engine.now_ms())
+    fn left_ms(&self, now_ms: u64) -> u64 {
+        self.until_ms.saturating_sub(now_ms)
     }
 
-    fn policy_now(&self, engine: &NodeCore) -> PutPolicy {
+    fn policy_at(&self, now_ms: u64) -> PutPolicy {
         PutPolicy {
-            timeout_ms: self.left_ms(engine),
+            timeout_ms: self.left_ms(now_ms),
             ..self.policy
         }
     }

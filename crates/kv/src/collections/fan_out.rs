@@ -4,16 +4,15 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::node_core::{Done, NodeCore};
+use crate::environment::Done;
 
 /// Maximum number of in-flight requests per caller.
 const MAX_IN_FLIGHT: usize = 256;
 
 /// Starts one request.
-pub(super) type Begin<T, R> = Box<dyn Fn(&Arc<NodeCore>, T, Done<R>) + Send + Sync>;
+pub(super) type Begin<T, R> = Box<dyn Fn(T, Done<R>) + Send + Sync>;
 
 struct FanOut<T, R> {
-    engine: Arc<NodeCore>,
     begin: Begin<T, R>,
     state: Mutex<State<T, R>>,
 }
@@ -28,12 +27,8 @@ struct State<T, R> {
 }
 
 /// Starts one request for each item of `all`, and calls `done` with the results in the same order.
-pub(super) fn fan_out<T, R>(
-    engine: &Arc<NodeCore>,
-    all: Vec<T>,
-    begin: Begin<T, R>,
-    done: Done<Vec<R>>,
-) where
+pub(super) fn fan_out<T, R>(all: Vec<T>, begin: Begin<T, R>, done: Done<Vec<R>>)
+where
     T: Send + 'static,
     R: Send + 'static,
 {
@@ -46,11 +41,7 @@ pub(super) fn fan_out<T, R>(
         is_starting: false,
         done: Some(done),
     });
-    let fan_out = FanOut {
-        engine: engine.clone(),
-        begin,
-        state,
-    };
+    let fan_out = FanOut { begin, state };
     Arc::new(fan_out).start_more();
 }
 
@@ -77,7 +68,7 @@ impl<T: Send + 'static, R: Send + 'static> FanOut<T, R> {
                 drop(state);
                 all.start_more();
             });
-            (self.begin)(&self.engine, next, ended);
+            (self.begin)(next, ended);
             state = self.state.lock();
         }
         state.is_starting = false;

@@ -1,8 +1,14 @@
-//! Reads elements by name, each with a quorum get, and determines the type of a key.
+//! Reads the elements of a collection, and determines the type of a key.
+//!
+//! An element that is read by name takes one quorum get. Ranges have their own protocol:
+//!
+//! - `pages`: reads all elements, or a page of them.
+//! - `page_quorum`: chooses the replicas for a page.
+//! - `fold`: streams all elements in bounded memory.
 
-pub(crate) mod fold;
-pub(crate) mod page_quorum;
-pub(crate) mod pages;
+mod fold;
+mod page_quorum;
+mod pages;
 
 use std::sync::Arc;
 
@@ -13,16 +19,46 @@ use rkv_quorum::policy::GetOptions;
 
 use super::fan_out::fan_out;
 use super::sloppy::has_fallback;
-use super::{ElementSelection, KeyRead, KeyType, living, place_of, place_of_key};
-use crate::coordinate::KeyLocation;
+use super::text::whole;
+use super::{KeyRead, KeyType, living, place_of, place_of_key};
+use crate::clock::ClockGuard;
+use crate::coordinate::{Coordinator, KeyLocation};
+use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
-use crate::node_core::{Done, NodeCore};
+use crate::local_node::LocalNode;
+use crate::store::RecordStore;
 
-impl NodeCore {
+pub use fold::{ElementFold, Folded};
+pub(super) use pages::ElementQuery;
+pub use pages::ElementSelection;
+
+/// Reads the values that are stored as elements.
+pub struct CollectionReader {
+    node: Arc<LocalNode>,
+    clock: Arc<ClockGuard>,
+    coordinator: Arc<Coordinator>,
+    records: Arc<RecordStore>,
+}
+
+impl CollectionReader {
+    pub(crate) fn new(
+        node: &Arc<LocalNode>,
+        clock: &Arc<ClockGuard>,
+        coordinator: &Arc<Coordinator>,
+        records: &Arc<RecordStore>,
+    ) -> Arc<CollectionReader> {
+        Arc::new(CollectionReader {
+            node: node.clone(),
+            clock: clock.clone(),
+            coordinator: coordinator.clone(),
+            records: records.clone(),
+        })
+    }
+
     /// Reads the named elements of a collection of type `of`. The result has no elements if the key
     /// has another type.
-    pub fn parts_named(
+    pub fn read_named(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
@@ -33,7 +69,7 @@ impl NodeCore {
         let whole = place_of_key(keyspace, key);
         let parts = names.iter().map(|name| place_of(keyspace, key, of, name));
         let places = std::iter::once(whole).chain(parts).collect();
-        let (engine, space, name) = (self.clone(), keyspace.clone(), key.to_vec());
+        let (reader, space, name) = (self.clone(), keyspace.clone(), key.to_vec());
         let callback = move |results: Vec<Result<GetOutcome, KvError>>| {
             let results: Result<Vec<_>, _> = results.into_iter().collect();
             let results = match results {
@@ -42,10 +78,10 @@ impl NodeCore {
             };
             let is_partial = results
                 .iter()
-                .any(|got| engine.is_partial(&space, &name, got));
+                .any(|got| reader.is_partial(&space, &name, got));
             let mut objects = results.into_iter().map(|got| got.object);
             let head = objects.next().flatten();
-            let wall_ms = engine.wall_ms();
+            let wall_ms = reader.node.wall_ms();
             let lives = |(name, part): (Bytes, Option<Object>)| {
                 let value = living(head.as_ref()?.version(), part.as_ref(), wall_ms)?;
                 Some((name, value))
@@ -69,30 +105,75 @@ impl NodeCore {
                     ..KeyRead::default()
                 }));
             });
-            engine.what(&space, &name, held.as_ref(), callback);
+            reader.key_type(&space, &name, held.as_ref(), callback);
         };
         self.get_places(keyspace, key, places, Box::new(callback));
     }
 
+    /// Reads a string that may be stored as elements, and presents it as a single value.
+    pub(crate) fn get_text(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        options: &GetOptions,
+        done: Done<Result<GetOutcome, KvError>>,
+    ) {
+        let strings = keyspace.strings;
+        let callback = move |read: Result<(GetOutcome, Option<KeyRead>), KvError>| {
+            done(read.map(|(got, held)| match held {
+                Some(held) => GetOutcome {
+                    object: whole(&held, strings),
+                    ..got
+                },
+                None => got,
+            }));
+        };
+        self.get_with_elements(keyspace, key, options, Box::new(callback));
+    }
+
+    /// Reads a key's own record and, if it is a string stored as elements, all of its elements.
+    pub(super) fn get_with_elements(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        options: &GetOptions,
+        done: Done<Result<(GetOutcome, Option<KeyRead>), KvError>>,
+    ) {
+        let (reader, space) = (Arc::downgrade(self), keyspace.clone());
+        let (name, read) = (Bytes::copy_from_slice(key), *options);
+        let looked = Box::new(move |got: Result<GetOutcome, KvError>| {
+            let is_text = |object: &Object| object.version().is_text();
+            let got = match got {
+                Ok(got) if got.object.as_ref().is_some_and(is_text) => got,
+                got => return done(got.map(|got| (got, None))),
+            };
+            let Some(reader) = reader.upgrade() else {
+                return done(Ok((got, None)));
+            };
+            let callback = Box::new(move |held: Result<KeyRead, KvError>| {
+                done(held.map(|held| (got, Some(held))));
+            });
+            reader.read_elements(&space, &name, ElementSelection::All, &read, callback);
+        });
+        self.records.get_record(keyspace, key, options, looked);
+    }
+
     /// Wraps `done` so that the result carries the current HLC time in [`KeyRead::as_of`].
-    pub(super) fn dated(
-        &self,
-        done: Done<Result<KeyRead, KvError>>,
-    ) -> Done<Result<KeyRead, KvError>> {
-        let as_of = Some(self.clock().reading(self.wall_ms()));
+    fn dated(&self, done: Done<Result<KeyRead, KvError>>) -> Done<Result<KeyRead, KvError>> {
+        let as_of = Some(self.clock.corrected_reading());
         Box::new(move |held| done(held.map(|held| KeyRead { as_of, ..held })))
     }
 
     /// Determines the type of a key from its record `object`. For a collection, also checks that it
     /// has at least one element.
-    pub fn what(
+    pub fn key_type(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
         object: Option<&Object>,
         done: Done<Result<KeyType, KvError>>,
     ) {
-        let wall_ms = self.wall_ms();
+        let wall_ms = self.node.wall_ms();
         let version = object.map(Object::version);
         if version.is_some_and(|version| version.is_live(wall_ms)) {
             return done(Ok(KeyType::String));
@@ -102,7 +183,7 @@ impl NodeCore {
         }
         let callback =
             Box::new(move |held: Result<KeyRead, KvError>| done(held.map(|held| held.what)));
-        self.parts(keyspace, key, ElementSelection::Any, callback);
+        self.read(keyspace, key, ElementSelection::Any, callback);
     }
 
     /// Reads the metadata record of a collection. The result may be partial.
@@ -113,26 +194,32 @@ impl NodeCore {
         done: Done<Result<GetOutcome, KvError>>,
     ) {
         let place = place_of_key(keyspace, key);
-        self.get_at(keyspace, key, place, (&GetOptions::default(), true), done);
+        self.records
+            .get_at(keyspace, key, place, (&GetOptions::default(), true), done);
     }
 
     /// Returns whether `got` is partial; see [`KeyRead::is_partial`].
     pub(super) fn is_partial(&self, keyspace: &Keyspace, key: &[u8], got: &GetOutcome) -> bool {
-        has_fallback(&got.replicas) || !self.reachable(key, keyspace.defaults.n).has_majority()
+        has_fallback(&got.replicas)
+            || !self
+                .records
+                .reachable(key, keyspace.defaults.n)
+                .has_majority()
     }
 
     /// Reads the records at `places`, each of which is `key` itself or one of its elements.
     fn get_places(
-        self: &Arc<Self>,
+        &self,
         keyspace: &Keyspace,
         key: &[u8],
         places: Vec<KeyLocation>,
         done: Done<Vec<Result<GetOutcome, KvError>>>,
     ) {
         let (space, key) = (keyspace.clone(), Bytes::copy_from_slice(key));
-        let get = move |engine: &Arc<NodeCore>, place: KeyLocation, done| {
-            engine.get_at(&space, &key, place, (&GetOptions::default(), true), done);
+        let records = self.records.clone();
+        let get = move |place: KeyLocation, done| {
+            records.get_at(&space, &key, place, (&GetOptions::default(), true), done);
         };
-        fan_out(self, places, Box::new(get), done);
+        fan_out(places, Box::new(get), done);
     }
 }

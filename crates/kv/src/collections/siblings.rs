@@ -12,19 +12,21 @@ use bytes::Bytes;
 use rkv_quorum::clock::{ParseTimestampError, Timestamp};
 use rkv_quorum::object::Collection;
 use rkv_quorum::outcome::{FINISHED, GetOutcome, PutOutcome, Replicas};
-use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy};
+use rkv_quorum::policy::{GetOptions, PutOptions};
 
-use super::write::partially_applied;
+use super::read::CollectionReader;
+use super::sloppy::for_write;
+use super::write::{CollectionWriter, partially_applied};
 use super::{Change, Changed, ElementSelection, KeyRead};
+use crate::clock::ClockGuard;
+use crate::environment::Done;
 use crate::error::KvError;
-use crate::expire::{ExpiryChange, ExpiryCondition, ExpiryOutcome};
+use crate::expire::{ExpiryChange, ExpiryCondition, ExpiryOutcome, KeyExpiry};
 use crate::keyspace::Keyspace;
+use crate::limits::MAX_SIBLINGS;
+use crate::local_node::LocalNode;
 use crate::metrics::Op;
-use crate::node_core::{Done, NodeCore};
-use crate::store::Write;
-
-/// Maximum number of siblings per key. Concurrent writers can exceed it.
-pub const MAX_SIBLINGS: usize = 100;
+use crate::store::{RecordStore, Write};
 
 /// The causal context that a get returns: the timestamps of the values read. Its text form is a
 /// comma-separated list.
@@ -109,16 +111,38 @@ fn stamp_of(name: &[u8]) -> Option<Timestamp> {
     name.try_into().ok().map(Timestamp::decode)
 }
 
-/// Returns the newest sibling.
-pub(super) fn latest(held: &KeyRead) -> Option<&Bytes> {
-    let last = held.parts.iter().max_by_key(|(name, _)| name);
-    last.map(|(_, value)| value)
+/// Reads and writes the keys of keyspaces that keep siblings.
+pub struct SiblingStore {
+    node: Arc<LocalNode>,
+    clock: Arc<ClockGuard>,
+    records: Arc<RecordStore>,
+    reader: Arc<CollectionReader>,
+    writer: Arc<CollectionWriter>,
+    expiry: Arc<KeyExpiry>,
 }
 
-impl NodeCore {
+impl SiblingStore {
+    pub(crate) fn new(
+        node: &Arc<LocalNode>,
+        clock: &Arc<ClockGuard>,
+        records: &Arc<RecordStore>,
+        reader: &Arc<CollectionReader>,
+        writer: &Arc<CollectionWriter>,
+        expiry: &Arc<KeyExpiry>,
+    ) -> Arc<SiblingStore> {
+        Arc::new(SiblingStore {
+            node: node.clone(),
+            clock: clock.clone(),
+            records: records.clone(),
+            reader: reader.clone(),
+            writer: writer.clone(),
+            expiry: expiry.clone(),
+        })
+    }
+
     /// Reads all values of a key.
-    pub fn get_siblings(
-        self: &Arc<Self>,
+    pub fn get(
+        &self,
         keyspace: &Keyspace,
         key: &[u8],
         options: &GetOptions,
@@ -140,11 +164,12 @@ impl NodeCore {
                 }
             }));
         };
-        self.get_with_parts(keyspace, key, options, Box::new(callback));
+        self.reader
+            .get_with_elements(keyspace, key, options, Box::new(callback));
     }
 
     /// Executes a write without a context, which replaces all values that a quorum read returns.
-    pub(crate) fn put_over_all(
+    pub(crate) fn replace_all(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
@@ -154,7 +179,7 @@ impl NodeCore {
     ) {
         let ends = match &write {
             Write::Value { at_ms, .. } => {
-                let usual = keyspace.ends_ms(self.wall_ms());
+                let usual = keyspace.ends_ms(self.node.wall_ms());
                 Some(ending_of(at_ms.or(usual)))
             }
             _ => None,
@@ -164,12 +189,12 @@ impl NodeCore {
             ends,
             ..Sibling::of(write, None)
         };
-        self.put_sibling(keyspace, key, sibling, options, done);
+        self.put(keyspace, key, sibling, options, done);
     }
 
     /// Writes a value and deletes the values that it replaces. The timestamp in the outcome
     /// identifies the new value.
-    pub fn put_sibling(
+    pub fn put(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
@@ -177,25 +202,28 @@ impl NodeCore {
         options: &PutOptions,
         done: Done<Result<PutOutcome, KvError>>,
     ) {
-        let (view, length) = (self.view(), sibling.body.as_ref().map_or(0, Bytes::len));
-        let checked = self.may_write(&view, keyspace, key, length).and_then(|()| {
-            let ring_n = view.ring().replicas;
-            Ok(PutPolicy::new(options, &keyspace.defaults, ring_n)?)
-        });
-        let policy = match checked {
+        let (view, length) = (
+            self.node.view(),
+            sibling.body.as_ref().map_or(0, Bytes::len),
+        );
+        let policy = match self
+            .records
+            .put_policy(&view, keyspace, key, length, options)
+        {
             Ok(policy) => policy,
-            Err(error) => return self.reject(Op::Put, error, done),
+            Err(error) => return self.records.reject(Op::Put, error, done),
         };
-        if let Err(error) = self.reachable(key, Some(policy.n)).check(policy) {
-            return self.reject(Op::Put, error, done);
+        let reachable = self.records.reachable(key, Some(policy.n));
+        if let Err(error) = reachable.check(policy) {
+            return self.records.reject(Op::Put, error, done);
         }
-        let (keyspace, timeout_ms) = (&self.for_write(keyspace, key, policy), policy.timeout_ms);
+        let (keyspace, timeout_ms) = (&for_write(keyspace, policy, reachable), policy.timeout_ms);
         let writing = SiblingWrite {
             keyspace: keyspace.clone(),
             key: Bytes::copy_from_slice(key),
             sibling,
             options: *options,
-            until_ms: self.now_ms().saturating_add(timeout_ms),
+            until_ms: self.node.now_ms().saturating_add(timeout_ms),
             done,
         };
         let read = GetOptions {
@@ -203,12 +231,13 @@ impl NodeCore {
             timeout_ms: Some(timeout_ms),
             ..GetOptions::default()
         };
-        let engine = self.clone();
+        let siblings = self.clone();
         let callback = Box::new(move |held: Result<KeyRead, KvError>| match held {
-            Ok(held) => engine.add_sibling(writing, held),
+            Ok(held) => siblings.add_sibling(writing, held),
             Err(error) => (writing.done)(Err(error)),
         });
-        self.read_parts(keyspace, key, ElementSelection::Names, &read, callback);
+        self.reader
+            .read_elements(keyspace, key, ElementSelection::Names, &read, callback);
     }
 
     fn add_sibling(self: &Arc<Self>, mut writing: SiblingWrite, held: KeyRead) {
@@ -233,7 +262,7 @@ impl NodeCore {
             .iter()
             .filter_map(|(name, _)| stamp_of(name))
             .max();
-        let stamp = match self.next_stamp_above(newest) {
+        let stamp = match self.clock.stamp_above(newest) {
             Ok(stamp) => stamp,
             Err(error) => return (writing.done)(Err(error)),
         };
@@ -242,7 +271,11 @@ impl NodeCore {
             parts: vec![(Bytes::copy_from_slice(&stamp.encode()), Some(body))],
         };
         let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
-        let (options, engine, before) = (writing.options_now(self), self.clone(), held.clone());
+        let (options, siblings, before) = (
+            writing.options_at(self.node.now_ms()),
+            self.clone(),
+            held.clone(),
+        );
         let callback = Box::new(move |changed: Result<Changed, KvError>| match changed {
             Ok(Changed::Written { replicas }) => {
                 let put = PutOutcome {
@@ -250,12 +283,13 @@ impl NodeCore {
                     stamp,
                     replicas,
                 };
-                engine.delete_replaced(writing, (before, over), Some(put));
+                siblings.delete_replaced(writing, (before, over), Some(put));
             }
             Ok(Changed::OtherType) => (writing.done)(Err(KvError::Siblings)),
             Err(error) => (writing.done)(Err(error)),
         });
-        self.change_parts(&keyspace, &key, (change, held), &options, callback);
+        self.writer
+            .apply(&keyspace, &key, (change, held), &options, callback);
     }
 
     /// Deletes the replaced values. This runs after the new value is stored, so the key is never
@@ -276,14 +310,14 @@ impl NodeCore {
             of: Collection::Text,
             parts: over.into_iter().map(|name| (name, None)).collect(),
         };
-        let (engine, stamp) = (self.clone(), self.next_stamp());
+        let (siblings, stamp) = (self.clone(), self.clock.next_stamp());
         let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
-        let options = writing.options_now(self);
+        let options = writing.options_at(self.node.now_ms());
         let callback = Box::new(
             move |changed: Result<Changed, KvError>| match (changed, put) {
-                (Ok(_), Some(put)) => engine.update_expiry(writing, put),
+                (Ok(_), Some(put)) => siblings.update_expiry(writing, put),
                 (Ok(Changed::Written { replicas }), None) if replicas.is_empty() => {
-                    engine.finish_empty_delete(writing);
+                    siblings.finish_empty_delete(writing);
                 }
                 (Ok(Changed::Written { replicas }), None) => {
                     let reason = FINISHED;
@@ -299,14 +333,18 @@ impl NodeCore {
                 (Err(error), _) => (writing.done)(Err(error)),
             },
         );
-        self.change_parts(&keyspace, &key, (change, held), &options, callback);
+        self.writer
+            .apply(&keyspace, &key, (change, held), &options, callback);
     }
 
     /// Completes a delete that has nothing to remove. A quorum read supplies the list of replicas
     /// for the outcome.
     fn finish_empty_delete(&self, writing: SiblingWrite) {
         let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
-        let (options, stamp) = (writing.options_now(self), self.next_stamp());
+        let (options, stamp) = (
+            writing.options_at(self.node.now_ms()),
+            self.clock.next_stamp(),
+        );
         let read = GetOptions {
             n: options.n,
             timeout_ms: options.timeout_ms,
@@ -319,7 +357,7 @@ impl NodeCore {
                 replicas: got.replicas,
             }));
         });
-        self.get_record(&keyspace, &key, &read, callback);
+        self.records.get_record(&keyspace, &key, &read, callback);
     }
 
     fn update_expiry(self: &Arc<Self>, writing: SiblingWrite, put: PutOutcome) {
@@ -327,12 +365,13 @@ impl NodeCore {
             return (writing.done)(Ok(put));
         };
         let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
-        let options = writing.options_now(self);
+        let options = writing.options_at(self.node.now_ms());
         let callback = Box::new(move |ended: Result<ExpiryOutcome, KvError>| {
             let callback = ended.map(|_| put);
             (writing.done)(callback.map_err(|error| partially_applied(&error)));
         });
-        self.end(&keyspace, &key, ending, &options, callback);
+        self.expiry
+            .change(&keyspace, &key, ending, &options, callback);
     }
 }
 
@@ -348,8 +387,8 @@ struct SiblingWrite {
 
 impl SiblingWrite {
     /// Returns the options with the remaining time as their timeout.
-    fn options_now(&self, engine: &NodeCore) -> PutOptions {
-        let left_ms = self.until_ms.saturating_sub(engine.now_ms());
+    fn options_at(&self, now_ms: u64) -> PutOptions {
+        let left_ms = self.until_ms.saturating_sub(now_ms);
         PutOptions {
             timeout_ms: Some(left_ms.max(1)),
             ..self.options

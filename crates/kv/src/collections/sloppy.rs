@@ -25,91 +25,37 @@
 //! All of these records are valid for every release that supports the value's type.
 
 use rkv_quorum::object::{Expiry, Object};
-use rkv_quorum::outcome::{ErrorKind, QuorumError, Replicas};
+use rkv_quorum::outcome::Replicas;
 use rkv_quorum::policy::{PutPolicy, majority};
 use rkv_quorum::put::WriteOp;
 use rkv_quorum::tally::Role;
 use rkv_ring::NodeName;
+use rkv_vnode::View;
 
-use crate::error::KvError;
 use crate::keyspace::Keyspace;
-use crate::node_core::NodeCore;
+use crate::store::Reachable;
 
 /// How long other nodes rely on a counter's restated TTL instead of restating it again, which would
 /// undo an EXPIRE that its creator is about to write.
 const RENEWAL_REUSE_MS: u64 = 2_000;
 
-/// The number of a key's replica positions that can be served now.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Reachable {
-    /// All positions.
-    n: u8,
-    /// The positions whose owner is up.
-    owners: usize,
-    /// The positions whose owner is up or has a fallback.
-    replicas: usize,
-    /// Whether an owner that is down is merely suspected, and may return before a deadline.
-    has_suspect: bool,
+/// Returns whether enough members are unreachable to accept writes with a quorum of `w`.
+pub(super) fn may_be_partitioned(view: &View, w: u8) -> bool {
+    let is_down = |node: &&NodeName| view.known(node) == Some(false);
+    view.peers().filter(is_down).count() >= usize::from(w)
 }
 
-impl Reachable {
-    /// Returns whether a majority of the owners is up.
-    pub(super) fn has_majority(self) -> bool {
-        self.owners >= usize::from(majority(self.n))
+/// Returns `keyspace` with defaults under which the reads that belong to a write succeed whenever
+/// the write itself can. Strict quorums still apply.
+pub(super) fn for_write(keyspace: &Keyspace, policy: PutPolicy, reachable: Reachable) -> Keyspace {
+    let mut keyspace = keyspace.clone();
+    let defaults = &mut keyspace.defaults;
+    defaults.notfound_ok = true;
+    let r = defaults.r.unwrap_or(majority(policy.n));
+    if !reachable.has_replicas(r) {
+        (defaults.r, defaults.w) = (Some(r.min(policy.w)), Some(policy.w));
     }
-
-    /// Fails as a put would if these replicas cannot satisfy `policy`. This spares the write a read
-    /// that would wait for them until its deadline.
-    pub(super) fn check(self, policy: PutPolicy) -> Result<(), KvError> {
-        let counted = match (usize::from(policy.w), usize::from(policy.pw)) {
-            _ if self.has_suspect => return Ok(()),
-            (w, _) if self.replicas < w => (self.replicas, w),
-            (_, pw) if self.owners < pw => (self.owners, pw),
-            _ => return Ok(()),
-        };
-        let kind = match self.has_majority() {
-            true => ErrorKind::NoReplicas,
-            false => ErrorKind::NoQuorum,
-        };
-        Err(QuorumError::of_put(kind, counted, false).into())
-    }
-}
-
-impl NodeCore {
-    /// Counts the first `n` positions of `key` that can be served, or all if `n` is `None`.
-    pub(super) fn reachable(&self, key: &[u8], n: Option<u8>) -> Reachable {
-        let (_, preflist) = self.preflist(key);
-        let all = preflist.places.len() as u8;
-        let n = n.map_or(all, |n| n.min(all));
-        let places = preflist.places.iter().take(usize::from(n));
-        let owners = places.filter(|place| place.up).count();
-        Reachable {
-            n,
-            owners,
-            replicas: usize::from(n).min(owners + preflist.fallbacks.len()),
-            has_suspect: self.coordinator().has_suspect(&preflist, Some(n)),
-        }
-    }
-
-    /// Returns whether enough members are unreachable to accept writes with a quorum of `w`.
-    pub(super) fn may_be_partitioned(&self, w: u8) -> bool {
-        let view = self.view();
-        let is_down = |node: &&NodeName| view.known(node) == Some(false);
-        view.peers().filter(is_down).count() >= usize::from(w)
-    }
-
-    /// Returns `keyspace` with defaults under which the reads that belong to a write succeed
-    /// whenever the write itself can. Strict quorums still apply.
-    pub(super) fn for_write(&self, keyspace: &Keyspace, key: &[u8], policy: PutPolicy) -> Keyspace {
-        let mut keyspace = keyspace.clone();
-        let defaults = &mut keyspace.defaults;
-        defaults.notfound_ok = true;
-        let r = defaults.r.unwrap_or(majority(policy.n));
-        if self.reachable(key, Some(policy.n)).replicas < usize::from(r) {
-            (defaults.r, defaults.w) = (Some(r.min(policy.w)), Some(policy.w));
-        }
-        keyspace
-    }
+    keyspace
 }
 
 /// Returns whether a fallback is among the replicas that replied.

@@ -7,8 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rkv_quorum::object::Collection;
 use rkv_quorum::policy::PutOptions;
-use rkv_ring::keyspace::Settings;
-use rkv_ring::{KeyspaceChange, Ring};
+use rkv_ring::Ring;
 use rkv_storage::{BackendKind, Durability, Faults};
 
 use super::{Change, Changed, ElementSelection, KeyRead, KeyType};
@@ -17,34 +16,35 @@ use crate::test_node::await_result;
 use crate::{ExpiryChange, ExpiryCondition, KvError, Write, test_node};
 
 /// Returns a node with collections enabled in the keyspace `default`.
-fn engine() -> Arc<NodeCore> {
-    test_node::engine(&ring())
+fn node_core() -> Arc<NodeCore> {
+    test_node::node_core(&ring())
 }
 
 fn ring() -> Ring {
-    let mut ring = test_node::ring();
-    let change = KeyspaceChange::Set {
-        name: "default".to_owned(),
-        settings: Settings::of(&[("collections", "true")]),
-    };
-    ring.keyspaces = ring.keyspaces.after(&change, 3).unwrap();
-    ring
+    test_node::ring_with("collections", "true")
 }
 
-fn named(engine: &Arc<NodeCore>, key: &str, of: Collection, names: &[&str]) -> KeyRead {
+fn named(node_core: &Arc<NodeCore>, key: &str, of: Collection, names: &[&str]) -> KeyRead {
     let names = names.iter().map(|it| Bytes::copy_from_slice(it.as_bytes()));
-    let keyspace = engine.default_keyspace();
-    await_result(|done| engine.parts_named(keyspace, key.as_bytes(), (of, names.collect()), done))
+    let keyspace = node_core.catalog().default_keyspace();
+    await_result(|done| {
+        node_core.collection_reader().read_named(
+            keyspace,
+            key.as_bytes(),
+            (of, names.collect()),
+            done,
+        )
+    })
 }
 
 fn change(
-    engine: &Arc<NodeCore>,
+    node_core: &Arc<NodeCore>,
     key: &str,
     of: Collection,
     parts: &[(&str, Option<&str>)],
 ) -> Changed {
     let names: Vec<&str> = parts.iter().map(|(name, _)| *name).collect();
-    let held = named(engine, key, of, &names);
+    let held = named(node_core, key, of, &names);
     let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
     let parts = parts.iter();
     let parts = parts.map(|(name, value)| (bytes(name), value.map(bytes)));
@@ -52,112 +52,145 @@ fn change(
         of,
         parts: parts.collect(),
     };
-    let (keyspace, options) = (engine.default_keyspace(), PutOptions::default());
+    let (keyspace, options) = (
+        node_core.catalog().default_keyspace(),
+        PutOptions::default(),
+    );
     await_result(|done| {
-        engine.change_parts(keyspace, key.as_bytes(), (change, held), &options, done)
+        node_core.collection_writer().apply(
+            keyspace,
+            key.as_bytes(),
+            (change, held),
+            &options,
+            done,
+        )
     })
 }
 
-fn all(engine: &Arc<NodeCore>, key: &str) -> (KeyType, BTreeMap<Bytes, Bytes>) {
-    let keyspace = engine.default_keyspace();
-    let held =
-        await_result(|done| engine.parts(keyspace, key.as_bytes(), ElementSelection::All, done));
+fn all(node_core: &Arc<NodeCore>, key: &str) -> (KeyType, BTreeMap<Bytes, Bytes>) {
+    let keyspace = node_core.catalog().default_keyspace();
+    let held = await_result(|done| {
+        node_core
+            .collection_reader()
+            .read(keyspace, key.as_bytes(), ElementSelection::All, done)
+    });
     (held.what, held.parts.into_iter().collect())
 }
 
-fn delete(engine: &Arc<NodeCore>, key: &str) {
-    let (keyspace, options) = (engine.default_keyspace(), PutOptions::default());
-    await_result(|done| engine.put(keyspace, key.as_bytes(), Write::Delete, &options, done));
+fn delete(node_core: &Arc<NodeCore>, key: &str) {
+    let (keyspace, options) = (
+        node_core.catalog().default_keyspace(),
+        PutOptions::default(),
+    );
+    await_result(|done| {
+        node_core
+            .keys()
+            .put(keyspace, key.as_bytes(), Write::Delete, &options, done)
+    });
 }
 
 const HASH: Collection = Collection::Hash;
 
 #[test]
 fn deleted_or_emptied_hash_is_recreated_without_old_fields_or_type() {
-    let engine = engine();
-    change(&engine, "h", HASH, &[("a", Some("1")), ("b", Some("2"))]);
+    let node_core = node_core();
+    change(&node_core, "h", HASH, &[("a", Some("1")), ("b", Some("2"))]);
     assert!(matches!(
-        change(&engine, "h", HASH, &[("b", Some("3"))]),
+        change(&node_core, "h", HASH, &[("b", Some("3"))]),
         Changed::Written { .. }
     ));
     let expected = [("a", "1"), ("b", "3")].map(|(name, value)| (name.into(), value.into()));
     assert_eq!(
-        all(&engine, "h"),
+        all(&node_core, "h"),
         (KeyType::Collection(HASH), expected.into())
     );
     assert_eq!(
-        change(&engine, "h", Collection::Set, &[("m", Some(""))]),
+        change(&node_core, "h", Collection::Set, &[("m", Some(""))]),
         Changed::OtherType
     );
-    delete(&engine, "h");
-    assert_eq!(all(&engine, "h"), (KeyType::Nothing, BTreeMap::new()));
-    change(&engine, "h", HASH, &[("c", Some("4"))]);
-    assert_eq!(all(&engine, "h").1.len(), 1);
-    change(&engine, "h", HASH, &[("c", None)]);
-    assert_eq!(all(&engine, "h").0, KeyType::Nothing);
+    delete(&node_core, "h");
+    assert_eq!(all(&node_core, "h"), (KeyType::Nothing, BTreeMap::new()));
+    change(&node_core, "h", HASH, &[("c", Some("4"))]);
+    assert_eq!(all(&node_core, "h").1.len(), 1);
+    change(&node_core, "h", HASH, &[("c", None)]);
+    assert_eq!(all(&node_core, "h").0, KeyType::Nothing);
     // An emptied hash can become a set, and SET replaces the set with a string.
     assert!(matches!(
-        change(&engine, "h", Collection::Set, &[("m", Some(""))]),
+        change(&node_core, "h", Collection::Set, &[("m", Some(""))]),
         Changed::Written { .. }
     ));
-    assert_eq!(all(&engine, "h").0, KeyType::Collection(Collection::Set));
-    let (keyspace, options) = (engine.default_keyspace(), PutOptions::default());
+    assert_eq!(all(&node_core, "h").0, KeyType::Collection(Collection::Set));
+    let (keyspace, options) = (
+        node_core.catalog().default_keyspace(),
+        PutOptions::default(),
+    );
     let (body, at_ms) = (Bytes::from("v"), None);
     let write = Write::Value { body, at_ms };
-    await_result(|done| engine.put(keyspace, b"h", write, &options, done));
-    assert_eq!(all(&engine, "h"), (KeyType::String, BTreeMap::new()));
+    await_result(|done| node_core.keys().put(keyspace, b"h", write, &options, done));
+    assert_eq!(all(&node_core, "h"), (KeyType::String, BTreeMap::new()));
     assert_eq!(
-        change(&engine, "h", HASH, &[("a", Some("1"))]),
+        change(&node_core, "h", HASH, &[("a", Some("1"))]),
         Changed::OtherType
     );
 }
 
 #[test]
 fn expiry_does_not_carry_over_to_recreated_collection() {
-    let engine = engine();
+    let node_core = node_core();
     let end = |at_ms| {
         let ending = ExpiryChange {
             at_ms,
             when: ExpiryCondition::Always,
         };
-        let (keyspace, options) = (engine.default_keyspace(), PutOptions::default());
-        let ended = await_result(|done| engine.end(keyspace, b"h", ending, &options, done));
+        let (keyspace, options) = (
+            node_core.catalog().default_keyspace(),
+            PutOptions::default(),
+        );
+        let ended = await_result(|done| {
+            node_core
+                .expiry()
+                .change(keyspace, b"h", ending, &options, done)
+        });
         ended.put.is_some()
     };
-    let ends_ms = || named(&engine, "h", HASH, &["a"]).ends_ms();
+    let ends_ms = || named(&node_core, "h", HASH, &["a"]).ends_ms();
     assert!(
-        !end(Some(engine.wall_ms() + 60_000)),
+        !end(Some(node_core.wall_ms() + 60_000)),
         "a missing key cannot get an expiry"
     );
-    change(&engine, "h", HASH, &[("a", Some("1"))]);
-    let at_ms = engine.wall_ms() + 60_000;
+    change(&node_core, "h", HASH, &[("a", Some("1"))]);
+    let at_ms = node_core.wall_ms() + 60_000;
     assert!(end(Some(at_ms)));
-    change(&engine, "h", HASH, &[("b", Some("1"))]);
+    change(&node_core, "h", HASH, &[("b", Some("1"))]);
     assert_eq!(ends_ms(), Some(at_ms));
-    change(&engine, "h", HASH, &[("a", None), ("b", None)]);
-    change(&engine, "h", HASH, &[("a", Some("2"))]);
+    change(&node_core, "h", HASH, &[("a", None), ("b", None)]);
+    change(&node_core, "h", HASH, &[("a", Some("2"))]);
     assert_eq!(ends_ms(), None, "emptying the hash must clear its expiry");
-    assert!(end(Some(engine.wall_ms())));
-    assert_eq!(all(&engine, "h").0, KeyType::Nothing);
-    change(&engine, "h", HASH, &[("c", Some("3"))]);
-    assert_eq!((ends_ms(), all(&engine, "h").1.len()), (None, 1));
+    assert!(end(Some(node_core.wall_ms())));
+    assert_eq!(all(&node_core, "h").0, KeyType::Nothing);
+    change(&node_core, "h", HASH, &[("c", Some("3"))]);
+    assert_eq!((ends_ms(), all(&node_core, "h").1.len()), (None, 1));
 }
 
 #[test]
 fn paged_read_returns_each_element_once() {
-    let engine = engine();
+    let node_core = node_core();
     let names: Vec<String> = (0..1_000).map(|number| format!("f{number}")).collect();
     let parts: Vec<_> = names
         .iter()
         .map(|name| (name.as_str(), Some("v")))
         .collect();
-    change(&engine, "h", HASH, &parts);
+    change(&node_core, "h", HASH, &parts);
     let (mut seen, mut from, mut pages) = (BTreeMap::new(), 0, 0);
     loop {
         let (of, most) = (HASH, 10);
         let wanted = ElementSelection::Page { of, from, most };
-        let keyspace = engine.default_keyspace();
-        let held = await_result(|done| engine.parts(keyspace, b"h", wanted, done));
+        let keyspace = node_core.catalog().default_keyspace();
+        let held = await_result(|done| {
+            node_core
+                .collection_reader()
+                .read(keyspace, b"h", wanted, done)
+        });
         for (name, value) in held.parts {
             assert_eq!(seen.insert(name, value), None, "duplicate field");
         }
@@ -167,25 +200,30 @@ fn paged_read_returns_each_element_once() {
             None => break,
         }
     }
-    assert_eq!((seen, pages > 50), (all(&engine, "h").1, true));
+    assert_eq!((seen, pages > 50), (all(&node_core, "h").1, true));
 }
 
 #[test]
 fn scan_lists_neither_fields_nor_empty_collections() {
-    let engine = engine();
+    let node_core = node_core();
     for number in 0..50 {
         let key = format!("h{number}");
-        change(&engine, &key, HASH, &[("a", Some("1")), ("b", Some("1"))]);
+        change(
+            &node_core,
+            &key,
+            HASH,
+            &[("a", Some("1")), ("b", Some("1"))],
+        );
         match number % 5 {
-            0 => delete(&engine, &key),
-            1 => drop(change(&engine, &key, HASH, &[("a", None), ("b", None)])),
+            0 => delete(&node_core, &key),
+            1 => drop(change(&node_core, &key, HASH, &[("a", None), ("b", None)])),
             _ => {}
         }
     }
     let (mut keys, mut position) = (Vec::new(), 0);
     loop {
-        let keyspace = engine.default_keyspace();
-        let page = await_result(|done| engine.scan(keyspace, position, 7, done));
+        let keyspace = node_core.catalog().default_keyspace();
+        let page = await_result(|done| node_core.scanner().scan(keyspace, position, 7, done));
         keys.extend(page.keys);
         position = page.next;
         if position == 0 {
@@ -202,13 +240,16 @@ fn scan_lists_neither_fields_nor_empty_collections() {
 /// An older member would discard the records.
 #[test]
 fn no_collection_is_written_before_the_ring_enables_them() {
-    let engine = test_node::engine(&test_node::ring());
-    let (keyspace, options) = (engine.default_keyspace().clone(), PutOptions::default());
+    let node_core = test_node::node_core(&test_node::ring());
+    let (keyspace, options) = (
+        node_core.catalog().default_keyspace().clone(),
+        PutOptions::default(),
+    );
     let (tx, rx) = mpsc::channel();
     let parts = vec![(Bytes::from("a"), Some(Bytes::from("1")))];
     let change = Change { of: HASH, parts };
     let done = Box::new(move |changed: Result<Changed, KvError>| tx.send(changed).unwrap());
-    engine.change_parts(
+    node_core.collection_writer().apply(
         &keyspace,
         b"h",
         (change, KeyRead::default()),
@@ -219,22 +260,25 @@ fn no_collection_is_written_before_the_ring_enables_them() {
         rx.try_recv().is_err(),
         "the write must wait for the claimant, which never replies in this test"
     );
-    let report = engine.host().report();
+    let report = node_core.host().report();
     assert!(report.copies.iter().all(|copy| copy.totals.entries == 0));
 }
 
 /// Older members never reply to the element query, so HGETALL would wait for them.
 #[test]
 fn key_type_is_read_without_element_query_when_collections_are_disabled() {
-    let engine = test_node::engine(&test_node::ring());
-    assert_eq!(all(&engine, "k"), (KeyType::Nothing, BTreeMap::new()));
-    let (keyspace, options) = (engine.default_keyspace(), PutOptions::default());
+    let node_core = test_node::node_core(&test_node::ring());
+    assert_eq!(all(&node_core, "k"), (KeyType::Nothing, BTreeMap::new()));
+    let (keyspace, options) = (
+        node_core.catalog().default_keyspace(),
+        PutOptions::default(),
+    );
     let (body, at_ms) = (Bytes::from("v"), None);
     let write = Write::Value { body, at_ms };
-    await_result(|done| engine.put(keyspace, b"k", write, &options, done));
-    assert_eq!(all(&engine, "k"), (KeyType::String, BTreeMap::new()));
-    delete(&engine, "k");
-    assert_eq!(all(&engine, "k"), (KeyType::Nothing, BTreeMap::new()));
+    await_result(|done| node_core.keys().put(keyspace, b"k", write, &options, done));
+    assert_eq!(all(&node_core, "k"), (KeyType::String, BTreeMap::new()));
+    delete(&node_core, "k");
+    assert_eq!(all(&node_core, "k"), (KeyType::Nothing, BTreeMap::new()));
 }
 
 #[test]
@@ -244,16 +288,16 @@ fn change_is_complete_whether_or_not_the_fast_path_takes_all_of_it() {
         let opened = rkv_storage::open(BackendKind::Fjall, dir.path()).unwrap();
         let (interval, faults) = (Duration::from_secs(1), Faults::default());
         let store = rkv_storage::start(opened.backend, durability, interval, faults).unwrap();
-        let engine = test_node::engine_with_store(&ring(), store);
+        let node_core = test_node::node_core_with_store(&ring(), store);
         // The fast path declines the large value after it has written the first element.
         let large = "v".repeat(100_000);
         for value in ["2", &large] {
             let parts = [("a", Some("1")), ("b", Some(value)), ("c", None)];
-            let changed = change(&engine, "h", Collection::Hash, &parts);
+            let changed = change(&node_core, "h", Collection::Hash, &parts);
             assert!(matches!(changed, Changed::Written { replicas } if !replicas.is_empty()));
             let expected = [("a", "1"), ("b", value)];
             let expected = expected.map(|(name, value)| (name.into(), value.to_owned().into()));
-            assert_eq!(all(&engine, "h").1, BTreeMap::from(expected));
+            assert_eq!(all(&node_core, "h").1, BTreeMap::from(expected));
         }
     }
 }

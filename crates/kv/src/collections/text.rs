@@ -5,64 +5,10 @@
 
 use bytes::Bytes;
 use rkv_quorum::object::{Kind, Object};
-use rkv_quorum::outcome::GetOutcome;
-use rkv_quorum::policy::GetOptions;
 
-use super::siblings::latest;
-use super::{ElementSelection, KeyRead, KeyType};
-use crate::error::KvError;
-use crate::keyspace::{Keyspace, StringMode};
-use crate::node_core::{Done, NodeCore};
+use super::{KeyRead, KeyType};
 
-impl NodeCore {
-    /// Reads a string that may be stored as elements, and presents it as a single value.
-    pub(crate) fn get_text(
-        &self,
-        keyspace: &Keyspace,
-        key: &[u8],
-        options: &GetOptions,
-        done: Done<Result<GetOutcome, KvError>>,
-    ) {
-        let strings = keyspace.strings;
-        let callback = move |read: Result<(GetOutcome, Option<KeyRead>), KvError>| {
-            done(read.map(|(got, held)| match held {
-                Some(held) => GetOutcome {
-                    object: whole(&held, strings),
-                    ..got
-                },
-                None => got,
-            }));
-        };
-        self.get_with_parts(keyspace, key, options, Box::new(callback));
-    }
-
-    /// Reads a key's own record and, if it is a string stored as elements, all of its elements.
-    pub(super) fn get_with_parts(
-        &self,
-        keyspace: &Keyspace,
-        key: &[u8],
-        options: &GetOptions,
-        done: Done<Result<(GetOutcome, Option<KeyRead>), KvError>>,
-    ) {
-        let (engine, space) = (self.myself().clone(), keyspace.clone());
-        let (name, read) = (Bytes::copy_from_slice(key), *options);
-        let looked = Box::new(move |got: Result<GetOutcome, KvError>| {
-            let is_text = |object: &Object| object.version().is_text();
-            let got = match got {
-                Ok(got) if got.object.as_ref().is_some_and(is_text) => got,
-                got => return done(got.map(|got| (got, None))),
-            };
-            let Some(engine) = engine.upgrade() else {
-                return done(Ok((got, None)));
-            };
-            let callback = Box::new(move |held: Result<KeyRead, KvError>| {
-                done(held.map(|held| (got, Some(held))));
-            });
-            engine.read_parts(&space, &name, ElementSelection::All, &read, callback);
-        });
-        self.get_record(keyspace, key, options, looked);
-    }
-}
+use crate::keyspace::StringMode;
 
 /// Returns the assembled string as a plain value object. Any other record is returned unchanged.
 pub(super) fn whole(held: &KeyRead, strings: StringMode) -> Option<Object> {
@@ -120,4 +66,10 @@ pub(super) fn sum_of(body: &[u8]) -> i128 {
 pub(super) fn number_of(text: &[u8]) -> Option<i64> {
     let number: i64 = str::from_utf8(text).ok()?.parse().ok()?;
     (number.to_string().as_bytes() == text).then_some(number)
+}
+
+/// Returns the newest sibling.
+fn latest(held: &KeyRead) -> Option<&Bytes> {
+    let last = held.parts.iter().max_by_key(|(name, _)| name);
+    last.map(|(_, value)| value)
 }

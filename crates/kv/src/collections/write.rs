@@ -18,12 +18,18 @@ use rkv_ring::keyspace::Settings;
 use rkv_ring::{AdminError, KeyspaceChange, Slot};
 
 use super::fan_out::fan_out;
+use super::read::CollectionReader;
+use super::sloppy::may_be_partitioned;
 use super::{KeyRead, KeyType, place_of, place_of_key};
+use crate::clock::ClockGuard;
+use crate::cluster::RingRequests;
+use crate::environment::Done;
 use crate::error::KvError;
-use crate::expire::{ExpiryChange, ExpiryCondition};
+use crate::expire::{ExpiryChange, ExpiryCondition, KeyExpiry};
 use crate::keyspace::Keyspace;
+use crate::local_node::LocalNode;
 use crate::metrics::Op;
-use crate::node_core::{Done, NodeCore};
+use crate::store::RecordStore;
 
 /// Maximum number of retries when the collection is deleted during a write.
 const MAX_RETRIES: u8 = 4;
@@ -71,9 +77,37 @@ struct ElementWrite {
     done: Done<Result<Changed, KvError>>,
 }
 
-impl NodeCore {
+/// Writes and deletes the elements of collections.
+pub struct CollectionWriter {
+    node: Arc<LocalNode>,
+    clock: Arc<ClockGuard>,
+    records: Arc<RecordStore>,
+    reader: Arc<CollectionReader>,
+    expiry: Arc<KeyExpiry>,
+    ring_requests: Arc<RingRequests>,
+}
+
+impl CollectionWriter {
+    pub(crate) fn new(
+        node: &Arc<LocalNode>,
+        clock: &Arc<ClockGuard>,
+        records: &Arc<RecordStore>,
+        reader: &Arc<CollectionReader>,
+        expiry: &Arc<KeyExpiry>,
+        ring_requests: &Arc<RingRequests>,
+    ) -> Arc<CollectionWriter> {
+        Arc::new(CollectionWriter {
+            node: node.clone(),
+            clock: clock.clone(),
+            records: records.clone(),
+            reader: reader.clone(),
+            expiry: expiry.clone(),
+            ring_requests: ring_requests.clone(),
+        })
+    }
+
     /// Applies `change` to a key. `held` is the result of a preceding read of that key.
-    pub fn change_parts(
+    pub fn apply(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
@@ -81,35 +115,35 @@ impl NodeCore {
         options: &PutOptions,
         done: Done<Result<Changed, KvError>>,
     ) {
-        let bounds = self.bounds();
+        let key_bytes = self.node.limits().key_bytes;
         let values = change.parts.iter().filter_map(|(_, value)| value.as_ref());
         let length = values.map(Bytes::len).max().unwrap_or(0);
         let name = change.parts.iter().map(|(name, _)| name.len()).max();
-        let view = self.view();
-        let checked = self.may_write(&view, keyspace, key, length).and_then(|()| {
-            let ring_n = view.ring().replicas;
-            let is_alone = view.ring().members.len() == 1;
-            match name.filter(|length| *length > bounds.key_bytes) {
-                // The join would lose the elements, or move them to members that do not support
-                // them.
-                _ if self.joins() && is_alone => Err(KvError::Joins(keyspace.name.clone())),
-                Some(length) => Err(KvError::Key {
-                    length,
-                    most: bounds.key_bytes,
-                }),
-                None => Ok(PutPolicy::new(options, &keyspace.defaults, ring_n)?),
-            }
+        let view = self.node.view();
+        let checked = self
+            .records
+            .may_write_elements(&view, keyspace, key, length);
+        let checked = checked.and_then(|()| match name.filter(|length| *length > key_bytes) {
+            Some(length) => Err(KvError::Key {
+                length,
+                most: key_bytes,
+            }),
+            None => Ok(PutPolicy::new(
+                options,
+                &keyspace.defaults,
+                view.ring().replicas,
+            )?),
         });
         let policy = match checked {
             Ok(policy) => policy,
-            Err(error) => return self.reject(Op::Put, error, done),
+            Err(error) => return self.records.reject(Op::Put, error, done),
         };
         let writing = ElementWrite {
             keyspace: keyspace.clone(),
             key: Bytes::copy_from_slice(key),
             change,
             policy,
-            until_ms: self.now_ms().saturating_add(policy.timeout_ms),
+            until_ms: self.node.now_ms().saturating_add(policy.timeout_ms),
             tries: 0,
             as_of: held.as_of,
             is_partial: held.is_partial,
@@ -125,7 +159,7 @@ impl NodeCore {
     /// Chooses the collection version for the elements, then writes them.
     fn write_under(self: &Arc<Self>, mut writing: ElementWrite, head: Version, what: KeyType) {
         let of = writing.change.of;
-        let under = match head.under(of, self.wall_ms()) {
+        let under = match head.under(of, self.node.wall_ms()) {
             WriteVersion::Other if what == KeyType::Nothing => WriteVersion::New(head.all_seen()),
             // A replica knows that this version is deleted, or has reaped the key. Create a newer
             // version.
@@ -133,12 +167,14 @@ impl NodeCore {
             under => under,
         };
         let deletes = !writing.has_values();
-        let lives = head.collection_at(self.wall_ms());
+        let lives = head.collection_at(self.node.wall_ms());
         let lives = lives.is_some_and(|birth| birth.of == of);
         let at_ms = head.ends_ms().filter(|_| lives);
         writing.has_ttl = at_ms.is_some();
         let renews = match of {
-            Collection::Text => writing.is_partial || self.may_be_partitioned(writing.policy.w),
+            Collection::Text => {
+                writing.is_partial || may_be_partitioned(&self.node.view(), writing.policy.w)
+            }
             _ => writing.is_partial && !writing.has_ttl,
         };
         let floor = match under {
@@ -150,7 +186,7 @@ impl NodeCore {
             _ if deletes && !lives && !writing.is_partial => writing.end(),
             // Deletions carry a fresh version, so that a replica that has missed writes does not
             // reject them as obsolete.
-            _ if deletes => match self.next_stamp_above(head.all_seen()) {
+            _ if deletes => match self.clock.stamp_above(head.all_seen()) {
                 Ok(Timestamp { time, .. }) => {
                     let writing = ElementWrite {
                         as_of: Some(time),
@@ -158,7 +194,7 @@ impl NodeCore {
                     };
                     self.write_parts(writing, CollectionVersion { time, of });
                 }
-                Err(error) => self.reject(Op::Put, error, writing.done),
+                Err(error) => self.records.reject(Op::Put, error, writing.done),
             },
             WriteVersion::Birth(birth) if !renews => self.write_parts(writing, birth),
             _ if renews && of == Collection::Text => {
@@ -178,47 +214,52 @@ impl NodeCore {
     ) {
         // Check the property, not the ring's version: the feature that raised the version may be
         // removed again.
-        if !self.allows_collections(&writing.keyspace) {
+        if !self.reader.allows_collections(&writing.keyspace) {
             let change = KeyspaceChange::Set {
                 name: writing.keyspace.name.clone(),
                 settings: Settings::of(&[("collections", "true")]),
             };
-            let engine = self.clone();
+            let writer = self.clone();
             let then = Box::new(move |result: Result<AdminReply, AdminError>| match result {
-                Ok(_) => engine.write_birth(writing, (head, draft)),
+                Ok(_) => writer.write_birth(writing, (head, draft)),
                 Err(refusal) => {
                     let why = refusal.message();
-                    engine.reject(Op::Put, KvError::NoCollections { why }, writing.done);
+                    writer
+                        .records
+                        .reject(Op::Put, KvError::NoCollections { why }, writing.done);
                 }
             });
-            return self.admin(AdminRequest::Keyspace(change), then);
+            return self
+                .ring_requests
+                .submit(AdminRequest::Keyspace(change), then);
         }
         self.write_birth(writing, (head, draft));
     }
 
     fn write_birth(self: &Arc<Self>, mut writing: ElementWrite, (head, draft): (Version, WriteOp)) {
         let of = writing.change.of;
-        let stamp = match self.next_stamp_above(head.all_seen()) {
+        let stamp = match self.clock.stamp_above(head.all_seen()) {
             Ok(stamp) => stamp,
-            Err(error) => return self.reject(Op::Put, error, writing.done),
+            Err(error) => return self.records.reject(Op::Put, error, writing.done),
         };
         let place = place_of_key(&writing.keyspace, &writing.key);
-        let (policy, engine) = (writing.policy_now(self), self.clone());
+        let (policy, writer) = (writing.policy_at(self.node.now_ms()), self.clone());
         let callback = Box::new(move |put: Result<PutOutcome, KvError>| match put {
             Ok(put) => {
                 let time = put.stamp.time;
                 writing.replicas.extend(put.replicas);
                 writing.as_of = Some(time);
-                engine.write_parts(writing, CollectionVersion { time, of });
+                writer.write_parts(writing, CollectionVersion { time, of });
             }
             Err(error) => (writing.done)(Err(error)),
         });
-        self.start_put_at(place, (draft, stamp), policy, callback);
+        self.records
+            .start_put_at(place, (draft, stamp), policy, callback);
     }
 
     fn write_parts(self: &Arc<Self>, mut writing: ElementWrite, birth: CollectionVersion) {
         let (space, key) = (writing.keyspace.clone(), writing.key.clone());
-        let (policy, of) = (writing.policy_now(self), writing.change.of);
+        let (policy, of) = (writing.policy_at(self.node.now_ms()), writing.change.of);
         let as_of = writing.as_of;
         let objects = writing.change.parts.iter().map(|(name, body)| {
             let stamp = self.stamp_of_part(birth, as_of).ok()?;
@@ -229,21 +270,25 @@ impl NodeCore {
         // A failed attempt repeats all elements, so it is worth it only for a few.
         if writing.change.parts.len() <= MAX_INLINE_ELEMENTS
             && let Some(replicas) =
-                self.put_all_inline((space.id, Slot::of(&key)), objects, &policy)
+                self.records
+                    .put_all_inline((space.id, Slot::of(&key)), objects, &policy)
         {
             writing.replicas.extend(replicas);
             return self.written(writing);
         }
-        let put = move |engine: &Arc<NodeCore>, (name, body): (Bytes, Option<Bytes>), done| {
-            let stamp = match engine.stamp_of_part(birth, as_of) {
+        let writer = self.clone();
+        let put = move |(name, body): (Bytes, Option<Bytes>), done| {
+            let stamp = match writer.stamp_of_part(birth, as_of) {
                 Ok(stamp) => stamp,
-                Err(error) => return engine.reject(Op::Put, error, done),
+                Err(error) => return writer.records.reject(Op::Put, error, done),
             };
             let place = place_of(&space, &key, of, &name);
             let draft = WriteOp::Part { birth, body };
-            engine.start_put_at(place, (draft, stamp), policy, done);
+            writer
+                .records
+                .start_put_at(place, (draft, stamp), policy, done);
         };
-        let engine = self.clone();
+        let writer = self.clone();
         let parts = writing.change.parts.clone();
         let callback = move |results: Vec<Result<PutOutcome, KvError>>| {
             let (all, mut failed) = (results.len(), Vec::new());
@@ -256,11 +301,11 @@ impl NodeCore {
             writing.has_begun |=
                 failed.len() < all || failed.iter().any(KvError::was_maybe_applied);
             match failed.into_iter().next() {
-                None => engine.written(writing),
-                Some(error) => engine.try_again(writing, error),
+                None => writer.written(writing),
+                Some(error) => writer.try_again(writing, error),
             }
         };
-        fan_out(self, parts, Box::new(put), Box::new(callback));
+        fan_out(parts, Box::new(put), Box::new(callback));
     }
 
     /// Updates the key's expiry time after all elements have been written.
@@ -272,7 +317,7 @@ impl NodeCore {
             Ok(()) => writing.end(),
             Err(error) => (writing.done)(Err(partially_applied(&error))),
         });
-        match keyspace.ends_ms(self.wall_ms()) {
+        match keyspace.ends_ms(self.node.wall_ms()) {
             // The keyspace's default TTL applies to a collection from its first element on.
             Some(at_ms) if has_values && !keeps_ttl => {
                 let ending = ExpiryChange {
@@ -280,7 +325,8 @@ impl NodeCore {
                     when: ExpiryCondition::Unset,
                 };
                 let callback = Box::new(move |ended: Result<_, KvError>| callback(ended.map(drop)));
-                self.end(&keyspace, &key, ending, &PutOptions::default(), callback);
+                self.expiry
+                    .change(&keyspace, &key, ending, &PutOptions::default(), callback);
             }
             _ if has_values => callback(Ok(())),
             _ => self.clear_expiry_if_empty(&keyspace, &key, callback),
@@ -295,30 +341,30 @@ impl NodeCore {
         key: &[u8],
         done: Done<Result<(), KvError>>,
     ) {
-        let (engine, space, name) = (self.clone(), keyspace.clone(), Bytes::copy_from_slice(key));
+        let (writer, space, name) = (self.clone(), keyspace.clone(), Bytes::copy_from_slice(key));
         let looked = Box::new(move |got: Result<GetOutcome, KvError>| {
             let object = match got {
                 Ok(got) => got.object,
                 Err(error) => return done(Err(error)),
             };
             let ends = |object: &Object| object.version().ends_ms().is_some();
-            let of = |object: &Object| object.version().collection_at(engine.wall_ms());
+            let of = |object: &Object| object.version().collection_at(writer.node.wall_ms());
             let Some(object) = object.filter(ends) else {
                 return done(Ok(()));
             };
             let Some(birth) = of(&object) else {
                 return done(Ok(()));
             };
-            let (again, of) = (engine.clone(), (space.clone(), name.clone()));
+            let (again, of) = (writer.clone(), (space.clone(), name.clone()));
             let held = object.clone();
             let callback = Box::new(move |what: Result<KeyType, KvError>| match what {
                 Ok(KeyType::Nothing) => again.clear_expiry(&of.0, &of.1, (object, birth), done),
                 Ok(_) => done(Ok(())),
                 Err(error) => done(Err(error)),
             });
-            engine.what(&space, &name, Some(&held), callback);
+            writer.reader.key_type(&space, &name, Some(&held), callback);
         });
-        self.get_metadata(keyspace, key, looked);
+        self.reader.get_metadata(keyspace, key, looked);
     }
 
     fn clear_expiry(
@@ -328,9 +374,11 @@ impl NodeCore {
         (value, birth): (Object, CollectionVersion),
         done: Done<Result<(), KvError>>,
     ) {
-        let ring_n = self.view().ring().replicas;
+        let ring_n = self.node.view().ring().replicas;
         let policy = PutPolicy::new(&PutOptions::default(), &keyspace.defaults, ring_n);
-        let stamp = self.next_stamp_above(Some(Timestamp::last_of(value.version().newest())));
+        let stamp = self
+            .clock
+            .stamp_above(Some(Timestamp::last_of(value.version().newest())));
         let (policy, stamp) = match policy
             .map_err(KvError::from)
             .and_then(|it| Ok((it, stamp?)))
@@ -344,7 +392,8 @@ impl NodeCore {
             value,
         };
         let callback = Box::new(move |put: Result<PutOutcome, KvError>| done(put.map(drop)));
-        self.start_put(keyspace, key, (draft, stamp), policy, callback);
+        self.records
+            .start_put(keyspace, key, (draft, stamp), policy, callback);
     }
 
     /// Reads the key again and retries if replicas may have rejected the collection version as
@@ -352,30 +401,35 @@ impl NodeCore {
     fn try_again(self: &Arc<Self>, mut writing: ElementWrite, error: KvError) {
         let is_refused =
             matches!(&error, KvError::Quorum(error) if error.kind == ErrorKind::QuorumNotMet);
-        if !is_refused || writing.tries >= MAX_RETRIES || self.now_ms() >= writing.until_ms {
+        if !is_refused || writing.tries >= MAX_RETRIES || self.node.now_ms() >= writing.until_ms {
             let error = writing.qualify_error(error);
             return (writing.done)(Err(error));
         }
         writing.tries += 1;
-        writing.as_of = Some(self.clock().reading(self.wall_ms()));
+        writing.as_of = Some(self.clock.corrected_reading());
         let (space, key) = (writing.keyspace.clone(), writing.key.clone());
-        let engine = self.clone();
+        let writer = self.clone();
         let callback = Box::new(move |got: Result<GetOutcome, KvError>| match got {
             Ok(got) => {
-                writing.is_partial = engine.is_partial(&writing.keyspace, &writing.key, &got);
+                writing.is_partial =
+                    writer
+                        .reader
+                        .is_partial(&writing.keyspace, &writing.key, &got);
                 let object = got.object;
                 let head = object.as_ref().map(|head| *head.version());
-                let again = engine.clone();
+                let again = writer.clone();
                 let (space, key) = (writing.keyspace.clone(), writing.key.clone());
                 let callback = Box::new(move |what: Result<KeyType, KvError>| match what {
                     Ok(what) => again.write_under(writing, head.unwrap_or_default(), what),
                     Err(error) => (writing.done)(Err(error)),
                 });
-                engine.what(&space, &key, object.as_ref(), callback);
+                writer
+                    .reader
+                    .key_type(&space, &key, object.as_ref(), callback);
             }
             Err(_) => (writing.done)(Err(error)),
         });
-        self.get_metadata(&space, &key, callback);
+        self.reader.get_metadata(&space, &key, callback);
     }
 
     /// Returns the timestamp for an element, based on the time at which its key was read. The
@@ -387,22 +441,11 @@ impl NodeCore {
         as_of: Option<u64>,
     ) -> Result<Timestamp, KvError> {
         let Some(as_of) = as_of else {
-            return self.next_stamp_above(Some(Timestamp::last_of(birth.time)));
+            return self.clock.stamp_above(Some(Timestamp::last_of(birth.time)));
         };
-        self.clock_agrees()?;
+        self.clock.check_drift()?;
         let before = birth.time.max(as_of.saturating_sub(1));
-        Ok(self.clock().after(&Timestamp::last_of(before)))
-    }
-
-    /// Returns a timestamp for a new write that is above `seen`. Fails if this node's clock has
-    /// drifted.
-    pub(crate) fn next_stamp_above(&self, seen: Option<Timestamp>) -> Result<Timestamp, KvError> {
-        self.clock_agrees()?;
-        let now = self.stamp(&self.host().view_now());
-        Ok(match seen.filter(|seen| seen.time >= now.time) {
-            Some(seen) => self.clock().after(&Timestamp::last_of(seen.time)),
-            None => now,
-        })
+        Ok(self.clock.after(&Timestamp::last_of(before)))
     }
 }
 
@@ -428,9 +471,9 @@ impl ElementWrite {
     }
 
     /// Returns the policy with the remaining time as its timeout.
-    fn policy_now(&self, engine: &NodeCore) -> PutPolicy {
+    fn policy_at(&self, now_ms: u64) -> PutPolicy {
         PutPolicy {
-            timeout_ms: self.until_ms.saturating_sub(engine.now_ms()),
+            timeout_ms: self.until_ms.saturating_sub(now_ms),
             ..self.policy
         }
     }

@@ -2,23 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use rkv_messages::message::{Answer, Command};
+use rkv_messages::message::Command;
 use rkv_quorum::clock::Clock;
 use rkv_quorum::object::Object;
 use rkv_quorum::outcome::{ErrorKind, GetOutcome, PutOutcome, QuorumError};
 use rkv_quorum::put::Extent;
 use rkv_quorum::tracker::{Liveness, PendingRequests, ReplicaRequestId, Suspects};
 use rkv_quorum::{Get, Put, Role, get, put};
-use rkv_ring::{NodeName, Preflist, RingId, Slot};
+use rkv_ring::{NodeName, RingId, Slot};
 use smallvec::{SmallVec, smallvec};
 
-use super::request::{KeyLocation, Reply, RequestTiming};
+use super::request::{Event, KeyLocation, Reply, RequestTiming};
 use super::translate::{get_event, put_event};
 use super::{FIRE_AND_FORGET, MAX_REQUESTS, SHARDS};
+use crate::environment::Done;
 use crate::error::KvError;
 use crate::metrics::{Op, RequestResult};
-use crate::node_core::Done;
 
 /// The only sub-request of a [`Machine::Ask`].
 pub(super) const ONLY_ASK: ReplicaRequestId = ReplicaRequestId(0);
@@ -38,17 +37,6 @@ pub(crate) enum OnSuspicion {
     Abandon,
     /// Keep waiting, because the command must not be repeated.
     Wait,
-}
-
-/// An input to a request's state machine.
-pub(super) enum Event<'a> {
-    Begin,
-    Answer(NodeName, ReplicaRequestId, Answer, Bytes),
-    /// A sub-request will get no reply. The flag is `true` if it may have been delivered.
-    Unreachable(NodeName, ReplicaRequestId, bool),
-    Liveness(NodeName, Liveness),
-    Preflist(&'a Preflist),
-    Tick,
 }
 
 pub(super) struct InFlight {

@@ -2,7 +2,7 @@
 
 use rkv_messages::message::Answer;
 
-use crate::coordinate::Reply;
+use super::Reply;
 use crate::error::KvError;
 
 /// The last error that a replica has replied with, if any.

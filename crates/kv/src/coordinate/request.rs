@@ -1,8 +1,9 @@
-//! The parameters of a request: key location, timing and command.
+//! The parameters of a request, and the events that drive it.
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, ServiceId};
-use rkv_ring::{NodeName, RingId, Slot};
+use rkv_quorum::{Liveness, ReplicaRequestId};
+use rkv_ring::{NodeName, Preflist, RingId, Slot};
 
 /// The location of a key.
 #[derive(Debug, Clone)]
@@ -78,4 +79,15 @@ pub struct VnodeCommand {
     pub body: Bytes,
     /// How long to wait for the reply.
     pub timeout_ms: u64,
+}
+
+/// An input to a request's state machine.
+pub(super) enum Event<'a> {
+    Begin,
+    Answer(NodeName, ReplicaRequestId, Answer, Bytes),
+    /// A sub-request will get no reply. The flag is `true` if it may have been delivered.
+    Unreachable(NodeName, ReplicaRequestId, bool),
+    Liveness(NodeName, Liveness),
+    Preflist(&'a Preflist),
+    Tick,
 }

@@ -10,7 +10,7 @@ use rkv_quorum::Liveness;
 use rkv_ring::{NodeName, Preflist};
 use rkv_vnode::View;
 
-use super::in_flight::Event;
+use super::request::Event;
 use super::{Coordinator, Now};
 
 /// The members whose connection has closed or failed, and has not been reestablished.

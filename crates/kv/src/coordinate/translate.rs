@@ -5,7 +5,7 @@ use rkv_quorum::object::Object;
 use rkv_quorum::tracker::{Rejection, ReplicaRequestId};
 use rkv_quorum::{get, put, tally};
 
-use super::in_flight::Event;
+use super::request::Event;
 use super::{ASK_BITS, FIRE_AND_FORGET};
 
 /// Returns the wire ID of sub-request `ask` of request `number`.

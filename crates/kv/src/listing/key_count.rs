@@ -1,4 +1,4 @@
-//! Counts and lists the keys of the whole cluster.
+//! Counts the keys of the whole cluster.
 //!
 //! Each key is counted once, on the first live replica of its partition. The count is approximate
 //! while replicas are being handed off or are catching up. A caller always gets a count that
@@ -7,22 +7,20 @@
 //! entries.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use rkv_messages::items::read_items;
-use rkv_messages::message::{Answer, Command, KeyCount, ReplicaReport, ReplicaState, Report};
+use parking_lot::Mutex;
+use rkv_messages::message::{KeyCount, ReplicaReport, ReplicaState, Report};
 use rkv_ring::keyspace::group_number;
-use rkv_ring::{DEFAULT_KEYSPACE, NodeName, Partition, Slot};
-use rkv_storage::key_encoding::after;
-use rkv_storage::{Space, StoreKey};
+use rkv_ring::{DEFAULT_KEYSPACE, NodeName, Partition};
 use rkv_vnode::View;
 
-use crate::coordinate::replica_failure::ReplicaFailure;
-use crate::coordinate::{Reply, VnodeCommand};
+use crate::cluster::ClusterQueries;
+use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
-use crate::node_core::{Done, NodeCore};
+use crate::local_node::LocalNode;
 use crate::replica::KV;
 
 #[doc(hidden)]
@@ -34,10 +32,6 @@ const MAX_AGE_MS: u64 = 200;
 const REPORT_TIMEOUT_MS: u64 = 1_000;
 /// Maximum time that a caller waits for restarted replicas to count their entries.
 const COUNTING_TIMEOUT_MS: u64 = 10_000;
-/// Timeout for one page of keys from a replica.
-pub(crate) const PAGE_TIMEOUT_MS: u64 = 2_000;
-/// Maximum number of pages per command, which bounds its cost.
-const MAX_PAGES: u32 = 4_096;
 /// Maximum number of keys that one command returns.
 pub const MAX_KEYS: u32 = 100_000;
 
@@ -87,7 +81,7 @@ impl KeyActivity {
 
 /// The last count, and the callers waiting for the next one.
 #[derive(Default)]
-pub(crate) struct KeyCountCache {
+struct KeyCountCache {
     known: Option<Arc<KeyCounts>>,
     is_in_progress: bool,
     waiting: Vec<Done<Arc<KeyCounts>>>,
@@ -160,7 +154,7 @@ impl KeyCounts {
     }
 
     /// Returns the partition that contains the keyspace's `nth` live key.
-    fn find(&self, keyspace: u32, mut nth: u64) -> Option<Partition> {
+    pub(super) fn find(&self, keyspace: u32, mut nth: u64) -> Option<Partition> {
         for (partition, counts) in (0u16..).zip(&self.partitions) {
             let mut counts = counts.iter().filter(|keys| keys.keyspace == keyspace);
             let live = counts.next().map_or(0, |keys| keys.live);
@@ -190,69 +184,44 @@ fn by_keyspace(copy: &ReplicaReport) -> Vec<KeyCount> {
     all
 }
 
-/// A paged search for keys within one partition.
-struct Search {
-    slot: Slot,
-    /// The key ranges that remain to be searched, in reverse order.
-    ranges: Vec<(Bytes, Bytes)>,
-    /// Keys of other keyspaces within a range are skipped.
-    keyspace: u32,
-    /// The search stops after `enough` live keys and returns at most `named` of them.
-    enough: u64,
-    named: u32,
-    live: u64,
-    keys: Vec<Bytes>,
-    pages: u32,
-    /// Replicas that have already been queried for the current page.
-    asked: Vec<NodeName>,
-    /// The time until which the search waits for suspected owners.
-    until_ms: u64,
-    failure: ReplicaFailure,
-    done: Done<Result<(u64, Vec<Bytes>), KvError>>,
+/// Counts keys from the members' reports, and caches the result.
+pub struct KeyCounter {
+    node: Arc<LocalNode>,
+    queries: Arc<ClusterQueries>,
+    cache: Mutex<KeyCountCache>,
 }
 
-impl NodeCore {
-    /// Calls `done` with the number of live keys in `keyspace`. Fails if restarted replicas do not
-    /// count them in time.
-    pub fn try_size(self: &Arc<Self>, keyspace: &Keyspace, done: Done<Result<u64, KvError>>) {
-        let keyspace = keyspace.id;
-        self.finished_counts(Box::new(move |key_counts| match key_counts.is_counting {
-            true => done(Err(KvError::Counting)),
-            false => done(Ok(key_counts.total(keyspace).0)),
-        }));
+impl KeyCounter {
+    pub(crate) fn new(node: &Arc<LocalNode>, queries: &Arc<ClusterQueries>) -> Arc<KeyCounter> {
+        Arc::new(KeyCounter {
+            node: node.clone(),
+            queries: queries.clone(),
+            cache: Mutex::default(),
+        })
     }
 
-    /// Like [`NodeCore::try_size`], but gives the number counted so far instead of failing.
-    pub fn size(self: &Arc<Self>, keyspace: &Keyspace, done: Done<u64>) {
+    /// Calls `done` with the number of live keys in `keyspace`. Fails if restarted replicas do not
+    /// count them in time.
+    pub fn count(self: &Arc<Self>, keyspace: &Keyspace, done: Done<Result<u64, KvError>>) {
         let keyspace = keyspace.id;
-        self.finished_counts(Box::new(move |key_counts| {
-            done(key_counts.total(keyspace).0)
-        }));
+        self.complete_counts(move |key_counts| done(key_counts.map(|it| it.total(keyspace).0)));
     }
 
     /// Returns the cached number of live keys, and how many of them have a TTL. Starts a new count
     /// if the cached one is stale.
-    pub fn size_known(self: &Arc<Self>, keyspace: &Keyspace) -> (u64, u64) {
-        let is_old = |known: &Arc<KeyCounts>| self.now_ms() >= known.at_ms + MAX_AGE_MS;
-        if self.cached_counts().as_ref().is_none_or(is_old) && !self.counting().is_in_progress {
-            self.update_local_groups();
-            self.fresh_counts(Box::new(|_| ()));
-        }
-        let known = self.cached_counts();
-        let key_counts = known.unwrap_or_else(|| Arc::new(self.local_counts()));
+    pub fn cached_count(self: &Arc<Self>, keyspace: &Keyspace) -> (u64, u64) {
+        self.refresh_if_stale();
+        let cached = self.cached_counts();
+        let key_counts = cached.unwrap_or_else(|| Arc::new(self.local_counts()));
         key_counts.total(keyspace.id)
     }
 
-    /// Like [`NodeCore::size_known`], for the strong keyspace `name`.
-    pub fn strong_size_known(self: &Arc<Self>, name: &str) -> (u64, u64) {
-        // Called only to refresh a stale count.
-        self.size_known(self.default_keyspace());
-        let (view, key_counts) = (self.view(), self.cached_counts());
-        let listed = view.ring().keyspaces.named(name);
-        let Some((key_counts, (number, _))) = key_counts.zip(listed) else {
+    /// Like [`KeyCounter::cached_count`], for the strong keyspace `name`.
+    pub fn cached_strong_count(self: &Arc<Self>, name: &str) -> (u64, u64) {
+        self.refresh_if_stale();
+        let Some((key_counts, groups)) = self.cached_groups(name) else {
             return (0, 0);
         };
-        let groups = group_number(number)..group_number(number + 1);
         let counts = key_counts.groups.range(groups).map(|(_, counts)| counts);
         counts.fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
     }
@@ -260,35 +229,46 @@ impl NodeCore {
     /// Returns the cached mean TTL in milliseconds of the strong keyspace's keys that have one.
     /// `None` if there are none, or if no leader knows it.
     pub fn strong_mean_ttl_ms(&self, name: &str) -> Option<u64> {
-        let (view, key_counts) = (self.view(), self.cached_counts()?);
-        let (number, _) = view.ring().keyspaces.named(name)?;
-        let groups = group_number(number)..group_number(number + 1);
+        let (key_counts, groups) = self.cached_groups(name)?;
         let (mut keys, mut sum_ms) = (0u128, 0u128);
         for (group, mean_ms) in key_counts.mean_expiry_ms.range(groups) {
             let count = u128::from(key_counts.groups.get(group)?.1);
             (keys, sum_ms) = (keys + count, sum_ms + count * u128::from(*mean_ms));
         }
         let mean_ms = u64::try_from(sum_ms.checked_div(keys)?).ok()?;
-        Some(mean_ms.saturating_sub(self.wall_ms()))
+        Some(mean_ms.saturating_sub(self.node.wall_ms()))
     }
 
     /// Returns the cached number of the strong keyspace's hashes that have field TTLs. `None` if
     /// the keyspace has not been counted.
     pub fn strong_hashes_with_ttls(&self, name: &str) -> Option<u64> {
-        let (view, key_counts) = (self.view(), self.cached_counts()?);
-        let (number, _) = view.ring().keyspaces.named(name)?;
-        let groups = group_number(number)..group_number(number + 1);
+        let (key_counts, groups) = self.cached_groups(name)?;
         let counts = key_counts.hashes_with_ttls.range(groups);
         Some(counts.map(|(_, count)| count).sum())
     }
 
     /// Returns the cached totals of the other nodes. Starts a new count if the cached one is stale.
     pub fn activity_of_peers(self: &Arc<Self>) -> KeyActivity {
-        self.size_known(self.default_keyspace());
+        self.refresh_if_stale();
         let key_counts = self.cached_counts();
         key_counts
             .map(|it| it.activity_of_peers)
             .unwrap_or_default()
+    }
+
+    /// Returns the cached counts, and the numbers of the Raft groups of the strong keyspace `name`.
+    fn cached_groups(&self, name: &str) -> Option<(Arc<KeyCounts>, Range<u64>)> {
+        let (view, key_counts) = (self.node.view(), self.cached_counts()?);
+        let (number, _) = view.ring().keyspaces.named(name)?;
+        Some((key_counts, group_number(number)..group_number(number + 1)))
+    }
+
+    fn refresh_if_stale(self: &Arc<Self>) {
+        let is_old = |cached: &Arc<KeyCounts>| self.node.now_ms() >= cached.at_ms + MAX_AGE_MS;
+        if self.cached_counts().as_ref().is_none_or(is_old) && !self.cache.lock().is_in_progress {
+            self.update_local_groups();
+            self.fresh_counts(Box::new(|_| ()));
+        }
     }
 
     /// Updates the cached counts of the Raft groups that have a replica on this node. The cache may
@@ -296,7 +276,7 @@ impl NodeCore {
     fn update_local_groups(&self) {
         let cached = self.cached_counts();
         let mut counts = cached.map_or_else(|| self.local_counts(), Arc::unwrap_or_clone);
-        for report in self.host().report().groups {
+        for report in self.node.host().report().groups {
             if report.led.is_some() {
                 let hashes = report.memory.hashes_with_ttls;
                 counts.hashes_with_ttls.insert(report.group.number, hashes);
@@ -305,272 +285,81 @@ impl NodeCore {
             *keys = report.keys;
             *ending = report.led.map_or(*ending, |led| led.ending).min(*keys);
         }
-        self.counting().known = Some(Arc::new(counts));
+        self.cache.lock().known = Some(Arc::new(counts));
     }
 
     fn cached_counts(&self) -> Option<Arc<KeyCounts>> {
-        self.counting().known.clone()
+        self.cache.lock().known.clone()
     }
 
     /// Counts the local replicas only. The result is complete if this node has a replica of every
     /// partition.
     fn local_counts(&self) -> KeyCounts {
-        let own = BTreeMap::from([(self.me().clone(), self.host().report())]);
-        KeyCounts::of(&self.view(), &own, self.now_ms())
+        let own = BTreeMap::from([(self.node.me().clone(), self.node.host().report())]);
+        KeyCounts::of(&self.node.view(), &own, self.node.now_ms())
     }
 
-    /// Like [`NodeCore::fresh_counts`], but waits a while for replicas that are still counting.
-    fn finished_counts(self: &Arc<Self>, done: Done<Arc<KeyCounts>>) {
-        self.await_counts(self.now_ms() + COUNTING_TIMEOUT_MS, done);
+    /// Like [`KeyCounter::finished_counts`], but fails if replicas are still counting.
+    pub(super) fn complete_counts(
+        self: &Arc<Self>,
+        done: impl FnOnce(Result<Arc<KeyCounts>, KvError>) + Send + 'static,
+    ) {
+        self.finished_counts(Box::new(move |key_counts| match key_counts.is_counting {
+            true => done(Err(KvError::Counting)),
+            false => done(Ok(key_counts)),
+        }));
+    }
+
+    /// Like [`KeyCounter::fresh_counts`], but waits a while for replicas that are still counting.
+    pub(crate) fn finished_counts(self: &Arc<Self>, done: Done<Arc<KeyCounts>>) {
+        self.await_counts(self.node.now_ms() + COUNTING_TIMEOUT_MS, done);
     }
 
     fn await_counts(self: &Arc<Self>, until_ms: u64, done: Done<Arc<KeyCounts>>) {
-        let engine = self.clone();
+        let counter = self.clone();
         self.fresh_counts(Box::new(move |key_counts| {
             match key_counts.is_counting && key_counts.at_ms < until_ms {
-                true => engine.later(Box::new(move |engine| engine.await_counts(until_ms, done))),
+                true => counter.node.defer(&counter, move |counter| {
+                    counter.await_counts(until_ms, done)
+                }),
                 false => done(key_counts),
             }
         }));
     }
 
     fn fresh_counts(self: &Arc<Self>, done: Done<Arc<KeyCounts>>) {
-        self.counting().waiting.push(done);
-        self.count();
+        self.cache.lock().waiting.push(done);
+        self.start_count();
     }
 
     /// Starts a count for all waiting callers. If one is in progress, the next starts when it
     /// completes.
-    fn count(self: &Arc<Self>) {
-        let mut counting = self.counting();
-        if counting.is_in_progress || counting.waiting.is_empty() {
+    fn start_count(self: &Arc<Self>) {
+        let mut cache = self.cache.lock();
+        if cache.is_in_progress || cache.waiting.is_empty() {
             return;
         }
-        counting.is_in_progress = true;
-        let waiting = std::mem::take(&mut counting.waiting);
-        drop(counting);
-        let engine = self.clone();
+        cache.is_in_progress = true;
+        let waiting = std::mem::take(&mut cache.waiting);
+        drop(cache);
+        let counter = self.clone();
         let counted = Box::new(move |reports| {
-            let key_counts = Arc::new(KeyCounts::of(&engine.view(), &reports, engine.now_ms()));
-            let mut counting = engine.counting();
-            counting.known = Some(key_counts.clone());
-            counting.is_in_progress = false;
-            drop(counting);
+            let key_counts = Arc::new(KeyCounts::of(
+                &counter.node.view(),
+                &reports,
+                counter.node.now_ms(),
+            ));
+            let mut cache = counter.cache.lock();
+            cache.known = Some(key_counts.clone());
+            cache.is_in_progress = false;
+            drop(cache);
             waiting
                 .into_iter()
                 .for_each(|done| done(key_counts.clone()));
-            engine.count();
+            counter.start_count();
         });
-        self.reports(REPORT_TIMEOUT_MS, counted);
+        self.queries.reports(REPORT_TIMEOUT_MS, counted);
     }
-
-    /// Calls `done` with a random live key, or `None` if there is none. Keys that follow a gap in
-    /// hash order are slightly more likely.
-    pub fn random_key(
-        self: &Arc<Self>,
-        keyspace: &Keyspace,
-        done: Done<Result<Option<Bytes>, KvError>>,
-    ) {
-        if let Err(error) = self.check_joined() {
-            return done(Err(error));
-        }
-        let engine = self.clone();
-        let keyspace = keyspace.id;
-        self.finished_counts(Box::new(move |key_counts| match key_counts.is_counting {
-            true => done(Err(KvError::Counting)),
-            false => engine.random_key_of(keyspace, &key_counts, done),
-        }));
-    }
-
-    fn random_key_of(
-        self: &Arc<Self>,
-        keyspace: u32,
-        key_counts: &KeyCounts,
-        done: Done<Result<Option<Bytes>, KvError>>,
-    ) {
-        let draw = self.draw();
-        let Some(partition) = draw
-            .checked_rem(key_counts.total(keyspace).0)
-            .and_then(|n| key_counts.find(keyspace, n))
-        else {
-            return done(Ok(None));
-        };
-        let slots = self.view().ring().partitions.slots(partition);
-        let count = u64::from(slots.end() - slots.start()) + 1;
-        let slot = slots.start() + u16::try_from(self.draw() % count).unwrap_or(0);
-        let (start, end) = StoreKey::range(Space::Data, KV.0, slots);
-        // Start at a random hash within the slot, before all keys with that hash.
-        let mut middle = StoreKey::entry(Space::Data, KV.0, slot, keyspace, b"").to_vec();
-        let hash = self.draw().to_be_bytes();
-        middle.truncate(
-            rkv_storage::key_encoding::HEADER_BYTES - rkv_storage::key_encoding::HASH_BYTES,
-        );
-        middle.extend_from_slice(&hash[..rkv_storage::key_encoding::HASH_BYTES]);
-        let middle = Bytes::from(middle);
-        let engine = self.clone();
-        let found = move |found: Result<(u64, Vec<Bytes>), KvError>| match found {
-            // Empty if all keys have expired or been deleted since the count.
-            Ok((_, keys)) => done(Ok(keys.into_iter().next())),
-            Err(error) => done(Err(error)),
-        };
-        engine.search(Search {
-            slot: Slot(slot),
-            ranges: vec![(start, middle.clone()), (middle, end)],
-            keyspace,
-            enough: 1,
-            named: 1,
-            live: 0,
-            keys: Vec::new(),
-            pages: 0,
-            failure: ReplicaFailure::default(),
-            asked: Vec::new(),
-            until_ms: engine.now_ms() + engine.bounds().request_ms,
-            done: Box::new(found),
-        });
-    }
-
-    /// Calls `done` with the number of live keys in `slot` and the first `most` of them. If `most`
-    /// is 0, all keys are counted. Otherwise counting stops once enough have been found.
-    pub fn keys_in_slot(
-        self: &Arc<Self>,
-        keyspace: &Keyspace,
-        slot: Slot,
-        most: u32,
-        done: Done<Result<(u64, Vec<Bytes>), KvError>>,
-    ) {
-        if let Err(error) = self.check_joined() {
-            return done(Err(error));
-        }
-        let named = most.min(MAX_KEYS);
-        let key_range = slot_range(slot, keyspace.id);
-        self.search(Search {
-            slot,
-            ranges: vec![key_range],
-            keyspace: keyspace.id,
-            enough: if most == 0 {
-                u64::MAX
-            } else {
-                u64::from(named)
-            },
-            named,
-            until_ms: self.now_ms() + self.bounds().request_ms,
-            live: 0,
-            keys: Vec::new(),
-            pages: 0,
-            failure: ReplicaFailure::default(),
-            asked: Vec::new(),
-            done,
-        });
-    }
-
-    /// Requests the next page from the first live replica that has not been tried yet.
-    fn search(self: &Arc<Self>, mut search: Search) {
-        let is_over = search.live >= search.enough || search.pages >= MAX_PAGES;
-        let Some((from, to)) = search.ranges.last().cloned().filter(|_| !is_over) else {
-            return (search.done)(Ok((search.live, search.keys)));
-        };
-        let view = self.view();
-        let preflist = view.preflist(view.ring().partition_of(search.slot)).clone();
-        let mut places = preflist.places.iter();
-        let place = places.find(|place| place.up && !search.asked.contains(&place.node));
-        let Some(place) = place else {
-            if self.now_ms() < search.until_ms && self.coordinator().has_suspect(&preflist, None) {
-                search.asked.clear();
-                return self.later(Box::new(move |engine| engine.search(search)));
-            }
-            let error = search.failure.into_error("no replica of the slot replied");
-            return (search.done)(Err(error));
-        };
-        search.asked.push(place.node.clone());
-        let left = search.named.saturating_sub(search.keys.len() as u32);
-        let question = VnodeCommand {
-            service: KV,
-            slot: search.slot,
-            ring: preflist.ring,
-            command: Command::Keys {
-                from,
-                to,
-                most: left,
-            },
-            body: Bytes::new(),
-            timeout_ms: PAGE_TIMEOUT_MS,
-        };
-        let engine = self.clone();
-        let on_reply = Box::new(move |reply: Option<Reply>| {
-            search.failure.record(reply.as_ref());
-            search.take(reply);
-            engine.search(search);
-        });
-        self.coordinator()
-            .ask(&place.node, question, self.now(), on_reply);
-    }
-
-    /// Returns a pseudo-random number that is good enough for choosing a key.
-    fn draw(&self) -> u64 {
-        let number = self.coordinator().fresh_id().0;
-        xxhash_rust::xxh3::xxh3_64_with_seed(&number.to_be_bytes(), self.wall_ms())
-    }
-}
-
-impl Search {
-    /// Adds a page to the results. After any other reply, the next replica is tried.
-    fn take(&mut self, reply: Option<Reply>) {
-        let Some(Reply {
-            answer: Answer::Keys { live, next },
-            body,
-            ..
-        }) = reply
-        else {
-            return;
-        };
-        let Ok(items) = read_items(body) else {
-            return;
-        };
-        self.asked.clear();
-        self.pages += 1;
-        let foreign = items
-            .iter()
-            .find(|(key, _)| StoreKey::keyspace_of(key) != Some(self.keyspace));
-        if let Some((key, _)) = foreign
-            && let Some((from, _)) = self.ranges.last_mut()
-        {
-            *from = next_in_keyspace(key, self.keyspace).max(after(from));
-            return;
-        }
-        let names = items
-            .into_iter()
-            .filter_map(|(key, _)| StoreKey::parse(key).ok());
-        self.keys.extend(names.map(|key| key.key()));
-        self.live += u64::from(live);
-        match (self.ranges.last_mut(), next) {
-            (Some((from, _)), Some(next)) if next > *from => *from = next,
-            _ => drop(self.ranges.pop()),
-        }
-    }
-}
-
-/// Returns the next store key at which `keyspace` can have entries, given a `key` of another
-/// keyspace.
-pub(crate) fn next_in_keyspace(key: &[u8], keyspace: u32) -> Bytes {
-    let slot = key.get(2..4).and_then(|slot| slot.try_into().ok());
-    let slot = slot.map_or(u16::MAX, u16::from_be_bytes);
-    let here = slot_range(Slot(slot), keyspace).0;
-    match slot.checked_add(1) {
-        Some(next) if *here <= *key => slot_range(Slot(next), keyspace).0,
-        None if *here <= *key => StoreKey::range(Space::Data, KV.0, slot..=slot).1,
-        _ => here,
-    }
-}
-
-/// Returns the store key range of a keyspace within a slot.
-fn slot_range(slot: Slot, keyspace: u32) -> (Bytes, Bytes) {
-    let (start, end) = StoreKey::range(Space::Data, KV.0, slot.0..=slot.0);
-    let from = [&start[..], &keyspace.to_be_bytes()].concat();
-    let to = match keyspace.checked_add(1) {
-        Some(next) => Bytes::from([&start[..], &next.to_be_bytes()].concat()),
-        None => end,
-    };
-    (Bytes::from(from), to)
 }
 
 #[cfg(test)]
@@ -579,12 +368,14 @@ mod tests {
 
     #[test]
     fn size_waits_until_restarted_replicas_have_counted() {
+        use bytes::Bytes;
         use rkv_quorum::{clock::Timestamp, object::Object};
+        use rkv_storage::{Space, StoreKey};
 
         use crate::test_node;
 
         let (store, mut batch) = (test_node::memory_store(), rkv_storage::Batch::default());
-        drop(test_node::engine_with_store(
+        drop(test_node::node_core_with_store(
             &test_node::ring(),
             store.clone(),
         ));
@@ -595,22 +386,26 @@ mod tests {
             batch.put(key, object.encode().into());
         }
         store.apply(&batch).unwrap();
-        let engine = test_node::engine_with_store(&test_node::ring(), store);
+        let node_core = test_node::node_core_with_store(&test_node::ring(), store);
         let (sender, receiver) = std::sync::mpsc::channel();
         let done = move |size: Result<u64, KvError>| sender.send(size.unwrap()).unwrap();
-        engine.try_size(engine.default_keyspace(), Box::new(done));
-        assert!(receiver.try_recv().is_err() && !engine.local_counts().is_complete());
-        (0..10).for_each(|_| engine.tick());
+        node_core
+            .key_counter()
+            .count(node_core.catalog().default_keyspace(), Box::new(done));
+        assert!(
+            receiver.try_recv().is_err() && !node_core.key_counter().local_counts().is_complete()
+        );
+        (0..10).for_each(|_| node_core.tick());
         assert_eq!(receiver.try_recv(), Ok(2_000));
 
         // A replica that is being rebuilt has counted only the keys that it has left.
-        assert!(engine.local_counts().is_complete());
-        let mut report = engine.host().report();
+        assert!(node_core.key_counter().local_counts().is_complete());
+        let mut report = node_core.host().report();
         for replica in &mut report.copies {
             (replica.state, replica.whole) = (ReplicaState::CatchingUp, false);
         }
-        let reports = BTreeMap::from([(engine.me().clone(), report)]);
-        assert!(!KeyCounts::of(&engine.view(), &reports, 0).is_complete());
+        let reports = BTreeMap::from([(node_core.me().clone(), report)]);
+        assert!(!KeyCounts::of(&node_core.view(), &reports, 0).is_complete());
     }
 
     #[test]
@@ -638,23 +433,5 @@ mod tests {
             (key_counts.find(3, 5), key_counts.total(9).0),
             (Some(Partition(1)), 0)
         );
-    }
-
-    #[test]
-    fn keys_of_other_keyspaces_are_skipped() {
-        let key = |slot, keyspace| StoreKey::entry(Space::Data, KV.0, slot, keyspace, b"k");
-        let next = |slot, keyspace| next_in_keyspace(&key(slot, keyspace), 3);
-        assert_eq!(next(7, 1), slot_range(Slot(7), 3).0);
-        assert_eq!(next(7, 5), slot_range(Slot(8), 3).0);
-        assert!(next(7, 5) > key(7, 5) && next(16_383, 5) > key(16_383, 5));
-    }
-
-    #[test]
-    fn slot_range_contains_only_its_slot_and_keyspace() {
-        let (from, to) = slot_range(Slot(7), 3);
-        let key = |slot, keyspace| StoreKey::entry(Space::Data, KV.0, slot, keyspace, b"k");
-        let is_in = |key: Bytes| from <= key && key < to;
-        assert!(is_in(key(7, 3)));
-        assert!(!is_in(key(7, 2)) && !is_in(key(7, 4)) && !is_in(key(8, 3)));
     }
 }

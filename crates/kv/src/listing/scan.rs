@@ -21,12 +21,14 @@ use rkv_storage::key_encoding::{HASH_BYTES, HEADER_BYTES, after};
 use rkv_storage::{Space, StoreKey};
 
 use crate::collections::{ElementSelection, KeyRead, KeyType};
-use crate::coordinate::replica_failure::ReplicaFailure;
-use crate::coordinate::{Reply, VnodeCommand};
+use crate::environment::Done;
+
+use super::key_count::MAX_KEYS;
+use super::search::next_in_keyspace;
+use super::{KeyScanner, PAGE_TIMEOUT_MS};
+use crate::coordinate::{ReplicaFailure, Reply, VnodeCommand};
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
-use crate::listing::key_count::{MAX_KEYS, PAGE_TIMEOUT_MS, next_in_keyspace};
-use crate::node_core::{Done, NodeCore};
 use crate::replica::KV;
 
 /// Number of key hash bits in a cursor.
@@ -103,7 +105,7 @@ fn position_of(key: &[u8]) -> u64 {
     slot << HASH_BITS | hash.map_or(0, number) >> REST_BITS
 }
 
-impl NodeCore {
+impl KeyScanner {
     /// Calls `done` with up to about `most` keys, starting at the cursor `position`. A page never
     /// spans partitions.
     pub fn scan(
@@ -113,13 +115,13 @@ impl NodeCore {
         most: u32,
         done: Done<Result<Page, KvError>>,
     ) {
-        if let Err(error) = self.check_joined() {
+        if let Err(error) = self.join_gate.check_joined() {
             return done(Err(error));
         }
         let Some(slot) = slot_of(position) else {
             return done(Ok(Page::default()));
         };
-        let view = self.view();
+        let view = self.node.view();
         let partition = view.ring().partition_of(Slot(slot));
         let slots = view.ring().partitions.slots(partition);
         let owners = view.preflist(partition).places.len().max(1);
@@ -142,7 +144,7 @@ impl NodeCore {
             asked: Vec::new(),
             listed_by: Vec::new(),
             lists: Vec::new(),
-            until_ms: self.now_ms().saturating_add(defaults.timeout_ms),
+            until_ms: self.node.now_ms().saturating_add(defaults.timeout_ms),
             failure: ReplicaFailure::default(),
             done,
         });
@@ -153,7 +155,7 @@ impl NodeCore {
             return self.merge_lists(walk);
         }
         let slot = Slot(slot_of(walk.position).unwrap_or_default());
-        let view = self.view();
+        let view = self.node.view();
         let partition = view.ring().partition_of(slot);
         // A resize may have split the partition, and a replica lists only its own slots.
         walk.last = (walk.last).min(*view.ring().partitions.slots(partition).end());
@@ -162,9 +164,9 @@ impl NodeCore {
         let place = places.find(|place| place.up && !walk.asked.contains(&place.node));
         let Some(place) = place else {
             let n = u8::try_from(walk.n).ok();
-            if self.now_ms() < walk.until_ms && self.coordinator().has_suspect(&preflist, n) {
+            if self.node.now_ms() < walk.until_ms && self.coordinator.has_suspect(&preflist, n) {
                 walk.asked.clone_from(&walk.listed_by);
-                return self.later(Box::new(move |engine| engine.ask_next(walk)));
+                return self.node.defer(self, move |scanner| scanner.ask_next(walk));
             }
             return (walk.done)(Err(walk.failure.into_error("too few replicas replied")));
         };
@@ -183,7 +185,7 @@ impl NodeCore {
             body: Bytes::new(),
             timeout_ms: PAGE_TIMEOUT_MS,
         };
-        let engine = self.clone();
+        let scanner = self.clone();
         let on_reply = Box::new(move |reply: Option<Reply>| {
             walk.failure.record(reply.as_ref());
             if let Some(list) = walk.list(reply) {
@@ -191,10 +193,10 @@ impl NodeCore {
                 walk.listed_by.extend(walk.asked.last().cloned());
                 walk.missing = walk.missing.saturating_sub(held);
             }
-            engine.ask_next(walk);
+            scanner.ask_next(walk);
         });
-        self.coordinator()
-            .ask(&place.node, question, self.now(), on_reply);
+        self.coordinator
+            .ask(&place.node, question, self.node.now(), on_reply);
     }
 
     fn merge_lists(self: &Arc<Self>, mut walk: PageRead) {
@@ -243,16 +245,17 @@ impl NodeCore {
         let Some(key) = unconfirmed.pop() else {
             return done(Ok(page));
         };
-        let engine = self.clone();
+        let scanner = self.clone();
         let (of, name) = (keyspace.clone(), key.clone());
         let looked = Box::new(move |held: Result<KeyRead, KvError>| {
             if !held.is_ok_and(|held| held.what == KeyType::Nothing) {
                 page.keys.push(name);
             }
-            engine.confirm_keys(of, page, unconfirmed, done);
+            scanner.confirm_keys(of, page, unconfirmed, done);
         });
-        let keyspace = keyspace.with_owner_reads(self.view().ring().replicas);
-        self.parts(&keyspace, &key, ElementSelection::Any, looked);
+        let keyspace = keyspace.with_owner_reads(self.node.view().ring().replicas);
+        self.reader
+            .read(&keyspace, &key, ElementSelection::Any, looked);
     }
 }
 
@@ -296,23 +299,19 @@ impl PageRead {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::sync::mpsc;
-    use std::time::Duration;
 
     use rkv_quorum::object::Collection;
 
     use super::*;
     use crate::collections::Change;
-    use crate::test_node::{engine, ring};
-    use crate::{Keyspace, Write};
+    use crate::test_node::{await_result, node_core, ring};
+    use crate::{Keyspace, NodeCore, Write};
 
-    fn walk(engine: &Arc<NodeCore>, keyspace: &Keyspace, most: u32) -> (BTreeSet<Bytes>, usize) {
+    fn walk(node_core: &Arc<NodeCore>, keyspace: &Keyspace, most: u32) -> (BTreeSet<Bytes>, usize) {
         let (mut all, mut pages, mut position) = (BTreeSet::new(), 0, 0);
         loop {
-            let (tx, rx) = mpsc::channel();
-            let done = Box::new(move |page| tx.send(page).unwrap());
-            engine.scan(keyspace, position, most, done);
-            let page = rx.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
+            let page =
+                await_result(|done| node_core.scanner().scan(keyspace, position, most, done));
             for key in page.keys {
                 assert!(all.insert(key), "duplicate key");
             }
@@ -324,11 +323,13 @@ mod tests {
         }
     }
 
-    fn write(engine: &Arc<NodeCore>, keyspace: &Keyspace, name: &str, write: Write) {
-        let (tx, rx) = mpsc::channel();
-        let done = Box::new(move |put: Result<_, KvError>| tx.send(put.map(drop)).unwrap());
-        engine.put(keyspace, name.as_bytes(), write, &Default::default(), done);
-        rx.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
+    fn write(node_core: &Arc<NodeCore>, keyspace: &Keyspace, name: &str, write: Write) {
+        let options = Default::default();
+        await_result(|done| {
+            node_core
+                .keys()
+                .put(keyspace, name.as_bytes(), write, &options, done)
+        });
     }
 
     fn value() -> Write {
@@ -345,87 +346,83 @@ mod tests {
         };
         other.properties.collections = true;
         ring.keyspaces.0.insert(7, other);
-        let engine = engine(&ring);
-        let both =
-            ["default", "other"].map(|name| Keyspace::clone(&engine.keyspace(Some(name)).unwrap()));
-        (engine, both)
+        let node_core = node_core(&ring);
+        let both = ["default", "other"]
+            .map(|name| Keyspace::clone(&node_core.catalog().keyspace(Some(name)).unwrap()));
+        (node_core, both)
     }
 
     /// A replica may end its page among those tombstones. SCAN and backups must not miss keys then.
     #[test]
     fn tombstones_of_another_keyspace_do_not_hide_keys() {
-        let (engine, [first, second]) = two_keyspaces();
+        let (node_core, [first, second]) = two_keyspaces();
         let name = |number: u32| format!("{{one slot}}{number}");
         for number in 0..5_000 {
-            write(&engine, &first, &name(number), value());
-            write(&engine, &first, &name(number), Write::Delete);
+            write(&node_core, &first, &name(number), value());
+            write(&node_core, &first, &name(number), Write::Delete);
         }
-        (0..100).for_each(|number| write(&engine, &second, &name(number), value()));
-        assert_eq!(walk(&engine, &second, 1_000).0.len(), 100);
+        (0..100).for_each(|number| write(&node_core, &second, &name(number), value()));
+        assert_eq!(walk(&node_core, &second, 1_000).0.len(), 100);
     }
 
     #[test]
     fn collection_listed_by_only_some_replicas_is_returned() {
-        let (engine, [_, keyspace]) = two_keyspaces();
-        write(&engine, &keyspace, "string", value());
-        let (tx, rx) = mpsc::channel();
-        let done = Box::new(move |changed: Result<_, _>| tx.send(changed.map(drop)).unwrap());
+        let (node_core, [_, keyspace]) = two_keyspaces();
+        write(&node_core, &keyspace, "string", value());
         let change = Change {
             of: Collection::Hash,
             parts: vec![(Bytes::from("field"), Some(Bytes::from("x")))],
         };
-        let options = Default::default();
-        engine.change_parts(
-            &keyspace,
-            b"hash",
-            (change, KeyRead::default()),
-            &options,
-            done,
-        );
-        rx.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
+        let (change, options) = ((change, KeyRead::default()), Default::default());
+        await_result(|done| {
+            node_core
+                .collection_writer()
+                .apply(&keyspace, b"hash", change, &options, done)
+        });
 
-        let (tx, rx) = mpsc::channel();
-        let done = Box::new(move |page| tx.send(page).unwrap());
+        let (scanner, page) = (node_core.scanner(), Page::default());
         let unconfirmed = ["string", "nothing", "hash"].map(Bytes::from).to_vec();
-        engine.confirm_keys(keyspace, Page::default(), unconfirmed, done);
-        let page = rx.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
+        let page = await_result(|done| scanner.confirm_keys(keyspace, page, unconfirmed, done));
         assert_eq!(page.keys, ["hash", "string"]);
     }
 
     /// Otherwise a backup would request a separate page for each of the 16,384 slots.
     #[test]
     fn keys_of_another_keyspace_do_not_end_a_page() {
-        let (engine, both) = two_keyspaces();
+        let (node_core, both) = two_keyspaces();
         let names = |of: &Keyspace| -> Vec<String> {
             (0..500).map(|it| format!("{}{it}", of.name)).collect()
         };
         for keyspace in &both {
             for name in names(keyspace) {
-                write(&engine, keyspace, &name, value());
+                write(&node_core, keyspace, &name, value());
             }
         }
         for keyspace in &both {
             let expected: BTreeSet<Bytes> = names(keyspace).into_iter().map(Bytes::from).collect();
             for most in [1, 7, 10_000] {
-                assert_eq!(walk(&engine, keyspace, most).0, expected);
+                assert_eq!(walk(&node_core, keyspace, most).0, expected);
             }
-            assert!(walk(&engine, keyspace, 10_000).1 < 100, "too many pages");
+            assert!(walk(&node_core, keyspace, 10_000).1 < 100, "too many pages");
         }
     }
 
     #[test]
     fn scan_returns_each_live_key_once() {
-        let engine = engine(&ring());
-        let keyspace = engine.default_keyspace().clone();
+        let node_core = node_core(&ring());
+        let keyspace = node_core.catalog().default_keyspace().clone();
         let name = |number: u32| format!("key{number}");
-        (0..500).for_each(|number| write(&engine, &keyspace, &name(number), value()));
-        (0..100).for_each(|number| write(&engine, &keyspace, &name(number), Write::Delete));
+        (0..500).for_each(|number| write(&node_core, &keyspace, &name(number), value()));
+        (0..100).for_each(|number| write(&node_core, &keyspace, &name(number), Write::Delete));
         let expected: BTreeSet<Bytes> = (100..500).map(|it| name(it).into()).collect();
-        let (all, pages) = walk(&engine, &keyspace, 7);
+        let (all, pages) = walk(&node_core, &keyspace, 7);
         assert_eq!(all, expected);
         assert!(pages > 400 / 8);
-        assert_eq!(walk(&engine, &keyspace, 1).0, expected);
-        assert!(walk(&engine, &keyspace, 10_000).1 < 100, "too many pages");
+        assert_eq!(walk(&node_core, &keyspace, 1).0, expected);
+        assert!(
+            walk(&node_core, &keyspace, 10_000).1 < 100,
+            "too many pages"
+        );
     }
 
     /// A client that rounds the cursor could loop forever.

@@ -9,25 +9,25 @@ use rkv_ring::Epoch;
 use rkv_ring::driver::RingIo as _;
 
 use crate::coordinate::{KeyLocation, RequestTiming};
-use crate::test_node::{engine, ring};
+use crate::test_node::{node_core, ring};
 
 #[test]
 fn request_started_with_stale_ring_is_rerouted_on_tick() {
     // Otherwise a request could time out after a ring change, such as a claimant failover, although
     // all of its replicas are up.
     let mut ring = ring();
-    let engine = engine(&ring);
-    let (slot, key) = engine.default_keyspace().locate(b"k");
-    let before = engine.view();
+    let node_core = node_core(&ring);
+    let (slot, key) = node_core.catalog().default_keyspace().locate(b"k");
+    let before = node_core.view();
     ring.epoch = Epoch(2);
-    engine.adopt(Arc::new(ring));
+    node_core.adopt(Arc::new(ring));
 
     let preflist = before.preflist(before.ring().partition_of(slot));
-    let defaults = &engine.default_keyspace().defaults;
+    let defaults = &node_core.catalog().default_keyspace().defaults;
     let policy = GetPolicy::new(&GetOptions::default(), defaults, 3).unwrap();
     let times = RequestTiming {
-        now: engine.now(),
-        until_ms: engine.now_ms() + 60_000,
+        now: node_core.coordinator().now(),
+        until_ms: node_core.now_ms() + 60_000,
     };
     let (tx, rx) = mpsc::channel();
     let done = Box::new(move |got: Result<_, _>| {
@@ -35,12 +35,14 @@ fn request_started_with_stale_ring_is_rerouted_on_tick() {
     });
     let get = Get::new(policy, preflist);
     let place = KeyLocation { slot, key };
-    engine.coordinator().get(get, policy.r, place, times, done);
+    node_core
+        .coordinator()
+        .get(get, policy.r, place, times, done);
     assert_eq!(
         rx.try_recv(),
         Err(TryRecvError::Empty),
         "the stale ring must be rejected"
     );
-    engine.tick();
+    node_core.tick();
     assert_eq!(rx.try_recv(), Ok(true));
 }

@@ -3,18 +3,16 @@
 //!
 //! Gossip also spreads liveness indirectly, so a member can be up although this node cannot connect
 //! to it. Such a link counts as cut once connection attempts have failed for a while without any
-//! success, or once [probes](crate::peers::round_trips) get no reply.
+//! success, or once [probes](super::round_trips) get no reply.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use parking_lot::Mutex;
 use rkv_messages::alarm::{AlarmKind, apart};
 use rkv_messages::message::NodeHealth;
 use rkv_ring::{NodeName, Status};
-use rkv_vnode::{Fault, View};
+use rkv_vnode::{Host, View};
 
-use crate::node_core::NodeCore;
-use crate::peers::round_trips::{self, RoundTrips};
+use super::round_trips::RoundTrips;
 
 /// Interval between health checks.
 const CHECK_INTERVAL_MS: u64 = 250;
@@ -29,7 +27,7 @@ const LOG_INTERVAL_MS: u64 = 60_000;
 
 /// The observed state of the peers, and the alarms that have been logged.
 #[derive(Debug, Default)]
-pub(crate) struct HealthMonitor {
+pub(super) struct HealthMonitor {
     began_ms: Option<u64>,
     checked_ms: u64,
     /// Members that appear to be down, and since when.
@@ -57,9 +55,9 @@ struct Logged {
 
 /// The offset of this node's clock from its peers', and whether it is within the limit.
 #[derive(Debug, Clone, Copy)]
-struct Clocks {
-    ahead_ms: i64,
-    fits: bool,
+pub(super) struct Clocks {
+    pub(super) ahead_ms: i64,
+    pub(super) fits: bool,
 }
 
 /// A cause with its description and remedy, or `None` if the condition is absent.
@@ -67,7 +65,7 @@ type Finding = (AlarmKind, Option<(String, &'static str)>);
 
 impl HealthMonitor {
     /// Records that a connection to `node` was lost or could not be established.
-    fn failed(&mut self, node: &NodeName, now_ms: u64) {
+    pub(super) fn failed(&mut self, node: &NodeName, now_ms: u64) {
         let new = Failing {
             first_ms: now_ms,
             last_ms: now_ms,
@@ -79,11 +77,11 @@ impl HealthMonitor {
         }
     }
 
-    fn connected(&mut self, node: &NodeName) {
+    pub(super) fn connected(&mut self, node: &NodeName) {
         self.failing.remove(node);
     }
 
-    fn is_due(&mut self, now_ms: u64) -> bool {
+    pub(super) fn is_due(&mut self, now_ms: u64) -> bool {
         let is_due =
             self.began_ms.is_none() || now_ms.saturating_sub(self.checked_ms) >= CHECK_INTERVAL_MS;
         if is_due {
@@ -91,6 +89,41 @@ impl HealthMonitor {
             self.checked_ms = now_ms;
         }
         is_due
+    }
+
+    pub(super) fn round_trips(&mut self) -> &mut RoundTrips {
+        &mut self.round_trips
+    }
+
+    /// Reports the node's health to `host`, and raises and clears its alarms. Returns the warnings
+    /// to log.
+    pub(super) fn update_alarms(
+        &mut self,
+        host: &Host,
+        clocks: Clocks,
+        now_ms: u64,
+    ) -> Vec<String> {
+        let (vitals, findings) = self.check(&host.view(), clocks, now_ms);
+        host.finds_itself(vitals);
+        let mut lines = Vec::new();
+        for (cause, found) in findings {
+            let should_log = self.should_log(cause, found.is_some(), now_ms);
+            match found {
+                Some((what, remedy)) => {
+                    if should_log {
+                        lines.push(format!("{what}; {remedy}"));
+                    }
+                    host.troubled(cause, what, remedy);
+                }
+                None => {
+                    host.recovered(cause);
+                    if should_log {
+                        lines.push(cleared_message(cause).to_owned());
+                    }
+                }
+            }
+        }
+        lines
     }
 
     /// Returns the live members whose link is cut, with the time of the first failure.
@@ -206,93 +239,6 @@ fn cleared_message(cause: AlarmKind) -> &'static str {
         _ => "this node's clock agrees with its peers' again",
     }
 }
-
-impl NodeCore {
-    /// Runs the health check if it is due, and raises, clears and logs alarms.
-    pub(crate) fn check_health(&self, now_ms: u64) {
-        let mut watch = self.watch().lock();
-        if !watch.is_due(now_ms) {
-            return;
-        }
-        let clocks = Clocks {
-            ahead_ms: self.clock_ahead_ms(),
-            fits: self.drift().1,
-        };
-        let (vitals, findings) = watch.check(&self.view(), clocks, now_ms);
-        self.host().finds_itself(vitals);
-        let mut lines = Vec::new();
-        for (cause, found) in findings {
-            let should_log = watch.should_log(cause, found.is_some(), now_ms);
-            match found {
-                Some((what, remedy)) => {
-                    if should_log {
-                        lines.push(format!("{what}; {remedy}"));
-                    }
-                    self.host().troubled(cause, what, remedy);
-                }
-                None => {
-                    self.host().recovered(cause);
-                    if should_log {
-                        lines.push(cleared_message(cause).to_owned());
-                    }
-                }
-            }
-        }
-        drop(watch);
-        lines.into_iter().for_each(|line| self.log_warning(line));
-    }
-
-    /// Returns how far this node's wall clock is ahead of its peers'. Negative if it is behind.
-    pub fn clock_ahead_ms(&self) -> i64 {
-        -self.clock_behind_ms()
-    }
-
-    /// Exchanges clock readings with all live peers now, without waiting for the next probes.
-    pub fn tell_clock(&self) {
-        for node in self.view().peers_up() {
-            self.send(node, round_trips::probe());
-        }
-    }
-
-    /// Sends the probes that are due.
-    pub(crate) fn probe_peers(&self, now_ms: u64) {
-        let due = self.watch().lock().round_trips.tick(now_ms, &self.view());
-        for node in due {
-            self.send(&node, round_trips::probe());
-            if self.host().fault() == Fault::ReadyByGossip {
-                self.probe_answered(&node);
-            }
-        }
-    }
-
-    /// Records that a round trip to `node` has completed.
-    pub(crate) fn probe_answered(&self, node: &NodeName) {
-        self.watch().lock().round_trips.replied(node);
-    }
-
-    /// Returns the members that gossip reports up, but with which no round trip has completed for
-    /// some seconds.
-    pub fn silent_peers(&self) -> BTreeSet<NodeName> {
-        let (watch, view) = (self.watch().lock(), self.view());
-        let silent = watch.round_trips.silent(&view);
-        silent.map(|(node, _)| node.clone()).collect()
-    }
-
-    /// Records that a connection to or from `node` has been established.
-    pub fn connected(&self, node: &NodeName) {
-        self.watch().lock().connected(node);
-        self.coordinator().connection_opened(node);
-    }
-
-    /// Records that the connection to `node` was lost or could not be established.
-    pub(crate) fn connection_failed(&self, node: &NodeName, now_ms: u64) {
-        self.watch().lock().failed(node, now_ms);
-        self.coordinator().connection_closed(node);
-    }
-}
-
-/// The health state as stored in the node core.
-pub(crate) type SharedHealthMonitor = Mutex<HealthMonitor>;
 
 #[cfg(test)]
 mod tests;

@@ -13,11 +13,11 @@ const TIMEOUT_MS: u64 = 30_000;
 
 /// For each awaited member, the ring that admitted it and the time at which the wait ends.
 #[derive(Debug, Default)]
-pub(crate) struct Newcomers(BTreeMap<NodeName, (RingId, u64)>);
+pub(super) struct Newcomers(BTreeMap<NodeName, (RingId, u64)>);
 
 impl Newcomers {
     /// Adds the members that `ring` admits, under a new name or with a new incarnation.
-    pub(crate) fn adopt(&mut self, now_ms: u64, before: &Ring, ring: &Ring) {
+    pub(super) fn adopt(&mut self, now_ms: u64, before: &Ring, ring: &Ring) {
         if before.cluster != ring.cluster {
             // This node is the newcomer, and it reports its own replicas.
             return self.0.clear();
@@ -37,7 +37,7 @@ impl Newcomers {
     }
 
     /// Forgets the members that have shown up or timed out.
-    pub(crate) fn tick(&mut self, now_ms: u64, view: &View) {
+    pub(super) fn tick(&mut self, now_ms: u64, view: &View) {
         self.0.retain(|name, (ring, until_ms)| {
             let has_ring = |seen: RingId| seen == *ring || seen.supersedes(ring);
             let has_shown_up = view.is_up(name) && view.seen(name).is_some_and(has_ring);
@@ -45,7 +45,7 @@ impl Newcomers {
         });
     }
 
-    pub(crate) fn names(&self) -> Vec<NodeName> {
+    pub(super) fn names(&self) -> Vec<NodeName> {
         self.0.keys().cloned().collect()
     }
 }

@@ -21,7 +21,7 @@ const MAX_TICK_MS: u64 = 250;
 pub(crate) const PROBE_ID: RequestId = RequestId(u64::MAX);
 
 /// Returns a probe. It is a query that every version answers.
-pub(crate) fn probe() -> Message {
+pub(super) fn probe() -> Message {
     Message::AskHints { id: PROBE_ID }
 }
 
@@ -36,7 +36,7 @@ pub(crate) fn probe_reply() -> Message {
 
 /// The probes of all peers.
 #[derive(Debug, Default)]
-pub(crate) struct RoundTrips {
+pub(super) struct RoundTrips {
     peers: BTreeMap<NodeName, Peer>,
     ticked_at: Option<u64>,
 }
@@ -56,7 +56,7 @@ impl Peer {
 
 impl RoundTrips {
     /// Advances to `now_ms`, and returns the peers to probe.
-    pub(crate) fn tick(&mut self, now_ms: u64, view: &View) -> Vec<NodeName> {
+    pub(super) fn tick(&mut self, now_ms: u64, view: &View) -> Vec<NodeName> {
         let before = self.ticked_at.replace(now_ms).unwrap_or(now_ms);
         let elapsed_ms = now_ms.saturating_sub(before).min(MAX_TICK_MS);
         // Only a reply ends a silence, even if gossip reports the peer down and up again.
@@ -76,7 +76,7 @@ impl RoundTrips {
     }
 
     /// Records the reply to a probe.
-    pub(crate) fn replied(&mut self, node: &NodeName) {
+    pub(super) fn replied(&mut self, node: &NodeName) {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.unanswered_ms = 0;
         }
@@ -84,7 +84,7 @@ impl RoundTrips {
 
     /// Returns the peers that gossip reports up but that do not reply, each with the duration of
     /// its silence in milliseconds.
-    pub(crate) fn silent<'a>(
+    pub(super) fn silent<'a>(
         &'a self,
         view: &'a View,
     ) -> impl Iterator<Item = (&'a NodeName, u64)> {

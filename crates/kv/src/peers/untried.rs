@@ -17,11 +17,11 @@ const SILENT_TICKS: u32 = 60;
 
 /// The number of silent ticks of each member whose liveness is unknown.
 #[derive(Debug, Default)]
-pub(crate) struct Untried(BTreeMap<NodeName, u32>);
+pub(super) struct Untried(BTreeMap<NodeName, u32>);
 
 impl Untried {
     /// Advances by one tick. Returns the members that have been silent for too long.
-    pub(crate) fn tick(&mut self, view: &View) -> Vec<NodeName> {
+    pub(super) fn tick(&mut self, view: &View) -> Vec<NodeName> {
         let before = std::mem::take(&mut self.0);
         let ticks = |node: &NodeName| before.get(node).map_or(1, |ticks| ticks + 1);
         self.0 = view

@@ -8,8 +8,9 @@ use rkv_messages::service::{CallScope, VnodeRequest};
 use rkv_ring::{NodeName, Partition};
 use rkv_vnode::View;
 
+use super::ServiceRouter;
 use crate::coordinate::{OnSuspicion, Reply, VnodeCommand};
-use crate::node_core::{Done, NodeCore};
+use crate::environment::Done;
 
 /// The reason why a call on several owners of a partition failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -44,21 +45,21 @@ pub enum ServiceError {
 }
 
 /// A command that is being routed to an owner of its key.
-pub(crate) struct ServiceCall {
-    pub(crate) service: ServiceId,
+pub(super) struct ServiceCall {
+    pub(super) service: ServiceId,
     /// The name that an owner must have for the service; `None`: the same as this node.
-    pub(crate) name: Option<String>,
-    pub(crate) key: Bytes,
-    pub(crate) command: Bytes,
-    pub(crate) scope: CallScope,
+    pub(super) name: Option<String>,
+    pub(super) key: Bytes,
+    pub(super) command: Bytes,
+    pub(super) scope: CallScope,
     /// The only owner that may execute the command, if the choice is not free.
-    pub(crate) only: Option<NodeName>,
-    pub(crate) until_ms: u64,
+    pub(super) only: Option<NodeName>,
+    pub(super) until_ms: u64,
     /// Owners that have replied that they are busy.
-    pub(crate) refused_by: Vec<NodeName>,
+    pub(super) refused_by: Vec<NodeName>,
     /// The most recent rejection.
-    pub(crate) refusal: Option<(Partition, Reply)>,
-    pub(crate) done: Done<Option<(Partition, Reply)>>,
+    pub(super) refusal: Option<(Partition, Reply)>,
+    pub(super) done: Done<Option<(Partition, Reply)>>,
 }
 
 impl ServiceCall {
@@ -79,7 +80,7 @@ impl ServiceCall {
 
 /// Considers the distinct owners in the first `n` positions of `partition` that run a service.
 /// Returns those that are not known to be down, and the number of all.
-pub(crate) fn owners_running(
+pub(super) fn owners_running(
     view: &View,
     partition: Partition,
     (service, name): (ServiceId, &str),
@@ -94,39 +95,15 @@ pub(crate) fn owners_running(
     (owners, count)
 }
 
-impl NodeCore {
+impl ServiceRouter {
     /// Sends a command, with `key` as its body, to the service's vnode on the first live owner.
-    /// Calls `done` with the reply, or with `None` if there is none.
+    /// Calls `done` with the reply, or with `None` if there is none. With a `name`, owners that run
+    /// another service under the same number are skipped. `scope` sets the replicas and the quorum
+    /// of the command's writes.
     ///
     /// If an owner does not execute the command because it is busy or no longer an owner, the call
     /// is retried, on the next owner where possible, until the timeout expires.
-    pub fn ask(
-        self: &Arc<Self>,
-        service: ServiceId,
-        key: &[u8],
-        command: Bytes,
-        timeout_ms: u64,
-        done: Done<Option<(Partition, Reply)>>,
-    ) {
-        self.ask_named((service, None), key, command, timeout_ms, done);
-    }
-
-    /// Like [`ask`](NodeCore::ask), but with a name it skips owners that run another service under
-    /// the same number.
-    pub fn ask_named(
-        self: &Arc<Self>,
-        service: (ServiceId, Option<String>),
-        key: &[u8],
-        command: Bytes,
-        timeout_ms: u64,
-        done: Done<Option<(Partition, Reply)>>,
-    ) {
-        let call = (command, CallScope::default());
-        self.ask_scoped(service, key, call, timeout_ms, done);
-    }
-
-    /// Like [`ask_named`](NodeCore::ask_named), with the replicas and the quorum of its writes.
-    pub fn ask_scoped(
+    pub fn call(
         self: &Arc<Self>,
         (service, name): (ServiceId, Option<String>),
         key: &[u8],
@@ -141,20 +118,20 @@ impl NodeCore {
             command,
             scope,
             only: None,
-            until_ms: self.now_ms() + timeout_ms,
+            until_ms: self.node.now_ms() + timeout_ms,
             refused_by: Vec::new(),
             refusal: None,
             done,
         });
     }
 
-    pub(crate) fn run_call(self: &Arc<Self>, mut call: ServiceCall) {
-        let (slot, preflist) = self.preflist(&call.key);
-        let timeout_ms = call.until_ms.saturating_sub(self.now_ms());
+    pub(super) fn run_call(self: &Arc<Self>, mut call: ServiceCall) {
+        let (slot, preflist) = self.node.preflist(&call.key);
+        let timeout_ms = call.until_ms.saturating_sub(self.node.now_ms());
         if timeout_ms == 0 {
             return (call.done)(call.refusal);
         }
-        let view = self.view();
+        let view = self.node.view();
         let n = call.scope.n.map_or(usize::MAX, usize::from);
         let mut places = preflist.places.iter().take(n);
         let place = places.find(|place| {
@@ -167,8 +144,7 @@ impl NodeCore {
             place.up && !has_refused && runs_it && is_eligible
         });
         let Some(place) = place else {
-            if call.refused_by.is_empty()
-                && !self.coordinator().has_suspect(&preflist, call.scope.n)
+            if call.refused_by.is_empty() && !self.coordinator.has_suspect(&preflist, call.scope.n)
             {
                 return (call.done)(None);
             }
@@ -185,32 +161,32 @@ impl NodeCore {
             timeout_ms,
         };
         let partition = preflist.partition;
-        let engine = Arc::downgrade(self);
+        let router = Arc::downgrade(self);
         let on_reply = Box::new(move |reply: Option<Reply>| match reply {
             Some(reply) if matches!(reply.answer, Answer::NotOwner(_) | Answer::Behind(_)) => {
                 call.refusal = Some((partition, reply));
-                match engine.upgrade() {
-                    Some(engine) => engine.run_call_later(call),
+                match router.upgrade() {
+                    Some(router) => router.run_call_later(call),
                     None => (call.done)(call.refusal),
                 }
             }
             Some(reply) if matches!(reply.answer, Answer::Busy) => {
                 call.refused_by.push(reply.node.clone());
                 call.refusal = Some((partition, reply));
-                match engine.upgrade() {
-                    Some(engine) => engine.run_call(call),
+                match router.upgrade() {
+                    Some(router) => router.run_call(call),
                     None => (call.done)(call.refusal),
                 }
             }
             reply => (call.done)(reply.map(|reply| (partition, reply))),
         });
         let to = (&place.node, Role::Owner);
-        self.coordinator()
-            .ask_as(to, OnSuspicion::Wait, question, self.now(), on_reply);
+        self.coordinator
+            .ask_as(to, OnSuspicion::Wait, question, self.node.now(), on_reply);
     }
 
     /// Retries the call on the next tick, because the ring is changing or no owner can take it.
-    fn run_call_later(&self, call: ServiceCall) {
-        self.later(Box::new(move |engine| engine.run_call(call)));
+    fn run_call_later(self: &Arc<Self>, call: ServiceCall) {
+        self.node.defer(self, move |router| router.run_call(call));
     }
 }

@@ -14,9 +14,10 @@ use rkv_messages::message::{Answer, ServiceId};
 use rkv_messages::service::{VnodeRequest, unpack};
 use rkv_ring::{NodeName, Partition, RingId, Slot};
 
+use super::ServiceRouter;
+use super::call::{ServiceError, owners_running};
 use crate::coordinate::{Reply, VnodeCommand};
-use crate::node_core::{Done, NodeCore};
-use crate::service::call::{ServiceError, owners_running};
+use crate::environment::Done;
 
 use page_read::{PageRead, Step};
 
@@ -58,7 +59,7 @@ impl PendingPage {
     }
 }
 
-impl NodeCore {
+impl ServiceRouter {
     /// Runs a query on one page and calls `done` exactly once, within `timeout_ms`.
     pub fn cover(self: &Arc<Self>, query: PageQuery, timeout_ms: u64, done: Done<PageResult>) {
         let slot = match Slot::try_from(query.range.from.slot) {
@@ -68,7 +69,7 @@ impl NodeCore {
         self.tick_page(Arc::new(PendingPage {
             query,
             slot,
-            until_ms: self.now_ms() + timeout_ms,
+            until_ms: self.node.now_ms() + timeout_ms,
             read: Mutex::default(),
             done: Mutex::new(Some(done)),
         }));
@@ -78,27 +79,23 @@ impl NodeCore {
     fn tick_page(self: &Arc<Self>, page: Arc<PendingPage>) {
         self.advance_page(&page);
         if page.done.lock().is_some() {
-            self.later(Box::new(move |engine| engine.tick_page(page)));
+            self.node.defer(self, move |router| router.tick_page(page));
         }
     }
 
     fn advance_page(self: &Arc<Self>, page: &Arc<PendingPage>) {
-        let (now_ms, query) = (self.now_ms(), &page.query);
+        let (now_ms, query) = (self.node.now_ms(), &page.query);
         if page.done.lock().is_none() {
             return;
         }
         let is_late = now_ms >= page.until_ms;
-        let view = self.view();
+        let view = self.node.view();
         let (ring, partition) = (view.id(), view.ring().partition_of(page.slot));
         let (mut up, owners) = owners_running(&view, partition, (query.service, &query.name), None);
         let r = query.r.unwrap_or(view.ring().replicas / 2 + 1);
         let needed = usize::from(r).min(owners).max(1);
         if up.len() < needed {
-            if is_late
-                || !self
-                    .coordinator()
-                    .has_suspect(view.preflist(partition), None)
-            {
+            if is_late || !self.coordinator.has_suspect(view.preflist(partition), None) {
                 let up = up.len();
                 page.finish(Err(ServiceError::TooFewOwners { up, needed }));
             }
@@ -107,7 +104,7 @@ impl NodeCore {
         if is_late {
             return page.finish(Err(ServiceError::Timeout));
         }
-        up.sort_by_key(|node| node != self.me());
+        up.sort_by_key(|node| node != self.node.me());
         let step = page.read.lock().step(now_ms, ring, &up, needed);
         let range = query.range.clone();
         let (node, request) = match step {
@@ -141,13 +138,13 @@ impl NodeCore {
             partition,
             is_query: matches!(request, VnodeRequest::Cover { .. }),
         };
-        let (engine, page) = (Arc::downgrade(self), page.clone());
-        let on_reply = Box::new(move |reply| match engine.upgrade() {
-            Some(engine) => engine.page_replied(&page, sent, reply),
+        let (router, page) = (Arc::downgrade(self), page.clone());
+        let on_reply = Box::new(move |reply| match router.upgrade() {
+            Some(router) => router.page_replied(&page, sent, reply),
             None => page.finish(Err(ServiceError::Timeout)),
         });
-        self.coordinator()
-            .ask(&node, question, self.now(), on_reply);
+        self.coordinator
+            .ask(&node, question, self.node.now(), on_reply);
     }
 
     fn page_replied(self: &Arc<Self>, page: &Arc<PendingPage>, sent: Sent, reply: Option<Reply>) {
@@ -167,7 +164,7 @@ impl NodeCore {
             },
             None => None,
         };
-        let now_ms = self.now_ms();
+        let now_ms = self.node.now_ms();
         page.read
             .lock()
             .replied(now_ms, sent.ring, sent.node, entries);

@@ -8,9 +8,10 @@ use rkv_messages::message::{Answer, ServiceId};
 use rkv_messages::service::{CallScope, VnodeRequest};
 use rkv_ring::{NodeName, Partition, Slot};
 
+use super::ServiceRouter;
+use super::call::{ServiceCall, ServiceError, owners_running};
 use crate::coordinate::Reply;
-use crate::node_core::{Done, NodeCore};
-use crate::service::call::{ServiceCall, ServiceError, owners_running};
+use crate::environment::Done;
 
 /// The replies of the first owners that executed the command, in order of arrival.
 pub type EachResult = Result<Vec<(NodeName, Bytes)>, ServiceError>;
@@ -64,10 +65,10 @@ impl Tally {
     }
 }
 
-impl NodeCore {
+impl ServiceRouter {
     /// Sends a command to each live owner among the first `n` of `key`, and calls `done` once `w`
     /// of them have executed it. `None` means all replicas for `n`, and a majority of `n` for `w`.
-    pub fn ask_each(
+    pub fn call_each(
         self: &Arc<Self>,
         (service, name): (ServiceId, String),
         (key, command): (Bytes, Bytes),
@@ -75,18 +76,18 @@ impl NodeCore {
         timeout_ms: u64,
         done: Done<(Partition, EachResult)>,
     ) {
-        let view = self.view();
+        let view = self.node.view();
         let partition = view.ring().partition_of(Slot::of(&key));
         let (up, owners) = owners_running(&view, partition, (service, &name), n);
         let majority = n.unwrap_or(view.ring().replicas) / 2 + 1;
         let needed = usize::from(w.unwrap_or(majority)).min(owners).max(1);
         if up.len() < needed {
-            if timeout_ms > 0 && self.coordinator().has_suspect(view.preflist(partition), n) {
-                let until_ms = self.now_ms() + timeout_ms;
-                return self.later(Box::new(move |engine| {
-                    let left_ms = until_ms.saturating_sub(engine.now_ms());
-                    engine.ask_each((service, name), (key, command), (n, w), left_ms, done);
-                }));
+            if timeout_ms > 0 && self.coordinator.has_suspect(view.preflist(partition), n) {
+                let until_ms = self.node.now_ms() + timeout_ms;
+                return self.node.defer(self, move |router| {
+                    let left_ms = until_ms.saturating_sub(router.node.now_ms());
+                    router.call_each((service, name), (key, command), (n, w), left_ms, done);
+                });
             }
             let up = up.len();
             return done((partition, Err(ServiceError::TooFewOwners { up, needed })));
@@ -99,7 +100,7 @@ impl NodeCore {
             rejection: None,
         };
         let shared = Arc::new(Mutex::new((tally, Some(done))));
-        let each = Some(self.next_stamp());
+        let each = Some(self.clock.next_stamp());
         for node in up {
             let shared = shared.clone();
             let on_reply = Box::new(move |reply: Option<(Partition, Reply)>| {
@@ -118,7 +119,7 @@ impl NodeCore {
                 command: command.clone(),
                 scope: CallScope { n, w, each },
                 only: Some(node),
-                until_ms: self.now_ms() + timeout_ms,
+                until_ms: self.node.now_ms() + timeout_ms,
                 refused_by: Vec::new(),
                 refusal: None,
                 done: on_reply,

@@ -3,9 +3,9 @@
 //! The fast path applies to a single node, or to n = 1 with this node first in the preference list,
 //! provided that the vnode is idle. The vnode runs the same step under the same lock as usual; only
 //! the quorum state machine is skipped. The caller must persist inline writes with
-//! [`NodeCore::land_at_once`] before it acknowledges them.
+//! [`RecordStore::try_persist`] before it acknowledges them.
 //!
-//! All other requests go through [`NodeCore::get`] and [`NodeCore::put`].
+//! All other requests go through the [`KeyStore`](crate::KeyStore).
 
 use std::sync::Arc;
 
@@ -13,16 +13,16 @@ use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, RequestId, Role};
 use rkv_quorum::object::{Object, Version};
 use rkv_quorum::outcome::{ReplicaResult, ReplicaStatus, Replicas};
-use rkv_quorum::policy::{GetOptions, GetPolicy, PutOptions, PutPolicy};
+use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy};
 use rkv_ring::{NodeName, Preflist, Slot};
 use rkv_storage::Error;
 use rkv_vnode::View;
 use rkv_vnode::router::Route;
 use smallvec::SmallVec;
 
+use super::RecordStore;
 use crate::keyspace::{Keyspace, StringMode};
 use crate::metrics::{Op, RequestResult, SAMPLE_INTERVAL, is_sampled};
-use crate::node_core::NodeCore;
 use crate::replica::KV;
 
 /// Log filters refer to this target, so it does not follow the module name.
@@ -45,7 +45,7 @@ pub struct Located {
     entry: Bytes,
 }
 
-impl NodeCore {
+impl RecordStore {
     /// Computes the slot and store key of `key`.
     pub fn locate(&self, keyspace: &Keyspace, key: &[u8]) -> Located {
         let (slot, entry) = keyspace.locate(key);
@@ -53,79 +53,75 @@ impl NodeCore {
     }
 
     /// Prefetches the in-memory entries of keys that are about to be requested.
-    pub fn expect<'a>(&self, located: impl Iterator<Item = &'a Located>) {
-        self.expect_keys(located.map(|located| &located.entry));
+    pub fn prefetch<'a>(&self, located: impl Iterator<Item = &'a Located>) {
+        self.prefetch_keys(located.map(|located| &located.entry));
     }
 
-    /// Like [`NodeCore::expect`], but takes store keys.
-    pub fn expect_keys<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
+    /// Like [`RecordStore::prefetch`], but takes store keys.
+    pub fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
         let keys: SmallVec<[&[u8]; 32]> = keys.map(|key| &key[..]).collect();
         if keys.len() > 1 {
-            self.host().store().expect(&keys);
+            self.node.host().store().expect(&keys);
         }
     }
 
-    /// Returns the token to pass to [`NodeCore::land_at_once`] for inline writes made from now on.
+    /// Returns the token to pass to [`RecordStore::try_persist`] for inline writes made from now on.
     /// `None` if the store is volatile, so that nothing needs to be persisted.
-    pub fn landing(&self) -> Option<PendingFlush> {
-        let store = self.host().store();
+    pub fn pending_flush(&self) -> Option<PendingFlush> {
+        let store = self.node.host().store();
         (!store.is_volatile()).then(|| PendingFlush(store.life()))
     }
 
     /// Makes earlier inline writes as durable as regular writes before it returns.
     ///
-    /// `None` if that cannot be done without a long wait; call [`NodeCore::land`] instead.
-    pub fn land_at_once(&self, landing: PendingFlush) -> Option<Result<(), Error>> {
-        let result = self.host().store().land_at_once(landing.0)?;
+    /// `None` if that cannot be done without a long wait; call [`RecordStore::persist`] instead.
+    pub fn try_persist(&self, pending: PendingFlush) -> Option<Result<(), Error>> {
+        let result = self.node.host().store().land_at_once(pending.0)?;
         self.handle_persist_result(&result);
         Some(result)
     }
 
-    /// Like [`NodeCore::land_at_once`], but asynchronous: calls `done` with the result.
-    pub fn land(
+    /// Like [`RecordStore::try_persist`], but asynchronous: calls `done` with the result.
+    pub fn persist(
         self: &Arc<Self>,
-        landing: PendingFlush,
+        pending: PendingFlush,
         done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
-        let engine = Arc::downgrade(self);
+        let records = Arc::downgrade(self);
         let done = Box::new(move |result| {
-            if let Some(engine) = engine.upgrade() {
-                engine.handle_persist_result(&result);
+            if let Some(records) = records.upgrade() {
+                records.handle_persist_result(&result);
             }
             done(result);
         });
-        self.host().store().land(landing.0, done);
+        self.node.host().store().land(pending.0, done);
     }
 
     fn handle_persist_result(&self, result: &Result<(), Error>) {
         if let Err(error) = result {
             tracing::warn!(target: LOG_TARGET, %error, "failed to persist inline writes; none of them was acknowledged");
-            self.host().has_lost();
+            self.node.host().has_lost();
         }
     }
 
     /// Reads `key` inline, with the keyspace's default n and r. `located` may supply the result of
-    /// [`NodeCore::locate`].
+    /// [`RecordStore::locate`].
     ///
     /// Returns `Some(None)` if the key is absent, and `None` if the fast path does not apply.
-    pub fn get_at_once(
+    pub fn get_inline(
         &self,
         keyspace: &Keyspace,
         key: &[u8],
         located: Option<Located>,
     ) -> Option<Option<Object>> {
-        let view = self.host().view_now();
-        self.may_read(&view, keyspace, key).ok()?;
-        let policy = GetPolicy::new(
-            &GetOptions::default(),
-            &keyspace.defaults,
-            view.ring().replicas,
-        );
-        let policy = policy.ok()?;
+        let view = self.node.host().view_now();
+        let policy = self
+            .get_policy(&view, keyspace, key, &GetOptions::default())
+            .ok()?;
         if !view.may_be_alone(policy.n) {
             return None;
         }
-        let began_us = is_sampled().then(|| self.now_us());
+        let began_us = is_sampled().then(|| self.node.env().now_us());
         let slot = located.as_ref().map_or_else(|| Slot::of(key), |l| l.slot);
         let preflist = view.preflist(view.ring().partition_of(slot));
         if !holds_all_replicas(&view, preflist, policy.n) {
@@ -134,22 +130,23 @@ impl NodeCore {
         let key = located.map_or_else(|| keyspace.entry(slot, key), |l| l.entry);
         let route = self.inline_route(slot, preflist, policy.timeout_ms);
         let command = Command::Get { key };
-        let host = self.host();
+        let host = self.node.host();
         let answered = host.ask_at_once(preflist.partition, route, command, Bytes::new());
         let object = match answered? {
             (Answer::Found, body) => Some(Object::decode(body).ok()?),
             (Answer::NotFound, _) => None,
             _ => return None,
         };
-        let end = RequestResult::of_object(object.as_ref(), || self.wall_ms());
+        let end = RequestResult::of_object(object.as_ref(), || self.node.wall_ms());
         self.record_inline(Op::Get, end, began_us);
         Some(object)
     }
 
     /// Writes a value inline, with the keyspace's default n and w.
     ///
-    /// Returns `false` if nothing was written; the caller should then use [`NodeCore::put`].
-    pub fn put_at_once(
+    /// Returns `false` if nothing was written; the caller should then use
+    /// [`KeyStore::put`](crate::KeyStore::put).
+    pub fn put_inline(
         &self,
         keyspace: &Keyspace,
         key: &[u8],
@@ -157,38 +154,30 @@ impl NodeCore {
         body: &Bytes,
         at_ms: Option<u64>,
     ) -> bool {
-        let store = self.host().store();
+        let store = self.node.host().store();
         let is_small = store.is_volatile() || body.len() <= MAX_INLINE_VALUE_BYTES;
         if !store.takes_at_once() || !is_small || keyspace.strings == StringMode::Siblings {
             return false;
         }
-        let view = self.host().view_now();
-        let may = self.may_write(&view, keyspace, key, body.len());
-        if may.is_err() {
-            return false;
-        }
-        let at_ms = at_ms.or_else(|| keyspace.ends_ms(self.wall_ms()));
-        let policy = PutPolicy::new(
-            &PutOptions::default(),
-            &keyspace.defaults,
-            view.ring().replicas,
-        );
+        let view = self.node.host().view_now();
+        let policy = self.put_policy(&view, keyspace, key, body.len(), &PutOptions::default());
         let Some(policy) = policy.ok().filter(|it| view.may_be_alone(it.n)) else {
             return false;
         };
-        let began_us = is_sampled().then(|| self.now_us());
+        let at_ms = at_ms.or_else(|| keyspace.ends_ms(self.node.wall_ms()));
+        let began_us = is_sampled().then(|| self.node.env().now_us());
         let slot = located.as_ref().map_or_else(|| Slot::of(key), |l| l.slot);
         let preflist = view.preflist(view.ring().partition_of(slot));
         if !holds_all_replicas(&view, preflist, policy.n) || self.is_joint(keyspace.id, policy.n) {
             return false;
         }
         let key = located.map_or_else(|| keyspace.entry(slot, key), |l| l.entry);
-        let stamp = self.stamp(&view);
+        let stamp = self.clock.stamp(&view);
         let encoded = Bytes::from(Version::of_value(stamp, at_ms).encode_with(body));
         let route = self.inline_route(slot, preflist, policy.timeout_ms);
         let hint_for = Vec::new();
         let command = Command::Put { key, hint_for };
-        let host = self.host();
+        let host = self.node.host();
         let answered = host.ask_at_once(preflist.partition, route, command, encoded);
         let is_stored = matches!(answered, Some((Answer::Stored, _)));
         if is_stored {
@@ -207,7 +196,7 @@ impl NodeCore {
         objects: impl Iterator<Item = Option<(Bytes, Object)>>,
         policy: &PutPolicy,
     ) -> Option<Replicas> {
-        let (host, view) = (self.host(), self.view());
+        let (host, view) = (self.node.host(), self.node.view());
         let preflist = view.preflist(view.ring().partition_of(slot));
         if !holds_all_replicas(&view, preflist, policy.n)
             || self.is_joint(keyspace, policy.n)
@@ -215,8 +204,8 @@ impl NodeCore {
         {
             return None;
         }
-        let pending = self.landing();
-        let persist = || pending.map_or(Some(()), |it| self.land_at_once(it)?.ok());
+        let pending = self.pending_flush();
+        let persist = || pending.map_or(Some(()), |it| self.try_persist(it)?.ok());
         // Find out before writing whether the store can persist without a wait.
         persist()?;
         let mut count = 0;
@@ -243,9 +232,9 @@ impl NodeCore {
 
     /// Returns whether a put with this n also needs the quorum of another n.
     fn is_joint(&self, keyspace: u32, n: u8) -> bool {
-        self.coordinator()
+        self.coordinator
             .joint_quorums()
-            .applies(keyspace, n, || self.now_ms())
+            .applies(keyspace, n, || self.node.now_ms())
     }
 
     fn inline_route(&self, slot: Slot, preflist: &Preflist, timeout_ms: u64) -> Route {
@@ -260,10 +249,10 @@ impl NodeCore {
     }
 
     fn record_inline(&self, op: Op, end: RequestResult, began_us: Option<u64>) {
-        let counters = self.coordinator().counters();
+        let counters = self.coordinator.counters();
         counters.ended(op, end);
         if let Some(began_us) = began_us {
-            let us = self.now_us().saturating_sub(began_us);
+            let us = self.node.env().now_us().saturating_sub(began_us);
             counters.took(op, end, us, SAMPLE_INTERVAL);
         }
     }

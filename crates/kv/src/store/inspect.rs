@@ -8,10 +8,11 @@ use rkv_messages::message::{Answer, Command, ReplicaState};
 use rkv_quorum::object::Version;
 use rkv_ring::{NodeName, Partition};
 
+use super::RecordStore;
 use crate::coordinate::{KeyLocation, Reply, VnodeCommand};
+use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
-use crate::node_core::{Done, NodeCore};
 use crate::replica::KV;
 
 /// The current contents of one replica of a key.
@@ -46,31 +47,31 @@ struct Round {
     is_outdated: bool,
 }
 
-impl NodeCore {
+impl RecordStore {
     /// Calls `done` with the contents of each replica of `key`. If the ring changes in the
     /// meantime, queries the new owners.
-    pub fn replicas(
-        &self,
+    pub fn inspect(
+        self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
         timeout_ms: u64,
         done: Done<Result<Vec<ReplicaView>, KvError>>,
     ) {
-        if let Err(error) = self.may_read(&self.view(), keyspace, key) {
+        if let Err(error) = self.may_read(&self.node.view(), keyspace, key) {
             return done(Err(error));
         }
         let (slot, key) = keyspace.locate(key);
-        self.inspect(Inspection {
+        self.start_round(Inspection {
             place: KeyLocation { slot, key },
-            until_ms: self.now_ms().saturating_add(timeout_ms),
+            until_ms: self.node.now_ms().saturating_add(timeout_ms),
             done,
         });
     }
 
-    fn inspect(&self, inspection: Inspection) {
-        let (view, wall_ms) = (self.view(), self.wall_ms());
+    fn start_round(self: &Arc<Self>, inspection: Inspection) {
+        let (view, wall_ms) = (self.node.view(), self.node.wall_ms());
         let KeyLocation { slot, key } = inspection.place.clone();
-        let timeout_ms = inspection.until_ms.saturating_sub(self.now_ms());
+        let timeout_ms = inspection.until_ms.saturating_sub(self.node.now_ms());
         let preflist = view.preflist(view.ring().partition_of(slot));
         let round = Arc::new(Mutex::new(Some(Round {
             inspection,
@@ -80,14 +81,14 @@ impl NodeCore {
         for (at, place) in preflist.places.iter().enumerate() {
             let (node, partition, replica) =
                 (place.node.clone(), preflist.partition, place.replica);
-            let (round, engine) = (round.clone(), self.myself().clone());
+            let (round, records) = (round.clone(), Arc::downgrade(self));
             let on_reply = move |reply: Option<Reply>| {
                 let answer = reply.as_ref().map(|reply| &reply.answer);
                 let is_outdated = matches!(answer, Some(Answer::NotOwner(_) | Answer::Behind(_)));
                 let view = replica_view(node, partition, replica, wall_ms, reply);
                 let whole = round.lock().take_if(|it| it.add(at, view, is_outdated));
                 if let Some(round) = whole {
-                    round.end(engine.upgrade().as_deref());
+                    round.end(records.upgrade());
                 }
             };
             if !place.up {
@@ -102,8 +103,8 @@ impl NodeCore {
                 body: Bytes::new(),
                 timeout_ms,
             };
-            self.coordinator()
-                .ask(&place.node, question, self.now(), Box::new(on_reply));
+            self.coordinator
+                .ask(&place.node, question, self.node.now(), Box::new(on_reply));
         }
     }
 }
@@ -117,17 +118,19 @@ impl Round {
     }
 
     /// Replies to the caller, or defers an outdated round to the next tick.
-    fn end(self, engine: Option<&NodeCore>) {
-        match engine {
-            Some(engine) if self.is_outdated => engine.later(Box::new(|it| self.repeat(it))),
+    fn end(self, records: Option<Arc<RecordStore>>) {
+        match records {
+            Some(records) if self.is_outdated => {
+                records.node.defer(&records, |records| self.repeat(records))
+            }
             _ => self.answer(),
         }
     }
 
     /// Starts another round if there is time left. Otherwise replies with the results of this one.
-    fn repeat(self, engine: &NodeCore) {
-        match engine.now_ms() < self.inspection.until_ms {
-            true => engine.inspect(self.inspection),
+    fn repeat(self, records: &Arc<RecordStore>) {
+        match records.node.now_ms() < self.inspection.until_ms {
+            true => records.start_round(self.inspection),
             false => self.answer(),
         }
     }

@@ -27,7 +27,9 @@ fn text(bytes: &Bytes) -> String {
 
 impl Cluster {
     fn try_add(&mut self, node: usize, by: i64) -> Result<IncrementResult, KvError> {
-        self.run(node, |core, space, done| core.add(space, KEY, by, done))
+        self.run(node, |core, space, done| {
+            core.counters().add(space, KEY, by, done)
+        })
     }
 
     fn add(&mut self, node: usize, by: i64) -> i64 {
@@ -40,7 +42,7 @@ impl Cluster {
     fn write(&mut self, node: usize, write: Write) {
         let options = PutOptions::default();
         self.run(node, |core, space, done| {
-            core.put(space, KEY, write, &options, done)
+            core.keys().put(space, KEY, write, &options, done)
         })
         .unwrap();
     }
@@ -54,7 +56,7 @@ impl Cluster {
     fn get(&mut self, node: usize) -> Option<String> {
         let options = GetOptions::default();
         let got = self.run(node, |core, space, done| {
-            core.get(space, KEY, &options, done)
+            core.keys().get(space, KEY, &options, done)
         });
         got.unwrap().object?.read(self.wall_ms()).map(text)
     }
@@ -70,7 +72,7 @@ impl Cluster {
     fn try_siblings(&mut self, node: usize) -> Result<Siblings, KvError> {
         let options = GetOptions::default();
         self.run(node, |core, space, done| {
-            core.get_siblings(space, KEY, &options, done)
+            core.siblings().get(space, KEY, &options, done)
         })
     }
 
@@ -99,7 +101,7 @@ impl Cluster {
             ..PutOptions::default()
         };
         let put = self.run(node, |core, space, done| {
-            core.put_sibling(space, KEY, sibling, &options, done);
+            core.siblings().put(space, KEY, sibling, &options, done);
         });
         put.map(|put| CausalContext(vec![put.stamp]))
     }
@@ -120,12 +122,13 @@ impl Cluster {
     fn change(&mut self, node: usize, of: Collection, name: &'static str, is_present: bool) {
         let names = (of, vec![Bytes::from(name)]);
         let read = self.run(node, |core, space, done| {
-            core.parts_named(space, KEY, names, done)
+            core.collection_reader().read_named(space, KEY, names, done)
         });
         let parts = vec![(Bytes::from(name), is_present.then(Bytes::new))];
         let (change, options) = ((Change { of, parts }, read.unwrap()), PutOptions::default());
         self.run(node, |core, space, done| {
-            core.change_parts(space, KEY, change, &options, done);
+            core.collection_writer()
+                .apply(space, KEY, change, &options, done);
         })
         .unwrap();
     }
@@ -133,7 +136,9 @@ impl Cluster {
     /// Returns the names of the key's elements in alphabetical order.
     fn elements(&mut self, node: usize) -> Vec<Bytes> {
         let all = ElementSelection::All;
-        let read = self.run(node, |core, space, done| core.parts(space, KEY, all, done));
+        let read = self.run(node, |core, space, done| {
+            core.collection_reader().read(space, KEY, all, done)
+        });
         let mut names: Vec<Bytes> = read.unwrap().parts.into_iter().map(|it| it.0).collect();
         names.sort();
         names

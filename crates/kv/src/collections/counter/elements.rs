@@ -12,25 +12,25 @@ const MAX_KEYS: usize = 10_000;
 
 /// The element of a counter that this boot writes next.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct OwnElement {
+pub(super) struct OwnElement {
     /// The element's number within this boot.
-    pub(crate) number: u32,
+    pub(super) number: u32,
     /// Its last write, unless a majority of the owners has acknowledged that.
-    pub(crate) sloppy_write: Option<SloppyWrite>,
+    pub(super) sloppy_write: Option<SloppyWrite>,
 }
 
 /// An acknowledged write that a later read may miss.
 #[derive(Debug, Clone)]
-pub(crate) struct SloppyWrite {
-    pub(crate) stamp: Timestamp,
+pub(super) struct SloppyWrite {
+    pub(super) stamp: Timestamp,
     /// The key's preference list, if the write followed a partial read. The node builds a new list
     /// whenever the ring or the liveness of a member changes.
-    pub(crate) preflist: Option<Arc<Preflist>>,
+    pub(super) preflist: Option<Arc<Preflist>>,
 }
 
 /// The current element of every counter.
 #[derive(Debug, Default)]
-pub(crate) struct OwnElements {
+pub(super) struct OwnElements {
     /// The keys that have retired an element or have a sloppy write, by store key.
     overrides: BTreeMap<Bytes, OwnElement>,
     /// The element number of all other keys.
@@ -41,7 +41,7 @@ pub(crate) struct OwnElements {
 
 impl OwnElements {
     /// Returns the current element of `key`.
-    pub(crate) fn get(&self, key: &Bytes) -> OwnElement {
+    pub(super) fn get(&self, key: &Bytes) -> OwnElement {
         self.overrides.get(key).cloned().unwrap_or(OwnElement {
             number: self.usual,
             sloppy_write: None,
@@ -49,7 +49,7 @@ impl OwnElements {
     }
 
     /// Retires the current element of `key`, so that it is never written again. Returns the next.
-    pub(crate) fn retire(&mut self, key: &Bytes) -> OwnElement {
+    pub(super) fn retire(&mut self, key: &Bytes) -> OwnElement {
         self.last += 1;
         let next = OwnElement {
             number: self.last,
@@ -60,7 +60,7 @@ impl OwnElements {
     }
 
     /// Records an acknowledged write of `element`, unless that has been retired meanwhile.
-    pub(crate) fn written(&mut self, key: &Bytes, element: OwnElement) {
+    pub(super) fn written(&mut self, key: &Bytes, element: OwnElement) {
         if self.get(key).number != element.number {
             return;
         }

@@ -9,11 +9,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_quorum::object::Collection;
 
+use super::CollectionReader;
 use super::pages::{ElementQuery, MAX_PAGE_ELEMENTS};
 use crate::collections::{ElementSelection, KeyRead, KeyType};
+use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
-use crate::node_core::{Done, NodeCore};
 
 /// Maximum number of times that a fold starts again.
 const MAX_RESTARTS: u8 = 4;
@@ -46,10 +47,10 @@ struct Folding<F> {
     done: Done<Result<Folded<F>, KvError>>,
 }
 
-impl NodeCore {
+impl CollectionReader {
     /// Adds every element of the collection `key` of type `of` to `fold`. An element that is written
     /// or deleted meanwhile may or may not be added.
-    pub fn fold_parts<F: ElementFold>(
+    pub fn fold<F: ElementFold>(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
@@ -80,16 +81,16 @@ impl NodeCore {
             has_values: folding.fold.needs_values(),
             probe: None,
         };
-        let (node, keyspace, key) = (self.clone(), folding.keyspace.clone(), folding.key.clone());
+        let (reader, keyspace, key) = (self.clone(), folding.keyspace.clone(), folding.key.clone());
         let callback = Box::new(move |page| match page {
-            Ok(page) => node.add_page(folding, page),
+            Ok(page) => reader.add_page(folding, page),
             Err(error) => (folding.done)(Err(error)),
         });
-        self.query_parts(&keyspace, &key, query, callback);
+        self.query(&keyspace, &key, query, callback);
     }
 
     fn add_page<F: ElementFold>(self: &Arc<Self>, mut folding: Folding<F>, page: KeyRead) {
-        let wall_ms = self.wall_ms();
+        let wall_ms = self.node.wall_ms();
         let version = page.head.as_ref().map(|head| head.version());
         let watermark = version.and_then(|version| {
             let current = version.collection_at(wall_ms)?;
@@ -105,7 +106,7 @@ impl NodeCore {
                 folding.fold.add(name, value);
             }
         }
-        let (length, most) = (folding.fold.bytes(), self.bounds().value_bytes);
+        let (length, most) = (folding.fold.bytes(), self.node.limits().value_bytes);
         let Folding { of, .. } = folding;
         match page.next {
             _ if length > most => (folding.done)(Err(KvError::Collection { length, most })),
@@ -114,7 +115,7 @@ impl NodeCore {
                 let callback = Box::new(move |what: Result<KeyType, KvError>| {
                     done(what.map(|what| (what, initial)));
                 });
-                self.what(
+                self.key_type(
                     &folding.keyspace,
                     &folding.key,
                     page.head.as_ref(),

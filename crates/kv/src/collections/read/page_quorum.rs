@@ -10,7 +10,7 @@ use rkv_ring::{NodeName, Preflist};
 
 /// The state of one query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Status {
+pub(super) enum Status {
     Pending,
     /// The replica returned a page.
     Listed,
@@ -26,7 +26,7 @@ pub(crate) enum Status {
 
 /// The coordinator's next action.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(super) enum Step {
     /// Query this node. An owner in the role of a fallback replies even if it is catching up.
     Query(NodeName, Role),
     /// Wait for a reply.
@@ -48,19 +48,19 @@ struct Query {
 
 /// The queries for one page.
 #[derive(Debug)]
-pub(crate) struct PageQuorum {
+pub(super) struct PageQuorum {
     policy: GetPolicy,
     queries: Vec<Query>,
 }
 
 impl PageQuorum {
-    pub(crate) fn new(policy: GetPolicy) -> PageQuorum {
+    pub(super) fn new(policy: GetPolicy) -> PageQuorum {
         let queries = Vec::new();
         PageQuorum { policy, queries }
     }
 
     /// Records the result of a query.
-    pub(crate) fn record(&mut self, node: &NodeName, role: Role, status: Status) {
+    pub(super) fn record(&mut self, node: &NodeName, role: Role, status: Status) {
         let is_it = |query: &&mut Query| query.node == *node && query.role == role;
         if let Some(query) = self.queries.iter_mut().find(is_it) {
             query.status = status;
@@ -68,7 +68,7 @@ impl PageQuorum {
     }
 
     /// Returns the next action. A query that it returns counts as pending.
-    pub(crate) fn next(&mut self, preflist: &Preflist) -> Step {
+    pub(super) fn next(&mut self, preflist: &Preflist) -> Step {
         let GetPolicy { n, r, pr, .. } = self.policy;
         let places = || preflist.places.iter().take(usize::from(n));
         let is_minority = |available: usize| available < usize::from(majority(n));

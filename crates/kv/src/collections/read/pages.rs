@@ -22,17 +22,18 @@ use rkv_storage::StoreKey;
 use rkv_storage::key_encoding::after;
 use rkv_vnode::Fault;
 
+use super::CollectionReader;
 use super::page_quorum::{PageQuorum, Status, Step};
 use crate::collections::{KeyRead, KeyType, living, place_of_key};
-use crate::coordinate::replica_failure::ReplicaFailure;
-use crate::coordinate::{KeyLocation, OnSuspicion, Reply, VnodeCommand};
+use crate::environment::Done;
+
+use crate::coordinate::{KeyLocation, OnSuspicion, ReplicaFailure, Reply, VnodeCommand};
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
-use crate::node_core::{Done, NodeCore};
 use crate::replica::KV;
 
 /// Maximum number of elements per reply.
-pub(crate) const MAX_PAGE_ELEMENTS: u32 = 4_096;
+pub(super) const MAX_PAGE_ELEMENTS: u32 = 4_096;
 /// Number of elements in the first reply when one live element is enough.
 const PROBE_ELEMENTS: u32 = 8;
 
@@ -112,19 +113,19 @@ struct List {
     end: Bytes,
 }
 
-impl NodeCore {
+impl CollectionReader {
     /// Reads the `wanted` elements of `key`, whatever its collection type.
-    pub fn parts(
+    pub fn read(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
         wanted: ElementSelection,
         done: Done<Result<KeyRead, KvError>>,
     ) {
-        self.query_parts(keyspace, key, wanted.into(), done);
+        self.query(keyspace, key, wanted.into(), done);
     }
 
-    pub(crate) fn query_parts(
+    pub(super) fn query(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
@@ -133,21 +134,27 @@ impl NodeCore {
     ) {
         let done = self.dated(done);
         if self.allows_collections(keyspace) {
-            return self.read_parts(keyspace, key, wanted, &GetOptions::default(), done);
+            return self.read_elements(keyspace, key, wanted, &GetOptions::default(), done);
         }
         // Older members may not support the element query. Read the key's own record first to find
         // out whether it is needed.
-        let (engine, space, name) = (self.clone(), keyspace.clone(), Bytes::copy_from_slice(key));
+        let (reader, space, name) = (self.clone(), keyspace.clone(), Bytes::copy_from_slice(key));
         let callback = Box::new(move |got: Result<GetOutcome, KvError>| {
             let head = match got {
                 Ok(got) => got.object,
                 Err(error) => return done(Err(error)),
             };
-            let (version, wall_ms) = (head.as_ref().map(Object::version), engine.wall_ms());
+            let (version, wall_ms) = (head.as_ref().map(Object::version), reader.node.wall_ms());
             let what = match version {
                 Some(version) if version.is_live(wall_ms) => KeyType::String,
                 Some(version) if version.collection_at(wall_ms).is_some() => {
-                    return engine.read_parts(&space, &name, wanted, &GetOptions::default(), done);
+                    return reader.read_elements(
+                        &space,
+                        &name,
+                        wanted,
+                        &GetOptions::default(),
+                        done,
+                    );
                 }
                 _ => KeyType::Nothing,
             };
@@ -157,13 +164,14 @@ impl NodeCore {
                 ..KeyRead::default()
             }));
         });
-        self.get_record(keyspace, key, &GetOptions::default(), callback);
+        self.records
+            .get_record(keyspace, key, &GetOptions::default(), callback);
     }
 
     /// Returns whether the ring allows multi-record values in this keyspace, which implies that all
     /// members support them.
     pub(crate) fn allows_collections(&self, keyspace: &Keyspace) -> bool {
-        let view = self.view();
+        let view = self.node.view();
         let listed = view.ring().keyspaces.named(&keyspace.name);
         listed.is_some_and(|(_, listed)| {
             let has_texts = listed.properties.counters || listed.rule == Rule::Siblings;
@@ -171,8 +179,8 @@ impl NodeCore {
         })
     }
 
-    /// Like [`NodeCore::parts`], but assumes that all members support the element query.
-    pub(crate) fn read_parts(
+    /// Like [`CollectionReader::read`], but assumes that all members support the element query.
+    pub(crate) fn read_elements(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
@@ -185,12 +193,8 @@ impl NodeCore {
             has_values,
             probe,
         } = query.into();
-        let view = self.view();
-        let checked = self.may_read(&view, keyspace, key).and_then(|()| {
-            let ring_n = view.ring().replicas;
-            Ok(GetPolicy::new(options, &keyspace.defaults, ring_n)?)
-        });
-        let policy = match checked {
+        let view = self.node.view();
+        let policy = match self.records.get_policy(&view, keyspace, key, options) {
             Ok(policy) => policy,
             Err(error) => return done(Err(error)),
         };
@@ -216,7 +220,7 @@ impl NodeCore {
             probe,
             policy,
             is_partial: false,
-            until_ms: self.now_ms().saturating_add(policy.timeout_ms),
+            until_ms: self.node.now_ms().saturating_add(policy.timeout_ms),
             head: None,
             parts: BTreeMap::new(),
             bytes: 0,
@@ -248,7 +252,7 @@ impl NodeCore {
             else {
                 return;
             };
-            let view = self.view();
+            let view = self.node.view();
             let preflist = view.preflist(view.ring().partition_of(reading.place.slot));
             let (node, role) = match quorum.next(preflist) {
                 Step::Query(node, role) => (node, role),
@@ -272,16 +276,16 @@ impl NodeCore {
                 ring: preflist.ring,
                 command: reading.command(),
                 body: Bytes::new(),
-                timeout_ms: reading.until_ms.saturating_sub(self.now_ms()).max(1),
+                timeout_ms: reading.until_ms.saturating_sub(self.node.now_ms()).max(1),
             };
             drop(state);
-            let (engine, round, from) = (self.clone(), round.clone(), node.clone());
-            let callback = Box::new(move |reply| engine.handle_reply(&round, (&from, role), reply));
-            self.coordinator().ask_as(
+            let (reader, round, from) = (self.clone(), round.clone(), node.clone());
+            let callback = Box::new(move |reply| reader.handle_reply(&round, (&from, role), reply));
+            self.coordinator.ask_as(
                 (&node, role),
                 OnSuspicion::Abandon,
                 question,
-                self.now(),
+                self.node.now(),
                 callback,
             );
         }
@@ -301,7 +305,7 @@ impl NodeCore {
         let failure = match reply.as_ref().map(|reply| &reply.answer) {
             Some(Answer::Busy) => Status::Busy,
             Some(Answer::NotOwner(_) | Answer::Behind(_)) => Status::Misrouted,
-            None if self.now_ms() >= reading.until_ms => Status::TimedOut,
+            None if self.node.now_ms() >= reading.until_ms => Status::TimedOut,
             _ => Status::Lost,
         };
         let list = reading.list(reply);
@@ -315,33 +319,34 @@ impl NodeCore {
     /// Retries on the next tick because too few replicas replied. Fails the read once its deadline
     /// has passed.
     fn read_later(self: &Arc<Self>, reading: CollectionRead) {
-        if self.now_ms() >= reading.until_ms {
+        if self.node.now_ms() >= reading.until_ms {
             return (reading.done)(Err(reading.failure.into_error("too few replicas replied")));
         }
-        self.later(Box::new(move |engine| engine.read_next_page(reading)));
+        self.node
+            .defer(self, move |reader| reader.read_next_page(reading));
     }
 
     fn continue_read(self: &Arc<Self>, mut reading: CollectionRead) {
-        let most = self.bounds().value_bytes;
+        let most = self.node.limits().value_bytes;
         let is_whole = reading.from >= reading.to;
         if reading.wanted == ElementSelection::All && reading.bytes > most {
             let length = reading.bytes;
             return (reading.done)(Err(KvError::Collection { length, most }));
         }
-        if is_whole || reading.has_enough(self.wall_ms()) {
-            let floor = self.view().floors().of(reading.keyspace.id);
-            if self.host().fault() == Fault::PartsOutliveDelete {
-                return reading.end_with_all(self.wall_ms());
+        if is_whole || reading.has_enough(self.node.wall_ms()) {
+            let floor = self.node.view().floors().of(reading.keyspace.id);
+            if self.node.host().fault() == Fault::PartsOutliveDelete {
+                return reading.end_with_all(self.node.wall_ms());
             }
-            return reading.end(floor, self.wall_ms());
+            return reading.end(floor, self.node.wall_ms());
         }
         if let ElementSelection::Any | ElementSelection::Page { .. } = reading.wanted {
             // The page had too many deleted elements. Any number of them may follow.
-            reading.drop_deleted(self.wall_ms());
+            reading.drop_deleted(self.node.wall_ms());
             if reading.parts.len() < reading.page_elements.div_ceil(2) as usize {
                 reading.page_elements = MAX_PAGE_ELEMENTS.min(2 * reading.page_elements);
             }
-            reading.until_ms = self.now_ms().saturating_add(reading.policy.timeout_ms);
+            reading.until_ms = self.node.now_ms().saturating_add(reading.policy.timeout_ms);
         }
         self.read_next_page(reading);
     }

@@ -1,7 +1,6 @@
 //! Tests siblings on one node: a write never removes a value that is not in its context.
 
-use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_quorum::policy::{GetOptions, PutOptions};
@@ -9,7 +8,8 @@ use rkv_ring::KeyspaceChange;
 use rkv_ring::keyspace::Settings;
 
 use super::{CausalContext, MAX_SIBLINGS, Replaces, Sibling, Siblings};
-use crate::node_core::{Done, NodeCore};
+use crate::node_core::NodeCore;
+use crate::test_node::await_reply;
 use crate::{Keyspace, KvError, Write, test_node};
 
 /// Returns a node and its keyspace `carts`, which keeps siblings.
@@ -20,24 +20,16 @@ fn carts() -> (Arc<NodeCore>, Arc<Keyspace>) {
         settings: Settings::of(&[("rule", "siblings")]),
     };
     ring.keyspaces = ring.keyspaces.after(&change, 3).unwrap();
-    let engine = test_node::engine(&ring);
-    let keyspace = engine.keyspace(Some("carts")).unwrap();
-    (engine, keyspace)
-}
-
-fn await_result<T: Send + 'static>(
-    ask: impl FnOnce(Done<Result<T, KvError>>),
-) -> Result<T, KvError> {
-    let (tx, rx) = mpsc::channel();
-    ask(Box::new(move |result| tx.send(result).unwrap()));
-    rx.recv_timeout(Duration::from_secs(30)).unwrap()
+    let node_core = test_node::node_core(&ring);
+    let keyspace = node_core.catalog().keyspace(Some("carts")).unwrap();
+    (node_core, keyspace)
 }
 
 type Carts = (Arc<NodeCore>, Arc<Keyspace>);
 
-fn all((engine, keyspace): &Carts) -> Siblings {
+fn all((node_core, keyspace): &Carts) -> Siblings {
     let options = GetOptions::default();
-    await_result(|done| engine.get_siblings(keyspace, b"k", &options, done)).unwrap()
+    await_reply(|done| node_core.siblings().get(keyspace, b"k", &options, done)).unwrap()
 }
 
 fn texts(carts: &Carts) -> Vec<String> {
@@ -48,7 +40,7 @@ fn texts(carts: &Carts) -> Vec<String> {
 }
 
 fn put(
-    (engine, keyspace): &Carts,
+    (node_core, keyspace): &Carts,
     text: Option<&str>,
     seen: &CausalContext,
 ) -> Result<CausalContext, KvError> {
@@ -58,22 +50,35 @@ fn put(
         ends: None,
     };
     let options = PutOptions::default();
-    let put = await_result(|done| engine.put_sibling(keyspace, b"k", sibling, &options, done));
+    let put = await_reply(|done| {
+        node_core
+            .siblings()
+            .put(keyspace, b"k", sibling, &options, done)
+    });
     put.map(|put| CausalContext(vec![put.stamp]))
 }
 
-fn plain((engine, keyspace): &Carts, text: Option<&str>) {
+fn plain((node_core, keyspace): &Carts, text: Option<&str>) {
     let body = text.map(|text| Bytes::copy_from_slice(text.as_bytes()));
     let write = match body {
         Some(body) => Write::Value { body, at_ms: None },
         None => Write::Delete,
     };
-    await_result(|done| engine.put(keyspace, b"k", write, &PutOptions::default(), done)).unwrap();
+    await_reply(|done| {
+        node_core
+            .keys()
+            .put(keyspace, b"k", write, &PutOptions::default(), done)
+    })
+    .unwrap();
 }
 
-fn get((engine, keyspace): &Carts) -> Option<Bytes> {
-    let got = await_result(|done| engine.get(keyspace, b"k", &GetOptions::default(), done));
-    got.unwrap().object?.read(engine.wall_ms()).cloned()
+fn get((node_core, keyspace): &Carts) -> Option<Bytes> {
+    let got = await_reply(|done| {
+        node_core
+            .keys()
+            .get(keyspace, b"k", &GetOptions::default(), done)
+    });
+    got.unwrap().object?.read(node_core.wall_ms()).cloned()
 }
 
 #[test]

@@ -2,57 +2,23 @@
 //!
 //! The nodes 0, 1 and 2 own every key. The others are fallbacks.
 
-use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 
-use parking_lot::Mutex;
-use rkv_kv::test_node::{memory_store, single_node_ring};
-use rkv_kv::{Done, Environment, Keyspace, KvError, KvService, NodeCore, NodeLimits};
-use rkv_messages::message::{Envelope, Message};
-use rkv_quorum::clock::{Clock, Drift};
-use rkv_quorum::policy::Defaults;
-use rkv_ring::cluster::{ClusterMessage, Event, GossipState, Target};
+use rkv_kv::test_node::{TestNetwork, memory_store, open_host, single_node_ring, start_on};
+use rkv_kv::{Done, Keyspace, KvError, NodeCore, NodeLimits};
+use rkv_messages::message::Envelope;
+use rkv_quorum::clock::Clock;
 use rkv_ring::keyspace::Settings;
 use rkv_ring::{KeyspaceChange, Member, NodeName, Ring, Status};
 use rkv_storage::Store;
-use rkv_vnode::test_ring::SETTINGS;
-use rkv_vnode::{BootKind, Host, World};
+use rkv_vnode::BootKind;
 
 pub(super) const NODES: usize = 6;
 const TICK_MS: u64 = 50;
 const TIMEOUT_MS: u64 = 30_000;
 
-#[derive(Default)]
-struct Network {
-    now_ms: AtomicU64,
-    queue: Mutex<VecDeque<(usize, usize, Message)>>,
-}
-
-struct NodeWorld(usize, Arc<Network>);
-
-impl World for NodeWorld {
-    fn now_ms(&self) -> u64 {
-        self.1.now_ms.load(Ordering::Relaxed)
-    }
-
-    fn wall_ms(&self) -> u64 {
-        1_000_000 + self.now_ms()
-    }
-
-    fn send(&self, to: &NodeName, message: Message) {
-        let to = to.as_str()[1..].parse().unwrap();
-        self.1.queue.lock().push_back((self.0, to, message));
-    }
-}
-
-impl Environment for NodeWorld {
-    fn tell_keeper(&self, _: Event) {}
-    fn send_cluster(&self, _: Target, _: ClusterMessage) {}
-    fn publish(&self, _: GossipState) {}
-    fn adopted(&self, _: &Arc<Ring>) {}
-    fn left(&self) {}
-    fn warn(&self, _: String) {}
+fn index(name: &NodeName) -> usize {
+    name.as_str()[1..].parse().unwrap()
 }
 
 fn name(node: usize) -> NodeName {
@@ -60,7 +26,7 @@ fn name(node: usize) -> NodeName {
 }
 
 pub(super) struct Cluster {
-    network: Arc<Network>,
+    network: Arc<TestNetwork>,
     ring: Arc<Ring>,
     nodes: Vec<Arc<NodeCore>>,
     /// The nodes on one side of the partition. Empty if there is none.
@@ -89,7 +55,7 @@ impl Cluster {
         };
         ring.keyspaces = ring.keyspaces.after(&change, 3).unwrap();
         let mut cluster = Cluster {
-            network: Arc::default(),
+            network: TestNetwork::with_virtual_time(),
             ring: Arc::new(ring),
             nodes: Vec::new(),
             side: Vec::new(),
@@ -109,27 +75,16 @@ impl Cluster {
     fn boot(&mut self, node: usize, store: Arc<dyn Store>, kind: BootKind) -> Arc<NodeCore> {
         self.boots += 1;
         let boot = self.boots << 20;
-        let world = Arc::new(NodeWorld(node, self.network.clone()));
-        let settings = rkv_vnode::Settings { boot, ..SETTINGS };
-        let (ring, services) = (self.ring.clone(), vec![Arc::new(KvService) as _]);
-        let host = Host::open(
-            name(node),
-            ring,
-            services,
+        let env = Arc::new(self.network.attach(name(node)));
+        let host = open_host(
+            (name(node), boot),
+            self.ring.clone(),
             store,
-            world.clone(),
-            settings,
+            env.clone(),
             kind,
         );
-        NodeCore::start(
-            host.unwrap(),
-            world,
-            Arc::new(Clock::new(boot, 500)),
-            Drift::new(500),
-            Keyspace::default_with(Defaults::default()),
-            NodeLimits::default(),
-            boot,
-        )
+        let clock = Arc::new(Clock::new(boot, 500));
+        start_on(host, boot, env, clock, NodeLimits::default())
     }
 
     /// Kills a node and restarts it with its data. Its replicas are still catching up on return.
@@ -142,6 +97,7 @@ impl Cluster {
     /// Separates `side` from the other nodes, and lets all nodes notice.
     pub(super) fn partition(&mut self, side: &[usize]) {
         self.side = side.to_vec();
+        self.update_links();
         self.detect();
         self.pass(TICK_MS);
     }
@@ -149,12 +105,14 @@ impl Cluster {
     /// Like [`Cluster::partition`], but requests hang for a second until the nodes notice.
     pub(super) fn partition_silently(&mut self, side: &[usize]) {
         self.side = side.to_vec();
-        self.detect_at_ms = Some(self.now_ms() + 1_000);
+        self.update_links();
+        self.detect_at_ms = Some(self.network.now_ms() + 1_000);
     }
 
     /// Cuts all links of `nodes` until the next call, regardless of any partition.
     pub(super) fn isolate(&mut self, nodes: &[usize]) {
         self.isolated = nodes.to_vec();
+        self.update_links();
         self.detect();
     }
 
@@ -171,7 +129,7 @@ impl Cluster {
     /// Stops `nodes` and resumes all others. The failure detector notices after a second.
     pub(super) fn stall(&mut self, nodes: &[usize]) {
         self.stalled = nodes.to_vec();
-        self.detect_at_ms = Some(self.now_ms() + 1_000);
+        self.detect_at_ms = Some(self.network.now_ms() + 1_000);
     }
 
     /// Ends the partition and waits until all hints are delivered.
@@ -189,7 +147,7 @@ impl Cluster {
         let mut ring = (*self.ring).clone();
         let (keyspace, _) = ring.keyspaces.named("test").unwrap();
         ring.keyspaces
-            .raise(keyspace, self.nodes[0].clock_reading());
+            .raise(keyspace, self.nodes[0].clock().reading());
         ring.epoch.0 += 1;
         self.ring = Arc::new(ring);
         for node in (0..NODES).filter(|node| !self.side.contains(node)) {
@@ -205,23 +163,23 @@ impl Cluster {
         }
     }
 
-    fn is_linked(&self, one: usize, other: usize) -> bool {
-        let is_isolated = self.isolated.contains(&one) || self.isolated.contains(&other);
-        !is_isolated && self.side.contains(&one) == self.side.contains(&other)
+    fn update_links(&self) {
+        self.network.cut_links(|from, to| {
+            let (from, to) = (index(from), index(to));
+            let is_isolated = self.isolated.contains(&from) || self.isolated.contains(&to);
+            is_isolated || self.side.contains(&from) != self.side.contains(&to)
+        });
     }
 
     fn detect(&mut self) {
         self.detect_at_ms = None;
         for (at, node) in self.nodes.iter().enumerate() {
             for other in (0..NODES).filter(|other| *other != at) {
-                let is_up = self.is_linked(at, other) && !self.stalled.contains(&other);
+                let is_up = self.network.is_linked(&name(at), &name(other))
+                    && !self.stalled.contains(&other);
                 node.suspect(&name(other), is_up);
             }
         }
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.network.now_ms.load(Ordering::Relaxed)
     }
 
     pub(super) fn wall_ms(&self) -> u64 {
@@ -234,25 +192,21 @@ impl Cluster {
 
     /// Delivers the oldest message whose recipient runs. Returns whether there was one.
     pub(super) fn deliver_one(&self) -> bool {
-        let mut queue = self.network.queue.lock();
-        let at = queue.iter().position(|it| !self.stalled.contains(&it.1));
-        let Some((from, to, message)) = at.and_then(|at| queue.remove(at)) else {
+        let is_running = |to: &NodeName| !self.stalled.contains(&index(to));
+        let Some((from, to, message)) = self.network.take(is_running) else {
             return false;
         };
-        drop(queue);
-        if self.is_linked(from, to) {
-            let clock = self.nodes[from].clock_reading();
-            self.nodes[to].message(&name(from), Envelope { clock, message });
-        }
+        let clock = self.nodes[index(&from)].clock().reading();
+        self.nodes[index(&to)].message(&from, Envelope { clock, message });
         true
     }
 
     pub(super) fn pass(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(TICK_MS) {
-            self.network.now_ms.fetch_add(TICK_MS, Ordering::Relaxed);
+            self.network.advance(TICK_MS);
             if self
                 .detect_at_ms
-                .is_some_and(|at_ms| at_ms <= self.now_ms())
+                .is_some_and(|at_ms| at_ms <= self.network.now_ms())
             {
                 self.detect();
             }
@@ -272,7 +226,7 @@ impl Cluster {
         let (sender, receiver) = mpsc::channel();
         let done = Box::new(move |result| sender.send(result).unwrap());
         let node = &self.nodes[node];
-        request(node, &node.keyspace(Some("test")).unwrap(), done);
+        request(node, &node.catalog().keyspace(Some("test")).unwrap(), done);
         receiver
     }
 
@@ -282,7 +236,7 @@ impl Cluster {
         node: usize,
         request: impl FnOnce(&Arc<NodeCore>, &Keyspace, Done<Result<T, KvError>>),
     ) -> Result<T, KvError> {
-        self.network.now_ms.fetch_add(1, Ordering::Relaxed);
+        self.network.advance(1);
         let receiver = self.submit(node, request);
         self.deliver();
         for _ in 0..TIMEOUT_MS / TICK_MS {

@@ -12,7 +12,8 @@ fn overwrite_concurrently(cluster: &mut Cluster, nodes: &[usize]) {
             _ => Write::Value { body, at_ms: None },
         };
         cluster.submit(nodes[client % nodes.len()], |core, space, done| {
-            core.put(space, KEY, write, &PutOptions::default(), done);
+            core.keys()
+                .put(space, KEY, write, &PutOptions::default(), done);
         })
     };
     let mut clients: Vec<_> = (0..24).map(|client| start(cluster, client)).collect();

@@ -19,7 +19,7 @@ fn put(cluster: &Cluster) -> Receiver<Result<PutOutcome, KvError>> {
     let (body, options) = (Bytes::from("2"), PutOptions::default());
     let write = Write::Value { body, at_ms: None };
     cluster.submit(0, |core, space, done| {
-        core.put(space, KEY, write, &options, done);
+        core.keys().put(space, KEY, write, &options, done);
     })
 }
 
@@ -29,12 +29,17 @@ fn assert_requests_outlast_stall(after_ms: u64) {
         let mut cluster = one_dead_and_one_stalled(properties);
         cluster.pass(after_ms);
         let get = cluster.submit(0, |core, space, done| {
-            core.get(space, KEY, &GetOptions::default(), done);
+            core.keys().get(space, KEY, &GetOptions::default(), done);
         });
         let put = put(&cluster);
-        let scan = cluster.submit(0, |core, space, done| core.scan(space, 0, 10, done));
-        let add = (properties == COUNTERS)
-            .then(|| cluster.submit(0, |core, space, done| core.add(space, b"n", 1, done)));
+        let scan = cluster.submit(0, |core, space, done| {
+            core.scanner().scan(space, 0, 10, done)
+        });
+        let add = (properties == COUNTERS).then(|| {
+            cluster.submit(0, |core, space, done| {
+                core.counters().add(space, b"n", 1, done)
+            })
+        });
         cluster.pass(2_000 - after_ms);
         cluster.stall(&[]);
         cluster.pass(1_500);

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use rkv_messages::message::{Command, Message, RequestId, Role, ServiceId, VnodeId};
 use rkv_ring::{Epoch, Incarnation, NodeName, Partition, RingId, Slot, boot};
 
-use super::SenderStatus;
-use crate::test_node::{engine, ring};
+use super::{PeerTracker, SenderStatus};
+use crate::test_node::{Foundation, ring};
 
 fn command(ring: RingId) -> Message {
     let key = Bytes::from("k");
@@ -40,43 +40,52 @@ fn fill(ring: RingId) -> Message {
 #[test]
 fn only_latest_boot_of_listed_incarnation_is_accepted_as_member() {
     let ring = ring();
-    let engine = engine(&ring);
+    let peers = PeerTracker::new(&Foundation::new(&ring).node);
     let (me, member) = ring.members.iter().next().unwrap();
-    let (life, other_incarnation) = (member.incarnation, Incarnation(99));
+    let (incarnation, other_incarnation) = (member.incarnation, Incarnation(99));
     let present = ring.id();
     let later = RingId {
         epoch: Epoch(present.epoch.0 + 1),
         ..present
     };
     let saved = boot::next(0, 1);
-    let (latest, put_back) = (boot::next(saved, 2), boot::next(saved, 3));
+    let (latest, restored) = (boot::next(saved, 2), boot::next(saved, 3));
 
-    let hears = |start, message: &Message| engine.hears(me, start, message);
+    let classify = |start, message: &Message| peers.classify(me, start, message);
     assert_eq!(
-        hears((life, latest), &command(present)),
+        classify((incarnation, latest), &command(present)),
         SenderStatus::Itself
     );
-    assert_eq!(hears((life, latest), &fill(present)), SenderStatus::Itself);
+    assert_eq!(
+        classify((incarnation, latest), &fill(present)),
+        SenderStatus::Itself
+    );
     for ring in [present, later] {
-        assert_eq!(hears((life, put_back), &command(ring)), SenderStatus::Not);
-        assert_eq!(hears((life, put_back), &fill(ring)), SenderStatus::Not);
+        assert_eq!(
+            classify((incarnation, restored), &command(ring)),
+            SenderStatus::Not
+        );
+        assert_eq!(
+            classify((incarnation, restored), &fill(ring)),
+            SenderStatus::Not
+        );
     }
     assert_eq!(
-        hears((other_incarnation, saved), &command(present)),
+        classify((other_incarnation, saved), &command(present)),
         SenderStatus::Not
     );
     assert_eq!(
-        hears((other_incarnation, saved), &command(later)),
+        classify((other_incarnation, saved), &command(later)),
         SenderStatus::Stranger
     );
     assert_eq!(
-        hears((other_incarnation, saved), &fill(later)),
+        classify((other_incarnation, saved), &fill(later)),
         SenderStatus::Not
     );
 
     let nobody = NodeName::from("nobody");
     assert_eq!(
-        engine.hears(&nobody, (other_incarnation, saved), &fill(present)),
+        peers.classify(&nobody, (other_incarnation, saved), &fill(present)),
         SenderStatus::Not
     );
 }

@@ -1,0 +1,47 @@
+//! The interface between a node's state machines and the process that runs them.
+
+use std::sync::Arc;
+
+use rkv_ring::Ring;
+use rkv_ring::cluster::{ClusterMessage, Event, GossipState, Target};
+use rkv_vnode::World;
+
+/// A callback that is called once with the result of a request.
+pub type Done<T> = Box<dyn FnOnce(T) + Send>;
+
+/// The services that the node core needs from its environment, in addition to [`World`].
+pub trait Environment: World {
+    /// Queues an event for the ring driver. The event must not be processed within this call.
+    fn tell_keeper(&self, event: Event);
+    /// Sends a ring protocol message. The target need not be a member.
+    fn send_cluster(&self, to: Target, message: ClusterMessage);
+    /// Publishes this node's state by gossip.
+    fn publish(&self, facts: GossipState);
+    /// Called when a ring is adopted. The members and their addresses may have changed.
+    fn adopted(&self, ring: &Arc<Ring>);
+    /// Called when this node has been removed from the cluster and should shut down.
+    fn left(&self);
+    /// Called when a process started from this node's data directory, or from a clone of it, has
+    /// taken over its identity. The node must stop. If `may_return` is set, it may rejoin with a
+    /// new incarnation.
+    fn superseded(&self, may_return: bool) {
+        let _ = may_return;
+        self.left();
+    }
+    /// Starts or stops rejecting writes to strong keyspaces.
+    fn hold_strong_writes(&self, hold: bool) {
+        let _ = hold;
+    }
+    /// Starts or stops rejecting all requests to strong keyspaces; see
+    /// [`JoinGate::awaits_join`](crate::JoinGate::awaits_join).
+    fn reject_strong_requests(&self, reject: bool) {
+        let _ = reject;
+    }
+    /// Calls `done` with the strong keyspaces in which this node has keys, taking all previously
+    /// accepted writes into account.
+    fn strong_keys(&self, done: Done<Vec<String>>) {
+        done(Vec::new());
+    }
+    /// Logs a warning.
+    fn warn(&self, text: String);
+}

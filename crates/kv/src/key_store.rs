@@ -1,0 +1,139 @@
+//! GET, SET and DEL: reads and writes a key in the way that its keyspace stores strings.
+//!
+//! No call blocks. The callback runs exactly once, possibly before the call returns.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkv_quorum::outcome::{GetOutcome, PutOutcome};
+use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy};
+use rkv_quorum::put::WriteOp;
+
+use crate::clock::ClockGuard;
+use crate::collections::{CollectionReader, SiblingStore};
+use crate::environment::Done;
+use crate::error::KvError;
+use crate::keyspace::{Keyspace, StringMode};
+use crate::local_node::LocalNode;
+use crate::metrics::Op;
+use crate::store::{RecordStore, Write};
+
+/// Reads, writes and deletes the keys of eventual keyspaces.
+pub struct KeyStore {
+    node: Arc<LocalNode>,
+    clock: Arc<ClockGuard>,
+    records: Arc<RecordStore>,
+    reader: Arc<CollectionReader>,
+    siblings: Arc<SiblingStore>,
+}
+
+impl KeyStore {
+    pub(crate) fn new(
+        node: &Arc<LocalNode>,
+        clock: &Arc<ClockGuard>,
+        records: &Arc<RecordStore>,
+        reader: &Arc<CollectionReader>,
+        siblings: &Arc<SiblingStore>,
+    ) -> Arc<KeyStore> {
+        Arc::new(KeyStore {
+            node: node.clone(),
+            clock: clock.clone(),
+            records: records.clone(),
+            reader: reader.clone(),
+            siblings: siblings.clone(),
+        })
+    }
+
+    /// Reads `key` with a quorum. Counters and siblings are assembled into a single string.
+    pub fn get(
+        &self,
+        keyspace: &Keyspace,
+        key: &[u8],
+        options: &GetOptions,
+        done: Done<Result<GetOutcome, KvError>>,
+    ) {
+        match keyspace.strings {
+            StringMode::Whole => self.records.get_record(keyspace, key, options, done),
+            _ => self.reader.get_text(keyspace, key, options, done),
+        }
+    }
+
+    /// Writes or deletes `key` with a quorum.
+    pub fn put(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        write: Write,
+        options: &PutOptions,
+        done: Done<Result<PutOutcome, KvError>>,
+    ) {
+        if keyspace.strings == StringMode::Siblings {
+            return self
+                .siblings
+                .replace_all(keyspace, key, write, options, done);
+        }
+        let length = match &write {
+            Write::Value { body, .. } | Write::ValueKeepingDeadline { body } => body.len(),
+            Write::Delete => 0,
+        };
+        let view = self.node.host().view_now();
+        let policy = match self
+            .records
+            .put_policy(&view, keyspace, key, length, options)
+        {
+            Ok(policy) => policy,
+            Err(error) => return self.records.reject(write.op(), error, done),
+        };
+        let draft = match write {
+            Write::Value { body, at_ms } => {
+                let at_ms = at_ms.or_else(|| keyspace.ends_ms(self.node.wall_ms()));
+                WriteOp::Value { body, at_ms }
+            }
+            Write::Delete => WriteOp::Tombstone,
+            Write::ValueKeepingDeadline { body } => {
+                return self.put_keeping_expiry(keyspace, key, body, policy, done);
+            }
+        };
+        let stamp = self.clock.stamp(&view);
+        drop(view);
+        self.records
+            .start_put(keyspace, key, (draft, stamp), policy, done);
+    }
+
+    fn put_keeping_expiry(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        body: Bytes,
+        policy: PutPolicy,
+        done: Done<Result<PutOutcome, KvError>>,
+    ) {
+        let options = GetOptions {
+            n: Some(u32::from(policy.n)),
+            timeout_ms: Some(policy.timeout_ms),
+            ..GetOptions::default()
+        };
+        let keys = self.clone();
+        let (space, name) = (keyspace.clone(), key.to_vec());
+        let and_put = Box::new(move |got: Result<GetOutcome, KvError>| match got {
+            Ok(got) => {
+                if let Err(error) = keys.clock.check_drift() {
+                    return keys.records.reject(Op::Put, error, done);
+                }
+                let wall_ms = keys.node.wall_ms();
+                let version = got.object.map(|object| *object.version());
+                let live = version.filter(|version| version.is_live(wall_ms));
+                let at_ms = match live {
+                    Some(version) => version.ends_ms(),
+                    None => space.ends_ms(wall_ms),
+                };
+                let draft = WriteOp::Value { body, at_ms };
+                let stamp = keys.clock.stamp(&keys.node.host().view_now());
+                keys.records
+                    .start_put(&space, &name, (draft, stamp), policy, done);
+            }
+            Err(error) => done(Err(error)),
+        });
+        self.get(keyspace, key, &options, and_put);
+    }
+}

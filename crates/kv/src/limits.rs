@@ -1,0 +1,39 @@
+//! Limits on the size and number of requests.
+
+/// Default limit on the total size of the keys and values of in-flight requests. Below the limit, a
+/// request of any size is accepted.
+pub const MAX_REQUEST_BYTES: usize = 512 << 20;
+
+/// Maximum number of siblings per key. Concurrent writers can exceed it.
+pub const MAX_SIBLINGS: usize = 100;
+
+/// Size limits for keys and values, and the load threshold for reading from fewer replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NodeLimits {
+    /// `limits.key_bytes`.
+    pub key_bytes: usize,
+    /// `limits.value_bytes`.
+    pub value_bytes: usize,
+    /// `limits.request_bytes`.
+    pub request_bytes: usize,
+    /// `limits.request_ms`.
+    pub request_ms: u64,
+    /// Limit on the total size of the keys and values of in-flight quorum requests.
+    pub in_flight_bytes: usize,
+    /// Number of in-flight requests from which a get queries only r owners, for higher throughput.
+    /// Below it, a get queries all owners, for the lowest latency and complete read repair.
+    pub sparing_from: usize,
+}
+
+impl Default for NodeLimits {
+    fn default() -> NodeLimits {
+        NodeLimits {
+            key_bytes: 65_536,
+            value_bytes: 8 << 20,
+            request_bytes: 64 << 20,
+            request_ms: 5_000,
+            in_flight_bytes: MAX_REQUEST_BYTES,
+            sparing_from: 2,
+        }
+    }
+}
