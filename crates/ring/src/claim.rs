@@ -88,7 +88,7 @@ impl<'a> Problem<'a> {
         let q = usize::from(partitions.get());
         let replicas = usize::from(replicas);
         let distinct = replicas.min(nodes.len());
-        let mut had: Vec<Vec<Node>> = current.iter().map(|row| known(row, &names)).collect();
+        let mut had: Vec<Vec<Node>> = current.iter().map(|row| indexes_of(row, &names)).collect();
         had.resize(q, Vec::new());
 
         let zone_of = quota::number_zones(&nodes);
@@ -116,7 +116,7 @@ impl<'a> Problem<'a> {
 }
 
 /// Returns the deduplicated indexes of the nodes of `row` that appear in the sorted `names`.
-fn known(row: &ReplicaSet, names: &[NodeName]) -> Vec<Node> {
+fn indexes_of(row: &ReplicaSet, names: &[NodeName]) -> Vec<Node> {
     let mut nodes = Vec::with_capacity(row.len());
     for node in row.iter().filter_map(|name| names.binary_search(name).ok()) {
         if !nodes.contains(&node) {

@@ -147,15 +147,15 @@ pub fn takeover_rank(
     heirs.into_iter().position(|(name, _)| name == node)
 }
 
-/// Returns the claimant for `draft`: the current one if it is a valid member, otherwise the first
-/// valid, unsuspected member by name, otherwise the first valid member. `None` if no member is
-/// valid.
-pub fn successor(draft: &Ring, suspected: &BTreeSet<NodeName>) -> Option<NodeName> {
-    if has_claimant(draft) {
-        return Some(draft.claimant.clone());
+/// Returns the claimant for `proposal`: the current one if it is a valid member, otherwise the
+/// first valid, unsuspected member by name, otherwise the first valid member. `None` if no member
+/// is valid.
+pub fn successor(proposal: &Ring, suspected: &BTreeSet<NodeName>) -> Option<NodeName> {
+    if has_claimant(proposal) {
+        return Some(proposal.claimant.clone());
     }
-    let valid = |name: &&NodeName| draft.members[*name].status == Status::Valid;
-    let names = draft.members.keys();
+    let valid = |name: &&NodeName| proposal.members[*name].status == Status::Valid;
+    let names = proposal.members.keys();
     let reachable = names
         .clone()
         .filter(valid)

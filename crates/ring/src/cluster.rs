@@ -376,16 +376,16 @@ struct Digests(Vec<(Arc<Ring>, RingDigest)>);
 
 impl Digests {
     fn of(&mut self, ring: &Arc<Ring>) -> RingDigest {
-        let known = self.0.iter().find(|(known, _)| Arc::ptr_eq(known, ring));
-        if let Some((_, digest)) = known {
+        let cached = self.0.iter().find(|(cached, _)| Arc::ptr_eq(cached, ring));
+        if let Some((_, digest)) = cached {
             return *digest;
         }
         let digest = ring.digest();
-        self.note(ring.clone(), digest);
+        self.remember(ring.clone(), digest);
         digest
     }
 
-    fn note(&mut self, ring: Arc<Ring>, digest: RingDigest) {
+    fn remember(&mut self, ring: Arc<Ring>, digest: RingDigest) {
         let excess = (self.0.len() + 1).saturating_sub(MAX_DIGESTS);
         self.0.drain(..excess);
         self.0.push((ring, digest));
@@ -455,8 +455,8 @@ impl Cluster {
         // A later decree means that the ring file is older than the acceptor file. Its promises
         // must be kept, and `vote` prevents this node from voting until it has pulled that later
         // ring.
-        let place = |decree: &Decree| (decree.parent.lineage, decree.parent.epoch);
-        if acceptor.decree != decree && place(&acceptor.decree) <= place(&decree) {
+        let order = |decree: &Decree| (decree.parent.lineage, decree.parent.epoch);
+        if acceptor.decree != decree && order(&acceptor.decree) <= order(&decree) {
             cluster.stored.acceptor = Acceptor::fresh(decree);
         }
         cluster
@@ -482,8 +482,11 @@ impl Cluster {
             Event::Down(node) => self.suspect(&node, true),
             Event::Behind(node) => self.pull(Target::Node(node), effects),
             Event::Message { from, message } => self.receive(now_ms, from, message, effects),
-            Event::TurnedAway { address, refusal } => {
-                self.on_connection_rejected(&address, refusal, effects);
+            Event::TurnedAway {
+                address,
+                refusal: rejection,
+            } => {
+                self.on_connection_rejected(&address, rejection, effects);
             }
             Event::Admin { id, request } => self.admin(now_ms, id, request, effects),
             Event::MoveReady {
@@ -551,10 +554,10 @@ impl Cluster {
         self.end(Effect::Left, effects);
     }
 
-    /// Stops participating, emits `why` and fails all pending operator requests.
-    fn end(&mut self, why: Effect, effects: &mut Vec<Effect>) {
+    /// Stops participating, emits `cause` and fails all pending operator requests.
+    fn end(&mut self, cause: Effect, effects: &mut Vec<Effect>) {
         self.membership = Membership::Gone;
-        effects.push(why);
+        effects.push(cause);
         for id in std::mem::take(&mut self.admin_calls).into_keys() {
             self.reject_as_non_member(id, effects);
         }

@@ -86,7 +86,7 @@ pub(crate) fn write(
 
 fn header(ring: &Ring, before: Option<&Ring>) -> Header {
     let nobody = BTreeMap::new();
-    let known = before.map_or(&nobody, |before| &before.members);
+    let members_before = before.map_or(&nobody, |before| &before.members);
     let is_gone = |node: &&NodeName| !ring.members.contains_key(*node);
     let mut header = Header {
         rest: Ring {
@@ -111,22 +111,22 @@ fn header(ring: &Ring, before: Option<&Ring>) -> Header {
             shrinks_to: ring.shrinks_to,
             format_2: ring.format_2,
         },
-        gone: known.keys().filter(is_gone).cloned().collect(),
+        gone: members_before.keys().filter(is_gone).cloned().collect(),
         members: BTreeMap::new(),
         statuses: Vec::new(),
     };
-    for (place, (name, member)) in (0..).zip(&ring.members) {
+    for (index, (name, member)) in (0..).zip(&ring.members) {
         let status = member.status;
-        match known.get(name) {
-            Some(known) if known == member => {}
-            Some(known)
+        match members_before.get(name) {
+            Some(previous) if previous == member => {}
+            Some(previous)
                 if *member
                     == (Member {
                         status,
-                        ..known.clone()
+                        ..previous.clone()
                     }) =>
             {
-                header.statuses.push((place, status));
+                header.statuses.push((index, status));
             }
             _ => drop(header.members.insert(name.clone(), member.clone())),
         }
@@ -148,17 +148,17 @@ fn write_partitions(ring: &Ring, before: Option<&Ring>, bytes: &mut Vec<u8>) -> 
         };
         let next = ring.next.get(&partition);
         let next_before = before.and_then(|before| before.next.get(&partition));
-        let listed = ring.moves.get(&partition);
-        let listed_before = before.and_then(|before| before.moves.get(&partition));
+        let handoff = ring.moves.get(&partition);
+        let handoff_before = before.and_then(|before| before.moves.get(&partition));
         let completed = ring.completed.get(&partition);
         let completed_before = before.and_then(|before| before.completed.get(&partition));
         let mut flags = 0;
-        let mut set_flag = |is_set: bool, what: u8| flags |= if is_set { what } else { 0 };
+        let mut set_flag = |is_set: bool, flag: u8| flags |= if is_set { flag } else { 0 };
         set_flag(row_before != Some(row), ROW);
         set_flag(next != next_before, NEXT);
         set_flag(next != next_before && next.is_some(), HAS_NEXT);
-        set_flag(listed != listed_before, MOVE);
-        set_flag(listed != listed_before && listed.is_some(), HAS_MOVE);
+        set_flag(handoff != handoff_before, MOVE);
+        set_flag(handoff != handoff_before && handoff.is_some(), HAS_MOVE);
         set_flag(completed != completed_before, COMPLETED);
         set_flag(
             completed != completed_before && completed.is_some(),
@@ -176,14 +176,14 @@ fn write_partitions(ring: &Ring, before: Option<&Ring>, bytes: &mut Vec<u8>) -> 
         if let Some(next) = next.filter(|_| flags & HAS_NEXT != 0) {
             put_row(bytes, &names, ring.replicas, next)?;
         }
-        if let Some(listed) = listed.filter(|_| flags & HAS_MOVE != 0) {
-            if row.get(usize::from(listed.place)) != Some(&listed.from) {
+        if let Some(handoff) = handoff.filter(|_| flags & HAS_MOVE != 0) {
+            if row.get(usize::from(handoff.place)) != Some(&handoff.from) {
                 return None;
             }
-            bytes.push(listed.place);
-            put_varint(bytes, number_of(&names, &listed.to)?);
-            put_varint(bytes, epoch(ring).wrapping_sub(listed.attempt));
-            put_varint(bytes, listed.attempt.wrapping_sub(listed.since));
+            bytes.push(handoff.place);
+            put_varint(bytes, number_of(&names, &handoff.to)?);
+            put_varint(bytes, epoch(ring).wrapping_sub(handoff.attempt));
+            put_varint(bytes, handoff.attempt.wrapping_sub(handoff.since));
         }
         if let Some(attempt) = completed.filter(|_| flags & HAS_COMPLETED != 0) {
             put_varint(bytes, epoch(ring).wrapping_sub(*attempt));
@@ -198,8 +198,8 @@ fn epoch(ring: &Ring) -> u32 {
 }
 
 fn number_of(names: &[&NodeName], node: &NodeName) -> Option<u32> {
-    let place = names.binary_search(&node).ok()?;
-    u32::try_from(place).ok()
+    let index = names.binary_search(&node).ok()?;
+    u32::try_from(index).ok()
 }
 
 fn put_row(bytes: &mut Vec<u8>, names: &[&NodeName], replicas: u8, row: &ReplicaSet) -> Option<()> {
@@ -249,8 +249,8 @@ pub(crate) fn read(bytes: &[u8], before: Option<&Ring>) -> Result<(Ring, RingDig
     ring.members.extend(header.members);
     if !header.statuses.is_empty() {
         let mut members: Vec<&mut Member> = ring.members.values_mut().collect();
-        for (place, status) in header.statuses {
-            members.get_mut(place as usize).ok_or_else(cut)?.status = status;
+        for (index, status) in header.statuses {
+            members.get_mut(index as usize).ok_or_else(cut)?.status = status;
         }
     }
     let names: Vec<NodeName> = ring.members.keys().cloned().collect();
@@ -297,17 +297,17 @@ impl Reader<'_> {
                 ring.next.remove(&partition);
             }
             if flags & HAS_MOVE != 0 {
-                let place = self.byte()?;
+                let position = self.byte()?;
                 let to = self.name()?;
                 let attempt = epoch(ring).wrapping_sub(self.number()?);
-                let listed = Move {
-                    place,
-                    from: ring.rows[at].get(usize::from(place))?.clone(),
+                let handoff = Move {
+                    place: position,
+                    from: ring.rows[at].get(usize::from(position))?.clone(),
                     to,
                     attempt,
                     since: attempt.wrapping_sub(self.number()?),
                 };
-                ring.moves.insert(partition, listed);
+                ring.moves.insert(partition, handoff);
             } else if flags & MOVE != 0 {
                 ring.moves.remove(&partition);
             }

@@ -53,7 +53,7 @@ pub trait RingIo {
     /// Logs a warning.
     fn warn(&self, text: String);
     /// Reports that saving the ring failed. Called after every failed attempt.
-    fn not_saved(&self, why: &str);
+    fn not_saved(&self, reason: &str);
     /// Reports that saving the ring succeeded after earlier failures.
     fn saved_again(&self);
 }
@@ -68,10 +68,10 @@ pub struct RingDriver {
 
 /// A failed save and the work that is waiting for it.
 struct Stall {
-    why: String,
+    reason: String,
     tried_ms: u64,
     /// The effects not yet performed, starting with the save.
-    held: VecDeque<Effect>,
+    effects: VecDeque<Effect>,
     buffered: Buffered,
 }
 
@@ -88,7 +88,7 @@ struct Buffered {
 impl Buffered {
     /// Keeps the latest event of each kind. Messages, ticks and drain reports are dropped, because
     /// they are repeated anyway.
-    fn note(&mut self, event: Event) {
+    fn record(&mut self, event: Event) {
         match &event {
             Event::Up(node) | Event::Down(node) => {
                 self.suspicions.insert(node.clone(), event);
@@ -117,12 +117,12 @@ impl Buffered {
     }
 
     fn into_events(self) -> impl Iterator<Item = Event> {
-        let known = self
+        let latest = self
             .suspicions
             .into_values()
             .chain(self.facts.into_values())
             .chain(self.addresses.into_values());
-        known.chain(self.moves.into_values()).chain(self.others)
+        latest.chain(self.moves.into_values()).chain(self.others)
     }
 }
 
@@ -138,11 +138,11 @@ impl RingDriver {
     }
 
     /// Delivers one event and performs its effects.
-    pub fn step(&mut self, now_ms: u64, event: Event, world: &dyn RingIo) {
-        if self.stall.is_some() && !self.retry_save(now_ms, world) {
-            return self.buffer(event, world);
+    pub fn step(&mut self, now_ms: u64, event: Event, io: &dyn RingIo) {
+        if self.stall.is_some() && !self.retry_save(now_ms, io) {
+            return self.buffer(event, io);
         }
-        self.deliver(now_ms, event, world);
+        self.deliver(now_ms, event, io);
     }
 
     /// Returns whether the driver is stalled on a failed save.
@@ -155,22 +155,22 @@ impl RingDriver {
         &self.machine
     }
 
-    fn deliver(&mut self, now_ms: u64, event: Event, world: &dyn RingIo) {
+    fn deliver(&mut self, now_ms: u64, event: Event, io: &dyn RingIo) {
         let mut effects = std::mem::take(&mut self.effects);
         self.machine.step(now_ms, event, &mut effects);
         let mut left = effects.drain(..);
         while let Some(effect) = left.next() {
-            if let Err(why) = save(&mut *self.store, &effect) {
-                world.not_saved(&why);
+            if let Err(reason) = save(&mut *self.store, &effect) {
+                io.not_saved(&reason);
                 self.stall = Some(Stall {
-                    why,
+                    reason,
                     tried_ms: now_ms,
-                    held: std::iter::once(effect).chain(left).collect(),
+                    effects: std::iter::once(effect).chain(left).collect(),
                     buffered: Buffered::default(),
                 });
                 return;
             }
-            perform(effect, world);
+            perform(effect, io);
         }
         drop(left);
         self.effects = effects;
@@ -178,43 +178,43 @@ impl RingDriver {
 
     /// Retries the failed save if that is due, and on success performs the waiting effects and
     /// delivers the buffered events. Returns whether the stall has ended.
-    fn retry_save(&mut self, now_ms: u64, world: &dyn RingIo) -> bool {
+    fn retry_save(&mut self, now_ms: u64, io: &dyn RingIo) -> bool {
         let Some(stall) = &mut self.stall else {
             return true;
         };
         if now_ms < stall.tried_ms + RETRY_MS {
             return false;
         }
-        while let Some(effect) = stall.held.pop_front() {
-            if let Err(why) = save(&mut *self.store, &effect) {
-                world.not_saved(&why);
-                stall.held.push_front(effect);
-                (stall.why, stall.tried_ms) = (why, now_ms);
+        while let Some(effect) = stall.effects.pop_front() {
+            if let Err(reason) = save(&mut *self.store, &effect) {
+                io.not_saved(&reason);
+                stall.effects.push_front(effect);
+                (stall.reason, stall.tried_ms) = (reason, now_ms);
                 return false;
             }
-            perform(effect, world);
+            perform(effect, io);
         }
-        world.saved_again();
+        io.saved_again();
         let buffered = self.stall.take().map(|stall| stall.buffered);
         for event in buffered.into_iter().flat_map(Buffered::into_events) {
             match &mut self.stall {
-                None => self.deliver(now_ms, event, world),
-                Some(stall) => stall.buffered.note(event),
+                None => self.deliver(now_ms, event, io),
+                Some(stall) => stall.buffered.record(event),
             }
         }
         self.stall.is_none()
     }
 
-    fn buffer(&mut self, event: Event, world: &dyn RingIo) {
+    fn buffer(&mut self, event: Event, io: &dyn RingIo) {
         let Some(stall) = &mut self.stall else {
             return;
         };
         match event {
             Event::Admin { id, .. } => {
-                let why = stall.why.clone();
-                world.answer(id, Err(AdminError::RingNotSaved { why }));
+                let reason = stall.reason.clone();
+                io.answer(id, Err(AdminError::RingNotSaved { why: reason }));
             }
-            event => stall.buffered.note(event),
+            event => stall.buffered.record(event),
         }
     }
 }
@@ -227,16 +227,16 @@ fn save(store: &mut dyn RingStore, effect: &Effect) -> Result<(), String> {
     }
 }
 
-fn perform(effect: Effect, world: &dyn RingIo) {
+fn perform(effect: Effect, io: &dyn RingIo) {
     match effect {
         Effect::Persist(_) => {}
-        Effect::Send { to, message } => world.send(to, message),
-        Effect::Adopt(ring) => world.adopt(ring),
-        Effect::Answer { id, result } => world.answer(id, result),
-        Effect::Publish(facts) => world.publish(facts),
-        Effect::Left => world.left(),
-        Effect::Superseded { may_return } => world.superseded(may_return),
-        Effect::Warn(text) => world.warn(text),
+        Effect::Send { to, message } => io.send(to, message),
+        Effect::Adopt(ring) => io.adopt(ring),
+        Effect::Answer { id, result } => io.answer(id, result),
+        Effect::Publish(facts) => io.publish(facts),
+        Effect::Left => io.left(),
+        Effect::Superseded { may_return } => io.superseded(may_return),
+        Effect::Warn(text) => io.warn(text),
     }
 }
 

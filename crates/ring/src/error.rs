@@ -168,6 +168,11 @@ pub enum AdminError {
     },
 }
 
+/// Returns the error for an invalid or inapplicable keyspace property.
+pub(crate) fn bad_property(reason: impl Into<String>) -> AdminError {
+    AdminError::BadProperty { why: reason.into() }
+}
+
 impl AdminError {
     /// Returns the stable, machine-readable error code.
     pub fn word(&self) -> &'static str {
@@ -296,7 +301,7 @@ impl AdminError {
             AdminError::BadName { name } => format!(
                 "a keyspace name must consist of 1 to 64 letters, digits and `-_.@`, not {name:?}"
             ),
-            AdminError::BadProperty { why } => format!("{why}; see `rkv keyspace create --help`"),
+            AdminError::BadProperty { why: reason } => format!("{reason}; see `rkv keyspace create --help`"),
             AdminError::BuiltIn { name } => format!(
                 "{name} is built in and cannot be removed with `rkv keyspace drop`: use \
                  FLUSHDB to empty it"
@@ -341,8 +346,8 @@ impl AdminError {
                  recover`"
                     .into()
             }
-            AdminError::RingNotSaved { why } => format!(
-                "this node cannot save the ring ({why}), so it cannot take part in changes: \
+            AdminError::RingNotSaved { why: reason } => format!(
+                "this node cannot save the ring ({reason}), so it cannot take part in changes: \
                  free space on the disk of its `node.data_dir` or repair the disk; until then, \
                  use another node"
             ),

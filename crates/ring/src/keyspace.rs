@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::AdminError;
+use crate::error::{AdminError, bad_property};
 use crate::member::NodeName;
 use crate::ring::{
     WITH_COUNTERS, WITH_EVICTION, WITH_RAFT_CONTROL, WITH_REGISTERED_KEYSPACES,
@@ -120,11 +120,9 @@ impl Keyspace {
         if self.rule != Rule::Siblings || !(collections || counters) {
             return Ok(());
         }
-        let why = "a keyspace with rule=siblings stores only plain values: hashes, sets, sorted sets and \
+        let reason = "a keyspace with rule=siblings stores only plain values: hashes, sets, sorted sets and \
          counters require rule=lww";
-        Err(AdminError::BadProperty {
-            why: why.to_owned(),
-        })
+        Err(bad_property(reason))
     }
 }
 
@@ -292,18 +290,18 @@ impl Keyspaces {
 
     /// Returns the ring version that a node must support to read this table.
     pub(crate) fn version(&self) -> u16 {
-        let is_new = |listed: &Keyspace| {
-            let has_shards = !listed.policy.is_default() || !is_one(&listed.shards);
-            listed.rule == Rule::Machine || has_shards || listed.properties.collections
+        let is_new = |keyspace: &Keyspace| {
+            let has_shards = !keyspace.policy.is_default() || !is_one(&keyspace.shards);
+            keyspace.rule == Rule::Machine || has_shards || keyspace.properties.collections
         };
         let has_texts =
-            |listed: &Keyspace| listed.properties.counters || listed.rule == Rule::Siblings;
-        let is_strict = |listed: &Keyspace| listed.properties.quorum == Quorum::Strict;
+            |keyspace: &Keyspace| keyspace.properties.counters || keyspace.rule == Rule::Siblings;
+        let is_strict = |keyspace: &Keyspace| keyspace.properties.quorum == Quorum::Strict;
         let is_controlled = |it: &Keyspace| !it.members.is_empty() || !it.policy.raft.is_default();
         let is_registered =
-            |listed: &Keyspace| listed.machine.is_some() || listed.policy.is_tuned();
-        let evicts = |listed: &Keyspace| !listed.policy.eviction.is_default();
-        let is_changing = |listed: &Keyspace| listed.replica_change.is_some();
+            |keyspace: &Keyspace| keyspace.machine.is_some() || keyspace.policy.is_tuned();
+        let evicts = |keyspace: &Keyspace| !keyspace.policy.eviction.is_default();
+        let is_changing = |keyspace: &Keyspace| keyspace.replica_change.is_some();
         match self.is_plain() {
             true => 1,
             false if self.has_users() => WITH_SERVER_STATE,
@@ -320,18 +318,18 @@ impl Keyspaces {
 
     fn floor_of_default(&self) -> u64 {
         let default = self.0.get(&DEFAULT_KEYSPACE);
-        default.map_or(0, |listed| listed.floor)
+        default.map_or(0, |keyspace| keyspace.floor)
     }
 
     /// Returns the keyspaces that have not been dropped, in order of number.
     pub fn all(&self) -> impl Iterator<Item = (u32, &Keyspace)> {
-        let listed = self.0.iter().map(|(number, listed)| (*number, listed));
-        listed.filter(|(_, listed)| !listed.dropped)
+        let keyspace = self.0.iter().map(|(number, keyspace)| (*number, keyspace));
+        keyspace.filter(|(_, keyspace)| !keyspace.dropped)
     }
 
     /// Returns the number and entry of the keyspace called `name`, or `None` if there is none.
     pub fn named(&self, name: &str) -> Option<(u32, &Keyspace)> {
-        self.all().find(|(_, listed)| listed.name == name)
+        self.all().find(|(_, keyspace)| keyspace.name == name)
     }
 
     /// Returns whether the table lists the keyspace [`USERS_NAME`].
@@ -342,11 +340,11 @@ impl Keyspaces {
     /// Raises a keyspace's flush watermark to at least `floor`. Returns whether the keyspace
     /// exists.
     pub fn raise(&mut self, keyspace: u32, floor: u64) -> bool {
-        let listed = self.0.get_mut(&keyspace).filter(|listed| !listed.dropped);
-        let Some(listed) = listed else {
+        let entry = self.0.get_mut(&keyspace).filter(|entry| !entry.dropped);
+        let Some(entry) = entry else {
             return false;
         };
-        listed.floor = listed.floor.max(floor);
+        entry.floor = entry.floor.max(floor);
         true
     }
 
@@ -357,20 +355,20 @@ impl Keyspaces {
         match change {
             KeyspaceChange::Create { name, settings } => next.create(name, settings, replicas)?,
             KeyspaceChange::Set { name, settings } => {
-                let (number, listed) = self.listed(name)?;
-                let mut listed = listed.clone();
-                match listed.rule {
+                let (number, keyspace) = self.existing(name)?;
+                let mut keyspace = keyspace.clone();
+                match keyspace.rule {
                     Rule::Lww | Rule::Siblings => {
-                        listed.properties.change(settings, replicas)?;
-                        listed.check_rule()?;
+                        keyspace.properties.change(settings, replicas)?;
+                        keyspace.check_rule()?;
                     }
-                    Rule::Strong => listed.policy.change(settings)?,
+                    Rule::Strong => keyspace.policy.change(settings)?,
                     Rule::Machine => {
-                        listed.policy.change(settings)?;
-                        listed.check_machine_policy()?;
+                        keyspace.policy.change(settings)?;
+                        keyspace.check_machine_policy()?;
                     }
                 }
-                next.0.insert(number, listed);
+                next.0.insert(number, keyspace);
             }
             KeyspaceChange::Begin {
                 name,
@@ -401,16 +399,16 @@ impl Keyspaces {
                 expected,
                 members,
             } => next.choose_members(name, (expected, members))?,
-            KeyspaceChange::Drop { name } => next.remove(self.listed(name)?.0)?,
+            KeyspaceChange::Drop { name } => next.remove(self.existing(name)?.0)?,
             KeyspaceChange::EndStage { name, change } => next.end_stage(name, *change)?,
         }
-        for (_, listed) in next.all() {
-            listed.check_min_majority(replicas)?;
+        for (_, keyspace) in next.all() {
+            keyspace.check_min_majority(replicas)?;
         }
         Ok(next)
     }
 
-    fn listed(&self, name: &str) -> Result<(u32, &Keyspace), AdminError> {
+    fn existing(&self, name: &str) -> Result<(u32, &Keyspace), AdminError> {
         self.named(name).ok_or_else(|| AdminError::NoSuchKeyspace {
             keyspace: u32::MAX,
             name: name.to_owned(),
@@ -463,15 +461,15 @@ impl Keyspaces {
 
     fn add(&mut self, created: Keyspace) {
         let number = self.highest().saturating_add(1);
-        self.0.retain(|_, listed| !listed.dropped);
+        self.0.retain(|_, keyspace| !keyspace.dropped);
         self.0.insert(number, created);
     }
 
     fn remove(&mut self, number: u32) -> Result<(), AdminError> {
-        let listed = &self.0[&number];
-        let is_strong = listed.rule == Rule::Strong && listed.name == STRONG_NAME;
+        let keyspace = &self.0[&number];
+        let is_strong = keyspace.rule == Rule::Strong && keyspace.name == STRONG_NAME;
         if number == DEFAULT_KEYSPACE || is_strong {
-            let name = listed.name.clone();
+            let name = keyspace.name.clone();
             return Err(AdminError::BuiltIn { name });
         }
         let is_highest = number == self.highest();
@@ -489,12 +487,12 @@ impl Keyspaces {
     /// Skips the keyspace and group numbers that lost rings may have assigned.
     pub(crate) fn leave_gap(&mut self) {
         let next = self.highest().saturating_add(RECOVERY_GAP);
-        self.0.retain(|_, listed| !listed.dropped);
+        self.0.retain(|_, keyspace| !keyspace.dropped);
         let split = self
             .0
             .values_mut()
-            .filter(|listed| listed.policy.most() > 1);
-        split.for_each(|listed| listed.shards.last += RECOVERY_GAP);
+            .filter(|keyspace| keyspace.policy.most() > 1);
+        split.for_each(|keyspace| keyspace.shards.last += RECOVERY_GAP);
         let gone = Keyspace {
             dropped: true,
             ..Keyspace::default()

@@ -78,20 +78,22 @@ pub fn evict(ring: &mut Ring, target: &[ReplicaSet], heirs: &BTreeMap<NodeName, 
         }
         let half_made = ring.moves.get(&partition).map(|m| m.to.clone());
         let row = &mut ring.rows[partition.index()];
-        for place in 0..row.len() {
-            if ring.members.contains_key(&row[place]) {
+        for position in 0..row.len() {
+            if ring.members.contains_key(&row[position]) {
                 continue;
             }
-            let heir = heirs.get(&row[place]).filter(|heir| target.contains(heir));
-            let wanted = |node: &&NodeName| lacks(row, target, node) > 0;
+            let heir = heirs
+                .get(&row[position])
+                .filter(|heir| target.contains(heir));
+            let is_lacking = |node: &&NodeName| lacks(row, target, node) > 0;
             let free = |node: &&NodeName| !row.contains(node) && half_made.as_ref() != Some(node);
             let next = heir
-                .filter(wanted)
-                .or_else(|| target.iter().filter(wanted).find(free))
-                .or_else(|| target.iter().find(wanted))
+                .filter(is_lacking)
+                .or_else(|| target.iter().filter(is_lacking).find(free))
+                .or_else(|| target.iter().find(is_lacking))
                 .or(target.first());
             if let Some(next) = next {
-                row[place] = next.clone();
+                row[position] = next.clone();
             }
         }
     }
@@ -129,10 +131,10 @@ fn start_in(ring: &mut Ring, partition: Partition) {
         return;
     };
     match next_step(ring, ring.row(partition), target) {
-        Some((place, to)) => {
+        Some((position, to)) => {
             let in_progress = Move {
-                place: place as u8,
-                from: ring.row(partition)[place].clone(),
+                place: position as u8,
+                from: ring.row(partition)[position].clone(),
                 to,
                 attempt: fresh_attempt(ring),
                 since: fresh_attempt(ring),
@@ -154,27 +156,27 @@ pub fn complete(ring: &mut Ring, partition: Partition) -> bool {
     };
     ring.completed.insert(partition, done.attempt);
     let row = &mut ring.rows[partition.index()];
-    let place = usize::from(done.place);
+    let position = usize::from(done.place);
     assert_eq!(
-        row[place], done.from,
+        row[position], done.from,
         "a handoff's source must own the position"
     );
     match ring.next.get(&partition) {
-        Some(target) => hand_over(row, target, place, &done.to),
-        None => row[place] = done.to,
+        Some(target) => hand_over(row, target, position, &done.to),
+        None => row[position] = done.to,
     }
     start_in(ring, partition);
     true
 }
 
-/// Gives position `place` to `to`, along with as many of the previous owner's other positions as
+/// Gives `position` to `to`, along with as many of the previous owner's other positions as
 /// `target` requires.
-fn hand_over(row: &mut ReplicaSet, target: &ReplicaSet, place: usize, to: &NodeName) {
-    let from = row[place].clone();
-    let most = lacks(row, target, to).min(lacks(target, row, &from));
-    row[place] = to.clone();
+fn hand_over(row: &mut ReplicaSet, target: &ReplicaSet, position: usize, to: &NodeName) {
+    let from = row[position].clone();
+    let limit = lacks(row, target, to).min(lacks(target, row, &from));
+    row[position] = to.clone();
     let others = row.iter_mut().rev().filter(|node| **node == from);
-    for node in others.take(most.saturating_sub(1)) {
+    for node in others.take(limit.saturating_sub(1)) {
         *node = to.clone();
     }
 }
@@ -197,9 +199,9 @@ pub fn transfers(ring: &Ring) -> Vec<Transfer> {
         let mut row = ring.row(partition).clone();
         let in_progress = ring.moves.get(&partition);
         let mut step = in_progress.map(|m| (usize::from(m.place), m.to.clone()));
-        while let Some((place, to)) = step.or_else(|| next_step(ring, &row, target)) {
-            let from = row[place].clone();
-            hand_over(&mut row, target, place, &to);
+        while let Some((position, to)) = step.or_else(|| next_step(ring, &row, target)) {
+            let from = row[position].clone();
+            hand_over(&mut row, target, position, &to);
             transfers.push(Transfer {
                 partition,
                 from,
@@ -235,14 +237,14 @@ fn next_step(ring: &Ring, row: &ReplicaSet, target: &ReplicaSet) -> Option<(usiz
             .get(node)
             .is_some_and(|m| m.status == Status::Leaving)
     };
-    let place = (0..row.len())
-        .filter(|&place| lacks(target, row, &row[place]) > 0)
-        .min_by_key(|&place| {
-            let node = &row[place];
-            (target.contains(node), !leaving(node), Reverse(place))
+    let position = (0..row.len())
+        .filter(|&position| lacks(target, row, &row[position]) > 0)
+        .min_by_key(|&position| {
+            let node = &row[position];
+            (target.contains(node), !leaving(node), Reverse(position))
         })
         .expect("rows have equal length, so a missing position implies a surplus one");
-    Some((place, to.clone()))
+    Some((position, to.clone()))
 }
 
 /// Returns the next node to receive a position, preferring nodes without a replica.

@@ -106,10 +106,10 @@ impl Ownership<'_> {
     fn of(rows: &[ReplicaSet]) -> Ownership<'_> {
         let mut by_node: BTreeMap<&NodeName, (usize, usize)> = BTreeMap::new();
         for row in rows {
-            for (place, node) in row.iter().enumerate() {
+            for (position, node) in row.iter().enumerate() {
                 let (firsts, copies) = by_node.entry(node).or_default();
-                *firsts += usize::from(place == 0);
-                *copies += usize::from(!row[..place].contains(node));
+                *firsts += usize::from(position == 0);
+                *copies += usize::from(!row[..position].contains(node));
             }
         }
         let rows = rows.len();
@@ -132,19 +132,19 @@ pub fn plan(ring: &Ring) -> Option<Plan> {
         return None;
     }
     let outcome = Outcome::of(ring);
-    let goal = moves::goal(&outcome.draft);
+    let goal = moves::goal(&outcome.proposed);
     let now = &outcome.now;
     let preview = Preview {
         now,
-        draft: &outcome.draft,
+        proposed: &outcome.proposed,
         goal: &goal,
         forced: &outcome.forced,
     };
     let is_pending = goal != now.rows;
     Some(Plan {
-        members: compare(now, &outcome.draft, is_pending.then_some(&goal)),
+        members: compare(now, &outcome.proposed, is_pending.then_some(&goal)),
         warnings: preview.warnings(),
-        transfers: moves::transfers(&outcome.draft),
+        transfers: moves::transfers(&outcome.proposed),
         id: outcome.id,
         changes: ring.staged.clone(),
         refills: outcome.forced.refills,
@@ -168,9 +168,9 @@ pub fn commit(ring: &Ring, plan_id: Option<&str>, wall_ms: u64) -> Result<Ring, 
             staged: ring.staged.iter().map(Change::to_string).collect(),
         }),
         _ => {
-            let mut draft = outcome.draft;
-            remember_removed(ring, &mut draft, wall_ms);
-            Ok(draft)
+            let mut proposed = outcome.proposed;
+            remember_removed(ring, &mut proposed, wall_ms);
+            Ok(proposed)
         }
     }
 }
@@ -190,26 +190,26 @@ pub fn without(
         return Err(AdminError::NothingPlanned);
     }
     let outcome = Outcome::of(&staged);
-    let goal = moves::goal(&outcome.draft);
+    let goal = moves::goal(&outcome.proposed);
     let preview = Preview {
         now: &outcome.now,
-        draft: &outcome.draft,
+        proposed: &outcome.proposed,
         goal: &goal,
         forced: &outcome.forced,
     };
     let losses = preview.losses();
-    let mut draft = outcome.draft;
-    remember_removed(&staged, &mut draft, wall_ms);
-    Ok((draft, losses))
+    let mut proposed = outcome.proposed;
+    remember_removed(&staged, &mut proposed, wall_ms);
+    Ok((proposed, losses))
 }
 
 /// Records the incarnations that the staged changes remove without handoff.
-fn remember_removed(ring: &Ring, draft: &mut Ring, at_ms: u64) {
+fn remember_removed(ring: &Ring, proposed: &mut Ring, at_ms: u64) {
     for node in ring.staged.iter().filter_map(Change::lost) {
         if let Some(member) = ring.members.get(node) {
             let (node, incarnation) = (node.clone(), member.incarnation);
             remember(
-                draft,
+                proposed,
                 Removed {
                     node,
                     incarnation,
@@ -221,10 +221,10 @@ fn remember_removed(ring: &Ring, draft: &mut Ring, at_ms: u64) {
 }
 
 /// Records an incarnation that is removed without handoff.
-pub(crate) fn remember(draft: &mut Ring, removed: Removed) {
-    draft.removed.push(removed);
-    let excess = draft.removed.len().saturating_sub(MAX_REMOVED);
-    draft.removed.drain(..excess);
+pub(crate) fn remember(proposed: &mut Ring, removed: Removed) {
+    proposed.removed.push(removed);
+    let excess = proposed.removed.len().saturating_sub(MAX_REMOVED);
+    proposed.removed.drain(..excess);
 }
 
 /// Removes `node` if it is in no current or target replica set. Returns whether that was the case.
@@ -253,12 +253,12 @@ impl Forced {
         self.alone.get(node).copied().unwrap_or(0)
     }
 
-    /// Computes the forced changes between `ring` and `draft`, the result of committing it.
-    fn of(ring: &Ring, draft: &Ring) -> Forced {
+    /// Computes the forced changes between `ring` and `proposed`, the result of committing it.
+    fn of(ring: &Ring, proposed: &Ring) -> Forced {
         let lost: BTreeSet<&NodeName> = ring.staged.iter().filter_map(Change::lost).collect();
         let mut forced = Forced::default();
         for partition in ring.partitions.partitions() {
-            let (before, after) = (ring.row(partition), draft.row(partition));
+            let (before, after) = (ring.row(partition), proposed.row(partition));
             let is_lost = before.iter().all(|node| lost.contains(node));
             let mut told = BTreeSet::new();
             for (from, to) in before.iter().zip(after) {
@@ -285,7 +285,7 @@ impl Forced {
 struct Outcome {
     /// The ring before the commit, resized to the draft's partition count.
     now: Ring,
-    draft: Ring,
+    proposed: Ring,
     forced: Forced,
     id: String,
 }
@@ -294,29 +294,29 @@ impl Outcome {
     fn of(ring: &Ring) -> Outcome {
         let now = resize::resized(ring);
         let ring = &now;
-        let mut draft = with_changes_made(ring);
+        let mut proposed = with_changes_made(ring);
         let replacements = replacements(&ring.staged);
-        let target = target(&draft, &replacements);
+        let target = target(&proposed, &replacements);
         let id = id(&ring.staged, &target);
-        moves::evict(&mut draft, &target, &replacements);
-        let forced = Forced::of(ring, &draft);
-        moves::set_target(&mut draft, target);
-        moves::start(&mut draft);
+        moves::evict(&mut proposed, &target, &replacements);
+        let forced = Forced::of(ring, &proposed);
+        moves::set_target(&mut proposed, target);
+        moves::start(&mut proposed);
         for change in &ring.staged {
             if let Change::Rejoin { node, .. } = change {
-                moves::begin_anew(&mut draft, node);
+                moves::begin_anew(&mut proposed, node);
             }
         }
-        if !draft
+        if !proposed
             .members
-            .get(&draft.claimant)
+            .get(&proposed.claimant)
             .is_some_and(|m| m.status.claims())
-            && let Some((first, _)) = draft.members.iter().find(|(_, m)| m.status.claims())
+            && let Some((first, _)) = proposed.members.iter().find(|(_, m)| m.status.claims())
         {
-            draft.claimant = first.clone();
+            proposed.claimant = first.clone();
         }
         Outcome {
-            draft,
+            proposed,
             forced,
             id,
             now,
@@ -335,12 +335,12 @@ fn replacements(staged: &[Change]) -> Replacements {
 /// Returns `ring` with the staged changes applied to its member list only. Its replica sets may
 /// refer to removed nodes.
 fn with_changes_made(ring: &Ring) -> Ring {
-    let mut draft = ring.clone();
-    for change in std::mem::take(&mut draft.staged) {
+    let mut proposed = ring.clone();
+    for change in std::mem::take(&mut proposed.staged) {
         let Some(node) = change.node().cloned() else {
             continue;
         };
-        let Some(member) = draft.members.get_mut(&node) else {
+        let Some(member) = proposed.members.get_mut(&node) else {
             continue;
         };
         let next = match change {
@@ -359,7 +359,7 @@ fn with_changes_made(ring: &Ring) -> Ring {
                 None
             }
             Change::Remove { .. } | Change::ForceReplace { .. } => {
-                draft.members.remove(&node);
+                proposed.members.remove(&node);
                 continue;
             }
             Change::Resize { .. } => continue,
@@ -368,7 +368,7 @@ fn with_changes_made(ring: &Ring) -> Ring {
             member.status = next;
         }
     }
-    draft
+    proposed
 }
 
 /// Returns the target replica sets for the members of `ring`.

@@ -24,16 +24,16 @@ use crate::slot::{Partition, PartitionCount};
 /// one is only recorded in `shrinks_to`.
 pub(crate) fn resized(ring: &Ring) -> Ring {
     let mut ring = ring.clone();
-    let wanted = ring.staged.iter().find_map(|change| match change {
+    let requested = ring.staged.iter().find_map(|change| match change {
         Change::Resize { partitions } => Some(*partitions),
         _ => None,
     });
-    let Some(wanted) = wanted else {
+    let Some(requested) = requested else {
         return ring;
     };
-    let is_fewer = wanted.get() < ring.partitions.get();
-    ring.shrinks_to = is_fewer.then_some(wanted);
-    split(&mut ring, wanted);
+    let is_fewer = requested.get() < ring.partitions.get();
+    ring.shrinks_to = is_fewer.then_some(requested);
+    split(&mut ring, requested);
     ring
 }
 
@@ -109,7 +109,7 @@ fn best_holders(parts: &[ReplicaSet], replicas: usize) -> ReplicaSet {
     let mut shares: BTreeMap<&NodeName, (usize, usize)> = BTreeMap::new();
     let mut order: Vec<&NodeName> = Vec::new();
     for row in parts {
-        let (wanted, _) = row.split_at(replicas.min(row.len()));
+        let (owners, _) = row.split_at(replicas.min(row.len()));
         for node in row {
             if !order.contains(&node) {
                 order.push(node);
@@ -117,7 +117,7 @@ fn best_holders(parts: &[ReplicaSet], replicas: usize) -> ReplicaSet {
         }
         for node in &order {
             let share = shares.entry(node).or_default();
-            share.0 += usize::from(wanted.contains(node));
+            share.0 += usize::from(owners.contains(node));
             share.1 += usize::from(row.contains(node));
         }
     }

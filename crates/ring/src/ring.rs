@@ -142,9 +142,9 @@ const SIBLING_BITS: u32 = 32;
 /// bits are the next generation, and the low bits differ between concurrent recoveries.
 pub fn lineage_after(ring: &Ring, incarnation: Incarnation, wall_ms: u64) -> u64 {
     let generation = (ring.lineage >> SIBLING_BITS) + 1;
-    let mut of = incarnation.0.to_le_bytes().to_vec();
-    of.extend(wall_ms.to_le_bytes());
-    let sibling = xxhash_rust::xxh3::xxh3_64(&of) >> SIBLING_BITS;
+    let mut seed = incarnation.0.to_le_bytes().to_vec();
+    seed.extend(wall_ms.to_le_bytes());
+    let sibling = xxhash_rust::xxh3::xxh3_64(&seed) >> SIBLING_BITS;
     generation << SIBLING_BITS | sibling
 }
 
@@ -348,16 +348,16 @@ impl Ring {
 
     /// Checks the structural invariants that every ring must satisfy.
     pub(crate) fn check(&self) -> Result<(), RingError> {
-        let known = |node: &NodeName| self.members.contains_key(node);
+        let is_member = |node: &NodeName| self.members.contains_key(node);
         let n = usize::from(self.replicas);
         let q = self.partitions.get();
-        if n == 0 || self.rows.len() != usize::from(q) || !known(&self.claimant) {
+        if n == 0 || self.rows.len() != usize::from(q) || !is_member(&self.claimant) {
             return Err(RingError::Inconsistent("its table has the wrong shape"));
         }
         let rows = self.rows.iter().chain(self.next.values());
         if !rows
             .into_iter()
-            .all(|row| row.len() == n && row.iter().all(known))
+            .all(|row| row.len() == n && row.iter().all(is_member))
         {
             return Err(RingError::Inconsistent(
                 "a replica set has the wrong length or contains a non-member",

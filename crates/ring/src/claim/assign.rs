@@ -239,11 +239,11 @@ impl<'a> Flow<'a> {
             for (step, next_row) in chain.iter().zip(&mut next_row) {
                 let step = match *step {
                     Step::Copy(swap) => {
-                        let found = (*next_row..self.rows.len()).find(|&row| {
+                        let candidate = (*next_row..self.rows.len()).find(|&row| {
                             self.may_swap(row, swap.from, swap.to)
                                 && self.price(Swap { row, ..swap }) == self.price(swap)
                         });
-                        let Some(row) = found else { return };
+                        let Some(row) = candidate else { return };
                         *next_row = row + 1;
                         Step::Copy(Swap { row, ..swap })
                     }
@@ -321,13 +321,13 @@ impl<'a> Flow<'a> {
         for node in (0..self.load.len()).filter(|&n| self.is_over(n)) {
             search.begin_at(node);
         }
-        let found = search.run();
-        if let Found::Chain { cost, .. } = found
+        let result = search.run();
+        if let Found::Chain { cost, .. } = result
             && !banned.contains(&true)
         {
             self.cheapest = self.cheapest.max(cost);
         }
-        match found {
+        match result {
             Found::Chain { steps, .. } | Found::Cycle(steps) => Some(steps),
             Found::Nothing => None,
         }

@@ -139,7 +139,7 @@ impl<'a, 'b> Search<'a, 'b> {
 
     fn leave_node(&mut self, from: Node) {
         let flow = self.flow;
-        let zone = self.nodes + flow.problem.zones.of(from);
+        let zone = self.nodes + flow.problem.zones.zone_of(from);
         if flow.quota[from] < flow.problem.quotas.max[from] {
             self.reach(Step::Up { node: from, zone }, self.cost_to[from]);
         }
@@ -162,7 +162,7 @@ impl<'a, 'b> Search<'a, 'b> {
     fn leave_zone(&mut self, zone: usize) {
         let flow = self.flow;
         for node in 0..self.nodes {
-            let same = self.nodes + flow.problem.zones.of(node) == zone;
+            let same = self.nodes + flow.problem.zones.zone_of(node) == zone;
             if same && flow.quota[node] > flow.problem.quotas.min[node] {
                 self.reach(Step::Down { zone, node }, self.cost_to[zone]);
             }

@@ -28,26 +28,26 @@ impl Quotas {
         distinct: usize,
     ) -> Quotas {
         let partitions = had.len();
-        let mut held = vec![0; nodes.len()];
+        let mut current_counts = vec![0; nodes.len()];
         for &node in had.iter().flat_map(|row| row.iter().take(distinct)) {
-            held[node] += 1;
+            current_counts[node] += 1;
         }
         let fixed: usize = (0..nodes.len())
             .filter(|&n| nodes[n].fixed)
-            .map(|n| held[n])
+            .map(|n| current_counts[n])
             .sum();
         let free = (partitions * distinct).saturating_sub(fixed);
         let shares = shares(nodes, partitions, free);
 
         let rounded = |round: fn(f64) -> f64| -> Vec<usize> {
-            let of = |n: Node| {
+            let capacity = |n: Node| {
                 if nodes[n].fixed {
-                    held[n]
+                    current_counts[n]
                 } else {
                     round(shares[n]) as usize
                 }
             };
-            (0..nodes.len()).map(of).collect()
+            (0..nodes.len()).map(capacity).collect()
         };
         let (min, max) = (rounded(f64::floor), rounded(f64::ceil));
         let mut quotas = min.clone();
@@ -57,7 +57,7 @@ impl Quotas {
         }
         let mut candidates: Vec<Node> = (0..nodes.len()).filter(|&n| max[n] > min[n]).collect();
         candidates.sort_by(|&a, &b| {
-            let keeps = |n: Node| held[n] > quotas[n];
+            let keeps = |n: Node| current_counts[n] > quotas[n];
             let fraction = |n: Node| shares[n].fract();
             keeps(b)
                 .cmp(&keeps(a))
@@ -122,9 +122,9 @@ fn weight(node: &Claimable) -> f64 {
 
 /// Rounds `share` to an integer if it differs from one only by floating-point error.
 fn near_whole(share: f64) -> f64 {
-    let whole = share.round();
-    if (share - whole).abs() < 1e-6 {
-        whole
+    let rounded = share.round();
+    if (share - rounded).abs() < 1e-6 {
+        rounded
     } else {
         share
     }
@@ -147,7 +147,7 @@ pub(super) fn number_zones(nodes: &[&Claimable]) -> Vec<usize> {
 /// least Q appears in every row. No assignment with these quotas has more distinct zones. If no
 /// zones are configured, there is a single zone and the bounds have no effect.
 pub(super) struct Zones {
-    of: Vec<usize>,
+    zone_of: Vec<usize>,
     min: Vec<usize>,
     max: Vec<usize>,
     /// Zones that must appear in every row. There are never more than a row has nodes.
@@ -155,14 +155,14 @@ pub(super) struct Zones {
 }
 
 impl Zones {
-    pub(super) fn new(of: Vec<usize>, quotas: &Quotas, partitions: usize) -> Zones {
-        let mut copies = vec![0; of.iter().max().map_or(0, |z| z + 1)];
-        for (node, &zone) in of.iter().enumerate() {
+    pub(super) fn new(zone_of: Vec<usize>, quotas: &Quotas, partitions: usize) -> Zones {
+        let mut copies = vec![0; zone_of.iter().max().map_or(0, |z| z + 1)];
+        for (node, &zone) in zone_of.iter().enumerate() {
             copies[zone] += quotas.initial[node];
         }
         let min: Vec<usize> = copies.iter().map(|c| c / partitions).collect();
         Zones {
-            of,
+            zone_of,
             max: copies.iter().map(|c| c.div_ceil(partitions)).collect(),
             everywhere: (0..min.len()).filter(|&z| min[z] > 0).collect(),
             min,
@@ -174,27 +174,27 @@ impl Zones {
         self.min.len()
     }
 
-    pub(super) fn of(&self, node: Node) -> usize {
-        self.of[node]
+    pub(super) fn zone_of(&self, node: Node) -> usize {
+        self.zone_of[node]
     }
 
     fn count(&self, row: &[Node], zone: usize) -> usize {
-        row.iter().filter(|&&n| self.of[n] == zone).count()
+        row.iter().filter(|&&n| self.zone_of[n] == zone).count()
     }
 
     /// Returns whether `row` exceeds the upper bound for the zone of `node`.
     pub(super) fn too_many(&self, row: &[Node], node: Node) -> bool {
-        self.count(row, self.of[node]) > self.max[self.of[node]]
+        self.count(row, self.zone_of[node]) > self.max[self.zone_of[node]]
     }
 
     /// Returns whether `row` is above the lower bound for the zone of `node`.
     pub(super) fn can_spare(&self, row: &[Node], node: Node) -> bool {
-        self.count(row, self.of[node]) > self.min[self.of[node]]
+        self.count(row, self.zone_of[node]) > self.min[self.zone_of[node]]
     }
 
     /// Returns whether `row` is below the upper bound for the zone of `node`.
     pub(super) fn has_room(&self, row: &[Node], node: Node) -> bool {
-        self.count(row, self.of[node]) < self.max[self.of[node]]
+        self.count(row, self.zone_of[node]) < self.max[self.zone_of[node]]
     }
 
     /// Returns how many nodes `row` needs to meet the lower bounds of all zones.
@@ -205,11 +205,12 @@ impl Zones {
 
     /// Returns whether `row` is below the lower bound for the zone of `node`.
     pub(super) fn misses(&self, row: &[Node], node: Node) -> bool {
-        self.count(row, self.of[node]) < self.min[self.of[node]]
+        self.count(row, self.zone_of[node]) < self.min[self.zone_of[node]]
     }
 
     /// Returns whether the zone bounds allow `to` to replace `from` in `row`.
     pub(super) fn may_swap(&self, row: &[Node], from: Node, to: Node) -> bool {
-        self.of[from] == self.of[to] || (self.can_spare(row, from) && self.has_room(row, to))
+        self.zone_of[from] == self.zone_of[to]
+            || (self.can_spare(row, from) && self.has_room(row, to))
     }
 }

@@ -40,20 +40,20 @@ impl Cluster {
         };
         let heard = self.learner.addresses.get(node);
         let heard = heard.filter(|heard| heard.incarnation == member.incarnation);
-        let known = heard.map_or(&member.addresses, |heard| &heard.addresses);
-        if peer.is_empty() || known.peer == peer {
+        let current = heard.map_or(&member.addresses, |heard| &heard.addresses);
+        if peer.is_empty() || current.peer == peer {
             return;
         }
         let addresses = Addresses {
             peer: peer.to_owned(),
-            ..known.clone()
+            ..current.clone()
         };
         self.note_addresses(node.clone(), member.incarnation, addresses);
     }
 
     fn note_addresses(&mut self, node: NodeName, incarnation: Incarnation, addresses: Addresses) {
-        let listed = self.stored.ring.members.get(&node);
-        if listed.is_some_and(|member| member.addresses != addresses) {
+        let entry = self.stored.ring.members.get(&node);
+        if entry.is_some_and(|member| member.addresses != addresses) {
             self.mark_dirty();
         }
         let heard = Advertised {

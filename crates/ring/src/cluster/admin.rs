@@ -62,8 +62,8 @@ impl Cluster {
             });
             return;
         }
-        if let Some(refusal) = self.is_too_new(&request) {
-            let result = Err(refusal);
+        if let Some(rejection) = self.is_too_new(&request) {
+            let result = Err(rejection);
             return effects.push(Effect::Answer { id, result });
         }
         let call = AdminCall {

@@ -161,7 +161,8 @@ impl Cluster {
     pub(super) fn examine_other_ring(&mut self, other: &Arc<Ring>, effects: &mut Vec<Effect>) {
         let (id, scope) = (other.id(), self.config.conflict_scope);
         let examined = self.outsiders.examined.get(&id.cluster);
-        if scope == ConflictScope::Off || examined.is_some_and(|known| !id.supersedes(known)) {
+        if scope == ConflictScope::Off || examined.is_some_and(|previous| !id.supersedes(previous))
+        {
             return;
         }
         self.outsiders.examined.insert(id.cluster, id);
@@ -172,14 +173,16 @@ impl Cluster {
                 && member.incarnation != self.me.incarnation
                 && (is_any_address || member.addresses.peer == self.me.addresses.peer)
         });
-        let known = self.stored.listed_in.as_ref();
-        if known.is_some_and(|known| known.cluster == id.cluster && !id.supersedes(&known.id())) {
+        let previous = self.stored.listed_in.as_ref();
+        if previous.is_some_and(|previous| {
+            previous.cluster == id.cluster && !id.supersedes(&previous.id())
+        }) {
             return;
         }
         if is_listed && !self.remaining_members(other).is_empty() {
             self.stored.listed_in = Some(other.clone());
             self.persist(effects);
-        } else if known.is_some_and(|known| known.cluster == id.cluster) {
+        } else if previous.is_some_and(|previous| previous.cluster == id.cluster) {
             self.forget_conflict(effects);
         }
     }

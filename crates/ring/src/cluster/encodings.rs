@@ -62,7 +62,7 @@ impl Encodings {
 impl Cluster {
     /// Returns whether this incarnation of `node`, a member or joiner, is known to support deltas.
     pub(super) fn supports_deltas(&self, node: &NodeName, incarnation: Incarnation) -> bool {
-        let known = self.learner.reads.get(node);
-        known.is_some_and(|(known, reads)| *known == incarnation && *reads >= WITH_DELTAS)
+        let readable = self.learner.reads.get(node);
+        readable.is_some_and(|(readable, reads)| *readable == incarnation && *reads >= WITH_DELTAS)
     }
 }

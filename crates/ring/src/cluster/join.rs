@@ -31,13 +31,13 @@ const REVOKED: u64 = 0;
 /// The volatile state of a node that is joining another cluster.
 #[derive(Debug, Default)]
 pub(super) struct Joiner {
-    ask: Option<JoinCall>,
+    call: Option<JoinCall>,
     /// The state of rejoining its own cluster.
     pub(super) back: super::rejoin::RejoinState,
     /// Number of joins requested since boot.
     asks: u64,
     /// The latest chosen ring of the other cluster that this node has seen.
-    known: Option<RingId>,
+    latest_ring: Option<RingId>,
     /// When the other cluster's ring was last pulled, and the number of pulls.
     pulled: Option<(u64, usize)>,
     /// Whether a member with this node's name is up in the other cluster.
@@ -85,19 +85,19 @@ impl Cluster {
         peer: String,
         effects: &mut Vec<Effect>,
     ) {
-        let refusal = if peer == self.me.addresses.peer {
+        let rejection = if peer == self.me.addresses.peer {
             Some(AdminError::SelfJoin)
         } else if self.stored.ring.members.len() > 1 || self.is_bound() {
             Some(AdminError::NotSingleNode)
         } else {
             None
         };
-        if let Some(refusal) = refusal {
-            let result = Err(refusal);
+        if let Some(rejection) = rejection {
+            let result = Err(rejection);
             return effects.push(Effect::Answer { id, result });
         }
         self.finish_join_call(Err(AdminError::NoMajority), effects);
-        let ask = JoinCall {
+        let call = JoinCall {
             id,
             number: self.next_join_number(),
             peer,
@@ -107,8 +107,8 @@ impl Cluster {
             partitions: self.stored.ring.partitions,
             replicas: self.stored.ring.replicas,
         };
-        self.send_join_request(&ask, effects);
-        self.joiner.ask = Some(ask);
+        self.send_join_request(&call, effects);
+        self.joiner.call = Some(call);
     }
 
     fn next_join_number(&mut self) -> u64 {
@@ -119,7 +119,7 @@ impl Cluster {
     /// Repeats the join request with a count of the cluster in place of the one that it has
     /// rejected. This works with claimants of every version. Returns whether it did so.
     fn retry_with_count(&mut self, stated: u16, cluster: u16, effects: &mut Vec<Effect>) -> bool {
-        let Some(mut call) = self.joiner.ask.take() else {
+        let Some(mut call) = self.joiner.call.take() else {
             return false;
         };
         let is_adopted = self.joiner.is_empty && call.adopt_count(stated, cluster);
@@ -127,14 +127,14 @@ impl Cluster {
             call.number = self.next_join_number();
             self.send_join_request(&call, effects);
         }
-        self.joiner.ask = Some(call);
+        self.joiner.call = Some(call);
         is_adopted
     }
 
-    fn send_join_request(&self, ask: &JoinCall, effects: &mut Vec<Effect>) {
+    fn send_join_request(&self, call: &JoinCall, effects: &mut Vec<Effect>) {
         let ring = &self.stored.ring;
         let request = JoinRequest {
-            ask: ask.number,
+            ask: call.number,
             name: self.me.name.clone(),
             incarnation: self.me.incarnation,
             addresses: self.me.addresses.clone(),
@@ -142,13 +142,13 @@ impl Cluster {
             weight: self.me.weight,
             cluster_name: ring.cluster_name.clone(),
             cluster: ring.cluster,
-            partitions: ask.partitions,
-            replicas: ask.replicas,
+            partitions: call.partitions,
+            replicas: call.replicas,
             passed_on: false,
             returns: false,
             reads: RING_VERSION,
         };
-        let to = Target::Address(ask.peer.clone());
+        let to = Target::Address(call.peer.clone());
         self.send(to, Body::JoinRequest(Box::new(request)), effects);
     }
 
@@ -157,7 +157,7 @@ impl Cluster {
         result: Result<AdminReply, AdminError>,
         effects: &mut Vec<Effect>,
     ) {
-        if let Some(JoinCall { id, .. }) = self.joiner.ask.take() {
+        if let Some(JoinCall { id, .. }) = self.joiner.call.take() {
             effects.push(Effect::Answer { id, result });
         }
     }
@@ -166,12 +166,12 @@ impl Cluster {
     pub(super) fn on_connection_rejected(
         &mut self,
         address: &str,
-        refusal: AdminError,
+        rejection: AdminError,
         effects: &mut Vec<Effect>,
     ) {
-        let ask = self.joiner.ask.as_ref();
-        if self.stored.joining.is_none() && ask.is_some_and(|ask| ask.peer == address) {
-            self.finish_join_call(Err(refusal), effects);
+        let call = self.joiner.call.as_ref();
+        if self.stored.joining.is_none() && call.is_some_and(|call| call.peer == address) {
+            self.finish_join_call(Err(rejection), effects);
         }
     }
 
@@ -231,22 +231,22 @@ impl Cluster {
 
     /// Resends an unanswered join request and polls the other cluster's ring.
     pub(super) fn drive_join(&mut self, now: u64, effects: &mut Vec<Effect>) {
-        if let Some(mut ask) = self.joiner.ask.take() {
-            if now >= ask.deadline {
+        if let Some(mut call) = self.joiner.call.take() {
+            if now >= call.deadline {
                 let result = Err(match self.stored.joining {
                     Some(_) => AdminError::NoMajority,
                     None => AdminError::NotReachable {
-                        node: ask.peer.as_str().into(),
+                        node: call.peer.as_str().into(),
                     },
                 });
-                self.joiner.ask = Some(ask);
+                self.joiner.call = Some(call);
                 self.finish_join_call(result, effects);
             } else {
-                if now >= ask.sent_at + 2 * RESEND_MS {
-                    ask.sent_at = now;
-                    self.send_join_request(&ask, effects);
+                if now >= call.sent_at + 2 * RESEND_MS {
+                    call.sent_at = now;
+                    self.send_join_request(&call, effects);
                 }
-                self.joiner.ask = Some(ask);
+                self.joiner.call = Some(call);
             }
         }
         let Some(joining) = &self.stored.joining else {
@@ -274,8 +274,9 @@ impl Cluster {
     fn pull_target(&self, from: Target, effects: &mut Vec<Effect>) {
         if let Some(joining) = &self.stored.joining {
             let cluster = joining.cluster;
-            let known = self.joiner.known.filter(|known| known.cluster == cluster);
-            let (lineage, have) = known.map_or_else(Default::default, |k| (k.lineage, k.epoch));
+            let latest_ring = self.joiner.latest_ring.filter(|it| it.cluster == cluster);
+            let (lineage, have) =
+                latest_ring.map_or_else(Default::default, |k| (k.lineage, k.epoch));
             let body = Body::PullRing {
                 cluster,
                 lineage,
@@ -311,7 +312,7 @@ impl Cluster {
         let (contact, bound) = match joining.filter(|joining| joining.cluster == ring.cluster) {
             Some(joining) if ring.epoch < joining.listed => return,
             Some(joining) => (joining.contact.clone(), joining.bound),
-            None if self.joiner.ask.is_some() && !self.is_bound() => (sender.peer.clone(), None),
+            None if self.joiner.call.is_some() && !self.is_bound() => (sender.peer.clone(), None),
             None => return,
         };
         let bound = if status == Status::Joining {
@@ -323,7 +324,7 @@ impl Cluster {
         // would send the ring twice to each of possibly a thousand joiners.
         let count = self.joiner.pulled.map_or(0, |(_, count)| count);
         self.joiner.pulled = Some((now, count));
-        self.digests.note(ring.clone(), digest);
+        self.digests.remember(ring.clone(), digest);
         self.stored.joining = Some(Joining {
             cluster: ring.cluster,
             contact,
@@ -347,14 +348,14 @@ impl Cluster {
             return self.on_rejoin_reply(now, result, effects);
         }
         let is_duplicate = matches!(result, Err(AdminError::DuplicateName { .. }));
-        let ask = self.joiner.ask.as_ref();
-        let Some(ask) = ask.filter(|ask| ask.number == number) else {
+        let call = self.joiner.call.as_ref();
+        let Some(call) = call.filter(|call| call.number == number) else {
             // The node learns from the ring that its join was dropped.
             self.joiner.has_namesake |= number == REVOKED && is_duplicate;
             return;
         };
         // Its own former incarnation may not be suspected yet, so retry until it should be.
-        let is_soon = now < ask.began + 2 * self.config.detection_ms;
+        let is_soon = now < call.began + 2 * self.config.detection_ms;
         if is_soon && is_duplicate {
             return;
         }
@@ -436,20 +437,20 @@ impl Cluster {
             return;
         };
         let id = ring.id();
-        let known = self
+        let latest_ring = self
             .joiner
-            .known
-            .filter(|known| known.cluster == id.cluster);
-        if known.is_some_and(|known| !id.supersedes(&known)) {
+            .latest_ring
+            .filter(|it| it.cluster == id.cluster);
+        if latest_ring.is_some_and(|it| !id.supersedes(&it)) {
             return;
         }
         let is_settled = ring.epoch >= joining.listed;
         match self.status_in(&ring) {
             Some(Status::Joining) => {
-                self.joiner.known = Some(id);
+                self.joiner.latest_ring = Some(id);
                 let bound = joining.bound.filter(|bound| *bound > ring.epoch);
                 if is_settled {
-                    self.digests.note(ring.clone(), digest);
+                    self.digests.remember(ring.clone(), digest);
                     self.stored.joining = Some(Joining {
                         cluster: ring.cluster,
                         contact: sender.peer.clone(),
@@ -462,15 +463,15 @@ impl Cluster {
             }
             Some(_) => {
                 self.joiner = Joiner {
-                    ask: self.joiner.ask.take(),
+                    call: self.joiner.call.take(),
                     ..Joiner::default()
                 };
                 self.adopt(now, ring, digest, effects);
                 let ring = self.stored.ring.id();
                 self.finish_join_call(Ok(AdminReply::Done { ring }), effects);
             }
-            None if is_settled && self.joiner.ask.is_none() => {
-                self.joiner.known = None;
+            None if is_settled && self.joiner.call.is_none() => {
+                self.joiner.latest_ring = None;
                 self.forget_join(effects);
                 let text = format!("cluster {} no longer expects this node", ring.cluster);
                 self.warn(now, text, effects);
@@ -495,7 +496,9 @@ impl Cluster {
             ask: request.ask,
         };
         match self.validate_join(&request) {
-            JoinCheck::Refused(refusal) => return self.send_result(origin, Err(refusal), effects),
+            JoinCheck::Refused(rejection) => {
+                return self.send_result(origin, Err(rejection), effects);
+            }
             JoinCheck::Listed if self.is_claimant() => {
                 let ring = self.stored.ring.id();
                 return self.send_result(origin, Ok(AdminReply::Done { ring }), effects);
@@ -539,9 +542,16 @@ impl Cluster {
         let back: Vec<Change> = ring.staged.extract_if(.., is_back).collect();
         for change in back {
             if let Change::Rejoin { node, member } = change {
-                let (peer, ask) = (member.addresses.peer, REVOKED);
-                let refusal = AdminError::DuplicateName { node };
-                self.send_result(Origin::Joiner { peer, ask }, Err(refusal), effects);
+                let (peer, call_number) = (member.addresses.peer, REVOKED);
+                let rejection = AdminError::DuplicateName { node };
+                self.send_result(
+                    Origin::Joiner {
+                        peer,
+                        ask: call_number,
+                    },
+                    Err(rejection),
+                    effects,
+                );
             }
         }
     }
@@ -588,8 +598,8 @@ impl Cluster {
         if let Some(&(ours, theirs)) = sizes.iter().find(|(ours, theirs)| ours != theirs) {
             return refused(AdminError::DifferentRingSizes { ours, theirs });
         }
-        if let Some(refusal) = joins_too_old(ring, request) {
-            return refused(refusal);
+        if let Some(rejection) = joins_too_old(ring, request) {
+            return refused(rejection);
         }
         // Only the claimant decides whether the listed member with that name is still alive.
         let is_other = ring.members.contains_key(&request.name);
@@ -597,7 +607,7 @@ impl Cluster {
             return refused(plan::name_in_use(ring, &request.name));
         }
         // Two nodes that join each other would both wait forever.
-        if self.joiner.ask.is_some() || self.stored.joining.is_some() {
+        if self.joiner.call.is_some() || self.stored.joining.is_some() {
             return refused(AdminError::NotReachable {
                 node: self.me.name.clone(),
             });

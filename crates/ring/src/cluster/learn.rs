@@ -253,9 +253,10 @@ impl Cluster {
             Body::JoinRequest(request) => {
                 self.on_join_request(now, &sender, *request, effects);
             }
-            Body::JoinAnswer { ask, result } => {
-                self.on_join_answer(now, &sender, ask, result, effects)
-            }
+            Body::JoinAnswer {
+                ask: call_number,
+                result,
+            } => self.on_join_answer(now, &sender, call_number, result, effects),
             Body::JoinerStore(ring) => self.on_joiner_store(now, &sender, &ring, effects),
             Body::JoinerStored { digest } => self.on_joiner_stored(now, &sender, digest, effects),
             Body::Prepare { decree, ballot } => {
@@ -477,8 +478,8 @@ impl Cluster {
     /// Returns whether `ring` lists this incarnation as a member or as removed.
     fn is_concerned(&self, ring: &Ring) -> bool {
         let incarnation = self.me.incarnation;
-        let listed = ring.members.get(&self.me.name);
-        listed.is_some_and(|member| member.incarnation == incarnation)
+        let entry = ring.members.get(&self.me.name);
+        entry.is_some_and(|member| member.incarnation == incarnation)
             || ring
                 .removed
                 .iter()

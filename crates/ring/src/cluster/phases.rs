@@ -114,18 +114,18 @@ impl Cluster {
     /// Builds a new ring and proposes it, after its joiners have stored it.
     pub(super) fn propose_draft(&mut self, now: u64, ballot: Ballot, effects: &mut Vec<Effect>) {
         self.proposer.attempt = None;
-        let Some(draft) = self.draft(now, effects) else {
+        let Some(proposal) = self.build_proposal(now, effects) else {
             return;
         };
-        let missing = newcomers(&self.stored.ring, &draft.ring);
+        let missing = newcomers(&self.stored.ring, &proposal.ring);
         if missing.is_empty() {
-            return self.put_to_vote(now, ballot, draft.ring, draft.granted, effects);
+            return self.put_to_vote(now, ballot, proposal.ring, proposal.granted, effects);
         }
-        let digest = self.digests.of(&draft.ring);
+        let digest = self.digests.of(&proposal.ring);
         self.proposer.attempt = Some(Attempt {
             ballot,
             phase: Phase::Store {
-                draft,
+                proposal,
                 digest,
                 missing,
                 until: now + self.config.detection_ms,
@@ -169,11 +169,11 @@ impl Cluster {
         }
         if let Some(Attempt {
             ballot,
-            phase: Phase::Store { draft, .. },
+            phase: Phase::Store { proposal, .. },
             ..
         }) = self.proposer.attempt.take()
         {
-            self.put_to_vote(now, ballot, draft.ring, draft.granted, effects);
+            self.put_to_vote(now, ballot, proposal.ring, proposal.granted, effects);
         }
     }
 
@@ -182,11 +182,13 @@ impl Cluster {
     pub(super) fn drop_joiners(&mut self, now: u64, effects: &mut Vec<Effect>) {
         if let Some(Attempt {
             ballot,
-            phase: Phase::Store { draft, missing, .. },
+            phase: Phase::Store {
+                proposal, missing, ..
+            },
             ..
         }) = self.proposer.attempt.take()
         {
-            self.reject_unreachable(draft.granted, &missing, effects);
+            self.reject_unreachable(proposal.granted, &missing, effects);
             self.propose_draft(now, ballot, effects);
         }
     }
@@ -328,12 +330,12 @@ impl Cluster {
                 }
             }
             Phase::Store {
-                draft,
+                proposal,
                 digest,
                 missing,
                 ..
             } => {
-                let ring = &draft.ring;
+                let ring = &proposal.ring;
                 let before = (self.stored.ring.clone(), self.digest);
                 let encodings = Encodings::of((ring.clone(), *digest), Some(before));
                 for (node, incarnation) in missing {
@@ -361,13 +363,18 @@ impl Cluster {
         electorate.filter(|node| !answered.contains(*node))
     }
 
-    /// Returns the destination for the incarnation of `node` that `draft` adds or promotes.
-    fn newcomers_target(&self, node: &NodeName, incarnation: Incarnation, draft: &Ring) -> Target {
+    /// Returns the destination for the incarnation of `node` that `proposed` adds or promotes.
+    fn newcomers_target(
+        &self,
+        node: &NodeName,
+        incarnation: Incarnation,
+        proposed: &Ring,
+    ) -> Target {
         let mut rejoining =
-            rejoining(draft).filter(|(_, member)| member.incarnation == incarnation);
+            rejoining(proposed).filter(|(_, member)| member.incarnation == incarnation);
         match rejoining.next() {
             Some((_, member)) => Target::Address(member.addresses.peer.clone()),
-            None => self.target(node, draft),
+            None => self.target(node, proposed),
         }
     }
 
@@ -383,21 +390,21 @@ impl Cluster {
     }
 }
 
-/// Returns the incarnations that `draft` adds to `ring`, promotes from joining or stages for a
+/// Returns the incarnations that `proposed` adds to `ring`, promotes from joining or stages for a
 /// rejoin.
-fn newcomers(ring: &Ring, draft: &Ring) -> BTreeMap<NodeName, Incarnation> {
+fn newcomers(ring: &Ring, proposed: &Ring) -> BTreeMap<NodeName, Incarnation> {
     let is_new = |name: &NodeName, incarnation: Incarnation, status: Status| {
-        let listed = ring
+        let entry = ring
             .members
             .get(name)
             .filter(|member| member.incarnation == incarnation);
-        listed.is_none_or(|member| member.status == Status::Joining && status != Status::Joining)
+        entry.is_none_or(|member| member.status == Status::Joining && status != Status::Joining)
     };
-    let members = draft.members.iter();
+    let members = proposed.members.iter();
     let joining = members.filter(|(name, m)| is_new(name, m.incarnation, m.status));
-    let known =
+    let is_listed =
         |incarnation: Incarnation| rejoining(ring).any(|(_, m)| m.incarnation == incarnation);
-    let rejoining = rejoining(draft).filter(|(_, m)| !known(m.incarnation));
+    let rejoining = rejoining(proposed).filter(|(_, m)| !is_listed(m.incarnation));
     let all = joining.chain(rejoining);
     all.map(|(name, m)| (name.clone(), m.incarnation)).collect()
 }

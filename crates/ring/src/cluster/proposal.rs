@@ -185,7 +185,11 @@ impl Cluster {
 
     /// Builds the next ring from all pending input, or returns `None` if nothing would change.
     /// Rejected requests are answered immediately.
-    pub(super) fn draft(&mut self, now: u64, effects: &mut Vec<Effect>) -> Option<Proposal> {
+    pub(super) fn build_proposal(
+        &mut self,
+        now: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Option<Proposal> {
         (self.backlog.idle, self.backlog.drafted_at) = (true, now);
         let parent = self.stored.ring.clone();
         let mut ring = Ring::clone(&parent);
@@ -204,7 +208,7 @@ impl Cluster {
             }
             match self.grant(&mut ring, &pending.operation) {
                 Ok(()) => granted.push(pending),
-                Err(refusal) => self.send_result(pending.origin, Err(refusal), effects),
+                Err(rejection) => self.send_result(pending.origin, Err(rejection), effects),
             }
         }
         self.list_addresses(&mut ring);
@@ -352,9 +356,15 @@ impl Cluster {
                 let body = Body::AdminAnswer { id, result, epoch };
                 self.send(Target::Node(node), body, effects);
             }
-            Origin::Joiner { peer, ask } => {
+            Origin::Joiner {
+                peer,
+                ask: call_number,
+            } => {
                 let result = result.map(|_| self.stored.ring.id());
-                let body = Body::JoinAnswer { ask, result };
+                let body = Body::JoinAnswer {
+                    ask: call_number,
+                    result,
+                };
                 self.send(Target::Address(peer), body, effects);
             }
         }
@@ -376,23 +386,23 @@ impl Cluster {
         missing: &BTreeMap<NodeName, Incarnation>,
         effects: &mut Vec<Effect>,
     ) {
-        let listed = missing
+        let unreachable = missing
             .keys()
             .find(|node| self.stored.ring.members.contains_key(*node));
-        let listed = listed.cloned();
+        let unreachable = unreachable.cloned();
         let mut rest = Vec::new();
         for pending in granted {
             let node = match &pending.operation {
                 Operation::Join(request) if missing.contains_key(&request.name) => {
                     Some(&request.name)
                 }
-                operation if operation.is_commit() => listed.as_ref(),
+                operation if operation.is_commit() => unreachable.as_ref(),
                 _ => None,
             };
             match node.cloned() {
                 Some(node) => {
-                    let refusal = AdminError::NotReachable { node };
-                    self.send_result(pending.origin, Err(refusal), effects);
+                    let rejection = AdminError::NotReachable { node };
+                    self.send_result(pending.origin, Err(rejection), effects);
                 }
                 None => rest.push(pending),
             }
@@ -460,8 +470,8 @@ impl Cluster {
         *ring = match operation {
             Operation::Join(request) => {
                 // The ring's version may have risen while the request was in the backlog.
-                if let Some(refusal) = joins_too_old(ring, request) {
-                    return Err(refusal);
+                if let Some(rejection) = joins_too_old(ring, request) {
+                    return Err(rejection);
                 }
                 let is_lost = self.is_replaceable(ring, request);
                 let (name, member) = (request.name.clone(), request.as_member());
@@ -491,9 +501,9 @@ impl Cluster {
             AdminRequest::Clear => Ok(plan::clear(ring)),
             AdminRequest::Cancel => Ok(plan::cancel(ring)),
             AdminRequest::Flush { keyspace, floor } => {
-                let mut draft = ring.clone();
-                if draft.keyspaces.raise(*keyspace, *floor) {
-                    Ok(draft)
+                let mut proposed = ring.clone();
+                if proposed.keyspaces.raise(*keyspace, *floor) {
+                    Ok(proposed)
                 } else {
                     let (keyspace, name) = (*keyspace, String::new());
                     Err(AdminError::NoSuchKeyspace { keyspace, name })
@@ -502,9 +512,9 @@ impl Cluster {
             AdminRequest::Keyspace(change) => self.change_keyspaces(ring, change),
             AdminRequest::Upgrade => self.upgrade(ring),
             AdminRequest::Handoff(change) => {
-                let mut draft = ring.clone();
-                draft.handoff = draft.handoff.after(*change);
-                Ok(draft)
+                let mut proposed = ring.clone();
+                proposed.handoff = proposed.handoff.after(*change);
+                Ok(proposed)
             }
             // These requests never enter the backlog.
             AdminRequest::Join { .. } | AdminRequest::Recover { .. } | AdminRequest::Plan => {

@@ -58,7 +58,7 @@ pub(super) enum Phase {
     },
     /// Waiting for the joiners to store the proposal before the vote.
     Store {
-        draft: Proposal,
+        proposal: Proposal,
         digest: RingDigest,
         missing: BTreeMap<NodeName, Incarnation>,
         until: u64,
@@ -99,9 +99,9 @@ impl Cluster {
     fn abandon(attempt: &mut Option<Attempt>) -> Vec<Pending> {
         match attempt.take() {
             Some(Attempt {
-                phase: Phase::Store { draft, .. },
+                phase: Phase::Store { proposal, .. },
                 ..
-            }) => draft.granted,
+            }) => proposal.granted,
             _ => Vec::new(),
         }
     }

@@ -29,7 +29,7 @@ impl Cluster {
         effects: &mut Vec<Effect>,
     ) {
         let result = match self.recovered(lost, wall_ms) {
-            Err(refusal) => Err(refusal),
+            Err(rejection) => Err(rejection),
             Ok((_, losses)) if !accepted => Err(AdminError::DataLoss { losses }),
             Ok((ring, _)) => {
                 let digest = ring.digest();
@@ -63,23 +63,23 @@ impl Cluster {
         if claimant::is_majority(ring, &voters) {
             return Err(AdminError::MajorityIsThere);
         }
-        let (mut draft, losses) = plan::without(ring, lost, wall_ms)?;
-        draft.lineage = lineage_after(ring, self.me.incarnation, wall_ms);
-        draft.epoch = Epoch(ring.epoch.0 + 1);
-        draft.parent = self.digest;
-        draft.claimant = self.me.name.clone();
+        let (mut proposed, losses) = plan::without(ring, lost, wall_ms)?;
+        proposed.lineage = lineage_after(ring, self.me.incarnation, wall_ms);
+        proposed.epoch = Epoch(ring.epoch.0 + 1);
+        proposed.parent = self.digest;
+        proposed.claimant = self.me.name.clone();
         // The lost members may have chosen rings with keyspace numbers that no survivor knows.
-        if !draft.keyspaces.is_plain() {
-            draft.keyspaces.leave_gap();
+        if !proposed.keyspaces.is_plain() {
+            proposed.keyspaces.leave_gap();
         }
-        let left: BTreeSet<NodeName> = draft.electorate().filter(there).cloned().collect();
-        if !claimant::is_majority(&draft, &left) {
-            let missing = draft.electorate().find(|node| !left.contains(*node));
+        let left: BTreeSet<NodeName> = proposed.electorate().filter(there).cloned().collect();
+        if !claimant::is_majority(&proposed, &left) {
+            let missing = proposed.electorate().find(|node| !left.contains(*node));
             let node = missing.unwrap_or(&self.me.name).clone();
             return Err(AdminError::NotReachable { node });
         }
-        match Ring::decode(&draft.encode()) {
-            Ok(_) => Ok((draft, losses)),
+        match Ring::decode(&proposed.encode()) {
+            Ok(_) => Ok((proposed, losses)),
             Err(_) => Err(AdminError::NoMajority),
         }
     }

@@ -21,7 +21,7 @@ use crate::ring::{ClusterId, RingId};
 #[derive(Debug, Default)]
 pub(super) struct RejoinState {
     /// The time of the latest request, and the number of requests sent.
-    asked: Option<(u64, usize)>,
+    requested: Option<(u64, usize)>,
     /// The most recently logged error.
     refused: Option<AdminError>,
 }
@@ -45,8 +45,8 @@ impl Cluster {
             effects.push(Effect::Warn(text.to_owned()));
             return self.end(Effect::Superseded { may_return: true }, effects);
         }
-        let (at, count) = self.joiner.back.asked.unwrap_or((0, 0));
-        if self.joiner.back.asked.is_some() && now < at + 2 * RESEND_MS {
+        let (at, count) = self.joiner.back.requested.unwrap_or((0, 0));
+        if self.joiner.back.requested.is_some() && now < at + 2 * RESEND_MS {
             return;
         }
         let ring = &self.stored.ring;
@@ -73,7 +73,7 @@ impl Cluster {
             returns: true,
             reads: crate::ring::RING_VERSION,
         };
-        self.joiner.back.asked = Some((now, count + 1));
+        self.joiner.back.requested = Some((now, count + 1));
         self.send(to, Body::JoinRequest(Box::new(request)), effects);
     }
 
@@ -84,22 +84,26 @@ impl Cluster {
         result: Result<RingId, AdminError>,
         effects: &mut Vec<Effect>,
     ) {
-        let Err(refusal) = result else {
+        let Err(rejection) = result else {
             return;
         };
         // Ignore early rejections, since the former process may have only just exited.
-        let is_soon = self.joiner.back.asked.is_none_or(|(_, count)| count < 8);
-        if is_soon || self.joiner.back.refused.as_ref() == Some(&refusal) {
+        let is_soon = self
+            .joiner
+            .back
+            .requested
+            .is_none_or(|(_, count)| count < 8);
+        if is_soon || self.joiner.back.refused.as_ref() == Some(&rejection) {
             return;
         }
-        let text = match &refusal {
+        let text = match &rejection {
             AdminError::DuplicateName { node } => format!(
                 "a process on a clone of this data directory is running as {node}; stop that one, \
                  and this node takes its place"
             ),
-            refusal => format!("this node cannot rejoin: {}", refusal.message()),
+            rejection => format!("this node cannot rejoin: {}", rejection.message()),
         };
-        self.joiner.back.refused = Some(refusal);
+        self.joiner.back.refused = Some(rejection);
         self.warn(now, text, effects);
     }
 }

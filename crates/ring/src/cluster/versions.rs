@@ -42,8 +42,8 @@ impl Cluster {
         }
         let members = || ring.members.keys().cloned();
         let is_old = |node: &NodeName| {
-            let known = self.known_to_read(ring, node);
-            known.is_some_and(|reads| reads < version)
+            let readable = self.known_to_read(ring, node);
+            readable.is_some_and(|reads| reads < version)
         };
         if let Some(node) = members().find(is_old) {
             return Some(AdminError::TooOld { node });
@@ -58,22 +58,22 @@ impl Cluster {
         ring: &Ring,
         change: &KeyspaceChange,
     ) -> Result<Ring, AdminError> {
-        let mut draft = ring.clone();
-        draft.keyspaces = ring.keyspaces.after(change, ring.replicas)?;
+        let mut proposed = ring.clone();
+        proposed.keyspaces = ring.keyspaces.after(change, ring.replicas)?;
         // A single node holds every position, so all of its quorums intersect.
         if !ring.has_sole_member() {
-            draft
+            proposed
                 .keyspaces
                 .begin_replica_changes(&ring.keyspaces, ring.epoch)?;
         }
-        if let Some(refusal) = self.cannot_read(ring, draft.version()) {
-            return Err(refusal);
+        if let Some(rejection) = self.cannot_read(ring, proposed.version()) {
+            return Err(rejection);
         }
         // A member that missed this ring would restart without looking for stored users.
-        if draft.keyspaces.has_users() && !ring.keyspaces.has_users() {
+        if proposed.keyspaces.has_users() && !ring.keyspaces.has_users() {
             self.check_all_reachable(ring)?;
         }
-        Ok(draft)
+        Ok(proposed)
     }
 
     /// Returns `ring` with a new partition count staged.
@@ -82,17 +82,17 @@ impl Cluster {
         ring: &Ring,
         partitions: PartitionCount,
     ) -> Result<Ring, AdminError> {
-        let draft = plan::stage_resize(ring, partitions)?;
-        match self.cannot_read(ring, draft.version()) {
-            Some(refusal) => Err(refusal),
-            None => Ok(draft),
+        let proposed = plan::stage_resize(ring, partitions)?;
+        match self.cannot_read(ring, proposed.version()) {
+            Some(rejection) => Err(rejection),
+            None => Ok(proposed),
         }
     }
 
     /// Returns `ring` in data format 2. Fails unless every member is reachable and supports it.
     pub(super) fn upgrade(&self, ring: &Ring) -> Result<Ring, AdminError> {
-        if let Some(refusal) = self.cannot_read(ring, WITH_FORMAT_2) {
-            return Err(refusal);
+        if let Some(rejection) = self.cannot_read(ring, WITH_FORMAT_2) {
+            return Err(rejection);
         }
         // A member that is down may have been downgraded since it last reported its version.
         if !ring.format_2 {
@@ -117,8 +117,8 @@ impl Cluster {
     /// Returns an error if a member is known to be too old for `request`. This is checked before
     /// forwarding, because an old claimant could not even decode the request.
     pub(super) fn is_too_new(&self, request: &AdminRequest) -> Option<AdminError> {
-        let refusal = self.cannot_read(&self.stored.ring, version_of(request)?)?;
-        matches!(refusal, AdminError::TooOld { .. }).then_some(refusal)
+        let rejection = self.cannot_read(&self.stored.ring, version_of(request)?)?;
+        matches!(rejection, AdminError::TooOld { .. }).then_some(rejection)
     }
 
     /// Returns whether the claimant is known to support `request`.

@@ -104,7 +104,7 @@ impl Cluster {
         }
         let ring = match ring.open_with(&[(&self.stored.ring, self.digest)]) {
             Ok((ring, digest)) if decree.admits(&ring) => {
-                self.digests.note(ring.clone(), digest);
+                self.digests.remember(ring.clone(), digest);
                 ring
             }
             Ok(_) => {

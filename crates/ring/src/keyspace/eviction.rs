@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::AdminError;
+use crate::error::{AdminError, bad_property};
 
 /// The value that resets a property.
 const UNSET: &str = "default";
@@ -134,8 +134,10 @@ impl Eviction {
     /// Sets one of [`Eviction::PROPERTIES`]. Fails on an invalid value.
     pub(super) fn change(&mut self, name: &str, value: &str) -> Result<(), AdminError> {
         let (text, default) = (value.trim(), Eviction::default());
-        let invalid = |expected: &str| AdminError::BadProperty {
-            why: format!("{name} must be {expected}, or `{UNSET}`, not {value:?}"),
+        let invalid = |expected: &str| {
+            bad_property(format!(
+                "{name} must be {expected}, or `{UNSET}`, not {value:?}"
+            ))
         };
         match name {
             "maxmemory" if text == UNSET => self.maxmemory = default.maxmemory,
@@ -181,9 +183,9 @@ impl Eviction {
 
     /// Returns the error for setting the property `name` of a keyspace that cannot evict.
     pub(super) fn unsupported(name: &str, reason: &str) -> AdminError {
-        AdminError::BadProperty {
-            why: format!("{name} requires a keyspace with rule=strong: {reason}"),
-        }
+        bad_property(format!(
+            "{name} requires a keyspace with rule=strong: {reason}"
+        ))
     }
 }
 

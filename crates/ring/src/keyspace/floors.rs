@@ -35,14 +35,14 @@ impl FlushWatermarks {
     pub(super) fn of_table(table: &BTreeMap<u32, Keyspace>) -> FlushWatermarks {
         let mut all = Vec::new();
         let mut next = 0;
-        for (number, listed) in table {
+        for (number, keyspace) in table {
             if next < *number {
                 push(&mut all, next, *number - 1, DROPPED);
             }
-            let floor = if listed.dropped {
+            let floor = if keyspace.dropped {
                 DROPPED
             } else {
-                listed.floor
+                keyspace.floor
             };
             push(&mut all, *number, *number, floor);
             next = number.saturating_add(1);
@@ -53,8 +53,8 @@ impl FlushWatermarks {
     /// Returns the watermark of `keyspace`, or 0 if it was never flushed.
     pub fn of(&self, keyspace: u32) -> u64 {
         let mut floors = self.0.iter();
-        let found = floors.find(|raised| (raised.first..=raised.last).contains(&keyspace));
-        found.map_or(0, |raised| raised.floor)
+        let range = floors.find(|raised| (raised.first..=raised.last).contains(&keyspace));
+        range.map_or(0, |raised| raised.floor)
     }
 
     /// Returns whether `keyspace` was dropped.

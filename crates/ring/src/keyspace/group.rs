@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Keyspace, Keyspaces, Rule, Shard, Shards};
-use crate::error::AdminError;
+use crate::error::{AdminError, bad_property};
 use crate::member::NodeName;
 use crate::slot::{SLOTS, Slot};
 
@@ -79,15 +79,15 @@ impl Keyspaces {
                 ..Keyspace::default()
             });
         }
-        let (number, listed) = self.listed(name)?;
+        let (number, keyspace) = self.existing(name)?;
         // A request that names a state machine would create the keyspace again if it had been
         // dropped, so that of a registered keyspace names none.
-        if listed.rule != rule && listed.machine.is_none() {
-            let (is, wanted) = (listed.rule.as_str(), rule.as_str());
-            let why = format!("keyspace {name:?} has rule={is}, not {wanted}");
-            return Err(AdminError::BadProperty { why });
+        if keyspace.rule != rule && keyspace.machine.is_none() {
+            let (is, requested) = (keyspace.rule.as_str(), rule.as_str());
+            let reason = format!("keyspace {name:?} has rule={is}, not {requested}");
+            return Err(bad_property(reason));
         }
-        if listed.group.as_ref().map(|group| group.generation) != over {
+        if keyspace.group.as_ref().map(|group| group.generation) != over {
             // Another node bootstrapped this generation first.
             let name = name.to_owned();
             return Err(AdminError::KeyspaceExists { name });
@@ -99,13 +99,13 @@ impl Keyspaces {
             store,
             home: Slot(u16::try_from(hash).expect("below the number of slots")),
         };
-        let listed = self.0.get_mut(&number).expect("the keyspace exists");
-        listed.group = Some(group);
+        let keyspace = self.0.get_mut(&number).expect("the keyspace exists");
+        keyspace.group = Some(group);
         if over.is_none() {
             // The keyspace is empty, so it can start with its minimum shard count without
             // splitting.
-            let least = u16::try_from(listed.policy.least()).unwrap_or(1);
-            listed.shards = Shards::evenly(least, founder, store);
+            let least = u16::try_from(keyspace.policy.least()).unwrap_or(1);
+            keyspace.shards = Shards::evenly(least, founder, store);
         }
         Ok(())
     }
@@ -120,9 +120,9 @@ impl Keyspaces {
         founder: &NodeName,
         store: u64,
     ) -> Result<(), AdminError> {
-        let number = self.listed(name)?.0;
-        let listed = self.0.get_mut(&number).expect("the keyspace exists");
-        let mut all = listed.shards.beside.values_mut();
+        let number = self.existing(name)?.0;
+        let keyspace = self.0.get_mut(&number).expect("the keyspace exists");
+        let mut all = keyspace.shards.beside.values_mut();
         let is_it = |it: &&mut Shard| it.group == shard && Some(it.generation) == over;
         let Some(shard) = all.find(is_it) else {
             // Another node bootstrapped this generation first.
@@ -206,8 +206,11 @@ mod tests {
             is_machine: true,
         };
         let first = Keyspaces::default().after(&begin("store"), 3).unwrap();
-        let (_, listed) = first.named("store").unwrap();
-        assert_eq!((listed.rule, listed.group.is_some()), (Rule::Machine, true));
+        let (_, keyspace) = first.named("store").unwrap();
+        assert_eq!(
+            (keyspace.rule, keyspace.group.is_some()),
+            (Rule::Machine, true)
+        );
         let words = ["default", "a b"].map(|name| {
             let begun = first.after(&begin(name), 3);
             begun.unwrap_err().word()

@@ -4,7 +4,7 @@
 //! merges like a strong keyspace.
 
 use super::{Eviction, Keyspace, Keyspaces, Policy, Rule, Settings};
-use crate::error::AdminError;
+use crate::error::{AdminError, bad_property};
 
 impl Keyspaces {
     /// Creates a keyspace for a state machine.
@@ -51,13 +51,11 @@ impl Keyspace {
         };
         match self.has_keys || rest.is_default() {
             true => Ok(()),
-            false => Err(AdminError::BadProperty {
-                why: format!(
-                    "state machine {} has a single state, which is never split: only \
+            false => Err(bad_property(format!(
+                "state machine {} has a single state, which is never split: only \
                      stale_reads and the Raft options can be set",
-                    self.name
-                ),
-            }),
+                self.name
+            ))),
         }
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::{Keyspace, Keyspaces};
-use crate::error::AdminError;
+use crate::error::{AdminError, bad_property};
 use crate::member::NodeName;
 
 impl Keyspaces {
@@ -16,18 +16,18 @@ impl Keyspaces {
         name: &str,
         (expected, members): (&BTreeSet<NodeName>, &BTreeSet<NodeName>),
     ) -> Result<(), AdminError> {
-        let (number, listed) = self.listed(name)?;
-        if listed.rule.is_eventual() {
-            let why = format!("keyspace {name:?} is not replicated with Raft");
-            return Err(AdminError::BadProperty { why });
+        let (number, keyspace) = self.existing(name)?;
+        if keyspace.rule.is_eventual() {
+            let reason = format!("keyspace {name:?} is not replicated with Raft");
+            return Err(bad_property(reason));
         }
-        if listed.members != *expected && listed.members != *members {
+        if keyspace.members != *expected && keyspace.members != *members {
             let name = name.to_owned();
             return Err(AdminError::ChangeInProgress { name });
         }
         let changed = Keyspace {
             members: members.clone(),
-            ..listed.clone()
+            ..keyspace.clone()
         };
         self.0.insert(number, changed);
         Ok(())
@@ -42,12 +42,10 @@ impl Keyspace {
             chosen => chosen as u64,
         };
         match self.policy.raft.min_majority {
-            Some(required) if required > members => Err(AdminError::BadProperty {
-                why: format!(
-                    "min_majority={required} cannot be met by {members} members: lower it, or \
+            Some(required) if required > members => Err(bad_property(format!(
+                "min_majority={required} cannot be met by {members} members: lower it, or \
                      choose more members"
-                ),
-            }),
+            ))),
             _ => Ok(()),
         }
     }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::eviction::Eviction;
 use super::properties::Settings;
 use super::raft_options::RaftOptions;
-use crate::error::AdminError;
+use crate::error::{AdminError, bad_property};
 
 /// The value that resets a property.
 const UNSET: &str = "default";
@@ -103,13 +103,13 @@ impl Policy {
 
     /// Returns the minimum number of shards.
     pub fn least(&self) -> usize {
-        self.shards.map_or(1, |(least, _)| usize::from(least))
+        self.shards.map_or(1, |(min, _)| usize::from(min))
     }
 
     /// Returns the maximum number of shards. If it exceeds 1, all keys of a command must share a
     /// slot.
     pub fn most(&self) -> usize {
-        self.shards.map_or(1, |(_, most)| usize::from(most))
+        self.shards.map_or(1, |(_, max)| usize::from(max))
     }
 
     /// Returns a shard's utilisation in percent of whichever limit it is closest to.
@@ -180,10 +180,10 @@ impl Policy {
                 "rule" => {
                     let text =
                         "the rule of a keyspace is fixed at creation: create another keyspace";
-                    return Err(bad(text.to_owned()));
+                    return Err(bad_property(text.to_owned()));
                 }
                 _ => {
-                    return Err(bad(format!(
+                    return Err(bad_property(format!(
                         "a strong keyspace has no property {name:?}: it always uses a \
                          majority; its properties are shards, keys_per_shard, bytes_per_shard, \
                          load_per_shard, merge_ratio, missing_key_load, stats_interval_s, \
@@ -199,9 +199,9 @@ impl Policy {
 
     /// Returns the properties that are set, as text.
     pub fn set(&self) -> Settings {
-        let shards = self.shards.map(|(least, most)| match least == most {
-            true => least.to_string(),
-            false => format!("{least}..{most}"),
+        let shards = self.shards.map(|(min, max)| match min == max {
+            true => min.to_string(),
+            false => format!("{min}..{max}"),
         });
         let ratio = self.merge_percent.map(|percent| {
             let text = format!("0.{percent:02}");
@@ -235,13 +235,11 @@ impl Policy {
 
 /// Parses `4`, `1..16` or `1..=16`. Both range forms are inclusive.
 fn shards(text: &str) -> Result<(u16, u16), AdminError> {
-    let (least, most) = text.split_once("..").unwrap_or((text, text));
-    let most = most.strip_prefix('=').unwrap_or(most);
-    match (least.parse(), most.parse()) {
-        (Ok(least), Ok(most)) if 1 <= least && least <= most && most <= MAX_SHARDS => {
-            Ok((least, most))
-        }
-        _ => Err(bad(format!(
+    let (min, max) = text.split_once("..").unwrap_or((text, text));
+    let max = max.strip_prefix('=').unwrap_or(max);
+    match (min.parse(), max.parse()) {
+        (Ok(min), Ok(max)) if 1 <= min && min <= max && max <= MAX_SHARDS => Ok((min, max)),
+        _ => Err(bad_property(format!(
             "shards must be a number or MIN..MAX, from 1 to {MAX_SHARDS}, or `{UNSET}`, not \
              {text:?}"
         ))),
@@ -251,7 +249,7 @@ fn shards(text: &str) -> Result<(u16, u16), AdminError> {
 fn number(name: &str, text: &str) -> Result<u64, AdminError> {
     let number = text.parse().ok().filter(|number| *number > 0);
     number.ok_or_else(|| {
-        bad(format!(
+        bad_property(format!(
             "{name} must be a positive integer, or `{UNSET}`, not {text:?}"
         ))
     })
@@ -261,7 +259,7 @@ fn within(name: &str, text: Option<&str>, min: u32, max: u32) -> Result<Option<u
     let parse = |text: &str| {
         let number = text.trim().parse().ok();
         number.filter(|it| (min..=max).contains(it)).ok_or_else(|| {
-            bad(format!(
+            bad_property(format!(
                 "{name} must be a whole number from {min} to {max}, or `{UNSET}`, not {text:?}"
             ))
         })
@@ -277,7 +275,7 @@ fn ratio(text: &str) -> Result<u8, AdminError> {
     let ratio = text.parse().ok().filter(|ratio| (0.0..1.0).contains(ratio));
     let percent = ratio.map(|ratio: f64| (ratio * 100.0).round() as u8);
     percent.map(|percent| percent.min(99)).ok_or_else(|| {
-        bad(format!(
+        bad_property(format!(
             "merge_ratio must be at least 0 and less than 1, or `{UNSET}`, not {text:?}"
         ))
     })
@@ -285,14 +283,10 @@ fn ratio(text: &str) -> Result<u8, AdminError> {
 
 fn boolean(text: &str) -> Result<bool, AdminError> {
     text.parse().map_err(|_| {
-        bad(format!(
+        bad_property(format!(
             "stale_reads must be true or false, or `{UNSET}`, not {text:?}"
         ))
     })
-}
-
-fn bad(why: String) -> AdminError {
-    AdminError::BadProperty { why }
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::eviction::Eviction;
-use crate::error::AdminError;
+use crate::error::{AdminError, bad_property};
 
 /// The value that resets a property, so that each node's `default.*` setting applies.
 const UNSET: &str = "default";
@@ -61,7 +61,7 @@ impl Rule {
             Some("siblings") => Rule::Siblings,
             Some(word) => {
                 let text = format!("rule must be `lww`, `siblings` or `strong`, not {word:?}");
-                return Err(bad(text));
+                return Err(bad_property(text));
             }
         };
         Ok((rule, rest))
@@ -175,13 +175,13 @@ impl Properties {
                 "collections" => {
                     let text = "collections can only be set to true: once enabled, the keyspace may \
                      contain hashes, sets and sorted sets";
-                    return Err(bad(text.to_owned()));
+                    return Err(bad_property(text.to_owned()));
                 }
                 "counters" if value == "true" => self.counters = true,
                 "counters" => {
                     let text = "counters can only be set to true: once enabled, the keyspace may contain \
                      counters";
-                    return Err(bad(text.to_owned()));
+                    return Err(bad_property(text.to_owned()));
                 }
                 name if Eviction::PROPERTIES.contains(&name) => {
                     let reason = "in an eventually consistent keyspace, repair would bring evicted \
@@ -191,10 +191,10 @@ impl Properties {
                 "rule" => {
                     let text =
                         "the rule of a keyspace is fixed at creation: create another keyspace";
-                    return Err(bad(text.to_owned()));
+                    return Err(bad_property(text.to_owned()));
                 }
                 _ => {
-                    return Err(bad(format!(
+                    return Err(bad_property(format!(
                         "there is no property {name:?}: the properties are {KNOWN}"
                     )));
                 }
@@ -212,8 +212,13 @@ impl Properties {
             ("pw", self.pw),
         ];
         let n = self.n.unwrap_or(u8::MAX);
-        match waits.iter().find(|(_, of)| of.is_some_and(|of| of > n)) {
-            Some((name, Some(of))) => Err(bad(format!("{name}={of} is more than n={n}"))),
+        match waits
+            .iter()
+            .find(|(_, quorum)| quorum.is_some_and(|quorum| quorum > n))
+        {
+            Some((name, Some(quorum))) => {
+                Err(bad_property(format!("{name}={quorum} is more than n={n}")))
+            }
             _ => Ok(()),
         }
     }
@@ -245,34 +250,30 @@ impl Properties {
     }
 }
 
-fn number<T>(name: &str, value: &str, least: T, most: T) -> Result<Option<T>, AdminError>
+fn number<T>(name: &str, value: &str, min: T, max: T) -> Result<Option<T>, AdminError>
 where
     T: FromStr + PartialOrd + std::fmt::Display + Copy,
 {
-    let range = format!("a whole number from {least} to {most}");
+    let range = format!("a whole number from {min} to {max}");
     let number = parsed(name, value, &range)?;
     match number {
-        Some(number) if number < least || number > most => Err(invalid_value(name, value, &range)),
+        Some(number) if number < min || number > max => Err(invalid_value(name, value, &range)),
         number => Ok(number),
     }
 }
 
-fn parsed<T: FromStr>(name: &str, value: &str, what: &str) -> Result<Option<T>, AdminError> {
+fn parsed<T: FromStr>(name: &str, value: &str, expected: &str) -> Result<Option<T>, AdminError> {
     if value == UNSET {
         return Ok(None);
     }
     let parsed = value.parse().ok();
     parsed
         .map(Some)
-        .ok_or_else(|| invalid_value(name, value, what))
+        .ok_or_else(|| invalid_value(name, value, expected))
 }
 
-fn invalid_value(name: &str, value: &str, what: &str) -> AdminError {
-    bad(format!(
-        "{name} must be {what}, or `{UNSET}`, not {value:?}"
+fn invalid_value(name: &str, value: &str, expected: &str) -> AdminError {
+    bad_property(format!(
+        "{name} must be {expected}, or `{UNSET}`, not {value:?}"
     ))
-}
-
-fn bad(why: String) -> AdminError {
-    AdminError::BadProperty { why }
 }

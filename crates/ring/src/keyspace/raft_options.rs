@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::properties::Settings;
-use crate::error::AdminError;
+use crate::error::{AdminError, bad_property};
 
 const MIN_ELECTION: &str = "min_election_timeout_ms";
 const MAX_ELECTION: &str = "max_election_timeout_ms";
@@ -170,14 +170,14 @@ impl RaftOptions {
             BATCH_SIZE => (&mut self.batch_size, 1..=1_000_000),
             MIN_MAJORITY => (&mut self.min_majority, 1..=255),
             LEASE => (&mut self.lease_ms, 20..=RaftOptions::MAX_LEASE_MS),
-            _ => return Err(bad(format!("there is no Raft option {name:?}"))),
+            _ => return Err(bad_property(format!("there is no Raft option {name:?}"))),
         };
         *field = match value.trim().parse() {
             Ok(number) if range.contains(&number) => Some(number),
             _ if value.trim().eq_ignore_ascii_case(UNSET) => None,
             _ => {
                 let (min, max) = range.into_inner();
-                return Err(bad(format!(
+                return Err(bad_property(format!(
                     "{name} must be a whole number from {min} to {max}, or `{UNSET}`, not {value:?}"
                 )));
             }
@@ -189,12 +189,12 @@ impl RaftOptions {
     pub(super) fn check(&self) -> Result<(), AdminError> {
         let ((min, max), heartbeat) = (self.election_range_ms(), self.heartbeat_interval_ms());
         if min < HEARTBEATS_PER_TIMEOUT * heartbeat {
-            Err(bad(format!(
+            Err(bad_property(format!(
                 "{MIN_ELECTION}={min} must be at least {HEARTBEATS_PER_TIMEOUT} times \
                  {HEARTBEAT}={heartbeat}, or followers would depose a working leader"
             )))
         } else if max < min + heartbeat {
-            Err(bad(format!(
+            Err(bad_property(format!(
                 "{MAX_ELECTION}={max} must exceed {MIN_ELECTION}={min} by at least \
                  {HEARTBEAT}={heartbeat}, or candidates would keep splitting the vote"
             )))
@@ -206,10 +206,6 @@ impl RaftOptions {
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn bad(why: String) -> AdminError {
-    AdminError::BadProperty { why }
 }
 
 #[cfg(test)]

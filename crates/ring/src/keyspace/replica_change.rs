@@ -12,7 +12,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Keyspace, Keyspaces, Properties};
-use crate::error::AdminError;
+use crate::error::{AdminError, bad_property};
 use crate::ring::Epoch;
 
 /// The stage of a [`ReplicaChange`].
@@ -83,12 +83,12 @@ impl Keyspaces {
                 continue;
             };
             if old.replica_change.is_some() && !old.is_copying() {
-                let why = format!(
+                let reason = format!(
                     "the previous change of n in keyspace {} is not complete: run `rkv cluster \
                      wait`, then try again",
                     keyspace.name
                 );
-                return Err(AdminError::BadProperty { why });
+                return Err(bad_property(reason));
             }
             let Properties { n, r, w, .. } = old.active_properties();
             keyspace.replica_change = (n != keyspace.properties.n).then_some(ReplicaChange {
@@ -108,11 +108,11 @@ impl Keyspaces {
         name: &str,
         change: ReplicaChange,
     ) -> Result<(), AdminError> {
-        let (number, _) = self.listed(name)?;
+        let (number, _) = self.existing(name)?;
         let keyspace = self.0.get_mut(&number);
         let Some(keyspace) = keyspace.filter(|it| it.replica_change == Some(change)) else {
-            let why = format!("this change of n in keyspace {name} is no longer in progress");
-            return Err(AdminError::BadProperty { why });
+            let reason = format!("this change of n in keyspace {name} is no longer in progress");
+            return Err(bad_property(reason));
         };
         keyspace.replica_change = keyspace.is_copying().then_some(ReplicaChange {
             stage: ChangeStage::Switching,

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Keyspace, Keyspaces, group_number};
-use crate::error::AdminError;
+use crate::error::{AdminError, bad_property};
 use crate::member::NodeName;
 use crate::slot::{SLOTS, Slot};
 
@@ -167,10 +167,10 @@ impl Keyspace {
         };
         let base = group_number(keyspace);
         let home = |first: u16| Slot((group.home.0 + first) % SLOTS);
-        let wish = |number: u32| {
+        let request_for = |number: u32| {
             let mut wishes = self.shards.wishes.iter();
-            let found = wishes.find(|(_, wish)| wish.is_about(number));
-            found.map(|(id, wish)| (*id, wish))
+            let request = wishes.find(|(_, request)| request.is_about(number));
+            request.map(|(id, request)| (*id, request))
         };
         let beside = &self.shards.beside;
         let end = |first: u16| {
@@ -184,7 +184,7 @@ impl Keyspace {
             end: end(0),
             home: group.home,
             founder: Some((&group.founder, group.store)),
-            wish: wish(0),
+            wish: request_for(0),
             is_expected: false,
         };
         let others = beside.iter().map(|(at, shard)| ListedShard {
@@ -194,11 +194,11 @@ impl Keyspace {
             end: end(*at),
             home: home(*at),
             founder: shard.founder.as_ref().map(|(node, store)| (node, *store)),
-            wish: wish(shard.group),
+            wish: request_for(shard.group),
             is_expected: false,
         });
-        let expected = self.shards.wishes.iter().filter_map(|(id, wish)| {
-            let ShardRequest::Split { at, .. } = wish else {
+        let expected = self.shards.wishes.iter().filter_map(|(id, request)| {
+            let ShardRequest::Split { at, .. } = request else {
                 return None;
             };
             Some(ListedShard {
@@ -208,7 +208,7 @@ impl Keyspace {
                 end: end(*at),
                 home: home(*at),
                 founder: None,
-                wish: Some((*id, wish)),
+                wish: Some((*id, request)),
                 is_expected: true,
             })
         });
@@ -219,17 +219,12 @@ impl Keyspace {
     pub fn shard_count(&self) -> (usize, usize) {
         let now = 1 + self.shards.beside.len();
         let wishes = self.shards.wishes.values();
-        let then = wishes.fold(now, |count, wish| match wish {
+        let then = wishes.fold(now, |count, request| match request {
             ShardRequest::Split { .. } => count + 1,
             ShardRequest::Merge { .. } => count - 1,
         });
         (now, then)
     }
-}
-
-fn outdated(why: &str) -> AdminError {
-    let why = why.to_owned();
-    AdminError::BadProperty { why }
 }
 
 impl Keyspaces {
@@ -239,11 +234,11 @@ impl Keyspaces {
         name: &str,
         change: &ShardChange,
     ) -> Result<(), AdminError> {
-        let number = self.listed(name)?.0;
-        let listed = self.0.get_mut(&number).expect("the keyspace exists");
-        let (_, then) = listed.shard_count();
-        let (least, most) = (listed.policy.least(), listed.policy.most());
-        let all: Vec<(u32, u16, u16, bool)> = listed
+        let number = self.existing(name)?.0;
+        let keyspace = self.0.get_mut(&number).expect("the keyspace exists");
+        let (_, then) = keyspace.shard_count();
+        let (min_shards, max_shards) = (keyspace.policy.least(), keyspace.policy.most());
+        let all: Vec<(u32, u16, u16, bool)> = keyspace
             .shards(number)
             .iter()
             .filter(|shard| !shard.is_expected)
@@ -252,42 +247,42 @@ impl Keyspaces {
                 (group, shard.first, shard.end, shard.wish.is_some())
             })
             .collect();
-        let place = |group: u32| all.iter().position(|(it, ..)| *it == group);
-        let shards = &mut listed.shards;
+        let index_of = |group: u32| all.iter().position(|(it, ..)| *it == group);
+        let shards = &mut keyspace.shards;
         match change {
             ShardChange::Split { group, at } => {
-                let found = place(*group).map(|place| all[place]);
-                let fits = found
+                let shard = index_of(*group).map(|index| all[index]);
+                let fits = shard
                     .is_some_and(|(_, first, end, is_busy)| !is_busy && first < *at && *at < end);
-                if !fits || then >= most.max(1) {
-                    return Err(outdated("this shard cannot be split there now"));
+                if !fits || then >= max_shards.max(1) {
+                    return Err(bad_property("this shard cannot be split there now"));
                 }
                 shards.last += 1;
-                let wish = ShardRequest::Split {
+                let request = ShardRequest::Split {
                     group: *group,
                     at: *at,
                 };
-                shards.wishes.insert(shards.last, wish);
+                shards.wishes.insert(shards.last, request);
             }
             ShardChange::Merge { left } => {
-                let neighbours = place(*left).and_then(|place| all.get(place..place + 2));
+                let neighbours = index_of(*left).and_then(|index| all.get(index..index + 2));
                 let Some([(_, _, _, false), (right, _, _, false)]) = neighbours else {
-                    return Err(outdated("this shard cannot be merged now"));
+                    return Err(bad_property("this shard cannot be merged now"));
                 };
-                if then <= least {
-                    return Err(outdated("the keyspace is at its minimum shard count"));
+                if then <= min_shards {
+                    return Err(bad_property("the keyspace is at its minimum shard count"));
                 }
                 shards.last += 1;
-                let wish = ShardRequest::Merge {
+                let request = ShardRequest::Merge {
                     left: *left,
                     right: *right,
                 };
-                shards.wishes.insert(shards.last, wish);
+                shards.wishes.insert(shards.last, request);
             }
             ShardChange::IsSplit { group, at } => {
-                let is_known = place(*group).is_some() || shards.beside.contains_key(at);
+                let is_known = index_of(*group).is_some() || shards.beside.contains_key(at);
                 if is_known || *at == 0 || shards.retired.contains(group) {
-                    return Err(outdated("this split is already recorded or obsolete"));
+                    return Err(bad_property("this split is already recorded or obsolete"));
                 }
                 let shard = Shard {
                     group: *group,
@@ -299,19 +294,19 @@ impl Keyspaces {
                 shards.last = shards.last.max(*group);
             }
             ShardChange::IsMerged { left, right } => {
-                let neighbours = place(*left).and_then(|place| all.get(place..place + 2));
+                let neighbours = index_of(*left).and_then(|index| all.get(index..index + 2));
                 match neighbours {
                     Some([_, (next, first, ..)]) if next == right => shards.beside.remove(first),
-                    _ => return Err(outdated("these shards are not adjacent")),
+                    _ => return Err(bad_property("these shards are not adjacent")),
                 };
-                shards.wishes.retain(|_, wish| !wish.is_about(*right));
+                shards.wishes.retain(|_, request| !request.is_about(*right));
                 shards.retired.push(*right);
                 let excess = shards.retired.len().saturating_sub(MAX_RETIRED);
                 shards.retired.drain(..excess);
             }
-            ShardChange::CalledOff { wish } => {
-                if shards.wishes.remove(wish).is_none() {
-                    return Err(outdated("no such split or merge is pending"));
+            ShardChange::CalledOff { wish: request_id } => {
+                if shards.wishes.remove(request_id).is_none() {
+                    return Err(bad_property("no such split or merge is pending"));
                 }
             }
         }
@@ -330,8 +325,8 @@ mod tests {
     }
 
     fn ranges(all: &Keyspaces) -> Vec<(u64, u16, u16)> {
-        let (number, listed) = all.named("orders").unwrap();
-        let shards = listed.shards(number);
+        let (number, keyspace) = all.named("orders").unwrap();
+        let shards = keyspace.shards(number);
         let there = shards.iter().filter(|shard| !shard.is_expected);
         there
             .map(|it| (it.number - group_number(number), it.first, it.end))
@@ -423,8 +418,11 @@ mod tests {
         assert_eq!(ranges(&all), expected);
         let at = 9;
         let all = change(&all, ShardChange::Split { group: 0, at }).unwrap();
-        let (_, listed) = all.named("orders").unwrap();
-        assert!(listed.shards.wishes.contains_key(&4), "a number of its own");
+        let (_, keyspace) = all.named("orders").unwrap();
+        assert!(
+            keyspace.shards.wishes.contains_key(&4),
+            "a number of its own"
+        );
     }
 
     #[test]
@@ -432,8 +430,8 @@ mod tests {
         let one = orders("1");
         assert!(change(&one, ShardChange::Split { group: 0, at: 9 }).is_err());
         let home = |all: &Keyspaces, which: usize| {
-            let (number, listed) = all.named("orders").unwrap();
-            listed.shards(number)[which].home.0
+            let (number, keyspace) = all.named("orders").unwrap();
+            keyspace.shards(number)[which].home.0
         };
         let all = change(
             &orders("1..2"),

@@ -18,22 +18,21 @@ pub fn take_back(
     anew: Member,
     is_lost: bool,
 ) -> Result<Ring, AdminError> {
-    let mut draft = ring.clone();
-    let Some(member) = draft.members.get_mut(&node) else {
+    let mut proposed = ring.clone();
+    let Some(member) = proposed.members.get_mut(&node) else {
         return Err(AdminError::NotMember { node });
     };
     if member.incarnation == anew.incarnation {
-        return Ok(draft);
+        return Ok(proposed);
     }
     if !is_lost {
         return Err(AdminError::DuplicateName { node });
     }
     member.incarnation = anew.incarnation;
     member.addresses = anew.addresses;
-    let is_return =
-        |change: &Change| matches!(change, Change::Rejoin { node: of, .. } if *of == node);
-    draft.staged.retain(|change| !is_return(change));
-    mark_back(&mut draft, &node);
-    moves::begin_anew(&mut draft, &node);
-    Ok(draft)
+    let is_return = |change: &Change| matches!(change, Change::Rejoin { node: rejoining, .. } if *rejoining == node);
+    proposed.staged.retain(|change| !is_return(change));
+    mark_back(&mut proposed, &node);
+    moves::begin_anew(&mut proposed, &node);
+    Ok(proposed)
 }

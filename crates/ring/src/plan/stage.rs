@@ -21,35 +21,35 @@ pub fn stage_join(
     member: Member,
     is_lost: bool,
 ) -> Result<Ring, AdminError> {
-    let mut draft = ring.clone();
-    add_join(&mut draft, name, member, is_lost)?;
-    Ok(draft)
+    let mut proposed = ring.clone();
+    add_join(&mut proposed, name, member, is_lost)?;
+    Ok(proposed)
 }
 
-/// Like [`stage_join`], but edits `draft` in place and leaves it unchanged on error. Cloning the
+/// Like [`stage_join`], but edits `proposed` in place and leaves it unchanged on error. Cloning the
 /// ring for each of a thousand concurrent joins would take seconds.
 pub(crate) fn add_join(
-    draft: &mut Ring,
+    proposed: &mut Ring,
     name: NodeName,
     member: Member,
     is_lost: bool,
 ) -> Result<(), AdminError> {
-    let known = draft.members.get(&name);
-    match known.map(|known| (known.incarnation == member.incarnation, known.status)) {
-        None | Some((true, Status::Joining)) => list_joining(draft, name, member),
+    let existing = proposed.members.get(&name);
+    match existing.map(|existing| (existing.incarnation == member.incarnation, existing.status)) {
+        None | Some((true, Status::Joining)) => list_joining(proposed, name, member),
         Some((true, Status::Valid | Status::Down)) => {}
         Some((true, Status::Leaving | Status::Exiting)) => {
             return Err(AdminError::AlreadyLeaving { node: name });
         }
         Some((false, Status::Valid | Status::Down)) if is_lost => {
             let member = Box::new(member);
-            stage(draft, Change::Rejoin { node: name, member });
+            stage(proposed, Change::Rejoin { node: name, member });
         }
-        Some((false, Status::Joining)) if is_lost => list_joining(draft, name, member),
+        Some((false, Status::Joining)) if is_lost => list_joining(proposed, name, member),
         Some((false, Status::Leaving | Status::Exiting)) if is_lost => {
             return Err(AdminError::NotReachable { node: name });
         }
-        Some((false, _)) => return Err(name_in_use(draft, &name)),
+        Some((false, _)) => return Err(name_in_use(proposed, &name)),
     }
     Ok(())
 }
@@ -68,33 +68,33 @@ pub(crate) fn name_in_use(ring: &Ring, node: &NodeName) -> AdminError {
 fn unstage_join(ring: &Ring, node: &NodeName) -> Option<Ring> {
     let member = ring.members.get(node);
     member.filter(|member| member.status == Status::Joining)?;
-    let mut draft = ring.clone();
-    draft.members.remove(node);
-    draft
+    let mut proposed = ring.clone();
+    proposed.members.remove(node);
+    proposed
         .staged
         .retain(|change| change.node() != Some(node) && change.replacement() != Some(node));
     // The departure of the last member may have relied on this node.
     let has_owner = |ring: Ring| ring.members.values().any(|member| member.status.claims());
-    if !has_owner(with_changes_made(&draft)) {
+    if !has_owner(with_changes_made(&proposed)) {
         let is_departure = |it: &Change| matches!(it, Change::Leave { .. } | Change::Remove { .. });
-        draft.staged.retain(|change| !is_departure(change));
+        proposed.staged.retain(|change| !is_departure(change));
     }
-    Some(draft)
+    Some(proposed)
 }
 
-fn list_joining(draft: &mut Ring, name: NodeName, member: Member) {
+fn list_joining(proposed: &mut Ring, name: NodeName, member: Member) {
     let is_replacement = |change: &Change| change.replacement() == Some(&name);
-    if !draft.staged.iter().any(is_replacement) {
-        stage(draft, Change::Join { node: name.clone() });
+    if !proposed.staged.iter().any(is_replacement) {
+        stage(proposed, Change::Join { node: name.clone() });
     }
-    draft.members.insert(name, member);
+    proposed.members.insert(name, member);
 }
 
 /// Stages the departure of `node` with handoff. Idempotent. If `node` is only joining, discards its
 /// join instead.
 pub fn stage_leave(ring: &Ring, node: &NodeName) -> Result<Ring, AdminError> {
-    if let Some(draft) = unstage_join(ring, node) {
-        return Ok(draft);
+    if let Some(proposed) = unstage_join(ring, node) {
+        return Ok(proposed);
     }
     may_go(ring, node, false)?;
     let leave = Change::Leave { node: node.clone() };
@@ -104,8 +104,8 @@ pub fn stage_leave(ring: &Ring, node: &NodeName) -> Result<Ring, AdminError> {
 /// Stages the removal of `node` without handoff. Idempotent. If `node` is only joining, discards
 /// its join instead.
 pub fn stage_remove(ring: &Ring, node: &NodeName) -> Result<Ring, AdminError> {
-    if let Some(draft) = unstage_join(ring, node) {
-        return Ok(draft);
+    if let Some(proposed) = unstage_join(ring, node) {
+        return Ok(proposed);
     }
     may_go(ring, node, true)?;
     let remove = Change::Remove { node: node.clone() };
@@ -134,32 +134,32 @@ pub fn stage_replace(
     if ring.staged.iter().any(takes) {
         return Err(AdminError::AlreadyReplacement { node: with });
     }
-    let mut draft = ring.clone();
+    let mut proposed = ring.clone();
     let change = if force {
         Change::ForceReplace { node, with }
     } else {
         Change::Replace { node, with }
     };
-    stage(&mut draft, change);
-    Ok(draft)
+    stage(&mut proposed, change);
+    Ok(proposed)
 }
 
 /// Stages a new weight for `node`. Staging its current weight undoes a staged weight change.
 pub fn stage_weight(ring: &Ring, node: &NodeName, weight: f64) -> Result<Ring, AdminError> {
     stays(ring, node)?;
-    let mut draft = ring.clone();
+    let mut proposed = ring.clone();
     let node = node.clone();
-    stage(&mut draft, Change::Weight { node, weight });
-    Ok(draft)
+    stage(&mut proposed, Change::Weight { node, weight });
+    Ok(proposed)
 }
 
 /// Stages a new failure domain for `node`. `None` is the zone shared by all members without one.
 pub fn stage_zone(ring: &Ring, node: &NodeName, zone: Option<String>) -> Result<Ring, AdminError> {
     stays(ring, node)?;
-    let mut draft = ring.clone();
+    let mut proposed = ring.clone();
     let node = node.clone();
-    stage(&mut draft, Change::Zone { node, zone });
-    Ok(draft)
+    stage(&mut proposed, Change::Zone { node, zone });
+    Ok(proposed)
 }
 
 /// Stages a new partition count. Fails if it is unchanged, or if it is lower and a member is down.
@@ -174,9 +174,9 @@ pub fn stage_resize(ring: &Ring, partitions: PartitionCount) -> Result<Ring, Adm
     if let Some((node, _)) = down.filter(|_| partitions.get() < ring.partitions.get()) {
         return Err(AdminError::NotReachable { node: node.clone() });
     }
-    let mut draft = ring.clone();
-    stage(&mut draft, Change::Resize { partitions });
-    Ok(draft)
+    let mut proposed = ring.clone();
+    stage(&mut proposed, Change::Resize { partitions });
+    Ok(proposed)
 }
 
 /// Fails unless `node` is listed and is not leaving or exiting.
@@ -204,35 +204,35 @@ fn may_go(ring: &Ring, node: &NodeName, by_force: bool) -> Result<(), AdminError
 
 /// Stages `change`. Fails if no member would be left to own partitions.
 fn stage_departure(ring: &Ring, change: Change) -> Result<Ring, AdminError> {
-    let mut draft = ring.clone();
+    let mut proposed = ring.clone();
     let node = change.node().cloned();
-    stage(&mut draft, change);
-    let after = with_changes_made(&draft);
+    stage(&mut proposed, change);
+    let after = with_changes_made(&proposed);
     let claims = after.members.values().any(|m| m.status.claims());
     match node.filter(|_| !claims) {
         Some(node) => Err(AdminError::OnlyMember { node }),
-        None => Ok(draft),
+        None => Ok(proposed),
     }
 }
 
 /// Stages `change`, replacing any staged change of the same kind for the same node.
-fn stage(draft: &mut Ring, change: Change) {
-    if draft.staged.contains(&change) {
+fn stage(proposed: &mut Ring, change: Change) {
+    if proposed.staged.contains(&change) {
         return;
     }
     let same = |staged: &Change| staged.node() == change.node() && staged.kind() == change.kind();
-    draft.staged.retain(|staged| !same(staged));
-    draft.staged.push(change);
+    proposed.staged.retain(|staged| !same(staged));
+    proposed.staged.push(change);
 }
 
 /// Drops all staged changes and all joining members, which remain single-node clusters.
 pub fn clear(ring: &Ring) -> Ring {
-    let mut draft = ring.clone();
-    draft.staged.clear();
-    draft
+    let mut proposed = ring.clone();
+    proposed.staged.clear();
+    proposed
         .members
         .retain(|_, member| member.status != Status::Joining);
-    draft
+    proposed
 }
 
 /// Marks `node` as down, so that it has no vote and is not waited for until it returns. Idempotent.
@@ -250,11 +250,11 @@ pub fn mark_down(ring: &Ring, node: &NodeName, is_up: bool) -> Result<Ring, Admi
         Some(Status::Exiting) => return Err(AdminError::AlreadyLeaving { node: node() }),
         Some(Status::Valid | Status::Leaving) => {}
     }
-    let mut draft = ring.clone();
-    set_status(&mut draft, &node(), Status::Down);
-    let claims = draft.members.values().any(|m| m.status.claims());
+    let mut proposed = ring.clone();
+    set_status(&mut proposed, &node(), Status::Down);
+    let claims = proposed.members.values().any(|m| m.status.claims());
     claims
-        .then_some(draft)
+        .then_some(proposed)
         .ok_or_else(|| AdminError::OnlyMember { node: node() })
 }
 
@@ -278,24 +278,24 @@ pub fn mark_back(ring: &mut Ring, node: &NodeName) -> bool {
 /// replica sets stay as they are, and leaving members become valid again. Completed transfers are
 /// not undone.
 pub fn cancel(ring: &Ring) -> Ring {
-    let mut draft = ring.clone();
-    draft.next.clear();
-    draft.moves.clear();
-    draft.shrinks_to = None;
-    let leaving: Vec<NodeName> = draft
+    let mut proposed = ring.clone();
+    proposed.next.clear();
+    proposed.moves.clear();
+    proposed.shrinks_to = None;
+    let leaving: Vec<NodeName> = proposed
         .members
         .iter()
         .filter(|(_, member)| member.status == Status::Leaving)
         .map(|(name, _)| name.clone())
         .collect();
     for node in leaving {
-        set_status(&mut draft, &node, Status::Valid);
+        set_status(&mut proposed, &node, Status::Valid);
     }
-    draft
+    proposed
 }
 
-fn set_status(draft: &mut Ring, node: &NodeName, next: Status) {
-    if let Some(member) = draft.members.get_mut(node)
+fn set_status(proposed: &mut Ring, node: &NodeName, next: Status) {
+    if let Some(member) = proposed.members.get_mut(node)
         && member.status.may_become(next)
     {
         member.status = next;

@@ -13,7 +13,7 @@ pub(super) struct Preview<'a> {
     /// The ring before the commit.
     pub(super) now: &'a Ring,
     /// The ring after the commit.
-    pub(super) draft: &'a Ring,
+    pub(super) proposed: &'a Ring,
     /// The replica sets after all transfers.
     pub(super) goal: &'a [ReplicaSet],
     /// The ownership changes made without handoff.
@@ -69,7 +69,7 @@ impl Preview<'_> {
                 all if all == owners.len() => Some(format!(
                     "ALL replicas of strong keyspace {name} are lost: it restarts empty"
                 )),
-                most if most > owners.len() / 2 => Some(format!(
+                count if count > owners.len() / 2 => Some(format!(
                     "{gone} of {} replicas of strong keyspace {name} are lost: it continues \
                      from the most up-to-date survivor, which may lack the latest acknowledged \
                      writes",
@@ -87,7 +87,7 @@ impl Preview<'_> {
         };
         let copies = self.now.copies(node);
         let only = self.forced.only_copies(node);
-        let what = match change {
+        let description = match change {
             Change::Rejoin { .. } => format!("{node} rejoins with an empty data directory"),
             _ => format!("{node} is removed without handoff"),
         };
@@ -111,11 +111,11 @@ impl Preview<'_> {
         } else {
             String::new()
         };
-        format!("{what}: {refill}{instead}")
+        format!("{description}: {refill}{instead}")
     }
 
     fn too_few_nodes(&self) -> Option<String> {
-        let replicas = usize::from(self.draft.replicas);
+        let replicas = usize::from(self.proposed.replicas);
         let owners: BTreeSet<&NodeName> = self.goal.iter().flatten().collect();
         let short =
             |rows: &[ReplicaSet]| rows.iter().filter(|row| nodes_in(row) < replicas).count();
@@ -140,7 +140,7 @@ impl Preview<'_> {
 
     fn shared_zones(&self) -> Option<String> {
         if self
-            .draft
+            .proposed
             .members
             .values()
             .all(|member| member.zone.is_none())
@@ -152,8 +152,8 @@ impl Preview<'_> {
             rows.iter().filter(shares).count()
         };
         let owners: BTreeSet<&NodeName> = self.goal.iter().flatten().collect();
-        let zone = |node: &&NodeName| self.draft.members.get(*node)?.zone.as_ref();
-        let then = shared(self.draft, self.goal);
+        let zone = |node: &&NodeName| self.proposed.members.get(*node)?.zone.as_ref();
+        let then = shared(self.proposed, self.goal);
         if then == 0 || !owners.iter().any(|node| zone(node).is_some()) {
             return None;
         }
@@ -163,13 +163,13 @@ impl Preview<'_> {
             self.goal.len(),
             shared(self.now, &self.now.rows),
             owners.len(),
-            zones_in(self.draft, owners.iter().copied()),
-            self.draft.replicas
+            zones_in(self.proposed, owners.iter().copied()),
+            self.proposed.replicas
         ))
     }
 
     fn not_waited_for(&self) -> Vec<String> {
-        let members = self.draft.members.iter();
+        let members = self.proposed.members.iter();
         let down = members.filter(|(_, member)| member.status == Status::Down);
         down.map(|(name, _)| {
             format!(
