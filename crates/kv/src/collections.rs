@@ -36,7 +36,7 @@ mod write;
 
 use bytes::Bytes;
 use rkv_quorum::object::{Collection, Object, Version};
-use rkv_ring::Slot;
+
 use rkv_storage::StoreKey;
 
 use crate::coordinate::KeyLocation;
@@ -99,21 +99,26 @@ impl KeyType {
         match self {
             KeyType::Nothing => "none",
             KeyType::String => "string",
-            KeyType::Collection(of) => of.as_str(),
+            KeyType::Collection(collection_type) => collection_type.as_str(),
         }
     }
 }
 
 /// Returns the location of the element `name` of a key.
-fn place_of(keyspace: &Keyspace, key: &[u8], of: Collection, name: &[u8]) -> KeyLocation {
-    let (slot, whole) = keyspace.locate(key);
-    let key = StoreKey::part(&whole, of as u8, name);
+fn element_location(
+    keyspace: &Keyspace,
+    key: &[u8],
+    collection_type: Collection,
+    name: &[u8],
+) -> KeyLocation {
+    let (slot, store_key) = keyspace.locate(key);
+    let key = StoreKey::part(&store_key, collection_type as u8, name);
     KeyLocation { slot, key }
 }
 
 /// Returns the location of the key's own record.
-fn place_of_key(keyspace: &Keyspace, key: &[u8]) -> KeyLocation {
-    let (slot, key): (Slot, Bytes) = keyspace.locate(key);
+fn key_location(keyspace: &Keyspace, key: &[u8]) -> KeyLocation {
+    let (slot, key) = keyspace.locate(key);
     KeyLocation { slot, key }
 }
 

@@ -196,9 +196,6 @@ pub(crate) mod node_core_names {
     pub type Engine = crate::node_core::NodeCore;
 
     #[doc(hidden)]
-    pub use crate::{Done, Environment, NodeLimits, SenderStatus};
-
-    #[doc(hidden)]
     pub use crate::SenderStatus as Heard;
 
     #[doc(hidden)]

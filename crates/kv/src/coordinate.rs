@@ -49,11 +49,11 @@ use crate::error::KvError;
 use crate::metrics::{Counters, Op, RequestResult, SAMPLE_INTERVAL};
 use crate::replica::KV;
 
-use in_flight::{InFlight, Machine, ONLY_ASK, Output, Table};
+use in_flight::{InFlight, Machine, ONLY_SUB_REQUEST, Output, Table};
 use joint_quorums::JointQuorums;
 use request::Event;
 use suspicion::ClosedConnections;
-use translate::{number_and_ask, wire_id, wire_role, within};
+use translate::{split_wire_id, wire_id, wire_role, within};
 
 pub use crate::limits::MAX_REQUEST_BYTES;
 pub(crate) use in_flight::OnSuspicion;
@@ -70,9 +70,9 @@ pub const MAX_REQUESTS: usize = 32_768;
 /// How long gets avoid relying on an owner after it was slow enough to trigger a hedge.
 const SLOW_MS: u64 = 1_000;
 /// Number of low bits of a request ID that identify the sub-request ([`ReplicaRequestId`]).
-const ASK_BITS: u32 = 12;
+const SUB_REQUEST_BITS: u32 = 12;
 /// The sub-request number of fire-and-forget commands: hints and read repairs.
-const FIRE_AND_FORGET: ReplicaRequestId = ReplicaRequestId((1 << ASK_BITS) - 1);
+const FIRE_AND_FORGET: ReplicaRequestId = ReplicaRequestId((1 << SUB_REQUEST_BITS) - 1);
 /// Timeout that replicas apply to fire-and-forget commands.
 const FIRE_AND_FORGET_TIMEOUT_MS: u32 = 5_000;
 
@@ -101,7 +101,7 @@ impl Coordinator {
             clock,
             counters: Counters::default(),
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            next: AtomicU64::new(boot & (u64::MAX >> (ASK_BITS + 2))),
+            next: AtomicU64::new(boot & (u64::MAX >> (SUB_REQUEST_BITS + 2))),
             in_flight: AtomicUsize::new(0),
             max_bytes: MAX_REQUEST_BYTES,
             slow: ArcSwap::default(),
@@ -123,11 +123,11 @@ impl Coordinator {
 
     /// Returns a request ID that is unique within this boot.
     pub fn fresh_id(&self) -> RequestId {
-        wire_id(self.fresh_number(), ONLY_ASK)
+        wire_id(self.fresh_number(), ONLY_SUB_REQUEST)
     }
 
     fn fresh_number(&self) -> u64 {
-        self.next.fetch_add(1, Ordering::Relaxed) & (u64::MAX >> (ASK_BITS + 1))
+        self.next.fetch_add(1, Ordering::Relaxed) & (u64::MAX >> (SUB_REQUEST_BITS + 1))
     }
 
     /// Returns the number of in-flight requests.
@@ -164,29 +164,34 @@ impl Coordinator {
     /// Starts a put.
     pub fn put(
         &self,
-        (draft, stamp): (WriteOp, Timestamp),
+        (write_op, stamp): (WriteOp, Timestamp),
         policy: PutPolicy,
         preflist: &Arc<Preflist>,
-        place: KeyLocation,
+        location: KeyLocation,
         times: RequestTiming,
         done: Done<Result<PutOutcome, KvError>>,
     ) {
-        let op = match draft {
+        let op = match write_op {
             WriteOp::Tombstone | WriteOp::Part { body: None, .. } => Op::Delete,
             _ => Op::Put,
         };
-        let bytes = place.key.len() + draft.bytes();
-        let mut put = Put::new(policy, preflist, draft, stamp, self.me.clone());
-        self.joint
-            .impose(&mut put, &place.key, preflist, &self.clock, times.now.ms());
+        let bytes = location.key.len() + write_op.bytes();
+        let mut put = Put::new(policy, preflist, write_op, stamp, self.me.clone());
+        self.joint.impose(
+            &mut put,
+            &location.key,
+            preflist,
+            &self.clock,
+            times.now.ms(),
+        );
         put.await_suspects(|node| !self.closed.contains(node));
         let request = InFlight {
             machine: Machine::Put(put, Some(done)),
             op,
-            place,
+            location,
             times,
             bytes,
-            first_asks: 0,
+            first_sub_requests: 0,
         };
         self.begin(Box::new(request), policy.w);
     }
@@ -196,7 +201,7 @@ impl Coordinator {
         &self,
         mut get: Get,
         r: u8,
-        place: KeyLocation,
+        location: KeyLocation,
         times: RequestTiming,
         done: Done<Result<GetOutcome, KvError>>,
     ) {
@@ -204,18 +209,18 @@ impl Coordinator {
         let request = InFlight {
             machine: Machine::Get(get, Some(done)),
             op: Op::Get,
-            bytes: place.key.len(),
-            place,
+            bytes: location.key.len(),
+            location,
             times,
-            first_asks: 0,
+            first_sub_requests: 0,
         };
         self.begin(Box::new(request), r);
     }
 
     /// Sends one command to a vnode on `to`. Calls `done` with the reply, or with `None` if the
     /// request times out, `to` becomes unreachable or suspected, or the request table is full.
-    pub fn ask(&self, to: &NodeName, question: VnodeCommand, now: Now, done: Done<Option<Reply>>) {
-        self.ask_as((to, Role::Owner), OnSuspicion::Abandon, question, now, done);
+    pub fn ask(&self, to: &NodeName, call: VnodeCommand, now: Now, done: Done<Option<Reply>>) {
+        self.ask_as((to, Role::Owner), OnSuspicion::Abandon, call, now, done);
     }
 
     /// Like [`Coordinator::ask`], but addresses the node in the given role.
@@ -223,46 +228,50 @@ impl Coordinator {
         &self,
         (to, role): (&NodeName, Role),
         on_suspicion: OnSuspicion,
-        question: VnodeCommand,
+        call: VnodeCommand,
         now: Now,
         done: Done<Option<Reply>>,
     ) {
-        let (slot, key) = (question.slot, Bytes::new());
-        let until_ms = now.ms() + question.timeout_ms;
+        let (slot, key) = (call.slot, Bytes::new());
+        let until_ms = now.ms() + call.timeout_ms;
         let request = InFlight {
             machine: Machine::Ask(to.clone(), on_suspicion, Some(done)),
             op: Op::Other,
-            place: KeyLocation { slot, key },
+            location: KeyLocation { slot, key },
             times: RequestTiming { now, until_ms },
             bytes: 0,
-            first_asks: 0,
+            first_sub_requests: 0,
         };
         let number = self.fresh_number();
         if !self.admit(number, Box::new(request), 1) {
             return;
         }
-        let id = wire_id(number, ONLY_ASK);
+        let id = wire_id(number, ONLY_SUB_REQUEST);
         let route = Route {
             id,
-            service: question.service,
+            service: call.service,
             slot,
-            ring: question.ring,
+            ring: call.ring,
             role,
             within_ms: within(until_ms, now.ms()),
         };
-        let VnodeCommand { command, body, .. } = question;
-        if let Some((answer, body)) = self.router.deliver(&self.me, to, route, command, body) {
-            self.answered(id, to, answer, body, now);
+        let VnodeCommand { command, body, .. } = call;
+        if let Some((reply, body)) = self.router.deliver(&self.me, to, route, command, body) {
+            self.answered(id, to, reply, body, now);
         }
     }
 
     // ---- events ----
 
     /// Handles a replica's reply.
-    pub fn answered(&self, id: RequestId, from: &NodeName, answer: Answer, body: Bytes, now: Now) {
-        let (number, ask) = number_and_ask(id);
-        if ask != FIRE_AND_FORGET {
-            self.handle(number, Event::Answer(from.clone(), ask, answer, body), now);
+    pub fn answered(&self, id: RequestId, from: &NodeName, reply: Answer, body: Bytes, now: Now) {
+        let (number, sub_request) = split_wire_id(id);
+        if sub_request != FIRE_AND_FORGET {
+            self.handle(
+                number,
+                Event::Answer(from.clone(), sub_request, reply, body),
+                now,
+            );
         }
     }
 
@@ -272,12 +281,12 @@ impl Coordinator {
         let lost = self.select(|request| {
             let of_node = request.awaited().into_iter().filter(|(to, _)| *to == node);
             of_node
-                .map(|(_, ask)| ask)
+                .map(|(_, sub_request)| sub_request)
                 .collect::<SmallVec<[ReplicaRequestId; 2]>>()
         });
-        for (number, ask) in lost {
-            let sent = !undelivered.contains(&wire_id(number, ask));
-            let event = Event::Unreachable(node.clone(), ask, sent);
+        for (number, sub_request) in lost {
+            let sent = !undelivered.contains(&wire_id(number, sub_request));
+            let event = Event::Unreachable(node.clone(), sub_request, sent);
             self.handle(number, event, Now::at_ms(now_ms));
         }
     }
@@ -285,7 +294,7 @@ impl Coordinator {
     /// Reroutes the requests that do not use the current ring. Call it after adopting a ring.
     pub fn rerouted(&self, now_ms: u64) {
         let current = self.router.view().id();
-        let behind = self.select(|it| (it.ring()? != current).then_some(it.place.slot));
+        let behind = self.select(|it| (it.ring()? != current).then_some(it.location.slot));
         // Read the view after the requests, so that it is at least as new as any of their rings.
         let view = self.router.view();
         for (number, slot) in behind {
@@ -312,7 +321,7 @@ impl Coordinator {
         let (number, op, times) = (self.fresh_number(), request.op, request.times);
         let mut output = Output::default();
         request.step(times.now.ms(), Event::Begin, &self.clock, &mut output);
-        request.first_asks = output.sends.len() as u32;
+        request.first_sub_requests = output.sends.len() as u32;
         if output.is_finished || self.admit(number, request, quorum) {
             self.execute(number, op, times, &mut output, times.now);
         }
@@ -335,7 +344,7 @@ impl Coordinator {
             return true;
         }
         drop(table);
-        self.counters.ended(request.op, RequestResult::Busy);
+        self.counters.completed(request.op, RequestResult::Busy);
         if let Some(completion) = request.busy(quorum) {
             completion.call_back();
         }
@@ -350,8 +359,8 @@ impl Coordinator {
         };
         let (op, times) = (request.op, request.times);
         if number.is_multiple_of(SAMPLE_INTERVAL)
-            && let Event::Answer(node, ask, ..) = &event
-            && (1..=request.first_asks).contains(&ask.0)
+            && let Event::Answer(node, sub_request, ..) = &event
+            && (1..=request.first_sub_requests).contains(&sub_request.0)
             && *node != self.me
         {
             let us = now.us().saturating_sub(times.now.us());
@@ -359,7 +368,7 @@ impl Coordinator {
         }
         if let (Event::Preflist(preflist), Machine::Put(put, _)) = (&event, &mut request.machine) {
             self.joint
-                .impose(put, &request.place.key, preflist, &self.clock, now.ms());
+                .impose(put, &request.location.key, preflist, &self.clock, now.ms());
         }
         let mut output = Output::default();
         request.step(now.ms(), event, &self.clock, &mut output);
@@ -390,41 +399,42 @@ impl Coordinator {
     fn send(&self, number: u64, times: RequestTiming, output: &mut Output, now: Now) {
         let encoded = output.objects.iter().map(Object::encode).map(Bytes::from);
         let bodies: SmallVec<[Bytes; 1]> = encoded.collect();
-        let mut at_once: SmallVec<[Event<'_>; 1]> = SmallVec::new();
+        let mut inline_events: SmallVec<[Event<'_>; 1]> = SmallVec::new();
         for send in output.sends.drain(..) {
             // A fallback comes from the list at the request's start. If it has been suspected
             // since, no further event would end the wait for it.
             if send.role == rkv_quorum::Role::Fallback
-                && send.ask != FIRE_AND_FORGET
+                && send.sub_request != FIRE_AND_FORGET
                 && self.router.view().known(&send.to) == Some(false)
             {
-                at_once.push(Event::Unreachable(send.to, send.ask, false));
+                inline_events.push(Event::Unreachable(send.to, send.sub_request, false));
                 continue;
             }
             let route = Route {
-                id: wire_id(number, send.ask),
+                id: wire_id(number, send.sub_request),
                 service: KV,
                 slot: send.slot,
                 ring: send.ring,
                 role: wire_role(send.role),
-                within_ms: match send.ask {
+                within_ms: match send.sub_request {
                     FIRE_AND_FORGET => FIRE_AND_FORGET_TIMEOUT_MS,
                     _ => within(times.until_ms, now.ms()),
                 },
             };
-            if send.ask == FIRE_AND_FORGET && matches!(send.command, Command::Repair { .. }) {
+            if send.sub_request == FIRE_AND_FORGET && matches!(send.command, Command::Repair { .. })
+            {
                 self.counters.repaired();
             }
             let (to, command) = (send.to, send.command);
             let body = send.object.map_or_else(Bytes::new, |at| bodies[at].clone());
-            if let Some((answer, body)) = self.router.deliver(&self.me, &to, route, command, body)
-                && send.ask != FIRE_AND_FORGET
+            if let Some((reply, body)) = self.router.deliver(&self.me, &to, route, command, body)
+                && send.sub_request != FIRE_AND_FORGET
             {
-                at_once.push(Event::Answer(to, send.ask, answer, body));
+                inline_events.push(Event::Answer(to, send.sub_request, reply, body));
             }
         }
-        for answer in at_once {
-            self.handle(number, answer, now);
+        for event in inline_events {
+            self.handle(number, event, now);
         }
     }
 
@@ -446,7 +456,7 @@ impl Coordinator {
     /// Records a completed request. Requests that complete inline are timed by sampling; see
     /// [`crate::metrics`].
     fn count(&self, number: u64, op: Op, began: Now, end: RequestResult, now: Now) {
-        self.counters.ended(op, end);
+        self.counters.completed(op, end);
         if now > began {
             self.counters.took(op, end, now.us() - began.us(), 1);
         } else if number.is_multiple_of(SAMPLE_INTERVAL) {

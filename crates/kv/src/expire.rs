@@ -106,11 +106,11 @@ impl KeyExpiry {
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
-        ending: ExpiryChange,
+        change: ExpiryChange,
         options: &PutOptions,
         done: Done<Result<ExpiryOutcome, KvError>>,
     ) {
-        self.change_if(keyspace, key, (ending, |_| true), options, done);
+        self.change_if(keyspace, key, (change, |_| true), options, done);
     }
 
     /// Like [`KeyExpiry::change`], but changes only strings.
@@ -118,14 +118,14 @@ impl KeyExpiry {
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
-        ending: ExpiryChange,
+        change: ExpiryChange,
         options: &PutOptions,
         done: Done<Result<ExpiryOutcome, KvError>>,
     ) {
         let is_string =
             |object: &Object| object.version().is_text() || object.version().collection().is_none();
         if keyspace.strings == StringMode::Whole {
-            return self.change_if(keyspace, key, (ending, is_string), options, done);
+            return self.change_if(keyspace, key, (change, is_string), options, done);
         }
         // The caller needs the assembled string, not just the record that carries the expiry.
         let (expiry, space, name, options) =
@@ -135,13 +135,13 @@ impl KeyExpiry {
                 Ok(got) => got.object,
                 Err(error) => return done(Err(error)),
             };
-            let callback = Box::new(move |ended: Result<ExpiryOutcome, KvError>| {
-                done(ended.map(|ended| ExpiryOutcome {
-                    object: ended.object.and(read),
-                    ..ended
+            let callback = Box::new(move |outcome: Result<ExpiryOutcome, KvError>| {
+                done(outcome.map(|outcome| ExpiryOutcome {
+                    object: outcome.object.and(read),
+                    ..outcome
                 }));
             });
-            expiry.change_if(&space, &name, (ending, is_string), &options, callback);
+            expiry.change_if(&space, &name, (change, is_string), &options, callback);
         });
         self.reader
             .get_text(keyspace, key, &GetOptions::default(), and_end);
@@ -151,7 +151,7 @@ impl KeyExpiry {
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
-        (ending, is_wanted): (ExpiryChange, fn(&Object) -> bool),
+        (change, is_selected): (ExpiryChange, fn(&Object) -> bool),
         options: &PutOptions,
         done: Done<Result<ExpiryOutcome, KvError>>,
     ) {
@@ -172,18 +172,18 @@ impl KeyExpiry {
                 Ok(object) => object,
                 Err(error) => return done(Err(error)),
             };
-            let wanted = object.as_ref().filter(|object| is_wanted(object));
-            let admitted = wanted.and_then(|object| {
-                let of = object.version().ending()?;
-                let admits = ending.when.admits(object.version().ends_ms(), ending.at_ms);
+            let selected = object.as_ref().filter(|object| is_selected(object));
+            let admitted = selected.and_then(|object| {
+                let target = object.version().ending()?;
+                let admits = change.when.admits(object.version().ends_ms(), change.at_ms);
                 admits.then(|| {
                     (
-                        expiry.expiry_write(object, of, ending.at_ms),
+                        expiry.expiry_write(object, target, change.at_ms),
                         object.version(),
                     )
                 })
             });
-            let Some((draft, version)) = admitted else {
+            let Some((write_op, version)) = admitted else {
                 return done(Ok(ExpiryOutcome { object, put: None }));
             };
             if let Err(error) = expiry.clock.check_drift() {
@@ -204,7 +204,7 @@ impl KeyExpiry {
             });
             expiry
                 .records
-                .start_put(&space, &name, (draft, stamp), policy, callback);
+                .start_put(&space, &name, (write_op, stamp), policy, callback);
         });
         self.get_existing(keyspace, key, &read, and_write);
     }
@@ -223,36 +223,40 @@ impl KeyExpiry {
                 Ok(got) => got.object,
                 Err(error) => return done(Err(error)),
             };
-            let held = object.clone();
-            let callback = Box::new(move |what: Result<KeyType, KvError>| {
-                done(what.map(|what| object.filter(|_| what != KeyType::Nothing)));
+            let record = object.clone();
+            let callback = Box::new(move |key_type: Result<KeyType, KvError>| {
+                done(key_type.map(|key_type| object.filter(|_| key_type != KeyType::Nothing)));
             });
             expiry
                 .reader
-                .key_type(&space, &name, held.as_ref(), callback);
+                .key_type(&space, &name, record.as_ref(), callback);
         });
         self.records.get_record(keyspace, key, options, looked);
     }
 
-    fn expiry_write(&self, object: &Object, of: Timestamp, at_ms: Option<u64>) -> WriteOp {
+    fn expiry_write(&self, object: &Object, target: Timestamp, at_ms: Option<u64>) -> WriteOp {
         if self.node.host().fault() == Fault::ExpireRewritesValue {
             let body = object.body().clone();
             return WriteOp::Value { body, at_ms };
         }
         let value = object.clone();
-        WriteOp::Deadline { at_ms, of, value }
+        WriteOp::Deadline {
+            at_ms,
+            of: target,
+            value,
+        }
     }
 
     /// Returns a timestamp above the stored expiry's timestamp and above the collection version.
     /// Replicas would otherwise reject the write of a coordinator whose clock is behind.
     fn stamp_above_expiry(&self, version: &Version) -> Timestamp {
         let now = self.clock.stamp(&self.node.host().view_now());
-        let held = version.deadline().map(|held| held.stamp);
-        let born = version
+        let stored = version.deadline().map(|stored| stored.stamp);
+        let created = version
             .collection()
-            .map(|birth| Timestamp::last_of(birth.time));
-        match held.max(born).filter(|held| *held >= now) {
-            Some(held) => self.clock.after(&held),
+            .map(|collection| Timestamp::last_of(collection.time));
+        match stored.max(created).filter(|stored| *stored >= now) {
+            Some(stored) => self.clock.after(&stored),
             None => now,
         }
     }

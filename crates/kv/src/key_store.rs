@@ -77,14 +77,12 @@ impl KeyStore {
             Write::Delete => 0,
         };
         let view = self.node.host().view_now();
-        let policy = match self
-            .records
-            .put_policy(&view, keyspace, key, length, options)
-        {
+        let records = &self.records;
+        let policy = match records.put_policy(&view, keyspace, key, length, options) {
             Ok(policy) => policy,
             Err(error) => return self.records.reject(write.op(), error, done),
         };
-        let draft = match write {
+        let write_op = match write {
             Write::Value { body, at_ms } => {
                 let at_ms = at_ms.or_else(|| keyspace.ends_ms(self.node.wall_ms()));
                 WriteOp::Value { body, at_ms }
@@ -97,7 +95,7 @@ impl KeyStore {
         let stamp = self.clock.stamp(&view);
         drop(view);
         self.records
-            .start_put(keyspace, key, (draft, stamp), policy, done);
+            .start_put(keyspace, key, (write_op, stamp), policy, done);
     }
 
     fn put_keeping_expiry(
@@ -127,10 +125,10 @@ impl KeyStore {
                     Some(version) => version.ends_ms(),
                     None => space.ends_ms(wall_ms),
                 };
-                let draft = WriteOp::Value { body, at_ms };
+                let write_op = WriteOp::Value { body, at_ms };
                 let stamp = keys.clock.stamp(&keys.node.host().view_now());
                 keys.records
-                    .start_put(&space, &name, (draft, stamp), policy, done);
+                    .start_put(&space, &name, (write_op, stamp), policy, done);
             }
             Err(error) => done(Err(error)),
         });

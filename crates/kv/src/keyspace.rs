@@ -110,7 +110,7 @@ impl Keyspace {
 /// The eventual keyspaces of a ring, with this node's defaults applied.
 #[derive(Debug)]
 pub struct KeyspaceTable {
-    listed: Keyspaces,
+    definitions: Keyspaces,
     /// The node's `default.*` settings.
     defaults: Defaults,
     all: Vec<Arc<Keyspace>>,
@@ -118,16 +118,18 @@ pub struct KeyspaceTable {
 
 impl KeyspaceTable {
     /// Builds the table from a ring's keyspaces and the node's `default.*` settings.
-    fn new(listed: &Keyspaces, defaults: &Defaults) -> KeyspaceTable {
+    fn new(definitions: &Keyspaces, defaults: &Defaults) -> KeyspaceTable {
         // Strong keyspaces are served by Raft groups.
-        let eventual = listed.all().filter(|(_, listed)| listed.rule.is_eventual());
-        let served = eventual.map(|(id, listed)| {
+        let eventual = definitions
+            .all()
+            .filter(|(_, definition)| definition.rule.is_eventual());
+        let served = eventual.map(|(id, definition)| {
             Arc::new(Keyspace {
                 id,
-                name: listed.name.clone(),
-                defaults: with(&listed.active_properties(), defaults),
-                ttl_ms: listed.properties.ttl_ms,
-                strings: match (listed.rule, listed.properties.counters) {
+                name: definition.name.clone(),
+                defaults: with(&definition.active_properties(), defaults),
+                ttl_ms: definition.properties.ttl_ms,
+                strings: match (definition.rule, definition.properties.counters) {
                     (Rule::Siblings, _) => StringMode::Siblings,
                     (_, true) => StringMode::Counted,
                     (_, false) => StringMode::Whole,
@@ -136,15 +138,15 @@ impl KeyspaceTable {
         });
         KeyspaceTable {
             all: served.collect(),
-            listed: listed.clone(),
+            definitions: definitions.clone(),
             defaults: *defaults,
         }
     }
 
     /// Returns the default write quorum of a keyspace and, while its n changes, the previous one.
     pub(crate) fn write_quorums(&self, id: u32, ring_n: u8) -> Vec<PutPolicy> {
-        let listed = self.listed.0.get(&id).into_iter();
-        let properties = listed.flat_map(|it| [Some(it.properties), it.previous_properties()]);
+        let definitions = self.definitions.0.get(&id).into_iter();
+        let properties = definitions.flat_map(|it| [Some(it.properties), it.previous_properties()]);
         let policy = |properties: Properties| {
             let defaults = with(&properties, &self.defaults);
             PutPolicy::new(&PutOptions::default(), &defaults, ring_n).ok()
@@ -160,8 +162,8 @@ impl KeyspaceTable {
     /// Returns the keyspace `name`. Fails if it is not in the table.
     pub fn named(&self, name: &str) -> Result<&Arc<Keyspace>, KvError> {
         let mut all = self.all.iter();
-        let found = all.find(|keyspace| keyspace.name == name);
-        found.ok_or_else(|| KvError::Keyspace(name.to_owned()))
+        let keyspace = all.find(|keyspace| keyspace.name == name);
+        keyspace.ok_or_else(|| KvError::Keyspace(name.to_owned()))
     }
 }
 
@@ -215,7 +217,7 @@ impl KeyspaceCatalog {
         prepare: impl FnOnce(&KeyspaceTable, &KeyspaceTable),
     ) {
         let current = self.table();
-        if current.listed != *keyspaces {
+        if current.definitions != *keyspaces {
             let table = build_table(keyspaces, &self.default.defaults, fault);
             prepare(&current, &table);
             self.table.store(Arc::new(table));
@@ -261,17 +263,17 @@ mod tests {
             name: "orders".to_owned(),
             settings: Settings::of(&[("w", "1"), ("ttl_ms", "500")]),
         };
-        let listed = Keyspaces::default().after(&change, 3).unwrap();
-        let own = Defaults {
+        let definitions = Keyspaces::default().after(&change, 3).unwrap();
+        let node_defaults = Defaults {
             r: Some(3),
             w: Some(3),
             ..Defaults::default()
         };
-        let table = KeyspaceTable::new(&listed, &own);
+        let table = KeyspaceTable::new(&definitions, &node_defaults);
         let orders = table.named("orders").unwrap();
         assert_eq!((orders.defaults.r, orders.defaults.w), (Some(3), Some(1)));
         assert_eq!((orders.id, orders.ends_ms(1_000)), (1, Some(1_500)));
-        assert_eq!(table.named("default").unwrap().defaults, own);
+        assert_eq!(table.named("default").unwrap().defaults, node_defaults);
         assert!(table.named("order").is_err());
     }
 

@@ -254,21 +254,21 @@ pub(crate) fn is_sampled() -> bool {
 
 impl Counters {
     /// Counts a completed request.
-    pub(crate) fn ended(&self, op: Op, end: RequestResult) {
-        self.count_many(op, end, 1);
+    pub(crate) fn completed(&self, op: Op, result: RequestResult) {
+        self.count_many(op, result, 1);
     }
 
     /// Counts several completed requests with the same result.
-    fn count_many(&self, op: Op, end: RequestResult, count: u64) {
+    fn count_many(&self, op: Op, result: RequestResult, count: u64) {
         add(
-            &self.shards.mine().requests[op as usize][end as usize],
+            &self.shards.mine().requests[op as usize][result as usize],
             count,
         );
     }
 
     /// Records a latency of `us` that represents `weight` requests.
-    pub(crate) fn took(&self, op: Op, end: RequestResult, us: u64, weight: u64) {
-        let timed = &self.shards.mine().durations[op as usize][usize::from(end.is_ok())];
+    pub(crate) fn took(&self, op: Op, result: RequestResult, us: u64, weight: u64) {
+        let timed = &self.shards.mine().durations[op as usize][usize::from(result.is_ok())];
         let bucket = BOUNDS_US.partition_point(|bound| *bound < us);
         add(&timed.buckets[bucket], weight);
         add(&timed.sum_us, us * weight);
@@ -312,27 +312,27 @@ impl Counters {
 
     /// Returns a snapshot of all counters.
     pub fn read(&self) -> Metrics {
-        let mut figures = Metrics::default();
+        let mut metrics = Metrics::default();
         for shard in self.shards.all() {
             for op in Op::ALL {
-                for end in RequestResult::ALL {
-                    let more = read(&shard.requests[op as usize][end as usize]);
-                    *figures.requests.entry((op, end)).or_default() += more;
+                for result in RequestResult::ALL {
+                    let more = read(&shard.requests[op as usize][result as usize]);
+                    *metrics.requests.entry((op, result)).or_default() += more;
                 }
                 for is_ok in [false, true] {
                     let timed = &shard.durations[op as usize][usize::from(is_ok)];
-                    let all = figures.durations.entry((op, is_ok)).or_default();
+                    let all = metrics.durations.entry((op, is_ok)).or_default();
                     for (sum, more) in all.buckets.iter_mut().zip(&timed.buckets) {
                         *sum += read(more);
                     }
                     all.sum_us += read(&timed.sum_us);
                 }
             }
-            figures.read_repairs += read(&shard.read_repairs);
-            figures.hedged_gets += read(&shard.hedged_gets);
+            metrics.read_repairs += read(&shard.read_repairs);
+            metrics.hedged_gets += read(&shard.hedged_gets);
         }
         let peers = self.peers.load();
-        figures.peers = peers
+        metrics.peers = peers
             .iter()
             .map(|(name, peer)| {
                 let trips = RoundTrips {
@@ -342,7 +342,7 @@ impl Counters {
                 (name.clone(), trips)
             })
             .collect();
-        figures
+        metrics
     }
 }
 
@@ -365,23 +365,23 @@ mod tests {
         std::thread::scope(|scope| {
             for _ in 0..2 * THREADS {
                 scope.spawn(|| {
-                    counters.ended(Op::Get, RequestResult::NotFound);
+                    counters.completed(Op::Get, RequestResult::NotFound);
                     counters.took(Op::Get, RequestResult::NotFound, 2, SAMPLE_INTERVAL);
                     counters.took(Op::Put, RequestResult::Busy, 6_000_000, 1);
                     counters.answered(&"b".into(), 40);
                 });
             }
         });
-        let figures = counters.read();
+        let metrics = counters.read();
         let all = 2 * THREADS as u64;
-        assert_eq!(figures.requests[&(Op::Get, RequestResult::NotFound)], all);
-        assert_eq!(figures.requests.values().sum::<u64>(), all);
-        let got = figures.durations[&(Op::Get, true)];
+        assert_eq!(metrics.requests[&(Op::Get, RequestResult::NotFound)], all);
+        assert_eq!(metrics.requests.values().sum::<u64>(), all);
+        let got = metrics.durations[&(Op::Get, true)];
         assert_eq!(
             (got.buckets[1], got.count()),
             (all * SAMPLE_INTERVAL, all * SAMPLE_INTERVAL)
         );
-        let failed = figures.durations[&(Op::Put, false)];
+        let failed = metrics.durations[&(Op::Put, false)];
         assert_eq!(
             (failed.buckets[BOUNDS_US.len()], failed.sum_us),
             (all, all * 6_000_000)
@@ -390,7 +390,7 @@ mod tests {
             count: all,
             sum_us: all * 40,
         };
-        assert_eq!(figures.peers, BTreeMap::from([("b".into(), trips)]));
+        assert_eq!(metrics.peers, BTreeMap::from([("b".into(), trips)]));
     }
 
     /// Peer names come from messages, so an unbounded map could exhaust memory.

@@ -44,6 +44,9 @@ use crate::store::RecordStore;
 
 #[doc(hidden)]
 pub use crate::compat::node_core_names::*;
+pub use crate::environment::{Done, Environment};
+pub use crate::limits::NodeLimits;
+pub use crate::peers::SenderStatus;
 
 /// The core of one node.
 pub struct NodeCore {
@@ -453,14 +456,17 @@ impl RingIo for NodeCore {
         self.node.env().warn(text);
     }
 
-    fn not_saved(&self, why: &str) {
-        let what = format!("the ring cannot be saved: {why}");
+    fn not_saved(&self, reason: &str) {
+        let description = format!("the ring cannot be saved: {reason}");
         let remedy = "free some space on the disk of node.data_dir, or repair it; the node recovers \
              automatically";
-        if self.host().troubled(AlarmKind::RingNotSaved, what, remedy) {
+        if self
+            .host()
+            .troubled(AlarmKind::RingNotSaved, description, remedy)
+        {
             let text = format!(
                 "the ring cannot be saved, so this node does not take part in cluster changes: \
-                 {why}; {remedy}"
+                 {reason}; {remedy}"
             );
             self.node.env().warn(text);
         }

@@ -54,19 +54,19 @@ impl KvVnode {
             Ok(version) => version,
             Err(error) => return failed(error.to_string()),
         };
-        if let Some(birth) = incoming.birth().filter(|_| incoming.is_part()) {
-            match is_gone(cx, &key, birth) {
+        if let Some(collection) = incoming.linked_collection().filter(|_| incoming.is_part()) {
+            match is_gone(cx, &key, collection) {
                 Ok(false) => {}
                 Ok(true) => return Decision::Answer(Answer::NotFound, Bytes::new()),
                 Err(error) => return failed(error.to_string()),
             }
         }
-        let mut held = None;
-        let looked = (cx.look)(&key, &mut |entry| held = entry.map(StoredEntry::look));
+        let mut existing = None;
+        let looked = (cx.look)(&key, &mut |entry| existing = entry.map(StoredEntry::look));
         if let Err(error) = looked {
             return failed(error.to_string());
         }
-        let reaped = (cx.reaped > 0 && held.is_none()).then(|| Timestamp::last_of(cx.reaped));
+        let reaped = (cx.reaped > 0 && existing.is_none()).then(|| Timestamp::last_of(cx.reaped));
         let flushed = StoreKey::keyspace_of(&key).map_or(0, |keyspace| cx.floors.of(keyspace));
         if flushed == DROPPED {
             return failed("the keyspace was dropped".to_owned());
@@ -74,8 +74,8 @@ impl KvVnode {
         let dead = (flushed > 0).then(|| Timestamp::last_of(flushed));
         let floor = cx.floor.max(dead).max(reaped);
         let floor = floor.filter(|floor| incoming.written() <= Some(*floor));
-        let held_version = held.and_then(|held| held.version);
-        if let Some(newer) = held_version.and_then(|held| held.refuses(&incoming)) {
+        let stored_version = existing.and_then(|existing| existing.version);
+        if let Some(newer) = stored_version.and_then(|existing| existing.refuses(&incoming)) {
             // A timestamp above `newer` must also be above the writes that this replica has lost.
             let answer = match floor {
                 Some(floor) if floor > newer => Answer::Floor(floor),
@@ -83,8 +83,8 @@ impl KvVnode {
             };
             return Decision::Answer(answer, Bytes::new());
         }
-        if held_version.is_some_and(|held| held.covers(&incoming))
-            && held_version.and_then(|v| v.stamp()) == incoming.stamp()
+        if stored_version.is_some_and(|existing| existing.covers(&incoming))
+            && stored_version.and_then(|v| v.stamp()) == incoming.stamp()
         {
             // A duplicate of the stored write.
             return Decision::Held { key };
@@ -100,43 +100,43 @@ impl KvVnode {
                 None => return Decision::Held { key },
             },
         };
-        let forgets = held.is_none() && cx.floor.is_none();
+        let forgets = existing.is_none() && cx.floor.is_none();
         let (object, incoming) = match incoming.collection() {
             // Skip counters with a base value: that value is live, and so is every version created
             // above it.
-            Some(birth)
+            Some(collection)
                 if forgets
                     && 0 < cx.reaped
-                    && cx.reaped < birth.time
+                    && cx.reaped < collection.time
                     && !incoming.has_value_beneath() =>
             {
                 above_reaped(object, cx.reaped)
             }
             _ => (object, incoming),
         };
-        if lacks_value(held_version.as_ref(), &incoming) {
+        if lacks_value(stored_version.as_ref(), &incoming) {
             return Decision::Answer(Answer::NotFound, Bytes::new());
         }
-        let mut whole = None;
-        if held_version.is_some_and(|held| held.merges_with(&incoming)) {
-            whole = match (cx.held)(&key) {
-                Ok(whole) => whole,
+        let mut encoded = None;
+        if stored_version.is_some_and(|existing| existing.merges_with(&incoming)) {
+            encoded = match (cx.held)(&key) {
+                Ok(encoded) => encoded,
                 Err(error) => return failed(error.to_string()),
             };
         }
-        stored(key, held, whole.as_ref(), (object, incoming))
+        stored(key, existing, encoded.as_ref(), (object, incoming))
     }
 
     fn repair(&self, cx: &Context<'_>, key: Bytes, object: Bytes) -> Decision {
-        let held = match (cx.held)(&key) {
-            Ok(held) => held,
+        let existing = match (cx.held)(&key) {
+            Ok(existing) => existing,
             Err(error) => return failed(error.to_string()),
         };
         let Ok(incoming) = Version::peek(&object) else {
             return Decision::Held { key };
         };
-        let here = held.as_deref().map(StoredEntry::look);
-        stored(key, here, held.as_ref(), (object, incoming))
+        let here = existing.as_deref().map(StoredEntry::look);
+        stored(key, here, existing.as_ref(), (object, incoming))
     }
 
     fn get(&self, cx: &Context<'_>, key: &Bytes) -> Decision {
@@ -164,8 +164,8 @@ impl Vnode for KvVnode {
         }
     }
 
-    fn merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Merged {
-        merge(held, incoming)
+    fn merge(&self, existing: Option<&Bytes>, incoming: &Bytes) -> Merged {
+        merge(existing, incoming)
     }
 
     fn nature(&self, entry: &[u8]) -> EntryMeta {
@@ -189,25 +189,24 @@ impl Vnode for KvVnode {
 
     fn parts(&self, key: &Bytes, entry: &[u8]) -> Option<(Bytes, Bytes)> {
         let version = Version::peek(entry).ok()?;
-        let is_whole = version.birth().is_some() && !version.is_part();
-        is_whole.then(|| StoreKey::parts_of(key))
+        let is_head = version.linked_collection().is_some() && !version.is_part();
+        is_head.then(|| StoreKey::parts_of(key))
     }
 
-    fn holds(&self, whole: &[u8], part: &[u8], wall_ms: u64) -> bool {
-        let (whole, part) = (Version::peek(whole), Version::peek(part));
-        whole.is_ok_and(|whole| part.is_ok_and(|part| whole.holds(&part, wall_ms)))
+    fn holds(&self, head: &[u8], part: &[u8], wall_ms: u64) -> bool {
+        let (head, part) = (Version::peek(head), Version::peek(part));
+        head.is_ok_and(|head| part.is_ok_and(|part| head.holds(&part, wall_ms)))
     }
 
-    fn fate(&self, whole: &[u8], part: &Bytes, wall_ms: u64) -> ElementAction {
-        let (Ok(whole), Ok(mut object)) = (Version::peek(whole), Object::decode(part.clone()))
-        else {
+    fn fate(&self, head: &[u8], part: &Bytes, wall_ms: u64) -> ElementAction {
+        let (Ok(head), Ok(mut object)) = (Version::peek(head), Object::decode(part.clone())) else {
             return ElementAction::Stays;
         };
         let version = *object.version();
-        let Some(birth) = version.birth().filter(|_| version.is_part()) else {
+        let Some(collection) = version.linked_collection().filter(|_| version.is_part()) else {
             return ElementAction::Stays;
         };
-        match (whole.buried_ms(birth, wall_ms), version.kind()) {
+        match (head.buried_ms(collection, wall_ms), version.kind()) {
             (Some(at_ms), Some(Kind::Value)) if object.bury(at_ms) => {
                 ElementAction::Becomes(Bytes::from(object.encode()))
             }
@@ -245,7 +244,7 @@ fn nature(version: Option<&Version>) -> EntryMeta {
 
 /// Returns the HLC time up to which this replica knows the key's collection versions to be deleted.
 fn buries(version: &Version) -> u64 {
-    match (version.birth(), version.has_ended()) {
+    match (version.linked_collection(), version.has_ended()) {
         (Some(_), _) if version.is_part() => 0,
         (Some(_), true) => version.buries(u64::MAX),
         (Some(_), false) => version.buries(0),
@@ -266,8 +265,8 @@ fn is_value(version: &Version) -> bool {
 fn trace_ms(version: &Version) -> Option<u64> {
     let written_ms = version.newest() >> 16;
     if version.collection().is_some() {
-        let ended = version.ends_ms().filter(|_| version.has_ended());
-        return ended.map(|at_ms| written_ms.max(at_ms));
+        let expired_ms = version.ends_ms().filter(|_| version.has_ended());
+        return expired_ms.map(|at_ms| written_ms.max(at_ms));
     }
     match version.kind() {
         Some(Kind::Value) => None,
@@ -291,25 +290,25 @@ fn ends_ms(version: &Version) -> Option<u64> {
 
 /// Returns whether `incoming` is only an expiry time, and the value that it refers to is absent or
 /// has been dropped.
-fn lacks_value(held: Option<&Version>, incoming: &Version) -> bool {
-    let is_alone = incoming.stamp().is_none() && incoming.birth().is_none();
+fn lacks_value(existing: Option<&Version>, incoming: &Version) -> bool {
+    let is_alone = incoming.stamp().is_none() && incoming.linked_collection().is_none();
     let alone = incoming.deadline().filter(|_| is_alone);
     let Some(deadline) = alone else {
         return false;
     };
-    match held {
-        Some(held) => held.lacks_value_of(deadline) && !held.covers(incoming),
+    match existing {
+        Some(existing) => existing.lacks_value_of(deadline) && !existing.covers(incoming),
         None => true,
     }
 }
 
 /// Merges two encoded objects. An object that does not decode is never stored.
-fn merge(held: Option<&Bytes>, incoming: &Bytes) -> Merged {
+fn merge(existing: Option<&Bytes>, incoming: &Bytes) -> Merged {
     let Ok(new) = Version::peek(incoming) else {
         return Merged::Unchanged;
     };
-    let old = held.and_then(|held| Version::peek(held).ok());
-    match merge_held(old, held, (incoming, new)) {
+    let old = existing.and_then(|existing| Version::peek(existing).ok());
+    match merge_stored(old, existing, (incoming, new)) {
         Some((merged, _)) => Merged::Changed(merged.unwrap_or_else(|| incoming.clone())),
         None => Merged::Unchanged,
     }
@@ -318,10 +317,10 @@ fn merge(held: Option<&Bytes>, incoming: &Bytes) -> Merged {
 /// Merges two objects whose versions are known. Returns `None` if the stored object is unchanged.
 /// Otherwise returns the bytes to store (`None` for `incoming` itself) and their version.
 ///
-/// `held` is read only if the two objects need a real [merge](Version::merges_with).
-fn merge_held(
+/// `existing` is read only if the two objects need a real [merge](Version::merges_with).
+fn merge_stored(
     old: Option<Version>,
-    held: Option<&Bytes>,
+    existing: Option<&Bytes>,
     (incoming, new): (&Bytes, Version),
 ) -> Option<(Option<Bytes>, Version)> {
     let Some(old) = old else {
@@ -333,32 +332,32 @@ fn merge_held(
     if new.covers(&old) {
         return Some((None, new));
     }
-    let mut both = Object::decode(held?.clone()).ok()?;
+    let mut both = Object::decode(existing?.clone()).ok()?;
     both.merge(&Object::decode(incoming.clone()).ok()?);
     Some((Some(Bytes::from(both.encode())), *both.version()))
 }
 
-/// Returns whether this replica knows that the collection version `birth` is deleted: from the
+/// Returns whether this replica knows that the collection version `collection` is deleted: from the
 /// key's metadata record, from a flush, or because it has reaped everything up to that time.
 fn is_gone(
     cx: &Context<'_>,
     key: &Bytes,
-    birth: CollectionVersion,
+    collection: CollectionVersion,
 ) -> Result<bool, rkv_storage::Error> {
     let flushed = StoreKey::keyspace_of(key).map_or(0, |keyspace| cx.floors.of(keyspace));
-    let Some((whole, ..)) = StoreKey::split_part(key) else {
+    let Some((head_key, ..)) = StoreKey::split_part(key) else {
         return Ok(true);
     };
     let mut head = None;
-    (cx.look)(&whole, &mut |entry| {
+    (cx.look)(&head_key, &mut |entry| {
         head = entry.and_then(|entry| Version::peek(entry).ok());
     })?;
     // On a fallback that stores hints, the lookup returns the element itself.
     let head = head.filter(|head| !head.is_part());
-    Ok(birth.time <= flushed
+    Ok(collection.time <= flushed
         || match head {
-            Some(head) => head.rejects(birth, cx.wall_ms),
-            None => cx.floor.is_none() && birth.time <= cx.reaped,
+            Some(head) => head.rejects(collection, cx.wall_ms),
+            None => cx.floor.is_none() && collection.time <= cx.reaped,
         })
 }
 
@@ -403,16 +402,16 @@ impl StoredEntry {
     }
 }
 
-/// Returns the decision for merging an object into the stored entry. `whole` holds the stored bytes
-/// if the merge needs both objects.
+/// Returns the decision for merging an object into the stored entry. `encoded` holds the stored
+/// bytes if the merge needs both objects.
 fn stored(
     key: Bytes,
     here: Option<StoredEntry>,
-    whole: Option<&Bytes>,
+    encoded: Option<&Bytes>,
     (object, incoming): (Bytes, Version),
 ) -> Decision {
     let old = here.and_then(|here| here.version);
-    let Some((merged, version)) = merge_held(old, whole, (&object, incoming)) else {
+    let Some((merged, version)) = merge_stored(old, encoded, (&object, incoming)) else {
         return Decision::Held { key };
     };
     Decision::Write {
@@ -467,14 +466,14 @@ mod tests {
         both
     }
 
-    /// Applies a put to a replica that stores `held`. Returns the reply and the object stored
+    /// Applies a put to a replica that stores `existing`. Returns the reply and the object stored
     /// afterwards.
     fn put(
-        held: Option<&Object>,
+        existing: Option<&Object>,
         floor: Option<Timestamp>,
         incoming: &Object,
     ) -> (Answer, Option<Object>) {
-        let held = held.map(|held| Bytes::from(held.encode()));
+        let existing = existing.map(|existing| Bytes::from(existing.encode()));
         let node = NodeName::from("a");
         let cx = Context {
             node: &node,
@@ -483,9 +482,9 @@ mod tests {
             floor,
             floors: &FlushWatermarks::default(),
             reaped: 0,
-            held: &|_| Ok(held.clone()),
+            held: &|_| Ok(existing.clone()),
             look: &|_, see| {
-                see(held.as_deref());
+                see(existing.as_deref());
                 Ok(())
             },
         };
@@ -495,8 +494,8 @@ mod tests {
         };
         let decode = |bytes: Bytes| Object::decode(bytes).unwrap();
         match KvVnode.handle_command(&cx, command, Bytes::from(incoming.encode())) {
-            Decision::Answer(answer, _) => (answer, held.clone().map(decode)),
-            Decision::Held { .. } => (Answer::Stored, held.clone().map(decode)),
+            Decision::Answer(answer, _) => (answer, existing.clone().map(decode)),
+            Decision::Held { .. } => (Answer::Stored, existing.clone().map(decode)),
             Decision::Write { value, answer, .. } => (answer, Some(decode(value))),
         }
     }
@@ -509,7 +508,7 @@ mod tests {
             put(Some(&value(5)), None, &expire),
             (Answer::Stored, Some(ended.clone()))
         );
-        let lacks = |held: Option<&Object>| (Answer::NotFound, held.cloned());
+        let lacks = |existing: Option<&Object>| (Answer::NotFound, existing.cloned());
         assert_eq!(put(None, None, &expire), lacks(None));
         let older = both(&value(4), &deadline(4, 6, Some(9)));
         assert_eq!(
@@ -525,9 +524,9 @@ mod tests {
             "the value has been dropped"
         );
         // With its value, the expiry is accepted in every state and restores the body.
-        for held in [None, Some(&older), Some(&stub)] {
+        for existing in [None, Some(&older), Some(&stub)] {
             assert_eq!(
-                put(held, None, &ended),
+                put(existing, None, &ended),
                 (Answer::Stored, Some(ended.clone()))
             );
         }
@@ -541,17 +540,17 @@ mod tests {
 
     #[test]
     fn expiry_with_the_later_timestamp_wins() {
-        let held = both(&value(5), &deadline(5, 9, None));
+        let existing = both(&value(5), &deadline(5, 9, None));
         for incoming in [
             deadline(5, 8, Some(50)),
             both(&value(5), &deadline(5, 8, Some(50))),
         ] {
-            let refused = (Answer::Newer(stamp(9)), Some(held.clone()));
-            assert_eq!(put(Some(&held), None, &incoming), refused);
+            let refused = (Answer::Newer(stamp(9)), Some(existing.clone()));
+            assert_eq!(put(Some(&existing), None, &incoming), refused);
         }
         let later = both(&value(5), &deadline(5, 10, Some(50)));
         assert_eq!(
-            put(Some(&held), None, &later),
+            put(Some(&existing), None, &later),
             (Answer::Stored, Some(later.clone()))
         );
         // A replica that may have lost writes compares its watermark with the expiry's own

@@ -92,28 +92,30 @@ impl RecordStore {
         &self,
         keyspace: &Keyspace,
         key: &[u8],
-        (draft, stamp): (WriteOp, Timestamp),
+        (write_op, stamp): (WriteOp, Timestamp),
         policy: PutPolicy,
         done: Done<Result<PutOutcome, KvError>>,
     ) {
         let (slot, key) = keyspace.locate(key);
-        self.start_put_at(KeyLocation { slot, key }, (draft, stamp), policy, done);
+        self.start_put_at(KeyLocation { slot, key }, (write_op, stamp), policy, done);
     }
 
-    /// Starts a put of the record at `place`.
+    /// Starts a put of the record at `location`.
     pub(crate) fn start_put_at(
         &self,
-        place: KeyLocation,
-        (draft, stamp): (WriteOp, Timestamp),
+        location: KeyLocation,
+        (write_op, stamp): (WriteOp, Timestamp),
         policy: PutPolicy,
         done: Done<Result<PutOutcome, KvError>>,
     ) {
         let view = self.node.host().view_now();
-        let preflist = view.preflist(view.ring().partition_of(place.slot)).clone();
+        let preflist = view
+            .preflist(view.ring().partition_of(location.slot))
+            .clone();
         drop(view);
         let times = self.times(policy.timeout_ms);
         self.coordinator
-            .put((draft, stamp), policy, &preflist, place, times, done);
+            .put((write_op, stamp), policy, &preflist, location, times, done);
     }
 
     /// Reads the key's own record, without its elements. The result may be partial if the keyspace
@@ -126,18 +128,18 @@ impl RecordStore {
         done: Done<Result<GetOutcome, KvError>>,
     ) {
         let (slot, entry) = keyspace.locate(key);
-        let place = KeyLocation { slot, key: entry };
+        let location = KeyLocation { slot, key: entry };
         let allows_partial = keyspace.strings != StringMode::Whole;
-        self.get_at(keyspace, key, place, (options, allows_partial), done);
+        self.get_at(keyspace, key, location, (options, allows_partial), done);
     }
 
-    /// Reads the record at `place`, which is `key` itself or one of its elements. See
+    /// Reads the record at `location`, which is `key` itself or one of its elements. See
     /// [`Get::allow_partial`] for `allows_partial`.
     pub(crate) fn get_at(
         &self,
         keyspace: &Keyspace,
         key: &[u8],
-        place: KeyLocation,
+        location: KeyLocation,
         (options, allows_partial): (&GetOptions, bool),
         done: Done<Result<GetOutcome, KvError>>,
     ) {
@@ -146,7 +148,9 @@ impl RecordStore {
             Ok(policy) => policy,
             Err(error) => return self.reject(Op::Get, error, done),
         };
-        let preflist = view.preflist(view.ring().partition_of(place.slot)).clone();
+        let preflist = view
+            .preflist(view.ring().partition_of(location.slot))
+            .clone();
         drop(view);
         let (host, keyspace) = (self.node.host().clone(), keyspace.id);
         let done = Box::new(move |result: Result<GetOutcome, KvError>| {
@@ -158,13 +162,13 @@ impl RecordStore {
             };
             done(result.map(seen));
         });
-        self.start_get(&preflist, place, (policy, allows_partial), done);
+        self.start_get(&preflist, location, (policy, allows_partial), done);
     }
 
     fn start_get(
         &self,
         preflist: &Arc<Preflist>,
-        place: KeyLocation,
+        location: KeyLocation,
         (policy, allows_partial): (GetPolicy, bool),
         done: Done<Result<GetOutcome, KvError>>,
     ) {
@@ -180,7 +184,7 @@ impl RecordStore {
         }
         self.coordinator
             .spare(&mut get, self.node.limits().sparing_from, times.now.ms());
-        self.coordinator.get(get, policy.r, place, times, done);
+        self.coordinator.get(get, policy.r, location, times, done);
     }
 
     fn times(&self, timeout_ms: u64) -> RequestTiming {

@@ -207,15 +207,15 @@ impl Clock {
         self.time.fetch_max(time.min(bound), Ordering::AcqRel);
     }
 
-    /// Returns a timestamp of this boot one tick after `held`, the stored timestamp that caused a
+    /// Returns a timestamp of this boot one tick after `stamp`, the stored timestamp that caused a
     /// write to be rejected. The clock does not advance, so that one key's far-future timestamp
     /// does not affect other keys.
     ///
-    /// The result is higher than `held` unless `held.time` is `u64::MAX`, where the boot ID
+    /// The result is higher than `stamp` unless `stamp.time` is `u64::MAX`, where the boot ID
     /// decides.
-    pub fn after(&self, held: &Timestamp) -> Timestamp {
+    pub fn after(&self, stamp: &Timestamp) -> Timestamp {
         Timestamp {
-            time: held.time.saturating_add(1),
+            time: stamp.time.saturating_add(1),
             boot: self.boot,
             seq: self.next_seq(),
         }

@@ -85,3 +85,11 @@ pub(crate) mod tracker_names {
     #[doc(hidden)]
     pub use crate::tracker::Rejection as Refusal;
 }
+
+impl crate::Version {
+    #[doc(hidden)]
+    #[deprecated(note = "use `linked_collection`")]
+    pub fn birth(&self) -> Option<crate::CollectionVersion> {
+        self.linked_collection()
+    }
+}

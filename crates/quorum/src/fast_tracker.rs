@@ -15,7 +15,7 @@ pub(crate) struct FastTracker {
     preflist: Arc<Preflist>,
     /// For each participating position, the ID of the request to its node (1, 2, 3, ...), or 0 if
     /// the node is deferred.
-    asks: SmallVec<[u8; 8]>,
+    request_ids: SmallVec<[u8; 8]>,
     /// Number of nodes contacted.
     nodes: u8,
     /// The IDs of the completed requests, in order of completion.
@@ -29,20 +29,20 @@ impl FastTracker {
     /// if the timeout is zero.
     pub(crate) fn of(preflist: &Arc<Preflist>, n: u8, timeout_ms: u64) -> Option<FastTracker> {
         let places = preflist.places.get(..usize::from(n))?;
-        if timeout_ms == 0 || !places.iter().all(|place| place.up) {
+        if timeout_ms == 0 || !places.iter().all(|position| position.up) {
             return None;
         }
-        let mut asks: SmallVec<[u8; 8]> = SmallVec::new();
+        let mut request_ids: SmallVec<[u8; 8]> = SmallVec::new();
         let mut nodes = 0;
-        for place in places {
-            let mut known = places[..asks.len()].iter();
-            let known = known.position(|earlier| earlier.node == place.node);
-            asks.push(known.map_or(nodes + 1, |at| asks[at]));
-            nodes += u8::from(known.is_none());
+        for position in places {
+            let mut earlier_positions = places[..request_ids.len()].iter();
+            let first = earlier_positions.position(|earlier| earlier.node == position.node);
+            request_ids.push(first.map_or(nodes + 1, |at| request_ids[at]));
+            nodes += u8::from(first.is_none());
         }
         Some(FastTracker {
             preflist: preflist.clone(),
-            asks,
+            request_ids,
             nodes,
             answered: SmallVec::new(),
             tally: Tally::default(),
@@ -52,7 +52,7 @@ impl FastTracker {
     /// Keeps only as many nodes as are required to reach `needed`. See [`crate::Get::spare`].
     pub(crate) fn spare(&mut self, needed: &Tally, first: &NodeName, turn: usize) {
         let owners: SmallVec<[(&NodeName, usize); 3]> = (1..=self.nodes)
-            .filter_map(|ask| self.asked(ReplicaRequestId(u32::from(ask))))
+            .filter_map(|request_id| self.recipient_of(ReplicaRequestId(u32::from(request_id))))
             .collect();
         let chosen = select_owners(&owners, needed, first, turn, |_| false);
         drop(owners);
@@ -62,24 +62,24 @@ impl FastTracker {
             if is_chosen { self.nodes } else { 0 }
         });
         let numbers: SmallVec<[u8; 8]> = numbers.collect();
-        for ask in &mut self.asks {
-            *ask = numbers[usize::from(*ask) - 1];
+        for request_id in &mut self.request_ids {
+            *request_id = numbers[usize::from(*request_id) - 1];
         }
     }
 
     /// Returns whether any owner is deferred.
     pub(crate) fn is_sparing(&self) -> bool {
-        self.asks.contains(&0)
+        self.request_ids.contains(&0)
     }
 
     /// Returns the requests to send, in order.
-    pub(crate) fn asks(&self) -> impl Iterator<Item = (&NodeName, ReplicaRequestId)> {
+    pub(crate) fn request_ids(&self) -> impl Iterator<Item = (&NodeName, ReplicaRequestId)> {
         let mut last = 0;
-        let places = self.preflist.places.iter().zip(&self.asks);
-        places.filter_map(move |(place, ask)| {
-            let is_first = *ask > last;
-            last = last.max(*ask);
-            is_first.then_some((&place.node, ReplicaRequestId(u32::from(*ask))))
+        let places = self.preflist.places.iter().zip(&self.request_ids);
+        places.filter_map(move |(position, request_id)| {
+            let is_first = *request_id > last;
+            last = last.max(*request_id);
+            is_first.then_some((&position.node, ReplicaRequestId(u32::from(*request_id))))
         })
     }
 
@@ -92,25 +92,30 @@ impl FastTracker {
         usize::from(self.nodes)
     }
 
-    /// Returns the destination of `ask` and the number of positions that it holds.
-    fn asked(&self, ask: ReplicaRequestId) -> Option<(&NodeName, usize)> {
-        let places = self.preflist.places.iter().zip(&self.asks);
-        let mut asked = places.filter(|(_, it)| **it != 0 && u32::from(**it) == ask.0);
-        let (first, _) = asked.next()?;
-        Some((&first.node, 1 + asked.count()))
+    /// Returns the destination of `request_id` and the number of positions that it holds.
+    fn recipient_of(&self, request_id: ReplicaRequestId) -> Option<(&NodeName, usize)> {
+        let places = self.preflist.places.iter().zip(&self.request_ids);
+        let mut positions = places.filter(|(_, it)| **it != 0 && u32::from(**it) == request_id.0);
+        let (first, _) = positions.next()?;
+        Some((&first.node, 1 + positions.count()))
     }
 
     /// Returns the requests that are awaiting a reply.
     pub(crate) fn awaited(&self) -> PendingRequests<'_> {
-        let is_open = |ask: &ReplicaRequestId| !self.answered.contains(&(ask.0 as u8));
-        self.asks().filter(|(_, ask)| is_open(ask)).collect()
+        let is_open =
+            |request_id: &ReplicaRequestId| !self.answered.contains(&(request_id.0 as u8));
+        self.request_ids()
+            .filter(|(_, request_id)| is_open(request_id))
+            .collect()
     }
 
     /// Counts a reply. Returns `false`, and ignores the reply, if it was not awaited.
-    pub(crate) fn count(&mut self, node: &NodeName, ask: ReplicaRequestId) -> bool {
-        match self.asked(ask) {
-            Some((asked, places)) if asked == node && !self.answered.contains(&(ask.0 as u8)) => {
-                self.answered.push(ask.0 as u8);
+    pub(crate) fn count(&mut self, node: &NodeName, request_id: ReplicaRequestId) -> bool {
+        match self.recipient_of(request_id) {
+            Some((recipient, places))
+                if recipient == node && !self.answered.contains(&(request_id.0 as u8)) =>
+            {
+                self.answered.push(request_id.0 as u8);
                 self.tally.count(Role::Owner, places);
                 true
             }
@@ -120,11 +125,12 @@ impl FastTracker {
 
     /// Returns the completed requests, in order of completion.
     pub(crate) fn answered(&self) -> impl Iterator<Item = (NodeName, ReplicaRequestId)> {
-        let asks = self
+        let request_ids = self
             .answered
             .iter()
-            .map(|ask| ReplicaRequestId(u32::from(*ask)));
-        asks.filter_map(|ask| Some((self.asked(ask)?.0.clone(), ask)))
+            .map(|request_id| ReplicaRequestId(u32::from(*request_id)));
+        request_ids
+            .filter_map(|request_id| Some((self.recipient_of(request_id)?.0.clone(), request_id)))
     }
 
     /// Returns the quorum counts of the replies so far.
@@ -139,12 +145,12 @@ impl FastTracker {
 
     /// Returns `word` as the result of each position whose node has replied.
     pub(crate) fn results(&self, word: &ReplicaStatus) -> Replicas {
-        let places = self.preflist.places.iter().zip(&self.asks);
-        let answered = places.filter(|(_, ask)| self.answered.contains(ask));
-        let results = answered.map(|(place, _)| ReplicaResult {
-            node: place.node.clone(),
+        let places = self.preflist.places.iter().zip(&self.request_ids);
+        let answered = places.filter(|(_, request_id)| self.answered.contains(request_id));
+        let results = answered.map(|(position, _)| ReplicaResult {
+            node: position.node.clone(),
             partition: self.preflist.partition,
-            replica: place.replica,
+            replica: position.replica,
             role: Role::Owner,
             result: word.clone(),
         });

@@ -121,7 +121,7 @@ impl Get {
                 spared: None,
                 allows_partial: false,
                 begun_ms: None,
-                held: None,
+                object: None,
                 is_decided: false,
             }),
             None => State::Full(Box::new(FullGet::new(policy, preflist))),
@@ -138,7 +138,7 @@ impl Get {
     /// queried get no read repair.
     pub fn spare(&mut self, first: &NodeName, turn: usize, is_slow: impl Fn(&NodeName) -> bool) {
         match &mut self.state {
-            State::Fast(fast) if !fast.tracker.asks().any(|(node, _)| is_slow(node)) => {
+            State::Fast(fast) if !fast.tracker.request_ids().any(|(node, _)| is_slow(node)) => {
                 fast.tracker.spare(&fast.policy.needed(), first, turn);
                 fast.spared = Some((first.clone(), turn));
             }
@@ -267,7 +267,7 @@ struct FastGet {
     allows_partial: bool,
     begun_ms: Option<u64>,
     /// The object that all replies so far contained.
-    held: Option<Object>,
+    object: Option<Object>,
     /// Whether the result was returned to the caller.
     is_decided: bool,
 }
@@ -275,36 +275,40 @@ struct FastGet {
 impl FastGet {
     fn begin(&mut self, now_ms: u64, effects: &mut Effects) {
         self.begun_ms = Some(now_ms);
-        effects.extend(self.tracker.asks().map(|(to, ask)| Effect::Send {
-            to: to.clone(),
-            role: Role::Owner,
-            ask,
-        }));
+        effects.extend(
+            self.tracker
+                .request_ids()
+                .map(|(to, request_id)| Effect::Send {
+                    to: to.clone(),
+                    role: Role::Owner,
+                    ask: request_id,
+                }),
+        );
     }
 
-    /// Returns whether `answer` can be handled on the fast path.
-    fn expects(&self, answer: &Answer) -> bool {
-        let held = match answer {
+    /// Returns whether `reply` can be handled on the fast path.
+    fn expects(&self, reply: &Answer) -> bool {
+        let received = match reply {
             Answer::Found(object) => Some(object),
             Answer::NotFound if self.policy.notfound_ok => None,
             _ => return false,
         };
         let is_first = self.tracker.tally().nodes == 0;
-        self.begun_ms.is_some() && (is_first || self.held.as_ref() == held)
+        self.begun_ms.is_some() && (is_first || self.object.as_ref() == received)
     }
 
     fn answered(
         &mut self,
         node: &NodeName,
-        ask: ReplicaRequestId,
-        answer: Answer,
+        request_id: ReplicaRequestId,
+        reply: Answer,
         effects: &mut Effects,
     ) -> Option<GetOutcome> {
-        if !self.tracker.count(node, ask) {
+        if !self.tracker.count(node, request_id) {
             return None;
         }
-        if let Answer::Found(object) = answer {
-            self.held.get_or_insert(object);
+        if let Answer::Found(object) = reply {
+            self.object.get_or_insert(object);
         }
         if self.tracker.is_complete() {
             effects.push(Effect::Finished);
@@ -313,13 +317,13 @@ impl FastGet {
             return None;
         }
         self.is_decided = true;
-        let word = match self.held.as_ref().and_then(|held| held.version().kind()) {
+        let word = match self.object.as_ref().and_then(|it| it.version().kind()) {
             Some(Kind::Value) => ReplicaStatus::Ok,
             _ => ReplicaStatus::NotFound,
         };
         Some(GetOutcome {
             reason: FINISHED,
-            object: self.held.clone(),
+            object: self.object.clone(),
             replicas: self.tracker.results(&word),
         })
     }
@@ -346,9 +350,13 @@ impl FastGet {
         };
         let mut discarded = Effects::new();
         full.step(begun_ms, Event::Begin, &mut discarded);
-        for (node, ask) in self.tracker.answered() {
-            let answer = self.held.clone().map_or(Answer::NotFound, Answer::Found);
-            let event = Event::Answer { node, ask, answer };
+        for (node, request_id) in self.tracker.answered() {
+            let reply = self.object.clone().map_or(Answer::NotFound, Answer::Found);
+            let event = Event::Answer {
+                node,
+                ask: request_id,
+                answer: reply,
+            };
             full.step(begun_ms, event, &mut discarded);
         }
         full

@@ -157,8 +157,8 @@ impl Version {
     /// its own, applies to.
     pub fn lacks_value_of(&self, deadline: &Expiry) -> bool {
         if self
-            .birth()
-            .is_some_and(|birth| birth.as_stamp() >= deadline.of)
+            .linked_collection()
+            .is_some_and(|collection| collection.as_stamp() >= deadline.of)
         {
             // The base value of a multi-element string may have been dropped.
             return self.is_text() && matches!(self.value, Some((_, Kind::Stub { .. })));
@@ -280,28 +280,32 @@ impl Version {
         match (incoming.value, incoming.later_deadline()) {
             // A new collection version must exceed the delete watermark, and a delete or overwrite
             // must exceed every collection version.
-            (_, None) if !incoming.is_part() && incoming.birth().is_some() => {
-                let time = incoming.birth().map_or(0, |birth| birth.time);
-                self.stamp().filter(|held| held.time >= time)
+            (_, None) if !incoming.is_part() && incoming.linked_collection().is_some() => {
+                let time = incoming
+                    .linked_collection()
+                    .map_or(0, |collection| collection.time);
+                self.stamp().filter(|stored| stored.time >= time)
             }
             (Some((stamp, _)), None) => {
-                let birth = self
+                let collection = self
                     .collection()
-                    .map(|birth| Timestamp::last_of(birth.time));
-                self.stamp().max(birth).filter(|&held| held > stamp)
+                    .map(|collection| Timestamp::last_of(collection.time));
+                self.stamp()
+                    .max(collection)
+                    .filter(|&stored| stored > stamp)
             }
             (_, Some(new)) => {
-                let same_value = self.deadline.filter(|held| held.of == new.of);
+                let same_value = self.deadline.filter(|stored| stored.of == new.of);
                 same_value
-                    .map(|held| held.stamp)
-                    .filter(|&held| held > new.stamp)
+                    .map(|stored| stored.stamp)
+                    .filter(|&stored| stored > new.stamp)
             }
             (None, None) => None,
         }
     }
 
     fn write_header(&self, head: &mut Header) {
-        let own = self
+        let has_own_expiry = self
             .deadline
             .is_some_and(|d| d.of == d.stamp && Some(d.of) == self.stamp());
         let kind = match self.kind() {
@@ -312,35 +316,41 @@ impl Version {
         };
         let (format, link) = match self.link {
             Link::None => (FORMAT, 0),
-            Link::Head { birth, has_ended } => {
-                let ended = if has_ended { HAS_ENDED } else { 0 };
-                (FORMAT_OF_HEAD, (birth.of as u8) << TYPE_SHIFT | ended)
+            Link::Head {
+                collection,
+                has_ended,
+            } => {
+                let expired_flag = if has_ended { HAS_ENDED } else { 0 };
+                (
+                    FORMAT_OF_HEAD,
+                    (collection.of as u8) << TYPE_SHIFT | expired_flag,
+                )
             }
-            Link::Part(birth) => (FORMAT_OF_PART, (birth.of as u8) << TYPE_SHIFT),
+            Link::Part(collection) => (FORMAT_OF_PART, (collection.of as u8) << TYPE_SHIFT),
         };
-        let place = match self.deadline {
+        let expiry_flag = match self.deadline {
             None => 0,
-            Some(_) if own => OWN_DEADLINE,
+            Some(_) if has_own_expiry => OWN_DEADLINE,
             Some(_) => LATER_DEADLINE,
         };
         let at_ms = self.deadline.and_then(|d| d.at_ms);
         let time = if at_ms.is_some() { HAS_TIME } else { 0 };
-        head.put(&[format, kind | place | time | link]);
+        head.put(&[format, kind | expiry_flag | time | link]);
         if let Some((stamp, kind)) = self.value {
             head.put(&stamp.encode());
             if let Kind::Stub { at_ms } = kind {
                 head.put(&at_ms.to_be_bytes());
             }
         }
-        if let Some(deadline) = self.deadline.filter(|_| !own) {
+        if let Some(deadline) = self.deadline.filter(|_| !has_own_expiry) {
             head.put(&deadline.of.encode());
             head.put(&deadline.stamp.encode());
         }
         if let Some(at_ms) = at_ms {
             head.put(&at_ms.to_be_bytes());
         }
-        if let Some(birth) = self.birth() {
-            head.put(&birth.time.to_be_bytes());
+        if let Some(collection) = self.linked_collection() {
+            head.put(&collection.time.to_be_bytes());
         }
     }
 }
@@ -357,8 +367,8 @@ impl fmt::Display for Version {
             Some(d) if Some(d.stamp) != self.stamp() => write!(f, "+{}", d.stamp)?,
             _ => {}
         }
-        match self.birth() {
-            Some(birth) => write!(f, "@{}:{:016x}", birth.of.as_str(), birth.time),
+        match self.linked_collection() {
+            Some(collection) => write!(f, "@{}:{:016x}", collection.of.as_str(), collection.time),
             None => Ok(()),
         }
     }
@@ -536,13 +546,13 @@ impl Header {
 fn parse(encoded: &[u8]) -> Result<(Version, usize), ObjectError> {
     let mut rest = encoded;
     let [format, flags] = take(&mut rest)?;
-    let known = match format {
+    let valid_flags = match format {
         FORMAT => ALL_BITS,
         FORMAT_OF_HEAD => u8::MAX,
         FORMAT_OF_PART => KIND_BITS | TYPE_BITS,
         _ => return Err(ObjectError::Format(format)),
     };
-    if flags & !known != 0 {
+    if flags & !valid_flags != 0 {
         return Err(ObjectError::Flags(flags));
     }
     let value = match flags & KIND_BITS {
@@ -570,18 +580,28 @@ fn parse(encoded: &[u8]) -> Result<(Version, usize), ObjectError> {
         0 => None,
         _ => Some(u64::from_be_bytes(take(&mut rest)?)),
     };
-    let deadline = stamps.map(|(of, stamp)| Expiry { at_ms, stamp, of });
+    let deadline = stamps.map(|(target, stamp)| Expiry {
+        at_ms,
+        stamp,
+        of: target,
+    });
     let link = match format {
         FORMAT => Link::None,
         _ => {
-            let of = Collection::of((flags & TYPE_BITS) >> TYPE_SHIFT);
-            let of = of.ok_or(ObjectError::Flags(flags))?;
+            let collection_type = Collection::of((flags & TYPE_BITS) >> TYPE_SHIFT);
+            let collection_type = collection_type.ok_or(ObjectError::Flags(flags))?;
             let time = u64::from_be_bytes(take(&mut rest)?);
-            let (birth, has_ended) = (CollectionVersion { time, of }, flags & HAS_ENDED != 0);
+            let (collection, has_ended) = (
+                CollectionVersion::new(time, collection_type),
+                flags & HAS_ENDED != 0,
+            );
             match format {
                 FORMAT_OF_PART if value.is_none() => return Err(ObjectError::Flags(flags)),
-                FORMAT_OF_PART => Link::Part(birth),
-                _ => Link::Head { birth, has_ended },
+                FORMAT_OF_PART => Link::Part(collection),
+                _ => Link::Head {
+                    collection,
+                    has_ended,
+                },
             }
         }
     };

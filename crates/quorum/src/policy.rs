@@ -108,18 +108,18 @@ impl PutPolicy {
     /// Resolves the parameters of a put in a ring with `ring_n` replicas. Fails if one is out of
     /// range.
     pub fn new(
-        asked: &PutOptions,
+        options: &PutOptions,
         defaults: &Defaults,
         ring_n: u8,
     ) -> Result<PutPolicy, PolicyError> {
-        let n = replicas(asked.n, defaults, ring_n)?;
-        let w = answers("w", asked.w, 1, defaults.w.unwrap_or(majority(n)), n)?;
-        let pw = answers("pw", asked.pw, 0, defaults.pw, n)?;
+        let n = replicas(options.n, defaults, ring_n)?;
+        let w = answers("w", options.w, 1, defaults.w.unwrap_or(majority(n)), n)?;
+        let pw = answers("pw", options.pw, 0, defaults.pw, n)?;
         Ok(PutPolicy {
             n,
             w: w.max(defaults.min_owners(n)),
             pw: pw.max(defaults.min_owners(n)),
-            timeout_ms: timeout(asked.timeout_ms, defaults)?,
+            timeout_ms: timeout(options.timeout_ms, defaults)?,
         })
     }
 }
@@ -144,19 +144,19 @@ impl GetPolicy {
     /// Resolves the parameters of a get in a ring with `ring_n` replicas. Fails if one is out of
     /// range.
     pub fn new(
-        asked: &GetOptions,
+        options: &GetOptions,
         defaults: &Defaults,
         ring_n: u8,
     ) -> Result<GetPolicy, PolicyError> {
-        let n = replicas(asked.n, defaults, ring_n)?;
-        let r = answers("r", asked.r, 1, defaults.r.unwrap_or(majority(n)), n)?;
-        let pr = answers("pr", asked.pr, 0, defaults.pr, n)?;
+        let n = replicas(options.n, defaults, ring_n)?;
+        let r = answers("r", options.r, 1, defaults.r.unwrap_or(majority(n)), n)?;
+        let pr = answers("pr", options.pr, 0, defaults.pr, n)?;
         Ok(GetPolicy {
             n,
             r: r.max(defaults.min_owners(n)),
             pr: pr.max(defaults.min_owners(n)),
-            notfound_ok: asked.notfound_ok.unwrap_or(defaults.notfound_ok),
-            timeout_ms: timeout(asked.timeout_ms, defaults)?,
+            notfound_ok: options.notfound_ok.unwrap_or(defaults.notfound_ok),
+            timeout_ms: timeout(options.timeout_ms, defaults)?,
         })
     }
 
@@ -170,12 +170,15 @@ impl GetPolicy {
     }
 }
 
-fn replicas(asked: Option<u32>, defaults: &Defaults, ring_n: u8) -> Result<u8, PolicyError> {
+fn replicas(requested: Option<u32>, defaults: &Defaults, ring_n: u8) -> Result<u8, PolicyError> {
     let default = defaults.n.unwrap_or(ring_n).clamp(1, ring_n);
-    match asked {
+    match requested {
         None => Ok(default),
-        Some(asked) if defaults.is_strict && asked != u32::from(default) => {
-            Err(PolicyError::StrictReplicas { asked, n: default })
+        Some(requested) if defaults.is_strict && requested != u32::from(default) => {
+            Err(PolicyError::StrictReplicas {
+                asked: requested,
+                n: default,
+            })
         }
         Some(n) => u8::try_from(n)
             .ok()
@@ -187,27 +190,27 @@ fn replicas(asked: Option<u32>, defaults: &Defaults, ring_n: u8) -> Result<u8, P
 /// Resolves r, w, pr or pw. An explicit value must be in range; a default is clamped to n.
 fn answers(
     name: &'static str,
-    asked: Option<u32>,
+    requested: Option<u32>,
     least: u8,
     default: u8,
     n: u8,
 ) -> Result<u8, PolicyError> {
-    match asked {
+    match requested {
         None => Ok(default.clamp(least, n)),
-        Some(asked) => u8::try_from(asked)
+        Some(requested) => u8::try_from(requested)
             .ok()
             .filter(|k| (least..=n).contains(k))
             .ok_or(PolicyError::Answers {
                 name,
                 least,
                 n,
-                asked,
+                asked: requested,
             }),
     }
 }
 
-fn timeout(asked: Option<u64>, defaults: &Defaults) -> Result<u64, PolicyError> {
-    match asked.unwrap_or(defaults.timeout_ms) {
+fn timeout(requested: Option<u64>, defaults: &Defaults) -> Result<u64, PolicyError> {
+    match requested.unwrap_or(defaults.timeout_ms) {
         0 => Err(PolicyError::Timeout),
         ms => Ok(ms),
     }

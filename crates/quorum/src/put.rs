@@ -51,7 +51,8 @@ pub enum WriteOp {
         /// The object that was read. Its value becomes the base value.
         above: Object,
     },
-    /// Like `Text`, but also sets the string's expiry, which replaces those of all earlier versions.
+    /// Like `Text`, but also sets the string's expiry, which replaces those of all earlier
+    /// versions.
     Renew {
         /// The base value or delete watermark to keep.
         above: Option<Object>,
@@ -90,23 +91,28 @@ impl WriteOp {
             WriteOp::Birth { of, floor } => Object::birth(*of, stamp, *floor),
             WriteOp::Text { above } => above.begun_above(stamp),
             WriteOp::Renew { above, at_ms } => {
-                let (time, of) = (stamp.time, Collection::Text);
+                let (time, collection_type) = (stamp.time, Collection::Text);
                 let mut head = match above {
                     Some(above) => above.begun_above(stamp),
-                    None => Object::birth(of, stamp, None),
+                    None => Object::birth(collection_type, stamp, None),
                 };
                 head.merge(&Object::deadline(Expiry {
                     at_ms: *at_ms,
                     stamp,
-                    of: CollectionVersion { time, of }.as_stamp(),
+                    of: CollectionVersion::new(time, collection_type).as_stamp(),
                 }));
                 head
             }
-            WriteOp::Part { birth, body } => Object::part(*birth, stamp, body.clone()),
-            WriteOp::Deadline { at_ms, of, .. } => Object::deadline(Expiry {
+            WriteOp::Part {
+                birth: collection,
+                body,
+            } => Object::part(*collection, stamp, body.clone()),
+            WriteOp::Deadline {
+                at_ms, of: target, ..
+            } => Object::deadline(Expiry {
                 at_ms: *at_ms,
                 stamp,
-                of: *of,
+                of: *target,
             }),
         }
     }
@@ -126,11 +132,11 @@ impl WriteOp {
 
     /// Like [`WriteOp::stamped`], but an expiry includes its value, for replicas that lack it.
     pub fn whole(&self, stamp: Timestamp) -> Object {
-        let mut whole = self.stamped(stamp);
+        let mut object = self.stamped(stamp);
         if let WriteOp::Deadline { value, .. } = self {
-            whole.merge(value);
+            object.merge(value);
         }
-        whole
+        object
     }
 
     fn object(&self, stamp: Timestamp, extent: Extent) -> Object {
@@ -265,12 +271,12 @@ enum State {
 }
 
 impl Put {
-    /// Creates a put of `draft` with timestamp `stamp`, coordinated by `me`, over the first n
+    /// Creates a put of `write_op` with timestamp `stamp`, coordinated by `me`, over the first n
     /// positions of `preflist`. It does nothing until [`Event::Begin`].
     pub fn new(
         policy: PutPolicy,
         preflist: &Arc<Preflist>,
-        draft: WriteOp,
+        write_op: WriteOp,
         stamp: Timestamp,
         me: NodeName,
     ) -> Put {
@@ -278,13 +284,15 @@ impl Put {
             Some(tracker) => State::Fast(FastPut {
                 tracker,
                 policy,
-                draft,
+                write_op,
                 stamp,
                 me,
                 begun_ms: None,
                 is_decided: false,
             }),
-            None => State::Full(Box::new(FullPut::new(policy, preflist, draft, stamp, me))),
+            None => State::Full(Box::new(FullPut::new(
+                policy, preflist, write_op, stamp, me,
+            ))),
         };
         Put { state }
     }
@@ -315,10 +323,10 @@ impl Put {
                 Some(_),
                 Event::Answer {
                     node,
-                    ask,
+                    ask: request_id,
                     answer: Answer::Stored,
                 },
-            ) => fast.stored(&node, ask, effects).map(Ok),
+            ) => fast.stored(&node, request_id, effects).map(Ok),
             (Some(_), event) => {
                 self.state = State::Full(Box::new(fast.to_full(clock)));
                 self.step(now_ms, event, clock, effects)
@@ -355,7 +363,7 @@ impl Put {
     /// Returns the object to send, with the timestamp of the current round.
     pub fn object(&self, extent: Extent) -> Object {
         match &self.state {
-            State::Fast(fast) => fast.draft.object(fast.stamp, extent),
+            State::Fast(fast) => fast.write_op.object(fast.stamp, extent),
             State::Full(full) => full.object(extent),
         }
     }
@@ -402,7 +410,7 @@ impl Put {
 struct FastPut {
     tracker: FastTracker,
     policy: PutPolicy,
-    draft: WriteOp,
+    write_op: WriteOp,
     stamp: Timestamp,
     me: NodeName,
     begun_ms: Option<u64>,
@@ -413,22 +421,26 @@ struct FastPut {
 impl FastPut {
     fn begin(&mut self, now_ms: u64, effects: &mut Effects) {
         self.begun_ms = Some(now_ms);
-        effects.extend(self.tracker.asks().map(|(to, ask)| Effect::Send {
-            to: to.clone(),
-            role: Role::Owner,
-            ask,
-            extent: Extent::Draft,
-            hint_for: Vec::new(),
-        }));
+        effects.extend(
+            self.tracker
+                .request_ids()
+                .map(|(to, request_id)| Effect::Send {
+                    to: to.clone(),
+                    role: Role::Owner,
+                    ask: request_id,
+                    extent: Extent::Draft,
+                    hint_for: Vec::new(),
+                }),
+        );
     }
 
     fn stored(
         &mut self,
         node: &NodeName,
-        ask: ReplicaRequestId,
+        request_id: ReplicaRequestId,
         effects: &mut Effects,
     ) -> Option<PutOutcome> {
-        if !self.tracker.count(node, ask) {
+        if !self.tracker.count(node, request_id) {
             return None;
         }
         if self.tracker.is_complete() {
@@ -454,16 +466,26 @@ impl FastPut {
     /// Builds the full state machine by replaying the events so far. The resulting effects were
     /// already performed and are discarded.
     fn to_full(&self, clock: &Clock) -> FullPut {
-        let (draft, me) = (self.draft.clone(), self.me.clone());
-        let mut full = FullPut::new(self.policy, self.tracker.preflist(), draft, self.stamp, me);
+        let (write_op, me) = (self.write_op.clone(), self.me.clone());
+        let mut full = FullPut::new(
+            self.policy,
+            self.tracker.preflist(),
+            write_op,
+            self.stamp,
+            me,
+        );
         let Some(begun_ms) = self.begun_ms else {
             return full;
         };
         let mut discarded = Effects::new();
         full.step(begun_ms, Event::Begin, clock, &mut discarded);
-        for (node, ask) in self.tracker.answered() {
-            let answer = Answer::Stored;
-            let event = Event::Answer { node, ask, answer };
+        for (node, request_id) in self.tracker.answered() {
+            let reply = Answer::Stored;
+            let event = Event::Answer {
+                node,
+                ask: request_id,
+                answer: reply,
+            };
             full.step(begun_ms, event, clock, &mut discarded);
         }
         full

@@ -11,10 +11,10 @@ pub fn behind<'a>(
     answers: impl IntoIterator<Item = (&'a NodeName, Option<&'a Version>)>,
     merged: &Version,
 ) -> impl Iterator<Item = &'a NodeName> {
-    let lacks = |held: Option<&Version>| held.is_none_or(|held| !held.covers(merged));
+    let lacks = |stored: Option<&Version>| stored.is_none_or(|stored| !stored.covers(merged));
     answers
         .into_iter()
-        .filter(move |(_, held)| lacks(*held))
+        .filter(move |(_, stored)| lacks(*stored))
         .map(|(node, _)| node)
 }
 

@@ -99,7 +99,7 @@ pub(crate) struct ReplicaState<A> {
     pub(crate) unsure: bool,
     /// For a fallback, the owner that it substitutes for.
     substitutes: Option<NodeName>,
-    ask: ReplicaRequestId,
+    request_id: ReplicaRequestId,
     pauses: u32,
 }
 
@@ -113,7 +113,7 @@ impl<A> ReplicaState<A> {
             sends: 0,
             unsure: false,
             substitutes: None,
-            ask: ReplicaRequestId(0),
+            request_id: ReplicaRequestId(0),
             pauses: 0,
         }
     }
@@ -175,9 +175,9 @@ impl<A> ReplicaState<A> {
             )
     }
 
-    pub(crate) fn answer(&self) -> Option<&A> {
+    pub(crate) fn reply(&self) -> Option<&A> {
         match &self.status {
-            Status::Answered(answer) if self.counts() => Some(answer),
+            Status::Answered(reply) if self.counts() => Some(reply),
             _ => None,
         }
     }
@@ -238,15 +238,15 @@ pub(crate) fn select_owners(
     others.sort_by_key(|at| is_slow(owners[*at].0));
     order.extend(others);
     let mut chosen = SmallVec::from_elem(false, owners.len());
-    let mut asked = Tally::default();
+    let mut queried = Tally::default();
     for at in order {
         let (node, places) = owners[at];
-        if asked.meets(needed) {
+        if queried.meets(needed) {
             break;
         }
         chosen[at] = true;
         if !is_slow(node) {
-            asked.count(Role::Owner, places);
+            queried.count(Role::Owner, places);
         }
     }
     chosen
@@ -280,7 +280,7 @@ pub(crate) struct ReplicaTracker<A> {
     /// Candidate fallbacks in order of preference. Those in use also have a `ReplicaState`.
     fallbacks: Vec<NodeName>,
     n: usize,
-    asks: u32,
+    requests_sent: u32,
 }
 
 impl<A> ReplicaTracker<A> {
@@ -292,33 +292,40 @@ impl<A> ReplicaTracker<A> {
             partition: preflist.partition,
             fallbacks: Vec::new(),
             n: usize::from(n),
-            asks: 0,
+            requests_sent: 0,
         };
         tracker.add_owners(preflist);
         tracker
     }
 
     fn add_owners(&mut self, preflist: &Preflist) {
-        for place in preflist.places.iter().take(self.n) {
+        for position in preflist.places.iter().take(self.n) {
             let mut states = self.states.iter();
-            let known =
-                |state: &ReplicaState<A>| state.role == Role::Owner && state.node == place.node;
-            let index = states.position(known).unwrap_or_else(|| {
+            let is_same_owner =
+                |state: &ReplicaState<A>| state.role == Role::Owner && state.node == position.node;
+            let index = states.position(is_same_owner).unwrap_or_else(|| {
                 // Anything that the node stored as a fallback is only a hint, so it must be
                 // contacted again as an owner.
                 let as_fallback = self
                     .states
                     .iter_mut()
-                    .filter(|state| state.node == place.node);
+                    .filter(|state| state.node == position.node);
                 as_fallback.for_each(|state| state.places.clear());
-                self.states
-                    .push(ReplicaState::new(place.node.clone(), Role::Owner, place.up));
+                self.states.push(ReplicaState::new(
+                    position.node.clone(),
+                    Role::Owner,
+                    position.up,
+                ));
                 self.states.len() - 1
             });
             let state = &mut self.states[index];
-            state.places.push(place.replica);
+            state.places.push(position.replica);
             if matches!(state.status, Status::Misrouted | Status::Down) {
-                state.status = if place.up { Status::Idle } else { Status::Down };
+                state.status = if position.up {
+                    Status::Idle
+                } else {
+                    Status::Down
+                };
             }
         }
         self.fallbacks.clone_from(&preflist.fallbacks);
@@ -446,12 +453,13 @@ impl<A> ReplicaTracker<A> {
             .find(|node| self.states_of(node).next().is_none())
     }
 
-    /// Assigns the next fallback to position `place` and returns it, or `None` if none is left.
-    pub(crate) fn add_fallback(&mut self, place: u8) -> Option<NodeName> {
+    /// Assigns the next fallback to `position` and returns it, or `None` if none is left.
+    pub(crate) fn add_fallback(&mut self, position: u8) -> Option<NodeName> {
         let node = self.unused_fallback()?.clone();
         let mut state = ReplicaState::new(node.clone(), Role::Fallback, true);
-        state.places.push(place);
-        let is_owner = |it: &&ReplicaState<A>| it.role == Role::Owner && it.places.contains(&place);
+        state.places.push(position);
+        let is_owner =
+            |it: &&ReplicaState<A>| it.role == Role::Owner && it.places.contains(&position);
         state.substitutes = self.states.iter().find(is_owner).map(|it| it.node.clone());
         self.states.push(state);
         Some(node)
@@ -462,26 +470,27 @@ impl<A> ReplicaTracker<A> {
     pub(crate) fn uncovered(&self, good: impl Fn(&A) -> bool) -> SmallVec<[(NodeName, u8); 2]> {
         let mut uncovered = SmallVec::new();
         for owner in self.states.iter().filter(|state| state.needs_fallback()) {
-            let covered = |place| {
+            let covered = |position| {
                 self.states.iter().any(|state| {
                     state.role == Role::Fallback
-                        && state.places.contains(place)
-                        && (state.is_open() || state.answer().is_some_and(&good))
+                        && state.places.contains(position)
+                        && (state.is_open() || state.reply().is_some_and(&good))
                 })
             };
-            let places = owner.places.iter().filter(|place| !covered(place));
-            uncovered.extend(places.map(|place| (owner.node.clone(), *place)));
+            let places = owner.places.iter().filter(|position| !covered(position));
+            uncovered.extend(places.map(|position| (owner.node.clone(), *position)));
         }
         uncovered
     }
 
-    /// Returns the replica that `ask` was sent to, if its reply is still awaited.
+    /// Returns the replica that `request_id` was sent to, if its reply is still awaited.
     pub(crate) fn awaited(
         &mut self,
         node: &NodeName,
-        ask: ReplicaRequestId,
+        request_id: ReplicaRequestId,
     ) -> Option<&mut ReplicaState<A>> {
-        let awaited = |state: &ReplicaState<A>| state.ask == ask && state.is_awaited();
+        let awaited =
+            |state: &ReplicaState<A>| state.request_id == request_id && state.is_awaited();
         self.states
             .iter_mut()
             .find(|state| state.node == *node && awaited(state))
@@ -490,7 +499,9 @@ impl<A> ReplicaTracker<A> {
     /// Returns all requests that are awaiting a reply.
     pub(crate) fn pending(&self) -> PendingRequests<'_> {
         let pending = self.states.iter().filter(|state| state.is_awaited());
-        pending.map(|state| (&state.node, state.ask)).collect()
+        pending
+            .map(|state| (&state.node, state.request_id))
+            .collect()
     }
 
     /// Defers the owners that are not required to reach `needed`. Must be called before the first
@@ -522,31 +533,31 @@ impl<A> ReplicaTracker<A> {
     }
 
     /// Marks a request to the replica at `index` as sent, and returns its ID.
-    pub(crate) fn ask(&mut self, index: usize) -> ReplicaRequestId {
-        self.asks += 1;
+    pub(crate) fn start_request(&mut self, index: usize) -> ReplicaRequestId {
+        self.requests_sent += 1;
         let state = &mut self.states[index];
-        state.ask = ReplicaRequestId(self.asks);
+        state.request_id = ReplicaRequestId(self.requests_sent);
         state.sends += 1;
         state.status = Status::Pending;
-        state.ask
+        state.request_id
     }
 
-    /// Handles a rejection of `ask`.
+    /// Handles a rejection of `request_id`.
     pub(crate) fn refuse(
         &mut self,
         now_ms: u64,
         node: &NodeName,
-        ask: ReplicaRequestId,
-        refusal: Rejection,
+        request_id: ReplicaRequestId,
+        rejection: Rejection,
     ) {
         let ring = self.ring;
-        let Some(state) = self.awaited(node, ask) else {
+        let Some(state) = self.awaited(node, request_id) else {
             return;
         };
         let pause_ms = MIN_BACKOFF_MS << state.pauses.min(10);
         let until_ms = now_ms.saturating_add(pause_ms.min(MAX_BACKOFF_MS));
-        state.unsure |= matches!(refusal, Rejection::Moved(_));
-        state.status = match refusal {
+        state.unsure |= matches!(rejection, Rejection::Moved(_));
+        state.status = match rejection {
             Rejection::NotOwner(theirs) | Rejection::Moved(theirs) if theirs.supersedes(&ring) => {
                 Status::Misrouted
             }
@@ -569,9 +580,9 @@ impl<A> ReplicaTracker<A> {
         state.pauses += 1;
     }
 
-    /// Records that `ask` will get no reply. `sent` is whether it may have arrived.
-    pub(crate) fn lose(&mut self, node: &NodeName, ask: ReplicaRequestId, sent: bool) {
-        if let Some(state) = self.awaited(node, ask) {
+    /// Records that `request_id` will get no reply. `sent` is whether it may have arrived.
+    pub(crate) fn lose(&mut self, node: &NodeName, request_id: ReplicaRequestId, sent: bool) {
+        if let Some(state) = self.awaited(node, request_id) {
             state.sends -= u32::from(!sent);
             state.status = Status::Lost { sent };
         }
@@ -672,8 +683,8 @@ impl<A> ReplicaTracker<A> {
             (false, Role::Owner) => 2,
             (false, Role::Fallback) => 3,
         };
-        for wanted in 0..=3 {
-            for state in self.states.iter().filter(|state| rank(state) == wanted) {
+        for next_rank in 0..=3 {
+            for state in self.states.iter().filter(|state| rank(state) == next_rank) {
                 let Some(result) = state.word(failed, &word) else {
                     continue;
                 };
@@ -713,7 +724,7 @@ impl<A> ReplicaState<A> {
             Status::Paused { busy: false, .. } => error("its ring is behind"),
             Status::Misrouted => error("not an owner"),
             Status::Failed { message, .. } => error(message),
-            Status::Answered(answer) => Some(word(answer)),
+            Status::Answered(reply) => Some(word(reply)),
         }
     }
 }

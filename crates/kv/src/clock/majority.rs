@@ -53,7 +53,7 @@ impl MajorityClock {
             source: ClockSource::Unconfirmed,
         };
         match self.peers.get_mut(peer) {
-            Some(known) => *known = reading,
+            Some(previous) => *previous = reading,
             None => drop(self.peers.insert(peer.clone(), reading)),
         }
     }

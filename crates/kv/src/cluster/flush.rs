@@ -53,8 +53,8 @@ struct Flush {
 }
 
 enum FlushState {
-    /// Waiting to request the reports again. `why` describes the last failure.
-    AwaitingRetry { not_before_ms: u64, why: String },
+    /// Waiting to request the reports again. `reason` describes the last failure.
+    AwaitingRetry { not_before_ms: u64, reason: String },
     /// Waiting for the members to adopt `ring`, which contains the watermark `floor`.
     AwaitingAdoption { ring: RingId, floor: u64 },
 }
@@ -115,7 +115,7 @@ impl Flusher {
             until_ms: self.node.now_ms() + FLUSH_TIMEOUT_MS,
             state: FlushState::AwaitingRetry {
                 not_before_ms: 0,
-                why: String::new(),
+                reason: String::new(),
             },
             done,
         });
@@ -129,9 +129,9 @@ impl Flusher {
         let all = Arc::new(Mutex::new((left, Ok(()), Some(done))));
         for keyspace in keyspaces.all() {
             let all = all.clone();
-            let ended = move |flushed: Result<u64, KvError>| {
-                let mut of_all = all.lock();
-                let (left, result, done) = &mut *of_all;
+            let on_flushed = move |flushed: Result<u64, KvError>| {
+                let mut state = all.lock();
+                let (left, result, done) = &mut *state;
                 *left -= 1;
                 // A keyspace that was dropped in the meantime is empty too.
                 if let Err(error) = flushed
@@ -144,11 +144,11 @@ impl Flusher {
                     && let Some(done) = done.take()
                 {
                     let result = std::mem::replace(result, Ok(()));
-                    drop(of_all);
+                    drop(state);
                     done(result);
                 }
             };
-            self.flush(keyspace, Box::new(ended));
+            self.flush(keyspace, Box::new(on_flushed));
         }
     }
 
@@ -166,10 +166,10 @@ impl Flusher {
     fn handle_reports(self: &Arc<Self>, mut flush: Flush, reports: &BTreeMap<NodeName, Report>) {
         match self.floor_above(reports, flush.w) {
             Ok(floor) => self.raise(flush, floor),
-            Err(why) => {
+            Err(reason) => {
                 flush.state = FlushState::AwaitingRetry {
                     not_before_ms: self.node.now_ms() + RETRY_DELAY_MS,
-                    why,
+                    reason,
                 };
                 self.waiting.lock().push(flush);
             }
@@ -181,7 +181,7 @@ impl Flusher {
     fn floor_above(&self, reports: &BTreeMap<NodeName, Report>, w: u8) -> Result<u64, String> {
         let view = self.node.view();
         let ring = view.ring();
-        let is_whole = |node: &NodeName, partition| {
+        let is_complete = |node: &NodeName, partition| {
             reports.get(node).is_some_and(|report| {
                 let mut copies = report.copies.iter();
                 report.ring == Some(view.id())
@@ -191,10 +191,13 @@ impl Flusher {
         };
         for partition in ring.partitions.partitions() {
             let row = ring.row(partition);
-            let reported = row.iter().filter(|node| is_whole(node, partition)).count();
+            let reported = row
+                .iter()
+                .filter(|node| is_complete(node, partition))
+                .count();
             if reported < needed(row.len(), w) {
                 let mut copies = reports.values().flat_map(|report| &report.copies);
-                if copies.any(|copy| copy.copy.partition == partition && copy.counting) {
+                if copies.any(|replica| replica.copy.partition == partition && replica.counting) {
                     return Err(format!(
                         "partition {partition} is still being counted after a restart"
                     ));
@@ -230,12 +233,14 @@ impl Flusher {
                     flusher.waiting.lock().push(Flush { state, ..flush });
                 }
                 Ok(AdminReply::Plan(_)) | Err(AdminError::NoMajority) => {
-                    let why = AdminError::NoMajority.message();
-                    flusher.give_up(flush, why, |why| KvError::MaybeFlushed { why });
+                    let reason = AdminError::NoMajority.message();
+                    flusher.give_up(flush, reason, |reason| KvError::MaybeFlushed {
+                        why: reason,
+                    });
                 }
-                Err(refusal) => {
-                    let why = refusal.message();
-                    (flush.done)(Err(KvError::NotFlushed { why }));
+                Err(rejection) => {
+                    let reason = rejection.message();
+                    (flush.done)(Err(KvError::NotFlushed { why: reason }));
                 }
             }
         };
@@ -249,9 +254,9 @@ impl Flusher {
         for flush in waiting {
             let is_late = now_ms >= flush.until_ms;
             match &flush.state {
-                FlushState::AwaitingRetry { why, .. } if is_late => {
-                    let why = why.clone();
-                    self.give_up(flush, why, |why| KvError::NotFlushed { why });
+                FlushState::AwaitingRetry { reason, .. } if is_late => {
+                    let reason = reason.clone();
+                    self.give_up(flush, reason, |reason| KvError::NotFlushed { why: reason });
                 }
                 FlushState::AwaitingRetry { not_before_ms, .. } if now_ms >= *not_before_ms => {
                     self.request_reports(flush);
@@ -260,8 +265,10 @@ impl Flusher {
                 FlushState::AwaitingAdoption { ring, floor } => {
                     match self.missing_adopters(*ring, flush.w) {
                         None => (flush.done)(Ok(*floor)),
-                        Some(why) if is_late => {
-                            self.give_up(flush, why, |why| KvError::MaybeFlushed { why });
+                        Some(reason) if is_late => {
+                            self.give_up(flush, reason, |reason| KvError::MaybeFlushed {
+                                why: reason,
+                            });
                         }
                         Some(_) => self.waiting.lock().push(flush),
                     }
@@ -270,8 +277,8 @@ impl Flusher {
         }
     }
 
-    /// Fails `flush` with the reason `why`, followed by the members that cannot save the ring.
-    fn give_up(&self, flush: Flush, why: String, error: fn(String) -> KvError) {
+    /// Fails `flush` with the reason `reason`, followed by the members that cannot save the ring.
+    fn give_up(&self, flush: Flush, reason: String, error: fn(String) -> KvError) {
         let on_reports = move |reports: BTreeMap<NodeName, Report>| {
             let unable = reports.iter().filter_map(|(node, report)| {
                 let mut troubles = report.troubles.iter();
@@ -279,8 +286,8 @@ impl Flusher {
                     troubles.find(|trouble| trouble.cause == AlarmKind::RingNotSaved)?;
                 Some(format!("{node}: {}", not_saved.what))
             });
-            let why: Vec<String> = std::iter::once(why).chain(unable).collect();
-            (flush.done)(Err(error(why.join("; "))));
+            let reason: Vec<String> = std::iter::once(reason).chain(unable).collect();
+            (flush.done)(Err(error(reason.join("; "))));
         };
         self.queries
             .reports(REPORT_TIMEOUT_MS, Box::new(on_reports));

@@ -17,7 +17,7 @@ pub(super) struct Gatherer<T>(Mutex<BTreeMap<RequestId, Query<T>>>);
 struct Query<T> {
     waiting_for: BTreeSet<NodeName>,
     until_ms: u64,
-    answers: BTreeMap<NodeName, T>,
+    replies: BTreeMap<NodeName, T>,
     done: Done<BTreeMap<NodeName, T>>,
 }
 
@@ -28,35 +28,35 @@ impl<T> Default for Gatherer<T> {
 }
 
 impl<T> Gatherer<T> {
-    /// Waits for the replies of `waiting_for` to query `id`. `answers` holds the replies that are
+    /// Waits for the replies of `waiting_for` to query `id`. `replies` holds the replies that are
     /// already known.
     pub(super) fn wait(
         &self,
         id: RequestId,
         waiting_for: BTreeSet<NodeName>,
         until_ms: u64,
-        answers: BTreeMap<NodeName, T>,
+        replies: BTreeMap<NodeName, T>,
         done: Done<BTreeMap<NodeName, T>>,
     ) {
         if waiting_for.is_empty() {
-            return done(answers);
+            return done(replies);
         }
         let query = Query {
             waiting_for,
             until_ms,
-            answers,
+            replies,
             done,
         };
         self.0.lock().insert(id, query);
     }
 
     /// Records a member's reply.
-    pub(super) fn record_reply(&self, from: &NodeName, id: RequestId, answer: T) {
+    pub(super) fn record_reply(&self, from: &NodeName, id: RequestId, reply: T) {
         if let Some(query) = self.0.lock().get_mut(&id) {
             query.waiting_for.remove(from);
-            query.answers.insert(from.clone(), answer);
+            query.replies.insert(from.clone(), reply);
         }
-        self.end(|query| query.waiting_for.is_empty());
+        self.complete(|query| query.waiting_for.is_empty());
     }
 
     /// Stops waiting for a suspected member.
@@ -64,24 +64,24 @@ impl<T> Gatherer<T> {
         for query in self.0.lock().values_mut() {
             query.waiting_for.remove(node);
         }
-        self.end(|query| query.waiting_for.is_empty());
+        self.complete(|query| query.waiting_for.is_empty());
     }
 
     /// Completes the queries that have timed out.
     pub(super) fn expire(&self, now_ms: u64) {
-        self.end(|query| query.until_ms <= now_ms);
+        self.complete(|query| query.until_ms <= now_ms);
     }
 
     /// Completes the queries for which `is_over` returns `true`.
-    fn end(&self, is_over: impl Fn(&Query<T>) -> bool) {
-        let ended: Vec<Query<T>> = {
+    fn complete(&self, is_over: impl Fn(&Query<T>) -> bool) {
+        let completed: Vec<Query<T>> = {
             let mut all = self.0.lock();
             let over = all.iter().filter(|(_, query)| is_over(query));
             let over: Vec<RequestId> = over.map(|(id, _)| *id).collect();
             over.iter().filter_map(|id| all.remove(id)).collect()
         };
-        for query in ended {
-            (query.done)(query.answers);
+        for query in completed {
+            (query.done)(query.replies);
         }
     }
 }
@@ -95,25 +95,25 @@ mod tests {
     #[test]
     fn query_completes_once_with_all_replies_received() {
         let gatherer = Gatherer::default();
-        let ended: Arc<Mutex<Vec<Vec<u32>>>> = Arc::default();
+        let completed: Arc<Mutex<Vec<Vec<u32>>>> = Arc::default();
         let ask = |id, until_ms| {
-            let ended = ended.clone();
+            let completed = completed.clone();
             let members = ["b", "c"].map(NodeName::from).into();
-            let own = BTreeMap::from([("a".into(), 1)]);
-            let done = Box::new(move |answers: BTreeMap<_, u32>| {
-                ended.lock().push(answers.into_values().collect());
+            let local = BTreeMap::from([("a".into(), 1)]);
+            let done = Box::new(move |replies: BTreeMap<_, u32>| {
+                completed.lock().push(replies.into_values().collect());
             });
-            gatherer.wait(RequestId(id), members, until_ms, own, done);
+            gatherer.wait(RequestId(id), members, until_ms, local, done);
         };
         ask(1, 100);
         gatherer.record_reply(&"c".into(), RequestId(1), 3);
         gatherer.expire(99);
-        assert!(ended.lock().is_empty());
+        assert!(completed.lock().is_empty());
         gatherer.record_reply(&"b".into(), RequestId(1), 2);
         ask(2, 100);
         gatherer.suspect(&"b".into());
         gatherer.expire(100);
         gatherer.record_reply(&"b".into(), RequestId(2), 2);
-        assert_eq!(*ended.lock(), [vec![1, 2, 3], vec![1]]);
+        assert_eq!(*completed.lock(), [vec![1, 2, 3], vec![1]]);
     }
 }

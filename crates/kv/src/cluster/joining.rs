@@ -115,12 +115,12 @@ impl JoinGate {
             state.is_empty = is_empty;
         });
         let gate = Arc::downgrade(self);
-        let found = move |strong: Vec<String>| {
+        let on_strong_keys = move |strong: Vec<String>| {
             if let Some(gate) = gate.upgrade() {
                 gate.update(|state| state.is_empty &= strong.is_empty());
             }
         };
-        self.node.env().strong_keys(Box::new(found));
+        self.node.env().strong_keys(Box::new(on_strong_keys));
     }
 
     /// Records whether the seeds lead to another cluster, or this node bootstraps one.
@@ -160,33 +160,33 @@ impl JoinGate {
     pub fn set_conflict(&self, conflict: Option<&Conflict>) {
         let has_conflict = conflict.is_some_and(|conflict| conflict.rejects_requests);
         self.update(|state| state.has_conflict = has_conflict);
+        let host = self.node.host();
         let Some(conflict) = conflict else {
-            self.node.host().recovered(AlarmKind::OtherCluster);
+            host.recovered(AlarmKind::OtherCluster);
             return;
         };
         let members = conflict.members.iter().take(MAX_NAMED_MEMBERS);
         let members: Vec<&str> = members.map(|name| name.as_str()).collect();
-        let listed = format!(
+        let conflict_text = format!(
             "the cluster of {} lists {} as a member, but this data directory belongs to a \
              different cluster",
             members.join(", "),
             self.node.me()
         );
-        let (what, remedy) = match has_conflict {
+        let (description, remedy) = match has_conflict {
             true => (
-                format!("{listed}; rejecting requests"),
+                format!("{conflict_text}; rejecting requests"),
                 "run `rkv cluster join PEER` on this node, with an empty node.data_dir, then \
                  `rkv cluster commit` on a member; if that cluster no longer exists, run \
                  `rkv cluster bootstrap` on this node",
             ),
-            false => (listed, "stop the nodes of the cluster that is obsolete"),
+            false => (
+                conflict_text,
+                "stop the nodes of the cluster that is obsolete",
+            ),
         };
-        let warning = format!("{what}; {remedy}");
-        if self
-            .node
-            .host()
-            .troubled(AlarmKind::OtherCluster, what, remedy)
-        {
+        let warning = format!("{description}; {remedy}");
+        if host.troubled(AlarmKind::OtherCluster, description, remedy) {
             self.node.env().warn(warning);
         }
     }
@@ -194,20 +194,19 @@ impl JoinGate {
     /// Raises or clears the alarm that a join was rejected because a member with this node's name
     /// is up.
     pub fn set_name_taken(&self, is_taken: bool) {
+        let host = self.node.host();
         if !is_taken {
-            self.node.host().recovered(AlarmKind::NameTaken);
+            host.recovered(AlarmKind::NameTaken);
             return;
         }
-        let what = format!(
+        let description = format!(
             "cannot join: a member named {} is up already",
             self.node.me()
         );
         let remedy =
             "restart this node with a unique node.name and an empty node.data_dir, then join again";
-        self.node.env().warn(format!("{what}; {remedy}"));
-        self.node
-            .host()
-            .troubled(AlarmKind::NameTaken, what, remedy);
+        self.node.env().warn(format!("{description}; {remedy}"));
+        host.troubled(AlarmKind::NameTaken, description, remedy);
     }
 
     /// Records the member through which the join is staged; `None` if no join is staged.
@@ -238,12 +237,12 @@ impl JoinGate {
         // Stop the writes first, so that the check below cannot miss one.
         self.update(|state| state.in_flight += 1);
         let gate = Arc::downgrade(self);
-        let found = move |strong| {
+        let on_strong_keys = move |strong| {
             if let Some(gate) = gate.upgrade() {
                 gate.check_and_join(request, strong, done);
             }
         };
-        self.node.env().strong_keys(Box::new(found));
+        self.node.env().strong_keys(Box::new(on_strong_keys));
     }
 
     /// `strong` lists the strong keyspaces in which this node has keys.
@@ -307,7 +306,7 @@ impl JoinGate {
         report
             .copies
             .iter()
-            .any(|copy| copy.live > 0 || copy.counting)
+            .any(|replica| replica.live > 0 || replica.counting)
     }
 
     /// Returns the keyspaces besides `default` in which this node has keys.
@@ -315,7 +314,7 @@ impl JoinGate {
         let report = self.node.host().report();
         let copies = report.copies.iter();
         let numbers: BTreeSet<u32> = copies
-            .flat_map(|copy| copy.elsewhere.iter().map(|keys| keys.keyspace))
+            .flat_map(|replica| replica.elsewhere.iter().map(|keys| keys.keyspace))
             .collect();
         let keyspaces = self.catalog.table();
         let all = keyspaces.all().iter();
@@ -326,17 +325,14 @@ impl JoinGate {
 
     /// Returns whether this node has hashes, sets or sorted sets.
     fn has_collections(&self) -> bool {
-        let view = self.node.view();
+        let (host, view) = (self.node.host(), self.node.view());
         let mut partitions = view.ring().partitions.partitions();
         partitions.any(|partition| {
-            let copy = VnodeId {
+            let vnode_id = VnodeId {
                 service: KV,
                 partition,
             };
-            let parts = self
-                .node
-                .host()
-                .inspect(copy, |_, actor| actor.part_count());
+            let parts = host.inspect(vnode_id, |_, actor| actor.part_count());
             parts.is_some_and(|parts| parts > 0)
         })
     }

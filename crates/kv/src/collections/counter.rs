@@ -31,7 +31,7 @@ use rkv_ring::Preflist;
 use super::read::{CollectionReader, ElementQuery};
 use super::sloppy::{for_write, has_fallback, renewal};
 use super::text::{beneath, counted, number_of, sum_of};
-use super::{ElementSelection, KeyRead, KeyType, place_of, place_of_key};
+use super::{ElementSelection, KeyRead, KeyType, element_location, key_location};
 use crate::clock::ClockGuard;
 use crate::environment::Done;
 use crate::error::KvError;
@@ -104,7 +104,7 @@ impl State {
 struct Round {
     keyspace: Keyspace,
     key: Bytes,
-    whole: Bytes,
+    store_key: Bytes,
     policy: PutPolicy,
     until_ms: u64,
     increments: Vec<Increment>,
@@ -120,7 +120,7 @@ struct Round {
 
 /// A write that missed its quorum but may have reached some replicas.
 struct UncertainWrite {
-    birth: CollectionVersion,
+    collection: CollectionVersion,
     /// The element's value before the write.
     before: i128,
     error: KvError,
@@ -179,20 +179,20 @@ impl CounterStore {
             let error = KvError::NotCounted(keyspace.name.clone());
             return self.records.reject(Op::Put, error, done);
         }
-        let whole = place_of_key(keyspace, key).key;
+        let store_key = key_location(keyspace, key).key;
         let until_ms = self.node.now_ms() + keyspace.defaults.timeout_ms;
         let increment = Increment { by, until_ms, done };
-        let first = self.state.lock().enqueue(&whole, increment);
+        let first = self.state.lock().enqueue(&store_key, increment);
         if let Some(first) = first {
             let key = Bytes::copy_from_slice(key);
-            self.start_round(keyspace.clone(), (key, whole), vec![first]);
+            self.start_round(keyspace.clone(), (key, store_key), vec![first]);
         }
     }
 
     fn start_round(
         self: &Arc<Self>,
         keyspace: Keyspace,
-        (key, whole): (Bytes, Bytes),
+        (key, store_key): (Bytes, Bytes),
         increments: Vec<Increment>,
     ) {
         let soonest = increments.iter().map(|it| it.until_ms).min();
@@ -203,10 +203,10 @@ impl CounterStore {
                 pw: 0,
                 timeout_ms: 0,
             },
-            element: self.state.lock().elements.get(&whole),
+            element: self.state.lock().elements.get(&store_key),
             keyspace,
             key,
-            whole,
+            store_key,
             until_ms: soonest.unwrap_or(0),
             increments,
             tries: 0,
@@ -250,13 +250,13 @@ impl CounterStore {
             ..GetOptions::default()
         };
         let (counters, key) = (self.clone(), round.key.clone());
-        let own = place_of(&keyspace, &key, TEXT, &self.element_name(&round.element));
+        let element = element_location(&keyspace, &key, TEXT, &self.element_name(&round.element));
         let query = ElementQuery {
-            probe: Some(own.key),
+            probe: Some(element.key),
             ..ElementSelection::All.into()
         };
-        let callback = Box::new(move |held: Result<KeyRead, KvError>| match held {
-            Ok(held) => counters.number_read(round, held),
+        let callback = Box::new(move |key_read: Result<KeyRead, KvError>| match key_read {
+            Ok(key_read) => counters.number_read(round, key_read),
             Err(KvError::NotListed { .. }) => {
                 let counted = (0, usize::from(w));
                 let error = QuorumError::of_put(ErrorKind::Timeout, counted, false);
@@ -268,29 +268,36 @@ impl CounterStore {
             .read_elements(&keyspace, &key, query, &options, callback);
     }
 
-    fn number_read(self: &Arc<Self>, mut round: Round, held: KeyRead) {
+    fn number_read(self: &Arc<Self>, mut round: Round, key_read: KeyRead) {
         let wall_ms = self.node.wall_ms();
-        let head = held.head.as_ref().map(|head| *head.version());
+        let head = key_read.head.as_ref().map(|head| *head.version());
         let head = head.unwrap_or_default();
-        round.partial_under = held.is_partial.then(|| self.node.preflist(&round.key).1);
+        round.partial_under = key_read
+            .is_partial
+            .then(|| self.node.preflist(&round.key).1);
         let is_continued = match &round.tried {
             // The earlier attempt is void if the key has been deleted or overwritten since.
-            Some(tried) => tried.birth.time > head.buries(wall_ms),
-            None => round.may_continue(&head, held.probed.as_ref(), wall_ms),
+            Some(tried) => tried.collection.time > head.buries(wall_ms),
+            None => round.may_continue(&head, key_read.probed.as_ref(), wall_ms),
         };
         if !is_continued {
-            round.element = self.state.lock().elements.retire(&round.whole);
+            round.element = self.state.lock().elements.retire(&round.store_key);
             round.tried = None;
         }
-        let stored = held.probed.filter(|_| is_continued);
+        let stored = key_read.probed.filter(|_| is_continued);
         let name = self.element_name(&round.element);
-        let own = held.parts.iter().find(|(part, _)| *part == name);
-        let own_birth = own.and(stored).and_then(|stored| stored.birth());
-        let own = own.map_or(0, |(_, sum)| sum_of(sum));
+        let stored_sum = key_read.parts.iter().find(|(part, _)| *part == name);
+        let element_collection = stored_sum
+            .and(stored)
+            .and_then(|stored| stored.linked_collection());
+        let stored_sum = stored_sum.map_or(0, |(_, sum)| sum_of(sum));
         // The element has no other writer, so any change in it stems from the earlier attempt.
-        let before = round.tried.as_ref().map_or(own, |tried| tried.before);
+        let before = round
+            .tried
+            .as_ref()
+            .map_or(stored_sum, |tried| tried.before);
         let by: Vec<i64> = round.increments.iter().map(|it| it.by).collect();
-        let (replies, more) = add_up(&held, own - before, &by);
+        let (replies, more) = add_up(&key_read, stored_sum - before, &by);
         let Some(more) = more else {
             return match round.tried.take() {
                 Some(tried) => self.fail_round(round, tried.error),
@@ -307,29 +314,29 @@ impl CounterStore {
             ends_ms: round.keyspace.ends_ms(wall_ms).filter(|_| is_new),
         };
         // An element keeps its version. A newer one could be above a DEL that the read has missed.
-        if let Some(birth) = own_birth.filter(|_| round.tries == 0) {
-            return self.write_sum(round, sum, birth);
+        if let Some(collection) = element_collection.filter(|_| round.tries == 0) {
+            return self.write_sum(round, sum, collection);
         }
-        if held.is_partial {
-            return self.begin_number(round, sum, (renewal(held.head, wall_ms), head));
+        if key_read.is_partial {
+            return self.begin_number(round, sum, (renewal(key_read.head, wall_ms), head));
         }
-        let above = held
+        let above = key_read
             .head
             .unwrap_or_else(|| Object::tombstone(Timestamp::default()));
-        let draft = match head.collection_at(wall_ms) {
-            Some(birth) if birth.of == TEXT && round.tries == 0 => {
-                return self.write_sum(round, sum, birth);
+        let write_op = match head.collection_at(wall_ms) {
+            Some(collection) if collection.of == TEXT && round.tries == 0 => {
+                return self.write_sum(round, sum, collection);
             }
             // A replica has reaped the counter or considers it expired. Add another collection
             // version, which keeps the existing ones live.
-            Some(birth) if birth.of == TEXT => WriteOp::Text { above },
+            Some(collection) if collection.of == TEXT => WriteOp::Text { above },
             None if head.is_live(wall_ms) => WriteOp::Text { above },
             _ => WriteOp::Birth {
                 of: TEXT,
                 floor: head.all_seen(),
             },
         };
-        self.begin_number(round, sum, (draft, head));
+        self.begin_number(round, sum, (write_op, head));
     }
 
     /// Returns the name of one of this boot's elements.
@@ -343,19 +350,19 @@ impl CounterStore {
         self: &Arc<Self>,
         mut round: Round,
         sum: Sum,
-        (draft, head): (WriteOp, Version),
+        (write_op, head): (WriteOp, Version),
     ) {
         let stamp = match self.clock.stamp_above(head.all_seen()) {
             Ok(stamp) => stamp,
             Err(error) => return self.fail_round(round, error),
         };
-        let place = place_of_key(&round.keyspace, &round.key);
+        let location = key_location(&round.keyspace, &round.key);
         let (policy, counters) = (round.policy_at(self.node.now_ms()), self.clone());
         let callback = Box::new(move |put: Result<PutOutcome, KvError>| match put {
             Ok(put) => {
                 round.used_fallback |= has_fallback(&put.replicas);
                 let time = put.stamp.time;
-                counters.write_sum(round, sum, CollectionVersion { time, of: TEXT });
+                counters.write_sum(round, sum, CollectionVersion::new(time, TEXT));
             }
             // The metadata write alone does not change the count.
             Err(KvError::Quorum(error)) => {
@@ -366,28 +373,26 @@ impl CounterStore {
             Err(error) => counters.fail_round(round, error),
         });
         self.records
-            .start_put_at(place, (draft, stamp), policy, callback);
+            .start_put_at(location, (write_op, stamp), policy, callback);
     }
 
-    fn write_sum(self: &Arc<Self>, mut round: Round, sum: Sum, birth: CollectionVersion) {
-        let seen = sum.last_stamp.max(Some(Timestamp::last_of(birth.time)));
+    fn write_sum(self: &Arc<Self>, mut round: Round, sum: Sum, collection: CollectionVersion) {
+        let seen = sum
+            .last_stamp
+            .max(Some(Timestamp::last_of(collection.time)));
         let stamp = match self.clock.stamp_above(seen) {
             Ok(stamp) => stamp,
             Err(error) => return self.fail_round(round, error),
         };
-        let place = place_of(&round.keyspace, &round.key, TEXT, &sum.name);
+        let location = element_location(&round.keyspace, &round.key, TEXT, &sum.name);
         let body = Some(Bytes::copy_from_slice(
             &(sum.before + sum.more).to_be_bytes(),
         ));
         let (policy, counters) = (round.policy_at(self.node.now_ms()), self.clone());
         let callback = Box::new(move |put: Result<PutOutcome, KvError>| match put {
             Ok(put) => {
-                let element = round.element_after(&put);
-                counters
-                    .state
-                    .lock()
-                    .elements
-                    .written(&round.whole, element);
+                let (key, element) = (&round.store_key, round.element_after(&put));
+                counters.state.lock().elements.written(key, element);
                 counters.end_number(&round, sum.ends_ms);
                 counters.added(round, sum.replies);
             }
@@ -398,7 +403,7 @@ impl CounterStore {
                 if error.was_maybe_applied() {
                     let (before, error) = (sum.before, error.clone());
                     round.tried = Some(UncertainWrite {
-                        birth,
+                        collection,
                         before,
                         error,
                     });
@@ -413,8 +418,14 @@ impl CounterStore {
             }
         });
         self.records.start_put_at(
-            place,
-            (WriteOp::Part { birth, body }, stamp),
+            location,
+            (
+                WriteOp::Part {
+                    birth: collection,
+                    body,
+                },
+                stamp,
+            ),
             policy,
             callback,
         );
@@ -444,7 +455,7 @@ impl CounterStore {
     fn fail_round(self: &Arc<Self>, mut round: Round, error: KvError) {
         let error = match round.tried.take() {
             Some(tried) => {
-                self.state.lock().elements.retire(&round.whole);
+                self.state.lock().elements.retire(&round.store_key);
                 tried.error
             }
             None => error,
@@ -459,12 +470,12 @@ impl CounterStore {
         round: Round,
         replies: Vec<Result<IncrementResult, KvError>>,
     ) {
-        let next = self.state.lock().next(&round.whole);
+        let next = self.state.lock().next(&round.store_key);
         for (increment, reply) in round.increments.into_iter().zip(replies) {
             (increment.done)(reply);
         }
         if !next.is_empty() {
-            self.start_round(round.keyspace, (round.key, round.whole), next);
+            self.start_round(round.keyspace, (round.key, round.store_key), next);
         }
     }
 }
@@ -477,8 +488,8 @@ impl Round {
         let Some(last) = &self.element.sloppy_write else {
             // The owners may store a sum without the metadata record that makes it visible.
             let is_live = |stored: &Version| {
-                let birth = stored.birth().map_or(0, |birth| birth.time);
-                stored.kind() == Some(Kind::Value) && birth > head.buries(wall_ms)
+                let created = stored.linked_collection().map_or(0, |it| it.time);
+                stored.kind() == Some(Kind::Value) && created > head.buries(wall_ms)
             };
             return self.partial_under.is_none() && (is_visible || !stored.is_some_and(is_live));
         };
@@ -520,15 +531,15 @@ impl Round {
 /// Applies the increments in order. Returns the reply to each and their total, which is `None` if
 /// there is nothing to write. `seen` is the share of the value read that stems from an earlier
 /// attempt.
-fn add_up(held: &KeyRead, seen: i128, by: &[i64]) -> (Vec<IncrementResult>, Option<i128>) {
+fn add_up(key_read: &KeyRead, seen: i128, by: &[i64]) -> (Vec<IncrementResult>, Option<i128>) {
     let all = |reply| (vec![reply; by.len()], None);
-    if matches!(held.what, KeyType::Collection(_)) {
+    if matches!(key_read.what, KeyType::Collection(_)) {
         return all(IncrementResult::OtherType);
     }
-    let Some(number) = beneath(held).map_or(Some(0), |text| number_of(text)) else {
+    let Some(number) = beneath(key_read).map_or(Some(0), |text| number_of(text)) else {
         return all(IncrementResult::NoNumber);
     };
-    let before = i128::from(number) + counted(held) - seen;
+    let before = i128::from(number) + counted(key_read) - seen;
     let (mut now, mut is_counted) = (before, false);
     let add = |by: &i64| match i64::try_from(now + i128::from(*by)) {
         Ok(number) => {

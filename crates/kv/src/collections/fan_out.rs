@@ -61,14 +61,14 @@ impl<T: Send + 'static, R: Send + 'static> FanOut<T, R> {
             state.in_flight += 1;
             drop(state);
             let all = self.clone();
-            let ended = Box::new(move |result| {
+            let on_result = Box::new(move |result| {
                 let mut state = all.state.lock();
                 state.results[at] = Some(result);
                 state.in_flight -= 1;
                 drop(state);
                 all.start_more();
             });
-            (self.begin)(next, ended);
+            (self.begin)(next, on_result);
             state = self.state.lock();
         }
         state.is_starting = false;

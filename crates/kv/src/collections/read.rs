@@ -19,8 +19,8 @@ use rkv_quorum::policy::GetOptions;
 
 use super::fan_out::fan_out;
 use super::sloppy::has_fallback;
-use super::text::whole;
-use super::{KeyRead, KeyType, living, place_of, place_of_key};
+use super::text::assemble;
+use super::{KeyRead, KeyType, element_location, key_location, living};
 use crate::clock::ClockGuard;
 use crate::coordinate::{Coordinator, KeyLocation};
 use crate::environment::Done;
@@ -56,19 +56,21 @@ impl CollectionReader {
         })
     }
 
-    /// Reads the named elements of a collection of type `of`. The result has no elements if the key
-    /// has another type.
+    /// Reads the named elements of a collection of the given type. The result has no elements if
+    /// the key has another type.
     pub fn read_named(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
-        (of, names): (Collection, Vec<Bytes>),
+        (collection_type, names): (Collection, Vec<Bytes>),
         done: Done<Result<KeyRead, KvError>>,
     ) {
         let done = self.dated(done);
-        let whole = place_of_key(keyspace, key);
-        let parts = names.iter().map(|name| place_of(keyspace, key, of, name));
-        let places = std::iter::once(whole).chain(parts).collect();
+        let head_location = key_location(keyspace, key);
+        let parts = names
+            .iter()
+            .map(|name| element_location(keyspace, key, collection_type, name));
+        let locations = std::iter::once(head_location).chain(parts).collect();
         let (reader, space, name) = (self.clone(), keyspace.clone(), key.to_vec());
         let callback = move |results: Vec<Result<GetOutcome, KvError>>| {
             let results: Result<Vec<_>, _> = results.into_iter().collect();
@@ -90,24 +92,24 @@ impl CollectionReader {
             if !parts.is_empty() {
                 return done(Ok(KeyRead {
                     head,
-                    what: KeyType::Collection(of),
+                    what: KeyType::Collection(collection_type),
                     parts,
                     is_partial,
                     ..KeyRead::default()
                 }));
             }
-            let held = head.clone();
-            let callback = Box::new(move |what: Result<KeyType, KvError>| {
-                done(what.map(|what| KeyRead {
+            let record = head.clone();
+            let callback = Box::new(move |key_type: Result<KeyType, KvError>| {
+                done(key_type.map(|key_type| KeyRead {
                     head,
-                    what,
+                    what: key_type,
                     is_partial,
                     ..KeyRead::default()
                 }));
             });
-            reader.key_type(&space, &name, held.as_ref(), callback);
+            reader.key_type(&space, &name, record.as_ref(), callback);
         };
-        self.get_places(keyspace, key, places, Box::new(callback));
+        self.get_records(keyspace, key, locations, Box::new(callback));
     }
 
     /// Reads a string that may be stored as elements, and presents it as a single value.
@@ -120,9 +122,9 @@ impl CollectionReader {
     ) {
         let strings = keyspace.strings;
         let callback = move |read: Result<(GetOutcome, Option<KeyRead>), KvError>| {
-            done(read.map(|(got, held)| match held {
-                Some(held) => GetOutcome {
-                    object: whole(&held, strings),
+            done(read.map(|(got, key_read)| match key_read {
+                Some(key_read) => GetOutcome {
+                    object: assemble(&key_read, strings),
                     ..got
                 },
                 None => got,
@@ -150,8 +152,8 @@ impl CollectionReader {
             let Some(reader) = reader.upgrade() else {
                 return done(Ok((got, None)));
             };
-            let callback = Box::new(move |held: Result<KeyRead, KvError>| {
-                done(held.map(|held| (got, Some(held))));
+            let callback = Box::new(move |key_read: Result<KeyRead, KvError>| {
+                done(key_read.map(|key_read| (got, Some(key_read))));
             });
             reader.read_elements(&space, &name, ElementSelection::All, &read, callback);
         });
@@ -161,7 +163,7 @@ impl CollectionReader {
     /// Wraps `done` so that the result carries the current HLC time in [`KeyRead::as_of`].
     fn dated(&self, done: Done<Result<KeyRead, KvError>>) -> Done<Result<KeyRead, KvError>> {
         let as_of = Some(self.clock.corrected_reading());
-        Box::new(move |held| done(held.map(|held| KeyRead { as_of, ..held })))
+        Box::new(move |key_read| done(key_read.map(|key_read| KeyRead { as_of, ..key_read })))
     }
 
     /// Determines the type of a key from its record `object`. For a collection, also checks that it
@@ -181,8 +183,9 @@ impl CollectionReader {
         if version.is_none_or(|version| version.collection_at(wall_ms).is_none()) {
             return done(Ok(KeyType::Nothing));
         }
-        let callback =
-            Box::new(move |held: Result<KeyRead, KvError>| done(held.map(|held| held.what)));
+        let callback = Box::new(move |key_read: Result<KeyRead, KvError>| {
+            done(key_read.map(|key_read| key_read.what))
+        });
         self.read(keyspace, key, ElementSelection::Any, callback);
     }
 
@@ -193,33 +196,35 @@ impl CollectionReader {
         key: &[u8],
         done: Done<Result<GetOutcome, KvError>>,
     ) {
-        let place = place_of_key(keyspace, key);
-        self.records
-            .get_at(keyspace, key, place, (&GetOptions::default(), true), done);
+        let location = key_location(keyspace, key);
+        self.records.get_at(
+            keyspace,
+            key,
+            location,
+            (&GetOptions::default(), true),
+            done,
+        );
     }
 
     /// Returns whether `got` is partial; see [`KeyRead::is_partial`].
     pub(super) fn is_partial(&self, keyspace: &Keyspace, key: &[u8], got: &GetOutcome) -> bool {
-        has_fallback(&got.replicas)
-            || !self
-                .records
-                .reachable(key, keyspace.defaults.n)
-                .has_majority()
+        let reachable = || self.records.reachable(key, keyspace.defaults.n);
+        has_fallback(&got.replicas) || !reachable().has_majority()
     }
 
-    /// Reads the records at `places`, each of which is `key` itself or one of its elements.
-    fn get_places(
+    /// Reads the records at `locations`, each of which is `key` itself or one of its elements.
+    fn get_records(
         &self,
         keyspace: &Keyspace,
         key: &[u8],
-        places: Vec<KeyLocation>,
+        locations: Vec<KeyLocation>,
         done: Done<Vec<Result<GetOutcome, KvError>>>,
     ) {
         let (space, key) = (keyspace.clone(), Bytes::copy_from_slice(key));
         let records = self.records.clone();
-        let get = move |place: KeyLocation, done| {
-            records.get_at(&space, &key, place, (&GetOptions::default(), true), done);
+        let get = move |location: KeyLocation, done| {
+            records.get_at(&space, &key, location, (&GetOptions::default(), true), done);
         };
-        fan_out(places, Box::new(get), done);
+        fan_out(locations, Box::new(get), done);
     }
 }

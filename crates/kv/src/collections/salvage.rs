@@ -104,24 +104,24 @@ impl<'a> KeyPages<'a> {
             parts,
             ..KeyRead::default()
         };
-        let whole = text::whole(&key_read, self.strings);
-        Ok(whole.and_then(|it| it.read(self.now_ms).cloned().map(Page::String)))
+        let object = text::assemble(&key_read, self.strings);
+        Ok(object.and_then(|it| it.read(self.now_ms).cloned().map(Page::String)))
     }
 
     /// Returns the next page, which is not empty.
     pub fn next_page(&mut self) -> Result<Option<Page>, Error> {
         while self.rest.is_some() {
             let collection = self.head.version().collection_at(self.now_ms);
-            let of = match collection.map(|birth| birth.of) {
+            let collection_type = match collection.map(|it| it.of) {
                 None => {
                     self.rest = None;
                     return Ok(Some(Page::String(self.head.body().clone())));
                 }
                 Some(Collection::Text) => return self.text(),
-                Some(of) => of,
+                Some(collection_type) => collection_type,
             };
             let elements = self.elements()?.into_iter();
-            return Ok(Some(match of {
+            return Ok(Some(match collection_type {
                 _ if elements.len() == 0 => continue,
                 Collection::Set => Page::Set(elements.map(|(member, _)| member).collect()),
                 Collection::SortedSet => {
@@ -144,8 +144,9 @@ pub fn restore_heads(recovered: &Recovered, keyspace: u32) -> Result<(), Error> 
     for element in recovered.entries_in(KV.0, 0..SLOTS, keyspace | ELEMENTS) {
         let element = element?;
         let version = element.value.and_then(|it| Version::peek(&it).ok());
-        let birth = version.and_then(|version| version.birth());
-        let Some(((key, ..), birth)) = StoreKey::split_part(&element.key).zip(birth) else {
+        let collection = version.and_then(|version| version.linked_collection());
+        let Some(((key, ..), collection)) = StoreKey::split_part(&element.key).zip(collection)
+        else {
             continue;
         };
         let is_needed = match recovered.entry(&key)? {
@@ -153,11 +154,11 @@ pub fn restore_heads(recovered: &Recovered, keyspace: u32) -> Result<(), Error> 
             Some(head) if head.is_verified() => false,
             Some(head) => {
                 let version = head.value.and_then(|it| Version::peek(&it).ok());
-                version.is_none_or(|it| it.collection().is_some_and(|it| it.time < birth.time))
+                version.is_none_or(|it| it.collection().is_some_and(|it| it.time < collection.time))
             }
         };
         if is_needed {
-            let head = Object::birth(birth.of, birth.as_stamp(), None);
+            let head = Object::birth(collection.of, collection.as_stamp(), None);
             recovered.put_unverified(key, &head.encode())?;
         }
     }

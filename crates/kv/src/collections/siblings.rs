@@ -149,8 +149,8 @@ impl SiblingStore {
         done: Done<Result<Siblings, KvError>>,
     ) {
         let callback = move |read: Result<(GetOutcome, Option<KeyRead>), KvError>| {
-            done(read.map(|(got, held)| {
-                let mut parts = held.map(|held| held.parts).unwrap_or_default();
+            done(read.map(|(got, key_read)| {
+                let mut parts = key_read.map(|key_read| key_read.parts).unwrap_or_default();
                 parts.sort_by(|(one, _), (other, _)| other.cmp(one));
                 Siblings {
                     seen: CausalContext(
@@ -206,10 +206,8 @@ impl SiblingStore {
             self.node.view(),
             sibling.body.as_ref().map_or(0, Bytes::len),
         );
-        let policy = match self
-            .records
-            .put_policy(&view, keyspace, key, length, options)
-        {
+        let records = &self.records;
+        let policy = match records.put_policy(&view, keyspace, key, length, options) {
             Ok(policy) => policy,
             Err(error) => return self.records.reject(Op::Put, error, done),
         };
@@ -232,32 +230,40 @@ impl SiblingStore {
             ..GetOptions::default()
         };
         let siblings = self.clone();
-        let callback = Box::new(move |held: Result<KeyRead, KvError>| match held {
-            Ok(held) => siblings.add_sibling(writing, held),
+        let callback = Box::new(move |key_read: Result<KeyRead, KvError>| match key_read {
+            Ok(key_read) => siblings.add_sibling(writing, key_read),
             Err(error) => (writing.done)(Err(error)),
         });
         self.reader
             .read_elements(keyspace, key, ElementSelection::Names, &read, callback);
     }
 
-    fn add_sibling(self: &Arc<Self>, mut writing: SiblingWrite, held: KeyRead) {
-        let is_idle = |ending: &ExpiryChange| ending.at_ms.is_none() && held.ends_ms().is_none();
-        writing.sibling.ends = writing.sibling.ends.filter(|ending| !is_idle(ending));
+    fn add_sibling(self: &Arc<Self>, mut writing: SiblingWrite, key_read: KeyRead) {
+        let is_idle =
+            |change: &ExpiryChange| change.at_ms.is_none() && key_read.ends_ms().is_none();
+        writing.sibling.ends = writing.sibling.ends.filter(|change| !is_idle(change));
         let over: Vec<Bytes> = match &writing.sibling.over {
-            Replaces::All => held.parts.iter().map(|(name, _)| name.clone()).collect(),
+            Replaces::All => key_read
+                .parts
+                .iter()
+                .map(|(name, _)| name.clone())
+                .collect(),
             Replaces::These(CausalContext(stamps)) => {
                 let name = |stamp: &Timestamp| Bytes::copy_from_slice(&stamp.encode());
                 stamps.iter().map(name).collect()
             }
         };
         let Some(body) = writing.sibling.body.clone() else {
-            return self.delete_replaced(writing, (held, over), None);
+            return self.delete_replaced(writing, (key_read, over), None);
         };
-        let stays = held.parts.iter().filter(|(name, _)| !over.contains(name));
+        let stays = key_read
+            .parts
+            .iter()
+            .filter(|(name, _)| !over.contains(name));
         if stays.count() >= MAX_SIBLINGS {
             return (writing.done)(Err(KvError::Siblings));
         }
-        let newest = held
+        let newest = key_read
             .parts
             .iter()
             .filter_map(|(name, _)| stamp_of(name))
@@ -274,7 +280,7 @@ impl SiblingStore {
         let (options, siblings, before) = (
             writing.options_at(self.node.now_ms()),
             self.clone(),
-            held.clone(),
+            key_read.clone(),
         );
         let callback = Box::new(move |changed: Result<Changed, KvError>| match changed {
             Ok(Changed::Written { replicas }) => {
@@ -289,7 +295,7 @@ impl SiblingStore {
             Err(error) => (writing.done)(Err(error)),
         });
         self.writer
-            .apply(&keyspace, &key, (change, held), &options, callback);
+            .apply(&keyspace, &key, (change, key_read), &options, callback);
     }
 
     /// Deletes the replaced values. This runs after the new value is stored, so the key is never
@@ -297,7 +303,7 @@ impl SiblingStore {
     fn delete_replaced(
         self: &Arc<Self>,
         writing: SiblingWrite,
-        (held, over): (KeyRead, Vec<Bytes>),
+        (key_read, over): (KeyRead, Vec<Bytes>),
         put: Option<PutOutcome>,
     ) {
         if over.is_empty() {
@@ -334,7 +340,7 @@ impl SiblingStore {
             },
         );
         self.writer
-            .apply(&keyspace, &key, (change, held), &options, callback);
+            .apply(&keyspace, &key, (change, key_read), &options, callback);
     }
 
     /// Completes a delete that has nothing to remove. A quorum read supplies the list of replicas
@@ -366,8 +372,8 @@ impl SiblingStore {
         };
         let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
         let options = writing.options_at(self.node.now_ms());
-        let callback = Box::new(move |ended: Result<ExpiryOutcome, KvError>| {
-            let callback = ended.map(|_| put);
+        let callback = Box::new(move |outcome: Result<ExpiryOutcome, KvError>| {
+            let callback = outcome.map(|_| put);
             (writing.done)(callback.map_err(|error| partially_applied(&error)));
         });
         self.expiry

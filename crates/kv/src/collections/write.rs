@@ -20,7 +20,7 @@ use rkv_ring::{AdminError, KeyspaceChange, Slot};
 use super::fan_out::fan_out;
 use super::read::CollectionReader;
 use super::sloppy::may_be_partitioned;
-use super::{KeyRead, KeyType, place_of, place_of_key};
+use super::{KeyRead, KeyType, element_location, key_location};
 use crate::clock::ClockGuard;
 use crate::cluster::RingRequests;
 use crate::environment::Done;
@@ -106,12 +106,12 @@ impl CollectionWriter {
         })
     }
 
-    /// Applies `change` to a key. `held` is the result of a preceding read of that key.
+    /// Applies `change` to a key. `key_read` is the result of a preceding read of that key.
     pub fn apply(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
-        (change, held): (Change, KeyRead),
+        (change, key_read): (Change, KeyRead),
         options: &PutOptions,
         done: Done<Result<Changed, KvError>>,
     ) {
@@ -120,23 +120,18 @@ impl CollectionWriter {
         let length = values.map(Bytes::len).max().unwrap_or(0);
         let name = change.parts.iter().map(|(name, _)| name.len()).max();
         let view = self.node.view();
-        let checked = self
-            .records
-            .may_write_elements(&view, keyspace, key, length);
+        let (records, ring_n) = (&self.records, view.ring().replicas);
+        let checked = records.may_write_elements(&view, keyspace, key, length);
         let checked = checked.and_then(|()| match name.filter(|length| *length > key_bytes) {
             Some(length) => Err(KvError::Key {
                 length,
                 most: key_bytes,
             }),
-            None => Ok(PutPolicy::new(
-                options,
-                &keyspace.defaults,
-                view.ring().replicas,
-            )?),
+            None => Ok(PutPolicy::new(options, &keyspace.defaults, ring_n)?),
         });
         let policy = match checked {
             Ok(policy) => policy,
-            Err(error) => return self.records.reject(Op::Put, error, done),
+            Err(error) => return records.reject(Op::Put, error, done),
         };
         let writing = ElementWrite {
             keyspace: keyspace.clone(),
@@ -145,22 +140,24 @@ impl CollectionWriter {
             policy,
             until_ms: self.node.now_ms().saturating_add(policy.timeout_ms),
             tries: 0,
-            as_of: held.as_of,
-            is_partial: held.is_partial,
+            as_of: key_read.as_of,
+            is_partial: key_read.is_partial,
             has_ttl: false,
             has_begun: false,
             replicas: Replicas::new(),
             done,
         };
-        let head = held.head.as_ref().map(|head| *head.version());
-        self.write_under(writing, head.unwrap_or_default(), held.what);
+        let head = key_read.head.as_ref().map(|head| *head.version());
+        self.write_under(writing, head.unwrap_or_default(), key_read.what);
     }
 
     /// Chooses the collection version for the elements, then writes them.
-    fn write_under(self: &Arc<Self>, mut writing: ElementWrite, head: Version, what: KeyType) {
-        let of = writing.change.of;
-        let under = match head.under(of, self.node.wall_ms()) {
-            WriteVersion::Other if what == KeyType::Nothing => WriteVersion::New(head.all_seen()),
+    fn write_under(self: &Arc<Self>, mut writing: ElementWrite, head: Version, key_type: KeyType) {
+        let collection_type = writing.change.of;
+        let under = match head.under(collection_type, self.node.wall_ms()) {
+            WriteVersion::Other if key_type == KeyType::Nothing => {
+                WriteVersion::New(head.all_seen())
+            }
             // A replica knows that this version is deleted, or has reaped the key. Create a newer
             // version.
             WriteVersion::Birth(_) if writing.tries > 0 => WriteVersion::New(head.stamp()),
@@ -168,10 +165,10 @@ impl CollectionWriter {
         };
         let deletes = !writing.has_values();
         let lives = head.collection_at(self.node.wall_ms());
-        let lives = lives.is_some_and(|birth| birth.of == of);
+        let lives = lives.is_some_and(|collection| collection.of == collection_type);
         let at_ms = head.ends_ms().filter(|_| lives);
         writing.has_ttl = at_ms.is_some();
-        let renews = match of {
+        let renews = match collection_type {
             Collection::Text => {
                 writing.is_partial || may_be_partitioned(&self.node.view(), writing.policy.w)
             }
@@ -192,16 +189,22 @@ impl CollectionWriter {
                         as_of: Some(time),
                         ..writing
                     };
-                    self.write_parts(writing, CollectionVersion { time, of });
+                    self.write_parts(writing, CollectionVersion::new(time, collection_type));
                 }
                 Err(error) => self.records.reject(Op::Put, error, writing.done),
             },
-            WriteVersion::Birth(birth) if !renews => self.write_parts(writing, birth),
-            _ if renews && of == Collection::Text => {
+            WriteVersion::Birth(collection) if !renews => self.write_parts(writing, collection),
+            _ if renews && collection_type == Collection::Text => {
                 let above = floor.map(Object::tombstone);
                 self.begin_collection(writing, (head, WriteOp::Renew { above, at_ms }));
             }
-            _ => self.begin_collection(writing, (head, WriteOp::Birth { of, floor })),
+            _ => {
+                let write_op = WriteOp::Birth {
+                    of: collection_type,
+                    floor,
+                };
+                self.begin_collection(writing, (head, write_op));
+            }
         }
     }
 
@@ -210,7 +213,7 @@ impl CollectionWriter {
     fn begin_collection(
         self: &Arc<Self>,
         writing: ElementWrite,
-        (head, draft): (Version, WriteOp),
+        (head, write_op): (Version, WriteOp),
     ) {
         // Check the property, not the ring's version: the feature that raised the version may be
         // removed again.
@@ -221,51 +224,54 @@ impl CollectionWriter {
             };
             let writer = self.clone();
             let then = Box::new(move |result: Result<AdminReply, AdminError>| match result {
-                Ok(_) => writer.write_birth(writing, (head, draft)),
-                Err(refusal) => {
-                    let why = refusal.message();
-                    writer
-                        .records
-                        .reject(Op::Put, KvError::NoCollections { why }, writing.done);
+                Ok(_) => writer.write_metadata(writing, (head, write_op)),
+                Err(rejection) => {
+                    let why = rejection.message();
+                    let error = KvError::NoCollections { why };
+                    writer.records.reject(Op::Put, error, writing.done);
                 }
             });
-            return self
-                .ring_requests
-                .submit(AdminRequest::Keyspace(change), then);
+            let request = AdminRequest::Keyspace(change);
+            return self.ring_requests.submit(request, then);
         }
-        self.write_birth(writing, (head, draft));
+        self.write_metadata(writing, (head, write_op));
     }
 
-    fn write_birth(self: &Arc<Self>, mut writing: ElementWrite, (head, draft): (Version, WriteOp)) {
-        let of = writing.change.of;
+    fn write_metadata(
+        self: &Arc<Self>,
+        mut writing: ElementWrite,
+        (head, write_op): (Version, WriteOp),
+    ) {
+        let collection_type = writing.change.of;
         let stamp = match self.clock.stamp_above(head.all_seen()) {
             Ok(stamp) => stamp,
             Err(error) => return self.records.reject(Op::Put, error, writing.done),
         };
-        let place = place_of_key(&writing.keyspace, &writing.key);
+        let location = key_location(&writing.keyspace, &writing.key);
         let (policy, writer) = (writing.policy_at(self.node.now_ms()), self.clone());
         let callback = Box::new(move |put: Result<PutOutcome, KvError>| match put {
             Ok(put) => {
                 let time = put.stamp.time;
                 writing.replicas.extend(put.replicas);
                 writing.as_of = Some(time);
-                writer.write_parts(writing, CollectionVersion { time, of });
+                writer.write_parts(writing, CollectionVersion::new(time, collection_type));
             }
             Err(error) => (writing.done)(Err(error)),
         });
         self.records
-            .start_put_at(place, (draft, stamp), policy, callback);
+            .start_put_at(location, (write_op, stamp), policy, callback);
     }
 
-    fn write_parts(self: &Arc<Self>, mut writing: ElementWrite, birth: CollectionVersion) {
+    fn write_parts(self: &Arc<Self>, mut writing: ElementWrite, collection: CollectionVersion) {
         let (space, key) = (writing.keyspace.clone(), writing.key.clone());
-        let (policy, of) = (writing.policy_at(self.node.now_ms()), writing.change.of);
+        let (policy, collection_type) = (writing.policy_at(self.node.now_ms()), writing.change.of);
         let as_of = writing.as_of;
         let objects = writing.change.parts.iter().map(|(name, body)| {
-            let stamp = self.stamp_of_part(birth, as_of).ok()?;
-            let object = Object::part(birth, stamp, body.clone());
+            let stamp = self.stamp_of_part(collection, as_of).ok()?;
+            let object = Object::part(collection, stamp, body.clone());
             writing.has_begun = true;
-            Some((place_of(&space, &key, of, name).key, object))
+            let location = element_location(&space, &key, collection_type, name);
+            Some((location.key, object))
         });
         // A failed attempt repeats all elements, so it is worth it only for a few.
         if writing.change.parts.len() <= MAX_INLINE_ELEMENTS
@@ -278,15 +284,18 @@ impl CollectionWriter {
         }
         let writer = self.clone();
         let put = move |(name, body): (Bytes, Option<Bytes>), done| {
-            let stamp = match writer.stamp_of_part(birth, as_of) {
+            let stamp = match writer.stamp_of_part(collection, as_of) {
                 Ok(stamp) => stamp,
                 Err(error) => return writer.records.reject(Op::Put, error, done),
             };
-            let place = place_of(&space, &key, of, &name);
-            let draft = WriteOp::Part { birth, body };
+            let location = element_location(&space, &key, collection_type, &name);
+            let write_op = WriteOp::Part {
+                birth: collection,
+                body,
+            };
             writer
                 .records
-                .start_put_at(place, (draft, stamp), policy, done);
+                .start_put_at(location, (write_op, stamp), policy, done);
         };
         let writer = self.clone();
         let parts = writing.change.parts.clone();
@@ -313,7 +322,7 @@ impl CollectionWriter {
         let has_values = writing.has_values();
         let keeps_ttl = writing.is_partial && writing.has_ttl;
         let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
-        let callback: Done<Result<(), KvError>> = Box::new(move |ended| match ended {
+        let callback: Done<Result<(), KvError>> = Box::new(move |result| match result {
             Ok(()) => writing.end(),
             Err(error) => (writing.done)(Err(partially_applied(&error))),
         });
@@ -324,7 +333,8 @@ impl CollectionWriter {
                     at_ms: Some(at_ms),
                     when: ExpiryCondition::Unset,
                 };
-                let callback = Box::new(move |ended: Result<_, KvError>| callback(ended.map(drop)));
+                let callback =
+                    Box::new(move |result: Result<_, KvError>| callback(result.map(drop)));
                 self.expiry
                     .change(&keyspace, &key, ending, &PutOptions::default(), callback);
             }
@@ -347,22 +357,24 @@ impl CollectionWriter {
                 Ok(got) => got.object,
                 Err(error) => return done(Err(error)),
             };
-            let ends = |object: &Object| object.version().ends_ms().is_some();
-            let of = |object: &Object| object.version().collection_at(writer.node.wall_ms());
-            let Some(object) = object.filter(ends) else {
+            let Some(object) = object.filter(|it| it.version().ends_ms().is_some()) else {
                 return done(Ok(()));
             };
-            let Some(birth) = of(&object) else {
+            let Some(collection) = object.version().collection_at(writer.node.wall_ms()) else {
                 return done(Ok(()));
             };
-            let (again, of) = (writer.clone(), (space.clone(), name.clone()));
-            let held = object.clone();
-            let callback = Box::new(move |what: Result<KeyType, KvError>| match what {
-                Ok(KeyType::Nothing) => again.clear_expiry(&of.0, &of.1, (object, birth), done),
+            let (again, keyspace, key) = (writer.clone(), space.clone(), name.clone());
+            let record = object.clone();
+            let callback = Box::new(move |key_type: Result<KeyType, KvError>| match key_type {
+                Ok(KeyType::Nothing) => {
+                    again.clear_expiry(&keyspace, &key, (object, collection), done)
+                }
                 Ok(_) => done(Ok(())),
                 Err(error) => done(Err(error)),
             });
-            writer.reader.key_type(&space, &name, Some(&held), callback);
+            writer
+                .reader
+                .key_type(&space, &name, Some(&record), callback);
         });
         self.reader.get_metadata(keyspace, key, looked);
     }
@@ -371,29 +383,25 @@ impl CollectionWriter {
         &self,
         keyspace: &Keyspace,
         key: &[u8],
-        (value, birth): (Object, CollectionVersion),
+        (value, collection): (Object, CollectionVersion),
         done: Done<Result<(), KvError>>,
     ) {
         let ring_n = self.node.view().ring().replicas;
         let policy = PutPolicy::new(&PutOptions::default(), &keyspace.defaults, ring_n);
-        let stamp = self
-            .clock
-            .stamp_above(Some(Timestamp::last_of(value.version().newest())));
-        let (policy, stamp) = match policy
-            .map_err(KvError::from)
-            .and_then(|it| Ok((it, stamp?)))
-        {
-            Ok(both) => both,
-            Err(error) => return done(Err(error)),
+        let newest = Timestamp::last_of(value.version().newest());
+        let (policy, stamp) = match (policy, self.clock.stamp_above(Some(newest))) {
+            (Ok(policy), Ok(stamp)) => (policy, stamp),
+            (Err(error), _) => return done(Err(error.into())),
+            (_, Err(error)) => return done(Err(error)),
         };
-        let draft = WriteOp::Deadline {
+        let write_op = WriteOp::Deadline {
             at_ms: None,
-            of: birth.as_stamp(),
+            of: collection.as_stamp(),
             value,
         };
         let callback = Box::new(move |put: Result<PutOutcome, KvError>| done(put.map(drop)));
         self.records
-            .start_put(keyspace, key, (draft, stamp), policy, callback);
+            .start_put(keyspace, key, (write_op, stamp), policy, callback);
     }
 
     /// Reads the key again and retries if replicas may have rejected the collection version as
@@ -411,16 +419,13 @@ impl CollectionWriter {
         let writer = self.clone();
         let callback = Box::new(move |got: Result<GetOutcome, KvError>| match got {
             Ok(got) => {
-                writing.is_partial =
-                    writer
-                        .reader
-                        .is_partial(&writing.keyspace, &writing.key, &got);
+                let (space, key) = (writing.keyspace.clone(), writing.key.clone());
+                writing.is_partial = writer.reader.is_partial(&space, &key, &got);
                 let object = got.object;
                 let head = object.as_ref().map(|head| *head.version());
                 let again = writer.clone();
-                let (space, key) = (writing.keyspace.clone(), writing.key.clone());
-                let callback = Box::new(move |what: Result<KeyType, KvError>| match what {
-                    Ok(what) => again.write_under(writing, head.unwrap_or_default(), what),
+                let callback = Box::new(move |key_type: Result<KeyType, KvError>| match key_type {
+                    Ok(key_type) => again.write_under(writing, head.unwrap_or_default(), key_type),
                     Err(error) => (writing.done)(Err(error)),
                 });
                 writer
@@ -437,14 +442,15 @@ impl CollectionWriter {
     /// overwrite one that was written afterwards.
     fn stamp_of_part(
         &self,
-        birth: CollectionVersion,
+        collection: CollectionVersion,
         as_of: Option<u64>,
     ) -> Result<Timestamp, KvError> {
         let Some(as_of) = as_of else {
-            return self.clock.stamp_above(Some(Timestamp::last_of(birth.time)));
+            let created = Timestamp::last_of(collection.time);
+            return self.clock.stamp_above(Some(created));
         };
         self.clock.check_drift()?;
-        let before = birth.time.max(as_of.saturating_sub(1));
+        let before = collection.time.max(as_of.saturating_sub(1));
         Ok(self.clock.after(&Timestamp::last_of(before)))
     }
 }

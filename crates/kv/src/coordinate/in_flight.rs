@@ -20,7 +20,7 @@ use crate::error::KvError;
 use crate::metrics::{Op, RequestResult};
 
 /// The only sub-request of a [`Machine::Ask`].
-pub(super) const ONLY_ASK: ReplicaRequestId = ReplicaRequestId(0);
+pub(super) const ONLY_SUB_REQUEST: ReplicaRequestId = ReplicaRequestId(0);
 
 /// A request's state machine, and its callback until the caller has been answered.
 pub(super) enum Machine {
@@ -42,12 +42,12 @@ pub(crate) enum OnSuspicion {
 pub(super) struct InFlight {
     pub(super) machine: Machine,
     pub(super) op: Op,
-    pub(super) place: KeyLocation,
+    pub(super) location: KeyLocation,
     pub(super) times: RequestTiming,
     /// Size of the key and the written value.
     pub(super) bytes: usize,
     /// Sub-requests up to this number were sent at the start, so their round-trip time is known.
-    pub(super) first_asks: u32,
+    pub(super) first_sub_requests: u32,
 }
 
 /// The effects of a step, to be executed after the table lock is released.
@@ -65,7 +65,7 @@ pub(super) struct Output {
 /// A command for a replica.
 pub(super) struct Outgoing {
     pub(super) to: NodeName,
-    pub(super) ask: ReplicaRequestId,
+    pub(super) sub_request: ReplicaRequestId,
     pub(super) slot: Slot,
     pub(super) ring: RingId,
     pub(super) role: Role,
@@ -101,7 +101,7 @@ impl InFlight {
                 if let Some(result) = put.step(now_ms, put_event(event), clock, &mut effects) {
                     output.completion = done.take().map(|done| Completion::Put(done, result));
                 }
-                output.take_of_put(put, &self.place, &mut effects);
+                output.take_of_put(put, &self.location, &mut effects);
             }
             Machine::Get(get, done) => {
                 let was_sparing = get.is_sparing();
@@ -114,11 +114,11 @@ impl InFlight {
                     output.completion = done.take().map(|done| Completion::Get(done, result));
                 }
                 output.hedged = (was_sparing && !get.is_sparing()).then_some(slow);
-                output.take_of_get(get, &self.place, &mut effects);
+                output.take_of_get(get, &self.location, &mut effects);
             }
             Machine::Ask(to, on_suspicion, done) => {
                 let reply = match event {
-                    Event::Answer(node, ONLY_ASK, answer, body) if node == *to => {
+                    Event::Answer(node, ONLY_SUB_REQUEST, answer, body) if node == *to => {
                         Some(Reply { node, answer, body })
                     }
                     Event::Liveness(_, Liveness::Up) => return,
@@ -155,7 +155,7 @@ impl InFlight {
         match &self.machine {
             Machine::Put(put, _) => put.awaited(),
             Machine::Get(get, _) => get.awaited(),
-            Machine::Ask(to, ..) => smallvec![(to, ONLY_ASK)],
+            Machine::Ask(to, ..) => smallvec![(to, ONLY_SUB_REQUEST)],
         }
     }
 
@@ -188,25 +188,31 @@ impl InFlight {
 }
 
 impl Output {
-    fn take_of_put(&mut self, put: &Put, place: &KeyLocation, effects: &mut put::Effects) {
-        let key = || place.key.clone();
+    fn take_of_put(&mut self, put: &Put, location: &KeyLocation, effects: &mut put::Effects) {
+        let key = || location.key.clone();
         let mut last = None;
         for effect in effects.drain(..) {
-            let (to, role, ask, extent, command) = match effect {
+            let (to, role, sub_request, extent, command) = match effect {
                 put::Effect::Send {
                     to,
                     role,
-                    ask,
+                    ask: sub_request,
                     extent,
                     hint_for,
                 } => {
                     let key = key();
-                    (to, role, ask, extent, Command::Put { key, hint_for })
+                    (
+                        to,
+                        role,
+                        sub_request,
+                        extent,
+                        Command::Put { key, hint_for },
+                    )
                 }
                 put::Effect::Merge {
                     to,
                     role,
-                    ask,
+                    ask: sub_request,
                     hint_for,
                 } => {
                     let command = match role {
@@ -216,7 +222,7 @@ impl Output {
                             missing: hint_for,
                         },
                     };
-                    (to, role, ask, Extent::Whole, command)
+                    (to, role, sub_request, Extent::Whole, command)
                 }
                 put::Effect::Hint { to, role, missing } => {
                     let key = key();
@@ -238,8 +244,8 @@ impl Output {
             }
             self.sends.push(Outgoing {
                 to,
-                ask,
-                slot: place.slot,
+                sub_request,
+                slot: location.slot,
                 ring: put.ring(),
                 role,
                 command,
@@ -248,13 +254,15 @@ impl Output {
         }
     }
 
-    fn take_of_get(&mut self, get: &Get, place: &KeyLocation, effects: &mut get::Effects) {
-        let key = || place.key.clone();
+    fn take_of_get(&mut self, get: &Get, location: &KeyLocation, effects: &mut get::Effects) {
+        let key = || location.key.clone();
         for effect in effects.drain(..) {
-            let (to, role, ask, object, command) = match effect {
-                get::Effect::Send { to, role, ask } => {
-                    (to, role, ask, None, Command::Get { key: key() })
-                }
+            let (to, role, sub_request, object, command) = match effect {
+                get::Effect::Send {
+                    to,
+                    role,
+                    ask: sub_request,
+                } => (to, role, sub_request, None, Command::Get { key: key() }),
                 get::Effect::Repair { to, object } => {
                     let at = Some(self.objects.len());
                     self.objects.push(*object);
@@ -273,8 +281,8 @@ impl Output {
             };
             self.sends.push(Outgoing {
                 to,
-                ask,
-                slot: place.slot,
+                sub_request,
+                slot: location.slot,
                 ring: get.ring(),
                 role,
                 command,

@@ -20,10 +20,10 @@ impl ReplicaFailure {
 
     /// Returns the error of a listing that has run out of replicas.
     pub(crate) fn into_error(self, summary: &str) -> KvError {
-        let why = match self.0 {
+        let reason = match self.0 {
             Some(failure) => format!("{summary} ({failure})"),
             None => summary.to_owned(),
         };
-        KvError::NotListed { why }
+        KvError::NotListed { why: reason }
     }
 }

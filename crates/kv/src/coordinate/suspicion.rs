@@ -41,7 +41,7 @@ impl Coordinator {
             .places
             .iter()
             .take(n.map_or(usize::MAX, usize::from));
-        places.any(|place| !place.up && !self.closed.contains(&place.node))
+        places.any(|position| !position.up && !self.closed.contains(&position.node))
     }
 
     /// Notifies the requests that await a reply from `node`, which the view now lists as down.

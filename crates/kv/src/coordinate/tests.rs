@@ -605,7 +605,7 @@ fn answer_round(node_core: &NodeCore, b: Answer) {
     let coordinator = node_core.coordinator();
     let next = coordinator.fresh_number();
     for (number, node, answer) in [(next - 2, "b", b), (next - 1, "c", HELD)] {
-        let id = wire_id(number, ONLY_ASK);
+        let id = wire_id(number, ONLY_SUB_REQUEST);
         coordinator.answered(
             id,
             &node.into(),

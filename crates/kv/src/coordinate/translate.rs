@@ -6,17 +6,17 @@ use rkv_quorum::tracker::{Rejection, ReplicaRequestId};
 use rkv_quorum::{get, put, tally};
 
 use super::request::Event;
-use super::{ASK_BITS, FIRE_AND_FORGET};
+use super::{FIRE_AND_FORGET, SUB_REQUEST_BITS};
 
-/// Returns the wire ID of sub-request `ask` of request `number`.
-pub(super) fn wire_id(number: u64, ask: ReplicaRequestId) -> RequestId {
-    RequestId((number << ASK_BITS) | u64::from(ask.0 & FIRE_AND_FORGET.0))
+/// Returns the wire ID of sub-request `sub_request` of request `number`.
+pub(super) fn wire_id(number: u64, sub_request: ReplicaRequestId) -> RequestId {
+    RequestId((number << SUB_REQUEST_BITS) | u64::from(sub_request.0 & FIRE_AND_FORGET.0))
 }
 
 /// The inverse of [`wire_id`].
-pub(super) fn number_and_ask(id: RequestId) -> (u64, ReplicaRequestId) {
+pub(super) fn split_wire_id(id: RequestId) -> (u64, ReplicaRequestId) {
     (
-        id.0 >> ASK_BITS,
+        id.0 >> SUB_REQUEST_BITS,
         ReplicaRequestId(id.0 as u32 & FIRE_AND_FORGET.0),
     )
 }
@@ -39,16 +39,24 @@ pub(super) fn put_event(event: Event<'_>) -> put::Event {
         Event::Tick => put::Event::Tick,
         Event::Liveness(node, liveness) => put::Event::Liveness { node, liveness },
         Event::Preflist(preflist) => put::Event::Preflist(preflist.clone()),
-        Event::Unreachable(node, ask, sent) => put::Event::Unreachable { node, ask, sent },
-        Event::Answer(node, ask, answer, _) => {
+        Event::Unreachable(node, sub_request, sent) => put::Event::Unreachable {
+            node,
+            ask: sub_request,
+            sent,
+        },
+        Event::Answer(node, sub_request, answer, _) => {
             let answer = match answer {
                 Answer::Stored => put::Answer::Stored,
                 Answer::Newer(stamp) => put::Answer::Newer(stamp),
                 Answer::Floor(stamp) => put::Answer::Floor(stamp),
                 Answer::NotFound | Answer::CatchingUp => put::Answer::Lacks,
-                other => put::Answer::Refused(refusal(other)),
+                other => put::Answer::Refused(rejection(other)),
             };
-            put::Event::Answer { node, ask, answer }
+            put::Event::Answer {
+                node,
+                ask: sub_request,
+                answer,
+            }
         }
     }
 }
@@ -60,8 +68,11 @@ pub(super) fn get_event(event: Event<'_>) -> get::Event {
         Event::Tick => get::Event::Tick,
         Event::Liveness(node, liveness) => get::Event::Liveness { node, liveness },
         Event::Preflist(preflist) => get::Event::Preflist(preflist.clone()),
-        Event::Unreachable(node, ask, _) => get::Event::Unreachable { node, ask },
-        Event::Answer(node, ask, answer, body) => {
+        Event::Unreachable(node, sub_request, _) => get::Event::Unreachable {
+            node,
+            ask: sub_request,
+        },
+        Event::Answer(node, sub_request, answer, body) => {
             let answer = match answer {
                 Answer::Found => match Object::decode(body) {
                     Ok(object) => get::Answer::Found(object),
@@ -76,14 +87,18 @@ pub(super) fn get_event(event: Event<'_>) -> get::Event {
                         .then(|| Object::decode(body).ok())
                         .flatten(),
                 ),
-                other => get::Answer::Refused(refusal(other)),
+                other => get::Answer::Refused(rejection(other)),
             };
-            get::Event::Answer { node, ask, answer }
+            get::Event::Answer {
+                node,
+                ask: sub_request,
+                answer,
+            }
         }
     }
 }
 
-fn refusal(answer: Answer) -> Rejection {
+fn rejection(answer: Answer) -> Rejection {
     match answer {
         Answer::NotOwner(ring) => Rejection::NotOwner(ring),
         Answer::Moved(ring) => Rejection::Moved(ring),

@@ -82,7 +82,7 @@ impl KeyActivity {
 /// The last count, and the callers waiting for the next one.
 #[derive(Default)]
 struct KeyCountCache {
-    known: Option<Arc<KeyCounts>>,
+    counts: Option<Arc<KeyCounts>>,
     is_in_progress: bool,
     waiting: Vec<Done<Arc<KeyCounts>>>,
 }
@@ -90,22 +90,30 @@ struct KeyCountCache {
 impl KeyCounts {
     /// Counts the keys in the members' `reports`, which were collected at `at_ms`.
     pub fn of(view: &View, reports: &BTreeMap<NodeName, Report>, at_ms: u64) -> KeyCounts {
-        let of_copy = |node: &NodeName, partition: Partition| {
+        let report_of = |node: &NodeName, partition: Partition| {
             let mut copies = reports.get(node)?.copies.iter();
-            let copy = copies.find(|c| (c.copy.service, c.copy.partition) == (KV, partition))?;
-            let counts = !matches!(copy.state, ReplicaState::Receiving | ReplicaState::Draining);
-            counts.then_some(copy)
+            let replica = copies.find(|c| (c.copy.service, c.copy.partition) == (KV, partition))?;
+            let counts = !matches!(
+                replica.state,
+                ReplicaState::Receiving | ReplicaState::Draining
+            );
+            counts.then_some(replica)
         };
-        let lacks_keys = |copy: &ReplicaReport| {
-            copy.counting || copy.state == ReplicaState::CatchingUp && !copy.whole
+        let lacks_keys = |replica: &ReplicaReport| {
+            replica.counting || replica.state == ReplicaState::CatchingUp && !replica.whole
         };
         let best = |partition| {
             let row = view.ring().row(partition).iter();
-            let reported = row.filter_map(|node| of_copy(node, partition));
-            reported.min_by_key(|copy| (lacks_keys(copy), copy.state == ReplicaState::CatchingUp))
+            let reported = row.filter_map(|node| report_of(node, partition));
+            reported.min_by_key(|replica| {
+                (
+                    lacks_keys(replica),
+                    replica.state == ReplicaState::CatchingUp,
+                )
+            })
         };
         let replicas: Vec<_> = view.ring().partitions.partitions().map(best).collect();
-        let live = |copy: &Option<&ReplicaReport>| copy.map_or(Vec::new(), by_keyspace);
+        let live = |replica: &Option<&ReplicaReport>| replica.map_or(Vec::new(), by_keyspace);
         let mut groups = BTreeMap::<u64, (u64, u64)>::new();
         let (mut mean_expiry_ms, mut hashes_with_ttls) = (BTreeMap::new(), BTreeMap::new());
         for report in reports.values().flat_map(|report| &report.groups) {
@@ -130,7 +138,7 @@ impl KeyCounts {
         KeyCounts {
             at_ms,
             partitions: replicas.iter().map(live).collect(),
-            is_counting: replicas.iter().flatten().any(|copy| lacks_keys(copy)),
+            is_counting: replicas.iter().flatten().any(|replica| lacks_keys(replica)),
             groups,
             mean_expiry_ms,
             hashes_with_ttls,
@@ -169,17 +177,17 @@ impl KeyCounts {
 
 /// Returns a replica's key counts by keyspace. The count of `default` is the total minus all
 /// others.
-fn by_keyspace(copy: &ReplicaReport) -> Vec<KeyCount> {
-    let elsewhere = copy.elsewhere.iter();
+fn by_keyspace(replica: &ReplicaReport) -> Vec<KeyCount> {
+    let elsewhere = replica.elsewhere.iter();
     let (live, ending) = elsewhere.fold((0, 0), |(live, ending), keys| {
         (live + keys.live, ending + keys.ending)
     });
     let default = KeyCount {
         keyspace: DEFAULT_KEYSPACE,
-        live: copy.live.saturating_sub(live),
-        ending: copy.ending.saturating_sub(ending),
+        live: replica.live.saturating_sub(live),
+        ending: replica.ending.saturating_sub(ending),
     };
-    let mut all = copy.elsewhere.clone();
+    let mut all = replica.elsewhere.clone();
     all.insert(0, default);
     all
 }
@@ -285,18 +293,18 @@ impl KeyCounter {
             *keys = report.keys;
             *ending = report.led.map_or(*ending, |led| led.ending).min(*keys);
         }
-        self.cache.lock().known = Some(Arc::new(counts));
+        self.cache.lock().counts = Some(Arc::new(counts));
     }
 
     fn cached_counts(&self) -> Option<Arc<KeyCounts>> {
-        self.cache.lock().known.clone()
+        self.cache.lock().counts.clone()
     }
 
     /// Counts the local replicas only. The result is complete if this node has a replica of every
     /// partition.
     fn local_counts(&self) -> KeyCounts {
-        let own = BTreeMap::from([(self.node.me().clone(), self.node.host().report())]);
-        KeyCounts::of(&self.node.view(), &own, self.node.now_ms())
+        let local = BTreeMap::from([(self.node.me().clone(), self.node.host().report())]);
+        KeyCounts::of(&self.node.view(), &local, self.node.now_ms())
     }
 
     /// Like [`KeyCounter::finished_counts`], but fails if replicas are still counting.
@@ -350,7 +358,7 @@ impl KeyCounter {
                 counter.node.now_ms(),
             ));
             let mut cache = counter.cache.lock();
-            cache.known = Some(key_counts.clone());
+            cache.counts = Some(key_counts.clone());
             cache.is_in_progress = false;
             drop(cache);
             waiting

@@ -59,14 +59,14 @@ struct PageRead {
     position: u64,
     /// The last slot of the cursor's partition.
     last: u16,
-    most: u32,
+    limit: u32,
     /// The keyspace's replication factor: values are stored on the first `n` owners.
     n: usize,
     /// Number of replica positions that must reply. A node may hold several.
-    wanted: usize,
+    quorum: usize,
     /// Number of replica positions whose reply is still needed.
     missing: usize,
-    asked: Vec<NodeName>,
+    queried: Vec<NodeName>,
     /// The nodes that returned `lists`.
     listed_by: Vec<NodeName>,
     lists: Vec<List>,
@@ -77,7 +77,7 @@ struct PageRead {
 }
 
 /// Returns the first store key at a cursor.
-fn place(position: u64, keyspace: u32) -> Bytes {
+fn start_key(position: u64, keyspace: u32) -> Bytes {
     let slot = slot_of(position).unwrap_or(SLOTS - 1);
     let hash = (position & ((1 << HASH_BITS) - 1)) << REST_BITS;
     let (start, _) = StoreKey::range(Space::Data, KV.0, slot..=slot);
@@ -106,13 +106,13 @@ fn position_of(key: &[u8]) -> u64 {
 }
 
 impl KeyScanner {
-    /// Calls `done` with up to about `most` keys, starting at the cursor `position`. A page never
+    /// Calls `done` with up to about `limit` keys, starting at the cursor `position`. A page never
     /// spans partitions.
     pub fn scan(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         position: u64,
-        most: u32,
+        limit: u32,
         done: Done<Result<Page, KvError>>,
     ) {
         if let Err(error) = self.join_gate.check_joined() {
@@ -128,20 +128,20 @@ impl KeyScanner {
         let defaults = &keyspace.defaults;
         let n = defaults.n.map_or(owners, |n| owners.min(n.into()));
         let w = defaults.w.unwrap_or(majority(n as u8));
-        let wanted = match defaults.is_strict {
+        let quorum = match defaults.is_strict {
             true => usize::from(defaults.min_owners(n as u8)),
             false => n - usize::from(w).clamp(1, n) + 1,
         };
-        self.ask_next(PageRead {
+        self.query_next(PageRead {
             keyspace: keyspace.clone(),
             position,
             last: *slots.end(),
             // The extra key shows where the next page starts.
-            most: most.clamp(1, MAX_KEYS) + 1,
+            limit: limit.clamp(1, MAX_KEYS) + 1,
             n,
-            wanted,
-            missing: wanted,
-            asked: Vec::new(),
+            quorum,
+            missing: quorum,
+            queried: Vec::new(),
             listed_by: Vec::new(),
             lists: Vec::new(),
             until_ms: self.node.now_ms().saturating_add(defaults.timeout_ms),
@@ -150,7 +150,7 @@ impl KeyScanner {
         });
     }
 
-    fn ask_next(self: &Arc<Self>, mut walk: PageRead) {
+    fn query_next(self: &Arc<Self>, mut walk: PageRead) {
         if walk.missing == 0 {
             return self.merge_lists(walk);
         }
@@ -161,26 +161,28 @@ impl KeyScanner {
         walk.last = (walk.last).min(*view.ring().partitions.slots(partition).end());
         let preflist = view.preflist(partition).clone();
         let mut places = preflist.places.iter().take(walk.n);
-        let place = places.find(|place| place.up && !walk.asked.contains(&place.node));
-        let Some(place) = place else {
+        let owner = places.find(|owner| owner.up && !walk.queried.contains(&owner.node));
+        let Some(owner) = owner else {
             let n = u8::try_from(walk.n).ok();
             if self.node.now_ms() < walk.until_ms && self.coordinator.has_suspect(&preflist, n) {
-                walk.asked.clone_from(&walk.listed_by);
-                return self.node.defer(self, move |scanner| scanner.ask_next(walk));
+                walk.queried.clone_from(&walk.listed_by);
+                return self
+                    .node
+                    .defer(self, move |scanner| scanner.query_next(walk));
             }
             return (walk.done)(Err(walk.failure.into_error("too few replicas replied")));
         };
-        walk.asked.push(place.node.clone());
-        let held = preflist.places.iter().take(walk.n);
-        let held = held.filter(|it| it.node == place.node).count();
-        let question = VnodeCommand {
+        walk.queried.push(owner.node.clone());
+        let votes = preflist.places.iter().take(walk.n);
+        let votes = votes.filter(|it| it.node == owner.node).count();
+        let command = VnodeCommand {
             service: KV,
             slot,
             ring: preflist.ring,
             command: Command::Keys {
-                from: self::place(walk.position, walk.keyspace.id),
+                from: self::start_key(walk.position, walk.keyspace.id),
                 to: walk.end(),
-                most: walk.most,
+                most: walk.limit,
             },
             body: Bytes::new(),
             timeout_ms: PAGE_TIMEOUT_MS,
@@ -190,13 +192,13 @@ impl KeyScanner {
             walk.failure.record(reply.as_ref());
             if let Some(list) = walk.list(reply) {
                 walk.lists.push(list);
-                walk.listed_by.extend(walk.asked.last().cloned());
-                walk.missing = walk.missing.saturating_sub(held);
+                walk.listed_by.extend(walk.queried.last().cloned());
+                walk.missing = walk.missing.saturating_sub(votes);
             }
-            scanner.ask_next(walk);
+            scanner.query_next(walk);
         });
         self.coordinator
-            .ask(&place.node, question, self.node.now(), on_reply);
+            .ask(&owner.node, command, self.node.now(), on_reply);
     }
 
     fn merge_lists(self: &Arc<Self>, mut walk: PageRead) {
@@ -206,13 +208,13 @@ impl KeyScanner {
             Some(reached) => position_of(reached),
             None => u64::from(walk.last + 1) << HASH_BITS,
         };
-        if next <= walk.position && walk.most <= MAX_KEYS {
+        if next <= walk.position && walk.limit <= MAX_KEYS {
             // More keys share this cursor than were requested. Retry with a larger page.
-            (walk.most, walk.missing) = (walk.most.saturating_mul(8), walk.wanted);
+            (walk.limit, walk.missing) = (walk.limit.saturating_mul(8), walk.quorum);
             walk.lists.clear();
-            walk.asked.clear();
+            walk.queried.clear();
             walk.listed_by.clear();
-            return self.ask_next(walk);
+            return self.query_next(walk);
         }
         let next = next.max(walk.position + 1);
         let replicas = walk.lists.len();
@@ -246,12 +248,12 @@ impl KeyScanner {
             return done(Ok(page));
         };
         let scanner = self.clone();
-        let (of, name) = (keyspace.clone(), key.clone());
-        let looked = Box::new(move |held: Result<KeyRead, KvError>| {
-            if !held.is_ok_and(|held| held.what == KeyType::Nothing) {
+        let (space, name) = (keyspace.clone(), key.clone());
+        let looked = Box::new(move |key_read: Result<KeyRead, KvError>| {
+            if !key_read.is_ok_and(|key_read| key_read.what == KeyType::Nothing) {
                 page.keys.push(name);
             }
-            scanner.confirm_keys(of, page, unconfirmed, done);
+            scanner.confirm_keys(space, page, unconfirmed, done);
         });
         let keyspace = keyspace.with_owner_reads(self.node.view().ring().replicas);
         self.reader
@@ -431,8 +433,8 @@ mod tests {
         let key = StoreKey::entry(Space::Data, KV.0, 16_383, 3, b"k");
         let position = position_of(&key);
         assert!(position < 1 << 53 && slot_of(position) == Some(16_383));
-        let from = place(position, 3);
-        assert!(from <= key && key < place(position + 1, 3));
+        let from = start_key(position, 3);
+        assert!(from <= key && key < start_key(position + 1, 3));
         assert_eq!(slot_of(16_384 << HASH_BITS), None);
     }
 }

@@ -39,7 +39,7 @@ struct Search {
     keys: Vec<Bytes>,
     pages: u32,
     /// Replicas that have already been queried for the current page.
-    asked: Vec<NodeName>,
+    queried: Vec<NodeName>,
     /// The time until which the search waits for suspected owners.
     until_ms: u64,
     failure: ReplicaFailure,
@@ -96,37 +96,37 @@ impl KeyScanner {
         self.start_search(Slot(slot), keyspace, ranges, 1, done);
     }
 
-    /// Calls `done` with the number of live keys in `slot` and the first `most` of them. If `most`
-    /// is 0, all keys are counted. Otherwise counting stops once enough have been found.
+    /// Calls `done` with the number of live keys in `slot` and the first `limit` of them. If
+    /// `limit` is 0, all keys are counted. Otherwise counting stops once enough have been found.
     pub fn keys_in_slot(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         slot: Slot,
-        most: u32,
+        limit: u32,
         done: Done<Result<(u64, Vec<Bytes>), KvError>>,
     ) {
         if let Err(error) = self.join_gate.check_joined() {
             return done(Err(error));
         }
         let ranges = vec![slot_range(slot, keyspace.id)];
-        self.start_search(slot, keyspace.id, ranges, most, done);
+        self.start_search(slot, keyspace.id, ranges, limit, done);
     }
 
-    /// Searches `ranges` for up to `most` keys. If `most` is 0, only counts them all.
+    /// Searches `ranges` for up to `limit` keys. If `limit` is 0, only counts them all.
     fn start_search(
         self: &Arc<Self>,
         slot: Slot,
         keyspace: u32,
         ranges: Vec<(Bytes, Bytes)>,
-        most: u32,
+        limit: u32,
         done: Done<SearchResult>,
     ) {
-        let named = most.min(MAX_KEYS);
+        let named = limit.min(MAX_KEYS);
         self.search(Search {
             slot,
             ranges,
             keyspace,
-            enough: if most == 0 {
+            enough: if limit == 0 {
                 u64::MAX
             } else {
                 u64::from(named)
@@ -137,7 +137,7 @@ impl KeyScanner {
             keys: Vec::new(),
             pages: 0,
             failure: ReplicaFailure::default(),
-            asked: Vec::new(),
+            queried: Vec::new(),
             done,
         });
     }
@@ -151,19 +151,19 @@ impl KeyScanner {
         let view = self.node.view();
         let preflist = view.preflist(view.ring().partition_of(search.slot)).clone();
         let mut places = preflist.places.iter();
-        let place = places.find(|place| place.up && !search.asked.contains(&place.node));
-        let Some(place) = place else {
+        let owner = places.find(|owner| owner.up && !search.queried.contains(&owner.node));
+        let Some(owner) = owner else {
             if self.node.now_ms() < search.until_ms && self.coordinator.has_suspect(&preflist, None)
             {
-                search.asked.clear();
+                search.queried.clear();
                 return self.node.defer(self, move |scanner| scanner.search(search));
             }
             let error = search.failure.into_error("no replica of the slot replied");
             return (search.done)(Err(error));
         };
-        search.asked.push(place.node.clone());
+        search.queried.push(owner.node.clone());
         let left = search.named.saturating_sub(search.keys.len() as u32);
-        let question = VnodeCommand {
+        let command = VnodeCommand {
             service: KV,
             slot: search.slot,
             ring: preflist.ring,
@@ -182,7 +182,7 @@ impl KeyScanner {
             scanner.search(search);
         });
         self.coordinator
-            .ask(&place.node, question, self.node.now(), on_reply);
+            .ask(&owner.node, command, self.node.now(), on_reply);
     }
 
     /// Returns a pseudo-random number that is good enough for choosing a key.
@@ -206,7 +206,7 @@ impl Search {
         let Ok(items) = read_items(body) else {
             return;
         };
-        self.asked.clear();
+        self.queried.clear();
         self.pages += 1;
         let foreign = items
             .iter()

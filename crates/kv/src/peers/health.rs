@@ -103,17 +103,17 @@ impl HealthMonitor {
         clocks: Clocks,
         now_ms: u64,
     ) -> Vec<String> {
-        let (vitals, findings) = self.check(&host.view(), clocks, now_ms);
-        host.finds_itself(vitals);
+        let (health, findings) = self.check(&host.view(), clocks, now_ms);
+        host.finds_itself(health);
         let mut lines = Vec::new();
-        for (cause, found) in findings {
-            let should_log = self.should_log(cause, found.is_some(), now_ms);
-            match found {
-                Some((what, remedy)) => {
+        for (cause, alarm) in findings {
+            let should_log = self.should_log(cause, alarm.is_some(), now_ms);
+            match alarm {
+                Some((description, remedy)) => {
                     if should_log {
-                        lines.push(format!("{what}; {remedy}"));
+                        lines.push(format!("{description}; {remedy}"));
                     }
-                    host.troubled(cause, what, remedy);
+                    host.troubled(cause, description, remedy);
                 }
                 None => {
                     host.recovered(cause);
@@ -155,7 +155,7 @@ impl HealthMonitor {
             (AlarmKind::ClockOff, clock_off(clocks)),
         ];
         let missing = self.gone.iter().chain(&cut);
-        let vitals = NodeHealth {
+        let health = NodeHealth {
             wall_ms: 0,
             up_ms: now_ms.saturating_sub(self.began_ms.unwrap_or(now_ms)),
             disk: None,
@@ -165,7 +165,7 @@ impl HealthMonitor {
                 .map(|(node, since_ms)| (node.clone(), now_ms.saturating_sub(*since_ms)))
                 .collect(),
         };
-        (vitals, findings)
+        (health, findings)
     }
 
     fn no_majority(
@@ -186,11 +186,11 @@ impl HealthMonitor {
         }
         let since_ms = *self.alone_since_ms.get_or_insert(now_ms);
         (now_ms.saturating_sub(since_ms) >= ALARM_DELAY_MS).then(|| {
-            let what = format!(
+            let description = format!(
                 "no majority: {reachable} of {} members reachable, including itself",
                 voters.len()
             );
-            (what, "start the others, or fix the network to them")
+            (description, "start the others, or fix the network to them")
         })
     }
 
@@ -213,12 +213,12 @@ impl HealthMonitor {
 fn cut_links(cut: &BTreeMap<NodeName, u64>) -> Option<(String, &'static str)> {
     let nodes: Vec<&str> = cut.keys().map(NodeName::as_str).collect();
     (!nodes.is_empty()).then(|| {
-        let what = format!(
+        let description = format!(
             "no connection to {}, although gossip reports it up",
             nodes.join(", ")
         );
         (
-            what,
+            description,
             "fix the network between them: check routes and firewalls (TCP, listen.peer)",
         )
     })
@@ -226,8 +226,8 @@ fn cut_links(cut: &BTreeMap<NodeName, u64>) -> Option<(String, &'static str)> {
 
 fn clock_off(clocks: Clocks) -> Option<(String, &'static str)> {
     (!clocks.fits).then(|| {
-        let what = format!("its clock is {} its peers'", apart(clocks.ahead_ms));
-        (what, "set its clock and keep it synchronised (NTP)")
+        let description = format!("its clock is {} its peers'", apart(clocks.ahead_ms));
+        (description, "set its clock and keep it synchronised (NTP)")
     })
 }
 

@@ -56,9 +56,9 @@ pub(super) struct ServiceCall {
     pub(super) only: Option<NodeName>,
     pub(super) until_ms: u64,
     /// Owners that have replied that they are busy.
-    pub(super) refused_by: Vec<NodeName>,
+    pub(super) busy_owners: Vec<NodeName>,
     /// The most recent rejection.
-    pub(super) refusal: Option<(Partition, Reply)>,
+    pub(super) rejection: Option<(Partition, Reply)>,
     pub(super) done: Done<Option<(Partition, Reply)>>,
 }
 
@@ -119,8 +119,8 @@ impl ServiceRouter {
             scope,
             only: None,
             until_ms: self.node.now_ms() + timeout_ms,
-            refused_by: Vec::new(),
-            refusal: None,
+            busy_owners: Vec::new(),
+            rejection: None,
             done,
         });
     }
@@ -129,30 +129,30 @@ impl ServiceRouter {
         let (slot, preflist) = self.node.preflist(&call.key);
         let timeout_ms = call.until_ms.saturating_sub(self.node.now_ms());
         if timeout_ms == 0 {
-            return (call.done)(call.refusal);
+            return (call.done)(call.rejection);
         }
         let view = self.node.view();
         let n = call.scope.n.map_or(usize::MAX, usize::from);
         let mut places = preflist.places.iter().take(n);
-        let place = places.find(|place| {
-            let has_refused = call.refused_by.contains(&place.node);
+        let owner = places.find(|owner| {
+            let is_busy = call.busy_owners.contains(&owner.node);
             let runs_it = match &call.name {
-                Some(name) => view.offers_named(&place.node, call.service, name),
-                None => view.offers(&place.node, call.service),
+                Some(name) => view.offers_named(&owner.node, call.service, name),
+                None => view.offers(&owner.node, call.service),
             };
-            let is_eligible = call.only.as_ref().is_none_or(|only| *only == place.node);
-            place.up && !has_refused && runs_it && is_eligible
+            let is_eligible = call.only.as_ref().is_none_or(|only| *only == owner.node);
+            owner.up && !is_busy && runs_it && is_eligible
         });
-        let Some(place) = place else {
-            if call.refused_by.is_empty() && !self.coordinator.has_suspect(&preflist, call.scope.n)
+        let Some(owner) = owner else {
+            if call.busy_owners.is_empty() && !self.coordinator.has_suspect(&preflist, call.scope.n)
             {
                 return (call.done)(None);
             }
-            call.refused_by.clear();
+            call.busy_owners.clear();
             return self.run_call_later(call);
         };
         let (command, body) = call.to_command();
-        let question = VnodeCommand {
+        let request = VnodeCommand {
             service: call.service,
             slot,
             ring: preflist.ring,
@@ -164,25 +164,25 @@ impl ServiceRouter {
         let router = Arc::downgrade(self);
         let on_reply = Box::new(move |reply: Option<Reply>| match reply {
             Some(reply) if matches!(reply.answer, Answer::NotOwner(_) | Answer::Behind(_)) => {
-                call.refusal = Some((partition, reply));
+                call.rejection = Some((partition, reply));
                 match router.upgrade() {
                     Some(router) => router.run_call_later(call),
-                    None => (call.done)(call.refusal),
+                    None => (call.done)(call.rejection),
                 }
             }
             Some(reply) if matches!(reply.answer, Answer::Busy) => {
-                call.refused_by.push(reply.node.clone());
-                call.refusal = Some((partition, reply));
+                call.busy_owners.push(reply.node.clone());
+                call.rejection = Some((partition, reply));
                 match router.upgrade() {
                     Some(router) => router.run_call(call),
-                    None => (call.done)(call.refusal),
+                    None => (call.done)(call.rejection),
                 }
             }
             reply => (call.done)(reply.map(|reply| (partition, reply))),
         });
-        let to = (&place.node, Role::Owner);
+        let to = (&owner.node, Role::Owner);
         self.coordinator
-            .ask_as(to, OnSuspicion::Wait, question, self.node.now(), on_reply);
+            .ask_as(to, OnSuspicion::Wait, request, self.node.now(), on_reply);
     }
 
     /// Retries the call on the next tick, because the ring is changing or no owner can take it.

@@ -124,7 +124,7 @@ impl ServiceRouter {
         if let Err(text) = check_size("the page", body.len(), MAX_BODY) {
             return page.finish(Err(ServiceError::Rejected(text)));
         }
-        let question = VnodeCommand {
+        let call = VnodeCommand {
             service: query.service,
             slot: page.slot,
             ring,
@@ -143,8 +143,7 @@ impl ServiceRouter {
             Some(router) => router.page_replied(&page, sent, reply),
             None => page.finish(Err(ServiceError::Timeout)),
         });
-        self.coordinator
-            .ask(&node, question, self.node.now(), on_reply);
+        self.coordinator.ask(&node, call, self.node.now(), on_reply);
     }
 
     fn page_replied(self: &Arc<Self>, page: &Arc<PendingPage>, sent: Sent, reply: Option<Reply>) {

@@ -120,8 +120,8 @@ impl ServiceRouter {
                 scope: CallScope { n, w, each },
                 only: Some(node),
                 until_ms: self.node.now_ms() + timeout_ms,
-                refused_by: Vec::new(),
-                refusal: None,
+                busy_owners: Vec::new(),
+                rejection: None,
                 done: on_reply,
             });
         }

@@ -70,9 +70,12 @@ impl RecordStore {
         if keyspace.id != DEFAULT_KEYSPACE {
             self.join_gate.check_not_joining(view, keyspace)?;
         }
-        let most = self.node.limits().value_bytes;
-        if length > most {
-            return Err(KvError::Value { length, most });
+        let max_bytes = self.node.limits().value_bytes;
+        if length > max_bytes {
+            return Err(KvError::Value {
+                length,
+                most: max_bytes,
+            });
         }
         self.clock.check_drift()
     }
@@ -83,11 +86,11 @@ impl RecordStore {
         keyspace: &Keyspace,
         key: &[u8],
     ) -> Result<(), KvError> {
-        let most = self.node.limits().key_bytes;
-        if key.len() > most {
+        let max_bytes = self.node.limits().key_bytes;
+        if key.len() > max_bytes {
             return Err(KvError::Key {
                 length: key.len(),
-                most,
+                most: max_bytes,
             });
         }
         if !view.serves() {
@@ -100,7 +103,7 @@ impl RecordStore {
     /// Counts and fails a request that was not started.
     pub(crate) fn reject<T>(&self, op: Op, error: KvError, done: Done<Result<T, KvError>>) {
         let counters = self.coordinator.counters();
-        counters.ended(op, RequestResult::of_error(&error));
+        counters.completed(op, RequestResult::of_error(&error));
         done(Err(error));
     }
 
@@ -110,7 +113,7 @@ impl RecordStore {
         let all = preflist.places.len() as u8;
         let n = n.map_or(all, |n| n.min(all));
         let places = preflist.places.iter().take(usize::from(n));
-        let owners = places.filter(|place| place.up).count();
+        let owners = places.filter(|position| position.up).count();
         Reachable {
             n,
             owners,

@@ -65,8 +65,8 @@ impl RecordStore {
         }
     }
 
-    /// Returns the token to pass to [`RecordStore::try_persist`] for inline writes made from now on.
-    /// `None` if the store is volatile, so that nothing needs to be persisted.
+    /// Returns the token to pass to [`RecordStore::try_persist`] for inline writes made from now
+    /// on. `None` if the store is volatile, so that nothing needs to be persisted.
     pub fn pending_flush(&self) -> Option<PendingFlush> {
         let store = self.node.host().store();
         (!store.is_volatile()).then(|| PendingFlush(store.life()))
@@ -137,8 +137,8 @@ impl RecordStore {
             (Answer::NotFound, _) => None,
             _ => return None,
         };
-        let end = RequestResult::of_object(object.as_ref(), || self.node.wall_ms());
-        self.record_inline(Op::Get, end, began_us);
+        let result = RequestResult::of_object(object.as_ref(), || self.node.wall_ms());
+        self.record_inline(Op::Get, result, began_us);
         Some(object)
     }
 
@@ -214,8 +214,8 @@ impl RecordStore {
             let route = self.inline_route(slot, preflist, policy.timeout_ms);
             let hint_for = Vec::new();
             let (command, body) = (Command::Put { key, hint_for }, object.encode().into());
-            let (answer, _) = host.ask_at_once(preflist.partition, route, command, body)?;
-            matches!(answer, Answer::Stored).then_some(())?;
+            let (reply, _) = host.ask_at_once(preflist.partition, route, command, body)?;
+            matches!(reply, Answer::Stored).then_some(())?;
             count += 1;
         }
         persist()?;
@@ -248,12 +248,12 @@ impl RecordStore {
         }
     }
 
-    fn record_inline(&self, op: Op, end: RequestResult, began_us: Option<u64>) {
+    fn record_inline(&self, op: Op, result: RequestResult, began_us: Option<u64>) {
         let counters = self.coordinator.counters();
-        counters.ended(op, end);
+        counters.completed(op, result);
         if let Some(began_us) = began_us {
             let us = self.node.env().now_us().saturating_sub(began_us);
-            counters.took(op, end, us, SAMPLE_INTERVAL);
+            counters.took(op, result, us, SAMPLE_INTERVAL);
         }
     }
 }
@@ -263,7 +263,7 @@ impl RecordStore {
 fn holds_all_replicas(view: &View, preflist: &Preflist, n: u8) -> bool {
     let me: &NodeName = view.me();
     let mut places = preflist.places.iter().take(usize::from(n));
-    places.all(|place| place.up && place.node == *me)
+    places.all(|position| position.up && position.node == *me)
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ pub struct ReplicaView {
 
 /// An inspection in progress.
 struct Inspection {
-    place: KeyLocation,
+    location: KeyLocation,
     until_ms: u64,
     done: Done<Result<Vec<ReplicaView>, KvError>>,
 }
@@ -62,7 +62,7 @@ impl RecordStore {
         }
         let (slot, key) = keyspace.locate(key);
         self.start_round(Inspection {
-            place: KeyLocation { slot, key },
+            location: KeyLocation { slot, key },
             until_ms: self.node.now_ms().saturating_add(timeout_ms),
             done,
         });
@@ -70,7 +70,7 @@ impl RecordStore {
 
     fn start_round(self: &Arc<Self>, inspection: Inspection) {
         let (view, wall_ms) = (self.node.view(), self.node.wall_ms());
-        let KeyLocation { slot, key } = inspection.place.clone();
+        let KeyLocation { slot, key } = inspection.location.clone();
         let timeout_ms = inspection.until_ms.saturating_sub(self.node.now_ms());
         let preflist = view.preflist(view.ring().partition_of(slot));
         let round = Arc::new(Mutex::new(Some(Round {
@@ -78,24 +78,24 @@ impl RecordStore {
             views: vec![None; preflist.places.len()],
             is_outdated: false,
         })));
-        for (at, place) in preflist.places.iter().enumerate() {
+        for (at, position) in preflist.places.iter().enumerate() {
             let (node, partition, replica) =
-                (place.node.clone(), preflist.partition, place.replica);
+                (position.node.clone(), preflist.partition, position.replica);
             let (round, records) = (round.clone(), Arc::downgrade(self));
             let on_reply = move |reply: Option<Reply>| {
                 let answer = reply.as_ref().map(|reply| &reply.answer);
                 let is_outdated = matches!(answer, Some(Answer::NotOwner(_) | Answer::Behind(_)));
                 let view = replica_view(node, partition, replica, wall_ms, reply);
-                let whole = round.lock().take_if(|it| it.add(at, view, is_outdated));
-                if let Some(round) = whole {
+                let completed = round.lock().take_if(|it| it.add(at, view, is_outdated));
+                if let Some(round) = completed {
                     round.end(records.upgrade());
                 }
             };
-            if !place.up {
+            if !position.up {
                 on_reply(None);
                 continue;
             }
-            let question = VnodeCommand {
+            let command = VnodeCommand {
                 service: KV,
                 slot,
                 ring: preflist.ring,
@@ -104,7 +104,7 @@ impl RecordStore {
                 timeout_ms,
             };
             self.coordinator
-                .ask(&place.node, question, self.node.now(), Box::new(on_reply));
+                .ask(&position.node, command, self.node.now(), Box::new(on_reply));
         }
     }
 }
@@ -123,7 +123,7 @@ impl Round {
             Some(records) if self.is_outdated => {
                 records.node.defer(&records, |records| self.repeat(records))
             }
-            _ => self.answer(),
+            _ => self.finish(),
         }
     }
 
@@ -131,11 +131,11 @@ impl Round {
     fn repeat(self, records: &Arc<RecordStore>) {
         match records.node.now_ms() < self.inspection.until_ms {
             true => records.start_round(self.inspection),
-            false => self.answer(),
+            false => self.finish(),
         }
     }
 
-    fn answer(self) {
+    fn finish(self) {
         (self.inspection.done)(Ok(self.views.into_iter().flatten().collect()));
     }
 }

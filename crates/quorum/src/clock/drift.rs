@@ -74,8 +74,8 @@ impl Drift {
             self.vote();
         }
         match self.offsets_ms.get_mut(peer) {
-            Some(known) if *known == offset_ms => return,
-            Some(known) => *known = offset_ms,
+            Some(previous) if *previous == offset_ms => return,
+            Some(previous) => *previous = offset_ms,
             None => drop(self.offsets_ms.insert(peer.clone(), offset_ms)),
         }
         self.find_median();

@@ -3,7 +3,8 @@
 //! It queries all owners that are up, or initially only as many as r requires
 //! ([`super::Get::spare`]). Fallbacks are queried only if the available owners cannot reach r. A
 //! fallback's reply counts only if it contains an object. The reply of a replica that is catching
-//! up is merged but does not count. [`super::Get::allow_partial`] lifts both rules as a last resort.
+//! up is merged but does not count. [`super::Get::allow_partial`] lifts both rules as a last
+//! resort.
 //!
 //! After returning its result, the state machine waits for the remaining replies until the deadline
 //! and then repairs stale owners.
@@ -196,13 +197,22 @@ impl FullGet {
     fn on_event(&mut self, now_ms: u64, event: Event) {
         match event {
             Event::Begin => {}
-            Event::Answer { node, ask, answer } => match answer {
-                Answer::Found(object) => self.on_reply(&node, ask, Some(object), false),
-                Answer::NotFound => self.on_reply(&node, ask, None, false),
-                Answer::CatchingUp(object) => self.on_reply(&node, ask, object, true),
-                Answer::Refused(refusal) => self.tracker.refuse(now_ms, &node, ask, refusal),
+            Event::Answer {
+                node,
+                ask: request_id,
+                answer: reply,
+            } => match reply {
+                Answer::Found(object) => self.on_reply(&node, request_id, Some(object), false),
+                Answer::NotFound => self.on_reply(&node, request_id, None, false),
+                Answer::CatchingUp(object) => self.on_reply(&node, request_id, object, true),
+                Answer::Refused(rejection) => {
+                    self.tracker.refuse(now_ms, &node, request_id, rejection)
+                }
             },
-            Event::Unreachable { node, ask } => self.tracker.lose(&node, ask, true),
+            Event::Unreachable {
+                node,
+                ask: request_id,
+            } => self.tracker.lose(&node, request_id, true),
             Event::Liveness { node, liveness } => self.tracker.set_liveness(&node, liveness),
             Event::Preflist(preflist) => self.tracker.reroute(&preflist),
             Event::Tick if now_ms < self.deadline_ms => self.tracker.wake(now_ms),
@@ -213,11 +223,11 @@ impl FullGet {
     fn on_reply(
         &mut self,
         node: &NodeName,
-        ask: ReplicaRequestId,
+        request_id: ReplicaRequestId,
         object: Option<Object>,
         catching_up: bool,
     ) {
-        let Some(state) = self.tracker.awaited(node, ask) else {
+        let Some(state) = self.tracker.awaited(node, request_id) else {
             return;
         };
         let version = object.as_ref().map(|object| *object.version());
@@ -255,7 +265,7 @@ impl FullGet {
                 if self.tracker.states.iter().any(ReplicaState::is_open) {
                     return None;
                 }
-                let has_replied = |state: &ReplicaState<View>| state.answer().is_some();
+                let has_replied = |state: &ReplicaState<View>| state.reply().is_some();
                 return Some(Ok(self.succeed(has_replied)));
             }
             if self.may_succeed(|state| state.is_open() || state.is_suspected()) {
@@ -286,11 +296,11 @@ impl FullGet {
     }
 
     /// Returns whether the received and outstanding replies suffice for a partial result. Without
-    /// a fallback, that requires most owners to be unavailable, so that an owner that is catching up
-    /// never completes a majority.
+    /// a fallback, that requires most owners to be unavailable, so that an owner that is catching
+    /// up never completes a majority.
     fn may_be_partial(&self) -> bool {
         let (needed, counts) = (self.policy.needed(), self.counting());
-        let may_reply = |state: &ReplicaState<View>| state.is_open() || state.answer().is_some();
+        let may_reply = |state: &ReplicaState<View>| state.is_open() || state.reply().is_some();
         let replies = self.tracker.tally(may_reply);
         let valid = self.tracker.tally(|state| state.is_open() || counts(state));
         let has_fallback = replies.places > replies.owners;
@@ -315,8 +325,8 @@ impl FullGet {
     /// are queried: hints are stored on the first ones in ring order, and an empty reply proves
     /// nothing.
     fn add_fallback(&mut self) {
-        for (_, place) in self.tracker.uncovered(|view| view.version.is_some()) {
-            let asked = self
+        for (_, position) in self.tracker.uncovered(|view| view.version.is_some()) {
+            let queried = self
                 .tracker
                 .states
                 .iter()
@@ -324,8 +334,8 @@ impl FullGet {
                 .filter(|state| {
                     !matches!(state.status, Status::Lost { .. } | Status::Suspected { .. })
                 });
-            if asked.count() < usize::from(self.policy.n) {
-                self.tracker.add_fallback(place);
+            if queried.count() < usize::from(self.policy.n) {
+                self.tracker.add_fallback(position);
             }
         }
     }
@@ -338,7 +348,7 @@ impl FullGet {
                 effects.push(Effect::Send {
                     to,
                     role,
-                    ask: self.tracker.ask(index),
+                    ask: self.tracker.start_request(index),
                 });
             }
         }
@@ -369,8 +379,7 @@ impl FullGet {
             .states
             .iter()
             .filter(|state| state.role == Role::Owner);
-        let answers =
-            owners.filter_map(|s| s.answer().map(|view| (&s.node, view.version.as_ref())));
+        let answers = owners.filter_map(|s| s.reply().map(|view| (&s.node, view.version.as_ref())));
         for to in behind(answers, merged.version()).cloned() {
             effects.push(Effect::Repair {
                 to,
@@ -397,7 +406,7 @@ impl FullGet {
 }
 
 fn counts_for_r(state: &ReplicaState<View>, notfound_ok: bool, absence_votes: bool) -> bool {
-    state.answer().is_some_and(|view| match view.version {
+    state.reply().is_some_and(|view| match view.version {
         Some(_) => !view.catching_up,
         None => !view.catching_up && notfound_ok && (state.role == Role::Owner || absence_votes),
     })
@@ -405,7 +414,7 @@ fn counts_for_r(state: &ReplicaState<View>, notfound_ok: bool, absence_votes: bo
 
 fn is_absent(state: &ReplicaState<View>) -> bool {
     state
-        .answer()
+        .reply()
         .is_some_and(|view| !view.catching_up && view.version.is_none())
 }
 

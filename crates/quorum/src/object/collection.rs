@@ -72,6 +72,14 @@ pub struct CollectionVersion {
 }
 
 impl CollectionVersion {
+    /// Returns the version of a collection that was created at the HLC time `time`.
+    pub fn new(time: u64, collection_type: Collection) -> CollectionVersion {
+        CollectionVersion {
+            time,
+            of: collection_type,
+        }
+    }
+
     /// Returns the timestamp by which an expiry refers to this collection version. No write has
     /// this timestamp.
     pub fn as_stamp(self) -> Timestamp {
@@ -92,7 +100,7 @@ pub(super) enum Link {
     /// The collection's metadata record.
     Head {
         /// The highest collection version seen, whether live or deleted.
-        birth: CollectionVersion,
+        collection: CollectionVersion,
         /// Whether the stored expiry time has passed and this replica has purged the element
         /// values. This is local state and is excluded from the digest.
         has_ended: bool,
@@ -115,15 +123,16 @@ pub enum WriteVersion {
 impl Version {
     /// Returns the metadata record of a collection created at the time of `stamp`, with the delete
     /// watermark `floor`.
-    pub fn of_birth(of: Collection, stamp: Timestamp, floor: Option<Timestamp>) -> Version {
-        let birth = CollectionVersion {
-            time: stamp.time,
-            of,
-        };
+    pub fn of_birth(
+        collection_type: Collection,
+        stamp: Timestamp,
+        floor: Option<Timestamp>,
+    ) -> Version {
+        let collection = CollectionVersion::new(stamp.time, collection_type);
         Version {
             value: floor.map(|floor| (floor, Kind::Tombstone)),
             link: Link::Head {
-                birth,
+                collection,
                 has_ended: false,
             },
             ..Version::default()
@@ -132,10 +141,10 @@ impl Version {
 
     /// Returns the highest collection version in a metadata record, or the version that an element
     /// was written under.
-    pub fn birth(&self) -> Option<CollectionVersion> {
+    pub fn linked_collection(&self) -> Option<CollectionVersion> {
         match self.link {
             Link::None => None,
-            Link::Head { birth, .. } | Link::Part(birth) => Some(birth),
+            Link::Head { collection, .. } | Link::Part(collection) => Some(collection),
         }
     }
 
@@ -147,7 +156,7 @@ impl Version {
     /// Returns the key's collection version if it is above the delete watermark. Ignores expiry.
     pub fn collection(&self) -> Option<CollectionVersion> {
         match self.link {
-            Link::Head { birth, .. } if birth.time > self.floor() => Some(birth),
+            Link::Head { collection, .. } if collection.time > self.floor() => Some(collection),
             _ => None,
         }
     }
@@ -167,8 +176,8 @@ impl Version {
 
     /// Returns whether the key is a multi-element string. Ignores expiry.
     pub fn is_text(&self) -> bool {
-        let of = self.collection().map(|birth| birth.of);
-        of == Some(Collection::Text)
+        let collection_type = self.collection().map(|collection| collection.of);
+        collection_type == Some(Collection::Text)
     }
 
     /// Returns whether the key is a multi-element string with a base value written by SET.
@@ -179,8 +188,8 @@ impl Version {
     /// Returns the expiry if it applies to a collection version above the delete watermark. A
     /// multi-element string also inherits the expiry of its base value.
     fn deadline_of_births(&self) -> Option<&Expiry> {
-        let is_beneath = |of: Timestamp| {
-            self.is_text() && self.stamp() == Some(of) && self.kind() != Some(Kind::Tombstone)
+        let is_beneath = |target: Timestamp| {
+            self.is_text() && self.stamp() == Some(target) && self.kind() != Some(Kind::Tombstone)
         };
         let lives = |deadline: &&Expiry| match deadline.is_for_birth() {
             true => deadline.of.time > self.floor(),
@@ -194,34 +203,34 @@ impl Version {
     /// that recreates it raises the watermark above them.
     fn ends_up_to(&self, deadline: &Expiry) -> u64 {
         let joined = self.collection().filter(|_| self.is_text());
-        let joined = joined.map_or(0, |birth| birth.time);
+        let joined = joined.map_or(0, |collection| collection.time);
         deadline.stamp.time.max(joined)
     }
 
     /// Returns the expiry of the current collection, or `None` if the collection was created later.
     pub(super) fn deadline_of_collection(&self) -> Option<&Expiry> {
-        let birth = self.collection()?;
+        let collection = self.collection()?;
         self.deadline_of_births()
-            .filter(|deadline| birth.time <= self.ends_up_to(deadline))
+            .filter(|deadline| collection.time <= self.ends_up_to(deadline))
     }
 
     /// Returns the time at or below which collection versions are deleted or expired at `now_ms`.
     pub fn buries(&self, now_ms: u64) -> u64 {
         let passed = |deadline: &&Expiry| deadline.at_ms.is_some_and(|at_ms| at_ms <= now_ms);
-        let ended = self.deadline_of_births().filter(passed);
+        let expiry = self.deadline_of_births().filter(passed);
         self.floor()
-            .max(ended.map_or(0, |deadline| self.ends_up_to(deadline)))
+            .max(expiry.map_or(0, |deadline| self.ends_up_to(deadline)))
     }
 
-    /// Returns the Unix time in milliseconds at which version `birth` was deleted or expired, or
-    /// `None` if it is still live at `now_ms`.
-    pub fn buried_ms(&self, birth: CollectionVersion, now_ms: u64) -> Option<u64> {
-        if birth.time <= self.floor() {
+    /// Returns the Unix time in milliseconds at which version `collection` was deleted or expired,
+    /// or `None` if it is still live at `now_ms`.
+    pub fn buried_ms(&self, collection: CollectionVersion, now_ms: u64) -> Option<u64> {
+        if collection.time <= self.floor() {
             return self.stamp().map(|floor| floor.wall_ms());
         }
-        let ended = self.deadline_of_births()?;
-        let at_ms = ended.at_ms.filter(|at_ms| *at_ms <= now_ms)?;
-        (birth.time <= self.ends_up_to(ended)).then(|| at_ms.max(ended.stamp.wall_ms()))
+        let expiry = self.deadline_of_births()?;
+        let at_ms = expiry.at_ms.filter(|at_ms| *at_ms <= now_ms)?;
+        (collection.time <= self.ends_up_to(expiry)).then(|| at_ms.max(expiry.stamp.wall_ms()))
     }
 
     /// Returns whether the collection has expired and this replica has purged its element values.
@@ -247,25 +256,26 @@ impl Version {
     /// was not deleted. Its own timestamp is irrelevant, and its version need not equal the
     /// record's.
     pub fn holds(&self, part: &Version, now_ms: u64) -> bool {
-        let (Some(whole), Link::Part(birth)) = (self.collection(), part.link) else {
+        let (Some(current), Link::Part(collection)) = (self.collection(), part.link) else {
             return false;
         };
         let is_value = part.kind() == Some(Kind::Value);
-        is_value && birth.of == whole.of && birth.time > self.buries(now_ms)
+        is_value && collection.of == current.of && collection.time > self.buries(now_ms)
     }
 
-    /// Returns whether an element written under `birth` must be rejected at `now_ms`, because that
-    /// version is deleted, expired or superseded by a live collection of another type.
-    pub fn rejects(&self, birth: CollectionVersion, now_ms: u64) -> bool {
-        let is_other = |whole: CollectionVersion| whole.of != birth.of && whole > birth;
-        birth.time <= self.buries(now_ms) || self.collection_at(now_ms).is_some_and(is_other)
+    /// Returns whether an element written under `collection` must be rejected at `now_ms`, because
+    /// that version is deleted, expired or superseded by a live collection of another type.
+    pub fn rejects(&self, collection: CollectionVersion, now_ms: u64) -> bool {
+        let is_other =
+            |current: CollectionVersion| current.of != collection.of && current > collection;
+        collection.time <= self.buries(now_ms) || self.collection_at(now_ms).is_some_and(is_other)
     }
 
-    /// Returns the version under which to write elements of type `of`. `self` must be the metadata
-    /// record returned by a quorum read.
-    pub fn under(&self, of: Collection, now_ms: u64) -> WriteVersion {
+    /// Returns the version under which to write elements of type `collection_type`. `self` must be
+    /// the metadata record returned by a quorum read.
+    pub fn under(&self, collection_type: Collection, now_ms: u64) -> WriteVersion {
         match self.collection_at(now_ms) {
-            Some(birth) if birth.of == of => WriteVersion::Birth(birth),
+            Some(collection) if collection.of == collection_type => WriteVersion::Birth(collection),
             Some(_) => WriteVersion::Other,
             None if self.is_live(now_ms) => WriteVersion::Other,
             None => WriteVersion::New(self.all_seen()),
@@ -274,17 +284,19 @@ impl Version {
 
     /// Returns the lowest delete watermark that deletes everything this record refers to.
     pub fn all_seen(&self) -> Option<Timestamp> {
-        let birth = self.birth().map(|birth| Timestamp::last_of(birth.time));
-        let ended = self.deadline_of_births();
-        let ended = ended.map(|deadline| Timestamp::last_of(deadline.stamp.time));
-        self.stamp().max(birth).max(ended)
+        let collection = self
+            .linked_collection()
+            .map(|collection| Timestamp::last_of(collection.time));
+        let expiry = self.deadline_of_births();
+        let expiry = expiry.map(|deadline| Timestamp::last_of(deadline.stamp.time));
+        self.stamp().max(collection).max(expiry)
     }
 
     /// Returns the timestamp that a new expiry for the current value or collection must refer to,
     /// or `None` if there is nothing to expire.
     pub fn ending(&self) -> Option<Timestamp> {
         match self.collection() {
-            Some(birth) => Some(birth.as_stamp()),
+            Some(collection) => Some(collection.as_stamp()),
             None => self.stamp(),
         }
     }
@@ -292,9 +304,13 @@ impl Version {
 
 impl Object {
     /// Creates the metadata record of a new collection. See [`Version::of_birth`].
-    pub fn birth(of: Collection, stamp: Timestamp, floor: Option<Timestamp>) -> Object {
+    pub fn birth(
+        collection_type: Collection,
+        stamp: Timestamp,
+        floor: Option<Timestamp>,
+    ) -> Object {
         Object {
-            version: Version::of_birth(of, stamp, floor),
+            version: Version::of_birth(collection_type, stamp, floor),
             body: bytes::Bytes::new(),
         }
     }
@@ -303,8 +319,8 @@ impl Object {
     /// of `self` as its base value. An expiry that was written separately from that value is not
     /// copied; it stays on the replicas that store it.
     pub fn begun_above(&self, stamp: Timestamp) -> Object {
-        let own = |deadline: &Expiry| Some(deadline.of) == self.version.stamp();
-        let deadline = self.version.deadline.filter(own);
+        let is_attached = |deadline: &Expiry| Some(deadline.of) == self.version.stamp();
+        let deadline = self.version.deadline.filter(is_attached);
         let deadline = deadline.filter(|deadline| deadline.stamp == deadline.of);
         Object {
             version: Version {
@@ -316,8 +332,12 @@ impl Object {
         }
     }
 
-    /// Creates an element of collection version `birth`, or its tombstone if `body` is `None`.
-    pub fn part(birth: CollectionVersion, stamp: Timestamp, body: Option<bytes::Bytes>) -> Object {
+    /// Creates an element of collection version `collection`, or its tombstone if `body` is `None`.
+    pub fn part(
+        collection: CollectionVersion,
+        stamp: Timestamp,
+        body: Option<bytes::Bytes>,
+    ) -> Object {
         let kind = match body {
             Some(_) => Kind::Value,
             None => Kind::Tombstone,
@@ -325,7 +345,7 @@ impl Object {
         Object {
             version: Version {
                 value: Some((stamp, kind)),
-                link: Link::Part(birth),
+                link: Link::Part(collection),
                 ..Version::default()
             },
             body: body.unwrap_or_default(),
@@ -356,7 +376,7 @@ impl Expiry {
 
 /// Merges two versions of an element: the later write wins.
 pub(super) fn later_part(one: &Version, other: &Version) -> Version {
-    let rank = |it: &Version| (it.is_part(), it.value, it.birth());
+    let rank = |it: &Version| (it.is_part(), it.value, it.linked_collection());
     match rank(other) > rank(one) {
         true => *other,
         false => *one,
@@ -366,14 +386,17 @@ pub(super) fn later_part(one: &Version, other: &Version) -> Version {
 /// Merges the collection version registers of two metadata records. `merged` contains the merged
 /// value and expiry registers.
 pub(super) fn later_link(one: &Version, other: &Version, merged: &Version) -> Link {
-    let birth = match one.birth().max(other.birth()) {
-        Some(birth) => birth,
+    let collection = match one.linked_collection().max(other.linked_collection()) {
+        Some(collection) => collection,
         None => return Link::None,
     };
     // The purge flag is valid only for the expiry under which it was set.
     let has_purged = |it: &Version| it.has_purged() && it.deadline == merged.deadline;
     let has_ended = merged.deadline.is_some() && (has_purged(one) || has_purged(other));
-    Link::Head { birth, has_ended }
+    Link::Head {
+        collection,
+        has_ended,
+    }
 }
 
 #[cfg(test)]

@@ -355,7 +355,7 @@ impl Simulation {
             for at in two {
                 let head = self.replicas[at].head.as_ref().map(|head| *head.version());
                 if object.version().is_part()
-                    && let (Some(head), Some(birth)) = (head, object.version().birth())
+                    && let (Some(head), Some(birth)) = (head, object.version().linked_collection())
                     && head.rejects(birth, self.now_ms)
                 {
                     return None;

@@ -14,12 +14,14 @@ use crate::clock::Timestamp;
 impl Version {
     /// Returns the registers above the hybrid time `floor`, or `None` if there are none.
     pub fn above(&self, floor: u64) -> Option<Version> {
-        let birth = self.birth().filter(|birth| birth.time > floor);
+        let collection = self
+            .linked_collection()
+            .filter(|collection| collection.time > floor);
         if self.is_part() {
-            return birth.map(|_| *self);
+            return collection.map(|_| *self);
         }
         let left = Version {
-            link: birth.map_or(Link::None, |_| self.link),
+            link: collection.map_or(Link::None, |_| self.link),
             value: self.value.filter(|(stamp, _)| stamp.time > floor),
             deadline: self.deadline.filter(|d| d.of.time > floor),
         };
@@ -31,8 +33,8 @@ impl Version {
     pub fn newest(&self) -> u64 {
         let value = self.value.map(|(stamp, _)| stamp.time);
         let deadline = self.deadline.map(|d| d.stamp.time.max(d.of.time));
-        let birth = self.birth().map(|birth| birth.time);
-        value.max(deadline).max(birth).unwrap_or(0)
+        let collection = self.linked_collection().map(|collection| collection.time);
+        value.max(deadline).max(collection).unwrap_or(0)
     }
 }
 
@@ -90,14 +92,15 @@ impl Object {
         if is_part && self.version.kind() != Some(Kind::Value) {
             return None;
         }
-        let (Link::Head { birth, .. } | Link::Part(birth)) = &mut self.version.link else {
+        let (Link::Head { collection, .. } | Link::Part(collection)) = &mut self.version.link
+        else {
             return None;
         };
-        if birth.time > floor {
+        if collection.time > floor {
             return self.above(floor).map(|left| Bytes::from(left.encode()));
         }
-        birth.time = stamp.time;
-        let of = birth.as_stamp();
+        collection.time = stamp.time;
+        let target = collection.as_stamp();
         if is_part {
             let lifted = |(old, kind): (Timestamp, Kind)| (old.max(stamp), kind);
             self.version.value = self.version.value.map(lifted);
@@ -105,7 +108,7 @@ impl Object {
             self.version.value = None;
             self.body = Bytes::new();
             if let Some(deadline) = &mut self.version.deadline {
-                deadline.of = of;
+                deadline.of = target;
                 deadline.stamp = deadline.stamp.max(stamp);
             }
         }
@@ -183,7 +186,7 @@ mod tests {
     #[test]
     fn element_is_flushed_and_restamped_with_its_collection_version() {
         let head = Object::birth(Collection::Hash, at(5), None);
-        let birth = head.version().birth().unwrap();
+        let birth = head.version().linked_collection().unwrap();
         let part = |stamp| Object::part(birth, at(stamp), Some(Bytes::from("v")));
         assert_eq!(
             (cut(&head, 4), cut(&part(9), 4)),

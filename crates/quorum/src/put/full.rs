@@ -101,7 +101,7 @@ impl WriteQuorum {
 pub(crate) struct FullPut {
     policy: PutPolicy,
     me: NodeName,
-    draft: WriteOp,
+    write_op: WriteOp,
     stamp: Timestamp,
     tracker: ReplicaTracker<Reply>,
     hints: Vec<Hint>,
@@ -131,14 +131,14 @@ impl FullPut {
     pub(crate) fn new(
         policy: PutPolicy,
         preflist: &Preflist,
-        draft: WriteOp,
+        write_op: WriteOp,
         stamp: Timestamp,
         me: NodeName,
     ) -> FullPut {
         FullPut {
             policy,
             me,
-            draft,
+            write_op,
             stamp,
             tracker: ReplicaTracker::new(preflist, policy.n),
             hints: Vec::new(),
@@ -186,7 +186,7 @@ impl FullPut {
 
     /// See [`super::Put::object`].
     pub(crate) fn object(&self, extent: Extent) -> Object {
-        self.draft.object(self.stamp, extent)
+        self.write_op.object(self.stamp, extent)
     }
 
     /// See [`super::Put::step`].
@@ -304,19 +304,21 @@ impl FullPut {
         &mut self,
         now_ms: u64,
         node: &NodeName,
-        ask: ReplicaRequestId,
-        answer: Answer,
+        request_id: ReplicaRequestId,
+        response: Answer,
         clock: &Clock,
     ) {
-        let (reply, superseded_by) = match answer {
+        let (reply, superseded_by) = match response {
             Answer::Stored => (Reply::Stored, None),
-            Answer::Newer(held) if held == self.stamp => (Reply::Stored, None),
-            Answer::Newer(held) => (Reply::Newer, Some(held)),
-            Answer::Floor(held) => (Reply::Floor, Some(held)),
-            Answer::Lacks => return self.lacks(now_ms, node, ask),
-            Answer::Refused(refusal) => return self.tracker.refuse(now_ms, node, ask, refusal),
+            Answer::Newer(stored) if stored == self.stamp => (Reply::Stored, None),
+            Answer::Newer(stored) => (Reply::Newer, Some(stored)),
+            Answer::Floor(stored) => (Reply::Floor, Some(stored)),
+            Answer::Lacks => return self.lacks(now_ms, node, request_id),
+            Answer::Refused(rejection) => {
+                return self.tracker.refuse(now_ms, node, request_id, rejection);
+            }
         };
-        let Some(state) = self.tracker.awaited(node, ask) else {
+        let Some(state) = self.tracker.awaited(node, request_id) else {
             return;
         };
         state.status = Status::Answered(reply);
@@ -360,33 +362,34 @@ impl FullPut {
     }
 
     /// Handles [`Answer::Lacks`] by resending an expiry once, together with its value.
-    fn lacks(&mut self, now_ms: u64, node: &NodeName, ask: ReplicaRequestId) {
-        if matches!(self.draft, WriteOp::Part { .. }) {
+    fn lacks(&mut self, now_ms: u64, node: &NodeName, request_id: ReplicaRequestId) {
+        if matches!(self.write_op, WriteOp::Part { .. }) {
             // The replica's state covers the write. No fallback may store it instead; the caller
             // has to read the key again.
-            if let Some(state) = self.tracker.awaited(node, ask) {
+            if let Some(state) = self.tracker.awaited(node, request_id) {
                 state.status = Status::Answered(Reply::Newer);
                 self.is_superseded = true;
             }
             return;
         }
         if self.lacking.contains(node) {
-            let refusal = Rejection::Failed {
+            let rejection = Rejection::Failed {
                 message: "the replica still lacks the value after it was resent".to_owned(),
                 maybe_applied: false,
             };
-            return self.tracker.refuse(now_ms, node, ask, refusal);
+            return self.tracker.refuse(now_ms, node, request_id, rejection);
         }
-        if let Some(state) = self.tracker.awaited(node, ask) {
+        if let Some(state) = self.tracker.awaited(node, request_id) {
             state.status = Status::Idle;
             self.lacking.push(node.clone());
         }
     }
 
-    /// Restamps the write above `held` and resends it, even to replicas that stored the older one.
-    fn restamp(&mut self, held: Timestamp, clock: &Clock) {
+    /// Restamps the write above `stored` and resends it, even to replicas that stored the older
+    /// one.
+    fn restamp(&mut self, stored: Timestamp, clock: &Clock) {
         self.merging.clear();
-        self.stamp = clock.after(&held.max(self.stamp));
+        self.stamp = clock.after(&stored.max(self.stamp));
         // This includes former owners. They are not contacted again, but their acknowledgement of
         // the older timestamp must not count.
         for state in &mut self.tracker.states {
@@ -482,15 +485,15 @@ impl FullPut {
                 .map(|state| state.sends)
                 .sum::<u32>()
         };
-        let mut asked = self.tracker.states.iter().filter(|state| state.sends > 0);
-        asked.any(|state| state.unsure || may_hold(state) || sends(&state.node) > 1)
+        let mut queried = self.tracker.states.iter().filter(|state| state.sends > 0);
+        queried.any(|state| state.unsure || may_hold(state) || sends(&state.node) > 1)
     }
 
     /// Adds a fallback for each position with an unavailable owner. If no fallback is left, the
     /// hint is piggybacked on another request.
     fn add_fallback(&mut self) {
-        for (owner, place) in self.tracker.uncovered(|reply| *reply == Reply::Stored) {
-            let carrier = match self.tracker.add_fallback(place) {
+        for (owner, position) in self.tracker.uncovered(|reply| *reply == Reply::Stored) {
+            let carrier = match self.tracker.add_fallback(position) {
                 Some(fallback) => Some((fallback, Role::Fallback)),
                 None if self.is_hinted(&owner, ReplicaState::is_open) => None,
                 None => self.carrier(),
@@ -527,11 +530,11 @@ impl FullPut {
                 .filter(|hint| hint.carrier.as_ref().is_some_and(rides));
             let hint_for = carried.map(|hint| hint.owner.clone()).collect();
             if self.is_merging(state) {
-                let ask = self.tracker.ask(index);
+                let request_id = self.tracker.start_request(index);
                 effects.push(Effect::Merge {
                     to,
                     role,
-                    ask,
+                    ask: request_id,
                     hint_for,
                 });
                 continue;
@@ -540,11 +543,11 @@ impl FullPut {
                 true => Extent::Whole,
                 false => Extent::Draft,
             };
-            let ask = self.tracker.ask(index);
+            let request_id = self.tracker.start_request(index);
             effects.push(Effect::Send {
                 to,
                 role,
-                ask,
+                ask: request_id,
                 extent,
                 hint_for,
             });
@@ -565,7 +568,7 @@ impl FullPut {
             may_come && state.counts() && !late
         };
         let covers = |state: &ReplicaState<Reply>| {
-            matches!(state.answer(), Some(Reply::Stored | Reply::Newer)) || awaits(state)
+            matches!(state.reply(), Some(Reply::Stored | Reply::Newer)) || awaits(state)
         };
         let owners = self
             .tracker
@@ -645,7 +648,7 @@ fn has_stored(state: &ReplicaState<Reply>) -> bool {
 
 /// Returns whether the replica has stored the current round and counts under the current ring.
 fn is_stored(state: &ReplicaState<Reply>) -> bool {
-    state.answer() == Some(&Reply::Stored)
+    state.reply() == Some(&Reply::Stored)
 }
 
 fn word(reply: &Reply) -> ReplicaStatus {

@@ -903,7 +903,7 @@ proptest! {
                     let hinted = world.hinted.contains(&(place.node.clone(), outcome.stamp));
                     // An owner that stores a newer version needs no hint. Only the state machine
                     // tracks that.
-                    let newer = put.tracker.states_of(&place.node).any(|state| state.answer() == Some(&Reply::Newer));
+                    let newer = put.tracker.states_of(&place.node).any(|state| state.reply() == Some(&Reply::Newer));
                     prop_assert!(held || hinted || newer, "{} was forgotten", place.node);
                 }
             }

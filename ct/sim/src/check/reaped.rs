@@ -142,7 +142,7 @@ fn is_deleted_with_collection(nodes: &[SimNode], key: &Bytes, part: &Version) ->
         let wall_ms = node.running.as_ref()?.engine.wall_ms();
         Version::peek(&entry)
             .ok()?
-            .buried_ms(part.birth()?, wall_ms)
+            .buried_ms(part.linked_collection()?, wall_ms)
     };
     nodes.iter().any(|node| buries(node).is_some())
 }

@@ -37,7 +37,7 @@ pub type Folded<F> = (KeyType, F);
 struct Folding<F> {
     keyspace: Keyspace,
     key: Bytes,
-    of: Collection,
+    collection_type: Collection,
     initial: F,
     fold: F,
     /// The delete watermark of the pages so far; `None` before the first.
@@ -48,19 +48,19 @@ struct Folding<F> {
 }
 
 impl CollectionReader {
-    /// Adds every element of the collection `key` of type `of` to `fold`. An element that is written
-    /// or deleted meanwhile may or may not be added.
+    /// Adds every element of the collection `key` of the given type to `fold`. An element that is
+    /// written or deleted meanwhile may or may not be added.
     pub fn fold<F: ElementFold>(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
-        (of, fold): (Collection, F),
+        (collection_type, fold): (Collection, F),
         done: Done<Result<Folded<F>, KvError>>,
     ) {
         let folding = Folding {
             keyspace: keyspace.clone(),
             key: Bytes::copy_from_slice(key),
-            of,
+            collection_type,
             initial: fold.clone(),
             fold,
             watermark: None,
@@ -73,8 +73,8 @@ impl CollectionReader {
 
     fn fold_page<F: ElementFold>(self: &Arc<Self>, folding: Folding<F>, from: u64) {
         let query = ElementQuery {
-            wanted: ElementSelection::Page {
-                of: folding.of,
+            selection: ElementSelection::Page {
+                of: folding.collection_type,
                 from,
                 most: MAX_PAGE_ELEMENTS,
             },
@@ -94,7 +94,7 @@ impl CollectionReader {
         let version = page.head.as_ref().map(|head| head.version());
         let watermark = version.and_then(|version| {
             let current = version.collection_at(wall_ms)?;
-            (current.of == folding.of).then(|| version.buries(wall_ms))
+            (current.of == folding.collection_type).then(|| version.buries(wall_ms))
         });
         if folding.watermark.is_some() && folding.watermark != watermark {
             return self.restart_fold(folding);
@@ -106,14 +106,17 @@ impl CollectionReader {
                 folding.fold.add(name, value);
             }
         }
-        let (length, most) = (folding.fold.bytes(), self.node.limits().value_bytes);
-        let Folding { of, .. } = folding;
+        let (length, max_bytes) = (folding.fold.bytes(), self.node.limits().value_bytes);
+
         match page.next {
-            _ if length > most => (folding.done)(Err(KvError::Collection { length, most })),
+            _ if length > max_bytes => (folding.done)(Err(KvError::Collection {
+                length,
+                most: max_bytes,
+            })),
             _ if watermark.is_none() => {
                 let (initial, done) = (folding.initial, folding.done);
-                let callback = Box::new(move |what: Result<KeyType, KvError>| {
-                    done(what.map(|what| (what, initial)));
+                let callback = Box::new(move |key_type: Result<KeyType, KvError>| {
+                    done(key_type.map(|key_type| (key_type, initial)));
                 });
                 self.key_type(
                     &folding.keyspace,
@@ -124,7 +127,10 @@ impl CollectionReader {
             }
             Some(next) => self.fold_page(folding, next),
             None if folding.has_elements => {
-                (folding.done)(Ok((KeyType::Collection(of), folding.fold)));
+                (folding.done)(Ok((
+                    KeyType::Collection(folding.collection_type),
+                    folding.fold,
+                )));
             }
             None => (folding.done)(Ok((KeyType::Nothing, folding.fold))),
         }
@@ -132,8 +138,8 @@ impl CollectionReader {
 
     fn restart_fold<F: ElementFold>(self: &Arc<Self>, folding: Folding<F>) {
         if folding.restarts == MAX_RESTARTS {
-            let why = "the collection was replaced repeatedly during the read".to_owned();
-            return (folding.done)(Err(KvError::NotListed { why }));
+            let reason = "the collection was replaced repeatedly during the read".to_owned();
+            return (folding.done)(Err(KvError::NotListed { why: reason }));
         }
         let folding = Folding {
             fold: folding.initial.clone(),

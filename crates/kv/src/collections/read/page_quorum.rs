@@ -75,7 +75,7 @@ impl PageQuorum {
         let needed = usize::from(r.max(pr));
         let owners = self.votes(Role::Owner, Status::Listed);
         if owners >= needed {
-            let is_partial = is_minority(places().filter(|place| place.up).count());
+            let is_partial = is_minority(places().filter(|position| position.up).count());
             return Step::Done { is_partial };
         }
         let pending = self.votes(Role::Owner, Status::Pending);
@@ -83,7 +83,9 @@ impl PageQuorum {
             return Step::Wait;
         }
         if let Some(next) = places().find(|it| it.up && self.owner(&it.node).is_none()) {
-            let votes = places().filter(|place| place.node == next.node).count();
+            let votes = places()
+                .filter(|position| position.node == next.node)
+                .count();
             return self.query(&next.node, Role::Owner, votes);
         }
         if pending > 0 {
@@ -101,7 +103,7 @@ impl PageQuorum {
         if !may_be_sloppy {
             return Step::Retry;
         }
-        let busy = places().map(|place| &place.node);
+        let busy = places().map(|position| &position.node);
         let busy = busy.filter(|node| self.owner(node) == Some(Status::Busy));
         let is_usable = |node: &&NodeName| {
             matches!(

@@ -24,7 +24,7 @@ use rkv_vnode::Fault;
 
 use super::CollectionReader;
 use super::page_quorum::{PageQuorum, Status, Step};
-use crate::collections::{KeyRead, KeyType, living, place_of_key};
+use crate::collections::{KeyRead, KeyType, key_location, living};
 use crate::environment::Done;
 
 use crate::coordinate::{KeyLocation, OnSuspicion, ReplicaFailure, Reply, VnodeCommand};
@@ -60,17 +60,17 @@ pub enum ElementSelection {
 /// A selection of elements, and whether their values are read.
 #[derive(Debug, Clone)]
 pub(crate) struct ElementQuery {
-    pub(crate) wanted: ElementSelection,
+    pub(crate) selection: ElementSelection,
     pub(crate) has_values: bool,
     /// The store key of the element to report in [`KeyRead::probed`].
     pub(crate) probe: Option<Bytes>,
 }
 
 impl From<ElementSelection> for ElementQuery {
-    fn from(wanted: ElementSelection) -> ElementQuery {
-        let has_values = !matches!(wanted, ElementSelection::Names | ElementSelection::Any);
+    fn from(selection: ElementSelection) -> ElementQuery {
+        let has_values = !matches!(selection, ElementSelection::Names | ElementSelection::Any);
         ElementQuery {
-            wanted,
+            selection,
             has_values,
             probe: None,
         }
@@ -80,8 +80,8 @@ impl From<ElementSelection> for ElementQuery {
 /// A collection read in progress.
 struct CollectionRead {
     keyspace: Keyspace,
-    place: KeyLocation,
-    wanted: ElementSelection,
+    location: KeyLocation,
+    selection: ElementSelection,
     has_values: bool,
     /// Number of elements to request next.
     page_elements: u32,
@@ -114,27 +114,27 @@ struct List {
 }
 
 impl CollectionReader {
-    /// Reads the `wanted` elements of `key`, whatever its collection type.
+    /// Reads the `selection` elements of `key`, whatever its collection type.
     pub fn read(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
-        wanted: ElementSelection,
+        selection: ElementSelection,
         done: Done<Result<KeyRead, KvError>>,
     ) {
-        self.query(keyspace, key, wanted.into(), done);
+        self.query(keyspace, key, selection.into(), done);
     }
 
     pub(super) fn query(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
-        wanted: ElementQuery,
+        selection: ElementQuery,
         done: Done<Result<KeyRead, KvError>>,
     ) {
         let done = self.dated(done);
         if self.allows_collections(keyspace) {
-            return self.read_elements(keyspace, key, wanted, &GetOptions::default(), done);
+            return self.read_elements(keyspace, key, selection, &GetOptions::default(), done);
         }
         // Older members may not support the element query. Read the key's own record first to find
         // out whether it is needed.
@@ -145,13 +145,13 @@ impl CollectionReader {
                 Err(error) => return done(Err(error)),
             };
             let (version, wall_ms) = (head.as_ref().map(Object::version), reader.node.wall_ms());
-            let what = match version {
+            let key_type = match version {
                 Some(version) if version.is_live(wall_ms) => KeyType::String,
                 Some(version) if version.collection_at(wall_ms).is_some() => {
                     return reader.read_elements(
                         &space,
                         &name,
-                        wanted,
+                        selection,
                         &GetOptions::default(),
                         done,
                     );
@@ -160,7 +160,7 @@ impl CollectionReader {
             };
             done(Ok(KeyRead {
                 head,
-                what,
+                what: key_type,
                 ..KeyRead::default()
             }));
         });
@@ -172,10 +172,10 @@ impl CollectionReader {
     /// members support them.
     pub(crate) fn allows_collections(&self, keyspace: &Keyspace) -> bool {
         let view = self.node.view();
-        let listed = view.ring().keyspaces.named(&keyspace.name);
-        listed.is_some_and(|(_, listed)| {
-            let has_texts = listed.properties.counters || listed.rule == Rule::Siblings;
-            listed.properties.collections || has_texts
+        let definition = view.ring().keyspaces.named(&keyspace.name);
+        definition.is_some_and(|(_, definition)| {
+            let has_texts = definition.properties.counters || definition.rule == Rule::Siblings;
+            definition.properties.collections || has_texts
         })
     }
 
@@ -189,7 +189,7 @@ impl CollectionReader {
         done: Done<Result<KeyRead, KvError>>,
     ) {
         let ElementQuery {
-            wanted,
+            selection,
             has_values,
             probe,
         } = query.into();
@@ -198,19 +198,19 @@ impl CollectionReader {
             Ok(policy) => policy,
             Err(error) => return done(Err(error)),
         };
-        let place = place_of_key(keyspace, key);
-        let (from, to) = match wanted {
+        let location = key_location(keyspace, key);
+        let (from, to) = match selection {
             ElementSelection::Page { of, from, .. } => {
-                StoreKey::parts_from(&place.key, of as u8, from)
+                StoreKey::parts_from(&location.key, of as u8, from)
             }
-            _ => StoreKey::parts_of(&place.key),
+            _ => StoreKey::parts_of(&location.key),
         };
         self.read_next_page(CollectionRead {
             keyspace: keyspace.clone(),
-            place,
-            wanted,
+            location,
+            selection,
             has_values,
-            page_elements: match wanted {
+            page_elements: match selection {
                 ElementSelection::All | ElementSelection::Names => MAX_PAGE_ELEMENTS,
                 ElementSelection::Any => PROBE_ELEMENTS,
                 ElementSelection::Page { most, .. } => most.clamp(1, MAX_PAGE_ELEMENTS),
@@ -253,7 +253,7 @@ impl CollectionReader {
                 return;
             };
             let view = self.node.view();
-            let preflist = view.preflist(view.ring().partition_of(reading.place.slot));
+            let preflist = view.preflist(view.ring().partition_of(reading.location.slot));
             let (node, role) = match quorum.next(preflist) {
                 Step::Query(node, role) => (node, role),
                 Step::Wait => return,
@@ -270,9 +270,9 @@ impl CollectionReader {
                     return reading.into_iter().for_each(|it| self.continue_read(it));
                 }
             };
-            let question = VnodeCommand {
+            let command = VnodeCommand {
                 service: KV,
-                slot: reading.place.slot,
+                slot: reading.location.slot,
                 ring: preflist.ring,
                 command: reading.command(),
                 body: Bytes::new(),
@@ -284,7 +284,7 @@ impl CollectionReader {
             self.coordinator.ask_as(
                 (&node, role),
                 OnSuspicion::Abandon,
-                question,
+                command,
                 self.node.now(),
                 callback,
             );
@@ -327,20 +327,23 @@ impl CollectionReader {
     }
 
     fn continue_read(self: &Arc<Self>, mut reading: CollectionRead) {
-        let most = self.node.limits().value_bytes;
-        let is_whole = reading.from >= reading.to;
-        if reading.wanted == ElementSelection::All && reading.bytes > most {
+        let max_bytes = self.node.limits().value_bytes;
+        let is_complete = reading.from >= reading.to;
+        if reading.selection == ElementSelection::All && reading.bytes > max_bytes {
             let length = reading.bytes;
-            return (reading.done)(Err(KvError::Collection { length, most }));
+            return (reading.done)(Err(KvError::Collection {
+                length,
+                most: max_bytes,
+            }));
         }
-        if is_whole || reading.has_enough(self.node.wall_ms()) {
+        if is_complete || reading.has_enough(self.node.wall_ms()) {
             let floor = self.node.view().floors().of(reading.keyspace.id);
             if self.node.host().fault() == Fault::PartsOutliveDelete {
                 return reading.end_with_all(self.node.wall_ms());
             }
             return reading.end(floor, self.node.wall_ms());
         }
-        if let ElementSelection::Any | ElementSelection::Page { .. } = reading.wanted {
+        if let ElementSelection::Any | ElementSelection::Page { .. } = reading.selection {
             // The page had too many deleted elements. Any number of them may follow.
             reading.drop_deleted(self.node.wall_ms());
             if reading.parts.len() < reading.page_elements.div_ceil(2) as usize {
@@ -355,7 +358,7 @@ impl CollectionReader {
 impl CollectionRead {
     fn command(&self) -> Command {
         Command::Parts {
-            whole: self.place.key.clone(),
+            whole: self.location.key.clone(),
             from: Box::new(self.from.clone()),
             to: Box::new(self.to.clone()),
             most: self.page_elements,
@@ -385,7 +388,7 @@ impl CollectionRead {
             let Ok(object) = Object::decode(entry) else {
                 continue;
             };
-            if key == self.place.key {
+            if key == self.location.key {
                 match &mut self.head {
                     Some(head) => head.merge(&object),
                     None => self.head = Some(object),
@@ -417,7 +420,7 @@ impl CollectionRead {
             return true;
         };
         let lives = |part: &&Object| head.version().holds(part.version(), wall_ms);
-        match self.wanted {
+        match self.selection {
             _ if head.version().collection_at(wall_ms).is_none() => true,
             ElementSelection::All | ElementSelection::Names => false,
             ElementSelection::Any if head.version().has_value_beneath() => true,
@@ -431,7 +434,9 @@ impl CollectionRead {
     /// A deliberately faulty variant of [`Self::end`], used to test the simulator's checks.
     fn end_with_all(mut self, wall_ms: u64) {
         let all = self.parts.values();
-        let oldest = all.filter_map(|part| part.version().birth()).min();
+        let oldest = all
+            .filter_map(|part| part.version().linked_collection())
+            .min();
         if let (Some(head), Some(oldest)) = (&self.head, oldest)
             && head.version().collection().is_some()
         {
@@ -471,21 +476,23 @@ impl CollectionRead {
             .into_iter()
             .map(|(_, name, value)| (name, value))
             .collect();
-        let what = match version.collection_at(wall_ms) {
-            Some(birth) if birth.of == Collection::Text => {
+        let key_type = match version.collection_at(wall_ms) {
+            Some(collection) if collection.of == Collection::Text => {
                 match version.has_value_beneath() || !parts.is_empty() {
                     true => KeyType::String,
                     false => KeyType::Nothing,
                 }
             }
             // An empty page with a cursor does not prove that the collection is empty.
-            Some(birth) if !parts.is_empty() || next.is_some() => KeyType::Collection(birth.of),
+            Some(collection) if !parts.is_empty() || next.is_some() => {
+                KeyType::Collection(collection.of)
+            }
             _ if version.is_live(wall_ms) => KeyType::String,
             _ => KeyType::Nothing,
         };
         (self.done)(Ok(KeyRead {
             head,
-            what,
+            what: key_type,
             parts,
             next,
             as_of: None,

@@ -73,7 +73,7 @@ impl PageRead {
         let completes = |node: &&NodeName| self.pages.len() + usize::from(!is_read(node)) >= r;
         let step = match idle.clone().find(completes) {
             Some(node) => {
-                let others = self.pages.iter().filter(|(of, _)| *of != node);
+                let others = self.pages.iter().filter(|(owner, _)| *owner != node);
                 let others = others.take(r.saturating_sub(1)).map(|(_, it)| it.clone());
                 Step::Cover(node.clone(), others.collect())
             }
