@@ -16,7 +16,6 @@ use crate::slot::PartitionCount;
 use crate::walk::Walk;
 
 mod assign;
-mod chain;
 mod order;
 mod quota;
 

@@ -9,8 +9,11 @@
 //! exchanges ([`Flow::exchange`]). A flow that is only augmented along cheapest paths remains the
 //! cheapest of its size, so the result is minimal.
 
-use super::chain::{Found, Search, Step, Swap};
+mod chain;
+
 use super::{Node, Problem};
+
+use chain::{Found, Search, Step, Swap};
 
 /// Maximum number of points of a partition's walk to search for a candidate before picking the node
 /// furthest below its quota. This bounds the work when nearly all nodes are full.

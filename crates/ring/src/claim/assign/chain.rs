@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 
-use super::Node;
-use super::assign::Flow;
+use super::Flow;
+use crate::claim::Node;
 
 /// Replaces `from` with `to` in `row`.
 #[derive(Debug, Clone, Copy)]
