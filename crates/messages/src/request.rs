@@ -40,6 +40,15 @@ pub fn is_reserved_service(name: &str) -> bool {
 /// argument is the key.
 pub const STALE_GET: &str = "rkv.get-stale";
 
+/// Returns the arguments of an encoded command for [`STRONG_SERVICE`] if it operates on a keyspace
+/// rather than on its keys.
+pub fn keyspace_command_args(command: &[u8]) -> Option<Vec<Bytes>> {
+    /// The offset of the name in an encoded command.
+    const NAME_OFFSET: usize = 3;
+    let has_name = command.get(NAME_OFFSET..)?.starts_with(b"rkv.keyspace");
+    has_name.then(|| rmp_serde::from_slice(command).unwrap_or_default())
+}
+
 /// A client request. Options that are `None` take the keyspace's defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {

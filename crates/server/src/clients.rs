@@ -1,26 +1,38 @@
-//! Admission control for client requests on the peer listener.
+//! Admits and executes the requests of Rust clients, which arrive on the peer listener.
 //!
 //! A node accepts requests only while it is a member and is not shutting down. Each connection has
 //! a limit on in-flight requests. Requests beyond it are rejected rather than queued.
+//!
+//! Each module decodes one kind of request and encodes its reply:
+//!
+//! - `quorum`, `siblings`: gets, puts and deletes on quorum keyspaces.
+//! - [`plain_values`], `strong_command`: the same on strong keyspaces, and their Redis commands.
+//! - `batch`, `scan`: requests for many keys.
+//! - `machine_call`: calls of Raft-backed state machines.
+//! - `service_call`, `service_checks`: calls of services and merging machines.
+//! - `keyspace_command`, `keyspace_registry`, `raft_control`: the management of keyspaces.
+//! - [`redis_tunnel`]: Redis connections, which the front end serves.
+//! - `routing_table`, `sessions`: the ring, and the writes that may be retried through any node.
 
-pub(crate) mod batch;
-pub(crate) mod keyspace_command;
-pub(crate) mod keyspace_registry;
-pub(crate) mod machine_call;
+mod batch;
+mod keyspace_command;
+mod keyspace_registry;
+mod machine_call;
 pub mod plain_values;
-pub(crate) mod raft_control;
+mod quorum;
+mod raft_control;
 pub mod redis_tunnel;
-pub(crate) mod request;
-pub(crate) mod scan;
-pub(crate) mod service_call;
-pub(crate) mod service_checks;
-pub(crate) mod sessions;
-pub(crate) mod siblings;
-pub(crate) mod strong_command;
+mod routing_table;
+mod scan;
+mod service_call;
+mod service_checks;
+mod sessions;
+mod siblings;
+mod strong_command;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -28,17 +40,21 @@ use parking_lot::Mutex;
 use rkv_kv::NodeCore;
 use rkv_messages::batch::{BATCH_SERVICE, SCAN_SERVICE};
 use rkv_messages::message::{Message, RequestId};
-use rkv_messages::request::{Remedy, Reply, Request, STRONG_SERVICE};
-use rkv_messages::session;
+use rkv_messages::request::{Remedy, Reply, Request, STRONG_SERVICE, keyspace_command_args};
+use rkv_messages::service::{CallScope, VNODES_SERVICE};
+use rkv_messages::session::{self, WriteId};
 use rkv_messages::siblings::SIBLINGS_SERVICE;
 use rkv_messages::tunnel::TUNNEL_SERVICE;
+use rkv_resp::acl::Account;
 use rkv_ring::{ClusterId, NodeName};
 use rkv_wire::handshake::PeerInfo;
 
 use crate::access::user_gate::UserGate;
 use crate::access::users::Users;
-use crate::clients::request::{begin, refusal, refused};
+use crate::clients::redis_tunnel::TunnelHandler;
 use crate::env::RealWorld;
+use crate::raft::admission::Admission;
+use crate::reply::{self, Done};
 
 /// Maximum number of in-flight requests per client connection.
 pub const MAX_REQUESTS: usize = 1024;
@@ -49,8 +65,10 @@ pub const MAX_REQUEST_BYTES: usize = 64 * 1024 * 1024;
 pub(crate) struct Clients {
     world: Arc<RealWorld>,
     /// The Redis front end replaces them when a user changes at run time.
-    users: Arc<ArcSwap<Users>>,
-    user_gate: Arc<UserGate>,
+    users: ArcSwap<Users>,
+    pub(crate) user_gate: UserGate,
+    /// The Redis front end, once it has started.
+    pub(crate) tunnels: OnceLock<Weak<dyn TunnelHandler>>,
     /// Set during shutdown, when clients are redirected to other nodes.
     draining: AtomicBool,
     /// The load of each connection that has requests in flight.
@@ -77,24 +95,38 @@ impl Load {
 }
 
 impl Clients {
-    pub(crate) fn new(
-        world: Arc<RealWorld>,
-        users: Arc<ArcSwap<Users>>,
-        user_gate: Arc<UserGate>,
-    ) -> Clients {
+    pub(crate) fn new(world: Arc<RealWorld>, users: Users) -> Clients {
         Clients {
             world,
-            users,
-            user_gate,
+            users: ArcSwap::from_pointee(users),
+            user_gate: UserGate::default(),
+            tunnels: OnceLock::new(),
             draining: AtomicBool::new(false),
             loads: Mutex::default(),
         }
     }
 
+    /// Replaces or removes the account against which the requests of the user `name` are checked.
+    pub(crate) fn set_account(&self, name: &str, account: Option<Account>) {
+        self.users.rcu(|users| {
+            let mut users = Users::clone(users);
+            match account.clone() {
+                Some(account) => users.accounts.insert(name.to_owned(), account),
+                None => users.accounts.remove(name),
+            };
+            users
+        });
+    }
+
+    /// Returns the Redis front end, or `None` if none is running.
+    pub(crate) fn tunnel_handler(&self) -> Option<Arc<dyn TunnelHandler>> {
+        self.tunnels.get()?.upgrade()
+    }
+
     /// Redirects all further requests to other nodes.
     pub(crate) fn drain(&self) {
         self.draining.store(true, Ordering::Release);
-        if let Some(tunnels) = self.world.tunnel_handler() {
+        if let Some(tunnels) = self.tunnel_handler() {
             tunnels.drain();
         }
     }
@@ -124,21 +156,26 @@ impl Clients {
         // An open tunnel has been admitted, and has at most one request in flight.
         if let Some(command) = redis_tunnel::continuation(&request) {
             let (call, done) = ((&command[..], body), Box::new(reply));
-            return redis_tunnel::begin(node_core, &self.world, from, call, within_ms, done);
+            return redis_tunnel::begin(
+                node_core,
+                self.tunnel_handler(),
+                from,
+                call,
+                within_ms,
+                done,
+            );
         }
         if self.draining.load(Ordering::Acquire) {
-            let text = "this node is shutting down; use another node";
-            let draining = refusal(Remedy::Elsewhere, "refused", "draining", text);
-            return reply(draining, Bytes::new());
+            return reply(reply::draining(), Bytes::new());
         }
         if cluster.is_some_and(|cluster| cluster != ring.cluster) {
             let text = "this node belongs to a different cluster; use another node";
-            let other = refusal(Remedy::Elsewhere, "refused", "other_cluster", text);
+            let other = reply::error(Remedy::Elsewhere, "refused", "other_cluster", text);
             return reply(other, Bytes::new());
         }
         if from.user.is_some() && !self.user_gate.is_open(node_core.view().ring()) {
             let text = "this node has not loaded the stored users yet; use another node";
-            let loading = refusal(Remedy::Elsewhere, "refused", "loading_users", text);
+            let loading = reply::error(Remedy::Elsewhere, "refused", "loading_users", text);
             return reply(loading, Bytes::new());
         }
         let (session, request) = session::unwrap(request);
@@ -149,18 +186,19 @@ impl Clients {
                 .load()
                 .authorize(user, &request, &body, is_raft_machine)
         {
-            let denied = refusal(Remedy::Yours, "refused", "no_permission", text);
-            return reply(denied, Bytes::new());
+            return reply(reply::no_permission(text), Bytes::new());
         }
         // This includes requests for the ring, which would bind the client to the wrong cluster.
         // An in-process client is bound to this node instead, and follows it into its cluster.
         if let Err(error) = node_core.check_joined()
             && !(matches!(request, Request::Ring) && from.is_local_client())
         {
-            return reply(refused(&error), Bytes::new());
+            return reply(reply::from_kv_error(&error), Bytes::new());
         }
-        if let Some(no) = session.and_then(|_| sessions::rejection(node_core, &request, &body)) {
-            return reply(no, Bytes::new());
+        if let Some(rejection) =
+            session.and_then(|_| sessions::rejection(node_core, &request, &body))
+        {
+            return reply(rejection, Bytes::new());
         }
         let bytes = body.len();
         if !self.try_admit(&from.name, bytes) {
@@ -168,36 +206,68 @@ impl Clients {
                 "this connection has more than {MAX_REQUESTS} requests or {MAX_REQUEST_BYTES} \
                  bytes in flight"
             );
-            return reply(refusal(Remedy::Again, "busy", "busy", text), Bytes::new());
+            return reply(
+                reply::error(Remedy::Again, "busy", "busy", text),
+                Bytes::new(),
+            );
         }
         let (clients, name) = (self.clone(), from.name.clone());
-        let done = Box::new(move |answer, value| {
+        let done = Box::new(move |result, value| {
             clients.done(&name, bytes);
-            reply(answer, value);
+            reply(result, value);
         });
-        match request {
+        self.dispatch(node_core, from, (request, body), session, within_ms, done);
+    }
+
+    /// Passes an admitted request to the module that executes it.
+    fn dispatch(
+        &self,
+        node_core: &Arc<NodeCore>,
+        from: &PeerInfo,
+        (request, body): (Request, Bytes),
+        session: Option<WriteId>,
+        within_ms: u32,
+        done: Done,
+    ) {
+        let admission = |session| Admission {
+            node_core,
+            strong: self.world.strong(),
+            session,
+            within_ms,
+        };
+        let (service, key, command) = match request {
             Request::Custom {
                 service,
                 key,
                 command,
-            } if service == STRONG_SERVICE => {
-                if let Some(args) = keyspace_command::read(&body) {
-                    let call = (command, args);
-                    return keyspace_command::begin(node_core, &self.world, call, done);
-                }
-                let call = (command, key, body);
-                strong_command::begin(
-                    node_core,
-                    self.world.strong(),
-                    call,
-                    session,
-                    within_ms,
-                    done,
-                );
+            } => (service, key, command),
+            Request::Ring => {
+                let table = Box::new(routing_table::build(node_core));
+                return done(Reply::Ring(table), Bytes::new());
             }
-            Request::Custom {
-                service, command, ..
-            } if service == BATCH_SERVICE => {
+            request if plain_values::is_strong_value_request(node_core, &request) => {
+                return plain_values::execute(&admission(session), request, body, done);
+            }
+            request => return quorum::begin(node_core, request, body, within_ms, done),
+        };
+        // A long call of a machine or service is sent as the body.
+        let call_in = |command: Bytes, body| if command.is_empty() { body } else { command };
+        match service.as_str() {
+            STRONG_SERVICE => {
+                let keyspace = String::from_utf8_lossy(&command);
+                if let Some(args) = keyspace_command_args(&body) {
+                    return keyspace_command::begin(
+                        node_core,
+                        &self.world,
+                        keyspace.into(),
+                        &args,
+                        done,
+                    );
+                }
+                let args = strong_command::decode(&body);
+                strong_command::begin(&admission(session), &keyspace, &key, args, done);
+            }
+            BATCH_SERVICE => {
                 let authorize = |request: &Request| match &from.user {
                     Some(user) => self
                         .users
@@ -205,64 +275,28 @@ impl Clients {
                         .authorize(user, request, &Bytes::new(), |_| false),
                     None => Ok(()),
                 };
-                let (strong, call) = (self.world.strong(), (command, body));
-                batch::begin(node_core, strong, call, authorize, within_ms, done);
+                batch::begin(&admission(None), (command, body), authorize, done);
             }
-            Request::Custom {
-                service, command, ..
-            } if service == SCAN_SERVICE => {
-                scan::begin(node_core, self.world.strong(), &command, within_ms, done);
-            }
-            Request::Custom {
-                service, command, ..
-            } if service == TUNNEL_SERVICE => {
+            SCAN_SERVICE => scan::begin(&admission(None), &command, done),
+            TUNNEL_SERVICE => {
                 redis_tunnel::begin(
                     node_core,
-                    &self.world,
+                    self.tunnel_handler(),
                     from,
                     (&command, body),
                     within_ms,
                     done,
                 );
             }
-            Request::Custom {
-                service,
-                key,
-                command,
-            } if service == SIBLINGS_SERVICE => {
-                siblings::begin(node_core, (key, command, body), within_ms, done);
+            SIBLINGS_SERVICE => siblings::begin(node_core, (key, command, body), within_ms, done),
+            name if machine_call::is_raft_machine(node_core, name) => {
+                machine_call::begin(&admission(session), name, key, call_in(command, body), done);
             }
-            Request::Custom {
-                service,
-                key,
-                command,
-            } if machine_call::is_raft_machine(node_core, &service) => {
-                let call = (
-                    service,
-                    key,
-                    if command.is_empty() { body } else { command },
-                );
-                machine_call::begin(
-                    node_core,
-                    self.world.strong(),
-                    call,
-                    session,
-                    within_ms,
-                    done,
-                );
+            VNODES_SERVICE => service_call::begin(node_core, (key, command, body), within_ms, done),
+            name => {
+                let call = (call_in(command, body), CallScope::default());
+                service_call::call(node_core, name, &key, call, within_ms, done);
             }
-            request if plain_values::is_strong_value_request(node_core, &request) => {
-                let call = (request, body);
-                plain_values::begin_in(
-                    node_core,
-                    self.world.strong(),
-                    call,
-                    session,
-                    within_ms,
-                    done,
-                );
-            }
-            request => begin(node_core, request, body, within_ms, done),
         }
     }
 

@@ -77,3 +77,19 @@ impl crate::Node {
         self.node_core()
     }
 }
+
+impl crate::Strong {
+    #[doc(hidden)]
+    #[deprecated(note = "use `RaftGateway::submit`")]
+    pub fn ask(
+        &self,
+        keyspace: &str,
+        request: impl Into<rkv_groups::EncodedRequest>,
+        until_ms: u64,
+        done: impl FnOnce(Result<bytes::Bytes, rkv_groups::Failure>) + Send + 'static,
+    ) -> rkv_groups::RequestId {
+        let call =
+            crate::raft::RaftCall::new(keyspace, request, crate::raft::Deadline::AtMs(until_ms));
+        self.gateway().submit(call, done)
+    }
+}

@@ -9,7 +9,7 @@ pub(crate) mod liveness;
 use std::collections::BTreeMap;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use rkv_kv::{Done, Environment};
@@ -26,7 +26,7 @@ use rkv_wire::transport::Peer;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::clients::redis_tunnel::TunnelHandler;
+use crate::clock::MonotonicClock;
 use crate::env::address_book::AddressBook;
 use crate::env::liveness::Liveness;
 use crate::gossip::Gossip;
@@ -37,14 +37,10 @@ use crate::raft::Strong;
 /// Timeout for reading the keys that a join would discard.
 const JOIN_CHECK_TIMEOUT_MS: u64 = 5_000;
 
-/// The initial value of the monotonic clock. It is not 0, so that times before startup can be
-/// represented.
-const BEFORE_START_US: u64 = 10_000_000;
-
 /// The environment of one node.
 pub(crate) struct RealWorld {
     me: NodeName,
-    started: Instant,
+    pub(crate) monotonic: MonotonicClock,
     clock: Arc<Clock>,
     transport: Arc<TcpTransport>,
     /// The peer addresses, learned from the ring, gossip and connections.
@@ -58,8 +54,6 @@ pub(crate) struct RealWorld {
     gossip: OnceLock<Weak<Gossip>>,
     /// The strong keyspaces, once they have started.
     strong: OnceLock<Weak<Strong>>,
-    /// The Redis front end, once it has started.
-    pub(crate) tunnels: OnceLock<Weak<dyn TunnelHandler>>,
     /// The state to publish once gossip has started.
     facts: parking_lot::Mutex<Option<GossipState>>,
     ending: watch::Sender<Option<StopReason>>,
@@ -82,7 +76,7 @@ impl RealWorld {
     ) -> RealWorld {
         RealWorld {
             me,
-            started: Instant::now(),
+            monotonic: MonotonicClock::start(),
             clock,
             transport,
             peers: ArcSwap::default(),
@@ -91,7 +85,7 @@ impl RealWorld {
             keeper: parking_lot::Mutex::new(keeper),
             gossip: OnceLock::new(),
             strong: OnceLock::new(),
-            tunnels: OnceLock::new(),
+
             facts: parking_lot::Mutex::new(None),
             ending,
             liveness: Liveness::default(),
@@ -131,11 +125,6 @@ impl RealWorld {
     /// Returns the strong keyspaces. `None` before they start and after they are dropped.
     pub(crate) fn strong(&self) -> Option<Arc<Strong>> {
         self.strong.get()?.upgrade()
-    }
-
-    /// Returns the Redis front end, or `None` if none is running.
-    pub(crate) fn tunnel_handler(&self) -> Option<Arc<dyn TunnelHandler>> {
-        self.tunnels.get()?.upgrade()
     }
 
     fn gossip(&self) -> Option<Arc<Gossip>> {
@@ -288,11 +277,11 @@ impl RealWorld {
 
 impl World for RealWorld {
     fn now_ms(&self) -> u64 {
-        self.now_us() / 1_000
+        self.monotonic.now_ms()
     }
 
     fn now_us(&self) -> u64 {
-        BEFORE_START_US + self.started.elapsed().as_micros() as u64
+        self.monotonic.now_us()
     }
 
     fn wall_ms(&self) -> u64 {
@@ -363,7 +352,7 @@ impl Environment for RealWorld {
 
     fn reject_strong_requests(&self, reject: bool) {
         if let Some(strong) = self.strong() {
-            strong.join_gate.set_closed(reject);
+            strong.gateway().set_awaits_join(reject);
         }
     }
 

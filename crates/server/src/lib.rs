@@ -25,9 +25,11 @@
 //! - [`gossip`]: spreads node state and detects failures.
 //! - [`data_dir`]: the identity and the ring on disk.
 //! - [`process`]: resource usage and limits.
+//! - `reply` and `clock`: the error replies to Rust clients, and the monotonic clock.
 
 pub mod access;
 pub mod clients;
+mod clock;
 mod compat;
 pub mod data_dir;
 mod env;
@@ -38,6 +40,7 @@ pub mod node;
 mod peers;
 pub mod process;
 pub mod raft;
+mod reply;
 pub mod salvage;
 mod services;
 pub mod settings;

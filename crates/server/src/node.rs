@@ -18,8 +18,8 @@ use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::access::user_gate::UserGate;
 use crate::clients::Clients;
+use crate::clock::TICK;
 use crate::maintenance::compaction::Compactor;
 use crate::maintenance::repair_watch::RepairWatch;
 use crate::maintenance::scrubber::Scrubber;
@@ -29,7 +29,7 @@ use crate::membership::reachability::probe_members;
 use crate::membership::seeds::SeedDriver;
 use crate::node::inbox::Inbox;
 use crate::node::startup::{Components, open};
-use crate::node::ticker::{TICK, tick};
+use crate::node::ticker::tick;
 use crate::peers::redis::RedisPeers;
 use crate::peers::telemetry::TelemetryPeers;
 use crate::raft::Strong;
@@ -97,15 +97,10 @@ impl Node {
     ) -> anyhow::Result<Node> {
         let (end, ending) = watch::channel(None);
         let components = open(settings, &listener, switches, end).await?;
-        let users = Arc::new(arc_swap::ArcSwap::from_pointee(settings.users.clone()));
-        let (world, user_gate) = (&components.world, Arc::new(UserGate::default()));
-        let clients = Arc::new(Clients::new(
-            world.clone(),
-            users.clone(),
-            user_gate.clone(),
-        ));
+        let world = &components.world;
+        let clients = Arc::new(Clients::new(world.clone(), settings.users.clone()));
         let node_core = Arc::downgrade(&components.node_core);
-        let redis = Arc::new(RedisPeers::new(world.clone(), node_core, users, user_gate));
+        let redis = Arc::new(RedisPeers::new(world.clone(), node_core, clients.clone()));
         let compactor = Arc::new(Compactor::new(&components.node_core, &components.world));
         let scrubber = Arc::new(Scrubber::spawn(settings, &components)?);
         let telemetry = Arc::new(TelemetryPeers::new(&components.world));

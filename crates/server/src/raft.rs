@@ -1,10 +1,11 @@
 //! Connects a node's strong keyspaces to the ring, gossip, clocks and peers.
 
+pub(crate) mod admission;
 pub mod control;
 pub(crate) mod diverged_export;
 pub(crate) mod diverged_replicas;
+mod gateway;
 pub(crate) mod join_data;
-pub(crate) mod join_gate;
 pub(crate) mod local_roles;
 pub(crate) mod log_time;
 pub mod request_metrics;
@@ -21,8 +22,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_groups::machine::SideEffect;
 use rkv_groups::{
-    Driver, EncodedRequest, Environment, Failure, Groups, Identity, Leaderless, Machines,
-    ReplicaCounts, RequestId, View,
+    Driver, Environment, Groups, Identity, Leaderless, Machines, ReplicaCounts, RequestId, View,
 };
 use rkv_kv::NodeCore;
 use rkv_messages::alarm::AlarmKind;
@@ -34,16 +34,18 @@ use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::keyspace::{
     KeyspaceChange, STRONG_NAME, Settings, ShardChange, is_created_on_first_use,
 };
-use rkv_ring::{AdminError, NodeName, Slot};
+use rkv_ring::{AdminError, NodeName};
 use rkv_storage::Store;
 use rkv_types::{EventClasses, KeyEvent};
 use rkv_vnode::World;
 
+use crate::clock::TICK;
 use crate::env::RealWorld;
-use crate::node::ticker::TICK;
-use crate::raft::join_gate::JoinGate;
+use crate::raft::gateway::run_inline;
 use crate::services::led;
 use crate::settings::memory_budget::MemoryBudget;
+
+pub use gateway::{Deadline, RaftCall, RaftGateway, default_timeout_ms};
 
 /// Interval at which the alarms of the Raft groups are updated.
 const ALARM_INTERVAL_MS: u64 = 1_000;
@@ -53,7 +55,8 @@ type Listener = Box<dyn Fn(&str, &[KeyEvent]) + Send + Sync>;
 
 /// The strong keyspaces of one node.
 pub struct Strong {
-    driver: Driver,
+    driver: Arc<Driver>,
+    gateway: RaftGateway,
     machines: Machines,
     /// The last view that was passed to the groups.
     seen: Mutex<Option<Arc<rkv_vnode::View>>>,
@@ -61,17 +64,6 @@ pub struct Strong {
     clock: Mutex<Option<ClockReading>>,
     alarms_updated_at: AtomicU64,
     listener: OnceLock<Listener>,
-    pub(crate) join_gate: JoinGate,
-}
-
-/// Runs the driver on the current runtime, after its other tasks have added their events.
-fn run_inline(guard: Option<rkv_groups::InlineGuard>) {
-    if let Some(guard) = guard {
-        tokio::spawn(async {
-            tokio::task::yield_now().await;
-            guard.help();
-        });
-    }
 }
 
 /// The environment of the thread that drives the groups.
@@ -131,14 +123,15 @@ impl Strong {
             machines: machines.clone(),
             strong: myself.clone(),
         };
+        let driver = Arc::new(Driver::start(groups, store, environment)?);
         let strong = Arc::new(Strong {
-            driver: Driver::start(groups, store, environment)?,
+            gateway: RaftGateway::new(driver.clone(), world.monotonic),
+            driver,
             machines,
             seen: Mutex::new(None),
             clock: Mutex::new(None),
             alarms_updated_at: AtomicU64::new(0),
             listener: OnceLock::new(),
-            join_gate: JoinGate::new(),
         });
         strong.driver.limit_workers(memory.workers);
         let _ = myself.set(Arc::downgrade(&strong));
@@ -196,31 +189,9 @@ impl Strong {
         }
     }
 
-    /// Submits a request to a strong keyspace, with a deadline on the node core's clock. `done` is
-    /// called exactly once, on any thread and possibly before this function returns.
-    pub fn ask(
-        &self,
-        keyspace: &str,
-        request: impl Into<EncodedRequest>,
-        until_ms: u64,
-        done: impl FnOnce(Result<Bytes, Failure>) + Send + 'static,
-    ) -> RequestId {
-        if self.join_gate.is_closed() {
-            return self.join_gate.reject(done);
-        }
-        let (request, done) = (request.into(), Box::new(done));
-        if tokio::runtime::Handle::try_current().is_err() {
-            return self.driver.ask(keyspace, request, until_ms, done);
-        }
-        let (ask, guard) = self.driver.ask_and_help(keyspace, request, until_ms, done);
-        run_inline(guard);
-        ask
-    }
-
-    /// Returns the leader for `slot`, or this node if the leader is unknown.
-    pub(crate) fn leader(&self, node_core: &NodeCore, keyspace: &str, slot: Slot) -> NodeName {
-        let known = self.presumed_leader(keyspace, slot.0);
-        known.unwrap_or_else(|| node_core.me().clone())
+    /// Returns the entry for requests to the keyspaces.
+    pub fn gateway(&self) -> &RaftGateway {
+        &self.gateway
     }
 
     /// See [`Driver::leader`].
@@ -343,12 +314,7 @@ impl Strong {
     ) {
         let strong = self.clone();
         self.driver.keyspaces_with_keys(move |keyspaces| {
-            crate::raft::join_data::without_replaceable_state(
-                &strong.driver,
-                keyspaces,
-                until_ms,
-                done,
-            );
+            join_data::without_replaceable_state(&strong.gateway, keyspaces, until_ms, done);
         });
     }
 
@@ -610,11 +576,11 @@ pub(crate) fn may_run(view: &rkv_vnode::View, node: &NodeName, machine: &str) ->
 
 #[cfg(test)]
 mod tests {
-    use rkv_groups::{Replies, Request};
-    use rkv_resp::Protocol;
+    use rkv_groups::Replies;
     use rkv_ring::keyspace::STRONG_NAME;
     use tokio::net::TcpListener;
 
+    use super::{Deadline, RaftCall, admission};
     use crate::{FaultSwitches, Node, Settings};
 
     #[tokio::test]
@@ -626,16 +592,9 @@ mod tests {
         let started = Node::start(&settings, listener, FaultSwitches::default());
         let node = started.await.unwrap();
         for expected in [":1\r\n", ":2\r\n"] {
-            let (tx, rx) = tokio::sync::oneshot::channel();
-            let request = Request {
-                protocol: Protocol::Resp2,
-                commands: vec![vec!["INCR".into(), "visits".into()]],
-                waits_ms: None,
-            };
-            let until_ms = node.node_core().now_ms() + 10_000;
-            let done = move |result| drop(tx.send(result));
-            node.strong().ask(STRONG_NAME, request, until_ms, done);
-            let replies = rx.await.unwrap().unwrap();
+            let request = admission::single_command(vec!["INCR".into(), "visits".into()]);
+            let call = RaftCall::new(STRONG_NAME, request, Deadline::AfterMs(10_000));
+            let replies = node.strong().gateway().execute(call).await.unwrap();
             assert_eq!(Replies::decode(replies).unwrap().0, [expected]);
         }
         assert_eq!(node.strong().keys(), 1);

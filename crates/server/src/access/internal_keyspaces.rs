@@ -4,11 +4,10 @@
 //! bypass the permissions of the commands that own the state. Operators manage them like other
 //! keyspaces, and backups include them.
 
-use rkv_messages::request::{Remedy, Reply};
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
 use rkv_ring::keyspace::USERS_NAME;
 
-use crate::clients::request::refusal;
+use crate::reply::{self, Rejection};
 
 /// Returns whether `name` is that of an internal keyspace, whether or not it exists.
 pub fn is_internal(name: &str) -> bool {
@@ -21,9 +20,9 @@ pub fn denial_text(name: &str) -> String {
 }
 
 /// Fails with the reply for a client if `name` is an internal keyspace.
-pub(crate) fn check(name: &str) -> Result<(), Box<Reply>> {
+pub(crate) fn check(name: &str) -> Result<(), Rejection> {
     match is_internal(name) {
-        true => Err(refusal(Remedy::Yours, "refused", "no_permission", denial_text(name)).into()),
+        true => Err(reply::no_permission(denial_text(name)).into()),
         false => Ok(()),
     }
 }

@@ -31,7 +31,7 @@ use rkv_messages::batch::{BATCH_SERVICE, SCAN_SERVICE, ScanRequest};
 use rkv_messages::machine::{MachineRequest, opaque};
 use rkv_messages::machine_keys::KeysRequest;
 use rkv_messages::raft_control::STATUS_VERB;
-use rkv_messages::request::{Request, STALE_GET, STRONG_SERVICE};
+use rkv_messages::request::{Request, STALE_GET, STRONG_SERVICE, keyspace_command_args};
 use rkv_messages::service::{ServiceOp, ServiceRequest, VNODES_SERVICE, unpack};
 use rkv_messages::siblings::{SIBLINGS_SERVICE, SiblingsOp, SiblingsRequest};
 use rkv_messages::tunnel::TUNNEL_SERVICE;
@@ -40,8 +40,6 @@ use rkv_resp::acl::{Account, Denied, Rules};
 use rkv_ring::keyspace::DEFAULT_NAME;
 pub use rkv_wire::login::LoginScope;
 use rkv_wire::login::{PasswordDigest, Verifier, password_digest};
-
-use crate::clients::keyspace_command;
 
 /// The users that Rust clients may log in as.
 #[derive(Clone, Default)]
@@ -208,7 +206,7 @@ impl Equivalent<'_> {
 
 /// Checks a command on a strong keyspace by its own keys: the key of the request only routes it.
 fn authorize_strong(rules: &Rules, keyspace: &str, body: &Bytes) -> Result<(), String> {
-    if let Some(args) = keyspace_command::read(body) {
+    if let Some(args) = keyspace_command_args(body) {
         let command = match args.get(1).map(|verb| &verb[..]) {
             Some(verb) if verb == STATUS_VERB.as_bytes() => Equivalent::DbSize,
             Some(b"shards" | b"describe") => Equivalent::DbSize,

@@ -8,14 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rkv_kv::NodeCore;
 use rkv_messages::batch::{KeyResult, MAX_BATCH_KEYS, write_results};
 use rkv_messages::items::read_items;
-use rkv_messages::request::{Remedy, Reply, Request};
+use rkv_messages::request::{Reply, Request};
 
-use crate::clients::plain_values;
-use crate::clients::request::{self, Done, own_reply, refusal};
-use crate::raft::Strong;
+use crate::clients::{plain_values, quorum};
+use crate::raft::admission::Admission;
+use crate::reply::{self, Done};
 
 /// Maximum total size of the values in one reply.
 const MAX_REPLY_BYTES: usize = 8 << 20;
@@ -30,36 +29,33 @@ struct Results {
 
 /// Starts a batch, given the encoded request and items. `authorize` checks the request of one key.
 /// `done` is called exactly once.
-pub(crate) fn begin(
-    node_core: &Arc<NodeCore>,
-    strong: Option<Arc<Strong>>,
+pub(super) fn begin(
+    admission: &Admission<'_>,
     (command, body): (Bytes, Bytes),
     authorize: impl Fn(&Request) -> Result<(), String>,
-    within_ms: u32,
     done: Done,
 ) {
+    let (node_core, within_ms) = (admission.node_core, admission.within_ms);
     let Some(requests) = decode(&command, body) else {
         let text = format!("a batch must consist of 1 to {MAX_BATCH_KEYS} gets or puts");
-        let invalid = refusal(Remedy::Yours, "usage", "bad_command", text);
-        return done(invalid, Bytes::new());
+        return done(reply::usage("bad_command", text), Bytes::new());
     };
     let is_strong = plain_values::is_strong_value_request(node_core, &requests[0].0);
     let results = Arc::new(Mutex::new(Results {
         all: vec![KeyResult::Done; requests.len()],
         missing: requests.len(),
         value_bytes: 0,
-        done: Some((own_reply(node_core), done)),
+        done: Some((reply::executed_here(node_core), done)),
     }));
     for (index, (request, value)) in requests.into_iter().enumerate() {
         let results = results.clone();
         let done = move |reply, value| record(&results, index, reply, value);
         if let Err(text) = authorize(&request) {
-            let denied = refusal(Remedy::Yours, "refused", "no_permission", text);
-            done(denied, Bytes::new());
+            done(reply::no_permission(text), Bytes::new());
         } else if is_strong {
-            plain_values::begin(node_core, strong.clone(), (request, value), within_ms, done);
+            plain_values::execute(admission, request, value, done);
         } else {
-            request::begin(node_core, request, value, within_ms, Box::new(done));
+            quorum::begin(node_core, request, value, within_ms, Box::new(done));
         }
     }
 }

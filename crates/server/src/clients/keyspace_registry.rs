@@ -1,19 +1,24 @@
-//! Registers, drops and lists keyspaces, and replaces their policies, for Rust clients.
+//! Creates, registers, drops and lists keyspaces, and replaces their policies, for Rust clients.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use rkv_kv::NodeCore;
 use rkv_messages::request::{Remedy, is_reserved_service};
-use rkv_resp::Reply as Answer;
-use rkv_ring::keyspace::{Keyspace, Settings};
-use rkv_ring::{AdminError, KeyspaceChange};
+use rkv_resp::Protocol;
+use rkv_resp::Reply as RespReply;
+use rkv_ring::cluster::AdminRequest;
+use rkv_ring::keyspace::{Keyspace, Rule, Settings};
+use rkv_ring::{AdminError, KeyspaceChange, Keyspaces};
 
-use crate::clients::keyspace_command::{answer, settings_of, submit};
-use crate::clients::request::{Done, refusal};
 use crate::env::RealWorld;
+use crate::reply::{self, Done};
 use crate::services::custom_names;
 
+/// Timeout for the live members to adopt the ring with a new keyspace.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The value that resets a property.
 const UNSET: &str = "default";
 /// The properties that a new policy resets unless it sets them, and that every release knows.
@@ -34,10 +39,11 @@ const TUNING: [&str; 4] = [
 ];
 
 fn reject(remedy: Remedy, reason: &str, text: String, done: Done) {
-    done(refusal(remedy, "refused", reason, text), Bytes::new());
+    done(reply::error(remedy, "refused", reason, text), Bytes::new());
 }
 
-fn refused(error: &AdminError, done: Done) {
+/// Replies with the error of a change of the ring.
+fn change_failed(error: &AdminError, done: Done) {
     let remedy = match error {
         AdminError::BadName { .. }
         | AdminError::BadProperty { .. }
@@ -53,7 +59,93 @@ fn refused(error: &AdminError, done: Done) {
 
 fn no_such_keyspace(name: String, done: Done) {
     let keyspace = u32::MAX;
-    refused(&AdminError::NoSuchKeyspace { keyspace, name }, done);
+    change_failed(&AdminError::NoSuchKeyspace { keyspace, name }, done);
+}
+
+/// Like [`change_failed`], for a request that is safe to repeat.
+pub(super) fn creation_failed(error: &AdminError, done: Done) {
+    let remedy = match error {
+        AdminError::BadName { .. }
+        | AdminError::BadProperty { .. }
+        | AdminError::KeyspaceExists { .. } => Remedy::Yours,
+        _ => Remedy::Again,
+    };
+    reject(remedy, error.word(), error.message(), done);
+}
+
+/// Replies with a RESP value.
+pub(super) fn respond(node_core: &NodeCore, value: &RespReply, done: Done) {
+    let mut body = BytesMut::new();
+    value.write(Protocol::Resp2, &mut body);
+    done(reply::executed_here(node_core), body.freeze());
+}
+
+/// Parses alternating names and values.
+fn settings_of(properties: &[Bytes]) -> Settings {
+    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+    let pairs = properties.chunks_exact(2);
+    Settings(pairs.map(|it| (text(&it[0]), text(&it[1]))).collect())
+}
+
+/// Creates a keyspace. Replies with 1 if it is new and 0 if an identical one exists. Fails if it
+/// exists with other settings.
+pub(super) fn create(
+    node_core: &Arc<NodeCore>,
+    world: &Arc<RealWorld>,
+    name: String,
+    properties: &[Bytes],
+    done: Done,
+) {
+    let mut settings = settings_of(properties);
+    let rule = Rule::Strong.as_str().to_owned();
+    settings.0.insert("rule".to_owned(), rule);
+    let change = KeyspaceChange::Create {
+        name: name.clone(),
+        settings,
+    };
+    let ring = node_core.view().ring().clone();
+    if let Some((_, here)) = ring.keyspaces.named(&name) {
+        let wanted = Keyspaces::default().after(&change, ring.replicas);
+        let is_same = wanted.is_ok_and(|all| {
+            let wanted = all.named(&name);
+            wanted.is_some_and(|(_, it)| (it.rule, it.policy) == (here.rule, here.policy))
+        });
+        return match is_same {
+            true => respond(node_core, &RespReply::Integer(0), done),
+            false => creation_failed(&AdminError::KeyspaceExists { name }, done),
+        };
+    }
+    submit(node_core, world, change, creation_failed, done);
+}
+
+/// Submits a change to the ring, and replies with 1 once the members have it. Calls `on_error` if it
+/// fails.
+fn submit(
+    node_core: &Arc<NodeCore>,
+    world: &Arc<RealWorld>,
+    change: KeyspaceChange,
+    on_error: fn(&AdminError, Done),
+    done: Done,
+) {
+    let (node_core, world) = (node_core.clone(), world.clone());
+    let then = {
+        let node_core = node_core.clone();
+        move |result| match result {
+            Ok(_) => world.spawn(async move {
+                // Wait for the other members, because the next request may go to any of them.
+                let follow = async {
+                    while !node_core.view().all_reachable_agree() {
+                        tokio::time::sleep(POLL_INTERVAL).await;
+                    }
+                };
+                // A slow member will adopt the ring later.
+                let _ = tokio::time::timeout(ADOPTION_TIMEOUT, follow).await;
+                respond(&node_core, &RespReply::Integer(1), done);
+            }),
+            Err(error) => on_error(&error, done),
+        }
+    };
+    node_core.admin(AdminRequest::Keyspace(change), Box::new(then));
 }
 
 /// Parses a policy. One shard is the default, which a machine with a single state requires.
@@ -65,7 +157,7 @@ fn policy_of(properties: &[Bytes]) -> Settings {
 }
 
 /// Creates a keyspace for a state machine. `args` are the machine's name and the policy.
-pub(crate) fn register(
+pub(super) fn register(
     node_core: &Arc<NodeCore>,
     world: &Arc<RealWorld>,
     name: String,
@@ -80,8 +172,7 @@ pub(crate) fn register(
     let (machines, services) = custom_names(&node_core.view());
     let Some(has_keys) = world.strong().and_then(|it| it.machine_has_keys(&machine)) else {
         if machines.contains(&machine) {
-            let text = format!("this node does not run the machine {machine}; another member does");
-            return reject(Remedy::Again, "no_such_machine", text, done);
+            return done(reply::machine_runs_elsewhere(&machine), Bytes::new());
         }
         let text = format!("no member's program has a Raft-backed machine '{machine}'");
         return reject(Remedy::Yours, "unknown_machine", text, done);
@@ -99,7 +190,7 @@ pub(crate) fn register(
         has_keys,
         settings: policy_of(properties),
     };
-    submit(node_core, world, change, refused, done);
+    submit(node_core, world, change, change_failed, done);
 }
 
 /// Calls `then` with the Raft keyspace `name`. Fails if there is none.
@@ -123,7 +214,7 @@ fn with_raft_keyspace(
 }
 
 /// Drops a strong keyspace or that of a state machine, with all its data.
-pub(crate) fn deregister(
+pub(super) fn deregister(
     node_core: &Arc<NodeCore>,
     world: &Arc<RealWorld>,
     name: String,
@@ -135,14 +226,14 @@ pub(crate) fn deregister(
             node_core,
             world,
             KeyspaceChange::Drop { name },
-            refused,
+            change_failed,
             done,
         );
     });
 }
 
 /// Replaces the policy of a strong keyspace or that of a state machine.
-pub(crate) fn set_policy(
+pub(super) fn set_policy(
     node_core: &Arc<NodeCore>,
     world: &Arc<RealWorld>,
     name: String,
@@ -158,13 +249,13 @@ pub(crate) fn set_policy(
         }
         let name = listed.name.clone();
         let change = KeyspaceChange::Set { name, settings };
-        submit(node_core, world, change, refused, done);
+        submit(node_core, world, change, change_failed, done);
     });
 }
 
 /// Replies with the name, the machine and the policy of the Raft keyspace `name`, or of all
 /// keyspaces, in MessagePack.
-pub(crate) fn describe(node_core: &NodeCore, name: Option<String>, done: Done) {
+pub(super) fn describe(node_core: &NodeCore, name: Option<String>, done: Done) {
     let reply = |keyspaces: Vec<&Keyspace>, done| {
         let described = keyspaces.into_iter().map(|listed| {
             let policy = (!listed.rule.is_eventual()).then(|| listed.policy.set());
@@ -172,7 +263,7 @@ pub(crate) fn describe(node_core: &NodeCore, name: Option<String>, done: Done) {
         });
         let encoded = rmp_serde::to_vec_named(&Vec::from_iter(described));
         let encoded = encoded.expect("a plain structure");
-        answer(node_core, &Answer::Bulk(encoded.into()), done);
+        respond(node_core, &RespReply::Bulk(encoded.into()), done);
     };
     match name {
         Some(name) => with_raft_keyspace(node_core, &name, done, |it, done| reply(vec![it], done)),

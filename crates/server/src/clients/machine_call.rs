@@ -1,25 +1,21 @@
 //! Executes a Rust client's calls of Raft-backed state machines. Merging machines are services on
 //! the ring instead.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use rkv_groups::machine::{MachineCall, answered};
-use rkv_kv::{KvError, NodeCore};
+use rkv_kv::NodeCore;
 use rkv_messages::machine::{self, opaque};
 use rkv_messages::machine_keys::KeysRequest;
-use rkv_messages::request::{Remedy, Reply};
-use rkv_messages::session::WriteId;
-use rkv_ring::keyspace::{Keyspace, Rule};
-use rkv_ring::{NodeName, Slot};
+use rkv_messages::request::Remedy;
+use rkv_ring::NodeName;
+use rkv_ring::keyspace::Rule;
 
-use crate::clients::request::{Done, refusal, refused};
-use crate::clients::strong_command::{failed, stale_read_error};
-use crate::raft::Strong;
+use crate::raft::admission::Admission;
+use crate::reply::{self, Done, Rejection};
 use crate::services::led;
 
 /// Returns whether `name` is a Raft-backed state machine.
-pub(crate) fn is_raft_machine(node_core: &NodeCore, name: &str) -> bool {
+pub(super) fn is_raft_machine(node_core: &NodeCore, name: &str) -> bool {
     is_listed(node_core, name) || node_core.host().service_named(&led(name)).is_some()
 }
 
@@ -30,109 +26,35 @@ fn is_listed(node_core: &NodeCore, name: &str) -> bool {
     listed.is_some_and(|(_, listed)| listed.rule == Rule::Machine)
 }
 
-/// Returns the machine of the keyspace `name` if this node lacks it and the keyspace has no group
-/// yet. Only a node that runs the machine can bootstrap one.
-fn missing_machine(node_core: &NodeCore, strong: &Strong, name: &str) -> Option<String> {
-    let view = node_core.view();
-    let listed = view.ring().keyspaces.named(name).map(|(_, listed)| listed);
-    let listed = listed.filter(|listed| listed.rule == Rule::Machine);
-    if listed.is_some_and(|listed| listed.group.is_some()) {
-        return None;
-    }
-    let machine = listed.and_then(Keyspace::machine_name).unwrap_or(name);
-    (!strong.has_machine(machine)).then(|| machine.to_owned())
+/// Starts an encoded call of the machine `name`. `done` is called exactly once.
+pub(super) fn begin(admission: &Admission<'_>, name: &str, key: Bytes, encoded: Bytes, done: Done) {
+    let call = decode(&encoded);
+    let remedy = match call {
+        Ok(MachineCall::Write(_) | MachineCall::Keys(KeysRequest::WriteAll { .. })) => {
+            Remedy::Unknown
+        }
+        _ => Remedy::Yours,
+    };
+    let returns_name = matches!(call, Ok(MachineCall::Leader | MachineCall::HandOver(_)));
+    let reply = admission.leader_reply(name, &key);
+    let encode = move |result| match answered(&result) {
+        Ok(node) if returns_name => (reply, packed_name(&node)),
+        Ok(body) => (reply, body),
+        Err(text) => (
+            reply::error(remedy, "internal", "machine_failed", text),
+            Bytes::new(),
+        ),
+    };
+    let call = admission.machine_call(name, key, encoded.len(), call);
+    admission.submit(call, encode, done);
 }
 
-/// Starts a call, given the machine's name, the key and the encoded call. `done` is called exactly
-/// once.
-pub(crate) fn begin(
-    node_core: &Arc<NodeCore>,
-    strong: Option<Arc<Strong>>,
-    (name, key, call): (String, Bytes, Bytes),
-    session: Option<WriteId>,
-    within_ms: u32,
-    done: Done,
-) {
-    let bounds = node_core.bounds();
-    let (length, most) = (key.len(), bounds.key_bytes);
-    if length > most {
-        return done(refused(&KvError::Key { length, most }), Bytes::new());
-    }
-    let (length, most) = (call.len(), bounds.value_bytes);
-    if length > most {
-        return done(refused(&KvError::Value { length, most }), Bytes::new());
-    }
-    let about_keys = || KeysRequest::decode(&call).map(MachineCall::Keys);
-    let Some(call) = opaque(&call).map(to_group_call).or_else(about_keys) else {
-        let text = "failed to decode the state machine call";
-        let reply = refusal(Remedy::Yours, "usage", "bad_command", text);
-        return done(reply, Bytes::new());
-    };
-    if matches!(call, MachineCall::Keys(_)) && !node_core.view().ring().format_2 {
-        // An older leader would not know the request, nor an older replica its log entry.
-        let text =
-            "this call needs data format 2: upgrade all nodes, then run `rkv cluster upgrade`";
-        let reply = refusal(Remedy::Yours, "refused", "too_old", text);
-        return done(reply, Bytes::new());
-    }
-    let Some(strong) = strong else {
-        let text = "this node is shutting down; use another node";
-        let reply = refusal(Remedy::Elsewhere, "refused", "draining", text);
-        return done(reply, Bytes::new());
-    };
-    if let Some(machine) = missing_machine(node_core, &strong, &name) {
-        let text = format!("this node does not run the machine {machine}; another member does");
-        let reply = refusal(Remedy::Again, "refused", "no_such_machine", text);
-        return done(reply, Bytes::new());
-    }
-    let is_stale = matches!(
-        call,
-        MachineCall::Stale(_) | MachineCall::Keys(KeysRequest::ReadExisting { is_stale: true, .. })
-    );
-    if let Some(refusal) = stale_read_error(node_core, &name).filter(|_| is_stale) {
-        return done(refusal, Bytes::new());
-    }
-    let slot = Slot::of(&key);
-    let partition = node_core.view().ring().partition_of(slot);
-    let node = strong.leader(node_core, &name, slot);
-    let until_ms = node_core.now_ms() + u64::from(within_ms);
-    let is_write = matches!(
-        call,
-        MachineCall::Write(_) | MachineCall::Keys(KeysRequest::WriteAll { .. })
-    );
-    let is_name = matches!(call, MachineCall::Leader | MachineCall::HandOver(_));
-    let request = call.of(&name, key);
-    let request = rkv_groups::EncodedRequest::from(request).in_session(session);
-    strong.ask(&name, request, until_ms, move |result| {
-        let answer = result.map(|answer| answered(&answer));
-        match answer {
-            Ok(Ok(answer)) => {
-                let body = if is_name {
-                    packed_name(&answer)
-                } else {
-                    answer
-                };
-                let reply = Reply::Custom {
-                    node,
-                    partition,
-                    answer: Bytes::new(),
-                };
-                done(reply, body);
-            }
-            Ok(Err(text)) => {
-                let remedy = if is_write {
-                    Remedy::Unknown
-                } else {
-                    Remedy::Yours
-                };
-                done(
-                    refusal(remedy, "internal", "machine_failed", text),
-                    Bytes::new(),
-                );
-            }
-            Err(failure) => done(failed(failure), Bytes::new()),
-        }
-    });
+fn decode(encoded: &Bytes) -> Result<MachineCall, Rejection> {
+    let about_keys = || KeysRequest::decode(encoded).map(MachineCall::Keys);
+    let call = opaque(encoded).map(to_group_call).or_else(about_keys);
+    call.ok_or_else(|| {
+        reply::usage("bad_command", "failed to decode the state machine call").into()
+    })
 }
 
 fn to_group_call(call: machine::Opaque) -> MachineCall {
@@ -156,6 +78,7 @@ fn packed_name(name: &Bytes) -> Bytes {
 #[cfg(test)]
 mod tests {
     use rkv_messages::machine_keys::{KeyRange, Position};
+    use rkv_messages::request::Reply;
     use tokio::net::TcpListener;
 
     use super::*;
@@ -174,15 +97,19 @@ mod tests {
         let node = started.await.unwrap();
         let (from, to) = (Position::Slot(0), Position::Slot(1));
         let request = rmp_serde::to_vec_named(&KeysRequest::List(KeyRange { from, to }));
-        let call = ("stock".to_owned(), Bytes::new(), request.unwrap().into());
+        let admission = Admission {
+            node_core: node.node_core(),
+            strong: Some(node.strong().clone()),
+            session: None,
+            within_ms: 1_000,
+        };
         let (tx, rx) = tokio::sync::oneshot::channel();
         let done = Box::new(move |reply, _| drop(tx.send(reply)));
         begin(
-            node.node_core(),
-            Some(node.strong().clone()),
-            call,
-            None,
-            1_000,
+            &admission,
+            "stock",
+            Bytes::new(),
+            request.unwrap().into(),
             done,
         );
         let reply = rx.await.unwrap();

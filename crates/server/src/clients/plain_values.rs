@@ -3,23 +3,20 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use rkv_groups::{Failure, Replies};
-use rkv_kv::{KvError, NodeCore};
-use rkv_messages::request::{Remedy, Reply, Request};
-use rkv_messages::session::WriteId;
+use rkv_kv::NodeCore;
+use rkv_messages::request::{Reply, Request};
 use rkv_quorum::clock::Timestamp;
 use rkv_quorum::outcome::Replicas;
-use rkv_resp::{Protocol, Reply as Answer, ReplyLimits, ReplyParser};
+use rkv_resp::{Reply as RespReply, ReplyLimits, ReplyParser};
 use rkv_ring::keyspace::{Rule, is_created_on_first_use};
 
-use crate::access::internal_keyspaces;
-use crate::clients::request::{refusal, refused};
-use crate::clients::strong_command::failed;
+use crate::clients::strong_command::first_reply;
 use crate::raft::Strong;
-use crate::raft::request_metrics;
+use crate::raft::admission::Admission;
+use crate::reply::{self, Rejection};
 
 /// Returns whether `request` is a get, put or delete on a strong keyspace.
-pub(crate) fn is_strong_value_request(node_core: &NodeCore, request: &Request) -> bool {
+pub(super) fn is_strong_value_request(node_core: &NodeCore, request: &Request) -> bool {
     let (Request::Get { keyspace, .. }
     | Request::Put { keyspace, .. }
     | Request::Delete { keyspace, .. }) = request
@@ -48,77 +45,53 @@ pub fn begin(
     within_ms: u32,
     done: impl FnOnce(Reply, Bytes) + Send + 'static,
 ) {
-    begin_in(node_core, strong, call, None, within_ms, done);
+    let admission = Admission {
+        node_core,
+        strong,
+        session: None,
+        within_ms,
+    };
+    execute(&admission, call.0, call.1, done);
 }
 
-/// Like [`begin`], in a client's session.
-pub(crate) fn begin_in(
-    node_core: &Arc<NodeCore>,
-    strong: Option<Arc<Strong>>,
-    (request, body): (Request, Bytes),
-    session: Option<WriteId>,
-    within_ms: u32,
+/// Like [`begin`], on the terms of `admission`.
+pub(super) fn execute(
+    admission: &Admission<'_>,
+    request: Request,
+    body: Bytes,
     done: impl FnOnce(Reply, Bytes) + Send + 'static,
 ) {
     let is_get = matches!(request, Request::Get { .. });
-    let (name, key, args) = match command(node_core, request, body) {
+    let (keyspace, args) = match redis_command(request, body) {
         Ok(command) => command,
-        Err(refusal) => return done(*refusal, Bytes::new()),
+        Err(rejection) => return done(*rejection, Bytes::new()),
     };
-    if let Err(denial) = internal_keyspaces::check(&name) {
-        return done(*denial, Bytes::new());
-    }
-    let Some(strong) = strong else {
-        let text = "this node is shutting down; use another node";
-        let stopping = refusal(Remedy::Elsewhere, "refused", "draining", text);
-        return done(stopping, Bytes::new());
-    };
-    let bounds = node_core.bounds();
-    let (length, most) = (key.len(), bounds.key_bytes);
-    if length > most {
-        return done(refused(&KvError::Key { length, most }), Bytes::new());
-    }
-    let (length, most) = (args.get(2).map_or(0, Bytes::len), bounds.value_bytes);
-    if length > most {
-        return done(refused(&KvError::Value { length, most }), Bytes::new());
-    }
-    let count = request_metrics::start(node_core, &args);
-    let request = rkv_groups::Request {
-        protocol: Protocol::Resp2,
-        commands: vec![args],
-        waits_ms: None,
-    };
-    let until_ms = node_core.now_ms() + u64::from(within_ms);
-    let request = rkv_groups::EncodedRequest::from(request).in_session(session);
-    strong.ask(&name, request, until_ms, move |result| {
-        count(&result);
-        let (reply, value) = to_reply(is_get, result);
-        done(reply, value);
-    });
+    debug_assert!(
+        is_strong(admission.node_core, &keyspace),
+        "the keyspace must be strong"
+    );
+    let call = admission.plain_value(&keyspace, args);
+    admission.submit(call, move |replies| to_reply(is_get, replies), done);
 }
 
-/// Returns the keyspace, the key and the equivalent Redis command.
-fn command(
-    node_core: &NodeCore,
-    request: Request,
-    body: Bytes,
-) -> Result<(String, Bytes, Vec<Bytes>), Box<Reply>> {
+/// Returns the keyspace and the equivalent Redis command.
+fn redis_command(request: Request, body: Bytes) -> Result<(String, Vec<Bytes>), Rejection> {
     let word = Bytes::from_static;
-    let (name, key, args, quorums) = match request {
+    let (name, args, quorums) = match request {
         Request::Get {
             keyspace,
             key,
             n,
             r,
             pr,
-        } => (keyspace, key.clone(), vec![word(b"get"), key], [n, r, pr]),
+        } => (keyspace, vec![word(b"get"), key], [n, r, pr]),
         Request::Delete {
             keyspace,
             key,
             n,
             w,
             pw,
-        } => (keyspace, key.clone(), vec![word(b"del"), key], [n, w, pw]),
+        } => (keyspace, vec![word(b"del"), key], [n, w, pw]),
         Request::Put {
             keyspace,
             key,
@@ -127,18 +100,15 @@ fn command(
             w,
             pw,
         } => {
-            let mut args = vec![word(b"set"), key.clone(), body];
+            let mut args = vec![word(b"set"), key, body];
             args.extend(
                 ttl_ms
                     .iter()
                     .flat_map(|ms| [word(b"px"), ms.to_string().into()]),
             );
-            (keyspace, key, args, [n, w, pw])
+            (keyspace, args, [n, w, pw])
         }
-        Request::Custom { .. } | Request::Ring => {
-            let text = "expected a get, put or delete request";
-            return Err(refusal(Remedy::Yours, "usage", "bad_command", text).into());
-        }
+        Request::Custom { .. } | Request::Ring => return Err(reply::not_a_value_request().into()),
     };
     let name = name.unwrap_or_default();
     if quorums.iter().any(Option::is_some) {
@@ -146,20 +116,15 @@ fn command(
             "keyspace '{name}' is strongly consistent: a majority decides, so n, r, w, pr and pw \
              do not apply"
         );
-        return Err(refusal(Remedy::Yours, "usage", "bad_quorum", text).into());
+        return Err(reply::usage("bad_quorum", text).into());
     }
-    debug_assert!(is_strong(node_core, &name), "the keyspace must be strong");
-    Ok((name, key, args))
+
+    Ok((name, args))
 }
 
 /// Converts the Redis reply into the client's. A write is on a majority, but the reply does not
 /// list the replicas.
-fn to_reply(is_get: bool, result: Result<Bytes, Failure>) -> (Reply, Bytes) {
-    let replies = match result {
-        Ok(replies) => Replies::decode(replies).unwrap_or_default(),
-        Err(failure) => return (failed(failure), Bytes::new()),
-    };
-    let reply = replies.0.into_iter().next().unwrap_or_default();
+fn to_reply(is_get: bool, replies: Bytes) -> (Reply, Bytes) {
     let mut parser = ReplyParser::new(ReplyLimits::default());
     let written = Reply::Written {
         context: Timestamp::default(),
@@ -170,12 +135,9 @@ fn to_reply(is_get: bool, result: Result<Bytes, Failure>) -> (Reply, Bytes) {
         context: None,
         replicas: Replicas::new(),
     };
-    match parser.next(&mut BytesMut::from(reply)) {
-        Ok(Some(Answer::Error(text))) => {
-            let refused = refusal(Remedy::Yours, "usage", "refused_command", text);
-            (refused, Bytes::new())
-        }
-        Ok(Some(Answer::Bulk(value))) if is_get => (got(true), value),
+    match parser.next(&mut BytesMut::from(first_reply(replies))) {
+        Ok(Some(RespReply::Error(text))) => (reply::usage("refused_command", text), Bytes::new()),
+        Ok(Some(RespReply::Bulk(value))) if is_get => (got(true), value),
         Ok(Some(_)) if is_get => (got(false), Bytes::new()),
         _ => (written, Bytes::new()),
     }

@@ -7,19 +7,18 @@ use bytes::Bytes;
 use rkv_kv::NodeCore;
 use rkv_messages::raft_control::{CHANGE_VERB, ControlRequest, STATUS_VERB};
 use rkv_messages::request::{Remedy, Reply};
-use rkv_ring::Slot;
 
-use crate::clients::request::{Done, refusal};
 use crate::env::RealWorld;
 use crate::raft::control::RaftControl;
+use crate::reply::{self, Done};
 
 /// Returns whether a keyspace command with this verb is handled here.
-pub(crate) fn handles(verb: &[u8]) -> bool {
+pub(super) fn handles(verb: &[u8]) -> bool {
     verb == STATUS_VERB.as_bytes() || verb == CHANGE_VERB.as_bytes()
 }
 
 /// Starts a request, given its verb and arguments. `done` is called exactly once.
-pub(crate) fn begin(
+pub(super) fn begin(
     node_core: &Arc<NodeCore>,
     world: &Arc<RealWorld>,
     (keyspace, args): (String, &[Bytes]),
@@ -32,23 +31,12 @@ pub(crate) fn begin(
     };
     let Some(request) = request else {
         let text = "this node does not support this Raft request";
-        return done(
-            refusal(Remedy::Yours, "usage", "bad_command", text),
-            Bytes::new(),
-        );
+        return done(reply::usage("bad_command", text), Bytes::new());
     };
     let Some(strong) = world.strong() else {
-        let text = "this node is shutting down; use another node";
-        return done(
-            refusal(Remedy::Elsewhere, "refused", "draining", text),
-            Bytes::new(),
-        );
+        return done(reply::draining(), Bytes::new());
     };
-    let reply = Reply::Custom {
-        node: node_core.me().clone(),
-        partition: node_core.view().ring().partition_of(Slot(0)),
-        answer: Bytes::new(),
-    };
+    let reply = reply::executed_here(node_core);
     let control = RaftControl::new(node_core.clone(), strong, keyspace);
     world.spawn(async move {
         let result = match request {

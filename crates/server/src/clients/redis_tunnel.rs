@@ -11,8 +11,7 @@ use rkv_messages::tunnel::{NO_REDIS, TUNNEL_SERVICE, TunnelRequest, TunnelState}
 use rkv_ring::NodeName;
 use rkv_wire::handshake::PeerInfo;
 
-use crate::clients::request::{Done, own_reply, refusal};
-use crate::env::RealWorld;
+use crate::reply::{self, Done};
 
 /// The part of the Redis front end that serves tunnels. Its methods must not block.
 pub trait TunnelHandler: Send + Sync {
@@ -58,7 +57,7 @@ pub struct TunnelError {
 
 /// Returns the command of a request for a tunnel that is already open, or `None` for any other
 /// request.
-pub(crate) fn continuation(request: &Request) -> Option<&Bytes> {
+pub(super) fn continuation(request: &Request) -> Option<&Bytes> {
     let Request::Custom {
         service, command, ..
     } = request
@@ -74,9 +73,9 @@ pub(crate) fn continuation(request: &Request) -> Option<&Bytes> {
 }
 
 /// Starts a request, given its encoded command and its input. `done` is called exactly once.
-pub(crate) fn begin(
+pub(super) fn begin(
     node_core: &NodeCore,
-    world: &RealWorld,
+    handler: Option<Arc<dyn TunnelHandler>>,
     from: &PeerInfo,
     (command, input): (&[u8], Bytes),
     within_ms: u32,
@@ -84,17 +83,16 @@ pub(crate) fn begin(
 ) {
     let Ok(request) = rmp_serde::from_slice(command) else {
         let text = "this node does not support this Redis request";
-        let invalid = refusal(Remedy::Yours, "usage", "bad_command", text);
-        return done(invalid, Bytes::new());
+        return done(reply::usage("bad_command", text), Bytes::new());
     };
-    let Some(handler) = world.tunnel_handler() else {
+    let Some(handler) = handler else {
         // The front end starts just after the peer listener, and another node may have one.
         let text = "this node runs without the Redis front end, so it cannot execute Redis \
                     commands or subscriptions";
-        let absent = refusal(Remedy::Again, "refused", NO_REDIS, text);
+        let absent = reply::error(Remedy::Again, "refused", NO_REDIS, text);
         return done(absent, Bytes::new());
     };
-    let mut reply = own_reply(node_core);
+    let mut reply = reply::executed_here(node_core);
     let done: TunnelDone = Box::new(move |result| match result {
         Ok((state, output)) => {
             if let Reply::Custom { answer, .. } = &mut reply {
@@ -103,7 +101,7 @@ pub(crate) fn begin(
             done(reply, output);
         }
         Err(error) => {
-            let rejection = refusal(error.remedy, "refused", error.reason, error.text);
+            let rejection = reply::error(error.remedy, "refused", error.reason, error.text);
             done(rejection, Bytes::new());
         }
     });

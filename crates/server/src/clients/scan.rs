@@ -10,55 +10,45 @@ use rkv_messages::request::Remedy;
 use rkv_resp::{Protocol, Reply, glob};
 
 use crate::clients::plain_values::is_strong;
-use crate::clients::request::{Done, own_reply, refusal, refused};
 use crate::clients::strong_command;
-use crate::raft::Strong;
+use crate::raft::admission::Admission;
+use crate::reply::{self, Done};
 
 /// Starts reading a page, given the encoded request. `done` is called exactly once.
-pub(crate) fn begin(
-    node_core: &Arc<NodeCore>,
-    strong: Option<Arc<Strong>>,
-    command: &[u8],
-    within_ms: u32,
-    done: Done,
-) {
+pub(super) fn begin(admission: &Admission<'_>, command: &[u8], done: Done) {
     let Ok(scan) = rmp_serde::from_slice::<ScanRequest>(command) else {
         let text = "failed to decode the scan request";
-        let invalid = refusal(Remedy::Yours, "usage", "bad_command", text);
-        return done(invalid, Bytes::new());
+        return done(reply::usage("bad_command", text), Bytes::new());
     };
+    let node_core = admission.node_core;
     match scan
         .keyspace
         .clone()
         .filter(|name| is_strong(node_core, name))
     {
-        Some(name) => {
-            let call = (name.into(), Bytes::new(), redis_command(scan));
-            strong_command::begin(node_core, strong, call, None, within_ms, done);
-        }
+        Some(name) => strong_command::begin(admission, &name, b"", Ok(redis_command(scan)), done),
         None => scan_quorum_keyspace(node_core, scan, done),
     }
 }
 
-/// Returns the equivalent SCAN command, encoded for a strong keyspace.
-fn redis_command(scan: ScanRequest) -> Bytes {
-    let args: [Bytes; 6] = [
+/// Returns the equivalent SCAN command.
+fn redis_command(scan: ScanRequest) -> Vec<Bytes> {
+    vec![
         "scan".into(),
         scan.cursor.to_string().into(),
         "match".into(),
         scan.pattern,
         "count".into(),
         scan.count.to_string().into(),
-    ];
-    rmp_serde::to_vec(&args[..]).unwrap_or_default().into()
+    ]
 }
 
 fn scan_quorum_keyspace(node_core: &Arc<NodeCore>, scan: ScanRequest, done: Done) {
     let keyspace = match node_core.keyspace(scan.keyspace.as_deref()) {
         Ok(keyspace) => keyspace,
-        Err(error) => return done(refused(&error), Bytes::new()),
+        Err(error) => return done(reply::from_kv_error(&error), Bytes::new()),
     };
-    let (reply, pattern) = (own_reply(node_core), scan.pattern);
+    let (reply, pattern) = (reply::executed_here(node_core), scan.pattern);
     let on_page = Box::new(move |page: Result<Page, KvError>| match page {
         Ok(Page { mut keys, next }) => {
             keys.retain(|key| glob::matches(&pattern, key));
@@ -69,10 +59,10 @@ fn scan_quorum_keyspace(node_core: &Arc<NodeCore>, scan: ScanRequest, done: Done
         }
         // Too few replicas replied, which another node or a later attempt may not see.
         Err(error @ KvError::NotListed { .. }) => {
-            let again = refusal(Remedy::Again, "refused", error.reason(), error.to_string());
+            let again = reply::error(Remedy::Again, "refused", error.reason(), error.to_string());
             done(again, Bytes::new());
         }
-        Err(error) => done(refused(&error), Bytes::new()),
+        Err(error) => done(reply::from_kv_error(&error), Bytes::new()),
     });
     node_core.scan(&keyspace, scan.cursor, scan.count, on_page);
 }

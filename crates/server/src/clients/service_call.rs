@@ -1,21 +1,22 @@
-//! Executes a client's [`ServiceRequest`]: a service call with quorums, or a page of a coverage
-//! call.
+//! Executes a client's calls of services: plain ones, those with quorums, and the pages of a
+//! coverage call.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_kv::coverage::{PageQuery, PageResult};
-use rkv_kv::{EachResult, NodeCore, ServiceError};
+use rkv_kv::{EachResult, NodeCore, ServiceError, coordinate};
+use rkv_messages::message::Answer;
 use rkv_messages::request::{Remedy, Reply};
-use rkv_messages::service::{CallScope, ServiceOp, ServiceRequest, pack, unpack};
+use rkv_messages::service::{CallScope, ServiceOp, ServiceRequest, VnodeRequest, pack, unpack};
 use rkv_ring::Partition;
 
 use crate::clients::machine_call::is_raft_machine;
-use crate::clients::request::{Done, custom, refusal};
 use crate::clients::service_checks::{check, check_coverage};
+use crate::reply::{self, Done, Rejection};
 
-/// Starts a request. `done` is called exactly once.
-pub(crate) fn begin(
+/// Starts a [`ServiceRequest`]. `done` is called exactly once.
+pub(super) fn begin(
     node_core: &Arc<NodeCore>,
     (key, request, command): (Bytes, Bytes, Bytes),
     within_ms: u32,
@@ -23,27 +24,23 @@ pub(crate) fn begin(
 ) {
     let (service, op, quorum) = match parse(node_core, &request) {
         Ok(parsed) => parsed,
-        Err(refusal) => return done(*refusal, Bytes::new()),
+        Err(rejection) => return done(*rejection, Bytes::new()),
     };
     let checked = match &op {
         ServiceOp::Call { .. } => {
             let ((n, w), each) = (quorum, None);
-            let call = (command, CallScope { n, w, each });
-            return custom(node_core, &service, &key, call, within_ms, done);
+            let scoped = (command, CallScope { n, w, each });
+            return call(node_core, &service, &key, scoped, within_ms, done);
         }
         ServiceOp::CallEach { .. } => check(node_core, &service, &key, &command),
         ServiceOp::Cover { range, .. } => check_coverage(node_core, &service, range, &command),
     };
     let id = match checked {
         Ok(id) => id,
-        Err(refusal) => return done(*refusal, Bytes::new()),
+        Err(rejection) => return done(*rejection, Bytes::new()),
     };
     let (me, timeout_ms) = (node_core.me().clone(), u64::from(within_ms));
-    let reply = move |node: Option<_>, partition| Reply::Custom {
-        node: node.unwrap_or(me),
-        partition,
-        answer: Bytes::new(),
-    };
+    let reply = move |node: Option<_>, partition| reply::executed_by(node.unwrap_or(me), partition);
     if let ServiceOp::Cover { range, .. } = op {
         let query = PageQuery {
             service: id,
@@ -68,11 +65,81 @@ pub(crate) fn begin(
     node_core.ask_each(service, call, quorum, timeout_ms, on_replies);
 }
 
+/// Starts a call that one owner of `key` executes. `done` is called exactly once.
+pub(super) fn call(
+    node_core: &Arc<NodeCore>,
+    service: &str,
+    key: &[u8],
+    (command, scope): (Bytes, CallScope),
+    within_ms: u32,
+    done: Done,
+) {
+    let id = match check(node_core, service, key, &command) {
+        Ok(id) => id,
+        Err(rejection) => return done(*rejection, Bytes::new()),
+    };
+    let (_, preflist) = node_core.preflist(key);
+    let view = node_core.view();
+    let n = scope.n.map_or(usize::MAX, usize::from);
+    let mut places = preflist.places.iter().take(n);
+    let is_anyone_up = places.any(|place| place.up && view.offers_named(&place.node, id, service));
+    let has_options = scope != CallScope::default();
+    let callback = Box::new(move |result: Option<(Partition, coordinate::Reply)>| {
+        let reply = match result {
+            Some((_, reply)) if VnodeRequest::is_unsupported(&reply.answer) && has_options => {
+                failure(&ServiceError::Unsupported(reply.node))
+            }
+            Some((partition, reply)) => to_reply(partition, reply),
+            None if is_anyone_up => {
+                let text = "timed out waiting for the reply; the command may have been executed";
+                reply::error(Remedy::Unknown, "timeout", "timeout", text)
+            }
+            None => {
+                let text = "no owner of the key's partition is reachable; nothing was sent";
+                reply::error(Remedy::Again, "no_replicas", "too_few_nodes", text)
+            }
+        };
+        done(reply, Bytes::new());
+    });
+    let service = (id, Some(service.to_owned()));
+    let call = (command, scope);
+    node_core.ask_scoped(service, key, call, u64::from(within_ms), callback);
+}
+
+fn to_reply(partition: Partition, reply: coordinate::Reply) -> Reply {
+    let node = reply.node;
+    match reply.answer {
+        Answer::Custom(answer) => Reply::Custom {
+            node,
+            partition,
+            answer,
+        },
+        Answer::Failed {
+            text,
+            maybe_applied: true,
+        } => reply::error(Remedy::Unknown, "internal", "failed", text),
+        Answer::Failed { text, .. } => reply::usage("refused_command", text),
+        Answer::Busy => {
+            let text = "the owners of this key are down, catching up or overloaded";
+            reply::error(Remedy::Again, "busy", "busy", text)
+        }
+        Answer::NotOwner(_) | Answer::Behind(_) => {
+            let text = format!("the ring is changing, and {node} uses a different version");
+            reply::error(Remedy::Again, "refused", "ring_changing", text)
+        }
+        _ => {
+            let text =
+                format!("{node} sent an unexpected reply; the command may have been executed");
+            reply::error(Remedy::Unknown, "internal", "bad_answer", text)
+        }
+    }
+}
+
 /// A validated `n` and its `w` or `r`.
 type Quorum = (Option<u8>, Option<u8>);
 
-fn parse(node_core: &NodeCore, request: &[u8]) -> Result<(String, ServiceOp, Quorum), Box<Reply>> {
-    let usage = |reason, text: String| Box::new(refusal(Remedy::Yours, "usage", reason, text));
+fn parse(node_core: &NodeCore, request: &[u8]) -> Result<(String, ServiceOp, Quorum), Rejection> {
+    let usage = |reason, text: String| Box::new(reply::usage(reason, text));
     let Some(ServiceRequest { service, op }) = unpack(request) else {
         let text = "failed to decode the service request; upgrade this node";
         return Err(usage("unsupported", text.to_owned()));
@@ -100,7 +167,7 @@ fn parse(node_core: &NodeCore, request: &[u8]) -> Result<(String, ServiceOp, Quo
 }
 
 /// Converts a service error into a reply.
-pub(crate) fn failure(error: &ServiceError) -> Reply {
+fn failure(error: &ServiceError) -> Reply {
     let (remedy, kind, reason) = match error {
         ServiceError::Rejected(_) => (Remedy::Yours, "usage", "refused_command"),
         ServiceError::Unsupported(_) => (Remedy::Yours, "usage", "unsupported"),
@@ -111,5 +178,5 @@ pub(crate) fn failure(error: &ServiceError) -> Reply {
             false => (Remedy::Again, "quorum_not_met", "too_few_replies"),
         },
     };
-    refusal(remedy, kind, reason, error.to_string())
+    reply::error(remedy, kind, reason, error.to_string())
 }

@@ -4,27 +4,27 @@ use rkv_kv::{KvError, NodeCore};
 use rkv_messages::coverage::PageRange;
 use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
 use rkv_messages::message::ServiceId;
-use rkv_messages::request::{Remedy, Reply};
+use rkv_messages::request::Remedy;
 use rkv_ring::Slot;
 
-use crate::clients::request::{refusal, refused};
+use crate::reply::{self, Rejection};
 use crate::services::registry::conflict;
 use crate::services::{builtin_services, registered_name};
 
 /// Returns the number of the service `name`, or the reply that rejects the call.
-pub(crate) fn check(
+pub(super) fn check(
     node_core: &NodeCore,
     name: &str,
     key: &[u8],
     command: &[u8],
-) -> Result<ServiceId, Box<Reply>> {
+) -> Result<ServiceId, Rejection> {
     let id = number_of(node_core, name)?;
     let (length, most) = (key.len(), node_core.bounds().key_bytes);
     if key.is_empty() || length > most {
         let error = KvError::Key { length, most };
         return Err(match length {
             0 => usage(error.reason(), format!("a call of '{name}' needs a key")),
-            _ => Box::new(refused(&error)),
+            _ => Box::new(reply::from_kv_error(&error)),
         });
     }
     check_size("the command", command.len(), MAX_INLINE_BYTES)
@@ -33,12 +33,12 @@ pub(crate) fn check(
 }
 
 /// Like [`check`], for a page of a coverage call.
-pub(crate) fn check_coverage(
+pub(super) fn check_coverage(
     node_core: &NodeCore,
     name: &str,
     range: &PageRange,
     query: &[u8],
-) -> Result<ServiceId, Box<Reply>> {
+) -> Result<ServiceId, Rejection> {
     let id = number_of(node_core, name)?;
     let slot = Slot::try_from(range.from.slot);
     let slot = slot.map_err(|error| usage("bad_cursor", error.to_string()))?;
@@ -52,11 +52,11 @@ pub(crate) fn check_coverage(
     check_owners_agree(node_core, (id, name), slot)
 }
 
-fn usage(reason: &str, text: String) -> Box<Reply> {
-    refusal(Remedy::Yours, "usage", reason, text).into()
+fn usage(reason: &str, text: String) -> Rejection {
+    reply::usage(reason, text).into()
 }
 
-fn number_of(node_core: &NodeCore, name: &str) -> Result<ServiceId, Box<Reply>> {
+fn number_of(node_core: &NodeCore, name: &str) -> Result<ServiceId, Rejection> {
     let id = node_core.host().service_named(name);
     id.ok_or_else(|| usage("no_such_service", unknown_name(node_core, name)))
 }
@@ -66,11 +66,11 @@ fn check_owners_agree(
     node_core: &NodeCore,
     (id, name): (ServiceId, &str),
     slot: Slot,
-) -> Result<ServiceId, Box<Reply>> {
+) -> Result<ServiceId, Rejection> {
     let view = node_core.view();
     let owners = view.ring().row(view.ring().partition_of(slot)).iter();
     match conflict(&view, name, id, owners.chain([&view.ring().claimant])) {
-        Some(text) => Err(refusal(Remedy::Again, "refused", "service_conflict", text).into()),
+        Some(text) => Err(reply::error(Remedy::Again, "refused", "service_conflict", text).into()),
         None => Ok(id),
     }
 }

@@ -6,16 +6,16 @@ use bytes::Bytes;
 use rkv_kv::NodeCore;
 use rkv_messages::machine::{MachineRequest, opaque};
 use rkv_messages::machine_keys::KeysRequest;
-use rkv_messages::request::{Remedy, Reply, Request, STRONG_SERVICE};
+use rkv_messages::request::{Remedy, Reply, Request, STRONG_SERVICE, keyspace_command_args};
 use rkv_messages::session::{NO_SESSION, SessionOffer};
 use rkv_ring::keyspace::STANDALONE_DATABASES;
 
-use crate::clients::request::refusal;
-use crate::clients::{keyspace_command, machine_call, plain_values};
+use crate::clients::{machine_call, plain_values};
+use crate::reply;
 use crate::services::custom_names;
 
 /// Returns the offer for a routing table; `None` while a member may not support sessions.
-pub(crate) fn offer(node_core: &NodeCore) -> Option<SessionOffer> {
+pub(super) fn offer(node_core: &NodeCore) -> Option<SessionOffer> {
     let view = node_core.view();
     if !view.ring().format_2 {
         return None;
@@ -39,10 +39,10 @@ pub(crate) fn offer(node_core: &NodeCore) -> Option<SessionOffer> {
 ///
 /// A request may be admitted only if its handler submits it to the groups once, with
 /// [`rkv_groups::EncodedRequest::in_session`].
-pub(crate) fn rejection(node_core: &NodeCore, request: &Request, body: &Bytes) -> Option<Reply> {
+pub(super) fn rejection(node_core: &NodeCore, request: &Request, body: &Bytes) -> Option<Reply> {
     let is_deduplicated = match request {
         Request::Custom { service, .. } if service == STRONG_SERVICE => {
-            keyspace_command::read(body).is_none()
+            keyspace_command_args(body).is_none()
         }
         Request::Custom {
             service, command, ..
@@ -59,6 +59,6 @@ pub(crate) fn rejection(node_core: &NodeCore, request: &Request, body: &Bytes) -
     };
     (!is_deduplicated || !node_core.view().ring().format_2).then(|| {
         let text = "this request cannot be executed in a session";
-        refusal(Remedy::Yours, "refused", NO_SESSION, text)
+        reply::error(Remedy::Yours, "refused", NO_SESSION, text)
     })
 }

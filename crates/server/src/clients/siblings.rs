@@ -5,63 +5,57 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_kv::collections::{CausalContext, Replaces, Sibling, Siblings, ending_of};
 use rkv_kv::{KvError, NodeCore, StringMode};
-use rkv_messages::request::{Remedy, Reply};
+use rkv_messages::request::Remedy;
 use rkv_messages::siblings::{SiblingsOp, SiblingsReply, SiblingsRequest};
 use rkv_quorum::outcome::PutOutcome;
 use rkv_quorum::policy::{GetOptions, PutOptions};
 
-use crate::clients::request::{Done, refusal, refused};
+use crate::reply::{self, Done};
 
 /// Starts a request. `done` is called exactly once.
-pub(crate) fn begin(
+pub(super) fn begin(
     node_core: &Arc<NodeCore>,
     (key, command, value): (Bytes, Bytes, Bytes),
     within_ms: u32,
     done: Done,
 ) {
-    let usage = |reason: &str, text: String| refusal(Remedy::Yours, "usage", reason, text);
     let Ok(asked) = rmp_serde::from_slice::<SiblingsRequest>(&command) else {
-        let text = "failed to decode the siblings request".to_owned();
-        return done(usage("bad_command", text), Bytes::new());
+        let text = "failed to decode the siblings request";
+        return done(reply::usage("bad_command", text), Bytes::new());
     };
     let keyspace = match node_core.keyspace(asked.keyspace.as_deref()) {
         Ok(keyspace) => keyspace,
-        Err(error) => return done(refused(&error), Bytes::new()),
+        Err(error) => return done(reply::from_kv_error(&error), Bytes::new()),
     };
     if keyspace.strings != StringMode::Siblings {
         let text = format!(
             "keyspace '{}' keeps one value per key; concurrent values require `rule=siblings`",
             keyspace.name
         );
-        return done(usage("no_siblings", text), Bytes::new());
+        return done(reply::usage("no_siblings", text), Bytes::new());
     }
     let Ok(seen) = asked.context.parse::<CausalContext>() else {
         let text = format!(
             "invalid context {:?}; pass the context that a get returned",
             asked.context
         );
-        return done(usage("bad_context", text), Bytes::new());
+        return done(reply::usage("bad_context", text), Bytes::new());
     };
     let timeout_ms = Some(u64::from(within_ms));
-    let (node, ring) = (node_core.me().clone(), node_core.view());
-    let partition = ring.ring().partition_of(rkv_ring::Slot::of(&key));
+    let partition = node_core
+        .view()
+        .ring()
+        .partition_of(rkv_ring::Slot::of(&key));
+    let reply = reply::executed_by(node_core.me().clone(), partition);
     let answer = move |result: Result<SiblingsReply, KvError>| match result
         .map(|it| rmp_serde::to_vec_named(&it))
     {
-        Ok(Ok(body)) => {
-            let answer = Bytes::new();
-            let reply = Reply::Custom {
-                node,
-                partition,
-                answer,
-            };
-            done(reply, body.into());
-        }
+        Ok(Ok(body)) => done(reply, body.into()),
         Ok(Err(error)) => {
-            let failed = refusal(Remedy::Unknown, "internal", "bad_answer", error.to_string());
+            let failed = reply::error(Remedy::Unknown, "internal", "bad_answer", error.to_string());
             done(failed, Bytes::new());
         }
-        Err(error) => done(refused(&error), Bytes::new()),
+        Err(error) => done(reply::from_kv_error(&error), Bytes::new()),
     };
     if asked.deed == SiblingsOp::Get {
         let options = GetOptions {

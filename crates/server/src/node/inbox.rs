@@ -190,7 +190,7 @@ impl Handler for Inbox {
     }
 
     fn client_disconnected(&self, name: &NodeName) {
-        if let Some(tunnels) = self.world.tunnel_handler() {
+        if let Some(tunnels) = self.clients.tunnel_handler() {
             tunnels.disconnected(name);
         }
     }

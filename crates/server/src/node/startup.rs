@@ -22,6 +22,7 @@ use rkv_wire::tcp::{TcpConfig, TcpTransport, Timings};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use crate::clock::TICK;
 use crate::data_dir::files::FileError;
 use crate::data_dir::identity::{self, Identity};
 use crate::data_dir::permissions::restrict_data_dir;
@@ -32,7 +33,7 @@ use crate::gossip::Gossip;
 use crate::membership::gossip_events::{GossipOrigin, chat};
 use crate::membership::rejoin::{await_earlier_process, merge_grace_ms, prepare_rejoin};
 use crate::node::StopReason;
-use crate::node::ticker::{DriverWatchdog, TICK, spawn_ring_driver};
+use crate::node::ticker::{DriverWatchdog, spawn_ring_driver};
 use crate::raft::Strong;
 use crate::services::registry::ServiceRegistry;
 use crate::services::{check, check_machines, check_names, services};

@@ -10,12 +10,11 @@ use rkv_kv::NodeCore;
 use rkv_ring::cluster::Event;
 use rkv_ring::driver::{RingDriver, RingIo as _};
 
+use crate::clock::TICK;
 use crate::gossip::Gossip;
 use crate::maintenance::layout_upgrade::LayoutUpgrade;
 use crate::raft::Strong;
 
-/// Interval between ticks.
-pub(crate) const TICK: Duration = Duration::from_millis(25);
 /// Delay before transfers that yielded to requests are resumed.
 const RESUME_INTERVAL: Duration = Duration::from_millis(2);
 

@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use rkv_kv::NodeCore;
 use rkv_messages::message::Message;
@@ -15,7 +14,7 @@ use rkv_ring::{
 use rkv_vnode::World;
 
 use crate::access::user_gate::UserGate;
-use crate::access::users::Users;
+use crate::clients::Clients;
 use crate::clients::redis_tunnel::TunnelHandler;
 use crate::env::RealWorld;
 
@@ -27,23 +26,20 @@ pub struct RedisPeers {
     world: Arc<RealWorld>,
     node_core: Weak<NodeCore>,
     heard: OnceLock<Heard>,
-    users: Arc<ArcSwap<Users>>,
-    user_gate: Arc<UserGate>,
+    clients: Arc<Clients>,
 }
 
 impl RedisPeers {
     pub(crate) fn new(
         world: Arc<RealWorld>,
         node_core: Weak<NodeCore>,
-        users: Arc<ArcSwap<Users>>,
-        user_gate: Arc<UserGate>,
+        clients: Arc<Clients>,
     ) -> RedisPeers {
         RedisPeers {
             world,
             node_core,
             heard: OnceLock::new(),
-            users,
-            user_gate,
+            clients,
         }
     }
 
@@ -55,25 +51,18 @@ impl RedisPeers {
     /// Registers the handler for the Redis requests of Rust clients. Only the first call has an
     /// effect.
     pub fn serve_tunnels(&self, handler: Weak<dyn TunnelHandler>) {
-        let _ = self.world.tunnels.set(handler);
+        let _ = self.clients.tunnels.set(handler);
     }
 
     /// Replaces the account against which the requests of Rust clients that have logged in as
     /// `name` are checked. `None` denies them all. Logins always use the configured passwords.
     pub fn set_account(&self, name: &str, account: Option<Account>) {
-        self.users.rcu(|users| {
-            let mut users = Users::clone(users);
-            match account.clone() {
-                Some(account) => users.accounts.insert(name.to_owned(), account),
-                None => users.accounts.remove(name),
-            };
-            users
-        });
+        self.clients.set_account(name, account);
     }
 
     /// Returns the gate that the front end opens once it has loaded the stored users.
     pub fn user_gate(&self) -> &UserGate {
-        &self.user_gate
+        &self.clients.user_gate
     }
 
     /// Returns whether a member is known to lack support for [`WITH_SERVER_STATE`].

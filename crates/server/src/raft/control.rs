@@ -16,14 +16,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rkv_groups::Request;
 use rkv_kv::NodeCore;
 use rkv_messages::message::Report;
 use rkv_messages::raft_control::{ControlError, ControlResult, RaftChange};
 use rkv_messages::raft_status::{GroupStatus, RaftStatus};
-use rkv_messages::request::{Remedy, Reply, RequestError};
+use rkv_messages::request::{Remedy, Reply};
 use rkv_raft::GroupId;
-use rkv_resp::Protocol;
 use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::keyspace::{Keyspace, ListedShard, RaftOptions, is_created_on_first_use};
 use rkv_ring::{AdminError, Epoch, KeyspaceChange, Keyspaces, NodeName, Slot};
@@ -31,8 +29,10 @@ use rkv_vnode::View;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::clients::strong_command::failed;
+use crate::raft::admission::single_command;
+use crate::raft::gateway::{Deadline, RaftCall};
 use crate::raft::{Strong, may_run};
+use crate::reply;
 use crate::services::custom_names;
 
 /// Timeout for the members' reports.
@@ -115,8 +115,8 @@ impl RaftControl {
     async fn status_since(&self, min_ring: RingVersion) -> ControlResult {
         self.listed(&self.node_core.view())?;
         // A stopped node completes no callback, and this request must not keep its store open.
-        let text = "this node is shutting down; use another node";
-        let draining = || error(Remedy::Elsewhere, "refused", "draining", text);
+
+        let draining = || error(Remedy::Elsewhere, "refused", "draining", reply::DRAINING);
         if self.strong.has_ended() {
             return Err(draining());
         }
@@ -150,17 +150,13 @@ impl RaftControl {
             let text = format!("this node does not run the machine {name}; use one that does");
             return Err(error(Remedy::Elsewhere, "refused", "no_such_machine", text));
         }
-        let ping = Request {
-            protocol: Protocol::Resp2,
-            commands: vec![vec!["ping".into()]],
-            waits_ms: None,
-        };
         let remaining = deadline.saturating_duration_since(Instant::now());
-        let until_ms = self.node_core.now_ms() + remaining.as_millis() as u64;
+        let ping = single_command(vec!["ping".into()]);
+        let ping = RaftCall::new(name, ping, Deadline::AfterMs(remaining.as_millis() as u64));
         let result = callback(|done| {
-            self.strong.ask(name, ping, until_ms, done);
+            self.strong.gateway().submit(ping, done);
         });
-        match result.await?.map_err(failed) {
+        match result.await?.map_err(reply::from_raft_failure) {
             Err(Reply::Refused(error)) => Err(ControlError { error, node: None }),
             _ => Ok(()),
         }
@@ -260,13 +256,7 @@ fn stopping() -> ControlError {
 }
 
 fn error(remedy: Remedy, kind: &str, reason: &str, text: impl Into<String>) -> ControlError {
-    let error = Box::new(RequestError {
-        remedy,
-        kind: kind.to_owned(),
-        reason: reason.to_owned(),
-        text: text.into(),
-        replicas: Default::default(),
-    });
+    let error = reply::request_error(remedy, kind, reason, text);
     ControlError { error, node: None }
 }
 

@@ -4,16 +4,18 @@
 //! The joining node therefore gives these up, and only function libraries count as data.
 
 use bytes::Bytes;
-use rkv_groups::{Driver, EncodedRequest, Replies};
+use rkv_groups::{EncodedRequest, Replies};
 use rkv_resp::Protocol;
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
+
+use crate::raft::gateway::{Deadline, RaftCall, RaftGateway};
 
 /// The key of the hash that has one field for each function library, and one for its version.
 pub const LIBRARIES_KEY: Bytes = Bytes::from_static(b"libraries");
 
 /// Calls `done` with `keyspaces`, less the functions keyspace if that is known to have no library.
 pub(crate) fn without_replaceable_state(
-    driver: &Driver,
+    gateway: &RaftGateway,
     mut keyspaces: Vec<String>,
     until_ms: u64,
     done: impl FnOnce(Vec<String>) + Send + 'static,
@@ -30,5 +32,6 @@ pub(crate) fn without_replaceable_state(
         }
         done(keyspaces);
     };
-    driver.ask(FUNCTIONS_KEYSPACE, request, until_ms, Box::new(counted));
+    let call = RaftCall::new(FUNCTIONS_KEYSPACE, request, Deadline::AtMs(until_ms));
+    gateway.enqueue(call, Box::new(counted));
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rkv_kv::NodeCore;
-use rkv_ring::{NodeName, Slot};
+use rkv_ring::NodeName;
 
 use crate::raft::{Strong, seen_by_groups};
 
@@ -27,7 +27,8 @@ impl Strong {
         let roles = listed.filter_map(|listed| {
             let leader = match leads.get(&listed.group)? {
                 true => Some(node_core.me().clone()),
-                false => Some(self.leader(node_core, &listed.keyspace, Slot(listed.slots.0)))
+                false => self
+                    .presumed_leader(&listed.keyspace, listed.slots.0)
                     .filter(|leader| leader != node_core.me()),
             };
             Some(LocalRole {

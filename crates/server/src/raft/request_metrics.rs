@@ -47,19 +47,35 @@ pub fn result_of_error(text: &[u8]) -> RequestResult {
     }
 }
 
-/// Starts timing a command from a Rust or HTTP client. Call the returned function with its result.
-pub(crate) fn start(
-    node_core: &Arc<NodeCore>,
-    args: &[Bytes],
-) -> impl FnOnce(&Result<Bytes, Failure>) + use<> {
-    let op = match table::resolve(args) {
-        Ok(spec) => op_of(spec.name),
-        // Internal commands have no row.
-        Err(_) if rkv_types::command::find(args).is_ok_and(|spec| spec.writes) => Op::Put,
-        Err(_) => Op::Get,
-    };
-    let (node_core, started_us) = (node_core.clone(), node_core.now_us());
-    move |result| {
+/// Times one command of a Rust or HTTP client.
+pub(super) struct RequestTimer {
+    node_core: Arc<NodeCore>,
+    op: Op,
+    started_us: u64,
+}
+
+impl RequestTimer {
+    pub(super) fn start(node_core: &Arc<NodeCore>, args: &[Bytes]) -> RequestTimer {
+        let op = match table::resolve(args) {
+            Ok(spec) => op_of(spec.name),
+            // Internal commands have no row.
+            Err(_) if rkv_types::command::find(args).is_ok_and(|spec| spec.writes) => Op::Put,
+            Err(_) => Op::Get,
+        };
+        RequestTimer {
+            node_core: node_core.clone(),
+            op,
+            started_us: node_core.now_us(),
+        }
+    }
+
+    /// Counts the command with its result and its latency.
+    pub(super) fn record(self, result: &Result<Bytes, Failure>) {
+        let RequestTimer {
+            node_core,
+            op,
+            started_us,
+        } = self;
         let result = match result {
             Ok(replies) => result_of_reply(op, Replies::each(replies).next().unwrap_or_default()),
             Err(Failure::NoLeader) => RequestResult::NoQuorum,
