@@ -7,7 +7,7 @@
 //!
 //! In reading order:
 //!
-//! - [`message`]: all messages between nodes
+//! - [`message`]: all messages between nodes; `lane` has their traffic classes
 //! - [`request`]: client requests and replies; [`machine`] and [`siblings`] define those for state
 //!   machines and for sibling values, and [`machine_keys`] those for ranges of a machine's keys
 //! - [`batch`] and [`tunnel`]: a client's batches and scans, and its Redis connections
@@ -32,6 +32,7 @@ pub mod coverage;
 pub mod groups;
 pub mod handler;
 pub mod items;
+mod lane;
 pub mod machine;
 pub mod machine_keys;
 pub mod message;

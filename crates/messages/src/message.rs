@@ -25,6 +25,7 @@ use crate::request::{Reply, Request};
 
 #[doc(hidden)]
 pub use crate::compat::message_names::*;
+pub use crate::lane::Lane;
 
 /// A message together with the sender's clock, which advances the receiver's.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -33,15 +34,6 @@ pub struct Envelope {
     pub clock: u64,
     /// The message.
     pub message: Message,
-}
-
-/// The traffic class of a message. Each class has its own connection to a peer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Lane {
-    /// Requests, replies and anything else that a request waits for.
-    Requests,
-    /// Large transfers, which must not delay requests.
-    Bulk,
 }
 
 /// Identifies a request within one boot of its sender. The reply echoes it.

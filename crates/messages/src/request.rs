@@ -206,7 +206,7 @@ pub struct RoutingTable {
     pub rows: Vec<Vec<u16>>,
     /// Set if all members support client sessions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sessions: Option<crate::session::SessionOffer>,
+    pub sessions: Option<SessionOffer>,
 }
 
 /// A member in a [`RoutingTable`].
@@ -218,4 +218,14 @@ pub struct TableNode {
     pub address: String,
     /// Whether it accepts requests and appears to be up.
     pub up: bool,
+}
+
+/// The part of a routing table that lets a client use sessions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionOffer {
+    /// The node's Unix time in milliseconds, from which the client derives
+    /// [`WriteId::issued_ms`](rkv_raft::WriteId::issued_ms).
+    pub unix_ms: u64,
+    /// The strong keyspaces and the Raft-backed state machines.
+    pub keyspaces: Vec<String>,
 }

@@ -6,9 +6,9 @@
 use bytes::Bytes;
 #[doc(no_inline)]
 pub use rkv_raft::WriteId;
-use serde::{Deserialize, Serialize};
 
 use crate::request::Request;
+pub use crate::request::SessionOffer;
 
 /// The service name of a wrapped write. A node without sessions replies that it does not exist.
 pub const SESSION_SERVICE: &str = "rkv session";
@@ -16,15 +16,6 @@ pub const SESSION_SERVICE: &str = "rkv session";
 /// The reason of the error for a write that cannot be executed in its session. That attempt was
 /// not applied, but an earlier one may have been.
 pub const NO_SESSION: &str = "no_session";
-
-/// The part of a routing table that lets a client use sessions.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SessionOffer {
-    /// The node's Unix time in milliseconds, from which the client derives [`WriteId::issued_ms`].
-    pub unix_ms: u64,
-    /// The strong keyspaces and the Raft-backed state machines.
-    pub keyspaces: Vec<String>,
-}
 
 /// Returns `request` as a write in a session; `None` if it cannot be encoded.
 pub fn wrap(id: &WriteId, request: &Request) -> Option<Request> {

@@ -9,12 +9,14 @@
 //!
 //! - [`handshake`]: mutual authentication; [`login`]: its variant for ACL users
 //! - [`encryption`]: encryption of the connection after the handshake
-//! - [`transport`]: the interface between a node and its transport
+//! - [`transport`]: the interface between a node and its transport; `connect_error`: why a
+//!   connection failed
 //! - [`tcp`]: the TCP transport
 //! - [`local`]: connections of clients in the node's own process
 //! - [`faults`]: fault injection on links
 
 mod compat;
+mod connect_error;
 pub mod encryption;
 pub mod faults;
 pub mod handshake;

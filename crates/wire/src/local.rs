@@ -20,8 +20,8 @@ use rkv_ring::NodeName;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
+use crate::connect_error::ConnectError;
 use crate::handshake::{Identity, PeerInfo, Role};
-use crate::tcp::ConnectError;
 use crate::transport::Handler;
 
 /// The prefix of the names of in-process clients. Those of TCP clients start with `client-`.

@@ -42,10 +42,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-pub use self::handshake::ConnectError;
 pub use self::inbound::{MAX_CLIENT_CONNECTIONS, MAX_HANDSHAKES, MAX_PEER_CONNECTIONS};
 pub use self::queue::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, MAX_QUEUE_BYTES, MAX_QUEUE_MESSAGES};
 pub use self::tls::Tls;
+pub use crate::connect_error::ConnectError;
 
 use self::inbound::Inbound;
 use self::link::Link;

@@ -3,76 +3,19 @@
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use bytes::BytesMut;
-use rkv_ring::NodeName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::connect_error::ConnectError;
 use crate::encryption::{Exchange, Keys};
-use crate::handshake::{Handshake, HandshakeError, PeerInfo, Purpose, Remote, Role, Step};
+use crate::handshake::{Handshake, PeerInfo, Purpose, Remote, Role, Step};
 use crate::tcp::TcpConfig;
 use crate::tcp::dial::connect;
 use crate::tcp::stream::Stream;
 use rkv_messages::codec::{Batch, Decoder, Frame, FrameError, Kind, Limits};
-
-/// The reason why a connection could not be established.
-#[derive(Debug, thiserror::Error)]
-pub enum ConnectError {
-    /// The address cannot be resolved or connected to, or the connection broke.
-    #[error("cannot be reached: {0}")]
-    Io(#[from] io::Error),
-    /// The connect or the handshake timed out.
-    #[error("no answer within {} ms", .0.as_millis())]
-    Timeout(Duration),
-    /// The TLS handshake failed.
-    #[error("TLS handshake failed: {0}")]
-    Tls(String),
-    /// The peer handshake failed.
-    #[error(transparent)]
-    Handshake(#[from] HandshakeError),
-    /// The other end does not speak the rkv peer protocol.
-    #[error(transparent)]
-    Frame(#[from] FrameError),
-    /// A different node listens at the address.
-    #[error("expected node {expected} at this address, but found {found}")]
-    WrongName {
-        /// The node that was dialled.
-        expected: NodeName,
-        /// The node that replied.
-        found: NodeName,
-    },
-}
-
-impl ConnectError {
-    /// Returns whether the connection was refused, which means that no process listens there.
-    pub fn is_refused(&self) -> bool {
-        matches!(self, ConnectError::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
-    }
-
-    /// Returns whether there is evidently no node at the address: the connection was refused, the
-    /// name does not resolve, or another protocol replied.
-    pub fn is_nobody(&self) -> bool {
-        match self {
-            ConnectError::Io(error) => matches!(
-                error.kind(),
-                io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound
-            ),
-            ConnectError::Frame(_) => true,
-            _ => false,
-        }
-    }
-
-    /// Returns whether the two ends have different secrets, in which case retrying is pointless.
-    pub fn is_wrong_secret(&self) -> bool {
-        matches!(
-            self,
-            ConnectError::Handshake(HandshakeError::WrongSecret { .. })
-        )
-    }
-}
 
 /// An authenticated connection.
 #[derive(Debug)]

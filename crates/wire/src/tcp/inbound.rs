@@ -19,9 +19,10 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::connect_error::ConnectError;
 use crate::handshake::{PeerInfo, Purpose, Role};
 use crate::tcp::connection::{CloseReason, Connection};
-use crate::tcp::handshake::{ConnectError, accept};
+use crate::tcp::handshake::accept;
 use crate::tcp::queue::Queue;
 use crate::tcp::{Links, TcpConfig};
 use crate::transport::Handler;

@@ -18,10 +18,11 @@ use rkv_ring::{Incarnation, NodeName, boot};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::connect_error::ConnectError;
 use crate::handshake::{PeerInfo, Purpose};
 use crate::tcp::TcpConfig;
 use crate::tcp::connection::Connection;
-use crate::tcp::handshake::{ConnectError, Established, dial};
+use crate::tcp::handshake::{Established, dial};
 use crate::tcp::queue::Queue;
 use crate::transport::Handler;
 use rkv_messages::message::Envelope;

@@ -2,11 +2,8 @@
 
 use tokio::net::TcpStream;
 
-use crate::tcp::handshake::ConnectError;
+use crate::connect_error::ConnectError;
 use crate::tcp::stream::Stream;
-
-/// Never constructed, because only [`Tls`] creates such a stream.
-pub(super) type TlsStream = TcpStream;
 
 /// The TLS settings of a transport. It has no values without the Cargo feature `tls`.
 #[derive(Debug, Clone)]

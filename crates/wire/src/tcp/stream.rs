@@ -7,7 +7,11 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use crate::tcp::tls::TlsStream;
+#[cfg(feature = "tls")]
+type TlsStream = tokio_rustls::TlsStream<TcpStream>;
+/// Without the feature, no connection uses TLS.
+#[cfg(not(feature = "tls"))]
+type TlsStream = TcpStream;
 
 /// A connected socket.
 #[derive(Debug)]

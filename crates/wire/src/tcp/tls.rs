@@ -13,10 +13,8 @@ use rkv_tls::server::Certificates;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::tcp::handshake::ConnectError;
+use crate::connect_error::ConnectError;
 use crate::tcp::stream::Stream;
-
-pub(super) type TlsStream = tokio_rustls::TlsStream<TcpStream>;
 
 /// The first byte of a TLS connection. No rkv frame starts with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
