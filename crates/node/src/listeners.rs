@@ -1,10 +1,10 @@
 //! Binds a node's sockets, and runs the optional Redis and HTTP listeners.
 
 #[cfg_attr(not(feature = "http"), path = "features/http_listener.rs")]
-pub(crate) mod http;
+mod http;
 #[cfg_attr(not(feature = "redis"), path = "features/redis_listener.rs")]
-pub(crate) mod redis;
-pub(crate) mod unix_socket;
+mod redis;
+mod unix_socket;
 
 use std::io;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use rkv_config::Config;
 use rkv_ring::Addresses;
-use rkv_server::FaultSwitches;
+use rkv_server::{FaultSwitches, Settings};
 use tokio::net::{TcpListener, UdpSocket, UnixListener};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::error::NodeError;
 use crate::listeners::unix_socket::SocketFile;
-use crate::start::Launch;
 use crate::tls::Certificates;
 
 /// Maximum number of attempts to get a port that is free for both TCP and UDP.
@@ -39,11 +39,14 @@ pub(crate) struct Listeners {
 
 /// What a client listener needs to serve a node.
 pub(crate) struct ListenerContext<'a> {
-    pub(crate) launch: &'a Launch,
+    pub(crate) config: &'a Config,
+    pub(crate) settings: &'a Settings,
     pub(crate) node: &'a rkv_server::Node,
-    pub(crate) addresses: &'a Addresses,
     pub(crate) certificates: Option<&'a Arc<Certificates>>,
-    pub(crate) switches: FaultSwitches,
+    /// Set if the HTTP listener allows fault injection.
+    pub(crate) faults: Option<FaultSwitches>,
+    /// The runtimes for pipelining Redis clients.
+    pub(crate) pipelines: &'a [Handle],
     /// Becomes true when the listener must close.
     pub(crate) stopped: watch::Receiver<bool>,
 }
@@ -88,18 +91,21 @@ impl Listeners {
     /// Starts to serve clients on the current runtime.
     pub(crate) fn serve(
         self,
-        launch: &Launch,
+        config: &Config,
+        settings: &Settings,
         node: &rkv_server::Node,
         certificates: Option<&Arc<Certificates>>,
-        switches: FaultSwitches,
+        faults: Option<FaultSwitches>,
+        pipelines: &[Handle],
     ) -> Serving {
         let (stop, stopped) = watch::channel(false);
         let context = ListenerContext {
-            launch,
+            config,
+            settings,
             node,
-            addresses: &self.addresses,
             certificates,
-            switches,
+            faults,
+            pipelines,
             stopped,
         };
         let mut tasks = JoinSet::new();

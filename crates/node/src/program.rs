@@ -3,9 +3,9 @@
 //! Everything that affects the whole process is here: arguments, logging, signals, the umask, the
 //! open file limit, the runtimes and stdout.
 
-pub(crate) mod log;
-pub(crate) mod log_queue;
-pub(crate) mod signals;
+mod log;
+mod log_queue;
+mod signals;
 
 use std::io::Write as _;
 use std::process::ExitCode;

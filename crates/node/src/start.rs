@@ -3,7 +3,7 @@
 //! Startup binds the sockets, starts the node ([`rkv_server`]), and finally serves clients.
 //! Shutdown runs in reverse order, and each part completes its in-flight work.
 
-pub(crate) mod settings_report;
+mod settings_report;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,7 +88,15 @@ impl Launch {
         }
         settings_report::publish(config, &settings, node.node_core());
         node.serve_local(&self.local);
-        let serving = listeners.serve(&self, &node, certificates.as_ref(), switches);
+        let faults = self.faults.then_some(switches);
+        let serving = listeners.serve(
+            config,
+            &settings,
+            &node,
+            certificates.as_ref(),
+            faults,
+            &self.pipelines,
+        );
         if let Some(certificates) = certificates {
             let node_core = Arc::downgrade(node.node_core());
             tokio::spawn(tls::renew(certificates, node_core));

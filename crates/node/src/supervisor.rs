@@ -155,18 +155,15 @@ async fn stop(running: Running, interruption: Interruption) -> Result<AfterShutd
                 target: LOG_TARGET,
                 "restarting with a new incarnation to rejoin the cluster with this node's data"
             );
-            let launch = running.shut_down(Duration::ZERO).await?;
-            Ok(AfterShutdown::Restart(Box::new(launch)))
+            restart(running).await
         }
         Interruption::Renumbered => {
             tracing::warn!(target: LOG_TARGET, "restarting to use the service numbers of the cluster");
-            let launch = running.shut_down(Duration::ZERO).await?;
-            Ok(AfterShutdown::Restart(Box::new(launch)))
+            restart(running).await
         }
         Interruption::StoreLoss(cause) => {
             tracing::error!(target: LOG_TARGET, "restarting to recover from a storage fault: {cause}");
-            let launch = running.shut_down(Duration::ZERO).await?;
-            Ok(AfterShutdown::Restart(Box::new(launch)))
+            restart(running).await
         }
         Interruption::Cluster(Cause::Superseded { may_return: false }) => {
             let name = running.close().await?.config.node.name;
@@ -189,4 +186,9 @@ async fn stop(running: Running, interruption: Interruption) -> Result<AfterShutd
             })
         }
     }
+}
+
+async fn restart(running: Running) -> Result<AfterShutdown, NodeError> {
+    let launch = running.shut_down(Duration::ZERO).await?;
+    Ok(AfterShutdown::Restart(Box::new(launch)))
 }

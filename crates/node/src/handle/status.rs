@@ -3,7 +3,6 @@
 use std::ops::Range;
 
 use rkv_client::machine::Role;
-use rkv_kv::NodeCore;
 use rkv_ring::{NodeName, Status as MemberState};
 
 use crate::error::NodeError;
@@ -76,19 +75,14 @@ impl NodeStatus {
         });
         let alarms = node_core.host().troubles().into_iter();
         let alarms = alarms.map(|alarm| format!("{}; {}", alarm.what, alarm.remedy));
+        let store = node_core.host().store_report();
         Ok(NodeStatus {
             is_ready: view.serves() && !node_core.awaits_join() && node_core.has_arrived(),
             epoch: view.ring().epoch.0,
             members: members.collect(),
             replicas: replicas.collect(),
             alarms: alarms.collect(),
-            backend: backend_name(&node_core),
+            backend: store.and_then(|it| it.backend).unwrap_or_default(),
         })
     }
-}
-
-/// Returns the name of a node's storage backend.
-pub(crate) fn backend_name(node_core: &NodeCore) -> String {
-    let report = node_core.host().store_report();
-    report.and_then(|it| it.backend).unwrap_or_default()
 }

@@ -8,7 +8,6 @@ use rkv_redis::{RedisHandle, RedisMetrics};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use crate::handle::status::backend_name;
 use crate::listeners::ListenerContext;
 use crate::tls;
 
@@ -19,12 +18,11 @@ pub(crate) fn serve(
     (redis, redis_handle): (RedisMetrics, RedisHandle),
     tasks: &mut JoinSet<()>,
 ) -> Arc<NodeState> {
-    let (config, node) = (&context.launch.config, context.node);
+    let (config, node) = (context.config, context.node);
     let state = Arc::new(NodeState::default());
-    let switches = context.switches.clone();
-    let faults = context.launch.faults;
+    let faults = context.faults.clone();
     let parts = NodeParts {
-        backend: backend_name(node.node_core()),
+        backend: context.settings.backend_name().to_owned(),
         redis,
         redis_handle,
         strong: Some(node.strong().clone()),
@@ -36,7 +34,7 @@ pub(crate) fn serve(
     let http = Http::new(
         node.node_core().clone(),
         config.http.token.as_ref().map(|t| t.expose().to_owned()),
-        faults.then(|| FaultsHandle::new(switches.links, switches.disk)),
+        faults.map(|switches| FaultsHandle::new(switches.links, switches.disk)),
         state.clone(),
         parts,
         Timeouts::default(),

@@ -22,7 +22,7 @@ impl Sentinel {
         listener: Option<(TcpListener, String)>,
         context: &ListenerContext<'_>,
     ) -> Sentinel {
-        let (config, me) = (&context.launch.config, context.node.node_core().me());
+        let (config, me) = (context.config, context.node.node_core().me());
         let (listener, advertised) = listener.unzip();
         let sentinel_config = SentinelConfig {
             names: config.sentinel.names.clone(),
@@ -55,8 +55,8 @@ pub(crate) fn serve(
     context: &ListenerContext<'_>,
     tasks: &mut JoinSet<()>,
 ) -> (RedisMetrics, RedisHandle) {
-    let (config, node) = (&context.launch.config, context.node);
-    let mut redis_config = redis_config(config, context.addresses);
+    let (config, node) = (context.config, context.node);
+    let mut redis_config = redis_config(config, &context.settings.addresses);
     redis_config.door = tls::gate(context.certificates, config.tls.speaks(config.tls.redis));
     redis_config.strong = Some(node.strong().clone());
     redis_config.peers = Some(node.redis_peers().clone());
@@ -70,7 +70,7 @@ pub(crate) fn serve(
     };
     let threads = Runtimes {
         calls: Handle::current(),
-        pipelines: context.launch.pipelines.clone(),
+        pipelines: context.pipelines.to_vec(),
     };
     let (unix, socket_file) = socket.unzip();
     let served = rkv_redis::serve(
