@@ -9,3 +9,14 @@ pub mod identity;
 pub mod permissions;
 pub(crate) mod ring_disk;
 pub mod ring_file;
+
+use std::sync::mpsc;
+
+use rkv_storage::Store;
+
+/// Blocks until all earlier writes to `store` are durable.
+pub(crate) fn sync_store(store: &dyn Store) -> Result<(), rkv_storage::Error> {
+    let (tx, rx) = mpsc::channel();
+    store.sync(Box::new(move |result| drop(tx.send(result))));
+    rx.recv().unwrap_or(Err(rkv_storage::Error::Closed))
+}

@@ -30,9 +30,8 @@ use crate::clock::MonotonicClock;
 use crate::env::address_book::AddressBook;
 use crate::env::liveness::Liveness;
 use crate::gossip::Gossip;
-use crate::membership::clone_detection::CloneDetector;
-use crate::node::StopReason;
 use crate::raft::Strong;
+use crate::stop_reason::StopReason;
 
 /// Timeout for reading the keys that a join would discard.
 const JOIN_CHECK_TIMEOUT_MS: u64 = 5_000;
@@ -59,8 +58,6 @@ pub(crate) struct RealWorld {
     ending: watch::Sender<Option<StopReason>>,
     /// The liveness of the other nodes.
     pub(crate) liveness: Liveness,
-    /// Other processes with this node's identity.
-    pub(crate) clones: CloneDetector,
     runtime: Handle,
 }
 
@@ -89,7 +86,6 @@ impl RealWorld {
             facts: parking_lot::Mutex::new(None),
             ending,
             liveness: Liveness::default(),
-            clones: CloneDetector::default(),
             runtime: Handle::current(),
         }
     }

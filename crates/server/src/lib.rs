@@ -25,7 +25,8 @@
 //! - [`gossip`]: spreads node state and detects failures.
 //! - [`data_dir`]: the identity and the ring on disk.
 //! - [`process`]: resource usage and limits.
-//! - `reply` and `clock`: the error replies to Rust clients, and the monotonic clock.
+//! - `reply`: the replies that several kinds of client request share.
+//! - `clock` and `stop_reason`: the monotonic clock, and why a node stops on its own.
 
 pub mod access;
 pub mod clients;
@@ -44,14 +45,14 @@ mod reply;
 pub mod salvage;
 mod services;
 pub mod settings;
+mod stop_reason;
 
 #[doc(hidden)]
 pub use compat::*;
 pub use maintenance::compaction::Compactor;
-pub use maintenance::scrubber::{ScrubSettings, Scrubber};
-pub use membership::clone_detection::CloneDetected;
+pub use maintenance::scrubber::Scrubber;
+pub use node::Node;
 pub use node::startup::InvalidProgram;
-pub use node::{Node, StopReason};
 pub use peers::redis::RedisPeers;
 pub use peers::telemetry::TelemetryPeers;
 pub use raft::join_data::LIBRARIES_KEY;
@@ -60,4 +61,5 @@ pub use raft::shard_placement::ShardPlacement;
 pub use raft::{Strong, seen_by_groups};
 pub use rkv_raft::GroupId;
 pub use services::{Services, Unnumbered, custom_names, led};
-pub use settings::{FaultSwitches, Settings};
+pub use settings::{FaultSwitches, ScrubSettings, Settings};
+pub use stop_reason::{CloneDetected, StopReason};

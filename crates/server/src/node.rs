@@ -23,7 +23,6 @@ use crate::clock::TICK;
 use crate::maintenance::compaction::Compactor;
 use crate::maintenance::repair_watch::RepairWatch;
 use crate::maintenance::scrubber::Scrubber;
-use crate::membership::clone_detection::CloneDetected;
 use crate::membership::confirmation::confirm_membership;
 use crate::membership::reachability::probe_members;
 use crate::membership::seeds::SeedDriver;
@@ -37,6 +36,7 @@ use crate::settings::{FaultSwitches, Settings};
 
 #[doc(hidden)]
 pub use crate::compat::node_names::*;
+pub use crate::stop_reason::StopReason;
 
 /// How long clients are redirected to other nodes before their connections close.
 const REDIRECT_PERIOD: Duration = Duration::from_millis(300);
@@ -52,22 +52,6 @@ const LEAVE_GROUPS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of [`Node::broken`] when the store has failed to reopen for a minute.
 pub const DISK: &str = "the disk";
-
-/// The reason why a node stops on its own.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StopReason {
-    /// It was removed from the cluster.
-    LetGo,
-    /// A process started from its data directory, or from a clone of it, has taken over its
-    /// identity.
-    Superseded {
-        /// Whether the node may be restarted. It then rejoins with a new incarnation and keeps its
-        /// data. If not, the data directory is older than the cluster's membership.
-        may_return: bool,
-    },
-    /// It runs on a clone of the data directory of a running node.
-    IsCopy(CloneDetected),
-}
 
 /// A running node. It must be closed explicitly: dropping it leaves its threads running.
 pub struct Node {
@@ -89,7 +73,7 @@ impl Node {
     /// Opens or creates the data directory, and serves peers on `listener` and gossip on the same
     /// port number. Tasks run on the calling runtime.
     ///
-    /// Fails with a [`CloneDetected`] if the directory is a clone of a running node's.
+    /// Fails with a [`CloneDetected`](crate::CloneDetected) if the directory is a clone of a running node's.
     pub async fn start(
         settings: &Settings,
         listener: TcpListener,
@@ -97,54 +81,62 @@ impl Node {
     ) -> anyhow::Result<Node> {
         let (end, ending) = watch::channel(None);
         let components = open(settings, &listener, switches, end).await?;
-        let world = &components.world;
+        let Components {
+            node_core,
+            strong,
+            world,
+            ..
+        } = &components;
         let clients = Arc::new(Clients::new(world.clone(), settings.users.clone()));
-        let node_core = Arc::downgrade(&components.node_core);
-        let redis = Arc::new(RedisPeers::new(world.clone(), node_core, clients.clone()));
-        let compactor = Arc::new(Compactor::new(&components.node_core, &components.world));
-        let scrubber = Arc::new(Scrubber::spawn(settings, &components)?);
-        let telemetry = Arc::new(TelemetryPeers::new(&components.world));
+        let redis = Arc::new(RedisPeers::new(
+            world.clone(),
+            Arc::downgrade(node_core),
+            clients.clone(),
+        ));
+        let compactor = Arc::new(Compactor::new(node_core, world));
+        let scrubber = Arc::new(Scrubber::spawn(settings, node_core, strong, world)?);
+        let telemetry = Arc::new(TelemetryPeers::new(world));
         let inbox = Inbox {
             telemetry: telemetry.clone(),
             compactor: compactor.clone(),
             scrubber: scrubber.clone(),
             redis: redis.clone(),
-            node_core: Arc::downgrade(&components.node_core),
-            strong: Arc::downgrade(&components.strong),
-            world: components.world.clone(),
+            node_core: Arc::downgrade(node_core),
+            strong: Arc::downgrade(strong),
+            world: world.clone(),
+            clones: components.clones.clone(),
             clients: clients.clone(),
         };
         components.transport.start(Some(listener), Arc::new(inbox));
         let ticker = tokio::spawn(tick(
-            Arc::downgrade(&components.node_core),
-            Arc::downgrade(&components.strong),
+            Arc::downgrade(node_core),
+            Arc::downgrade(strong),
             Arc::downgrade(&components.gossip),
             components.watchdog.clone(),
         ));
         let seed_driver = SeedDriver {
             seeds: settings.seeds.clone(),
             expect: settings.expect,
-            node_core: Arc::downgrade(&components.node_core),
-            world: Arc::downgrade(&components.world),
+            node_core: Arc::downgrade(node_core),
+            world: Arc::downgrade(world),
         };
         let (has_chosen, chosen) = oneshot::channel();
         let join_task = tokio::spawn(seed_driver.run(has_chosen));
         let probe_task = tokio::spawn(probe_members(
-            Arc::downgrade(&components.node_core),
-            Arc::downgrade(&components.world),
+            Arc::downgrade(node_core),
+            Arc::downgrade(world),
         ));
-        let node_core = Arc::downgrade(&components.node_core);
         let membership = confirm_membership(
             components.identity.clone(),
-            node_core,
+            Arc::downgrade(node_core),
             components.is_rejoining,
         );
         let membership_task = tokio::spawn(membership);
         let repair_watch = RepairWatch {
             storage_dir: settings.data_dir.join("storage"),
             store: Arc::downgrade(&components.store),
-            node_core: Arc::downgrade(&components.node_core),
-            strong: Arc::downgrade(&components.strong),
+            node_core: Arc::downgrade(node_core),
+            strong: Arc::downgrade(strong),
             default_n: settings.defaults.n,
             lost_at_open: components.lost_at_open.clone(),
         };
@@ -320,24 +312,16 @@ impl Node {
     /// Shuts down. Afterwards all writes are on disk and the data directory records a clean
     /// shutdown.
     pub async fn close(self) -> anyhow::Result<()> {
-        self.ticker.abort();
-        self.join_task.abort();
-        self.probe_task.abort();
-        self.membership_task.abort();
-        self.repair_task.abort();
-        let _ = (self.membership_task.await, self.repair_task.await);
-        tokio::task::spawn_blocking(move || self.scrubber.stop()).await?;
-        // The ring driver exits once all senders of its events are dropped.
-        drop((self.clients, self.redis));
-        self.components.transport.close(SEND_DRAIN_TIMEOUT).await;
-        let closing = self.components.store.clone();
-        let strong = self.components.strong.clone();
+        let stop_reason = self.ending.clone();
+        let components = self.stop_tasks().await?;
+        components.transport.close(SEND_DRAIN_TIMEOUT).await;
+        let closing = components.store.clone();
+        let strong = components.strong.clone();
         let close = move || {
             strong.shut_down();
             closing.close()
         };
         let closed = tokio::task::spawn_blocking(close).await?;
-        let components = self.components;
         let losses = components.store.losses().map(|losses| losses.unresolved());
         let has_lost_writes = losses
             .iter()
@@ -355,7 +339,7 @@ impl Node {
                 }
             }
         }
-        if *self.ending.borrow() == Some(StopReason::Superseded { may_return: true })
+        if *stop_reason.borrow() == Some(StopReason::Superseded { may_return: true })
             && let Some(me) = components
                 .node_core
                 .view()
@@ -373,6 +357,13 @@ impl Node {
     /// Stops immediately, like a crash: peers are not notified and no work is completed. Afterwards
     /// the addresses and the data directory are free, so tests can restart the node.
     pub async fn kill(self) -> anyhow::Result<()> {
+        let components = self.stop_tasks().await?;
+        components.transport.abort().await;
+        Ok(tokio::task::spawn_blocking(move || components.end()).await?)
+    }
+
+    /// Stops the background tasks, and returns the components that remain to be closed.
+    async fn stop_tasks(self) -> anyhow::Result<Components> {
         self.ticker.abort();
         self.join_task.abort();
         self.probe_task.abort();
@@ -382,9 +373,7 @@ impl Node {
         tokio::task::spawn_blocking(move || self.scrubber.stop()).await?;
         // The ring driver exits once all senders of its events are dropped.
         drop((self.clients, self.redis));
-        self.components.transport.abort().await;
-        let components = self.components;
-        Ok(tokio::task::spawn_blocking(move || components.end()).await?)
+        Ok(self.components)
     }
 }
 

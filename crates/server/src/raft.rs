@@ -1,16 +1,27 @@
-//! Connects a node's strong keyspaces to the ring, gossip, clocks and peers.
+//! The Raft keyspaces of a node: strong keyspaces and those of state machines.
+//!
+//! [`Strong`] owns the driver of the groups, and passes it the ring, the clock and peer messages.
+//!
+//! - `gateway`: [`RaftGateway`], the one entry for requests.
+//! - `admission`: validates the requests of Rust and HTTP clients.
+//! - [`request_metrics`]: classifies commands and their results.
+//! - `environment`: performs the effects of the groups.
+//! - `alarms`: raises alarms about the groups.
+//! - [`control`]: inspects the groups, chooses their members and forces elections.
+//! - `shard_placement`, `local_roles`: where the shards and their leaders are.
+//! - `join_data`: the data that keeps a node from joining a cluster.
+//! - `diverged_export`: saves the writes that a forced recovery has superseded.
 
 pub(crate) mod admission;
+mod alarms;
 pub mod control;
-pub(crate) mod diverged_export;
-pub(crate) mod diverged_replicas;
+mod diverged_export;
+mod environment;
 mod gateway;
 pub(crate) mod join_data;
 pub(crate) mod local_roles;
-pub(crate) mod log_time;
 pub mod request_metrics;
 pub(crate) mod shard_placement;
-pub(crate) mod stopped_replicas;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -20,27 +31,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rkv_groups::machine::SideEffect;
-use rkv_groups::{
-    Driver, Environment, Groups, Identity, Leaderless, Machines, ReplicaCounts, RequestId, View,
-};
+use rkv_groups::{Driver, Groups, Identity, Machines, ReplicaCounts, RequestId, View};
 use rkv_kv::NodeCore;
-use rkv_messages::alarm::AlarmKind;
 use rkv_messages::clock::ClockReading;
 use rkv_messages::groups::{GroupMessage, GroupReport};
-use rkv_messages::message::Message;
-use rkv_raft::{GroupId, Options, StoreId};
-use rkv_ring::cluster::{AdminReply, AdminRequest};
-use rkv_ring::keyspace::{
-    KeyspaceChange, STRONG_NAME, Settings, ShardChange, is_created_on_first_use,
-};
-use rkv_ring::{AdminError, NodeName};
+use rkv_raft::{GroupId, Options};
+use rkv_ring::NodeName;
 use rkv_storage::Store;
 use rkv_types::{EventClasses, KeyEvent};
 use rkv_vnode::World;
+use tokio::runtime::Handle;
 
-use crate::clock::TICK;
-use crate::env::RealWorld;
+use crate::clock::{MonotonicClock, TICK};
+use crate::raft::environment::GroupsEnvironment;
 use crate::raft::gateway::run_inline;
 use crate::services::led;
 use crate::settings::memory_budget::MemoryBudget;
@@ -66,16 +69,6 @@ pub struct Strong {
     listener: OnceLock<Listener>,
 }
 
-/// The environment of the thread that drives the groups.
-struct GroupsEnvironment {
-    world: Weak<RealWorld>,
-    node_core: Weak<NodeCore>,
-    /// The last time returned, so that the clock stays monotonic during shutdown.
-    last_ms: AtomicU64,
-    machines: Machines,
-    strong: Arc<OnceLock<Weak<Strong>>>,
-}
-
 /// The time from which a request that waits for the disk moves to a worker thread.
 const INLINE_TIME: Duration = Duration::from_millis(10);
 /// The disk space that archived log entries may take, however small the store is.
@@ -88,7 +81,7 @@ impl Strong {
         machines: Machines,
         (store, data_dir): (Arc<dyn Store>, &Path),
         node_core: &Arc<NodeCore>,
-        world: &Arc<RealWorld>,
+        (world, clock): (Weak<dyn World>, MonotonicClock),
         memory: &MemoryBudget,
     ) -> anyhow::Result<Arc<Strong>> {
         let limits = rkv_types::Limits {
@@ -99,9 +92,15 @@ impl Strong {
             ..rkv_types::Limits::default()
         };
         let now = node_core.now_ms();
-        let (options, of_groups) = (Options::default(), machines.clone());
-        let mut groups =
-            Groups::open_with(of_groups, identity, store.clone(), options, limits, now)?;
+        let (options, group_machines) = (Options::default(), machines.clone());
+        let mut groups = Groups::open_with(
+            group_machines,
+            identity,
+            store.clone(),
+            options,
+            limits,
+            now,
+        )?;
         groups.limit_logs(memory.raft_log_bytes);
         groups.limit_snapshots(memory.snapshot_bytes());
         if !store.is_volatile() {
@@ -117,7 +116,8 @@ impl Strong {
         kept.for_each(|text| node_core.host().note(text));
         let myself = Arc::new(OnceLock::new());
         let environment = GroupsEnvironment {
-            world: Arc::downgrade(world),
+            world,
+            runtime: Handle::current(),
             node_core: Arc::downgrade(node_core),
             last_ms: AtomicU64::new(now),
             machines: machines.clone(),
@@ -125,7 +125,7 @@ impl Strong {
         };
         let driver = Arc::new(Driver::start(groups, store, environment)?);
         let strong = Arc::new(Strong {
-            gateway: RaftGateway::new(driver.clone(), world.monotonic),
+            gateway: RaftGateway::new(driver.clone(), clock),
             driver,
             machines,
             seen: Mutex::new(None),
@@ -138,9 +138,8 @@ impl Strong {
         let weak = Arc::downgrade(&strong);
         let reports = move || weak.upgrade().map_or(Vec::new(), |strong| strong.reports());
         node_core.host().knows_groups(Box::new(reports));
-        world.attach_strong(&strong);
         // This must happen before the node can report ready.
-        stopped_replicas::report(node_core.host(), &strong.driver.told().stopped);
+        alarms::report_stopped(node_core.host(), &strong.driver.told().stopped);
         strong.refresh(node_core);
         Ok(strong)
     }
@@ -152,17 +151,14 @@ impl Strong {
         let now = node_core.now_ms();
         if now >= self.alarms_updated_at.load(Ordering::Relaxed) + ALARM_INTERVAL_MS {
             self.alarms_updated_at.store(now, Ordering::Relaxed);
-            crate::raft::log_time::report(node_core, &self.reports());
+            alarms::report_log_time(node_core, &self.reports());
             let silent = node_core.silent_peers();
             if !silent.is_empty() {
                 self.driver.silent_peers(silent);
             }
-            report_leaderless(node_core, &self.driver.told().leaderless);
-            stopped_replicas::report(node_core.host(), &self.driver.told().stopped);
-            crate::raft::diverged_replicas::report(
-                node_core.host(),
-                &self.driver.told().comparisons,
-            );
+            alarms::report_leaderless(node_core.host(), &self.driver.told().leaderless);
+            alarms::report_stopped(node_core.host(), &self.driver.told().stopped);
+            alarms::report_diverged(node_core.host(), &self.driver.told().comparisons);
         }
         // Read the view under the lock, so that two callers cannot deliver views out of order.
         let mut seen = self.seen.lock();
@@ -183,7 +179,7 @@ impl Strong {
 
     /// Handles a Raft group message from another node.
     pub(crate) fn heard(&self, from: &NodeName, message: GroupMessage, body: Bytes) {
-        match tokio::runtime::Handle::try_current() {
+        match Handle::try_current() {
             Ok(_) => run_inline(self.driver.deliver_inline(from.clone(), message, body)),
             Err(_) => self.driver.heard(from.clone(), message, body),
         }
@@ -240,13 +236,13 @@ impl Strong {
     }
 
     /// Cancels a blocked request whose client has disconnected.
-    pub fn forget(&self, ask: RequestId) {
-        self.driver.forget(ask);
+    pub fn forget(&self, request_id: RequestId) {
+        self.driver.forget(request_id);
     }
 
     /// Makes a blocked request time out now, unless it has already taken an element.
-    pub fn unblock(&self, ask: RequestId) {
-        self.driver.unblock(ask);
+    pub fn unblock(&self, request_id: RequestId) {
+        self.driver.unblock(request_id);
     }
 
     /// Aborts the script that is running on this node. Returns `false` if there is none.
@@ -407,158 +403,6 @@ impl Strong {
     pub(crate) fn close(&self) {
         self.driver.close();
     }
-}
-
-impl GroupsEnvironment {
-    /// Returns the change that creates a keyspace on first use. `None` if bootstrapping its group
-    /// does that too, or if only an operator can create it.
-    ///
-    /// Bootstrapping creates a Redis database only if the claimant supports ring version 9, which
-    /// `is_format_2` implies. That saves the first command an epoch.
-    fn creation(&self, keyspace: &str, is_format_2: bool) -> Option<KeyspaceChange> {
-        let name = keyspace.to_owned();
-        match self.machines.get(keyspace) {
-            Some(machine) if machine.is_one() => None,
-            Some(machine) => Some(KeyspaceChange::Machines {
-                name,
-                settings: machine.policy(),
-            }),
-            None if !is_format_2 && name != STRONG_NAME && is_created_on_first_use(keyspace) => {
-                let settings = Settings::of(&[("rule", "strong")]);
-                Some(KeyspaceChange::Create { name, settings })
-            }
-            None => None,
-        }
-    }
-}
-
-impl Environment for GroupsEnvironment {
-    fn now_ms(&self) -> u64 {
-        let now = self.world.upgrade().map(|world| world.now_ms());
-        let last = &self.last_ms;
-        let now = now.unwrap_or(0).max(last.load(Ordering::Relaxed));
-        last.store(now, Ordering::Relaxed);
-        now
-    }
-
-    fn send(&self, to: &NodeName, message: GroupMessage, body: Bytes) {
-        if let Some(world) = self.world.upgrade() {
-            let message = Box::new(message);
-            world.send(to, Message::Raft { message, body });
-        }
-    }
-
-    fn notify(&self, keyspace: &str, events: &[KeyEvent]) {
-        if let Some(strong) = self.strong.get().and_then(Weak::upgrade)
-            && let Some(listener) = strong.listener.get()
-        {
-            listener(keyspace, events);
-        }
-    }
-
-    fn run(&self, later: SideEffect) {
-        if let Some(world) = self.world.upgrade() {
-            world.spawn(later);
-        }
-    }
-
-    fn begin(&self, keyspace: String, group: u32, over: Option<u32>, store: StoreId) {
-        let Some(node_core) = self.node_core.upgrade() else {
-            return;
-        };
-        let change = KeyspaceChange::Begin {
-            name: keyspace.clone(),
-            group,
-            over,
-            founder: node_core.me().clone(),
-            store: store.0,
-            is_machine: self.machines.get(&keyspace).is_some(),
-        };
-        let strong = self.strong.clone();
-        let is_listed = node_core.view().ring().keyspaces.named(&keyspace).is_some();
-        let creation = self.creation(&keyspace, node_core.view().ring().format_2);
-        let creation = creation.filter(|_| !is_listed);
-        let done = move |result: Result<AdminReply, AdminError>| {
-            let strong = strong.get().and_then(Weak::upgrade);
-            if let (Some(strong), Err(refusal)) = (strong, result)
-                && is_permanent(&refusal)
-            {
-                let text = format!(
-                    "ERR failed to create keyspace '{keyspace}': {}",
-                    refusal.message()
-                );
-                strong.driver.cannot_begin(keyspace, text);
-            }
-        };
-        let Some(creation) = creation else {
-            return node_core.admin(AdminRequest::Keyspace(change), Box::new(done));
-        };
-        let asked = node_core.clone();
-        let then = move |result: Result<AdminReply, AdminError>| match result {
-            Ok(_) | Err(AdminError::KeyspaceExists { .. }) => {
-                asked.admin(AdminRequest::Keyspace(change), Box::new(done));
-            }
-            Err(refusal) => done(Err(refusal)),
-        };
-        node_core.admin(AdminRequest::Keyspace(creation), Box::new(then));
-    }
-
-    fn shards(&self, keyspace: String, change: ShardChange) {
-        if let Some(node_core) = self.node_core.upgrade() {
-            let name = keyspace;
-            let change = KeyspaceChange::Shards { name, change };
-            // A rejected change is either outdated or will be requested again.
-            node_core.admin(AdminRequest::Keyspace(change), Box::new(|_| ()));
-        }
-    }
-}
-
-/// Raises or clears the alarm for keyspaces without a leader, shown in `rkv status` and the
-/// metrics.
-fn report_leaderless(node_core: &NodeCore, all: &[Leaderless]) {
-    let Some(first) = all.first() else {
-        node_core.host().recovered(AlarmKind::NoLeader);
-        return;
-    };
-    let nodes: Vec<&str> = first.missing.iter().map(NodeName::as_str).collect();
-    // A keyspace appears once per leaderless shard.
-    let names: BTreeSet<&str> = all.iter().map(|it| it.keyspace.as_str()).collect();
-    let which = match names.len() {
-        1 => format!("keyspace {}", first.keyspace),
-        count => format!("keyspace {} (and {} more)", first.keyspace, count - 1),
-    };
-    let (missing, lost) = (nodes.join(", "), nodes.join(" "));
-    let (what, remedy) = if first.is_lost {
-        (
-            format!("{which} lost most replicas: those on {missing}"),
-            "continue from the remaining replicas: rkv cluster recover".to_owned(),
-        )
-    } else if nodes.is_empty() {
-        (
-            format!("{which} has no leader that this node can reach, though its replicas are up"),
-            "check the links between its nodes (TCP, listen.peer) and their logs".to_owned(),
-        )
-    } else {
-        (
-            format!("{which} has no leader without {missing}"),
-            format!("start them, or if they are lost: rkv cluster recover --without {lost}"),
-        )
-    };
-    node_core
-        .host()
-        .troubled(AlarmKind::NoLeader, what, &remedy);
-}
-
-/// Returns whether a retry would be rejected too. Other rejections stem from concurrent requests or
-/// from waiting for a member.
-fn is_permanent(refusal: &AdminError) -> bool {
-    matches!(
-        refusal,
-        AdminError::TooOld { .. }
-            | AdminError::BadName { .. }
-            | AdminError::BadProperty { .. }
-            | AdminError::NoSuchKeyspace { .. }
-    )
 }
 
 /// Returns the Raft groups' view of the cluster, derived from the node's routing view.

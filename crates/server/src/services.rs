@@ -17,8 +17,6 @@ use rkv_storage::CustomBackend;
 use rkv_vnode::ping::Ping;
 use rkv_vnode::{Service, ServiceNames, View};
 
-use crate::settings::Settings;
-
 /// The lowest service number available to user-defined services.
 const FIRST_FREE: u8 = 7;
 
@@ -73,10 +71,10 @@ pub(crate) fn builtin_services() -> Vec<Arc<dyn Service>> {
     vec![Arc::new(Ping), Arc::new(KvService)]
 }
 
-/// Returns all services that run on a node.
-pub(crate) fn services(settings: &Settings) -> Vec<Arc<dyn Service>> {
+/// Returns all services that run on a node: the built-in ones, and the numbered ones of `custom`.
+pub(crate) fn all_services(custom: &Services) -> Vec<Arc<dyn Service>> {
     let mut all = builtin_services();
-    all.extend(settings.services.on_ring.iter().cloned());
+    all.extend(custom.on_ring.iter().cloned());
     all
 }
 
@@ -89,9 +87,7 @@ pub(crate) fn offered(services: &[Arc<dyn Service>]) -> ServiceNames {
 
 /// Rejects machine names that are reserved, invalid or used twice.
 pub(crate) fn check_names(services: &Services) -> anyhow::Result<()> {
-    let numbered = builtin_services()
-        .into_iter()
-        .chain(services.on_ring.clone());
+    let numbered = all_services(services).into_iter();
     let mut taken: Vec<&str> = numbered.map(|it| registered_name(it.name())).collect();
     for service in &services.unnumbered {
         let name = registered_name(service.name);

@@ -19,7 +19,6 @@ use rkv_wire::tcp::Tls;
 
 use crate::access::users::Users;
 use crate::gossip::MAX_CHITCHAT_MEMBERS;
-use crate::maintenance::scrubber::ScrubSettings;
 use crate::services::Services;
 use crate::settings::memory_budget::MemoryBudget;
 
@@ -142,6 +141,23 @@ impl Settings {
             services: Services::default(),
         }
     }
+}
+
+/// The settings of the scrubber's periodic passes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ScrubSettings {
+    /// `storage.scrub_interval_s`. Zero disables periodic passes.
+    pub interval: Duration,
+    /// `storage.scrub_bytes_per_s`
+    pub bytes_per_s: u64,
+}
+
+impl ScrubSettings {
+    /// Passes start only on request.
+    pub const OFF: ScrubSettings = ScrubSettings {
+        interval: Duration::ZERO,
+        bytes_per_s: 0,
+    };
 }
 
 /// The switches for fault injection.

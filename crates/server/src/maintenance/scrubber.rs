@@ -28,7 +28,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::data_dir::files;
 use crate::env::RealWorld;
-use crate::node::startup::Components;
 use crate::raft::Strong;
 use crate::settings::Settings;
 use schedule::{Action, Checkpoint, Now, Schedule};
@@ -37,23 +36,6 @@ use schedule::{Action, Checkpoint, Now, Schedule};
 const CHECKPOINT_FILE: &str = "scrub";
 /// Maximum number of requests that wait for the thread.
 const MAX_QUEUED_REQUESTS: usize = 16;
-
-/// The settings of periodic passes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ScrubSettings {
-    /// `storage.scrub_interval_s`. Zero disables periodic passes.
-    pub interval: Duration,
-    /// `storage.scrub_bytes_per_s`
-    pub bytes_per_s: u64,
-}
-
-impl ScrubSettings {
-    /// Passes start only on request.
-    pub const OFF: ScrubSettings = ScrubSettings {
-        interval: Duration::ZERO,
-        bytes_per_s: 0,
-    };
-}
 
 /// An operator's request for a pass.
 struct Request {
@@ -70,8 +52,12 @@ pub struct Scrubber {
 
 impl Scrubber {
     /// Starts the thread. It must be stopped before the store is closed.
-    pub(crate) fn spawn(settings: &Settings, components: &Components) -> anyhow::Result<Scrubber> {
-        let node_core = &components.node_core;
+    pub(crate) fn spawn(
+        settings: &Settings,
+        node_core: &Arc<NodeCore>,
+        strong: &Arc<Strong>,
+        world: &Arc<RealWorld>,
+    ) -> anyhow::Result<Scrubber> {
         let checkpoint = files::read(&settings.data_dir.join(CHECKPOINT_FILE));
         let checkpoint = checkpoint.ok().flatten();
         let checkpoint = checkpoint.and_then(|bytes| rmp_serde::from_slice(&bytes).ok());
@@ -80,7 +66,7 @@ impl Scrubber {
             schedule: Schedule::new(settings.scrub, checkpoint, stagger, now(node_core)),
             data_dir: settings.data_dir.clone(),
             node_core: Arc::downgrade(node_core),
-            strong: Arc::downgrade(&components.strong),
+            strong: Arc::downgrade(strong),
         };
         // Peers send requests only to a node that reports on its scrubber.
         worker.publish(node_core);
@@ -89,7 +75,7 @@ impl Scrubber {
         let thread = thread.spawn(move || worker.run(&requests));
         let thread = thread.context("failed to start the scrubber")?;
         Ok(Scrubber {
-            world: Arc::downgrade(&components.world),
+            world: Arc::downgrade(world),
             thread: Mutex::new(Some((sender, thread))),
         })
     }

@@ -20,7 +20,7 @@ use rkv_wire::tcp::{ConnectError, TcpTransport};
 use tokio::net::TcpListener;
 
 use crate::env::RealWorld;
-use crate::node::StopReason;
+use crate::stop_reason::{CloneDetected, StopReason};
 
 /// Log filters refer to this target, so it does not follow the module name.
 const LOG_TARGET: &str = "rkv_server::twins";
@@ -32,21 +32,6 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 const REDIAL_DELAY: Duration = Duration::from_millis(250);
 /// The silence after which a clone is considered gone.
 const CLONE_SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The error for another running process with this node's identity.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{name} is already running at {address}, and this data directory is a copy of its own. This \
-     process exits, and {name} is unaffected. To make this directory {name}, stop the process at \
-     {address} and start this one again. To test a restore, start copies of all members in an \
-     isolated network in which the members' addresses lead to the copies"
-)]
-pub struct CloneDetected {
-    /// The node's name.
-    pub name: String,
-    /// The address of the other process.
-    pub address: String,
-}
 
 /// The result of probing an address.
 #[derive(Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Passes gossip events to the node core.
 //!
-//! The gossip thread holds only weak references to the node core and the world, to avoid a
+//! The gossip thread holds only weak references to the node core and the environment, to avoid a
 //! reference cycle.
 
 use std::net::SocketAddr;
@@ -13,6 +13,7 @@ use rkv_wire::faults::FaultSwitch;
 
 use crate::env::RealWorld;
 use crate::gossip::{Direction, Gossip, GossipConfig, GossipEvent, Published};
+use crate::membership::clone_detection::CloneDetector;
 use crate::services::{builtin_services, offered};
 use crate::settings::Settings;
 
@@ -28,26 +29,26 @@ pub(crate) struct GossipOrigin {
 }
 
 /// Starts gossip and connects it to the node core.
-pub(crate) fn chat(
+pub(crate) fn start(
     settings: &Settings,
     from: GossipOrigin,
     node_core: &Arc<NodeCore>,
     world: &Arc<RealWorld>,
+    clones: Arc<CloneDetector>,
     links: Arc<FaultSwitch>,
 ) -> anyhow::Result<Arc<Gossip>> {
-    let (hearing, by_address) = (Arc::downgrade(node_core), Arc::downgrade(world));
     let blocked = {
         let world = Arc::downgrade(world);
-        move |address: &SocketAddr, way: Direction| {
+        move |address: &SocketAddr, direction: Direction| {
             let world = world.upgrade();
             let node = world.and_then(|world| world.node_at(&address.to_string()));
-            node.is_some_and(|node| match way {
+            node.is_some_and(|node| match direction {
                 Direction::To => links.drops(&node),
                 Direction::From => links.is_deaf_to(&node),
             })
         }
     };
-    let chat_config = GossipConfig {
+    let config = GossipConfig {
         node: node_core.me().clone(),
         generation: from.generation,
         cluster_name: settings.cluster.clone(),
@@ -62,9 +63,9 @@ pub(crate) fn chat(
         services: offered(&settings.services.on_ring),
         blocked: Arc::new(blocked),
     };
-    let (lives, places) = (Arc::downgrade(node_core), Arc::downgrade(world));
+    let (weak_core, weak_env) = (Arc::downgrade(node_core), Arc::downgrade(world));
     let is_other_incarnation = move |node: &NodeName, published: &Published| {
-        let (Some(node_core), Some(world)) = (lives.upgrade(), places.upgrade()) else {
+        let (Some(node_core), Some(world)) = (weak_core.upgrade(), weak_env.upgrade()) else {
             return false;
         };
         let GossipState {
@@ -75,8 +76,9 @@ pub(crate) fn chat(
             || !node_core.is_itself(node, incarnation, boot)
     };
     let me = from.facts;
-    let chat = Gossip::start(chat_config, is_other_incarnation, move |event| {
-        let (Some(node_core), Some(world)) = (hearing.upgrade(), by_address.upgrade()) else {
+    let (weak_core, weak_env) = (Arc::downgrade(node_core), Arc::downgrade(world));
+    let gossip = Gossip::start(config, is_other_incarnation, move |event| {
+        let (Some(node_core), Some(world)) = (weak_core.upgrade(), weak_env.upgrade()) else {
             return;
         };
         match event {
@@ -98,11 +100,10 @@ pub(crate) fn chat(
                 }
             }
             GossipEvent::Namesake(published) => {
-                let twin = published.facts;
-                if twin.incarnation == me.incarnation {
-                    let is_copy = !boot::is_outdated(me.boot, twin.boot);
-                    let clones = &world.clones;
-                    match is_copy {
+                let other = published.facts;
+                if other.incarnation == me.incarnation {
+                    let is_clone = !boot::is_outdated(me.boot, other.boot);
+                    match is_clone {
                         true => clones.record_original(&world, &published.peer),
                         false => clones.is_heard(&world, &node_core, &published.peer),
                     }
@@ -123,6 +124,6 @@ pub(crate) fn chat(
         }
     })?;
     let view = node_core.view();
-    chat.ring_is(view.me(), view.ring());
-    Ok(Arc::new(chat))
+    gossip.ring_is(view.me(), view.ring());
+    Ok(Arc::new(gossip))
 }

@@ -14,6 +14,7 @@ use crate::clients::Clients;
 use crate::env::RealWorld;
 use crate::maintenance::compaction::Compactor;
 use crate::maintenance::scrubber::Scrubber;
+use crate::membership::clone_detection::CloneDetector;
 use crate::peers::redis::RedisPeers;
 use crate::peers::telemetry::TelemetryPeers;
 use crate::raft::Strong;
@@ -45,6 +46,7 @@ pub(crate) struct Inbox {
     pub(crate) strong: Weak<Strong>,
     pub(crate) redis: Arc<RedisPeers>,
     pub(crate) world: Arc<RealWorld>,
+    pub(crate) clones: Arc<CloneDetector>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) compactor: Arc<Compactor>,
     pub(crate) scrubber: Arc<Scrubber>,
@@ -211,7 +213,7 @@ impl Handler for Inbox {
                 true => format!("a port of {}", from.ip()),
                 false => peer.address.clone(),
             };
-            self.world.clones.is_heard(&self.world, &node_core, &at);
+            self.clones.is_heard(&self.world, &node_core, &at);
         }
     }
 

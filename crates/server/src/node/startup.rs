@@ -28,16 +28,18 @@ use crate::data_dir::identity::{self, Identity};
 use crate::data_dir::permissions::restrict_data_dir;
 use crate::data_dir::ring_disk::RingDisk;
 use crate::data_dir::ring_file::RingFile;
+use crate::data_dir::sync_store;
 use crate::env::RealWorld;
 use crate::gossip::Gossip;
-use crate::membership::gossip_events::{GossipOrigin, chat};
+use crate::membership::clone_detection::CloneDetector;
+use crate::membership::gossip_events::{self, GossipOrigin};
 use crate::membership::rejoin::{await_earlier_process, merge_grace_ms, prepare_rejoin};
-use crate::node::StopReason;
 use crate::node::ticker::{DriverWatchdog, spawn_ring_driver};
 use crate::raft::Strong;
 use crate::services::registry::ServiceRegistry;
-use crate::services::{check, check_machines, check_names, services};
+use crate::services::{all_services, check, check_machines, check_names};
 use crate::settings::{FaultSwitches, Settings};
+use crate::stop_reason::StopReason;
 
 /// Log filters refer to this target, so it does not follow the module name.
 const LOG_TARGET: &str = "rkv_server::opening";
@@ -63,6 +65,7 @@ pub(crate) struct Components {
     pub(crate) registry: ServiceRegistry,
     pub(crate) transport: Arc<TcpTransport>,
     pub(crate) gossip: Arc<Gossip>,
+    pub(crate) clones: Arc<CloneDetector>,
     pub(crate) ring_driver: JoinHandle<()>,
     pub(crate) watchdog: DriverWatchdog,
     pub(crate) world: Arc<RealWorld>,
@@ -101,7 +104,7 @@ pub(crate) async fn open(
     switches: FaultSwitches,
     ending: watch::Sender<Option<StopReason>>,
 ) -> anyhow::Result<Components> {
-    check(&services(settings)).map_err(InvalidProgram)?;
+    check(&all_services(&settings.services)).map_err(InvalidProgram)?;
     check_names(&settings.services).map_err(InvalidProgram)?;
     check_machines(&settings.services.machines).map_err(InvalidProgram)?;
     let (me, dir) = (&settings.name, &settings.data_dir);
@@ -246,7 +249,7 @@ pub(crate) async fn open(
     let host = Host::open(
         me.clone(),
         stored.ring.clone(),
-        services(settings),
+        all_services(&settings.services),
         store.clone(),
         world.clone(),
         vnodes,
@@ -256,7 +259,7 @@ pub(crate) async fn open(
     host.update_store_report(|report| report.backend = Some(backend));
     // The replica phases record what may be missing. They must be durable before the identity file
     // stops recording it.
-    synced(&*store)?;
+    sync_store(&*store)?;
     identity.data_is_known(settings.durability == Durability::Always)?;
     if !volatile {
         identity.record_store()?;
@@ -295,12 +298,13 @@ pub(crate) async fn open(
         machines,
         (store.clone(), &settings.data_dir),
         &node_core,
-        &world,
+        (Arc::<RealWorld>::downgrade(&world), world.monotonic),
         &memory,
     )?;
+    world.attach_strong(&strong);
     // The new Raft store ID must be durable too. Under the old ID, the node could vote again in a
     // term whose vote it has forgotten.
-    synced(&*store)?;
+    sync_store(&*store)?;
     rkv_storage::loss_is_known(&storage_dir)?;
     let machine_config = cluster::Config {
         seed: boot_id,
@@ -331,7 +335,15 @@ pub(crate) async fn open(
         generation: world.wall_ms(),
         facts,
     };
-    let gossip = chat(settings, from, &node_core, &world, switches.links)?;
+    let clones = Arc::new(CloneDetector::default());
+    let gossip = gossip_events::start(
+        settings,
+        from,
+        &node_core,
+        &world,
+        clones.clone(),
+        switches.links,
+    )?;
     world.attach_gossip(&gossip);
     Ok(Components {
         identity: Arc::new(Mutex::new(identity)),
@@ -341,6 +353,7 @@ pub(crate) async fn open(
         registry,
         transport,
         gossip,
+        clones,
         ring_driver,
         watchdog,
         world,
@@ -374,13 +387,6 @@ fn undo_start(
         ring_file.remove()?;
     }
     identity.revert()
-}
-
-/// Blocks until all earlier writes to `store` are durable.
-pub(crate) fn synced(store: &dyn Store) -> Result<(), rkv_storage::Error> {
-    let (tx, rx) = mpsc::channel();
-    store.sync(Box::new(move |result| drop(tx.send(result))));
-    rx.recv().unwrap_or(Err(rkv_storage::Error::Closed))
 }
 
 /// Bootstraps a single-node cluster. Its ring is saved before any data can be written.

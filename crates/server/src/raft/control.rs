@@ -6,7 +6,6 @@
 //! - `members`: chooses the members.
 //! - `election`: forces an election.
 //! - `time`: corrects a log time that is far ahead.
-//! - `client_request`: decodes the requests of Rust clients.
 
 mod election;
 mod members;
@@ -212,7 +211,7 @@ impl RaftControl {
     }
 }
 
-fn group_id(view: &View, shard: &ListedShard<'_>) -> GroupId {
+pub(super) fn group_id(view: &View, shard: &ListedShard<'_>) -> GroupId {
     GroupId {
         cluster: view.ring().cluster,
         number: shard.number,

@@ -6,7 +6,7 @@ use rkv_ring::keyspace::{Keyspace, ListedShard};
 use rkv_vnode::View;
 
 use crate::raft::Strong;
-use crate::raft::control::placement;
+use crate::raft::control::{group_id, placement};
 
 /// A shard, and the nodes that the ring assigns to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,11 +38,7 @@ impl ShardPlacement {
 
     fn new(view: &View, keyspace: &Keyspace, shard: &ListedShard<'_>) -> ShardPlacement {
         ShardPlacement {
-            group: GroupId {
-                cluster: view.ring().cluster,
-                number: shard.number,
-                generation: shard.generation,
-            },
+            group: group_id(view, shard),
             slots: (shard.first, shard.end),
             nodes: placement(view, keyspace, shard.home),
         }

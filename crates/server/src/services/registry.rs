@@ -1,6 +1,6 @@
 //! Persists a node's service numbers, and reconciles them with those of its cluster.
 //!
-//! `service_numbers` makes the decisions. Members learn each other's numbers by gossip.
+//! `numbers` makes the decisions. Members learn each other's numbers by gossip.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use rkv_vnode::actor::phase_key;
 use rkv_vnode::{Host, View};
 
 use crate::data_dir::files;
-use crate::node::startup::synced;
+use crate::data_dir::sync_store;
 use crate::services::Services;
 use crate::services::numbers::{Numbers, candidates, exhausted};
 
@@ -156,7 +156,7 @@ fn forget_replicas(
         batch.delete(phase_key(VnodeId { service, partition }));
     }
     store.apply(&batch)?;
-    synced(store)
+    sync_store(store)
 }
 
 fn save(path: &Path, numbers: &Numbers) -> anyhow::Result<()> {

@@ -12,7 +12,7 @@ use rkv_messages::scrub::{ScrubPass, ScrubPhase, ScrubReport};
 use rkv_storage::ScrubStep;
 use serde::{Deserialize, Serialize};
 
-use super::ScrubSettings;
+use crate::settings::ScrubSettings;
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;

@@ -1,0 +1,138 @@
+//! Raises and clears the alarms about the Raft replicas on this node.
+
+use std::collections::BTreeSet;
+
+use rkv_groups::{Comparison, Leaderless, Stop};
+use rkv_kv::NodeCore;
+use rkv_messages::alarm::{AlarmKind, apart};
+use rkv_messages::groups::GroupReport;
+use rkv_ring::NodeName;
+use rkv_vnode::Host;
+
+use crate::raft::seen_by_groups;
+
+/// Log filters refer to this target, so it does not follow the module name.
+const LOG_TARGET: &str = "rkv_server::log_time";
+
+/// Raises or clears the alarm for keyspaces without a leader, shown in `rkv status` and the
+/// metrics.
+pub(super) fn report_leaderless(host: &Host, all: &[Leaderless]) {
+    let Some(first) = all.first() else {
+        host.recovered(AlarmKind::NoLeader);
+        return;
+    };
+    let nodes: Vec<&str> = first.missing.iter().map(NodeName::as_str).collect();
+    // A keyspace appears once per leaderless shard.
+    let names: BTreeSet<&str> = all.iter().map(|it| it.keyspace.as_str()).collect();
+    let which = match names.len() {
+        1 => format!("keyspace {}", first.keyspace),
+        count => format!("keyspace {} (and {} more)", first.keyspace, count - 1),
+    };
+    let (missing, lost) = (nodes.join(", "), nodes.join(" "));
+    let (what, remedy) = if first.is_lost {
+        (
+            format!("{which} lost most replicas: those on {missing}"),
+            "continue from the remaining replicas: rkv cluster recover".to_owned(),
+        )
+    } else if nodes.is_empty() {
+        (
+            format!("{which} has no leader that this node can reach, though its replicas are up"),
+            "check the links between its nodes (TCP, listen.peer) and their logs".to_owned(),
+        )
+    } else {
+        (
+            format!("{which} has no leader without {missing}"),
+            format!("start them, or if they are lost: rkv cluster recover --without {lost}"),
+        )
+    };
+    host.troubled(AlarmKind::NoLeader, what, &remedy);
+}
+
+const STOPPED_REMEDY: &str = "the data is unchanged: restart this node with the previous program, \
+    or with one that decodes the old commands and states; if the data is corrupt, replace the node";
+const MISSING_REMEDY: &str = "restart this node with a program that has the machine; to delete a \
+    machine that is no longer needed: rkv keyspace drop NAME";
+
+/// Raises or clears the alarms for stopped replicas, given each one and its keyspace.
+pub(super) fn report_stopped(host: &Host, stopped: &[(Option<String>, Stop)]) {
+    for (cause, remedy) in [
+        (AlarmKind::ReplicaStopped, STOPPED_REMEDY),
+        (AlarmKind::MachineMissing, MISSING_REMEDY),
+    ] {
+        let is_missing = cause == AlarmKind::MachineMissing;
+        let mut matching = stopped
+            .iter()
+            .filter(|(_, stop)| stop.is_machine_missing == is_missing);
+        let Some((keyspace, Stop { reason, .. })) = matching.next() else {
+            host.recovered(cause);
+            continue;
+        };
+        let keyspace = keyspace.as_deref().unwrap_or("a strong keyspace");
+        let others = match matching.count() {
+            0 => String::new(),
+            count => format!(" (and {count} more replicas)"),
+        };
+        let what = format!("a replica of {keyspace} has stopped{others}: {reason}");
+        host.troubled(cause, what, remedy);
+    }
+}
+
+const DIVERGED_MACHINE_REMEDY: &str = "make the machine's `apply` deterministic and deploy it; \
+    then stop its writers, and copy the leader's state to all replicas with `rkv export` and \
+    `rkv import`";
+const DIVERGED_KEYSPACE_REMEDY: &str = "a replica that differs from the majority is rebuilt \
+    automatically; without a majority, remove the wrong one with `rkv raft remove-server`; check \
+    the node's memory and disk";
+
+/// Raises or clears the alarm for replicas whose states differ, given all local comparisons.
+pub(super) fn report_diverged(host: &Host, comparisons: &[Comparison]) {
+    let mut diverged = comparisons
+        .iter()
+        .filter_map(|it| Some((it.divergence.as_ref()?, it.is_machine)));
+    let Some((first, is_machine)) = diverged.next() else {
+        host.recovered(AlarmKind::StateDiverged);
+        return;
+    };
+    let what = match diverged.count() {
+        0 => first.clone(),
+        count => format!("{first} (and {count} more shards)"),
+    };
+    let remedy = match is_machine {
+        true => DIVERGED_MACHINE_REMEDY,
+        false => DIVERGED_KEYSPACE_REMEDY,
+    };
+    host.troubled(AlarmKind::StateDiverged, what, remedy);
+}
+
+/// Raises or clears the alarm for a log time that is far ahead of the clocks, given the reports of
+/// all local replicas.
+pub(super) fn report_log_time(node_core: &NodeCore, reports: &[GroupReport]) {
+    let first_ahead = reports.iter().find_map(|report| {
+        let ahead_ms = report.led.as_ref()?.log_ahead_ms?;
+        let groups = seen_by_groups(&node_core.view()).groups;
+        let group = groups.into_iter().find(|it| it.group == report.group)?;
+        Some((group.keyspace, ahead_ms))
+    });
+    let Some((name, ahead_ms)) = first_ahead else {
+        node_core.host().recovered(AlarmKind::LogTimeAhead);
+        return;
+    };
+    let ahead = apart(ahead_ms.cast_signed());
+    let what = format!("the log time of keyspace {name} is {ahead} the clocks");
+    let view = node_core.view();
+    let keyspace = view.ring().keyspaces.named(&name);
+    let remedy = match keyspace.is_some_and(|(_, it)| it.machine_name().is_some()) {
+        true => "set the clocks if they are behind; the machine's time stands still until they \
+                 reach it"
+            .to_owned(),
+        false => {
+            format!("set the clocks if they are behind; otherwise: rkv raft correct-time {name}")
+        }
+    };
+    if node_core
+        .host()
+        .troubled(AlarmKind::LogTimeAhead, what.clone(), &remedy)
+    {
+        tracing::warn!(target: LOG_TARGET, "{what}; {remedy}");
+    }
+}
