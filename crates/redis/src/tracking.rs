@@ -20,6 +20,7 @@ use rkv_groups::EncodedRequest;
 use rkv_groups::tracking::{
     ClientId, Effect, InvalidationQueue, LEASE_MS, PollId, Tracker, TrackingStats, WaitId,
 };
+use rkv_server::raft::{Deadline, RaftCall};
 
 use crate::clients::client::Client;
 use crate::server::Server;
@@ -134,11 +135,9 @@ impl Server {
             return;
         };
         let (server, runtime) = (Arc::downgrade(self), self.runtime.clone());
-        let (keyspace, until_ms) = (
-            poll.keyspace.clone(),
-            self.node_core.now_ms() + 2 * LEASE_MS,
-        );
-        strong.ask(&keyspace, request, until_ms, move |result| {
+        let keyspace = poll.keyspace.clone();
+        let call = RaftCall::new(&keyspace, request, Deadline::AfterMs(2 * LEASE_MS));
+        strong.gateway().submit(call, move |result| {
             // This is the thread of the Raft groups, which must not wait for a large page.
             runtime.spawn(async move {
                 if let Some(server) = server.upgrade() {

@@ -9,14 +9,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use rkv_api::live_import::{ImportPosition, StepResult};
-use rkv_groups::{EncodedRequest, Failure, Replies, Request, StepRefusal};
+use rkv_groups::{Failure, Replies, Request, StepRefusal};
 use rkv_kv::KvError;
 use rkv_resp::frame::{Limits, RequestParser};
 use rkv_ring::WITH_FORMAT_2;
 use rkv_ring::keyspace::Rule;
 use rkv_server::plain_values;
+use rkv_server::raft::{Deadline, RaftCall};
 use serde::Deserialize;
-use tokio::sync::oneshot;
 
 use crate::Http;
 use crate::error::ApiError;
@@ -59,7 +59,9 @@ pub(crate) async fn position(
     let listed = view.ring().keyspaces.named(&params.keyspace);
     let mut position = String::new();
     if listed.is_some_and(|(_, it)| it.rule == Rule::Strong) {
-        let replies = http.ask(&params.keyspace, Request::import_position()).await;
+        let replies = http
+            .execute_strong(&params.keyspace, Request::import_position())
+            .await;
         let replies = replies.map_err(RecordError::from)?;
         let reply = String::from_utf8_lossy(Replies::each(&replies).next().unwrap_or_default());
         let bulk = reply.strip_prefix('$').and_then(|it| it.split_once("\r\n"));
@@ -95,7 +97,7 @@ pub(crate) async fn step(
         return Ok(Json(failed));
     }
     let request = Request::import_step(params.expected, params.next, commands);
-    let refusal = match http.ask(name, request).await {
+    let refusal = match http.execute_strong(name, request).await {
         Ok(replies) => {
             let wanted = Replies::each(&replies).skip(1).filter(|_| params.replies);
             let replies_base64 = STANDARD.encode(Vec::from_iter(wanted).concat());
@@ -161,12 +163,9 @@ impl Http {
         Ok(())
     }
 
-    async fn ask(&self, keyspace: &str, request: Request) -> Result<Bytes, Failure> {
+    async fn execute_strong(&self, keyspace: &str, request: Request) -> Result<Bytes, Failure> {
         let groups = self.watched.strong.as_ref().ok_or(Failure::NoLeader)?;
-        let (sender, receiver) = oneshot::channel();
-        let until_ms = self.node_core.now_ms() + TIMEOUT_MS;
-        let done = move |result| drop(sender.send(result));
-        groups.ask(keyspace, EncodedRequest::from(request), until_ms, done);
-        receiver.await.unwrap_or(Err(Failure::Unknown))
+        let call = RaftCall::new(keyspace, request, Deadline::AfterMs(TIMEOUT_MS));
+        groups.gateway().execute(call).await
     }
 }

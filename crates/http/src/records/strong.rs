@@ -16,6 +16,7 @@ use rkv_records::commands::{KeyReader, Kind, ReadError, failed, text, writes};
 use rkv_records::{Content, Record};
 use rkv_resp::{Protocol, Reply, ReplyLimits, ReplyParser, integer};
 use rkv_ring::Slot;
+use rkv_server::raft::{Deadline, RaftCall, default_timeout_ms};
 
 use super::error::{RecordError, await_callback};
 use super::piece::{Piece, Rest, StrongCursor};
@@ -29,8 +30,6 @@ const MAX_BATCH_KEYS: usize = 4_096;
 /// Limits of one MSET, which is not divided if it is rejected.
 const MAX_MSET_KEYS: usize = 128;
 const MAX_MSET_VALUE_BYTES: usize = 4 << 10;
-/// Minimum request timeout. Elections can take seconds on a busy host.
-const MIN_TIMEOUT_MS: u64 = 10_000;
 
 /// A strong keyspace.
 #[derive(Clone)]
@@ -93,9 +92,9 @@ impl Strong {
         timeout_ms: u64,
         done: Done<Result<Bytes, Failure>>,
     ) {
-        let default_ms = self.node_core.default_keyspace().defaults.timeout_ms;
-        let until_ms = self.node_core.now_ms() + timeout_ms.max(default_ms).max(MIN_TIMEOUT_MS);
-        self.groups.ask(&self.name, request, until_ms, done);
+        let deadline = Deadline::AfterMs(timeout_ms.max(default_timeout_ms(&self.node_core)));
+        let call = RaftCall::new(&self.name, request, deadline);
+        self.groups.gateway().submit(call, done);
     }
 
     pub(super) async fn send_within(

@@ -9,6 +9,7 @@ use rkv_ring::AdminError;
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::{KeyspaceChange, Settings};
 use rkv_server::Strong;
+use rkv_server::raft::{Deadline, RaftCall};
 use tokio::sync::oneshot;
 
 use crate::raft::send::{text_of, until_ms};
@@ -80,11 +81,9 @@ impl<'a> InternalStore<'a> {
             waits_ms: None,
         };
         let request = EncodedRequest::from(request).without_touching(true);
-        let (sender, result) = oneshot::channel();
-        let done = move |result| drop(sender.send(result));
-        let until_ms = until_ms(self.server);
-        self.strong.ask(self.keyspace, request, until_ms, done);
-        let result = result.await.unwrap_or(Err(Failure::Unknown));
+        let deadline = Deadline::AtMs(until_ms(self.server));
+        let call = RaftCall::new(self.keyspace, request, deadline);
+        let result = self.strong.gateway().execute(call).await;
         let replies = result.map_err(|failure| text_of(&failure))?;
         let parse = |reply: &[u8]| {
             let mut parser = ReplyParser::new(ReplyLimits::default());

@@ -14,6 +14,7 @@ use rkv_groups::{Failure, MemoryStatus, OUT_OF_MEMORY};
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::{Eviction, Settings};
 use rkv_ring::{AdminError, KeyspaceChange};
+use rkv_server::raft::{Deadline, RaftCall};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -80,11 +81,10 @@ impl Server {
         keyspace: &Arc<str>,
         timeout: Duration,
     ) -> Option<Vec<MemoryStatus>> {
-        let (sender, receiver) = oneshot::channel();
-        let until_ms = self.node_core.now_ms() + timeout.as_millis() as u64;
-        let done = move |result| drop(sender.send(result));
-        (self.config.strong.as_ref()?).ask(keyspace, MemoryStatus::request(), until_ms, done);
-        let replies = receiver.await.ok().and_then(Result::ok);
+        let deadline = Deadline::AfterMs(timeout.as_millis() as u64);
+        let call = RaftCall::new(keyspace, MemoryStatus::request(), deadline);
+        let gateway = self.config.strong.as_ref()?.gateway();
+        let replies = gateway.execute(call).await.ok();
         let shards = replies.and_then(|replies| MemoryStatus::decode(&replies));
         self.full_keyspaces
             .set(keyspace, is_full(shards.as_deref()));

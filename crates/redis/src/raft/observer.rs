@@ -11,6 +11,7 @@ use bytes::Bytes;
 use rkv_groups::tracking::ClientId;
 use rkv_groups::{EncodedRequest, Failure, ScriptTrace, keys_of, slot_of};
 use rkv_resp::{Spec, table};
+use rkv_server::raft::{Deadline, RaftCall};
 
 use crate::raft::send::StrongRequest;
 use crate::replies::inbox::ReplyHandle;
@@ -128,16 +129,18 @@ impl Observation {
         mut request: EncodedRequest,
         done: impl FnOnce(Result<Bytes, Failure>) + Send + 'static,
     ) -> Option<rkv_groups::RequestId> {
-        let strong = server.config.strong.as_ref()?;
+        let gateway = server.config.strong.as_ref()?.gateway();
+        let call =
+            |request: EncodedRequest| RaftCall::new(keyspace, request, Deadline::AtMs(until_ms));
         let holds_reply = request.is_write() && server.tracking.has_clients();
         if !holds_reply && self.traced_commands.is_none() {
-            return Some(strong.ask(keyspace, request, until_ms, done));
+            return Some(gateway.submit(call(request), done));
         }
         if let Some(origin) = self.origin.filter(|_| request.is_write()) {
             request = request.with_origin(origin);
         }
         let (server, name) = (server.clone(), keyspace.clone());
-        let id = strong.ask(keyspace, request, until_ms, move |mut result| {
+        let id = gateway.submit(call(request), move |mut result| {
             // This is the thread of the Raft groups, which must not wait for the tracker.
             server.runtime.clone().spawn(async move {
                 self.report_trace(&server, &name, &mut result);

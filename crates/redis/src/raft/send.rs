@@ -22,6 +22,7 @@ use rkv_groups::{
 use rkv_resp::acl::Rules;
 use rkv_resp::reply::write_length;
 use rkv_resp::{Protocol, Reply, table};
+use rkv_server::raft::default_timeout_ms;
 use rkv_types::command::waits_ms;
 
 use crate::connection::transaction_state::PartialReplies;
@@ -47,9 +48,6 @@ const MAX_BYTES_IN_MEMORY: usize = 8 << 10;
 const MAX_COMMANDS: usize = 256;
 /// Number of queued requests among which [`Queue::is_mixed`] looks for one that cannot be batched.
 const MIXED_WINDOW: usize = 16;
-/// Minimum request timeout. Elections take seconds on a busy host, and most applications prefer
-/// waiting to failing.
-const MIN_TIMEOUT_MS: u64 = 10_000;
 /// Marks an unknown outcome, and is never sent to a client. See [`is_unknown_outcome`].
 pub(crate) const UNKNOWN_OUTCOME: &str =
     "UNKNOWN the request timed out; the command may have been applied";
@@ -383,9 +381,7 @@ fn not_served() -> Failure {
 
 /// Returns the deadline of a request that starts now.
 pub(crate) fn until_ms(server: &Server) -> u64 {
-    let node_core = &server.node_core;
-    let timeout_ms = node_core.default_keyspace().defaults.timeout_ms;
-    node_core.now_ms() + timeout_ms.max(MIN_TIMEOUT_MS)
+    server.node_core.now_ms() + default_timeout_ms(&server.node_core)
 }
 
 /// Requests with their reply handles.

@@ -17,8 +17,8 @@ use rkv_messages::redis::ListenerQuery;
 use rkv_resp::Reply;
 use rkv_ring::NodeName;
 use rkv_ring::slot::SLOTS;
+use rkv_server::raft::{Deadline, RaftCall};
 use rkv_server::{GroupId, ShardPlacement};
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::progress::{self, Progress};
@@ -173,13 +173,10 @@ async fn locate(server: &Server, keyspace: &str, until_ms: u64) -> Result<Vec<Ta
     };
     let (mut targets, mut slot) = (Vec::new(), 0);
     while slot < SLOTS {
-        let (sender, receiver) = oneshot::channel();
-        // The command may have timed out.
-        let done = move |result| drop(sender.send(result));
-        strong.ask(keyspace, frozen::locate(slot), until_ms, done);
-        let position = match receiver.await {
-            Ok(Ok(reply)) => Position::decode(&reply).filter(|it| it.slots.1 > slot),
-            Ok(Err(Failure::Refused(text))) => return Err(text),
+        let call = RaftCall::new(keyspace, frozen::locate(slot), Deadline::AtMs(until_ms));
+        let position = match strong.gateway().execute(call).await {
+            Ok(reply) => Position::decode(&reply).filter(|it| it.slots.1 > slot),
+            Err(Failure::Refused(text)) => return Err(text),
             _ => std::future::pending().await,
         };
         let position = position.ok_or("ERR the leader sent a corrupt position")?;

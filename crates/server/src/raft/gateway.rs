@@ -22,7 +22,8 @@ type Done = rkv_kv::Done<Result<Bytes, Failure>>;
 /// The ID of a rejected request. The groups never assign it, so cancelling it has no effect.
 const REJECTED: RequestId = RequestId(u64::MAX);
 
-/// The lowest default timeout. It leaves time for an election.
+/// The lowest default timeout. Elections take seconds on a busy host, and most applications prefer
+/// waiting to failing.
 const MIN_DEFAULT_TIMEOUT_MS: u64 = 10_000;
 
 /// Returns the timeout of a call whose caller sets none.

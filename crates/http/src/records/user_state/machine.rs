@@ -8,6 +8,7 @@ use rkv_kv::{Done, KvError, NodeCore};
 use rkv_records::MAX_STATE_BYTES;
 use rkv_ring::KeyspaceChange;
 use rkv_ring::keyspace::{DEFAULT_NAME, STRONG_NAME, Settings};
+use rkv_server::raft::{Deadline, RaftCall};
 use rkv_server::{Strong as Groups, custom_names};
 
 use super::{Cursor, Page, missing};
@@ -74,9 +75,9 @@ impl RaftMachine {
     }
 
     async fn execute(&self, request: Request) -> Result<Bytes, RecordError> {
-        let until_ms = self.node_core.now_ms() + TIMEOUT_MS;
+        let call = RaftCall::new(&self.name, request, Deadline::AfterMs(TIMEOUT_MS));
         let start = |done: Done<Result<Bytes, Failure>>| {
-            self.groups.ask(&self.name, request, until_ms, done);
+            self.groups.gateway().submit(call, done);
         };
         Ok(await_callback(start).await??)
     }
