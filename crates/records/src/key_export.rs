@@ -90,8 +90,8 @@ impl KeyExport {
         Some(self.reader.as_ref()?.command(&self.key, self.count))
     }
 
-    /// Consumes the reply to that command, received at the Unix time `now_ms`. Returns the chunk that
-    /// it completes, if any. After an error, the same page can be requested again.
+    /// Consumes the reply to that command, received at the Unix time `now_ms`. Returns the chunk
+    /// that it completes, if any. After an error, the same page can be requested again.
     pub fn accept(&mut self, reply: &Reply, now_ms: u64) -> Result<Option<Record>, ReadError> {
         let Some(reader) = self.reader.clone() else {
             return Ok(None);

@@ -49,8 +49,8 @@ impl Content {
         }
     }
 
-    /// The inverse of [`Content::from_elements`]; `score` encodes a score. Returns `None` unless the
-    /// content is a collection that a quorum keyspace can store.
+    /// The inverse of [`Content::from_elements`]; `score` encodes a score. Returns `None` unless
+    /// the content is a collection that a quorum keyspace can store.
     pub fn into_elements(self, score: fn(f64) -> Bytes) -> Option<(Collection, Elements)> {
         Some(match self {
             Content::Hash(fields) => (Collection::Hash, fields),

@@ -26,8 +26,8 @@ pub(crate) enum ExportItem<'a> {
     Retry,
 }
 
-/// Streams all keys of a keyspace, sorted by `rkv_records::sort_key`. After a transient failure it resumes
-/// from the last position.
+/// Streams all keys of a keyspace, sorted by `rkv_records::sort_key`. After a transient failure
+/// it resumes from the last position.
 pub(crate) struct ExportStream<'a> {
     node: &'a Node,
     keyspace: String,

@@ -26,7 +26,7 @@ impl Omission {
     }
 }
 
-/// Returns everything that a backup of all `catalog` keyspaces omits, sorted.
+/// Returns everything that a backup of all keyspaces in `catalog` omits, sorted.
 pub(super) fn find(catalog: &Keyspaces) -> Vec<Omission> {
     let omission = |kind: &str, name: Option<&String>| Omission {
         kind: kind.to_owned(),

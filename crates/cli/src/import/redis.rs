@@ -17,7 +17,7 @@ use crate::failure::{Failure, Kind};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for each read from and write to a server that is scanned.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same for a server that is followed, outside the cut-over.
+/// Timeout of a command to a server that is followed, outside the cut-over.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(10);
 /// The `reason` of a failure that a new connection to a followed server may overcome.
 pub(super) const DISCONNECTED: &str = "source_disconnected";

@@ -160,8 +160,8 @@ impl KeyReader {
         }
     }
 
-    /// Creates a cursor at the start of a key of a strong keyspace, whose strings may be longer than
-    /// one reply and are read in chunks of `string_bytes`.
+    /// Creates a cursor at the start of a key of a strong keyspace, whose strings may be longer
+    /// than one reply and are read in chunks of `string_bytes`.
     pub fn in_keyspace(kind: Kind, string_bytes: usize) -> KeyReader {
         match kind {
             Kind::String => KeyReader::chunked_string(string_bytes),
