@@ -15,22 +15,21 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rkv_storage::BackendKind;
-use serde_json::{Value, json};
-
-use crate::Outcome;
-use crate::admin::show;
-use crate::api::RESPONSE_TIMEOUT;
-use crate::failure::{Failure, Kind};
-use crate::output::Output;
-use crate::output::table;
-use load::{Load, LoadResults};
-use nodes::{COUNT, Nodes};
 use rkv_api::documents::{
     ClusterStatus, CommitRequest, Committed, GetResponse, JoinRequest, KvRequest, Members,
     PingRequest, Plan, Pong, PutResponse, RingTable, Status,
 };
 use rkv_resp::Reply;
+use rkv_storage::BackendKind;
+use serde_json::{Value, json};
+
+use crate::Outcome;
+use crate::admin::show;
+use crate::api::{Node, RESPONSE_TIMEOUT};
+use crate::failure::{Failure, Kind};
+use crate::output::{Output, table};
+use load::{Load, LoadResults};
+use nodes::{COUNT, Nodes};
 
 /// The number of keys written to node1 before the other nodes join.
 const KEYS: usize = 2000;
@@ -367,6 +366,10 @@ impl Demo<'_> {
             w,
             ..KvRequest::default()
         };
+        let get = |node: Node| -> Result<GetResponse, Failure> {
+            let request = request(Some(2), None, None);
+            node.query("/v1/kv/get", &request, RESPONSE_TIMEOUT)?.read()
+        };
         let put: PutResponse = self
             .nodes
             .api(0)
@@ -388,15 +391,7 @@ impl Demo<'_> {
             observed,
             stored.len() == 3,
         )?;
-        let got: GetResponse = self
-            .nodes
-            .api(1)
-            .query(
-                "/v1/kv/get",
-                &request(Some(2), None, None),
-                RESPONSE_TIMEOUT,
-            )?
-            .read()?;
+        let got = get(self.nodes.api(1))?;
         let observed = format!(
             "{:?}, {} replicas",
             got.value.as_deref().unwrap_or("nothing"),
@@ -421,15 +416,7 @@ impl Demo<'_> {
             gone.replicas.len(),
             gone.ok && gone.replicas.len() == 3,
         )?;
-        let got: GetResponse = self
-            .nodes
-            .api(0)
-            .query(
-                "/v1/kv/get",
-                &request(Some(2), None, None),
-                RESPONSE_TIMEOUT,
-            )?
-            .read()?;
+        let got = get(self.nodes.api(0))?;
         self.check(
             "get at node1 after the delete, found",
             got.found,

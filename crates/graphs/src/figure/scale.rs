@@ -20,6 +20,17 @@ pub struct Range {
     pub most: f64,
 }
 
+impl Range {
+    fn new(least: f64, most: f64) -> Range {
+        Range { least, most }
+    }
+
+    /// Returns the minimum and the maximum.
+    fn bounds(self) -> (f64, f64) {
+        (self.least, self.most)
+    }
+}
+
 /// The format of tick labels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
@@ -47,23 +58,14 @@ impl Scale {
     /// Returns a linear scale from 0 to a round number that is at least `max`.
     pub fn from_zero(max: f64, unit: Unit) -> Scale {
         let step = step(max.max(f64::MIN_POSITIVE), TICKS);
-        let range = Range {
-            least: 0.0,
-            most: (max / step).ceil().max(1.0) * step,
-        };
+        let range = Range::new(0.0, (max / step).ceil().max(1.0) * step);
         Scale::Linear(range, unit)
     }
 
     /// Returns a linear scale from 0 to exactly `max`.
     pub fn up_to(max: f64, unit: Unit) -> Scale {
         let max = max.max(f64::MIN_POSITIVE);
-        Scale::Linear(
-            Range {
-                least: 0.0,
-                most: max,
-            },
-            unit,
-        )
+        Scale::Linear(Range::new(0.0, max), unit)
     }
 
     /// Returns a logarithmic scale that covers the positive `values`, extended to round numbers.
@@ -78,13 +80,7 @@ impl Scale {
             false => (1.0, 10.0),
         };
         let max = if max <= min { min * 10.0 } else { max };
-        Scale::Log(
-            Range {
-                least: min,
-                most: max,
-            },
-            unit,
-        )
+        Scale::Log(Range::new(min, max), unit)
     }
 
     /// Returns a percentile scale that covers the highest of `percentiles` below 100.
@@ -98,20 +94,14 @@ impl Scale {
     /// Returns the position of `value` on the axis, clamped to the range 0 to 1.
     pub fn fraction(&self, value: f64) -> f64 {
         let fraction = match *self {
-            Scale::Linear(
-                Range {
-                    least: min,
-                    most: max,
-                },
-                _,
-            ) => (value - min) / (max - min),
-            Scale::Log(
-                Range {
-                    least: min,
-                    most: max,
-                },
-                _,
-            ) => (value.max(min) / min).log10() / (max / min).log10(),
+            Scale::Linear(range, _) => {
+                let (min, max) = range.bounds();
+                (value - min) / (max - min)
+            }
+            Scale::Log(range, _) => {
+                let (min, max) = range.bounds();
+                (value.max(min) / min).log10() / (max / min).log10()
+            }
             Scale::Nines(max) => nines_of(value) / max,
         };
         fraction.clamp(0.0, 1.0)
@@ -120,20 +110,9 @@ impl Scale {
     /// Returns whether `value` is within the axis range.
     pub fn shows(&self, value: f64) -> bool {
         match *self {
-            Scale::Linear(
-                Range {
-                    least: min,
-                    most: max,
-                },
-                _,
-            )
-            | Scale::Log(
-                Range {
-                    least: min,
-                    most: max,
-                },
-                _,
-            ) => (min..=max).contains(&value),
+            Scale::Linear(range, _) | Scale::Log(range, _) => {
+                (range.least..=range.most).contains(&value)
+            }
             Scale::Nines(_) => (0.0..=100.0).contains(&value),
         }
     }
@@ -145,13 +124,8 @@ impl Scale {
             label,
         };
         match *self {
-            Scale::Linear(
-                Range {
-                    least: min,
-                    most: max,
-                },
-                unit,
-            ) => {
+            Scale::Linear(range, unit) => {
+                let (min, max) = range.bounds();
                 let step = step(max - min, TICKS);
                 let first = (min / step).ceil() as i64;
                 let last = (max / step * (1.0 + 1e-9)).floor() as i64;
@@ -160,13 +134,8 @@ impl Scale {
                     .map(|value| tick(value, Some(unit.text(value))))
                     .collect()
             }
-            Scale::Log(
-                Range {
-                    least: min,
-                    most: max,
-                },
-                unit,
-            ) => {
+            Scale::Log(range, unit) => {
+                let (min, max) = range.bounds();
                 let with_steps = (max / min).log10() <= DECADES_WITH_STEPS;
                 log_values(min, max)
                     .map(|(value, digit)| {
