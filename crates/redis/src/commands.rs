@@ -41,16 +41,16 @@ use rkv_kv::{KvError, StringMode};
 use rkv_quorum::Object;
 use rkv_quorum::outcome::GetOutcome;
 use rkv_quorum::policy::GetOptions;
-use rkv_resp::{Args, Arguments, CommandError, Name, Reply, command_table, describe, table};
+use rkv_resp::acl::{Denied, Rules};
+use rkv_resp::{Args, Arguments, CommandError, Name, Reply, Spec, command_table, describe, table};
 
-pub(crate) use self::cluster::Snapshots;
-pub(crate) use self::collections::{ElementWrite, WRONG_TYPE, WriteBatch};
-pub(crate) use self::persistence::Saves;
-use crate::connection::transaction_state::Step;
-use crate::pipeline::key_order::Access;
+use crate::acl::isolation;
+use crate::quorum::collections::state::WRONG_TYPE;
 use crate::quorum::multi_key::Each;
 use crate::quorum::operation::KeyOp;
 use crate::replication::wait::Wait;
+use crate::replies::failed;
+use crate::replies::inbox::Access;
 use crate::server::scope::Scope;
 use crate::session::Session;
 
@@ -67,12 +67,25 @@ pub(crate) enum Handler {
     Transaction(Step),
 }
 
+/// A transaction command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Step {
+    Multi,
+    Exec,
+    Discard,
+    Watch,
+    Unwatch,
+}
+
+/// The result of a handler. The error becomes the reply.
+pub(crate) type CommandResult<T = Reply> = Result<T, CommandError>;
+
 /// Plans the work of a command. It must have no side effects, because it is also called when a
 /// command is queued in MULTI, to reject early what EXEC would reject.
-type Planner = fn(&Scope, &mut Arguments) -> Result<Work, CommandError>;
+type Planner = fn(&Scope, &mut Arguments) -> CommandResult<Work>;
 
 /// The handler of a command about the connection or the node.
-pub(crate) type SessionHandler = fn(&mut Session, &mut Arguments) -> Result<Reply, CommandError>;
+pub(crate) type SessionHandler = fn(&mut Session, &mut Arguments) -> CommandResult;
 
 /// Indexed by [`Name`].
 static HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| {
@@ -184,18 +197,34 @@ fn reject_if_siblings(server: &Scope, args: &Arguments) -> Result<(), CommandErr
     })
 }
 
-pub(crate) fn failed(error: &KvError) -> Reply {
-    Reply::error(error.redis_text())
-}
-
-/// Returns a count as an integer reply.
-fn count(number: impl TryInto<i64>) -> Reply {
-    Reply::Integer(number.try_into().unwrap_or(i64::MAX))
-}
-
 /// The HELP subcommand of a container command.
-fn help(_: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+fn help(_: &mut Session, args: &mut Arguments) -> CommandResult {
     Ok(describe::help(args.name()))
+}
+
+/// Checks that `rules` allow a request with a valid arity on the named keyspace.
+pub(crate) fn check_permissions(
+    rules: &Rules,
+    spec: &'static Spec,
+    args: &[Bytes],
+    keyspace: &str,
+) -> Result<(), Denied> {
+    // No rule can allow a command that no keyspace serves.
+    spec.check_served(true).map_err(Denied::Unknown)?;
+    // Shard channels are in key positions only so that cluster clients route by them.
+    let keys = match spec.keys {
+        Some(keys) if keys.access != ["not_key"] => spec.layout.keys_of(args),
+        _ => Vec::new(),
+    };
+    rules.check_command(spec, args, &keys)?;
+    let uses_data = !keys.is_empty() || uses_keyspace(spec);
+    isolation::check(rules, spec, args, uses_data, keyspace)
+}
+
+/// Returns whether a command accesses the data of the selected keyspace.
+pub(crate) fn uses_keyspace(spec: &Spec) -> bool {
+    // ACL categories are not enough: CLUSTER GETKEYSINSLOT is only `@slow`, for example.
+    matches!(handler(spec.name), Some(Handler::Quorum(_))) || spec.is_about_keys()
 }
 
 #[cfg(test)]

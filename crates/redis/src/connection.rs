@@ -17,12 +17,12 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use rkv_resp::{ProtocolError, Reply, RequestParser};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 
-use crate::connection::transaction_state::Transaction;
-use crate::front_end::threads::{self, Migration, PatternDetector, TrafficPattern};
+use self::traffic_pattern::{PatternDetector, TrafficPattern};
+use self::transaction_state::Transaction;
 use crate::net::slow_clients::TransferTimer;
-use crate::net::socket::{ByteStream, Socket};
+use crate::net::socket::{ByteStream, Parked, Socket, discard};
 use crate::pipeline::Pipeline;
 use crate::quorum::prefetch::{LookAhead, ParsedRequest};
 use crate::raft::watches::Watches;
@@ -32,11 +32,12 @@ use crate::replies::queue::ReplyOptions;
 use crate::server::{Admitted, FREE_BYTES};
 use crate::session::{Continuation, Session};
 
-pub(crate) mod acl;
+mod acl;
 mod dispatch;
 mod observed;
 mod sync;
-pub(crate) mod transaction_state;
+pub(crate) mod traffic_pattern;
+mod transaction_state;
 mod transactions;
 mod tunnelled;
 mod wait;
@@ -107,6 +108,12 @@ pub(crate) struct Connection {
     pattern_detector: PatternDetector,
     /// The thread's turn counter at this connection's last turn with requests.
     last_turn: u64,
+}
+
+/// A connection that is migrating to another runtime.
+pub(crate) struct Migration {
+    pub(crate) connection: Connection,
+    pub(crate) stream: Parked,
 }
 
 /// How a turn ended.
@@ -229,7 +236,7 @@ impl Connection {
         poll_fn(|cx| {
             let client = &self.admitted.client;
             client.register_waker(cx.waker());
-            match client.is_killed() || self.admitted.server.is_stopping() {
+            match client.is_killed() || self.admitted.server.clients.is_stopping() {
                 true => Poll::Ready(()),
                 false => late.as_mut().poll(cx),
             }
@@ -287,7 +294,7 @@ impl Connection {
 
     /// Returns whether the node is shutting down, or draining this connection.
     fn is_stopping(&self) -> bool {
-        self.admitted.server.is_stopping() || self.admitted.client.is_draining()
+        self.admitted.server.clients.is_stopping() || self.admitted.client.is_draining()
     }
 
     /// Returns whether the blocking commands have yet to be ended for a shutdown.
@@ -300,7 +307,7 @@ impl Connection {
         let connection = self;
         match stream.park() {
             Ok(stream) => Some(Box::new(Migration { connection, stream })),
-            Err(error) => threads::lost(&error),
+            Err(error) => migration_failed(&error),
         }
     }
 
@@ -314,7 +321,7 @@ impl Connection {
         let may_read = !self.is_ended && (wants_input || has_room && self.pipeline.may_block());
         let may_send = !self.pipeline.is_flushing();
         let room = if may_read { self.room() } else { 0 };
-        let idle_timeout_s = self.admitted.server.idle_timeout_s();
+        let idle_timeout_s = self.admitted.server.clients.idle_timeout_s();
         let (ends, flush_deadline) = (self.deadline(), self.pipeline.flush_deadline());
         let deadline = ends.into_iter().chain(flush_deadline).min();
         let deadline = deadline.map(tokio::time::Instant::from_std);
@@ -335,7 +342,7 @@ impl Connection {
             if self.pipeline.is_waiting() && self.pipeline.inbox().poll(cx).is_ready() {
                 return Poll::Ready(Wakeup::Results);
             }
-            if self.admitted.server.idle_timeout_s() != idle_timeout_s {
+            if self.admitted.server.clients.idle_timeout_s() != idle_timeout_s {
                 // The deadline must be computed again.
                 return Poll::Ready(Wakeup::Results);
             }
@@ -635,7 +642,7 @@ impl Connection {
     /// Returns when the parameter `timeout` closes the connection. As in Redis, it spares blocked
     /// and paused clients, subscribers and monitors.
     fn idle_deadline(&self) -> Option<Instant> {
-        let timeout = Duration::from_secs(self.admitted.server.idle_timeout_s());
+        let timeout = Duration::from_secs(self.admitted.server.clients.idle_timeout_s());
         let applies = !timeout.is_zero()
             && self.login.is_none()
             && self.pipeline.is_empty()
@@ -654,9 +661,8 @@ async fn until(deadline: Option<tokio::time::Instant>) {
     }
 }
 
-/// Reads and discards input until the stream ends.
-pub(crate) async fn discard(stream: &mut (impl AsyncRead + Unpin)) {
-    // Allocated on the heap so that it does not enlarge every connection's task.
-    let mut buffer = vec![0; 4096];
-    while let Ok(1..) = stream.read(&mut buffer).await {}
+/// Logs a failed migration.
+pub(crate) fn migration_failed(error: &io::Error) -> Option<Box<Migration>> {
+    tracing::warn!(target: "rkv_node::redis::threads", "closed a Redis connection that failed to migrate to another runtime: {error}");
+    None
 }

@@ -1,6 +1,11 @@
-//! The lifetime of the front end, apart from its TCP listener.
+//! Starts and stops the front end, and accepts its clients and the requests of its peers.
+//!
+//! - `listener`: accepts TCP and Unix connections. `threads` picks their runtime.
+//! - `tunnel`: accepts the connections of Rust clients.
+//! - `peer_requests`: answers the front ends of other nodes.
 
 pub(crate) mod listener;
+mod peer_requests;
 pub(crate) mod threads;
 pub(crate) mod tunnel;
 
@@ -12,9 +17,12 @@ use rkv_messages::redis::RedisReport;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::front_end::tunnel::Tunnels;
-use crate::server::minority;
-use crate::server::{RedisConfig, Server};
+use self::tunnel::Tunnels;
+use crate::commands::script_node;
+use crate::config::RedisConfig;
+use crate::quorum::hot_keys;
+use crate::server::{Server, database_agreement, minority};
+use crate::settings::EVENT_CLASSES;
 
 /// A running Redis front end. Dropping it closes all its connections.
 ///
@@ -47,22 +55,20 @@ impl FrontEnd {
         }
         let local = local.unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));
         let server = Arc::new(Server::new(node_core, config, local));
-        if let Some(peers) = &server.peers {
-            peers.listen(Arc::downgrade(&server));
-        }
+        peer_requests::listen(&server);
         server.config.handle.attach(&server);
-        crate::commands::script_node::attach(&server);
-        crate::stats::hot_keys::attach(&server);
-        let events = server.start_events();
+        script_node::attach(&server);
+        hot_keys::attach(&server);
+        let events = server
+            .events
+            .start(|| server.has_stored_setting(EVENT_CLASSES));
         let tunnels = Tunnels::start(server.clone());
         let tasks = [
             events,
-            server.start_user_replication(),
+            server.user_replication.start(),
             tokio::spawn(server.clone().poll_settings()),
-            tokio::spawn(crate::server::database_agreement::announce(Arc::downgrade(
-                &server,
-            ))),
-            tokio::spawn(crate::pubsub::cluster::serve(&server)),
+            tokio::spawn(database_agreement::announce(Arc::downgrade(&server))),
+            tokio::spawn(server.pubsub.serve()),
             tokio::spawn(minority::watch(Arc::downgrade(&server))),
             tokio::spawn(Tunnels::maintain(Arc::downgrade(&tunnels))),
         ];
@@ -77,7 +83,7 @@ impl FrontEnd {
     /// flight time to complete.
     pub async fn run(self, mut shutdown: watch::Receiver<bool>) {
         drop(shutdown.wait_for(|stop| *stop).await);
-        self.server.stop();
+        self.server.clients.stop();
         self.tunnels_closed().await;
     }
 
@@ -90,7 +96,7 @@ impl FrontEnd {
 impl Drop for FrontEnd {
     fn drop(&mut self) {
         self.tasks.iter().for_each(JoinHandle::abort);
-        self.server.stop();
-        self.server.clients().iter().for_each(|it| it.kill());
+        self.server.clients.stop();
+        self.server.clients.all().iter().for_each(|it| it.kill());
     }
 }

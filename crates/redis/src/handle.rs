@@ -72,13 +72,13 @@ impl RedisData {
 
     /// Returns whether the cluster can have functions.
     pub fn supports_functions(&self) -> bool {
-        self.0.supports_functions()
+        self.0.cluster.supports_functions()
     }
 
     /// Calls `read` with the current libraries, without creating their keyspace.
     async fn read<T>(&self, read: impl FnOnce(&Catalog) -> T) -> Result<T, String> {
-        match self.0.strong(rkv_resp::acl::FUNCTIONS_KEYSPACE) {
-            Some(_) => self.0.read_functions(read).await,
+        match self.0.cluster.strong(rkv_resp::acl::FUNCTIONS_KEYSPACE) {
+            Some(_) => self.0.functions.read(read).await,
             None => Ok(read(&Catalog::default())),
         }
     }
@@ -100,6 +100,7 @@ impl RedisData {
             };
             let (name, library, replace) = (library.name.clone(), library.clone(), true);
             self.0
+                .functions
                 .check_update(all, &Update::Load { library, replace })?;
             Ok((name, state))
         };
@@ -118,13 +119,13 @@ impl RedisData {
         let update = name.map_or(Update::ReplaceAll(Vec::new()), |it| {
             Update::Delete(it.into())
         });
-        self.0.update_functions(&update).await
+        self.0.functions.update(&update).await
     }
 
     /// Stores a library. With `replace`, it may replace one of the same name.
     pub async fn load_library(&self, source: Bytes, replace: bool) -> Result<(), String> {
         let library = Arc::new(self.0.functions.describe(source).await?);
         let update = Update::Load { library, replace };
-        self.0.update_functions(&update).await
+        self.0.functions.update(&update).await
     }
 }

@@ -14,7 +14,7 @@
 //! - `quorum` executes them on quorum keyspaces, and `raft` on strong keyspaces.
 //! - `replies` collects the results, and orders and buffers the replies.
 //!
-//! `server` holds the components that connections share:
+//! `server` holds the `config` and the components that connections share:
 //!
 //! - `clients`: the connected clients.
 //! - `cluster`: keyspaces, peers and the topology.
@@ -34,6 +34,7 @@ mod acl;
 mod clients;
 mod cluster;
 mod commands;
+mod config;
 mod connection;
 mod front_end;
 mod handle;
@@ -57,6 +58,7 @@ mod stats;
 mod tests;
 mod tracking;
 
+pub use config::RedisConfig;
 pub use front_end::FrontEnd;
 pub use front_end::listener::{Listeners, serve};
 pub use front_end::threads::Runtimes;
@@ -65,6 +67,5 @@ pub use net::slow_clients::ClientTimeouts;
 pub use replication::rdb_transfer::{RdbContents, RdbExport};
 pub use rkv_types::EventClasses;
 pub use sentinel::{Sentinel, SentinelConfig};
-pub use server::RedisConfig;
 pub use stats::metrics::{RedisMetrics, RedisMetricsSnapshot};
 pub use stats::slow_log::SlowCommand;

@@ -1,7 +1,7 @@
 //! Tracks a connection's operations in flight and their results.
 //!
 //! Operations start as requests are parsed, and run concurrently up to [`MAX_IN_FLIGHT`] and the
-//! memory limit for replies. Operations on the same key wait for each other ([`crate::pipeline::key_order`]).
+//! memory limit for replies. Operations on the same key wait for each other ([`key_order`]).
 //! Replies are sent in request order ([`crate::replies::queue`]).
 //!
 //! ```text
@@ -27,29 +27,35 @@ use rkv_resp::{Args, Name, Reply};
 use rkv_server::request_metrics::{op_of, result_of_error, result_of_reply};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::clients::blocking_keys::BlockingKeys;
+use self::blocking_command::{BlockingCommand, cancellation};
+use self::key_order::KeyOrder;
 use crate::clients::client::Client;
 use crate::clients::unblock::{Unblock, Unblocking};
-use crate::commands::WriteBatch;
-use crate::pipeline::blocking_command::{BlockingCommand, cancellation};
-use crate::pipeline::key_order::{Access, KeyOrder};
+use crate::quorum::collections::batch::WriteBatch;
 use crate::quorum::multi_key::{Each, MultiKeyRequest};
 use crate::quorum::operation::{KeyOp, Operation};
 use crate::raft::batch::{Batchable, Kind, PipelineBatch};
-use crate::raft::send as strong;
-use crate::raft::send::Next;
-use crate::replies::inbox::{Answer, Inbox, ReplyHandle, Ticket};
+use crate::raft::queue::{self, Next, Queue};
+use crate::raft::request::StrongRequest;
+use crate::raft::send;
+use crate::replies::inbox::{Access, Answer, Inbox, ReplyHandle, Ticket};
 use crate::replies::output::Output;
 use crate::replies::queue::{ReplyOptions, ReplyQueue};
+use crate::replies::{UNKNOWN_OUTCOME, is_unknown_outcome, text_of};
 use crate::server::Server;
 use crate::server::scope::Scope;
-use crate::stats::slow_log;
-use crate::stats::{RequestCounts, TurnStats};
+use crate::stats::{RequestCounts, TurnStats, slow_log};
 
 /// Maximum number of running or waiting operations per connection, and also of queued replies.
 const MAX_IN_FLIGHT: usize = 1024;
 /// If the buffer for the last written key is larger, the next write frees it.
 const KEPT_KEY_BYTES: usize = 1024;
+
+/// The `part` of the ticket for a strong request, which bypasses per-key ordering.
+const STRONG: u32 = u32::MAX;
+
+/// The `part` of the ticket for a batch, which has one result for all its commands.
+const BATCH: u32 = u32::MAX - 1;
 
 /// The `part` of the ticket for a flush of inline writes.
 const FLUSH: u32 = u32::MAX - 2;
@@ -100,7 +106,7 @@ pub(crate) struct Pipeline {
     value_bytes: usize,
     pub(crate) counted: TurnStats,
     /// Requests for strong keyspaces.
-    strong_queue: strong::Queue,
+    strong_queue: Queue,
     /// The reply queue entry of a batch that was split, and the replies that it has received so
     /// far.
     replies: (u64, BytesMut),
@@ -178,7 +184,7 @@ impl Pipeline {
             exclusive: Exclusive::None,
             value_bytes: 0,
             counted: TurnStats::default(),
-            strong_queue: strong::Queue::default(),
+            strong_queue: Queue::default(),
             replies: (0, BytesMut::new()),
             has_shards: false,
             blocking: BlockingCommand::default(),
@@ -406,11 +412,7 @@ impl Pipeline {
 
     /// Queues a request for a strong keyspace. [`Pipeline::send_strong`] sends it together with its
     /// neighbours.
-    pub(crate) fn submit_strong(
-        &mut self,
-        reply_options: ReplyOptions,
-        request: strong::StrongRequest,
-    ) {
+    pub(crate) fn submit_strong(&mut self, reply_options: ReplyOptions, request: StrongRequest) {
         if let Some(note) = &mut self.noted
             && request.waits_ms().is_some()
         {
@@ -420,7 +422,7 @@ impl Pipeline {
         let ticket = Ticket {
             operation: self.next,
             slot: self.reply_queue.open(reply_options),
-            part: strong::PART,
+            part: STRONG,
             key: 0,
             access: Access::Write,
         };
@@ -446,7 +448,7 @@ impl Pipeline {
         args: &[&[u8]],
     ) -> bool {
         if self.strong_queue.is_empty() {
-            self.has_shards = self.server.has_shards(keyspace);
+            self.has_shards = self.server.cluster.has_shards(keyspace);
         }
         if self.has_shards || self.strong_queue.is_mixed() {
             return false;
@@ -477,7 +479,7 @@ impl Pipeline {
         args: &[&[u8]],
     ) {
         self.in_flight += 1;
-        let max_bytes = strong::max_bytes(self.is_in_memory());
+        let max_bytes = queue::max_bytes(self.is_in_memory());
         // The command shares the reply queue entry of the previous one.
         if let Some(slot) = self.reply_queue.last()
             && let entry = (keyspace, slot, reply_options)
@@ -500,16 +502,16 @@ impl Pipeline {
             return;
         };
         if let Answer::Batch(result) = &answer {
-            (self.server.full_keyspaces).observe(&ended.batch.keyspace, result);
+            (self.server.cluster.full_keyspaces).observe(&ended.batch.keyspace, result);
         }
         let answer = match answer {
             Answer::Batch(Err(Failure::Refused(_))) if ended.batch.len() > 1 => {
                 return self.strong_queue.retry_in_halves(ended);
             }
             Answer::Batch(Ok(replies)) => Ok(replies),
-            Answer::Batch(Err(failure)) => Err(strong::text_of(&failure)),
+            Answer::Batch(Err(failure)) => Err(text_of(&failure)),
             Answer::Reply(Reply::Error(text)) => Err(text.into_owned()),
-            _ => Err(strong::UNKNOWN_OUTCOME.to_owned()),
+            _ => Err(UNKNOWN_OUTCOME.to_owned()),
         };
         self.in_flight -= ended.batch.len();
         let us = micros(ended.batch.began.elapsed());
@@ -632,7 +634,7 @@ impl Pipeline {
         match self.strong_queue.next(self.is_in_memory()) {
             None => {}
             Some(Next::StrongRequest(all)) => {
-                if let Some(keys) = all.first().and_then(|(_, it)| BlockingKeys::of(it)) {
+                if let Some(keys) = all.first().and_then(|(_, it)| it.blocking_keys()) {
                     if !self.blocking.has_client() {
                         return handle(all[0].0).reply(cancellation());
                     }
@@ -640,7 +642,7 @@ impl Pipeline {
                 }
                 let all = all.into_iter();
                 let all = all.map(|(ticket, request)| (handle(ticket), request));
-                let id = strong::begin(&self.server, all.collect());
+                let id = send::begin(&self.server, all.collect());
                 let interrupted = self.blocking.sent(id);
                 self.time_out(interrupted);
             }
@@ -648,13 +650,13 @@ impl Pipeline {
                 let ticket = Ticket {
                     operation: self.next,
                     slot: 0,
-                    part: strong::BATCH,
+                    part: BATCH,
                     key: 0,
                     access: Access::Write,
                 };
                 let handle = handle(ticket);
                 self.next += 1;
-                strong::send_batch(&self.server, &keyspace, request, handle);
+                send::send_batch(&self.server, &keyspace, request, handle);
             }
         }
     }
@@ -768,7 +770,7 @@ impl Pipeline {
                 continue;
             }
             self.ended(&reply, now);
-            if strong::is_unknown_outcome(&reply) {
+            if is_unknown_outcome(&reply) {
                 tracing::info!(target: "rkv_node::redis::pipeline", client = self.client.id,
                     "request timed out with an unknown outcome; closing the connection"
                 );
@@ -910,7 +912,7 @@ impl Pipeline {
         let mut batch_result = None;
         loop {
             for (ticket, mut answer) in self.results.drain(..) {
-                if ticket.part == strong::BATCH {
+                if ticket.part == BATCH {
                     batch_result = Some(answer);
                     continue;
                 }
@@ -931,7 +933,7 @@ impl Pipeline {
                 {
                     self.exclusive = Exclusive::None;
                 }
-                if ticket.part == strong::PART {
+                if ticket.part == STRONG {
                     self.strong_queue.ended();
                     self.unblocking.complete(&mut answer);
                     self.blocking.complete(&mut answer);

@@ -1,7 +1,11 @@
-//! Pub/Sub state of this node: the subscribers of each channel and their undelivered messages.
+//! Pub/Sub. This module has the node's subscribers of each channel and their undelivered messages.
 //!
 //! As in Redis, a slow subscriber is disconnected when its backlog exceeds a hard limit, or a soft
 //! limit for more than a minute.
+//!
+//! - `subscription`: the subscriptions of one connection.
+//! - `cluster`: publishes on all nodes. `directory` has the subscriber counts of the others.
+//! - `events`: keyspace notifications.
 
 pub(crate) mod cluster;
 mod directory;
@@ -288,14 +292,9 @@ impl PubSub {
         all[kind as usize].get(channel).map_or(0, BTreeMap::len)
     }
 
-    /// Returns the number of channels that have subscribers.
+    /// Returns the number of channels or patterns that have subscribers.
     pub(crate) fn channel_count(&self, kind: Kind) -> usize {
         self.all.lock()[kind as usize].len()
-    }
-
-    /// Returns the number of distinct subscribed patterns.
-    pub(crate) fn patterns(&self) -> usize {
-        self.all.lock()[Kind::Pattern as usize].len()
     }
 }
 

@@ -1,11 +1,15 @@
-//! Sends commands to strong keyspaces, whose Raft groups evaluate them.
+//! Sends commands to strong keyspaces, which a client selects with `SELECT 1`, for example. Their
+//! Raft groups evaluate them. Commands about the connection and the node do not come here.
 //!
-//! - `send`: queues a connection's requests, sends them and builds their replies.
-//! - `batch`: consecutive plain commands that form one request.
+//! - `request`: one client request. `batch` combines consecutive plain commands more cheaply.
+//! - `queue`: the requests of one connection that wait for earlier ones.
+//! - `send`: resolves scripts, splits requests by shard and sends them.
 //! - `watches`: the state of WATCH.
 //! - `observer`: reports requests to client-side caching and to monitors.
 
 pub(crate) mod batch;
 pub(crate) mod observer;
+pub(crate) mod queue;
+pub(crate) mod request;
 pub(crate) mod send;
 pub(crate) mod watches;

@@ -9,3 +9,10 @@ pub(crate) mod cache;
 pub(crate) mod functions;
 pub(crate) mod loaded;
 pub(crate) mod running;
+
+use rkv_resp::Spec;
+
+/// Returns whether the command runs a script or a function.
+pub(crate) fn runs_script(spec: &Spec) -> bool {
+    spec.group == "scripting" && spec.keys.is_some()
+}

@@ -12,17 +12,16 @@ use rkv_ring::ClusterId;
 use crate::acl::isolation::check_not_internal;
 use crate::acl::log::Denial;
 use crate::acl::users::Identity;
-use crate::acl::users::credentials::DEFAULT_USER;
-use crate::clients::client::{Client, ClientInfo};
-use crate::pipeline::key_order::Access;
+use crate::clients::client::{Client, ClientInfo, DEFAULT_USER};
 use crate::pubsub::subscription::Subscription;
 use crate::pubsub::{Kind, Subscriber};
 use crate::quorum::operation::KeyOp;
 use crate::replication::rdb_transfer::SyncOptions;
-use crate::replies::inbox::ReplyHandle;
+use crate::replies::inbox::{Access, ReplyHandle};
 use crate::replies::queue::ReplyOptions;
 use crate::server::Server;
 use crate::server::scope::Scope;
+use crate::server::visible_clients::VisibleClients;
 use crate::stats::monitor::Monitor;
 use crate::tracking::ClientTracking;
 
@@ -128,7 +127,7 @@ impl Session {
     pub(crate) fn follow_cluster(&mut self) {
         let cluster = self.server.node_core.view().id().cluster;
         if std::mem::replace(&mut self.cluster, cluster) != cluster {
-            self.server.has_users();
+            self.server.user_replication.has_users();
         }
     }
 
@@ -380,7 +379,12 @@ impl Session {
     pub(crate) fn subscribe(&mut self, kind: Kind, names: &[Bytes]) -> Reply {
         // Confirmations are push messages, which CLIENT REPLY does not suppress.
         self.own_silence = Some(false);
-        let new = || Box::new(Subscription::new(self.server.clone(), self.client.clone()));
+        let new = || {
+            Box::new(Subscription::new(
+                self.server.pubsub.clone(),
+                self.client.clone(),
+            ))
+        };
         let subscription = self.subscription.get_or_insert_with(new);
         let reply = subscription.add(kind, names, self.protocol);
         self.confirm_subscriptions(reply)
@@ -390,7 +394,12 @@ impl Session {
     pub(crate) fn unsubscribe(&mut self, kind: Kind, names: &[Bytes]) -> Reply {
         // Confirmations are push messages, which CLIENT REPLY does not suppress.
         self.own_silence = Some(false);
-        let new = || Box::new(Subscription::new(self.server.clone(), self.client.clone()));
+        let new = || {
+            Box::new(Subscription::new(
+                self.server.pubsub.clone(),
+                self.client.clone(),
+            ))
+        };
         let subscription = self.subscription.get_or_insert_with(new);
         let reply = subscription.remove(kind, names, self.protocol);
         self.subscription.take_if(|it| it.is_over());
@@ -399,9 +408,9 @@ impl Session {
 
     /// Delays `reply` until the other nodes have the new subscriber counts.
     fn confirm_subscriptions(&mut self, reply: Reply) -> Reply {
-        if self.server.announce_subscribers() {
+        if self.server.pubsub.announce_subscribers() {
             let (server, reply) = (self.server.clone(), reply.clone());
-            self.defer_reply(move |handle| server.after_barrier(|| handle.reply(reply)));
+            self.defer_reply(move |handle| server.pubsub.after_barrier(|| handle.reply(reply)));
         }
         reply
     }
@@ -450,5 +459,14 @@ impl Session {
         }
         *field(&mut self.client.shown.lock()) = detach(text);
         Reply::OK
+    }
+
+    /// Returns the connections that the CLIENT commands of this session include.
+    pub(crate) fn visible_clients(&self) -> VisibleClients {
+        let is_confined = self.rules().is_some_and(|rules| rules.has_keyspaces());
+        VisibleClients {
+            server: self.server.clone(),
+            user: is_confined.then(|| self.client.shown.lock().user.clone()),
+        }
     }
 }

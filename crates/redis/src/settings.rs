@@ -115,7 +115,7 @@ impl Parameter {
             Binding::Keyspace(get) if scope.strong.is_none() && get(scope) != value => {
                 Err("eviction requires a strong keyspace, such as database 1".into())
             }
-            _ if value.len() > MAX_STORED_BYTES && scope.shares_settings() => {
+            _ if value.len() > MAX_STORED_BYTES && scope.cluster.shares_settings() => {
                 Err(format!("argument must be at most {MAX_STORED_BYTES} bytes"))
             }
             _ => Ok(value),
@@ -163,7 +163,7 @@ pub(crate) fn set(scope: &Arc<Scope>, settings: &[(Bytes, Bytes)], handle: Reply
     let password = changes.iter().find_map(|(parameter, modifier)| {
         matches!(parameter.binding, Binding::Password).then(|| Change::requirepass(modifier))
     });
-    let is_shared = scope.shares_settings();
+    let is_shared = scope.cluster.shares_settings();
     let shared = changes.extract_if(.., |(parameter, _)| is_shared && parameter.is_shareable());
     let shared = Vec::from_iter(shared.map(|(parameter, value)| (parameter.name, value)));
     let apply = move |scope: &Scope| {
@@ -180,12 +180,12 @@ pub(crate) fn set(scope: &Arc<Scope>, settings: &[(Bytes, Bytes)], handle: Reply
     let scope = scope.clone();
     tokio::spawn(async move {
         if let Some((name, keyspace)) = eviction
-            && let Err(why) = scope.set_eviction(&keyspace, properties).await
+            && let Err(why) = scope.cluster.set_eviction(&keyspace, properties).await
         {
             return handle.reply(failed(name, &why));
         }
         if let Some(change) = password
-            && let Err(text) = scope.change_users(&change).await
+            && let Err(text) = scope.user_replication.change(&change).await
         {
             return handle.reply(Reply::error(text));
         }

@@ -1,9 +1,13 @@
 //! Statistics of the listener.
 //!
 //! Each connection counts locally and updates the shared counters once per turn.
+//!
+//! - `commands`, `latency`: the calls and latencies of each command.
+//! - `keyspaces`: the counts that the leaders of strong keyspaces collect.
+//! - `slow_log`, `monitor`: SLOWLOG and MONITOR, without the secrets that `redact` removes.
+//! - `metrics`: the counters as the node's metrics read them.
 
 pub(crate) mod commands;
-pub(crate) mod hot_keys;
 pub(crate) mod keyspaces;
 pub(crate) mod latency;
 pub(crate) mod metrics;

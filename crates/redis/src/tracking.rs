@@ -3,10 +3,12 @@
 //! - `options`: the arguments of CLIENT TRACKING.
 //! - `session`: the tracking state of one connection, and the delivery of its invalidations.
 //! - `remote`: their delivery to a connection on another node.
+//! - `push`: their encoding.
 //!
 //! [`crate::raft::observer`] reports the requests to strong keyspaces here.
 
 mod options;
+mod push;
 pub(crate) mod remote;
 mod session;
 
@@ -22,8 +24,11 @@ use rkv_groups::tracking::{
 };
 use rkv_server::raft::{Deadline, RaftCall};
 
+use crate::acl::users::Users;
+use crate::clients::Clients;
 use crate::clients::client::Client;
-use crate::server::Server;
+use crate::cluster::ClusterAccess;
+
 pub(crate) use options::{Mode, Options};
 pub(crate) use session::{ClientTracking, Target};
 
@@ -33,6 +38,9 @@ type Continuation = Box<dyn FnOnce() + Send>;
 
 /// The tracking state that the connections of a node share.
 pub(crate) struct Tracking {
+    cluster: Arc<ClusterAccess>,
+    clients: Arc<Clients>,
+    users: Arc<Users>,
     state: Mutex<State>,
     has_clients: AtomicBool,
     ticked_at: AtomicU64,
@@ -59,8 +67,16 @@ struct Recipient {
 
 impl Tracking {
     /// `seed` must be random.
-    pub(crate) fn new(seed: u64) -> Tracking {
+    pub(crate) fn new(
+        cluster: Arc<ClusterAccess>,
+        clients: Arc<Clients>,
+        users: Arc<Users>,
+        seed: u64,
+    ) -> Tracking {
         Tracking {
+            cluster,
+            clients,
+            users,
             state: Mutex::default(),
             has_clients: AtomicBool::new(false),
             ticked_at: AtomicU64::new(0),
@@ -83,22 +99,20 @@ impl Tracking {
     pub(crate) fn max_keys(&self) -> usize {
         self.state.lock().tracker.max_keys()
     }
-}
 
-impl Server {
     /// Calls `step` on the tracker with the current time, and executes its effects.
     pub(crate) fn track(self: &Arc<Self>, step: impl FnOnce(&mut Tracker, u64, &mut Vec<Effect>)) {
-        self.with_tracking(|state, now, effects| step(&mut state.tracker, now, effects));
+        self.with_state(|state, now, effects| step(&mut state.tracker, now, effects));
     }
 
-    /// Like [`Server::track`], and calls `then` once the wait that `step` returns is over.
+    /// Like [`Tracking::track`], and calls `then` once the wait that `step` returns is over.
     pub(crate) fn track_and_wait(
         self: &Arc<Self>,
         step: impl FnOnce(&mut Tracker, u64, &mut Vec<Effect>) -> Option<WaitId>,
         then: impl FnOnce() + Send + 'static,
     ) {
         let mut then = Some(then);
-        self.with_tracking(|state, now, effects| {
+        self.with_state(|state, now, effects| {
             if let Some(wait) = step(&mut state.tracker, now, effects)
                 && let Some(then) = then.take()
             {
@@ -108,10 +122,10 @@ impl Server {
         then.into_iter().for_each(|then| then());
     }
 
-    fn with_tracking(self: &Arc<Self>, step: impl FnOnce(&mut State, u64, &mut Vec<Effect>)) {
+    fn with_state(self: &Arc<Self>, step: impl FnOnce(&mut State, u64, &mut Vec<Effect>)) {
         let (mut effects, mut polls, mut resumed) = (Vec::new(), Vec::new(), Vec::new());
-        let mut state = self.tracking.state.lock();
-        step(&mut state, self.node_core.now_ms(), &mut effects);
+        let mut state = self.state.lock();
+        step(&mut state, self.cluster.node_core.now_ms(), &mut effects);
         for effect in effects {
             match effect {
                 // Under the lock, so that no other thread can resume a wait first.
@@ -131,17 +145,17 @@ impl Server {
     }
 
     fn poll(self: &Arc<Self>, poll: PollId, request: EncodedRequest) {
-        let Some(strong) = &self.config.strong else {
+        let Some(strong) = &self.cluster.config.strong else {
             return;
         };
-        let (server, runtime) = (Arc::downgrade(self), self.runtime.clone());
+        let (tracking, runtime) = (Arc::downgrade(self), self.cluster.runtime.clone());
         let keyspace = poll.keyspace.clone();
         let call = RaftCall::new(&keyspace, request, Deadline::AfterMs(2 * LEASE_MS));
         strong.gateway().submit(call, move |result| {
             // This is the thread of the Raft groups, which must not wait for a large page.
             runtime.spawn(async move {
-                if let Some(server) = server.upgrade() {
-                    server.track(|it, now, effects| it.polled(now, &poll, result.ok(), effects));
+                if let Some(tracking) = tracking.upgrade() {
+                    tracking.track(|it, now, effects| it.polled(now, &poll, result.ok(), effects));
                 }
             });
         });
@@ -149,63 +163,63 @@ impl Server {
 
     /// Registers a client that enables tracking.
     fn add_recipient(self: &Arc<Self>, recipient: Recipient, options: &Options) -> ClientId {
-        let id = ClientId(self.tracking.next_id.fetch_add(1, Ordering::Relaxed));
+        let id = ClientId(self.next_id.fetch_add(1, Ordering::Relaxed));
         let databases = self.strong_databases();
-        self.with_tracking(|state, now, effects| {
+        self.with_state(|state, now, effects| {
             let tracker = &mut state.tracker;
             tracker.enable(id, &options.prefixes, options.skips_own_writes);
             for name in self.followed_by(&recipient, &databases) {
                 tracker.follow(now, id, name, effects);
             }
             state.recipients.insert(id, recipient);
-            self.tracking.has_clients.store(true, Ordering::Release);
+            self.has_clients.store(true, Ordering::Release);
             if !std::mem::replace(&mut state.has_timer, true) {
-                self.runtime.spawn(run_timer(Arc::downgrade(self)));
+                self.cluster.runtime.spawn(run_timer(Arc::downgrade(self)));
             }
         });
         id
     }
 
     fn remove_recipient(self: &Arc<Self>, id: ClientId) {
-        self.with_tracking(|state, _, effects| {
+        self.with_state(|state, _, effects| {
             state.tracker.disable(id, effects);
             state.recipients.remove(&id);
             let has_clients = !state.recipients.is_empty();
-            self.tracking
-                .has_clients
-                .store(has_clients, Ordering::Release);
+            self.has_clients.store(has_clients, Ordering::Release);
         });
     }
 
     /// Returns the strong databases that have been used.
     fn strong_databases(&self) -> Vec<Arc<str>> {
-        let view = self.node_core.view();
+        let view = self.cluster.node_core.view();
         let exists = |name: &&String| {
             let listed = view.ring().keyspaces.named(name);
             listed.is_some_and(|(_, listed)| listed.group.is_some())
         };
-        let existing = self.config.databases.iter().filter(exists);
-        existing.filter_map(|name| self.strong(name)).collect()
+        let existing = self.cluster.config.databases.iter().filter(exists);
+        existing
+            .filter_map(|name| self.cluster.strong(name))
+            .collect()
     }
 
     /// Returns the databases that a client follows without selecting them. As in Redis, a broadcast
     /// client is told of the keys of all databases.
     fn followed_by<'a>(&self, to: &Recipient, databases: &'a [Arc<str>]) -> Vec<&'a Arc<str>> {
-        let is_followed = |name| to.is_broadcast && self.may_receive_events(&to.client, name);
+        let is_followed = |name| to.is_broadcast && self.users.may_receive_events(&to.client, name);
         databases.iter().filter(|it| is_followed(it)).collect()
     }
 
     /// Handles the timeouts now if the timer is late, as after the process was suspended.
-    pub(crate) fn catch_up_on_tracking(self: &Arc<Self>) {
-        let ticked_at = self.tracking.ticked_at.load(Ordering::Acquire);
-        if self.node_core.now_ms() > ticked_at + 2 * TICK_MS {
-            self.tick_tracking();
+    pub(crate) fn catch_up(self: &Arc<Self>) {
+        let ticked_at = self.ticked_at.load(Ordering::Acquire);
+        if self.cluster.node_core.now_ms() > ticked_at + 2 * TICK_MS {
+            self.tick();
         }
     }
 
-    fn tick_tracking(self: &Arc<Self>) {
-        let (databases, began) = (self.strong_databases(), self.node_core.now_ms());
-        self.with_tracking(|state, now, effects| {
+    fn tick(self: &Arc<Self>) {
+        let (databases, began) = (self.strong_databases(), self.cluster.node_core.now_ms());
+        self.with_state(|state, now, effects| {
             if state.databases != databases {
                 for (id, recipient) in &state.recipients {
                     for name in self.followed_by(recipient, &databases) {
@@ -216,19 +230,19 @@ impl Server {
             }
             state.tracker.tick(now, effects);
         });
-        self.tracking.ticked_at.store(began, Ordering::Release);
+        self.ticked_at.store(began, Ordering::Release);
     }
 }
 
 /// Runs until no client has tracking enabled.
-async fn run_timer(server: Weak<Server>) {
+async fn run_timer(tracking: Weak<Tracking>) {
     loop {
         tokio::time::sleep(Duration::from_millis(TICK_MS)).await;
-        let Some(server) = server.upgrade() else {
+        let Some(tracking) = tracking.upgrade() else {
             return;
         };
-        server.tick_tracking();
-        let mut state = server.tracking.state.lock();
+        tracking.tick();
+        let mut state = tracking.state.lock();
         if state.recipients.is_empty() && state.waits.is_empty() {
             state.has_timer = false;
             return;

@@ -9,12 +9,9 @@ use rkv_resp::acl::{Denied, Rules, event_channel_suffix};
 use rkv_resp::{Reply, Spec};
 use rkv_server::internal_keyspaces::{denial_text, is_internal};
 
-use crate::acl::users::credentials::RUST_CLIENT_USER;
-use crate::clients::client::Client;
-use crate::commands::{self, Handler};
-use crate::server::visible_clients::VisibleClients;
-use crate::server::{RedisConfig, Server};
-use crate::session::Session;
+use super::users::Users;
+use crate::clients::client::{Client, RUST_CLIENT_USER};
+use crate::config::RedisConfig;
 
 /// Commands that reveal or change the state of all keyspaces.
 const GLOBAL_COMMANDS: &[&str] = &[
@@ -39,12 +36,12 @@ const GLOBAL_COMMANDS: &[&str] = &[
 ];
 
 /// Checks that a request stays within the keyspaces of `rules` on a connection that has selected
-/// the keyspace `selected`.
+/// the keyspace `selected`. `uses_data` tells whether the request accesses the data of a keyspace.
 pub(crate) fn check(
     rules: &Rules,
     spec: &Spec,
     args: &[Bytes],
-    has_keys: bool,
+    uses_data: bool,
     selected: &str,
 ) -> Result<(), Denied> {
     if !rules.has_keyspaces() {
@@ -56,16 +53,10 @@ pub(crate) fn check(
     if let Some(name) = named_keyspace(spec, args) {
         return rules.check_keyspace(&String::from_utf8_lossy(name));
     }
-    match has_keys || uses_keyspace(spec) {
+    match uses_data {
         true => rules.check_keyspace(selected),
         false => Ok(()),
     }
-}
-
-/// Returns whether a command accesses the data of the selected keyspace.
-pub(crate) fn uses_keyspace(spec: &Spec) -> bool {
-    // ACL categories are not enough: CLUSTER GETKEYSINSLOT is only `@slow`, for example.
-    matches!(commands::handler(spec.name), Some(Handler::Quorum(_))) || spec.is_about_keys()
 }
 
 /// Fails with the error reply if `keyspace` is internal.
@@ -88,11 +79,11 @@ fn named_keyspace<'a>(spec: &Spec, args: &'a [Bytes]) -> Option<&'a Bytes> {
     pair.map(|pair| &pair[1])
 }
 
-impl Server {
+impl Users {
     /// Returns whether the current user of `client` may receive the events of `keyspace`.
     pub(crate) fn may_receive_events(&self, client: &Client, keyspace: &str) -> bool {
         let shown = client.shown.lock();
-        shown.user == RUST_CLIENT_USER || self.users.may_access(&shown.user, keyspace)
+        shown.user == RUST_CLIENT_USER || self.may_access(&shown.user, keyspace)
     }
 }
 
@@ -105,42 +96,10 @@ impl RedisConfig {
     }
 
     /// Returns whether `text` starts with the number of a database that `rules` do not allow.
-    fn hides_database(&self, rules: &Rules, text: &[u8]) -> bool {
+    pub(crate) fn hides_database(&self, rules: &Rules, text: &[u8]) -> bool {
         let digits = text.split(|byte| !byte.is_ascii_digit()).next();
         let index = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse::<usize>().ok());
         let name = index.and_then(|index| self.databases.get(index));
         name.is_some_and(|name| rules.check_keyspace(name).is_err())
-    }
-}
-
-impl Session {
-    /// Returns the connections that the CLIENT commands of this session include.
-    pub(crate) fn visible_clients(&self) -> VisibleClients {
-        let is_confined = self.rules().is_some_and(|rules| rules.has_keyspaces());
-        VisibleClients {
-            server: self.server.clone(),
-            user: is_confined.then(|| self.client.shown.lock().user.clone()),
-        }
-    }
-}
-
-impl crate::server::scope::Scope {
-    /// Removes the key counts of other keyspaces from the reply to INFO.
-    pub(crate) fn filter_info(&self, info: Reply) -> Reply {
-        let (Some(rules), Reply::Verbatim(text)) = (&self.rules, &info) else {
-            return info;
-        };
-        let is_hidden = |line: &[u8]| {
-            let index = line.strip_prefix(b"db");
-            index.is_some_and(|index| self.config.hides_database(rules, index))
-        };
-        let lines = text.split_inclusive(|byte| *byte == b'\n');
-        Reply::Verbatim(
-            lines
-                .filter(|line| !is_hidden(line))
-                .flatten()
-                .copied()
-                .collect(),
-        )
     }
 }

@@ -30,11 +30,13 @@ use rkv_resp::acl::{Account, PasswordHash, Rules, User};
 use rkv_server::RedisPeers;
 use tokio::sync::watch;
 
-pub(crate) use self::change::Change;
+use self::credentials::hash;
 use self::record::{Record, Records};
+use crate::clients::client::{DEFAULT_USER, RUST_CLIENT_USER};
+use crate::config::RedisConfig;
+
+pub(crate) use self::change::Change;
 pub(crate) use self::replication::UserReplication;
-use crate::acl::users::credentials::{DEFAULT_USER, RUST_CLIENT_USER, hash};
-use crate::server::RedisConfig;
 
 const NEEDS_PASSWORD: &str =
     "every user needs a password, because other hosts can reach this node's listeners";

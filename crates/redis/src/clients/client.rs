@@ -10,10 +10,15 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use rkv_resp::Protocol;
 
-use crate::acl::users::credentials::DEFAULT_USER;
-use crate::clients::blocking_keys::BlockingKeys;
-use crate::clients::mailbox::Mailbox;
-use crate::clients::unblock::Unblock;
+use super::blocking_keys::BlockingKeys;
+use super::mailbox::Mailbox;
+use super::unblock::Unblock;
+
+/// The user that AUTH assumes when it is given only a password.
+pub(crate) const DEFAULT_USER: &str = "default";
+
+/// The user that CLIENT LIST shows for a Rust client that has not logged in as one.
+pub(crate) const RUST_CLIENT_USER: &str = "(rust-client)";
 
 /// The file descriptor of a Rust client's tunnel.
 pub(crate) const NO_SOCKET: i32 = -1;

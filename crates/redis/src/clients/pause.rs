@@ -16,8 +16,10 @@ use rkv_resp::acl::FUNCTIONS_KEYSPACE;
 use rkv_resp::{Reply, Spec};
 use tokio::sync::Notify;
 
-use crate::raft::observer::runs_script;
-use crate::server::Server;
+use super::Clients;
+use crate::cluster::ClusterAccess;
+use crate::scripting::functions::Functions;
+use crate::scripting::runs_script;
 
 /// How long CLIENT PAUSE waits for the commands in flight.
 const DRAIN_TIMEOUT_MS: u64 = 5_000;
@@ -30,8 +32,10 @@ const PEER_TIMEOUT_MS: u64 = 1_000;
 const MAX_SLEEP_MS: u64 = 1_000;
 
 /// The pause of one node.
-#[derive(Default)]
 pub(crate) struct Pause {
+    cluster: Arc<ClusterAccess>,
+    clients: Arc<Clients>,
+    functions: Arc<Functions>,
     is_on: AtomicBool,
     epoch: AtomicU64,
     state: Mutex<State>,
@@ -48,6 +52,22 @@ struct State {
 }
 
 impl Pause {
+    pub(crate) fn new(
+        cluster: Arc<ClusterAccess>,
+        clients: Arc<Clients>,
+        functions: Arc<Functions>,
+    ) -> Pause {
+        Pause {
+            cluster,
+            clients,
+            functions,
+            is_on: AtomicBool::new(false),
+            epoch: AtomicU64::new(0),
+            state: Mutex::default(),
+            changed: Notify::new(),
+        }
+    }
+
     /// Returns whether any command may be paused.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
@@ -68,15 +88,6 @@ impl Pause {
         } = *self.state.lock();
         now < all_until || now < writes_until && is_write()
     }
-}
-
-impl Server {
-    /// Returns whether CLIENT PAUSE WRITE holds back a command.
-    pub(crate) fn is_paused_as_write(&self, spec: &Spec) -> bool {
-        spec.has_flag("write")
-            || matches!(spec.text, "publish" | "spublish" | "pfcount")
-            || runs_script(spec) && !spec.has_flag("readonly")
-    }
 
     /// Pauses all nodes, and calls `done` with the reply.
     pub(crate) fn pause_cluster(
@@ -89,7 +100,7 @@ impl Server {
         self.pause_node(ms, is_all, move |is_quiet| {
             let _ = local.send(is_quiet);
         });
-        let runtime = self.runtime.clone();
+        let runtime = self.cluster.runtime.clone();
         let timeout_ms = ms.min(DRAIN_TIMEOUT_MS) + PEER_TIMEOUT_MS;
         let message = move |number| RedisMessage::Pause { number, ms, is_all };
         self.ask_all_peers(timeout_ms, message, move |are_others_quiet| {
@@ -122,7 +133,7 @@ impl Server {
         message: impl Fn(u64) -> RedisMessage,
         done: impl FnOnce(bool) + Send + 'static,
     ) {
-        match &self.peers {
+        match &self.cluster.peers {
             Some(peers) => peers.confirm(Duration::from_millis(timeout_ms), message, done),
             None => done(true),
         }
@@ -136,75 +147,82 @@ impl Server {
         is_all: bool,
         done: impl FnOnce(bool) + Send + 'static,
     ) {
-        let now = self.node_core.now_ms();
+        let now = self.cluster.node_core.now_ms();
         // The clock counts whole milliseconds, and the pause must not be shorter than requested.
         let until = now.saturating_add(ms).saturating_add(1);
-        let mut state = self.pause.state.lock();
+        let mut state = self.state.lock();
         state.writes_until = state.writes_until.max(until);
         state.all_until = state.all_until.max(if is_all { until } else { 0 });
-        self.pause.is_on.store(true, Ordering::SeqCst);
+        self.is_on.store(true, Ordering::SeqCst);
         if !std::mem::replace(&mut state.has_timer, true) {
-            self.runtime.spawn(self.clone().run_pause_timer());
+            self.cluster.runtime.spawn(self.clone().run_timer());
         }
         drop(state);
-        self.pause.changed.notify_one();
-        let (server, epoch) = (self.clone(), self.announce_pause());
-        self.runtime.spawn(async move {
+        self.changed.notify_one();
+        let (pause, epoch) = (self.clone(), self.announce());
+        self.cluster.runtime.spawn(async move {
             let deadline = now + DRAIN_TIMEOUT_MS;
             let is_quiet =
-                || !server.pause.is_on() || server.clients().iter().all(|it| it.has_drained(epoch));
-            while !is_quiet() && server.node_core.now_ms() < deadline.min(until) {
+                || !pause.is_on() || pause.clients.all().iter().all(|it| it.has_drained(epoch));
+            while !is_quiet() && pause.cluster.node_core.now_ms() < deadline.min(until) {
                 tokio::time::sleep(DRAIN_INTERVAL).await;
             }
-            let is_done = server.node_core.now_ms() >= until || is_quiet();
+            let is_done = pause.cluster.node_core.now_ms() >= until || is_quiet();
             // The cached libraries decide which functions may run. A failure only holds more back.
-            if !is_all && server.strong(FUNCTIONS_KEYSPACE).is_some() {
-                let _ = tokio::time::timeout(REFRESH_TIMEOUT, server.read_functions(|_| ())).await;
+            if !is_all && pause.cluster.strong(FUNCTIONS_KEYSPACE).is_some() {
+                let _ = tokio::time::timeout(REFRESH_TIMEOUT, pause.functions.read(|_| ())).await;
             }
             done(is_done);
         });
     }
 
     pub(crate) fn unpause_node(&self) {
-        let mut state = self.pause.state.lock();
+        let mut state = self.state.lock();
         (state.writes_until, state.all_until) = (0, 0);
-        self.pause.is_on.store(false, Ordering::SeqCst);
+        self.is_on.store(false, Ordering::SeqCst);
         drop(state);
-        self.pause.changed.notify_one();
-        self.announce_pause();
+        self.changed.notify_one();
+        self.announce();
     }
 
     /// Makes all connections look at the pause again. Returns the new epoch.
-    fn announce_pause(&self) -> u64 {
-        let epoch = self.pause.epoch.fetch_add(1, Ordering::SeqCst) + 1;
-        self.clients().iter().for_each(|client| client.wake());
+    fn announce(&self) -> u64 {
+        let epoch = self.epoch.fetch_add(1, Ordering::SeqCst) + 1;
+        self.clients.wake_all();
         epoch
     }
 
     /// Wakes the connections when a pause ends. Runs until none is left.
-    async fn run_pause_timer(self: Arc<Self>) {
-        while !self.is_stopping() {
-            let now = self.node_core.now_ms();
+    async fn run_timer(self: Arc<Self>) {
+        while !self.clients.is_stopping() {
+            let now = self.cluster.node_core.now_ms();
             let (has_ended, next) = {
-                let mut state = self.pause.state.lock();
+                let mut state = self.state.lock();
                 let has_ended = (1..=now).contains(&state.all_until) || state.writes_until <= now;
                 if state.all_until <= now {
                     state.all_until = 0;
                 }
                 state.has_timer = state.writes_until > now;
-                self.pause.is_on.store(state.has_timer, Ordering::SeqCst);
+                self.is_on.store(state.has_timer, Ordering::SeqCst);
                 let ends = [state.all_until, state.writes_until].into_iter();
                 (has_ended, ends.filter(|end| *end > now).min())
             };
             if has_ended {
-                self.announce_pause();
+                self.announce();
             }
             let Some(next) = next else {
                 return;
             };
             let sleep = Duration::from_millis((next - now).min(MAX_SLEEP_MS));
             // Either way, the state is examined again.
-            let _ = tokio::time::timeout(sleep, self.pause.changed.notified()).await;
+            let _ = tokio::time::timeout(sleep, self.changed.notified()).await;
         }
     }
+}
+
+/// Returns whether CLIENT PAUSE WRITE holds back a command.
+pub(crate) fn is_paused_as_write(spec: &Spec) -> bool {
+    spec.has_flag("write")
+        || matches!(spec.text, "publish" | "spublish" | "pfcount")
+        || runs_script(spec) && !spec.has_flag("readonly")
 }

@@ -12,22 +12,22 @@ use rkv_server::Strong;
 use rkv_server::raft::{Deadline, RaftCall};
 use tokio::sync::oneshot;
 
-use crate::raft::send::{text_of, until_ms};
-use crate::server::Server;
+use super::ClusterAccess;
+use crate::replies::text_of;
 
 /// An internal keyspace. All methods fail with the text of the error reply.
 pub(crate) struct InternalStore<'a> {
-    server: &'a Server,
+    cluster: &'a ClusterAccess,
     strong: &'a Arc<Strong>,
     keyspace: &'static str,
 }
 
 impl<'a> InternalStore<'a> {
     /// Refers to a keyspace without creating it. Fails if the node has no strong keyspaces.
-    pub(crate) fn new(server: &'a Server, keyspace: &'static str) -> Result<Self, String> {
-        let strong = server.config.strong.as_ref();
+    pub(crate) fn new(cluster: &'a ClusterAccess, keyspace: &'static str) -> Result<Self, String> {
+        let strong = cluster.config.strong.as_ref();
         Ok(InternalStore {
-            server,
+            cluster,
             strong: strong.ok_or("ERR strong keyspaces are not available on this node")?,
             keyspace,
         })
@@ -35,20 +35,20 @@ impl<'a> InternalStore<'a> {
 
     /// Like [`InternalStore::new`], but returns `None` unless this node's ring lists the keyspace.
     pub(crate) fn existing(
-        server: &'a Server,
+        cluster: &'a ClusterAccess,
         keyspace: &'static str,
     ) -> Result<Option<Self>, String> {
-        let listed = server.strong(keyspace);
-        listed.map(|_| Self::new(server, keyspace)).transpose()
+        let listed = cluster.strong(keyspace);
+        listed.map(|_| Self::new(cluster, keyspace)).transpose()
     }
 
     /// Creates the keyspace unless it exists.
     pub(crate) async fn create(&self) -> Result<(), String> {
         let keyspace = self.keyspace;
-        if self.server.strong(keyspace).is_some() {
+        if self.cluster.strong(keyspace).is_some() {
             return Ok(());
         }
-        let node_core = &self.server.node_core;
+        let node_core = &self.cluster.node_core;
         node_core.check_joined().map_err(|it| it.redis_text())?;
         let request = AdminRequest::Keyspace(KeyspaceChange::Create {
             name: keyspace.to_owned(),
@@ -81,7 +81,7 @@ impl<'a> InternalStore<'a> {
             waits_ms: None,
         };
         let request = EncodedRequest::from(request).without_touching(true);
-        let deadline = Deadline::AtMs(until_ms(self.server));
+        let deadline = Deadline::AtMs(self.cluster.until_ms());
         let call = RaftCall::new(self.keyspace, request, deadline);
         let result = self.strong.gateway().execute(call).await;
         let replies = result.map_err(|failure| text_of(&failure))?;
@@ -105,16 +105,6 @@ impl<'a> InternalStore<'a> {
     ) -> Result<bool, String> {
         let commands = Request::unless_changed(&[(watch, vec![key])], commands);
         Ok(self.run(commands).await?.first() == Some(&Reply::OK))
-    }
-}
-
-impl Server {
-    /// Returns whether the cluster supports storing server state beside the function libraries.
-    ///
-    /// Earlier releases ignore those keys, so storing them does not prevent a rollback.
-    pub(crate) fn stores_server_state(&self) -> bool {
-        let peers = self.config.peers.as_ref();
-        self.supports_functions() && peers.is_some_and(|it| !it.has_member_without_server_state())
     }
 }
 

@@ -18,8 +18,7 @@ use rkv_server::raft::{Deadline, RaftCall};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use crate::server::Server;
-use crate::server::scope::Scope;
+use super::ClusterAccess;
 
 /// How long CONFIG SET waits for the leaders to adopt the settings.
 const SET_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,8 +67,8 @@ fn is_full(shards: Option<&[MemoryStatus]>) -> bool {
     shards.is_some_and(|all| all.iter().all(|it| it.is_out_of_memory))
 }
 
-impl Server {
-    fn eviction_of(&self, keyspace: &str) -> Eviction {
+impl ClusterAccess {
+    pub(crate) fn eviction_of(&self, keyspace: &str) -> Eviction {
         let view = self.node_core.view();
         let listed = view.ring().keyspaces.named(keyspace);
         listed.map_or_else(Eviction::default, |(_, it)| it.policy.eviction)
@@ -172,24 +171,5 @@ impl Server {
             }
             sleep(10 * POLL_INTERVAL).await;
         }
-    }
-}
-
-impl Scope {
-    /// Returns the settings of the selected database. A quorum keyspace has only the limit of the
-    /// node's store.
-    pub(crate) fn eviction(&self) -> Eviction {
-        match &self.strong {
-            Some(keyspace) => self.eviction_of(keyspace),
-            None => Eviction {
-                maxmemory: crate::commands::info::max_memory(self),
-                ..Eviction::default()
-            },
-        }
-    }
-
-    /// Returns the selected keyspace if it is strong and has a limit.
-    pub(crate) fn limited_keyspace(&self) -> Option<&Arc<str>> {
-        (self.strong.as_ref()).filter(|it| self.eviction_of(it).maxmemory > 0)
     }
 }

@@ -3,21 +3,17 @@
 pub(crate) mod query;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rkv_messages::redis::{RedisMessage, join, split};
+use rkv_messages::redis::{RedisMessage, join};
 use rkv_ring::NodeName;
 use rkv_server::RedisPeers;
-use rkv_types::EventClasses;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-
-use crate::pubsub::Kind;
-use crate::server::Server;
 
 /// Timeout for the replies of peers. Later replies are ignored.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(100);
@@ -73,124 +69,24 @@ impl Peers {
         }
     }
 
-    /// Starts answering the requests of peers from `server`.
-    pub(crate) fn listen(&self, server: Weak<Server>) {
-        self.link.listen(move |from, message, body| {
-            if let Some(server) = server.upgrade()
-                && let Some(peers) = &server.peers
-            {
-                peers.receive(&server, from, message, body);
-            }
-        });
+    /// Returns a function that sends the count and the strings of the reply to a peer's request.
+    pub(crate) fn responder(
+        &self,
+        to: &NodeName,
+        number: u64,
+    ) -> impl FnOnce(u64, &[Bytes]) + Send + use<> {
+        let (link, to) = (self.link.clone(), to.clone());
+        move |count, texts| link.send(&to, RedisMessage::Answer { number, count }, join(texts))
     }
 
-    fn receive(&self, server: &Arc<Server>, from: &NodeName, message: RedisMessage, body: Bytes) {
-        let Some(texts) = split(body) else {
-            return;
-        };
-        let answer = |number, count, texts: &[Bytes]| {
-            let message = RedisMessage::Answer { number, count };
-            self.link.send(from, message, join(texts));
-        };
-        match message {
-            RedisMessage::Publish { number, is_sharded } => {
-                if let [channel, text] = &texts[..] {
-                    let count = server.messages.publish(is_sharded, channel, text);
-                    if number != Peers::NO_REPLY {
-                        answer(number, count, &[]);
-                    }
-                }
-            }
-            RedisMessage::Barrier { number } => {
-                // It may be about to confirm a subscription, which the next PUBLISH must count.
-                self.lagging.lock().remove(from);
-                answer(number, 0, &[]);
-            }
-            RedisMessage::Subscribers { sequence, is_first } => {
-                (server.cluster_counts).receive(from, sequence, is_first, &texts);
-            }
-            RedisMessage::Databases => server.compare_databases(from, &texts),
-            RedisMessage::ResendSubscribers => server.resend_subscribers(from),
-            RedisMessage::KeepScript { number } => {
-                for source in &texts {
-                    server.scripts.keep(source);
-                }
-                answer(number, texts.len() as u64, &[]);
-            }
-            RedisMessage::Channels { number, is_sharded } => {
-                let kind = Kind::named(is_sharded);
-                let channels = server.messages.channels(kind, texts.first());
-                answer(number, 0, &channels);
-            }
-            RedisMessage::Listeners { number, is_sharded } => {
-                let kind = Kind::named(is_sharded);
-                let count = |name| server.messages.listeners(kind, name).to_string();
-                let counts: Vec<Bytes> = texts.iter().map(|it| count(it).into()).collect();
-                answer(number, 0, &counts);
-            }
-            RedisMessage::Patterns { number } => {
-                let patterns = server.messages.channels(Kind::Pattern, None);
-                answer(number, patterns.len() as u64, &patterns);
-            }
-            RedisMessage::FindScripts { number } => {
-                let known = texts
-                    .iter()
-                    .filter_map(|digest| server.scripts.find(digest));
-                let known: Vec<Bytes> = known.collect();
-                answer(number, known.len() as u64, &known);
-            }
-            RedisMessage::Query { number, query } => self.serve(server, from, number, query, texts),
-            RedisMessage::Sentinel { leadership } => {
-                server
-                    .replicas
-                    .record(server.node_core.now_ms(), from, &texts);
-                if let Some(sentinel) = &server.config.sentinel {
-                    sentinel.receive(server.node_core.now_ms(), from, leadership, &texts);
-                }
-            }
-            RedisMessage::Events => server.publish_events(&texts),
-            RedisMessage::EventClasses { set_ms } => {
-                if let Some(classes) = texts.first().and_then(|it| EventClasses::parse(it)) {
-                    server.adopt_event_classes(set_ms, classes);
-                }
-            }
-            RedisMessage::Pause { number, ms, is_all } => {
-                let (link, from) = (self.link.clone(), from.clone());
-                server.pause_node(ms, is_all, move |is_quiet| {
-                    let count = is_quiet.into();
-                    link.send(&from, RedisMessage::Answer { number, count }, Bytes::new());
-                });
-            }
-            RedisMessage::Unpause { number } => {
-                server.unpause_node();
-                answer(number, 1, &[]);
-            }
-            RedisMessage::Reload { number } => {
-                let (link, from, server) = (self.link.clone(), from.clone(), server.clone());
-                self.runtime.spawn(async move {
-                    let is_applied = match texts.first().map(|name| &name[..]) {
-                        Some(STORED_USERS) => server.reload_users().await.is_ok(),
-                        Some(STORED_SETTINGS) => server.reload_settings().await.is_ok(),
-                        _ => false,
-                    };
-                    let count = is_applied.into();
-                    link.send(&from, RedisMessage::Answer { number, count }, Bytes::new());
-                });
-            }
-            RedisMessage::FlushScripts => server.scripts.flush(),
-            RedisMessage::KillScript { number } => {
-                let (count, texts) = server.kill_local_script(&texts);
-                answer(number, count, &texts);
-            }
-            RedisMessage::RunningFunctions { number } => {
-                answer(number, 0, &server.local_functions());
-            }
-            RedisMessage::Answer { number, count } => self.answered(from, number, count, texts),
-        }
+    /// Makes later requests wait for a peer that was lagging.
+    pub(crate) fn mark_responsive(&self, peer: &NodeName) {
+        self.lagging.lock().remove(peer);
     }
 
-    fn answered(&self, from: &NodeName, number: u64, count: u64, texts: Vec<Bytes>) {
-        self.lagging.lock().remove(from);
+    /// Handles the reply of a peer.
+    pub(crate) fn answered(&self, from: &NodeName, number: u64, count: u64, texts: Vec<Bytes>) {
+        self.mark_responsive(from);
         let mut open = self.open.lock();
         let Some(query) = open.get_mut(&number) else {
             return;

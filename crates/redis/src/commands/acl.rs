@@ -5,25 +5,25 @@ use rkv_resp::error::shown;
 use rkv_resp::node::unknown_category;
 use rkv_resp::{Arguments, CommandError, Reply, integer, table};
 
-use super::count;
+use super::{CommandResult, check_permissions};
 use crate::acl::users::Change;
-use crate::connection::acl::check;
+use crate::replies::count;
 use crate::session::Session;
 
 /// The default and the maximum size of a password from ACL GENPASS, as in Redis.
 const PASSWORD_BITS: usize = 256;
 const MAX_PASSWORD_BITS: usize = 4096;
 
-pub(super) fn whoami(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn whoami(session: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(Reply::bulk(session.client.shown.lock().user.clone()))
 }
 
-pub(super) fn setuser(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn setuser(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let (name, modifiers) = (args.take(2)?, args.from(3).to_vec());
     defer_change(session, Change::Set { name, modifiers }, |_| Reply::OK)
 }
 
-pub(super) fn deluser(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn deluser(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let names = args.from(2).to_vec();
     session.deletes_own_user = names.iter().any(|name| *name == session.identity().name);
     defer_change(session, Change::Delete(names), count)
@@ -35,10 +35,10 @@ fn defer_change(
     session: &mut Session,
     change: Change,
     to_reply: fn(usize) -> Reply,
-) -> Result<Reply, CommandError> {
+) -> CommandResult {
     let server = session.server.clone();
     session.reply_later(move || async move {
-        let result = server.change_users(&change).await;
+        let result = server.user_replication.change(&change).await;
         result.map(to_reply).map_err(Reply::error)
     });
     Ok(Reply::OK)
@@ -48,7 +48,7 @@ fn failed(why: String) -> Reply {
     Reply::error(format!("ERR {why}"))
 }
 
-pub(super) fn genpass(_: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn genpass(_: &mut Session, args: &mut Arguments) -> CommandResult {
     let bits = match args.from(2) {
         [] => PASSWORD_BITS,
         [bits] => {
@@ -76,7 +76,7 @@ fn too_many_arguments(subcommand: &'static str) -> CommandError {
     }
 }
 
-pub(super) fn users(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn users(session: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(Reply::bulks(session.server.users.names()))
 }
 
@@ -97,7 +97,7 @@ fn flags(user: &User) -> impl Iterator<Item = &'static str> + use<> {
     [state].into_iter().chain(nopass)
 }
 
-pub(super) fn list(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn list(session: &mut Session, _: &mut Arguments) -> CommandResult {
     let describe = describer(session);
     let line = |name: String| {
         let user = describe(&name)?;
@@ -112,7 +112,7 @@ pub(super) fn list(session: &mut Session, _: &mut Arguments) -> Result<Reply, Co
     Ok(Reply::bulks(names.into_iter().filter_map(line)))
 }
 
-pub(super) fn getuser(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn getuser(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let name = args.take(2)?;
     let Some(user) = str::from_utf8(&name).ok().and_then(describer(session)) else {
         return Ok(Reply::Null);
@@ -128,7 +128,7 @@ pub(super) fn getuser(session: &mut Session, args: &mut Arguments) -> Result<Rep
 }
 
 /// Lists the categories, or the commands in one category.
-pub(super) fn cat(_: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn cat(_: &mut Session, args: &mut Arguments) -> CommandResult {
     match args.from(2) {
         [] => Ok(Reply::bulks(acl::categories())),
         [category] => acl::commands_of(category)
@@ -139,7 +139,7 @@ pub(super) fn cat(_: &mut Session, args: &mut Arguments) -> Result<Reply, Comman
 }
 
 /// Checks the command against the caller's current keyspace.
-pub(super) fn dryrun(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn dryrun(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let name = args.take(2)?;
     let Some(user) = str::from_utf8(&name).ok().and_then(describer(session)) else {
         return Ok(failed(format!("User '{}' not found", shown(&name))));
@@ -147,7 +147,7 @@ pub(super) fn dryrun(session: &mut Session, args: &mut Arguments) -> Result<Repl
     let args = args.from(3);
     let keyspace = &session.scope().keyspace.name;
     let spec = table::resolve(args).and_then(|spec| spec.check_arity(args).map(|()| spec));
-    let check = |spec| check(&user.rules, spec, args, keyspace);
+    let check = |spec| check_permissions(&user.rules, spec, args, keyspace);
     Ok(match spec.map_err(Denied::Unknown).and_then(check) {
         Ok(()) => Reply::OK,
         Err(Denied::Unknown(CommandError::UnknownCommand { name, .. })) => {
@@ -157,7 +157,7 @@ pub(super) fn dryrun(session: &mut Session, args: &mut Arguments) -> Result<Repl
     })
 }
 
-pub(super) fn log(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn log(session: &mut Session, args: &mut Arguments) -> CommandResult {
     /// The default count in Redis.
     const ENTRIES: usize = 10;
     let server = &session.server;

@@ -1,14 +1,15 @@
 //! Commands that act on other clients: MONITOR, CLIENT UNBLOCK, PAUSE and UNPAUSE.
 
 use rkv_messages::redis::ClientOp;
-use rkv_resp::{Arguments, CommandError, Reply, integer};
+use rkv_resp::{Arguments, Reply, integer};
 
+use super::CommandResult;
 use crate::clients::unblock::Unblock;
 use crate::session::Session;
 use crate::stats::monitor::Monitor;
 
-pub(super) fn monitor(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
-    let new = || Monitor::new(session.server.clone(), session.client.clone());
+pub(super) fn monitor(session: &mut Session, _: &mut Arguments) -> CommandResult {
+    let new = || Monitor::new(session.server.monitors.clone(), session.client.clone());
     session.monitor.get_or_insert_with(new);
     Ok(Reply::OK)
 }
@@ -26,7 +27,7 @@ fn option(args: &Arguments) -> Result<Option<Vec<u8>>, Reply> {
 }
 
 fn check_version(session: &Session) -> Result<(), Reply> {
-    match session.server.all_support_client_control() {
+    match session.server.cluster.all_support_client_control() {
         true => Ok(()),
         false => Err(Reply::error(
             "ERR this command requires all members to be up to date and reachable: see 'rkv cluster status'",
@@ -34,7 +35,7 @@ fn check_version(session: &Session) -> Result<(), Reply> {
     }
 }
 
-pub(super) fn unblock(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn unblock(session: &mut Session, args: &mut Arguments) -> CommandResult {
     Ok(start_unblock(session, args)
         .err()
         .unwrap_or(Reply::Integer(0)))
@@ -60,7 +61,7 @@ fn start_unblock(session: &mut Session, args: &Arguments) -> Result<(), Reply> {
             let done = |has_unblocked: bool| handle.reply(Reply::Integer(has_unblocked.into()));
             target.unblock(Unblock::new(is_error, done));
         });
-    } else if !session.server.standalone_peers().is_empty() {
+    } else if !session.server.cluster.standalone_peers().is_empty() {
         check_version(session)?;
         session.reply_later(move || async move {
             let op = ClientOp::Unblock { id, is_error };
@@ -72,7 +73,7 @@ fn start_unblock(session: &mut Session, args: &Arguments) -> Result<(), Reply> {
     Ok(())
 }
 
-pub(super) fn pause(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn pause(session: &mut Session, args: &mut Arguments) -> CommandResult {
     Ok(start_pause(session, args).err().unwrap_or(Reply::OK))
 }
 
@@ -95,7 +96,7 @@ fn start_pause(session: &mut Session, args: &Arguments) -> Result<(), Reply> {
     session.defer_reply(move |handle| {
         // This command is the only one that the client has in flight.
         client.set_exempt_from_drain(true);
-        server.pause_cluster(ms, is_all, move |reply| {
+        server.pause.pause_cluster(ms, is_all, move |reply| {
             client.set_exempt_from_drain(false);
             handle.reply(reply);
         });
@@ -103,11 +104,15 @@ fn start_pause(session: &mut Session, args: &Arguments) -> Result<(), Reply> {
     Ok(())
 }
 
-pub(super) fn unpause(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn unpause(session: &mut Session, _: &mut Arguments) -> CommandResult {
     if let Err(reply) = check_version(session) {
         return Ok(reply);
     }
     let server = session.server.clone();
-    session.defer_reply(move |handle| server.unpause_cluster(move |reply| handle.reply(reply)));
+    session.defer_reply(move |handle| {
+        server
+            .pause
+            .unpause_cluster(move |reply| handle.reply(reply))
+    });
     Ok(Reply::OK)
 }

@@ -8,165 +8,82 @@
 
 use std::sync::Arc;
 
-use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use rkv_kv::KvError;
 use rkv_resp::node::{changed_by_plan, unknown_node};
 use rkv_resp::slot::SlotKeys;
-use rkv_resp::{Arguments, CommandError, Reply};
+use rkv_resp::{Arguments, Reply};
 use rkv_ring::Slot;
 
-use super::{Work, count, failed};
-use crate::cluster::topology::leaders::ReportedLeaders;
+use super::{CommandResult, Work};
 use crate::cluster::topology::replies;
 use crate::cluster::topology::snapshot::Snapshot;
-use crate::pipeline::key_order::Access;
 use crate::quorum::operation::KeyOp;
-use crate::server::Server;
+use crate::replies::inbox::Access;
+use crate::replies::{count, failed};
 use crate::server::scope::Scope;
 use crate::session::Session;
 
 /// A no-op, because any node reads and writes any key.
-pub(super) fn accept(_: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn accept(_: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(Reply::OK)
 }
 
 /// Rejects a topology command: rkv changes its topology through an operator's plan.
-pub(super) fn reject_topology_change(
-    _: &Scope,
-    args: &mut Arguments,
-) -> Result<Work, CommandError> {
+pub(super) fn reject_topology_change(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Err(changed_by_plan(args.name()))
 }
 
-/// How long a node is omitted after the connection to it broke. Gossip determines within this time
-/// whether it is down. Clients refresh the topology as soon as a node dies, and would otherwise be
-/// sent back to it.
-const LOST_MS: u64 = 2_000;
-
-pub(super) fn cluster_slots(
-    session: &mut Session,
-    _: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn cluster_slots(session: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(now(session).slots(session.protocol()))
 }
 
-pub(super) fn cluster_shards(
-    session: &mut Session,
-    _: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn cluster_shards(session: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(now(session).shards(session.protocol()))
 }
 
-pub(super) fn cluster_nodes(
-    session: &mut Session,
-    _: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn cluster_nodes(session: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(now(session).nodes(session.protocol()))
 }
 
-pub(super) fn cluster_info(
-    session: &mut Session,
-    _: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn cluster_info(session: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(Reply::Verbatim(replies::info(&now(session)).into()))
 }
 
-pub(super) fn cluster_myid(
-    session: &mut Session,
-    _: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn cluster_myid(session: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(Reply::bulk(now(session).me().id.clone()))
 }
 
-pub(super) fn cluster_myshardid(
-    session: &mut Session,
-    _: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn cluster_myshardid(session: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(Reply::bulk(now(session).me().shard.clone()))
 }
 
-pub(super) fn cluster_keyslot(
-    _: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn cluster_keyslot(_: &mut Session, args: &mut Arguments) -> CommandResult {
     Ok(count(Slot::of(&args.take(2)?).0))
 }
 
-pub(super) fn cluster_links(
-    session: &mut Session,
-    _: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn cluster_links(session: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(replies::links(&now(session)))
 }
 
-pub(super) fn cluster_countkeysinslot(
-    _: &Scope,
-    args: &mut Arguments,
-) -> Result<Work, CommandError> {
+pub(super) fn cluster_countkeysinslot(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(keys_in_slot(SlotKeys::count(args.from(2))?))
 }
 
-pub(super) fn cluster_getkeysinslot(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn cluster_getkeysinslot(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(keys_in_slot(SlotKeys::list(args.from(2))?))
-}
-
-/// Caches the most recent snapshot of the ring, and that of a strong keyspace.
-#[derive(Default)]
-pub(crate) struct Snapshots {
-    last: ArcSwapOption<Snapshot>,
-    last_strong: ArcSwapOption<Snapshot>,
-    leaders: ReportedLeaders,
-}
-
-impl Snapshots {
-    /// Returns the snapshot of the current routing view.
-    fn now(&self, server: &Server) -> Arc<Snapshot> {
-        let view = server.node_core.view();
-        let lost = server.node_core.lost_lately(LOST_MS);
-        if let Some(last) = self.last.load_full()
-            && last.is_of(&view, &lost)
-        {
-            return last;
-        }
-        let own = if server.config.announced.is_empty() {
-            server.local.to_string()
-        } else {
-            server.config.announced.clone()
-        };
-        let made = Arc::new(Snapshot::of(view, lost, &own));
-        self.last.store(Some(made.clone()));
-        made
-    }
-
-    /// Returns the snapshot of a strong keyspace's shards.
-    fn strong(&self, server: &Server, keyspace: &str) -> Arc<Snapshot> {
-        let ring = self.now(server);
-        let shards = self.leaders.shards(server, ring.view(), keyspace);
-        if let Some(last) = self.last_strong.load_full()
-            && last.has_shards(&ring, &shards)
-        {
-            return last;
-        }
-        let made = Arc::new(ring.with_shards(shards));
-        self.last_strong.store(Some(made.clone()));
-        made
-    }
 }
 
 /// Returns the snapshot for the session's keyspace.
 fn now(session: &Session) -> Arc<Snapshot> {
     let server = &session.server;
     match &session.scope().strong {
-        Some(keyspace) => server.snapshots.strong(server, keyspace),
-        None => server.snapshots.now(server),
+        Some(keyspace) => server.snapshots.strong(keyspace),
+        None => server.snapshots.now(),
     }
 }
 
-pub(super) fn count_failure_reports(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn count_failure_reports(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let id = args.take(2)?;
     let snapshot = now(session);
     let node = snapshot.node(&id).ok_or_else(|| unknown_node(&id))?;
@@ -174,7 +91,7 @@ pub(super) fn count_failure_reports(
 }
 
 /// REPLICAS and SLAVES. The list is empty because every node is a master.
-pub(super) fn replicas(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn replicas(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let id = args.take(2)?;
     match now(session).node(&id) {
         Some(_) => Ok(Reply::EMPTY),

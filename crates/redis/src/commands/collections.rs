@@ -10,19 +10,17 @@ use rkv_resp::scan::{Options, Scanned, cursor};
 use rkv_resp::{Arguments, CommandError, Reply};
 use tokio::sync::oneshot;
 
-use super::{Work, failed, reject_if_siblings};
-use crate::pipeline::key_order::Access;
+use super::{CommandResult, Work, reject_if_siblings};
 use crate::quorum::collections::Command;
-use crate::quorum::operation::KeyOp;
-use crate::replies::inbox::ReplyHandle;
-use crate::server::scope::Scope;
-
-pub(crate) use crate::quorum::collections::batch::{ElementWrite, WriteBatch};
-pub(crate) use crate::quorum::collections::state::WRONG_TYPE;
+use crate::quorum::collections::batch::ElementWrite;
 use crate::quorum::collections::state::{ReadSet, evaluate, read_set, type_of};
 use crate::quorum::collections::summary::Summary;
+use crate::quorum::operation::KeyOp;
+use crate::replies::failed;
+use crate::replies::inbox::{Access, ReplyHandle};
+use crate::server::scope::Scope;
 
-pub(super) fn run(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn run(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     reject_if_siblings(server, args)?;
     let command = Command::of(args);
     let operation = match args.name().spec().has_flag("write") {
@@ -70,7 +68,7 @@ pub(super) fn encoding(key: Bytes, of: Collection, held: KeyRead) -> Reply {
 }
 
 /// ZADD. Rejects the options, because their result requires consensus among the replicas.
-pub(super) fn zadd(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn zadd(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let options = [
         ("NX", "ZADD NX"),
         ("XX", "ZADD XX"),
@@ -91,7 +89,7 @@ pub(super) fn zadd(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandE
 }
 
 /// SINTER, SUNION and SDIFF. Each key is read separately.
-pub(super) fn run_on_several(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn run_on_several(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     reject_if_siblings(server, args)?;
     let command = Command::of(args);
     let op = KeyOp::run(Access::Read, move |scope, _, handle| {
@@ -124,7 +122,7 @@ async fn read_each(scope: &Scope, keys: &[Bytes]) -> Result<Vec<(Bytes, KeyRead)
 }
 
 /// HSCAN, SSCAN and ZSCAN. The cursor is the hash of the next element's name.
-pub(super) fn scan(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn scan(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     reject_if_siblings(server, args)?;
     let command = Command::of(args);
     let Some(from) = cursor(&command.args[2]) else {

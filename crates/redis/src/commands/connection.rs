@@ -11,67 +11,52 @@ use rkv_resp::kill::Kill;
 use rkv_resp::node::{on_or_off, unknown_user};
 use rkv_resp::{Arguments, CommandError, REDIS_VERSION, Reply};
 
-use super::count;
-use crate::acl::users::credentials::DEFAULT_USER;
-use crate::clients::client::{Client, ClientInfo};
+use super::CommandResult;
+use crate::clients::client::{Client, ClientInfo, DEFAULT_USER};
+use crate::replies::count;
 use crate::server::Server;
 use crate::server::visible_clients::Lines;
 use crate::session::Session;
 
-pub(super) fn echo(_: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn echo(_: &mut Session, args: &mut Arguments) -> CommandResult {
     Ok(Reply::Bulk(args.take(1)?))
 }
 
-pub(super) fn auth_command(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn auth_command(session: &mut Session, args: &mut Arguments) -> CommandResult {
     session
         .authenticate(&auth(args.from(1))?)
         .map(|()| Reply::OK)
 }
 
-pub(super) fn select_command(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn select_command(session: &mut Session, args: &mut Arguments) -> CommandResult {
     session.select(select(&args.take(1)?)?)
 }
 
-pub(super) fn client_id(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn client_id(session: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(count(session.client.id))
 }
 
-pub(super) fn client_info_command(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn client_info_command(session: &mut Session, args: &mut Arguments) -> CommandResult {
     show_current_command(session, args);
     Ok(Reply::Verbatim(line(session, &session.client).into()))
 }
 
 /// Valkey ignores unknown capabilities, and its only known one concerns read-only replicas.
-pub(super) fn client_capa(_: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn client_capa(_: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(Reply::OK)
 }
 
-pub(super) fn client_no_evict(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn client_no_evict(session: &mut Session, args: &mut Arguments) -> CommandResult {
     set_flag(session, args, |shown| &mut shown.is_never_evicted)
 }
 
-pub(super) fn client_no_touch(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn client_no_touch(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let reply = set_flag(session, args, |shown| &mut shown.is_no_touch);
     session.is_no_touch = session.client.shown.lock().is_no_touch;
     reply
 }
 
-pub(super) fn ping(_: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn ping(_: &mut Session, args: &mut Arguments) -> CommandResult {
     match args.all().len() {
         1 => Ok(Reply::PONG),
         2 => Ok(Reply::Bulk(args.take(1)?)),
@@ -79,16 +64,13 @@ pub(super) fn ping(_: &mut Session, args: &mut Arguments) -> Result<Reply, Comma
     }
 }
 
-pub(super) fn quit(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn quit(session: &mut Session, _: &mut Arguments) -> CommandResult {
     session.end();
     Ok(Reply::OK)
 }
 
 /// HELLO
-pub(super) fn hello_command(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn hello_command(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let hello = hello(args.from(1))?;
     if let Some(credentials) = &hello.credentials {
         session.authenticate(credentials)?;
@@ -117,12 +99,12 @@ pub(super) fn hello_command(
     ]))
 }
 
-pub(super) fn reset(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn reset(session: &mut Session, _: &mut Arguments) -> CommandResult {
     session.reset();
     Ok(Reply::simple("RESET"))
 }
 
-pub(super) fn name(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn name(session: &mut Session, _: &mut Arguments) -> CommandResult {
     let name = session.client.shown.lock().name.clone();
     Ok(match name.is_empty() {
         true => Reply::Null,
@@ -131,13 +113,13 @@ pub(super) fn name(session: &mut Session, _: &mut Arguments) -> Result<Reply, Co
 }
 
 /// An empty name clears the current one.
-pub(super) fn set_name(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn set_name(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let name = args.take(2)?;
     client_name(&name)?;
     Ok(session.show(&name, |shown| &mut shown.name))
 }
 
-pub(super) fn set_info(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn set_info(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let value = args.take(3)?;
     let attribute = client_info(&args.take(2)?, &value)?;
     Ok(session.show(&value, |shown| match attribute {
@@ -146,7 +128,7 @@ pub(super) fn set_info(session: &mut Session, args: &mut Arguments) -> Result<Re
     }))
 }
 
-pub(super) fn reply(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn reply(session: &mut Session, args: &mut Arguments) -> CommandResult {
     session.set_replies(reply_mode(&args.take(2)?)?);
     Ok(Reply::OK)
 }
@@ -155,17 +137,14 @@ fn set_flag(
     session: &mut Session,
     args: &mut Arguments,
     flag: fn(&mut ClientInfo) -> &mut bool,
-) -> Result<Reply, CommandError> {
+) -> CommandResult {
     let is_on = on_or_off(&args.take(2)?)?;
     *flag(&mut session.client.shown.lock()) = is_on;
     Ok(Reply::OK)
 }
 
 /// A client that kills itself receives the reply before its connection closes.
-pub(super) fn client_kill(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn client_kill(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let kill = Kill::parse(args.from(2))?;
     if let Some(user) = &kill.user
         && !is_user(&session.server, user)
@@ -189,8 +168,8 @@ pub(super) fn client_kill(
     };
     let is_complete = kill
         .id
-        .is_some_and(|id| session.server.client(id).is_some());
-    if !is_complete && !session.server.standalone_peers().is_empty() {
+        .is_some_and(|id| session.server.clients.get(id).is_some());
+    if !is_complete && !session.server.cluster.standalone_peers().is_empty() {
         let args = args.from(2).to_vec();
         session.reply_later(move || async move {
             let others = clients
@@ -219,7 +198,7 @@ fn line(session: &Session, client: &Client) -> String {
     client.line(session.server.local) + "\n"
 }
 
-pub(super) fn list(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn list(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let filter = client_filter(args.from(2))?;
     show_current_command(session, args);
     let clients = session.visible_clients();
@@ -230,7 +209,7 @@ pub(super) fn list(session: &mut Session, args: &mut Arguments) -> Result<Reply,
         ClientFilter::None => true,
         ClientFilter::All | ClientFilter::Subscribed(_) => false,
     };
-    if is_complete || session.server.standalone_peers().is_empty() {
+    if is_complete || session.server.cluster.standalone_peers().is_empty() {
         return Ok(reply(lines));
     }
     let args = args.from(2).to_vec();

@@ -4,24 +4,26 @@ use rkv_kv::collections::IncrementResult;
 use rkv_kv::{KvError, StringMode};
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::{WRONG_TYPE, Work, failed, reject_if_siblings};
-use crate::pipeline::key_order::Access;
+use super::{CommandResult, Work, reject_if_siblings};
+use crate::quorum::collections::state::WRONG_TYPE;
 use crate::quorum::operation::KeyOp;
+use crate::replies::failed;
+use crate::replies::inbox::Access;
 use crate::server::scope::Scope;
 
-pub(super) fn incr(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn incr(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     add(server, args, |_| Ok(1))
 }
 
-pub(super) fn decr(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn decr(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     add(server, args, |_| Ok(-1))
 }
 
-pub(super) fn incrby(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn incrby(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     add(server, args, |args| args.integer(2))
 }
 
-pub(super) fn decrby(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn decrby(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     add(server, args, negated)
 }
 
@@ -34,7 +36,7 @@ fn add(
     server: &Scope,
     args: &mut Arguments,
     by: fn(&Arguments) -> Result<i64, CommandError>,
-) -> Result<Work, CommandError> {
+) -> CommandResult<Work> {
     reject_if_siblings(server, args)?;
     if server.keyspace.strings != StringMode::Counted {
         return Err(CommandError::NotCounted {

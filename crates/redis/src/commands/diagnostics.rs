@@ -10,10 +10,11 @@ use rkv_quorum::Object;
 use rkv_resp::{Arguments, CommandError, Reply, node};
 use rkv_server::process::resident_bytes;
 
-use super::{Found, Work, collections, count, failed, read_any};
-use crate::commands::info::peak_bytes;
-use crate::pipeline::key_order::Access;
+use super::info::peak_bytes;
+use super::{CommandResult, Found, Work, collections, read_any};
 use crate::quorum::operation::KeyOp;
+use crate::replies::inbox::Access;
+use crate::replies::{count, failed};
 use crate::server::scope::Scope;
 use crate::session::Session;
 
@@ -25,33 +26,35 @@ const HASHES: u64 = 1 << 48;
 const DOCTOR: &str = "See INFO memory for this node's memory use and 'rkv status' for the data on each \
      member. The allocator keeps no statistics to analyse.\n";
 
-pub(super) fn object_refcount(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn object_refcount(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     about(args, |_| Reply::Integer(1))
 }
 
-pub(super) fn object_idletime(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn object_idletime(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     about(args, idle_seconds)
 }
 
-pub(super) fn object_freq(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn object_freq(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     about(args, |_| CommandError::NoFrequency.into())
 }
 
-pub(super) fn object_help(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn object_help(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(Work::Reply(rkv_resp::describe::help(args.name())))
 }
 
-pub(super) fn memory_doctor(_: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn memory_doctor(_: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(Reply::Verbatim(DOCTOR.into()))
 }
 
 /// Omits the fields of Redis that describe its allocator and its data structures.
-pub(super) fn memory_stats(
-    session: &mut Session,
-    _: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn memory_stats(session: &mut Session, _: &mut Arguments) -> CommandResult {
     let server = &session.server;
-    let clients: usize = server.clients().iter().map(|it| it.memory_bytes()).sum();
+    let clients: usize = server
+        .clients
+        .all()
+        .iter()
+        .map(|it| it.memory_bytes())
+        .sum();
     let fields = [
         ("clients.normal", Some(count(clients))),
         ("resident.bytes", resident_bytes().map(count)),
@@ -65,28 +68,25 @@ pub(super) fn memory_stats(
     Ok(Reply::Map(known.into_iter().flatten().collect()))
 }
 
-pub(super) fn memory_malloc_stats(
-    _: &mut Session,
-    _: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn memory_malloc_stats(_: &mut Session, _: &mut Arguments) -> CommandResult {
     let text = "Stats not supported for the current allocator";
     Ok(Reply::Verbatim(text.into()))
 }
 
-pub(super) fn slowlog_len(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn slowlog_len(session: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(count(session.server.slow_log.len()))
 }
 
-pub(super) fn latency_latest(_: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn latency_latest(_: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(Reply::EMPTY)
 }
 
-pub(super) fn latency_reset(_: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn latency_reset(_: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(Reply::Integer(0))
 }
 
 /// Replies with `answer` if the key exists, whatever its type, and with null otherwise.
-fn about(args: &mut Arguments, answer: fn(&Found) -> Reply) -> Result<Work, CommandError> {
+fn about(args: &mut Arguments, answer: fn(&Found) -> Reply) -> CommandResult<Work> {
     Ok(read_any(args.take(2)?, move |found| match found.key_type {
         KeyType::Nothing => Reply::Null,
         KeyType::String | KeyType::Collection(_) => answer(&found),
@@ -99,7 +99,7 @@ fn idle_seconds(found: &Found) -> Reply {
     count(found.wall_ms.saturating_sub(written_ms) / 1_000)
 }
 
-pub(super) fn encoding(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn encoding(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(sample(args.take(2)?, |key, held| match held.what {
         KeyType::Collection(of) => collections::encoding(key, of, held),
         _ => Reply::bulk(node::encoding(
@@ -108,7 +108,7 @@ pub(super) fn encoding(_: &Scope, args: &mut Arguments) -> Result<Work, CommandE
     }))
 }
 
-pub(super) fn memory_usage(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn memory_usage(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     node::samples(args.from(3))?;
     Ok(sample(args.take(2)?, |key, held| {
         let own = key.len() + held.head.as_ref().map_or(0, Object::encoded_len);
@@ -159,15 +159,12 @@ fn sample(key: Bytes, answer: fn(Bytes, KeyRead) -> Reply) -> Work {
     Work::Key(key, op)
 }
 
-pub(super) fn slow_log(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn slow_log(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let entries = node::slow_log_entries(args.from(2))?;
     Ok(session.server.slow_log.get(entries))
 }
 
-pub(super) fn reset_slow_log(
-    session: &mut Session,
-    _: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn reset_slow_log(session: &mut Session, _: &mut Arguments) -> CommandResult {
     session.server.slow_log.reset();
     Ok(Reply::OK)
 }

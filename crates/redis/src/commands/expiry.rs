@@ -14,10 +14,11 @@ use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_resp::expire::{At, ExpireIf, GetEx, Unit, condition};
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::{Found, WRONG_TYPE, Work, failed, read_any};
-use crate::pipeline::key_order::Access;
+use super::{CommandResult, Found, Work, read_any};
+use crate::quorum::collections::state::WRONG_TYPE;
 use crate::quorum::operation::{KeyOp, value_of};
-use crate::replies::inbox::{Answer, ReplyHandle};
+use crate::replies::failed;
+use crate::replies::inbox::{Access, Answer, ReplyHandle};
 use crate::server::scope::Scope;
 
 /// The replies of the TTL commands for a missing key and for a key without expiry.
@@ -29,41 +30,41 @@ const PERSIST: ExpiryChange = ExpiryChange {
     when: ExpiryCondition::Set,
 };
 
-pub(super) fn expire_command(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn expire_command(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     expire(server, args, true, true)
 }
 
-pub(super) fn pexpire(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn pexpire(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     expire(server, args, false, true)
 }
 
-pub(super) fn expireat(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn expireat(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     expire(server, args, true, false)
 }
 
-pub(super) fn pexpireat(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn pexpireat(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     expire(server, args, false, false)
 }
 
-pub(super) fn ttl(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn ttl(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     time(args, |ends_ms, wall_ms| {
         seconds(ends_ms.saturating_sub(wall_ms))
     })
 }
 
-pub(super) fn pttl(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn pttl(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     time(args, u64::saturating_sub)
 }
 
-pub(super) fn expiretime(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn expiretime(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     time(args, |ends_ms, _| seconds(ends_ms))
 }
 
-pub(super) fn pexpiretime(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn pexpiretime(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     time(args, |ends_ms, _| ends_ms)
 }
 
-pub(super) fn persist(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn persist(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(Work::Key(args.take(1)?, end(PERSIST)))
 }
 
@@ -72,7 +73,7 @@ fn expire(
     args: &mut Arguments,
     in_seconds: bool,
     from_now: bool,
-) -> Result<Work, CommandError> {
+) -> CommandResult<Work> {
     let condition = condition(args.from(3))?;
     let unit = Unit {
         command: args.name().spec().text,
@@ -167,7 +168,7 @@ fn fail_if_exists(server: &Arc<Scope>, key: &[u8], error: CommandError, handle: 
 }
 
 /// The TTL commands. `time` computes the reply from the expiry time and the current time.
-fn time(args: &mut Arguments, time: fn(u64, u64) -> u64) -> Result<Work, CommandError> {
+fn time(args: &mut Arguments, time: fn(u64, u64) -> u64) -> CommandResult<Work> {
     Ok(read_any(args.take(1)?, move |found| {
         Reply::Integer(time_of(&found, time))
     }))

@@ -12,12 +12,10 @@ use rkv_groups::{EncodedRequest, Replies};
 use rkv_resp::{Protocol, Reply};
 use rkv_server::internal_keyspaces::is_internal;
 
-use crate::pipeline::key_order::Access;
 use crate::quorum::operation::KeyOp;
 use crate::raft::observer::Observation;
-use crate::raft::send as strong;
-use crate::raft::send::UNKNOWN_OUTCOME;
-use crate::replies::inbox::ReplyHandle;
+use crate::replies::inbox::{Access, ReplyHandle};
+use crate::replies::{UNKNOWN_OUTCOME, command_reply, text_of};
 use crate::server::scope::Scope;
 
 /// Returns the operation that flushes all databases but `except`.
@@ -38,7 +36,7 @@ pub(crate) fn operation(except: Option<Arc<str>>) -> KeyOp {
 
 fn flush(scope: &Scope, keyspace: &str, outcome: Arc<Outcome>) {
     let name = keyspace.to_owned();
-    let Some(strong_keyspace) = scope.strong(keyspace) else {
+    let Some(strong_keyspace) = scope.cluster.strong(keyspace) else {
         // A keyspace that an operator has yet to create has no keys.
         if let Ok(keyspace) = scope.node_core.keyspace(Some(keyspace)) {
             let done = move |result: Result<u64, rkv_kv::KvError>| {
@@ -54,17 +52,17 @@ fn flush(scope: &Scope, keyspace: &str, outcome: Arc<Outcome>) {
     let request = EncodedRequest::of(Protocol::Resp2, None, [&command].into_iter());
     Observation::default().submit(
         scope.server(),
-        (&strong_keyspace, strong::until_ms(scope)),
+        (&strong_keyspace, scope.cluster.until_ms()),
         request,
         move |result| match result
             .map(|mut replies| Replies::take_first(&mut replies).unwrap_or_default())
         {
             Ok(reply) => {
-                if let Reply::Error(text) = strong::command_reply(reply) {
+                if let Reply::Error(text) = command_reply(reply) {
                     outcome.fail(&name, &text);
                 }
             }
-            Err(failure) => outcome.fail(&name, &strong::text_of(&failure)),
+            Err(failure) => outcome.fail(&name, &text_of(&failure)),
         },
     );
 }

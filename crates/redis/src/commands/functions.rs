@@ -12,10 +12,10 @@ use rkv_resp::{Arguments, CommandError, Reply, node};
 use rkv_scripts::{Function, Library};
 use tokio::sync::oneshot;
 
-use super::{Work, count};
-use crate::pipeline::key_order::Access;
+use super::{CommandResult, Work};
 use crate::quorum::operation::KeyOp;
-use crate::replies::inbox::ReplyHandle;
+use crate::replies::count;
+use crate::replies::inbox::{Access, ReplyHandle};
 use crate::scripting::functions::{Catalog, MAX_BYTES, Update};
 use crate::server::Server;
 use crate::server::scope::Scope;
@@ -37,7 +37,7 @@ where
 /// Plans a change. It is exclusive, so that it is ordered with the calls of its pipeline.
 fn change(update: Update) -> Work {
     Work::Exclusive(task(Access::Write, |server| async move {
-        server.update_functions(&update).await.map(|()| Reply::OK)
+        server.functions.update(&update).await.map(|()| Reply::OK)
     }))
 }
 
@@ -45,24 +45,26 @@ fn change(update: Update) -> Work {
 fn inspect(to_reply: impl FnOnce(Vec<Arc<Library>>) -> Reply + Send + Sync + 'static) -> Work {
     Work::Exclusive(task(Access::Read, |server| async move {
         let all = |catalog: &Catalog| catalog.libraries().cloned().collect();
-        server.read_functions(all).await.map(to_reply)
+        server.functions.read(all).await.map(to_reply)
     }))
 }
 
 /// Fails if the connection's database, given if it has a limit, is out of memory.
 async fn check_memory(server: &Server, limited: Option<Arc<str>>) -> Result<(), String> {
     match limited {
-        Some(keyspace) if server.is_out_of_memory(&keyspace).await => Err(OUT_OF_MEMORY.to_owned()),
+        Some(keyspace) if server.cluster.is_out_of_memory(&keyspace).await => {
+            Err(OUT_OF_MEMORY.to_owned())
+        }
         _ => Ok(()),
     }
 }
 
-fn error(text: impl Into<String>) -> Result<Work, CommandError> {
+fn error(text: impl Into<String>) -> CommandResult<Work> {
     Ok(Work::Reply(Reply::error(text.into())))
 }
 
 /// Redis echoes the subcommand as the client wrote it.
-fn too_many_arguments(args: &Arguments) -> Result<Work, CommandError> {
+fn too_many_arguments(args: &Arguments) -> CommandResult<Work> {
     let name = shown(&args.all()[1]);
     error(format!(
         "ERR unknown subcommand or wrong number of arguments for '{name}'. Try FUNCTION HELP."
@@ -73,7 +75,7 @@ fn record<const N: usize>(fields: [(&'static str, Reply); N]) -> Vec<(Reply, Rep
     Vec::from(fields.map(|(name, value)| (Reply::bulk(name), value)))
 }
 
-pub(super) fn load(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn load(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let (source, options) = args.from(2).split_last().ok_or(CommandError::Syntax)?;
     if let Some(option) = options
         .iter()
@@ -90,17 +92,17 @@ pub(super) fn load(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandE
             let library = Arc::new(server.functions.describe(source).await?);
             let name = library.name.clone();
             let update = Update::Load { library, replace };
-            server.update_functions(&update).await?;
+            server.functions.update(&update).await?;
             Ok(Reply::bulk(name))
         },
     )))
 }
 
-pub(super) fn delete(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn delete(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(change(Update::Delete(args.take(2)?)))
 }
 
-pub(super) fn flush(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn flush(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     if args.from(2).len() > 1 {
         return too_many_arguments(args);
     }
@@ -108,13 +110,13 @@ pub(super) fn flush(_: &Scope, args: &mut Arguments) -> Result<Work, CommandErro
     Ok(change(Update::ReplaceAll(Vec::new())))
 }
 
-pub(super) fn dump(_: &Scope, _: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn dump(_: &Scope, _: &mut Arguments) -> CommandResult<Work> {
     Ok(inspect(|libraries| {
         Reply::Bulk(dump_functions(libraries.iter().map(|it| &it.source)))
     }))
 }
 
-pub(super) fn restore(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn restore(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     // `None` replaces all libraries.
     let replace = match args.from(3) {
         [] => Some(false),
@@ -137,7 +139,7 @@ pub(super) fn restore(scope: &Scope, args: &mut Arguments) -> Result<Work, Comma
             Some(replace) => Update::Restore { libraries, replace },
             None => Update::ReplaceAll(libraries),
         };
-        server.update_functions(&update).await.map(|()| Reply::OK)
+        server.functions.update(&update).await.map(|()| Reply::OK)
     };
     Ok(Work::Exclusive(task(Access::Write, run)))
 }
@@ -155,7 +157,7 @@ fn sources_of(payload: &[u8]) -> Result<Vec<Bytes>, String> {
     })
 }
 
-pub(super) fn list(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn list(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let (mut with_code, mut pattern) = (false, None);
     let mut options = args.from(2).iter();
     while let Some(option) = options.next() {
@@ -205,7 +207,7 @@ fn describe_function(function: &Function) -> Reply {
     ]))
 }
 
-pub(super) fn stats(_: &Scope, _: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn stats(_: &Scope, _: &mut Arguments) -> CommandResult<Work> {
     Ok(Work::Exclusive(task(Access::Read, |server| async move {
         let counts = |catalog: &Catalog| {
             Reply::Map(record([
@@ -213,9 +215,11 @@ pub(super) fn stats(_: &Scope, _: &mut Arguments) -> Result<Work, CommandError> 
                 ("functions_count", count(catalog.function_count())),
             ]))
         };
-        let counts = server.read_functions(counts).await?;
+        let counts = server.functions.read(counts).await?;
         let (sender, running) = oneshot::channel();
-        server.running_function(|reply| drop(sender.send(reply)));
+        server
+            .running_scripts
+            .running_function(|reply| drop(sender.send(reply)));
         Ok(Reply::Map(record([
             ("running_script", running.await.unwrap_or(Reply::Null)),
             ("engines", Reply::Map(record([("LUA", counts)]))),
@@ -223,6 +227,6 @@ pub(super) fn stats(_: &Scope, _: &mut Arguments) -> Result<Work, CommandError> 
     })))
 }
 
-pub(super) fn kill(_: &Scope, _: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn kill(_: &Scope, _: &mut Arguments) -> CommandResult<Work> {
     Ok(super::scripts::kill_kind(true))
 }

@@ -8,15 +8,13 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use rkv_messages::message::TransferKind;
 use rkv_resp::{REDIS_VERSION, Reply};
+use rkv_server::process::{cpu_seconds, resident_bytes};
 
-use crate::clients::blocking_keys;
 use crate::net::address;
 use crate::pubsub::Kind;
-use crate::replication::table::ReplicationStatus;
 use crate::server::Server;
 use crate::server::client_counts::ClientCounts;
 use crate::server::scope::Scope;
-use rkv_server::process::{cpu_seconds, resident_bytes};
 
 type Fields = Vec<(String, String)>;
 type Section = (&'static str, fn(&Server) -> Fields);
@@ -54,7 +52,7 @@ pub(crate) fn info(
     used_bytes: Option<u64>,
     clients: Option<ClientCounts>,
 ) -> Reply {
-    scope.collect_script_calls();
+    scope.stats.collect_script_calls(&scope.cluster);
     let mut text = String::new();
     for (title, fields) in SECTIONS
         .iter()
@@ -126,9 +124,9 @@ fn server_fields(server: &Server) -> Fields {
 }
 
 fn client_fields(server: &Server, counts: ClientCounts) -> Fields {
-    let (blocking_keys, on_missing_key) = blocking_keys::count(&server.clients());
+    let (blocking_keys, on_missing_key) = server.clients.blocking_key_counts();
     vec![
-        field("connected_clients", server.connected()),
+        field("connected_clients", server.clients.count()),
         field("maxclients", server.config.connections),
         field("blocked_clients", counts.blocked),
         field("tracking_clients", counts.tracking),
@@ -165,22 +163,15 @@ fn megabytes(bytes: u64) -> String {
     format!("{:.2}M", bytes as f64 / f64::from(1 << 20))
 }
 
-/// Returns the limit on stored data in bytes, or 0 if there is none, as with a disk backend.
-pub(crate) fn max_memory(server: &Server) -> u64 {
-    let is_volatile = server.node_core.host().store().is_volatile();
-    server
-        .config
-        .memory_bytes
-        .filter(|_| is_volatile)
-        .unwrap_or(0)
-}
-
 /// `storage.durability` determines what an acknowledged write survives. No data is loaded while
 /// requests are served.
 fn persistence_fields(server: &Server) -> Fields {
     let is_volatile = server.node_core.host().store().is_volatile();
     let saves = *server.saves.lock();
-    let changes = server.key_changes().saturating_sub(saves.key_changes);
+    let changes = server
+        .cluster
+        .key_changes()
+        .saturating_sub(saves.key_changes);
     let status = if saves.has_failed { "err" } else { "ok" };
     vec![
         field("loading", 0),
@@ -198,8 +189,8 @@ fn stats_fields(server: &Server) -> Fields {
     let stats = &server.stats;
     let tracking = server.tracking.stats();
     let totals = stats.totals_since_reset();
-    let activity = server.key_activity();
-    let channels = |kind| server.messages.channel_count(kind);
+    let activity = server.activity_baseline.activity(&server.cluster);
+    let channels = |kind| server.pubsub.local.channel_count(kind);
     vec![
         field("total_connections_received", totals.connections),
         field("rejected_connections", totals.rejected),
@@ -217,7 +208,7 @@ fn stats_fields(server: &Server) -> Fields {
         field("total_forks", 0),
         field("migrate_cached_sockets", 0),
         field("pubsub_channels", channels(Kind::Channel)),
-        field("pubsub_patterns", server.messages.patterns()),
+        field("pubsub_patterns", channels(Kind::Pattern)),
         field("pubsubshard_channels", channels(Kind::Sharded)),
         field("keyspace_hits", totals.hits + activity.hits),
         field("keyspace_misses", totals.misses + activity.misses),
@@ -229,7 +220,7 @@ fn stats_fields(server: &Server) -> Fields {
 
 /// Every node accepts writes, so each is a master. In cluster mode it has no replicas.
 fn replication_fields(server: &Server) -> Fields {
-    let status = ReplicationStatus::of_this_node(server);
+    let status = server.replicas.status_of_this_node();
     let mut fields = vec![
         field("role", "master"),
         field("connected_slaves", status.replicas.len()),
@@ -273,14 +264,14 @@ fn cluster_fields(server: &Server) -> Fields {
 fn keyspace_fields(server: &Server) -> Fields {
     let databases = server.config.databases.iter().enumerate();
     let lines = databases.filter_map(|(index, name)| {
-        let (keys, ending) = match server.strong(name) {
+        let (keys, ending) = match server.cluster.strong(name) {
             Some(_) => server.node_core.strong_size_known(name),
             None => server
                 .node_core
                 .size_known(&*server.node_core.keyspace(Some(name)).ok()?),
         };
         let mut text = format!("keys={keys},expires={ending}");
-        if server.strong(name).is_some() {
+        if server.cluster.strong(name).is_some() {
             let mean_ms = server.node_core.strong_mean_ttl_ms(name).unwrap_or(0);
             let hashes = server.node_core.strong_hashes_with_ttls(name).unwrap_or(0);
             text += &format!(",avg_ttl={mean_ms},subexpiry={hashes}");

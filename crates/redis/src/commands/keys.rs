@@ -17,37 +17,37 @@ use rkv_resp::scan::{Options, cursor};
 use rkv_resp::{Arguments, CommandError, Reply, glob, node};
 use tokio::sync::oneshot;
 
-use super::{Work, count, failed, read_any};
-use crate::pipeline::key_order::Access;
+use super::{CommandResult, Work, read_any};
 use crate::quorum::multi_key::Each;
 use crate::quorum::operation::KeyOp;
-use crate::replies::inbox::ReplyHandle;
+use crate::replies::inbox::{Access, ReplyHandle};
+use crate::replies::{count, failed};
 use crate::server::scope::Scope;
 
-pub(super) fn del(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn del(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(Work::Each(Each::Delete, args.rest(1)))
 }
 
-pub(super) fn exists(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn exists(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(Work::Each(Each::Exists, args.rest(1)))
 }
 
-pub(super) fn dbsize(_: &Scope, _: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn dbsize(_: &Scope, _: &mut Arguments) -> CommandResult<Work> {
     Ok(Work::Exclusive(KeyOp::run(Access::Read, size)))
 }
 
-pub(super) fn randomkey(_: &Scope, _: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn randomkey(_: &Scope, _: &mut Arguments) -> CommandResult<Work> {
     Ok(Work::Exclusive(KeyOp::run(Access::Read, random_key)))
 }
 
-pub(super) fn type_of(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn type_of(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(read_any(args.take(1)?, |found| {
         Reply::simple(found.key_type.as_str())
     }))
 }
 
 /// FLUSHDB. The keys disappear immediately and are purged later.
-pub(super) fn flush(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn flush(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     node::flush(args.from(1), CommandError::Syntax)?;
     Ok(Work::Exclusive(KeyOp::run(
         Access::Write,
@@ -61,7 +61,7 @@ pub(super) fn flush(_: &Scope, args: &mut Arguments) -> Result<Work, CommandErro
 }
 
 /// FLUSHALL: flushes every quorum keyspace, or the databases of standalone mode.
-pub(super) fn flush_all(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn flush_all(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     node::flush(args.from(1), CommandError::Syntax)?;
     if scope.is_standalone_database() {
         return Ok(Work::Exclusive(crate::commands::flush_all::operation(None)));
@@ -141,7 +141,7 @@ async fn what(server: &Arc<Scope>, key: &Bytes) -> Result<KeyType, KvError> {
     receiver.await.unwrap_or(Ok(KeyType::Nothing))
 }
 
-pub(super) fn scan(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn scan(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let Some(mut position) = cursor(&args.all()[1]) else {
         return Ok(Work::Reply(Reply::error("ERR invalid cursor")));
     };
@@ -177,7 +177,7 @@ pub(super) fn scan(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError
     Ok(spawn_scan(walk))
 }
 
-pub(super) fn keys(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn keys(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let pattern = Bytes::copy_from_slice(&args.all()[1]);
     let walk = async move |server: Arc<Scope>| -> Result<Reply, KvError> {
         let (mut position, mut bytes, mut found) = (0, 0, Vec::new());

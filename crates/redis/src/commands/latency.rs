@@ -2,17 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use rkv_resp::{Arguments, CommandError, Reply, table};
+use rkv_resp::{Arguments, Reply, table};
 
-use super::count;
+use super::CommandResult;
+use crate::replies::count;
 use crate::session::Session;
 use crate::stats::latency::Histogram;
 
 /// Replies with the histograms of the named commands and their subcommands, or of all commands.
-pub(super) fn histogram(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn histogram(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let names = args.from(2);
     let known = names.iter().filter_map(|name| table::get(name));
     let named = BTreeSet::from_iter(known.map(|spec| spec.text));

@@ -5,13 +5,12 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::{Work, count};
-use crate::pipeline::key_order::Access;
+use super::{CommandResult, Work};
 use crate::quorum::operation::KeyOp;
-use crate::replies::inbox::ReplyHandle;
+use crate::replies::count;
+use crate::replies::inbox::{Access, ReplyHandle};
 use crate::server::Server;
 use crate::server::scope::Scope;
 use crate::session::Session;
@@ -19,39 +18,12 @@ use crate::session::Session;
 const VOLATILE: &str =
     "ERR storage.backend is memory, so there is no disk to save to: use `rkv backup`";
 
-/// The state of this node's saves.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Saves {
-    /// The Unix time in seconds at which the last save completed, or the node started.
-    pub(crate) last_s: u64,
-    /// The value of [`Server::key_changes`] when that save started.
-    pub(crate) key_changes: u64,
-    pub(crate) is_in_background: bool,
-    pub(crate) has_failed: bool,
-}
-
-impl Saves {
-    pub(crate) fn since(wall_ms: u64) -> Mutex<Saves> {
-        Mutex::new(Saves {
-            last_s: wall_ms / 1_000,
-            key_changes: 0,
-            is_in_background: false,
-            has_failed: false,
-        })
-    }
-}
-
-impl Server {
-    /// Returns the number of key changes that this node has logged as a Raft leader.
-    pub(crate) fn key_changes(&self) -> u64 {
-        let strong = self.config.strong.as_ref();
-        strong.map_or(0, |it| it.stats().counts().changes)
-    }
-}
-
 /// Syncs the store, and then calls `done` with the reply to SAVE.
 fn sync(server: &Arc<Server>, done: impl FnOnce(&Server, Reply) + Send + 'static) {
-    let (key_changes, store) = (server.key_changes(), server.node_core.host().store());
+    let (key_changes, store) = (
+        server.cluster.key_changes(),
+        server.node_core.host().store(),
+    );
     let server = server.clone();
     store.sync(Box::new(move |result| {
         let mut saves = server.saves.lock();
@@ -69,7 +41,7 @@ fn sync(server: &Arc<Server>, done: impl FnOnce(&Server, Reply) + Send + 'static
     }));
 }
 
-pub(super) fn save(scope: &Scope, _: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn save(scope: &Scope, _: &mut Arguments) -> CommandResult<Work> {
     if scope.node_core.host().store().is_volatile() {
         return Ok(Work::Reply(Reply::error(VOLATILE)));
     }
@@ -79,7 +51,7 @@ pub(super) fn save(scope: &Scope, _: &mut Arguments) -> Result<Work, CommandErro
     Ok(Work::Exclusive(KeyOp::run(Access::Read, save)))
 }
 
-pub(super) fn bgsave(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn bgsave(session: &mut Session, args: &mut Arguments) -> CommandResult {
     match args.from(1) {
         [] => {}
         [option] if option.eq_ignore_ascii_case(b"SCHEDULE") => {}
@@ -98,6 +70,6 @@ pub(super) fn bgsave(session: &mut Session, args: &mut Arguments) -> Result<Repl
     Ok(Reply::simple("Background saving started"))
 }
 
-pub(super) fn lastsave(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn lastsave(session: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(count(session.server.saves.lock().last_s))
 }

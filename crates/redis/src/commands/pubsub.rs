@@ -5,86 +5,62 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::redis::RedisMessage;
-use rkv_resp::{Arguments, CommandError, Reply, integer};
+use rkv_resp::{Arguments, Reply, integer};
 
-use super::{Work, count};
+use super::{CommandResult, Work};
 use crate::cluster::peers::Done;
-use crate::pipeline::key_order::Access;
 use crate::pubsub::Kind;
 use crate::quorum::operation::KeyOp;
-use crate::replies::inbox::ReplyHandle;
+use crate::replies::count;
+use crate::replies::inbox::{Access, ReplyHandle};
 use crate::server::scope::Scope;
 use crate::session::Session;
 
-pub(super) fn publish_command(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn publish_command(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(publish(args, false))
 }
 
-pub(super) fn spublish(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn spublish(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(publish(args, true))
 }
 
-pub(super) fn subscribe(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn subscribe(session: &mut Session, args: &mut Arguments) -> CommandResult {
     Ok(session.subscribe(Kind::Channel, args.from(1)))
 }
 
-pub(super) fn psubscribe(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn psubscribe(session: &mut Session, args: &mut Arguments) -> CommandResult {
     Ok(session.subscribe(Kind::Pattern, args.from(1)))
 }
 
-pub(super) fn unsubscribe(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn unsubscribe(session: &mut Session, args: &mut Arguments) -> CommandResult {
     Ok(session.unsubscribe(Kind::Channel, args.from(1)))
 }
 
-pub(super) fn punsubscribe(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn punsubscribe(session: &mut Session, args: &mut Arguments) -> CommandResult {
     Ok(session.unsubscribe(Kind::Pattern, args.from(1)))
 }
 
-pub(super) fn ssubscribe(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn ssubscribe(session: &mut Session, args: &mut Arguments) -> CommandResult {
     Ok(session.subscribe(Kind::Sharded, args.from(1)))
 }
 
-pub(super) fn sunsubscribe(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn sunsubscribe(session: &mut Session, args: &mut Arguments) -> CommandResult {
     Ok(session.unsubscribe(Kind::Sharded, args.from(1)))
 }
 
-pub(super) fn pubsub_channels(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn pubsub_channels(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     channels(scope, args, false)
 }
 
-pub(super) fn pubsub_shardchannels(
-    scope: &Scope,
-    args: &mut Arguments,
-) -> Result<Work, CommandError> {
+pub(super) fn pubsub_shardchannels(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     channels(scope, args, true)
 }
 
-pub(super) fn pubsub_numsub(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn pubsub_numsub(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(listeners(scope, args, false))
 }
 
-pub(super) fn pubsub_shardnumsub(
-    scope: &Scope,
-    args: &mut Arguments,
-) -> Result<Work, CommandError> {
+pub(super) fn pubsub_shardnumsub(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(listeners(scope, args, true))
 }
 
@@ -92,7 +68,9 @@ fn publish(args: &Arguments, is_sharded: bool) -> Work {
     let message = [1, 2].map(|at| Bytes::copy_from_slice(&args.all()[at]));
     let run = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let server = scope.server();
-        server.publish(is_sharded, &message, |heard| handle.reply(count(heard)));
+        server
+            .pubsub
+            .publish(is_sharded, &message, |heard| handle.reply(count(heard)));
     };
     Work::Key(Bytes::new(), KeyOp::run(Access::Read, run))
 }
@@ -115,7 +93,7 @@ fn query(
             found.extend(others);
             handle.reply(answer(count + more, arguments, found));
         });
-        match scope.peers.as_ref().filter(|_| is_cluster_wide) {
+        match scope.cluster.peers.as_ref().filter(|_| is_cluster_wide) {
             Some(peers) => peers.ask_responsive(peers.live(), message, &texts, done),
             None => done(0, Vec::new()),
         }
@@ -127,7 +105,7 @@ fn copied(args: &[Bytes]) -> Vec<Bytes> {
     args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect()
 }
 
-fn channels(scope: &Scope, args: &mut Arguments, is_sharded: bool) -> Result<Work, CommandError> {
+fn channels(scope: &Scope, args: &mut Arguments, is_sharded: bool) -> CommandResult<Work> {
     if args.from(2).len() > 1 {
         return Err(args.wrong_number());
     }
@@ -137,7 +115,7 @@ fn channels(scope: &Scope, args: &mut Arguments, is_sharded: bool) -> Result<Wor
         scope,
         copied(args.from(2)),
         move |number| RedisMessage::Channels { number, is_sharded },
-        move |scope, texts| (0, scope.messages.channels(kind, texts.first())),
+        move |scope, texts| (0, scope.pubsub.local.channels(kind, texts.first())),
         move |_, _, mut found| {
             found.retain(|channel| !is_hidden(channel));
             Reply::bulks(BTreeSet::from_iter(found))
@@ -153,7 +131,7 @@ fn listeners(scope: &Scope, args: &mut Arguments, is_sharded: bool) -> Work {
         copied(args.from(2)),
         move |number| RedisMessage::Listeners { number, is_sharded },
         move |scope, texts| {
-            let count = |name| scope.messages.listeners(kind, name).to_string();
+            let count = |name| scope.pubsub.local.listeners(kind, name).to_string();
             (0, texts.iter().map(|name| count(name).into()).collect())
         },
         // Each node has replied with one count per channel.
@@ -170,13 +148,13 @@ fn listeners(scope: &Scope, args: &mut Arguments, is_sharded: bool) -> Work {
     )
 }
 
-pub(super) fn patterns(scope: &Scope, _: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn patterns(scope: &Scope, _: &mut Arguments) -> CommandResult<Work> {
     Ok(query(
         scope,
         Vec::new(),
         |number| RedisMessage::Patterns { number },
         |scope, _| {
-            let patterns = scope.messages.channels(Kind::Pattern, None);
+            let patterns = scope.pubsub.local.channels(Kind::Pattern, None);
             (patterns.len() as u64, patterns)
         },
         // A pattern counts once for all nodes. Older versions send their count without names.

@@ -11,23 +11,21 @@ use rkv_quorum::outcome::{GetOutcome, PutOutcome, Replicas};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_quorum::tally::Role;
 use rkv_resp::rkv_options::Options;
-use rkv_resp::{Arguments, CommandError, Reply};
+use rkv_resp::{Arguments, Reply};
 use rkv_ring::{NodeName, Preflist, Slot};
 
-use super::{Work, failed};
-use crate::pipeline::key_order::Access;
+use super::{CommandResult, Work};
 use crate::quorum::operation::KeyOp;
+use crate::replies::failed;
+use crate::replies::inbox::Access;
 use crate::server::scope::Scope;
 use crate::session::Session;
 
-pub(super) fn use_keyspace(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn use_keyspace(session: &mut Session, args: &mut Arguments) -> CommandResult {
     Ok(session.switch_keyspace(&String::from_utf8_lossy(&args.take(1)?)))
 }
 
-pub(super) fn put(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn put(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let options = Options::parse(args.name(), args.from(3))?;
     let write = Write::Value {
         body: args.take(2)?,
@@ -37,7 +35,7 @@ pub(super) fn put(server: &Scope, args: &mut Arguments) -> Result<Work, CommandE
     Ok(in_keyspace(server, &options, args.take(1)?, op))
 }
 
-pub(super) fn delete(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn delete(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let options = Options::parse(args.name(), args.from(2))?;
     let op = write_with(
         Write::Delete,
@@ -98,7 +96,7 @@ fn seen_of(context: &[u8]) -> Result<CausalContext, Reply> {
 
 /// RKV.GET. Replies with the values (possibly several under rule `siblings`), the context, and the
 /// result of each replica.
-pub(super) fn get(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn get(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let options = Options::parse(args.name(), args.from(2))?;
     let quorum = GetOptions {
         n: options.n,
@@ -158,7 +156,7 @@ fn replicas_reply(replicas: &Replicas) -> Reply {
     Reply::Array(rows.collect())
 }
 
-pub(super) fn replicas(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn replicas(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let options = Options::parse(args.name(), args.from(2))?;
     let op = KeyOp::run(Access::Read, |server, key, handle| {
         let done = Box::new(move |views: Result<Vec<ReplicaView>, KvError>| {
@@ -187,7 +185,7 @@ fn view_reply(view: ReplicaView) -> Reply {
     ])
 }
 
-pub(super) fn preflist(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn preflist(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let (slot, preflist) = server.node_core.preflist(&args.take(1)?);
     Ok(Work::Reply(preflist_reply(slot, &preflist)))
 }

@@ -11,10 +11,9 @@ use rkv_resp::acl::Rules;
 use rkv_resp::{Arguments, CommandError, Reply, Request, connection, table};
 use tokio::runtime::Handle;
 
-use crate::commands::{self, Handler, Work};
-use crate::pipeline::key_order::Access;
+use super::{Handler, Work};
 use crate::quorum::operation::{KeyOp, Run};
-use crate::replies::inbox::{Answer, Inbox, ReplyHandle, Ticket};
+use crate::replies::inbox::{Access, Answer, Inbox, ReplyHandle, Ticket};
 use crate::server::Server;
 use crate::server::scope::Scope;
 use crate::session::Session;
@@ -63,7 +62,7 @@ impl ScriptNode for Node {
         let mut args = Arguments::new(spec.name, Request { args });
         let rules = rules.cloned().map(Arc::new);
         let scope = Scope::new(&server, &keyspace).for_user(rules.clone());
-        match commands::handler(spec.name)? {
+        match super::handler(spec.name)? {
             Handler::Session(handler) => {
                 let mut session = Session::of_script(scope, rules);
                 Some(handler(&mut session, &mut args).unwrap_or_else(Reply::from))

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_resp::{Arguments, CommandError, Reply, node};
 
-use super::Work;
-use crate::pipeline::key_order::Access;
+use super::{CommandResult, Work};
 use crate::quorum::operation::KeyOp;
-use crate::replies::inbox::ReplyHandle;
+use crate::replies::inbox::{Access, ReplyHandle};
 use crate::server::scope::Scope;
 use crate::session::Session;
 
-pub(super) fn load(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn load(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let source = Bytes::copy_from_slice(&args.take(2)?);
     if let Err(text) = rkv_scripts::check(&source) {
         return Ok(Work::Reply(Reply::error(text)));
@@ -20,7 +19,7 @@ pub(super) fn load(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError
     let load = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let server = scope.server().clone();
         tokio::spawn(async move {
-            let result = server.load_script(source).await;
+            let result = server.loaded_scripts.load(source).await;
             handle.reply(result.map_or_else(Reply::error, Reply::bulk));
         });
     };
@@ -28,17 +27,17 @@ pub(super) fn load(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError
     Ok(Work::Exclusive(KeyOp::run(Access::Read, load)))
 }
 
-pub(super) fn flush(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn flush(session: &mut Session, args: &mut Arguments) -> CommandResult {
     node::flush(args.from(2), CommandError::ScriptFlush)?;
     let server = session.server.clone();
     session.reply_later(|| async move {
-        server.flush_scripts().await.map_err(Reply::error)?;
+        server.loaded_scripts.flush().await.map_err(Reply::error)?;
         Ok(Reply::OK)
     });
     Ok(Reply::OK)
 }
 
-pub(super) fn exists(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn exists(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let digests: Vec<Bytes> = args
         .from(2)
         .iter()
@@ -52,12 +51,12 @@ pub(super) fn exists(_: &Scope, args: &mut Arguments) -> Result<Work, CommandErr
             let known = digests.iter().map(|it| Reply::Integer(is_known(it).into()));
             handle.reply(result.map_or_else(Reply::error, |()| Reply::Array(known.collect())));
         };
-        scope.server().find_scripts(&wanted, then);
+        scope.loaded_scripts.find(&wanted, then);
     };
     Ok(Work::Key(Bytes::new(), KeyOp::run(Access::Read, run)))
 }
 
-pub(super) fn show(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn show(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let digest = Bytes::from(args.take(2)?.to_ascii_lowercase());
     let run = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let server = scope.server().clone();
@@ -69,19 +68,21 @@ pub(super) fn show(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError
                 (None, Err(text)) => Reply::error(text),
             });
         };
-        scope.server().find_scripts(&wanted, then);
+        scope.loaded_scripts.find(&wanted, then);
     };
     Ok(Work::Key(Bytes::new(), KeyOp::run(Access::Read, run)))
 }
 
-pub(super) fn kill(_: &Scope, _: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn kill(_: &Scope, _: &mut Arguments) -> CommandResult<Work> {
     Ok(kill_kind(false))
 }
 
 /// Plans FUNCTION KILL if `is_function` is set, otherwise SCRIPT KILL.
 pub(super) fn kill_kind(is_function: bool) -> Work {
     let run = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
-        scope.kill_scripts(is_function, |reply| handle.reply(reply));
+        scope
+            .running_scripts
+            .kill(is_function, |reply| handle.reply(reply));
     };
     Work::Key(Bytes::new(), KeyOp::run(Access::Read, run))
 }

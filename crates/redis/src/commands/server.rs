@@ -5,26 +5,24 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rkv_resp::{Arguments, CommandError, Reply, node};
 
-use super::{Work, count};
+use super::{CommandResult, Work, info};
 use crate::cluster::maxmemory::STATUS_TIMEOUT;
-use crate::commands::info;
 use crate::net::address;
-use crate::pipeline::key_order::Access;
 use crate::quorum::operation::KeyOp;
-use crate::replication::table::ReplicationStatus;
-use crate::replies::inbox::ReplyHandle;
+use crate::replies::count;
+use crate::replies::inbox::{Access, ReplyHandle};
 use crate::server::client_counts::ClientCounts;
 use crate::server::scope::Scope;
 use crate::session::Session;
 use crate::settings;
 
 /// If the database has a limit, waits for its leaders to report the usage.
-pub(super) fn info_command(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn info_command(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let sections = args.from(1).to_vec();
     let keyspace = scope.limited_keyspace().cloned();
     let keyspace = keyspace.filter(|_| info::is_requested(&sections, "Memory"));
     let counts_peers =
-        info::is_requested(&sections, "Clients") && !scope.standalone_peers().is_empty();
+        info::is_requested(&sections, "Clients") && !scope.cluster.standalone_peers().is_empty();
     if keyspace.is_none() && !counts_peers {
         let info = info::info(scope, &sections, None, None);
         return Ok(Work::Reply(scope.filter_info(info)));
@@ -34,7 +32,7 @@ pub(super) fn info_command(scope: &Scope, args: &mut Arguments) -> Result<Work, 
         tokio::spawn(async move {
             let (mut used_bytes, mut clients) = (None, None);
             if let Some(keyspace) = &keyspace {
-                let shards = scope.memory_status(keyspace, STATUS_TIMEOUT).await;
+                let shards = scope.cluster.memory_status(keyspace, STATUS_TIMEOUT).await;
                 used_bytes = shards.map(|all| all.iter().map(|it| it.used_bytes).sum());
             }
             if counts_peers {
@@ -47,22 +45,19 @@ pub(super) fn info_command(scope: &Scope, args: &mut Arguments) -> Result<Work, 
     Ok(Work::Exclusive(KeyOp::run(Access::Read, query)))
 }
 
-pub(super) fn config_get(
-    session: &mut Session,
-    args: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn config_get(session: &mut Session, args: &mut Arguments) -> CommandResult {
     Ok(settings::get(session.scope(), args.from(2)))
 }
 
-pub(super) fn config_rewrite(_: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn config_rewrite(_: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(settings::refuse_rewrite())
 }
 
-pub(super) fn debug(_: &Scope, _: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn debug(_: &Scope, _: &mut Arguments) -> CommandResult<Work> {
     Err(CommandError::NoDebug)
 }
 
-pub(super) fn time(_: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn time(_: &mut Session, _: &mut Arguments) -> CommandResult {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let since = since.unwrap_or_default();
     Ok(Reply::bulks([
@@ -72,7 +67,7 @@ pub(super) fn time(_: &mut Session, _: &mut Arguments) -> Result<Reply, CommandE
 }
 
 /// Runs after the connection's earlier requests have completed, and before its later ones start.
-pub(super) fn config_set(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn config_set(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let pairs = node::pairs(args.from(2))?;
     let set = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         settings::set(scope, &pairs, handle);
@@ -80,13 +75,16 @@ pub(super) fn config_set(_: &Scope, args: &mut Arguments) -> Result<Work, Comman
     Ok(Work::Exclusive(KeyOp::run(Access::Read, set)))
 }
 
-pub(super) fn reset_stats(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
-    session.server.reset_stats();
+pub(super) fn reset_stats(session: &mut Session, _: &mut Arguments) -> CommandResult {
+    let server = &session.server;
+    server.stats.collect_script_calls(&server.cluster);
+    server.stats.reset();
+    server.activity_baseline.reset(&server.cluster);
     Ok(Reply::OK)
 }
 
-pub(super) fn role(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
-    let status = ReplicationStatus::of_this_node(&session.server);
+pub(super) fn role(session: &mut Session, _: &mut Arguments) -> CommandResult {
+    let status = session.server.replicas.status_of_this_node();
     let replicas = status.replicas.iter().map(|replica| {
         let (host, port) = address::split(&replica.address);
         Reply::bulks([host, port.to_string(), replica.offset.to_string()])
@@ -95,7 +93,7 @@ pub(super) fn role(session: &mut Session, _: &mut Arguments) -> Result<Reply, Co
     Ok(Reply::Array(vec![role, count(status.offset), replicas]))
 }
 
-pub(super) fn lolwut(_: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn lolwut(_: &mut Session, args: &mut Arguments) -> CommandResult {
     if let [option, _, ..] = args.from(1)
         && option.eq_ignore_ascii_case(b"VERSION")
     {

@@ -5,30 +5,31 @@ use rkv_kv::Write;
 use rkv_resp::expire::{At, GetEx, Unit};
 use rkv_resp::range::Range;
 use rkv_resp::set::{Expire, SetOptions};
-use rkv_resp::{Arguments, CommandError, Reply};
+use rkv_resp::{Arguments, Reply};
 
-use super::{Work, count, expiry, read};
+use super::{CommandResult, Work, expiry, read};
 use crate::quorum::multi_key::Each;
 use crate::quorum::operation::KeyOp;
+use crate::replies::count;
 use crate::server::scope::Scope;
 
-pub(super) fn get(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn get(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(Work::Key(args.take(1)?, KeyOp::Get))
 }
 
-pub(super) fn mget(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn mget(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(Work::Each(Each::Get, args.rest(1)))
 }
 
-pub(super) fn setex(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn setex(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     set_until(server, args, true)
 }
 
-pub(super) fn psetex(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn psetex(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     set_until(server, args, false)
 }
 
-pub(super) fn set(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn set(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let node_core = &server.node_core;
     let options = SetOptions::parse(args.from(3))?;
     options.check_eventual(&server.keyspace.name)?;
@@ -48,7 +49,7 @@ fn write_of(value: Bytes, expire: Expire, wall_ms: u64) -> Write {
     Write::Value { body: value, at_ms }
 }
 
-pub(super) fn mset(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn mset(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     match args.all().len() % 2 {
         1 => Ok(Work::Each(Each::Set, args.rest(1))),
         _ => Err(args.wrong_number()),
@@ -56,7 +57,7 @@ pub(super) fn mset(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError
 }
 
 /// SETEX, PSETEX
-fn set_until(server: &Scope, args: &mut Arguments, in_seconds: bool) -> Result<Work, CommandError> {
+fn set_until(server: &Scope, args: &mut Arguments, in_seconds: bool) -> CommandResult<Work> {
     let unit = Unit {
         command: args.name().spec().text,
         in_seconds,
@@ -69,14 +70,14 @@ fn set_until(server: &Scope, args: &mut Arguments, in_seconds: bool) -> Result<W
     Ok(Work::Key(args.take(1)?, KeyOp::Set(write)))
 }
 
-pub(super) fn getex(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn getex(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let change = GetEx::parse(args.from(2))?;
     let op = expiry::getex(change, server.node_core.wall_ms());
     Ok(Work::Key(args.take(1)?, op))
 }
 
 /// GETRANGE, SUBSTR
-pub(super) fn getrange(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn getrange(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let range = Range::parse(&args.take(2)?, &args.take(3)?)?;
     Ok(read(args.take(1)?, move |found| {
         Reply::Bulk(found.value().map_or(Bytes::new(), |value| range.of(value)))
@@ -84,7 +85,7 @@ pub(super) fn getrange(_: &Scope, args: &mut Arguments) -> Result<Work, CommandE
 }
 
 /// Bit 0 is the most significant bit of the first byte. Bits beyond the value are 0.
-pub(super) fn getbit(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn getbit(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let offset = args.integer(2).ok().and_then(|at| u32::try_from(at).ok());
     let Some(offset) = offset else {
         let text = "ERR bit offset is not an integer or out of range";
@@ -99,7 +100,7 @@ pub(super) fn getbit(_: &Scope, args: &mut Arguments) -> Result<Work, CommandErr
     }))
 }
 
-pub(super) fn strlen(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn strlen(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(read(args.take(1)?, |found| {
         count(found.value().map_or(0, Bytes::len))
     }))

@@ -2,6 +2,7 @@
 
 use rkv_resp::{Arguments, CommandError, Reply};
 
+use super::CommandResult;
 use crate::replication::rdb_transfer::RdbContents;
 use crate::session::Session;
 
@@ -13,7 +14,7 @@ fn rejection(name: &str, text: &'static str) -> CommandError {
     CommandError::Refused { name, text }
 }
 
-pub(super) fn replconf(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn replconf(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let options = &mut session.sync_options;
     for pair in args.from(1).chunks(2) {
         let [name, value] = pair else {
@@ -32,7 +33,7 @@ pub(super) fn replconf(session: &mut Session, args: &mut Arguments) -> Result<Re
     Ok(Reply::OK)
 }
 
-pub(super) fn sync(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn sync(session: &mut Session, _: &mut Arguments) -> CommandResult {
     let options = &session.sync_options;
     if !options.is_rdb_only || !session.client.has_socket() {
         return Err(rejection("SYNC", NO_REPLICATION));

@@ -3,11 +3,12 @@
 use rkv_messages::redis::ClientOp;
 use rkv_resp::{Arguments, CommandError, Reply};
 
+use super::CommandResult;
 use crate::session::Session;
 use crate::tracking::remote::RemoteTarget;
 use crate::tracking::{ClientTracking, Mode, Options, Target};
 
-pub(super) fn tracking(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn tracking(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let current = session.tracking.as_ref().map(|it| &it.options);
     let result = match Options::parse(args.from(2), current) {
         Ok(Some(options)) => find_target(session, options),
@@ -42,7 +43,8 @@ fn find_target(session: &mut Session, options: Options) -> Result<(), Reply> {
         move |session, found| {
             let result = found.and_then(|mut found| {
                 let (node, _) = found.pop().ok_or_else(missing)?;
-                let target = RemoteTarget::start(&session.server, &session.client, node, id);
+                let target =
+                    RemoteTarget::start(&session.server.tracking, &session.client, node, id);
                 enable(session, options, Some(Target::Remote(target)))
             });
             result.err().unwrap_or(Reply::OK)
@@ -64,13 +66,21 @@ fn enable(session: &mut Session, options: Options, target: Option<Target>) -> Re
         ));
     }
     let (client, rules) = (session.client.clone(), session.rules().cloned());
-    let new = || ClientTracking::new(server.clone(), client, rules.clone(), options.clone()).into();
+    let new = || {
+        ClientTracking::new(
+            server.tracking.clone(),
+            client,
+            rules.clone(),
+            options.clone(),
+        )
+        .into()
+    };
     let tracking = session.tracking.get_or_insert_with(new);
     tracking.configure(options, target);
     tracking.follow(keyspace.as_ref(), rules.as_ref());
     let id = tracking.id;
     session.defer_reply(move |handle| {
-        server.track_and_wait(
+        server.tracking.track_and_wait(
             |tracker, now, effects| Some(tracker.start(now, id, effects)),
             move || handle.reply(Reply::OK),
         );
@@ -78,7 +88,7 @@ fn enable(session: &mut Session, options: Options, target: Option<Target>) -> Re
     Ok(())
 }
 
-pub(super) fn caching(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn caching(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let Some(tracking) = &mut session.tracking else {
         return Ok(Reply::error(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
@@ -98,10 +108,7 @@ pub(super) fn caching(session: &mut Session, args: &mut Arguments) -> Result<Rep
     Ok(Reply::OK)
 }
 
-pub(super) fn get_redirect(
-    session: &mut Session,
-    _: &mut Arguments,
-) -> Result<Reply, CommandError> {
+pub(super) fn get_redirect(session: &mut Session, _: &mut Arguments) -> CommandResult {
     Ok(redirect(session))
 }
 
@@ -109,7 +116,7 @@ fn redirect(session: &Session) -> Reply {
     Reply::Integer(session.tracking.as_ref().map_or(-1, |it| it.redirect_id()))
 }
 
-pub(super) fn info(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+pub(super) fn info(session: &mut Session, _: &mut Arguments) -> CommandResult {
     let tracking = session.tracking.as_deref();
     let prefixes = tracking.map(|it| it.options.prefixes.clone());
     let flags = tracking.map_or(vec!["off"], flags).into_iter();

@@ -17,11 +17,11 @@ use rkv_ring::Status;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Work, count, failed};
-use crate::pipeline::key_order::Access;
+use super::{CommandResult, Work};
 use crate::quorum::operation::KeyOp;
 use crate::replication::wait::{MAX_TIMEOUT, Wait};
-use crate::replies::inbox::ReplyHandle;
+use crate::replies::inbox::{Access, ReplyHandle};
+use crate::replies::{count, failed};
 use crate::server::scope::Scope;
 
 /// The interval between polls of the owners.
@@ -29,9 +29,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// An owner that does not reply within this time counts as lacking the write for that poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 
-pub(super) fn wait(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn wait(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let (nodes, timeout_ms) = node::wait(&args.take(1)?, &args.take(2)?)?;
-    if server.strong.is_some() && server.measures_replicas() {
+    if server.strong.is_some() && server.cluster.measures_replicas() {
         return Ok(Work::Wait(Wait {
             nodes: usize::try_from(nodes).map_or(0, |others| others.saturating_add(1)),
             needs_disk: false,
@@ -49,7 +49,7 @@ pub(super) fn wait(server: &Scope, args: &mut Arguments) -> Result<Work, Command
     Ok(Work::LastWritten(op, without_a_write(server)))
 }
 
-pub(super) fn wait_aof(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+pub(super) fn wait_aof(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     if server.strong.is_none() {
         return Err(CommandError::Refused {
             name: "WAITAOF".to_owned(),
@@ -73,7 +73,7 @@ pub(super) fn wait_aof(server: &Scope, args: &mut Arguments) -> Result<Work, Com
     let reply =
         |synced: usize| Reply::Array(vec![count(synced.min(1)), count(synced.saturating_sub(1))]);
     // Without a disk, a request for no node would otherwise wait for the first one.
-    if server.measures_replicas() && !(is_volatile && others == 0) {
+    if server.cluster.measures_replicas() && !(is_volatile && others == 0) {
         return Ok(Work::Wait(Wait {
             nodes: usize::try_from(others).map_or(0, |others| others.saturating_add(1)),
             needs_disk: true,

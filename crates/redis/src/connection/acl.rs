@@ -6,12 +6,12 @@
 //! what they have started and could continue for an unlimited time.
 
 use bytes::Bytes;
-use rkv_resp::acl::{Denied, Rules};
+use rkv_resp::acl::Denied;
 use rkv_resp::{Name, Reply, Spec};
 
 use super::Connection;
 use super::tunnelled::Login;
-use crate::acl::isolation;
+use crate::commands::check_permissions;
 
 const MONITOR: Name = Name::of("monitor");
 
@@ -23,7 +23,7 @@ impl Connection {
             return Ok(());
         };
         let keyspace = &self.session.scope().keyspace.name;
-        check(rules, spec, args, keyspace).map_err(|denied| {
+        check_permissions(rules, spec, args, keyspace).map_err(|denied| {
             if !matches!(denied, Denied::Unknown(_)) {
                 self.session.log_denial(&denied, self.transaction.is_some());
             }
@@ -106,22 +106,4 @@ impl Connection {
             self.admitted.client.kill();
         }
     }
-}
-
-/// Checks that `rules` allow a request with a valid arity on the named keyspace.
-pub(crate) fn check(
-    rules: &Rules,
-    spec: &'static Spec,
-    args: &[Bytes],
-    keyspace: &str,
-) -> Result<(), Denied> {
-    // No rule can allow a command that no keyspace serves.
-    spec.check_served(true).map_err(Denied::Unknown)?;
-    // Shard channels are in key positions only so that cluster clients route by them.
-    let keys = match spec.keys {
-        Some(keys) if keys.access != ["not_key"] => spec.layout.keys_of(args),
-        _ => Vec::new(),
-    };
-    rules.check_command(spec, args, &keys)?;
-    isolation::check(rules, spec, args, !keys.is_empty(), keyspace)
 }

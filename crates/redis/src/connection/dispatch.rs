@@ -18,9 +18,10 @@ use super::Connection;
 use super::transactions::is_queued;
 use crate::acl::isolation;
 use crate::commands::{self, Handler, SessionHandler, Work};
+use crate::quorum::hot_keys;
 use crate::quorum::prefetch::ParsedRequest;
 use crate::raft::batch::{Batchable, Kind, slices};
-use crate::raft::send::{RequestKind, StrongRequest};
+use crate::raft::request::{RequestKind, StrongRequest};
 use crate::replies::queue::ReplyOptions;
 
 const FLUSHALL: Name = Name::of("flushall");
@@ -64,7 +65,7 @@ impl Connection {
         match raft_keyspace {
             Some(keyspace) => self.execute_on_raft(reply_options, &keyspace, spec, request),
             None => {
-                crate::stats::hot_keys::record(self.session.scope(), &request.args);
+                hot_keys::record(self.session.scope(), &request.args);
                 self.execute(reply_options, spec.name, request, located);
             }
         }
@@ -85,7 +86,7 @@ impl Connection {
         if !is_unrestricted || self.transaction.is_some() || !self.ahead.is_empty() {
             return false;
         }
-        if self.admitted.server.busy_error().is_some() {
+        if self.admitted.server.running_scripts.busy_error().is_some() {
             return false;
         }
         let mut args = [&[][..]; MAX_PEEKED_ARGS];
@@ -137,7 +138,7 @@ impl Connection {
         self.check_acl(spec, args)?;
         // A login or a Rust client can select a keyspace without SELECT or RKV.USE.
         let scope = self.session.scope();
-        if scope.is_internal && isolation::uses_keyspace(spec) {
+        if scope.is_internal && commands::uses_keyspace(spec) {
             isolation::check_not_internal(&scope.keyspace.name)?;
         }
         if self.transaction.is_some() && spec.has_flag("no_multi") {
@@ -149,7 +150,7 @@ impl Connection {
             return Err(CommandError::ClusterDisabled.into());
         }
         // The rest of a pipeline waits for its script instead, as in Redis.
-        if let Some(busy) = self.admitted.server.busy_error()
+        if let Some(busy) = self.admitted.server.running_scripts.busy_error()
             && !spec.has_flag("allow_busy")
             && !self.pipeline.has_strong_requests()
         {
@@ -262,7 +263,7 @@ impl Connection {
         }));
         let is_about_all = matches!(&commands[..], [only] if rkv_groups::is_about_all(only));
         let request = StrongRequest {
-            spans_shards: is_about_all && self.admitted.server.has_shards(keyspace),
+            spans_shards: is_about_all && self.admitted.server.cluster.has_shards(keyspace),
             observers: self.observers(),
             is_no_touch: reply_options.is_no_touch,
             must_not_write: self.pause.has_passed,

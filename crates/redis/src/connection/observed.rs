@@ -6,8 +6,10 @@ use rkv_resp::{Name, Protocol, Reply, Spec, table};
 
 use super::Connection;
 use super::transactions::is_queued;
+use crate::clients::pause::is_paused_as_write;
 use crate::quorum::prefetch::ParsedRequest;
-use crate::raft::observer::{Observers, runs_script};
+use crate::raft::request::Observers;
+use crate::scripting::runs_script;
 
 /// A connection's view of CLIENT PAUSE.
 #[derive(Debug, Default)]
@@ -60,7 +62,7 @@ impl Connection {
     fn is_paused(&self, spec: &Spec, args: &[Bytes], has_passed: &mut bool) -> bool {
         let server = &self.admitted.server;
         let writes = |spec: &Spec, args: &[Bytes]| {
-            server.is_paused_as_write(spec) && !server.declares_no_writes(spec, args)
+            is_paused_as_write(spec) && !server.declares_no_writes(spec, args)
         };
         let is_write = || {
             *has_passed = match &self.transaction {
@@ -118,7 +120,7 @@ impl Connection {
     pub(super) fn observers(&self) -> Observers {
         let server = &self.admitted.server;
         let tracking = self.session.tracking.as_ref();
-        let is_traced = server.monitors.is_on() && server.all_support_client_control();
+        let is_traced = server.monitors.is_on() && server.cluster.all_support_client_control();
         Observers {
             tracking: tracking.map(|it| (it.id, it.tracks_reads())),
             monitored_database: is_traced.then(|| self.admitted.client.shown.lock().database),
@@ -145,10 +147,11 @@ impl Connection {
             return self.pipeline.settle(&mut self.output, |_, _| ());
         }
         let (protocol, first) = (self.session.protocol(), self.first_push_position());
+        let max_bytes = || self.admitted.server.output_bytes();
         if let Some(tracking) = &mut self.session.tracking {
             self.pipeline.settle(&mut self.output, |written, output| {
                 if written >= first {
-                    tracking.deliver(written, protocol, output);
+                    tracking.deliver(written, protocol, output, max_bytes);
                 }
             });
         }
@@ -173,12 +176,14 @@ impl Connection {
     /// Returns whether another connection or the node has left work for the next turn.
     pub(super) fn has_notices(&self) -> bool {
         let (tracking, written) = (self.session.tracking.as_ref(), self.pipeline.written());
+        let max_bytes = || self.admitted.server.output_bytes();
         self.can_deliver_mailbox()
             || self.has_stale_user()
             || self.admitted.client.has_unblock()
             || self.admitted.server.pause.epoch() != self.pause.epoch
             || tracking.is_some_and(|it| {
-                written >= self.first_push_position() && it.can_deliver(written, &self.output)
+                written >= self.first_push_position()
+                    && it.can_deliver(written, &self.output, max_bytes)
             })
     }
 
@@ -195,7 +200,7 @@ impl Connection {
             self.pipeline.unblock(unblock);
         }
         if self.session.tracking.is_some() {
-            server.catch_up_on_tracking();
+            server.tracking.catch_up();
         }
     }
 

@@ -21,7 +21,7 @@ impl Connection {
         // Input that follows SYNC must not reset the connection before the client has the file.
         self.closes_after_error = true;
         let (server, protocol) = (self.admitted.server.clone(), self.session.protocol());
-        let mut transfer = RdbTransfer::start(&server, self.session.sync_options.contents)
+        let mut transfer = RdbTransfer::start(&server.cluster, self.session.sync_options.contents)
             .inspect_err(|reply| self.output.push(reply, protocol))
             .ok();
         while self.may_send_rdb() && self.flush(stream).is_ok() {
@@ -35,7 +35,7 @@ impl Connection {
             let is_interrupted = poll_fn(|cx| {
                 client.register_waker(cx.waker());
                 let has_stale_user = server.users.version() != users_version;
-                match client.is_killed() || server.is_stopping() || has_stale_user {
+                match client.is_killed() || server.clients.is_stopping() || has_stale_user {
                     true => Poll::Ready(()),
                     false => Poll::Pending,
                 }
@@ -60,7 +60,7 @@ impl Connection {
     fn may_send_rdb(&mut self) -> bool {
         self.follow_user();
         !self.admitted.client.is_killed()
-            && !self.admitted.server.is_stopping()
+            && !self.admitted.server.clients.is_stopping()
             && self.check_acl(SYNC.spec(), &["sync".into()]).is_ok()
     }
 }

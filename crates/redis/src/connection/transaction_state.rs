@@ -12,25 +12,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
-use parking_lot::Mutex;
 use rkv_resp::connection::{hello, select};
-use rkv_resp::reply::write_length;
-use rkv_resp::{CommandError, Name, Reply, Request};
+use rkv_resp::{CommandError, Name, Request};
 
-use crate::server::RedisConfig;
+use crate::config::RedisConfig;
+use crate::raft::request::PartialReplies;
 
 /// Approximate overhead per command.
 const OVERHEAD_BYTES: usize = 64;
-
-/// A transaction command.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
-    Multi,
-    Exec,
-    Discard,
-    Watch,
-    Unwatch,
-}
 
 /// One transaction.
 #[derive(Debug, Default)]
@@ -47,30 +36,6 @@ pub(crate) struct Transaction {
     has_failed_later: Option<Arc<AtomicBool>>,
     /// Set from EXEC on if a Raft keyspace executes only some of the commands.
     partial: Option<Arc<PartialReplies>>,
-}
-
-/// The replies of a Raft keyspace to its share of a transaction's commands.
-#[derive(Debug)]
-pub(crate) struct PartialReplies {
-    /// The number of commands in the whole transaction.
-    total: usize,
-    /// `None` unless the commands have committed.
-    replies: Mutex<Option<VecDeque<Bytes>>>,
-}
-
-impl PartialReplies {
-    /// Stores the replies, and returns the array header of the reply to EXEC.
-    pub(crate) fn commit(&self, replies: impl Iterator<Item = Bytes>) -> Reply {
-        *self.replies.lock() = Some(replies.collect());
-        array_header(self.total)
-    }
-}
-
-/// Returns the start of an array whose elements follow as separate replies.
-pub(crate) fn array_header(length: usize) -> Reply {
-    let mut header = BytesMut::new();
-    write_length(b'*', length, &mut header);
-    Reply::Written(header.freeze())
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -179,10 +144,7 @@ impl Transaction {
 
     /// Returns the place for the replies to the commands that the Raft keyspace executes.
     pub(crate) fn expect_partial_replies(&mut self) -> Arc<PartialReplies> {
-        let partial = Arc::new(PartialReplies {
-            total: self.len(),
-            replies: Mutex::default(),
-        });
+        let partial = Arc::new(PartialReplies::new(self.len()));
         self.partial.insert(partial).clone()
     }
 
@@ -190,14 +152,13 @@ impl Transaction {
     /// once that request has completed.
     pub(crate) fn is_aborted(&self) -> bool {
         let partial = self.partial.as_ref();
-        partial.is_some_and(|it| it.replies.lock().is_none())
+        partial.is_some_and(|it| !it.is_committed())
     }
 
     /// Returns the reply to a command from [`Transaction::next`], if the Raft keyspace executed it.
     pub(crate) fn take_raft_reply(&self, name: Name) -> Option<Bytes> {
         let partial = self.partial.as_ref().filter(|_| name.spec().is_on_raft)?;
-        let mut replies = partial.replies.lock();
-        Some(replies.as_mut()?.pop_front().unwrap_or_default())
+        partial.take_next()
     }
 
     /// Starts execution, after which [`Transaction::next`] returns the commands.

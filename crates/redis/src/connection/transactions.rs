@@ -15,15 +15,14 @@ use std::sync::atomic::Ordering;
 use rkv_groups::OUT_OF_MEMORY;
 use rkv_resp::{Arguments, CommandError, Name, Reply, Request, Spec};
 
+use super::transaction_state::{Transaction, may_select};
 use super::{CLOSE_TIMEOUT, Connection, Turn};
-use crate::commands::flush_all;
-use crate::commands::{self, Handler};
-use crate::connection::transaction_state::{Step, Transaction, array_header, may_select};
-use crate::pipeline::key_order::Access;
+use crate::commands::{self, Handler, Step, flush_all};
 use crate::quorum::operation::KeyOp;
-use crate::raft::send::{RequestKind, command_reply};
+use crate::raft::request::{RequestKind, array_header};
 use crate::raft::watches::Watches;
-use crate::replies::inbox::ReplyHandle;
+use crate::replies::command_reply;
+use crate::replies::inbox::{Access, ReplyHandle};
 use crate::replies::output::Output;
 use crate::replies::queue::ReplyOptions;
 use crate::server::FREE_BYTES;
@@ -127,7 +126,7 @@ impl Connection {
         spec: &Spec,
         reply: Reply,
     ) {
-        let full = &self.admitted.server.full_keyspaces;
+        let full = &self.admitted.server.cluster.full_keyspaces;
         let keyspace = self.raft_keyspace();
         let keyspace = keyspace.filter(|it| full.contains(it) && spec.has_flag("denyoom"));
         let (Some(keyspace), Some(transaction)) = (keyspace.cloned(), &mut self.transaction) else {
@@ -137,7 +136,7 @@ impl Connection {
         let check = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
             let scope = scope.clone();
             tokio::spawn(async move {
-                if !scope.is_out_of_memory(&keyspace).await {
+                if !scope.cluster.is_out_of_memory(&keyspace).await {
                     return handle.reply(reply);
                 }
                 has_failed.store(true, Ordering::Release);
@@ -212,7 +211,7 @@ impl Connection {
         }
         let server = &self.admitted.server;
         let user = || self.session.client.shown.lock().user.clone();
-        let is_strong = |keyspace: &str| server.strong(keyspace).is_some();
+        let is_strong = |keyspace: &str| server.cluster.strong(keyspace).is_some();
         if may_select(&server.config, user, name, &request.args, is_strong) {
             return Err(Reply::error(format!(
                 "ERR {} inside MULTI must not switch to a strong keyspace; send it before MULTI",

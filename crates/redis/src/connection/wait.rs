@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use super::Connection;
-use crate::pipeline::key_order::Access;
 use crate::quorum::operation::KeyOp;
 use crate::replication::wait::Wait;
-use crate::replies::inbox::ReplyHandle;
+use crate::replies::inbox::{Access, ReplyHandle};
 use crate::replies::queue::ReplyOptions;
 use crate::server::scope::Scope;
 
@@ -19,7 +18,9 @@ impl Connection {
             let server = scope.server().clone();
             tokio::spawn(async move {
                 client.set_exempt_from_drain(!context.is_in_transaction);
-                let reply = wait.run(&server, &client, context).await;
+                let reply = wait
+                    .run(&server.cluster, &server.clients, &client, context)
+                    .await;
                 client.set_exempt_from_drain(false);
                 handle.reply(reply);
             });

@@ -4,28 +4,21 @@ use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rkv_kv::NodeCore;
-use socket2::{SockRef, TcpKeepalive};
+use rkv_tls::gate::{Accepted, TlsGate};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
 
-use crate::connection::Connection;
-use crate::front_end::FrontEnd;
-use crate::front_end::threads::{Migration, Runtimes};
-use crate::net::tls;
+use super::FrontEnd;
+use super::threads::Runtimes;
+use crate::config::RedisConfig;
+use crate::connection::{Connection, Migration};
+use crate::net::socket::{ACCEPT_RETRY_DELAY, reject, set_socket_options};
+use crate::net::tls::{TlsSocket, reject_plaintext};
 use crate::sentinel;
-use crate::server::{RedisConfig, Server};
-
-/// Idle time before TCP keepalive probes start. They close the connection if the client's host is
-/// gone.
-pub(crate) const KEEPALIVE: Duration = Duration::from_secs(300);
-/// The interval between keepalive probes.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-/// The delay after a failed accept, which indicates that the system is short of resources.
-pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+use crate::server::Server;
 
 /// The sockets on which Redis clients connect.
 #[derive(Debug)]
@@ -71,13 +64,13 @@ pub async fn serve(
             accepted = after_loading(server, listener.accept()) => match accepted {
                 Ok((stream, addr)) => {
                     let Some(connection) = admit(server, &stream, addr) else {
-                        reject(stream, server);
+                        reject(stream, server.rejection());
                         continue;
                     };
                     match server.config.door.clone() {
                         None => connections.spawn_on(connection.run(stream), &threads.calls),
                         Some(door) => {
-                            let run = tls::run(connection, stream, door);
+                            let run = run_tls(connection, stream, door);
                             connections.spawn_on(run, &threads.calls)
                         }
                     };
@@ -95,7 +88,7 @@ pub async fn serve(
         }
     }
     drop((listener, unix, sentinel));
-    server.stop();
+    server.clients.stop();
     while let Some(ended) = connections.join_next().await {
         handle_exit(ended, &threads, &mut connections);
     }
@@ -110,7 +103,7 @@ async fn accept_failed(error: &io::Error) {
 /// Runs `accept` once the stored settings and users are loaded, or the wait has timed out.
 async fn after_loading<T>(server: &Server, accept: impl Future<Output = T>) -> T {
     server.await_settings().await;
-    server.after_users(accept).await
+    server.user_replication.after_users(accept).await
 }
 
 /// Never completes if there is no listener.
@@ -140,22 +133,6 @@ fn admit(server: &Arc<Server>, stream: &TcpStream, addr: SocketAddr) -> Option<C
     Some(Connection::new(admitted))
 }
 
-/// Disables Nagle's algorithm and enables keepalive probes.
-pub(crate) fn set_socket_options(stream: &TcpStream) -> std::io::Result<()> {
-    let keepalive = TcpKeepalive::new()
-        .with_time(KEEPALIVE)
-        .with_interval(KEEPALIVE_INTERVAL);
-    stream.set_nodelay(true)?;
-    SockRef::from(stream).set_tcp_keepalive(&keepalive)
-}
-
-/// Rejects a connection that was not admitted, sending the error if that does not block.
-pub(crate) fn reject(stream: TcpStream, server: &Server) {
-    if let Ok(mut stream) = stream.into_std() {
-        let _ = stream.write(server.rejection());
-    }
-}
-
 /// Handles a finished connection task, and respawns the connection if it is migrating.
 fn handle_exit(
     ended: Result<Option<Box<Migration>>, JoinError>,
@@ -167,6 +144,29 @@ fn handle_exit(
         Ok(Some(migration)) => threads.resume(migration, connections),
         Err(error) => {
             tracing::error!(target: "rkv_node::redis::listener", "Redis connection closed by an internal error: {error}")
+        }
+    }
+}
+
+/// Runs a connection on a listener that has a certificate.
+async fn run_tls(
+    mut connection: Connection,
+    stream: TcpStream,
+    gate: TlsGate,
+) -> Option<Box<Migration>> {
+    let caller = tokio::select! {
+        caller = gate.open(stream) => caller?,
+        () = connection.cancelled() => return None,
+    };
+    match caller {
+        Accepted::Plain(stream) => connection.run(stream).await,
+        Accepted::Tls(stream) => {
+            let (stream, session) = stream.into_inner();
+            connection.run(TlsSocket::new(stream, session)).await
+        }
+        Accepted::PlainRejected(stream) => {
+            reject_plaintext(stream).await;
+            None
         }
     }
 }

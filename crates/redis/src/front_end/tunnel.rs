@@ -139,7 +139,7 @@ impl Tunnels {
         };
         let client = admitted.client.clone();
         if mode == TunnelMode::Events {
-            self.server.deliver_named_events_to(&client);
+            self.server.events.deliver_named_events_to(&client);
         }
         let mut connection = Connection::tunnelled(admitted, user, keyspace);
         let key = (call.client, self.next_id.fetch_add(1, Ordering::Relaxed));
@@ -169,7 +169,7 @@ impl Tunnels {
         mode: TunnelMode,
     ) -> Result<(), TunnelError> {
         let server = &self.server;
-        if server.is_stopping() {
+        if server.clients.is_stopping() {
             let text = "this node is shutting down; use another node";
             return Err(rejection(Remedy::Elsewhere, "draining", text));
         }
@@ -188,11 +188,11 @@ impl Tunnels {
             let text = format!("NOPERM this user has no access to the keyspace '{keyspace}'");
             return Err(rejection(Remedy::Yours, "no_permission", text));
         }
-        if server.strong(keyspace).is_none() {
+        if server.cluster.strong(keyspace).is_none() {
             let text = format!("'{keyspace}' is not a strong keyspace, so it has no events");
             return Err(rejection(Remedy::Yours, "not_strong", text));
         }
-        if !server.event_classes().is_on() {
+        if !server.events.classes().is_on() {
             // A node that has just restarted has yet to learn of a CONFIG SET.
             let text = "keyspace events are disabled; set redis.notify_keyspace_events = \"KA\"";
             return Err(rejection(Remedy::Again, EVENTS_DISABLED, text));

@@ -2,15 +2,27 @@
 //!
 //! Connection code is monomorphised for each, so plaintext connections pay nothing for TLS support.
 
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Write};
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::BytesMut;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::net::tls;
+use super::tls;
+
+/// Idle time before TCP keepalive probes start. They close the connection if the client's host is
+/// gone.
+pub(crate) const KEEPALIVE: Duration = Duration::from_secs(300);
+
+/// The interval between keepalive probes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
+
+/// The delay after a failed accept, which indicates that the system is short of resources.
+pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The input and output of a connection: a socket or a tunnel.
 pub(crate) trait ByteStream: Send {
@@ -104,4 +116,27 @@ pub(crate) enum Parked {
     Unix(std::os::unix::net::UnixStream),
     /// A socket with its TLS session.
     TlsSocket(Box<tls::Parked>),
+}
+
+/// Disables Nagle's algorithm and enables keepalive probes.
+pub(crate) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE)
+        .with_interval(KEEPALIVE_INTERVAL);
+    stream.set_nodelay(true)?;
+    SockRef::from(stream).set_tcp_keepalive(&keepalive)
+}
+
+/// Rejects a connection that was not admitted, sending `error` if that does not block.
+pub(crate) fn reject(stream: TcpStream, error: &[u8]) {
+    if let Ok(mut stream) = stream.into_std() {
+        let _ = stream.write(error);
+    }
+}
+
+/// Reads and discards input until the stream ends.
+pub(crate) async fn discard(stream: &mut (impl AsyncRead + Unpin)) {
+    // Allocated on the heap so that it does not enlarge every connection's task.
+    let mut buffer = vec![0; 4096];
+    while let Ok(1..) = stream.read(&mut buffer).await {}
 }

@@ -14,37 +14,11 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::connection::{Connection, discard};
-use crate::front_end::threads::Migration;
-use crate::net::socket::{self, ByteStream, Socket};
-use rkv_tls::gate::{Accepted, TlsGate};
+use super::socket::{self, ByteStream, Socket, discard};
 
 /// How long input is drained after rejecting a plaintext client. Closing a socket with unread input
 /// could lose the error.
 const LINGER: Duration = Duration::from_secs(1);
-
-/// Runs a connection on a listener that has a certificate.
-pub(crate) async fn run(
-    mut connection: Connection,
-    stream: TcpStream,
-    gate: TlsGate,
-) -> Option<Box<Migration>> {
-    let caller = tokio::select! {
-        caller = gate.open(stream) => caller?,
-        () = connection.cancelled() => return None,
-    };
-    match caller {
-        Accepted::Plain(stream) => connection.run(stream).await,
-        Accepted::Tls(stream) => {
-            let (stream, session) = stream.into_inner();
-            connection.run(TlsSocket::new(stream, session)).await
-        }
-        Accepted::PlainRejected(stream) => {
-            reject_plaintext(stream).await;
-            None
-        }
-    }
-}
 
 /// Tells a plaintext client of a TLS-only port how to connect, and closes its connection.
 pub(crate) async fn reject_plaintext(mut stream: TcpStream) {
@@ -86,7 +60,7 @@ impl Parked {
 }
 
 impl TlsSocket {
-    fn new(stream: TcpStream, session: ServerConnection) -> TlsSocket {
+    pub(crate) fn new(stream: TcpStream, session: ServerConnection) -> TlsSocket {
         TlsSocket {
             stream,
             session: Box::new(session),

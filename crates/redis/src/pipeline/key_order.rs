@@ -6,12 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// How an operation accesses its key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
-    Read,
-    Write,
-}
+use crate::replies::inbox::Access;
 
 /// The running and waiting operations of one connection, by key hash.
 #[derive(Debug)]

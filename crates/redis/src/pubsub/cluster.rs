@@ -12,33 +12,44 @@ use rkv_groups::{Published, Subscribers};
 use rkv_messages::redis::RedisMessage;
 use rkv_ring::{NodeName, WITH_ORDERED_PUBSUB};
 
+use super::PubSub;
 use super::directory::{Count, Directory, Streams, Update};
+use crate::cluster::ClusterAccess;
 use crate::cluster::peers::Peers;
-use crate::server::Server;
 
 /// The interval at which missing counts are requested, and lagging peers are probed.
 const TICK: Duration = Duration::from_millis(250);
 /// The number of ticks between the empty updates from which peers detect a loss.
 const TICKS_PER_HEARTBEAT: u64 = 4;
 
-/// The subscriber counts that this node exchanges with its peers.
-pub(crate) struct ClusterCounts {
+/// The subscribers of all nodes.
+pub(crate) struct ClusterPubSub {
+    cluster: Arc<ClusterAccess>,
+    pub(crate) local: PubSub,
     /// Locked while updates are sent, which keeps them in order.
     streams: Mutex<Streams>,
     directory: RwLock<Directory>,
 }
 
-impl ClusterCounts {
+impl ClusterPubSub {
     /// See [`Streams::new`] for `seed`.
-    pub(crate) fn new(seed: u64) -> ClusterCounts {
-        ClusterCounts {
+    pub(crate) fn new(cluster: Arc<ClusterAccess>, seed: u64) -> ClusterPubSub {
+        ClusterPubSub {
+            cluster,
+            local: PubSub::default(),
             streams: Mutex::new(Streams::new(seed)),
             directory: RwLock::default(),
         }
     }
 
     /// Handles a [`RedisMessage::Subscribers`].
-    pub(crate) fn receive(&self, from: &NodeName, sequence: u64, is_first: bool, body: &[Bytes]) {
+    pub(crate) fn receive_counts(
+        &self,
+        from: &NodeName,
+        sequence: u64,
+        is_first: bool,
+        body: &[Bytes],
+    ) {
         // The next update reveals a malformed one as a gap.
         if let Some(counts) = body.iter().map(|it| Count::decode(it)).collect() {
             let update = Update {
@@ -49,9 +60,7 @@ impl ClusterCounts {
             self.directory.write().receive(from, update);
         }
     }
-}
 
-impl Server {
     /// Publishes a message on all nodes, then calls `then` with the number of receivers.
     pub(crate) fn publish(
         &self,
@@ -60,8 +69,8 @@ impl Server {
         then: impl FnOnce(u64) + Send + 'static,
     ) {
         let [channel, text] = message;
-        let here = self.messages.publish(is_sharded, channel, text);
-        let Some(peers) = &self.peers else {
+        let here = self.local.publish(is_sharded, channel, text);
+        let Some(peers) = &self.cluster.peers else {
             return then(here);
         };
         let publish = |number| RedisMessage::Publish { number, is_sharded };
@@ -71,7 +80,7 @@ impl Server {
 
     /// Calls `done` once the responsive peers have handled all that this node has sent them.
     pub(crate) fn after_barrier(&self, done: impl FnOnce() + Send + 'static) {
-        let Some(peers) = &self.peers else {
+        let Some(peers) = &self.cluster.peers else {
             return done();
         };
         let barrier = |number| RedisMessage::Barrier { number };
@@ -81,15 +90,15 @@ impl Server {
 
     /// Sends the peers the subscriber counts that have changed. Returns whether there are peers.
     pub(crate) fn announce_subscribers(&self) -> bool {
-        let mut streams = self.cluster_counts.streams.lock();
-        let changes = self.messages.take_changed_counts();
-        let Some(peers) = &self.peers else {
+        let mut streams = self.streams.lock();
+        let changes = self.local.take_changed_counts();
+        let Some(peers) = &self.cluster.peers else {
             return false;
         };
         let nodes = peers.supporting(WITH_ORDERED_PUBSUB);
         streams.retain(|it| nodes.contains(it));
         for node in &nodes {
-            for update in streams.updates(node, &changes, || self.messages.counts()) {
+            for update in streams.updates(node, &changes, || self.local.counts()) {
                 let message = RedisMessage::Subscribers {
                     sequence: update.sequence,
                     is_first: update.is_first,
@@ -103,13 +112,13 @@ impl Server {
 
     /// Handles a [`RedisMessage::ResendSubscribers`].
     pub(crate) fn resend_subscribers(&self, to: &NodeName) {
-        self.cluster_counts.streams.lock().retain(|it| it != to);
+        self.streams.lock().retain(|it| it != to);
         self.announce_subscribers();
     }
 
     fn request_missing_counts(&self, peers: &Peers) {
         let mut nodes = peers.supporting(WITH_ORDERED_PUBSUB);
-        let mut directory = self.cluster_counts.directory.write();
+        let mut directory = self.directory.write();
         directory.retain(|it| nodes.contains(it));
         nodes.retain(|it| !directory.knows(it));
         drop(directory);
@@ -117,59 +126,59 @@ impl Server {
             peers.send(node, RedisMessage::ResendSubscribers, &[]);
         }
     }
-}
 
-/// Connects the Raft groups to the subscribers, and keeps the counts current while `server` exists.
-pub(crate) fn serve(server: &Arc<Server>) -> impl Future<Output = ()> + use<> {
-    let weak = Arc::downgrade(server);
-    if let Some(strong) = &server.config.strong {
-        strong.serve_subscribers(Arc::new(ServerSubscribers(weak.clone())));
-    }
-    async move {
-        for tick in 0.. {
-            if let Some(server) = weak.upgrade()
-                && let Some(peers) = &server.peers
-            {
-                if tick % TICKS_PER_HEARTBEAT == 0 {
-                    server.announce_subscribers();
+    /// Connects the Raft groups to the subscribers, and keeps the counts current while `self` exists.
+    pub(crate) fn serve(self: &Arc<Self>) -> impl Future<Output = ()> + use<> {
+        let weak = Arc::downgrade(self);
+        if let Some(strong) = &self.cluster.config.strong {
+            strong.serve_subscribers(Arc::new(WeakSubscribers(weak.clone())));
+        }
+        async move {
+            for tick in 0.. {
+                if let Some(pubsub) = weak.upgrade()
+                    && let Some(peers) = &pubsub.cluster.peers
+                {
+                    if tick % TICKS_PER_HEARTBEAT == 0 {
+                        pubsub.announce_subscribers();
+                    }
+                    pubsub.request_missing_counts(peers);
+                    peers.probe_lagging();
+                } else {
+                    return;
                 }
-                server.request_missing_counts(peers);
-                peers.probe_lagging();
-            } else {
-                return;
+                tokio::time::sleep(TICK).await;
             }
-            tokio::time::sleep(TICK).await;
         }
     }
 }
 
-struct ServerSubscribers(Weak<Server>);
+struct WeakSubscribers(Weak<ClusterPubSub>);
 
-impl Subscribers for ServerSubscribers {
+impl Subscribers for WeakSubscribers {
     fn count(&self, is_sharded: bool, channel: &Bytes) -> u64 {
-        self.0.upgrade().map_or(0, |server| {
-            let local = server.messages.receivers(is_sharded, channel);
-            let directory = server.cluster_counts.directory.read();
+        self.0.upgrade().map_or(0, |pubsub| {
+            let local = pubsub.local.receivers(is_sharded, channel);
+            let directory = pubsub.directory.read();
             local + directory.receivers(is_sharded, channel)
         })
     }
 
     fn supports_barriers(&self) -> bool {
         let all_do = |peers: &Peers| peers.supporting(WITH_ORDERED_PUBSUB) == peers.live();
-        (self.0.upgrade()).is_some_and(|server| server.peers.as_ref().is_none_or(all_do))
+        (self.0.upgrade()).is_some_and(|pubsub| pubsub.cluster.peers.as_ref().is_none_or(all_do))
     }
 
     fn has_remote(&self) -> bool {
-        (self.0.upgrade()).is_some_and(|it| it.cluster_counts.directory.read().has_subscribers())
+        (self.0.upgrade()).is_some_and(|it| it.directory.read().has_subscribers())
     }
 
     fn publish(&self, message: Published) {
-        let Some(server) = self.0.upgrade() else {
+        let Some(pubsub) = self.0.upgrade() else {
             return;
         };
         let is_sharded = message.is_sharded;
-        (server.messages).publish(is_sharded, &message.channel, &message.text);
-        if let Some(peers) = &server.peers {
+        (pubsub.local).publish(is_sharded, &message.channel, &message.text);
+        if let Some(peers) = &pubsub.cluster.peers {
             let number = Peers::NO_REPLY;
             let publish = RedisMessage::Publish { number, is_sharded };
             peers.broadcast(&publish, &[message.channel, message.text]);
@@ -178,7 +187,7 @@ impl Subscribers for ServerSubscribers {
 
     fn after_delivery(&self, done: Box<dyn FnOnce() + Send>) {
         match self.0.upgrade() {
-            Some(server) => server.after_barrier(done),
+            Some(pubsub) => pubsub.after_barrier(done),
             None => done(),
         }
     }

@@ -8,13 +8,13 @@ use rkv_resp::frame::detach;
 use rkv_resp::reply::{write_bulk, write_length};
 use rkv_resp::{Protocol, Reply};
 
+use super::cluster::ClusterPubSub;
+use super::{Kind, Subscriber, write_push};
 use crate::clients::client::Client;
-use crate::pubsub::{Kind, Subscriber, write_push};
-use crate::server::Server;
 
 /// A connection's subscriptions. Dropping it unsubscribes from all of them.
 pub(crate) struct Subscription {
-    server: Arc<Server>,
+    pubsub: Arc<ClusterPubSub>,
     client: Arc<Client>,
     subscriber: Arc<Subscriber>,
     /// Channel names and patterns, indexed by [`Kind`].
@@ -22,9 +22,9 @@ pub(crate) struct Subscription {
 }
 
 impl Subscription {
-    pub(crate) fn new(server: Arc<Server>, client: Arc<Client>) -> Subscription {
+    pub(crate) fn new(pubsub: Arc<ClusterPubSub>, client: Arc<Client>) -> Subscription {
         Subscription {
-            server,
+            pubsub,
             subscriber: Arc::new(Subscriber::new(client.clone())),
             client,
             names: Default::default(),
@@ -62,8 +62,7 @@ impl Subscription {
         for name in names {
             let name = detach(name);
             if self.names[kind as usize].insert(name.clone()) {
-                let messages = &self.server.messages;
-                messages.subscribe(kind, &name, &self.subscriber);
+                self.pubsub.local.subscribe(kind, &name, &self.subscriber);
             }
             self.confirm(kind, false, Some(&name), protocol, &mut out);
         }
@@ -80,8 +79,7 @@ impl Subscription {
         };
         for name in &names {
             if self.names[kind as usize].remove(name) {
-                let messages = &self.server.messages;
-                messages.unsubscribe(kind, name, &self.subscriber);
+                self.pubsub.local.unsubscribe(kind, name, &self.subscriber);
             }
             self.confirm(kind, true, Some(name), protocol, &mut out);
         }
@@ -126,13 +124,12 @@ impl Drop for Subscription {
     fn drop(&mut self) {
         for kind in Kind::ALL {
             for name in &self.names[kind as usize] {
-                let messages = &self.server.messages;
-                messages.unsubscribe(kind, name, &self.subscriber);
+                self.pubsub.local.unsubscribe(kind, name, &self.subscriber);
             }
         }
         self.client.shown.lock().subscriptions = [0; 3];
         if !self.is_over() {
-            self.server.announce_subscribers();
+            self.pubsub.announce_subscribers();
         }
     }
 }

@@ -17,14 +17,13 @@ use rkv_quorum::outcome::GetOutcome;
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_resp::Reply;
 
-use crate::commands::{ElementWrite, WRONG_TYPE, WriteBatch};
-use crate::pipeline::key_order::Access;
-use crate::replies::inbox::{Answer, ReplyHandle};
+use super::collections::batch::{ElementWrite, WriteBatch};
+use super::collections::state::WRONG_TYPE;
+use crate::replies::inbox::{Access, Answer, ReplyHandle};
 use crate::server::scope::Scope;
 
 /// The part of a request that concerns one key. Key and value are slices of the receive buffer; the
 /// store copies the data that it keeps.
-#[derive(Debug)]
 pub(crate) struct Operation {
     pub(crate) key: Bytes,
     pub(crate) op: KeyOp,
@@ -60,21 +59,6 @@ impl KeyOp {
         run: impl FnOnce(&Arc<Scope>, Bytes, ReplyHandle) + Send + Sync + 'static,
     ) -> KeyOp {
         KeyOp::Run(access, Box::new(run))
-    }
-}
-
-impl std::fmt::Debug for KeyOp {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            KeyOp::Get => "Get",
-            KeyOp::Set(_) => "Set",
-            KeyOp::GetPart => "GetPart",
-            KeyOp::SetPart(_) => "SetPart",
-            KeyOp::Delete => "Delete",
-            KeyOp::Exists => "Exists",
-            KeyOp::Elements(_) => "Elements",
-            KeyOp::Run(..) => "Run",
-        })
     }
 }
 

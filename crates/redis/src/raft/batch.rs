@@ -15,7 +15,7 @@ use rkv_server::request_metrics::{op_of, result_of_reply};
 use rkv_types::Spec;
 use smallvec::SmallVec;
 
-use crate::raft::send::is_unknown_outcome;
+use crate::replies::is_unknown_outcome;
 use crate::replies::queue::ReplyOptions;
 use crate::stats::{RequestCounts, TurnStats};
 

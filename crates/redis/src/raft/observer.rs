@@ -10,21 +10,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_groups::tracking::ClientId;
 use rkv_groups::{EncodedRequest, Failure, ScriptTrace, keys_of, slot_of};
-use rkv_resp::{Spec, table};
+use rkv_resp::table;
 use rkv_server::raft::{Deadline, RaftCall};
 
-use crate::raft::send::StrongRequest;
+use super::request::StrongRequest;
 use crate::replies::inbox::ReplyHandle;
+use crate::scripting::runs_script;
 use crate::server::Server;
-
-/// Who observes a client's request.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Observers {
-    /// The client's ID if it has tracking enabled, and whether it may cache the reply.
-    pub(crate) tracking: Option<(ClientId, bool)>,
-    /// The client's database, if monitors are shown the calls of its scripts.
-    pub(crate) monitored_database: Option<usize>,
-}
 
 /// What remains to be done when the result of a request arrives.
 #[derive(Default)]
@@ -37,11 +29,6 @@ pub(crate) struct Observation {
     origin: Option<ClientId>,
     /// The slots of its keys. Empty if it may concern any shard.
     slots: Vec<u16>,
-}
-
-/// Returns whether the command runs a script or a function.
-pub(crate) fn runs_script(spec: &Spec) -> bool {
-    spec.group == "scripting" && spec.keys.is_some()
 }
 
 /// Returns the keys that a client may cache the reply to this command under.
@@ -69,7 +56,7 @@ impl Observation {
         let Some(keyspace) = all.first().map(|(_, request)| &request.keyspace) else {
             return;
         };
-        if server.has_shards(keyspace) {
+        if server.cluster.has_shards(keyspace) {
             let slots = all.iter().map(|(_, request)| slot_of(&request.commands));
             self.slots = slots.collect::<Option<_>>().unwrap_or_default();
         }
@@ -102,7 +89,7 @@ impl Observation {
         if first_write.is_none() && reads.is_empty() {
             return;
         }
-        server.track(|tracker, now, effects| {
+        server.tracking.track(|tracker, now, effects| {
             first_write.into_iter().for_each(|it| tracker.write(it));
             for (reply, keys) in reads {
                 tracker.read(now, reply, keyspace, keys, effects);
@@ -142,12 +129,12 @@ impl Observation {
         let (server, name) = (server.clone(), keyspace.clone());
         let id = gateway.submit(call(request), move |mut result| {
             // This is the thread of the Raft groups, which must not wait for the tracker.
-            server.runtime.clone().spawn(async move {
+            server.cluster.runtime.clone().spawn(async move {
                 self.report_trace(&server, &name, &mut result);
                 if !holds_reply || result.is_err() {
                     return done(result);
                 }
-                server.track_and_wait(
+                server.tracking.track_and_wait(
                     |tracker, now, effects| tracker.sync(now, &name, &self.slots, effects),
                     move || done(result),
                 );
@@ -179,7 +166,9 @@ impl Observation {
                     trace.is_complete.then(|| keys.cloned().collect())
                 }
             };
-            server.track(|it, now, effects| it.end_script(now, reply, keyspace, keys, effects));
+            server
+                .tracking
+                .track(|it, now, effects| it.end_script(now, reply, keyspace, keys, effects));
         }
     }
 }

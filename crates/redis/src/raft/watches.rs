@@ -10,8 +10,8 @@ use rkv_resp::frame::detach;
 use rkv_resp::{Protocol, Reply};
 use tokio::task::AbortHandle;
 
-use crate::raft::observer::Observation;
-use crate::raft::send::{command_reply, until_ms};
+use super::observer::Observation;
+use crate::replies::command_reply;
 use crate::server::Server;
 
 /// A client's watches on one keyspace.
@@ -82,7 +82,7 @@ async fn renew(server: Arc<Server>, watches: Weak<Watches>) {
         if let Some(watches) = watches.upgrade()
             && let Some(request) = watches.repetition()
         {
-            let target = (&watches.keyspace, until_ms(&server));
+            let target = (&watches.keyspace, server.cluster.until_ms());
             Observation::default().submit(&server, target, request, drop);
         }
     }

@@ -6,8 +6,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkv_server::GroupId;
 use tokio::sync::oneshot;
 
+use crate::cluster::ClusterAccess;
 use crate::cluster::peers::query::QueryReply;
-use crate::server::Server;
 
 /// The size of an encoded group number, generation and index.
 const ENTRY_BYTES: usize = 20;
@@ -46,8 +46,8 @@ impl Progress {
     }
 
     /// Returns the progress of this node as of its last status report, which is up to 250 ms old.
-    pub(crate) fn reported(server: &Server) -> Progress {
-        let reports = server.config.strong.iter().flat_map(|it| it.reports());
+    pub(crate) fn reported(cluster: &ClusterAccess) -> Progress {
+        let reports = cluster.config.strong.iter().flat_map(|it| it.reports());
         let working = reports.filter(|it| !it.is_stopped && !it.has_lost_state);
         working
             .filter_map(|it| Some((it.group, it.raft?.commit_index)))
@@ -57,10 +57,10 @@ impl Progress {
 
 /// Answers [`ListenerQuery::CommitIndexes`](rkv_messages::redis::ListenerQuery::CommitIndexes).
 /// Returns `None` if the Raft groups have stopped.
-pub(crate) async fn serve(server: &Server) -> Option<QueryReply> {
+pub(crate) async fn serve(cluster: &ClusterAccess) -> Option<QueryReply> {
     let (sender, statuses) = oneshot::channel();
     // The caller may have stopped waiting.
-    (server.config.strong.as_ref()?).replica_statuses(move |all| drop(sender.send(all)));
+    (cluster.config.strong.as_ref()?).replica_statuses(move |all| drop(sender.send(all)));
     let working = statuses
         .await
         .ok()?
@@ -70,7 +70,7 @@ pub(crate) async fn serve(server: &Server) -> Option<QueryReply> {
         .map(|it| (it.group, it.status.commit.max(it.shown)))
         .collect();
     Some(QueryReply {
-        count: u64::from(!server.node_core.host().store().is_volatile()),
+        count: u64::from(!cluster.node_core.host().store().is_volatile()),
         texts: vec![progress.encode()],
     })
 }

@@ -14,7 +14,7 @@ use rkv_resp::Reply;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::server::Server;
+use crate::cluster::ClusterAccess;
 
 /// Maximum number of chunks that wait for the client.
 const MAX_BUFFERED_CHUNKS: usize = 16;
@@ -66,15 +66,18 @@ pub(crate) struct RdbTransfer {
 
 impl RdbTransfer {
     /// Starts an export. Fails with the error reply.
-    pub(crate) fn start(server: &Server, contents: RdbContents) -> Result<RdbTransfer, Reply> {
-        let exporter = server.config.handle.rdb_exporter().ok_or(Reply::error(
+    pub(crate) fn start(
+        cluster: &ClusterAccess,
+        contents: RdbContents,
+    ) -> Result<RdbTransfer, Reply> {
+        let exporter = cluster.config.handle.rdb_exporter().ok_or(Reply::error(
             "ERR this node exports no data, because listen.http is off",
         ))?;
         let mut mark = [0; 20];
         getrandom::fill(&mut mark)
             .map_err(|why| Reply::error(format!("ERR failed to generate the end mark: {why}")))?;
         let ((sender, chunks), mut export) = (mpsc::channel(MAX_BUFFERED_CHUNKS), JoinSet::new());
-        export.spawn_on((exporter.0)(contents, sender), &server.runtime);
+        export.spawn_on((exporter.0)(contents, sender), &cluster.runtime);
         Ok(RdbTransfer {
             export,
             chunks,

@@ -5,6 +5,7 @@
 //! databases, and a replica's is lower by the number of entries that it lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -12,14 +13,17 @@ use rkv_ring::NodeName;
 use rkv_server::ShardPlacement;
 
 use super::progress::Progress;
-use crate::server::Server;
+use crate::cluster::ClusterAccess;
 
 /// A node is no longer listed if it has not announced itself for this long.
 const EXPIRY_MS: u64 = 3_000;
 
 /// The latest announcement of each other node.
-#[derive(Default)]
-pub(crate) struct ReplicaTable(Mutex<BTreeMap<NodeName, Announced>>);
+pub(crate) struct ReplicaTable {
+    cluster: Arc<ClusterAccess>,
+    run_id: String,
+    announcements: Mutex<BTreeMap<NodeName, Announced>>,
+}
 
 #[derive(Clone)]
 struct Announced {
@@ -50,9 +54,17 @@ pub(crate) struct ReplicationStatus {
 }
 
 impl ReplicaTable {
+    pub(crate) fn new(cluster: Arc<ClusterAccess>, run_id: String) -> ReplicaTable {
+        ReplicaTable {
+            cluster,
+            run_id,
+            announcements: Mutex::default(),
+        }
+    }
+
     /// Records the body of a Sentinel announcement. That of an older version has no progress.
     pub(crate) fn record(&self, now_ms: u64, from: &NodeName, texts: &[Bytes]) {
-        let mut all = self.0.lock();
+        let mut all = self.announcements.lock();
         all.retain(|node, it| node != from && now_ms < it.at_ms + EXPIRY_MS);
         if let [address, _, run_id, progress, ..] = texts {
             let announced = Announced {
@@ -64,19 +76,19 @@ impl ReplicaTable {
             all.insert(from.clone(), announced);
         }
     }
-}
 
-impl ReplicationStatus {
     /// Returns the status with this node as the master. It lists as many replicas as WAIT can count.
-    pub(crate) fn of_this_node(server: &Server) -> ReplicationStatus {
-        let mut status = ReplicationStatus::of_all_nodes(server);
+    pub(crate) fn status_of_this_node(&self) -> ReplicationStatus {
+        let mut status = self.status_of_all_nodes();
         let position = |node: &NodeName| status.replicas.iter().position(|it| it.node == *node);
         // Without a replica of its own, this node stands for the leader.
         let leader = || {
-            let strong = server.config.strong.as_ref()?;
-            position(&strong.presumed_leader(server.config.first_database(), 0)?)
+            let strong = self.cluster.config.strong.as_ref()?;
+            position(&strong.presumed_leader(self.cluster.config.first_database(), 0)?)
         };
-        let master = position(server.node_core.me()).or_else(leader).unwrap_or(0);
+        let master = position(self.cluster.node_core.me())
+            .or_else(leader)
+            .unwrap_or(0);
         if !status.replicas.is_empty() {
             status.replicas.remove(master);
         }
@@ -84,28 +96,31 @@ impl ReplicationStatus {
     }
 
     /// Returns the status with the node at this Redis address as the master.
-    pub(crate) fn of_master(server: &Server, address: &str) -> ReplicationStatus {
-        let mut status = ReplicationStatus::of_all_nodes(server);
+    pub(crate) fn status_of_master(&self, address: &str) -> ReplicationStatus {
+        let mut status = self.status_of_all_nodes();
         status.replicas.retain(|it| it.address != address);
         status
     }
 
-    fn of_all_nodes(server: &Server) -> ReplicationStatus {
-        if !server.config.is_standalone {
+    fn status_of_all_nodes(&self) -> ReplicationStatus {
+        if !self.cluster.config.is_standalone {
             return ReplicationStatus::default();
         }
-        let (view, now_ms) = (server.node_core.view(), server.node_core.now_ms());
-        let mut nodes = server.replicas.0.lock().clone();
-        nodes.retain(|node, it| now_ms < it.at_ms + EXPIRY_MS && !server.is_down(node));
+        let (view, now_ms) = (
+            self.cluster.node_core.view(),
+            self.cluster.node_core.now_ms(),
+        );
+        let mut nodes = self.announcements.lock().clone();
+        nodes.retain(|node, it| now_ms < it.at_ms + EXPIRY_MS && !self.cluster.is_down(node));
         let own = Announced {
             at_ms: now_ms,
-            address: server.config.announced.clone(),
-            run_id: server.run_id.clone(),
-            progress: Progress::reported(server),
+            address: self.cluster.config.announced.clone(),
+            run_id: self.run_id.clone(),
+            progress: Progress::reported(&self.cluster),
         };
         nodes.insert(view.me().clone(), own);
 
-        let databases = BTreeSet::from_iter(&server.config.databases);
+        let databases = BTreeSet::from_iter(&self.cluster.config.databases);
         let shards = databases
             .iter()
             .flat_map(|it| ShardPlacement::all(&view, it));
@@ -121,7 +136,7 @@ impl ReplicationStatus {
             }
         }
 
-        let first = ShardPlacement::first(&view, server.config.first_database());
+        let first = ShardPlacement::first(&view, self.cluster.config.first_database());
         let max_replicas = match &first {
             Some(shard) => {
                 let is_host = |node: &NodeName| shard.nodes.contains(node);

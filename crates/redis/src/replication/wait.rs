@@ -22,8 +22,9 @@ use rkv_server::{GroupId, ShardPlacement};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::progress::{self, Progress};
+use crate::clients::Clients;
 use crate::clients::client::Client;
-use crate::server::Server;
+use crate::cluster::ClusterAccess;
 
 /// Upper bound on the client's timeout, which also replaces a timeout of 0.
 pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(60);
@@ -71,33 +72,28 @@ struct Target {
     nodes: BTreeSet<NodeName>,
 }
 
-impl Server {
-    /// Returns whether WAIT measures replicas: in standalone mode, unless a member is too old.
-    pub(crate) fn measures_replicas(&self) -> bool {
-        let is_too_old = |node: &NodeName| {
-            let link = self.config.peers.as_ref();
-            link.is_some_and(|it| it.supports_queries(node) == Some(false))
-        };
-        self.config.is_standalone && !self.node_core.view().peers().any(is_too_old)
-    }
-}
-
 impl Wait {
     /// Returns the reply once enough nodes have the writes, or at the timeout.
-    pub(crate) async fn run(self, server: &Server, client: &Client, context: WaitContext) -> Reply {
+    pub(crate) async fn run(
+        self,
+        cluster: &ClusterAccess,
+        clients: &Clients,
+        client: &Client,
+        context: WaitContext,
+    ) -> Reply {
         let timeout = match self.timeout_ms {
             _ if context.is_in_transaction => MIN_TIMEOUT,
             0 => MAX_TIMEOUT,
             ms => Duration::from_millis(ms).clamp(MIN_TIMEOUT, MAX_TIMEOUT),
         };
         let is_cancelled = async {
-            while !client.is_killed() && !client.is_draining() && !server.is_stopping() {
+            while !client.is_killed() && !client.is_draining() && !clients.is_stopping() {
                 sleep(CHECK_INTERVAL).await;
             }
         };
         let mut count = 0;
         let result = tokio::select! {
-            result = self.count(server, &context, timeout, &mut count) => result,
+            result = self.count(cluster, &context, timeout, &mut count) => result,
             () = sleep(timeout) => Ok(()),
             () = is_cancelled => Ok(()),
         };
@@ -107,23 +103,23 @@ impl Wait {
     /// Updates `count` until it is high enough. Fails with the text of an error reply.
     async fn count(
         &self,
-        server: &Server,
+        cluster: &ClusterAccess,
         context: &WaitContext,
         timeout: Duration,
         count: &mut usize,
     ) -> Result<(), String> {
-        let until_ms = server.node_core.now_ms() + timeout.as_millis() as u64;
+        let until_ms = cluster.node_core.now_ms() + timeout.as_millis() as u64;
         let keyspaces = context.keyspaces.iter();
-        let targets = try_join_all(keyspaces.map(|it| locate(server, it, until_ms))).await?;
+        let targets = try_join_all(keyspaces.map(|it| locate(cluster, it, until_ms))).await?;
         let targets = Vec::from_iter(targets.into_iter().flatten());
-        let view = server.node_core.view();
+        let view = cluster.node_core.view();
         let max_replicas = usize::from(view.ring().replicas);
         // Before a database exists, every live member has all of its writes.
         let nodes: BTreeSet<NodeName> = match targets.is_empty() {
             true => view.peers().chain([view.me()]).cloned().collect(),
             false => targets.iter().flat_map(|it| it.nodes.clone()).collect(),
         };
-        let polls = nodes.iter().map(|node| self.poll(server, node, &targets));
+        let polls = nodes.iter().map(|node| self.poll(cluster, node, &targets));
         let mut polls: FuturesUnordered<_> = polls.collect();
         let (mut confirmed, mut deadline) = (BTreeSet::new(), Instant::now() + timeout);
         while let Ok(Some(node)) = timeout_at(deadline, polls.next()).await {
@@ -144,12 +140,12 @@ impl Wait {
     }
 
     /// Returns `node` once it has reached the targets of its replicas.
-    async fn poll(&self, server: &Server, node: &NodeName, targets: &[Target]) -> NodeName {
+    async fn poll(&self, cluster: &ClusterAccess, node: &NodeName, targets: &[Target]) -> NodeName {
         let [mut interval, max_interval] = POLL_INTERVALS;
         loop {
-            let reply = match node == server.node_core.me() {
-                true => progress::serve(server).await,
-                false => (server.query(node, ListenerQuery::CommitIndexes, &[]).await).ok(),
+            let reply = match node == cluster.node_core.me() {
+                true => progress::serve(cluster).await,
+                false => (cluster.query(node, ListenerQuery::CommitIndexes, &[]).await).ok(),
             };
             if let Some(reply) = reply.filter(|it| it.count > 0 || !self.needs_disk)
                 && let Some(progress) = reply.texts.first().map(|it| Progress::decode(it))
@@ -166,9 +162,13 @@ impl Wait {
 
 /// Returns the target of each shard of a keyspace; none if the keyspace has not been used. Without a
 /// leader it never completes, so that the command times out.
-async fn locate(server: &Server, keyspace: &str, until_ms: u64) -> Result<Vec<Target>, String> {
-    let exists = ShardPlacement::first(&server.node_core.view(), keyspace).is_some();
-    let Some(strong) = server.config.strong.as_ref().filter(|_| exists) else {
+async fn locate(
+    cluster: &ClusterAccess,
+    keyspace: &str,
+    until_ms: u64,
+) -> Result<Vec<Target>, String> {
+    let exists = ShardPlacement::first(&cluster.node_core.view(), keyspace).is_some();
+    let Some(strong) = cluster.config.strong.as_ref().filter(|_| exists) else {
         return Ok(Vec::new());
     };
     let (mut targets, mut slot) = (Vec::new(), 0);
@@ -180,7 +180,7 @@ async fn locate(server: &Server, keyspace: &str, until_ms: u64) -> Result<Vec<Ta
             _ => std::future::pending().await,
         };
         let position = position.ok_or("ERR the leader sent a corrupt position")?;
-        let shards = ShardPlacement::all(&server.node_core.view(), keyspace).into_iter();
+        let shards = ShardPlacement::all(&cluster.node_core.view(), keyspace).into_iter();
         let shard = shards.filter(|it| it.group == position.holder.group);
         targets.push(Target {
             group: position.holder.group,

@@ -13,7 +13,12 @@ use rkv_groups::Failure;
 use rkv_kv::KvError;
 use rkv_resp::Reply;
 
-use crate::pipeline::key_order::Access;
+/// How an operation accesses its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    Write,
+}
 
 /// Identifies the operation that a result belongs to.
 #[derive(Debug, Clone, Copy)]

@@ -12,16 +12,18 @@ mod catalog;
 mod loader;
 mod store;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use parking_lot::RwLock;
-use rkv_ring::WITH_FUNCTIONS;
 use rkv_scripts::Library;
 use tokio::sync::Mutex;
 
-pub(crate) use self::catalog::{Catalog, Update};
 use self::loader::Loader;
 use self::store::Store;
-use crate::server::Server;
+use crate::cluster::ClusterAccess;
+
+pub(crate) use self::catalog::{Catalog, Update};
 
 /// The number of times that a change is attempted while other nodes keep changing the libraries.
 const MAX_ATTEMPTS: usize = 100;
@@ -32,30 +34,13 @@ const NOT_UPGRADED: &str =
     "ERR functions require all members to support them: upgrade them and run `rkv cluster upgrade`";
 
 /// A node's view of the libraries.
-#[derive(Default)]
 pub(crate) struct Functions {
+    cluster: Arc<ClusterAccess>,
     catalog: RwLock<Catalog>,
     /// Held from a read of the store until `catalog` reflects it, so that the catalog never goes
     /// back to an older version.
     updating: Mutex<()>,
     loader: Loader,
-}
-
-impl Functions {
-    /// Calls `read` with the cached libraries, which may be outdated.
-    pub(crate) fn cached<T>(&self, read: impl FnOnce(&Catalog) -> T) -> T {
-        read(&self.catalog.read())
-    }
-
-    /// Runs the top-level code of a library. Fails with the text of the error reply.
-    pub(crate) async fn describe(&self, source: Bytes) -> Result<Library, String> {
-        self.loader.describe(source).await
-    }
-
-    fn replace(&self, catalog: Catalog) {
-        // The old catalog is dropped after the lock is released.
-        let _old = std::mem::replace(&mut *self.catalog.write(), catalog);
-    }
 }
 
 /// Returns whether a command is FCALL or FCALL_RO.
@@ -72,36 +57,51 @@ pub(crate) fn resolve(catalog: &Catalog, args: &mut Vec<Bytes>) {
     }
 }
 
-impl Server {
-    /// Returns whether the cluster can have functions.
-    pub(crate) fn supports_functions(&self) -> bool {
-        self.config.strong.is_some() && self.node_core.view().ring().version() >= WITH_FUNCTIONS
+impl Functions {
+    pub(crate) fn new(cluster: Arc<ClusterAccess>) -> Functions {
+        Functions {
+            cluster,
+            catalog: RwLock::default(),
+            updating: Mutex::default(),
+            loader: Loader::default(),
+        }
+    }
+
+    /// Calls `read` with the cached libraries, which may be outdated.
+    pub(crate) fn cached<T>(&self, read: impl FnOnce(&Catalog) -> T) -> T {
+        read(&self.catalog.read())
+    }
+
+    /// Runs the top-level code of a library. Fails with the text of the error reply.
+    pub(crate) async fn describe(&self, source: Bytes) -> Result<Library, String> {
+        self.loader.describe(source).await
+    }
+
+    fn replace(&self, catalog: Catalog) {
+        // The old catalog is dropped after the lock is released.
+        let _old = std::mem::replace(&mut *self.catalog.write(), catalog);
     }
 
     /// Calls `read` with libraries that reflect every change acknowledged before this call. Fails
     /// with the text of the error reply.
-    pub(crate) async fn read_functions<T>(
-        &self,
-        read: impl FnOnce(&Catalog) -> T,
-    ) -> Result<T, String> {
-        let functions = &self.functions;
-        if self.supports_functions() {
-            let store = Store::open(self).await?;
+    pub(crate) async fn read<T>(&self, read: impl FnOnce(&Catalog) -> T) -> Result<T, String> {
+        if self.cluster.supports_functions() {
+            let store = Store::open(&self.cluster).await?;
             let version = store.version().await?;
-            if !functions.cached(|it| it.has_version(&version)) {
-                let _updating = functions.updating.lock().await;
+            if !self.cached(|it| it.has_version(&version)) {
+                let _updating = self.updating.lock().await;
                 // Another request may have fetched this version meanwhile.
-                if !functions.cached(|it| it.has_version(&version)) {
-                    functions.replace(store.fetch().await?);
+                if !self.cached(|it| it.has_version(&version)) {
+                    self.replace(store.fetch().await?);
                 }
             }
         }
-        Ok(functions.cached(read))
+        Ok(self.cached(read))
     }
 
     /// Returns the maximum stored size of one library and of all.
     fn library_limits(&self) -> (usize, usize) {
-        let bounds = self.node_core.bounds();
+        let bounds = self.cluster.node_core.bounds();
         (bounds.value_bytes, MAX_BYTES.min(bounds.request_bytes / 2))
     }
 
@@ -111,28 +111,27 @@ impl Server {
     }
 
     /// Changes the libraries atomically. Fails with the text of the error reply.
-    pub(crate) async fn update_functions(&self, update: &Update) -> Result<(), String> {
-        let functions = &self.functions;
+    pub(crate) async fn update(&self, update: &Update) -> Result<(), String> {
         let limits = self.library_limits();
-        if !self.supports_functions() {
+        if !self.cluster.supports_functions() {
             return match Catalog::default().plan(update, limits)?.is_empty() {
                 true => Ok(()),
                 false => Err(NOT_UPGRADED.to_owned()),
             };
         }
-        let store = Store::open(self).await?;
-        let _updating = functions.updating.lock().await;
+        let store = Store::open(&self.cluster).await?;
+        let _updating = self.updating.lock().await;
         for _ in 0..MAX_ATTEMPTS {
             let (watch, version) = store.watch().await?;
-            if !functions.cached(|it| it.has_version(&version)) {
-                functions.replace(store.fetch().await?);
+            if !self.cached(|it| it.has_version(&version)) {
+                self.replace(store.fetch().await?);
             }
-            let change = functions.cached(|it| it.plan(update, limits))?;
+            let change = self.cached(|it| it.plan(update, limits))?;
             if change.is_empty() {
                 return Ok(());
             }
             if let Some(token) = store.commit(watch, &change).await? {
-                functions.catalog.write().apply(change, token);
+                self.catalog.write().apply(change, token);
                 return Ok(());
             }
         }

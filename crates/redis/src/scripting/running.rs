@@ -1,32 +1,26 @@
 //! Reports and aborts running scripts and functions: BUSY, SCRIPT KILL and FUNCTION KILL.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use rkv_messages::redis::{RedisMessage, join, split};
-use rkv_resp::{Reply, Spec, integer};
-use rkv_scripts::{Flags, RunningScript};
+use rkv_resp::{Reply, integer};
+use rkv_scripts::RunningScript;
 
+use crate::cluster::ClusterAccess;
 use crate::cluster::peers::Done;
-use crate::server::Server;
 
 /// In the body of [`RedisMessage::KillScript`], selects a function.
 const FUNCTION: Bytes = Bytes::from_static(b"function");
 /// In the body of its reply, reports that only the other kind of script is running.
 const OTHER_KIND: Bytes = Bytes::from_static(b"other");
 
-/// `busy-reply-threshold` in milliseconds, or 0 if the node never replies BUSY.
-#[derive(Default)]
-pub(crate) struct BusyThreshold(AtomicU64);
-
-impl BusyThreshold {
-    pub(crate) fn get_ms(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_ms(&self, ms: u64) {
-        self.0.store(ms, Ordering::Relaxed);
-    }
+/// The scripts and functions that the Raft groups are running.
+pub(crate) struct RunningScripts {
+    cluster: Arc<ClusterAccess>,
+    /// `busy-reply-threshold` in milliseconds, or 0 if the node never replies BUSY.
+    busy_threshold_ms: AtomicU64,
 }
 
 fn busy(is_function: bool) -> Reply {
@@ -36,31 +30,32 @@ fn busy(is_function: bool) -> Reply {
     ))
 }
 
-impl Server {
-    /// Returns the scripts and functions that run on this node's workers, oldest job first.
-    fn running_scripts(&self) -> Vec<RunningScript> {
-        let strong = self.config.strong.as_ref();
-        strong.map_or_else(Vec::new, |strong| strong.running_scripts())
+impl RunningScripts {
+    pub(crate) fn new(cluster: Arc<ClusterAccess>) -> RunningScripts {
+        RunningScripts {
+            cluster,
+            busy_threshold_ms: AtomicU64::new(0),
+        }
     }
 
-    /// Returns whether a command runs a script or a function with the flag `no-writes`. For a
-    /// function, the result follows the cached libraries, which may be outdated.
-    pub(crate) fn declares_no_writes(&self, spec: &Spec, args: &[Bytes]) -> bool {
-        let flags = match (spec.text, args.get(1)) {
-            ("eval", Some(source)) => Flags::of_script(source),
-            ("evalsha", Some(digest)) => {
-                (self.scripts.find(digest)).and_then(|source| Flags::of_script(&source))
-            }
-            ("fcall", Some(name)) => self.functions.cached(|it| Some(it.function(name)?.1.flags)),
-            _ => None,
-        };
-        flags.is_some_and(|flags| !flags.may_write())
+    pub(crate) fn busy_threshold_ms(&self) -> u64 {
+        self.busy_threshold_ms.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_busy_threshold_ms(&self, ms: u64) {
+        self.busy_threshold_ms.store(ms, Ordering::Relaxed);
+    }
+
+    /// Returns the scripts and functions that run on this node's workers, oldest job first.
+    fn local(&self) -> Vec<RunningScript> {
+        let strong = self.cluster.config.strong.as_ref();
+        strong.map_or_else(Vec::new, |strong| strong.running_scripts())
     }
 
     /// Returns the BUSY error if a script on this node has run for longer than the threshold.
     #[inline]
     pub(crate) fn busy_error(&self) -> Option<Reply> {
-        match self.busy_threshold.get_ms() {
+        match self.busy_threshold_ms() {
             0 => None,
             ms => self.busy_error_after(ms),
         }
@@ -68,33 +63,29 @@ impl Server {
 
     fn busy_error_after(&self, ms: u64) -> Option<Reply> {
         // A script that reaches the request timeout is being aborted anyway.
-        if ms >= self.node_core.bounds().request_ms {
+        if ms >= self.cluster.node_core.bounds().request_ms {
             return None;
         }
-        let mut running = self.running_scripts().into_iter();
+        let mut running = self.local().into_iter();
         let slow = running.find(|it| it.since.elapsed().as_millis() >= u128::from(ms))?;
         Some(busy(slow.function_call.is_some()))
     }
 
     /// Handles [`RedisMessage::KillScript`] with the body `kind`. Returns the count and the body of
     /// the reply.
-    pub(crate) fn kill_local_script(&self, kind: &[Bytes]) -> (u64, Vec<Bytes>) {
-        let strong = self.config.strong.as_ref();
+    pub(crate) fn kill_local(&self, kind: &[Bytes]) -> (u64, Vec<Bytes>) {
+        let strong = self.cluster.config.strong.as_ref();
         match strong.is_some_and(|it| it.kill_running(kind == [FUNCTION])) {
             true => (1, Vec::new()),
-            false if self.running_scripts().is_empty() => (0, Vec::new()),
+            false if self.local().is_empty() => (0, Vec::new()),
             false => (0, vec![OTHER_KIND]),
         }
     }
 
     /// Aborts the oldest function or script of each node, then calls `then` with the reply.
-    pub(crate) fn kill_scripts(
-        &self,
-        is_function: bool,
-        then: impl FnOnce(Reply) + Send + 'static,
-    ) {
+    pub(crate) fn kill(&self, is_function: bool, then: impl FnOnce(Reply) + Send + 'static) {
         let kind = Vec::from_iter(is_function.then_some(FUNCTION));
-        let (here, other_here) = self.kill_local_script(&kind);
+        let (here, other_here) = self.kill_local(&kind);
         let done: Done = Box::new(move |there, other_there| {
             then(match here + there {
                 1.. => Reply::OK,
@@ -105,10 +96,11 @@ impl Server {
             });
         });
         // A released node would abort a script instead.
-        if is_function && !self.supports_functions() {
+        if is_function && !self.cluster.supports_functions() {
             return done(0, Vec::new());
         }
-        self.query_peers(|number| RedisMessage::KillScript { number }, &kind, done);
+        self.cluster
+            .query_peers(|number| RedisMessage::KillScript { number }, &kind, done);
     }
 
     /// Handles [`RedisMessage::RunningFunctions`]. Each text holds the milliseconds for which a
@@ -118,7 +110,7 @@ impl Server {
             let ms = running.since.elapsed().as_millis().to_string();
             Some(join(&[&[ms.into()], &running.function_call?[..]].concat()))
         };
-        let running = self.running_scripts().into_iter();
+        let running = self.local().into_iter();
         running.filter_map(encode).collect()
     }
 
@@ -145,10 +137,10 @@ impl Server {
                 ])
             }));
         });
-        if !self.supports_functions() {
+        if !self.cluster.supports_functions() {
             return done(0, Vec::new());
         }
-        self.query_peers(
+        self.cluster.query_peers(
             |number| RedisMessage::RunningFunctions { number },
             &[],
             done,

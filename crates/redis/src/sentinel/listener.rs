@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::Sentinel;
 use super::replies::SWITCH_MASTER;
 use super::session::Session;
-use crate::front_end::listener::{ACCEPT_RETRY_DELAY, reject, set_socket_options};
+use crate::net::socket::{ACCEPT_RETRY_DELAY, reject, set_socket_options};
 use crate::net::tls::reject_plaintext;
 use crate::server::Server;
 
@@ -47,10 +47,10 @@ pub(super) async fn serve(server: &Arc<Server>, sentinel: &Arc<Sentinel>) {
             biased;
             Ok(()) = is_cut_off.changed() => connections.abort_all(),
             Some(_) = connections.join_next() => {}
-            accepted = server.after_users(listener.accept()) => match accepted {
-                Ok(_) if *is_cut_off.borrow() || !server.has_users() => {}
+            accepted = server.user_replication.after_users(listener.accept()) => match accepted {
+                Ok(_) if *is_cut_off.borrow() || !server.user_replication.has_users() => {}
                 Ok((stream, _)) if connections.len() >= server.config.connections => {
-                    reject(stream, server);
+                    reject(stream, server.rejection());
                 }
                 Ok((stream, _)) => {
                     last_id += 1;

@@ -12,9 +12,10 @@ use rkv_vnode::View;
 
 use super::master::{Announcement, Effect, Event, Leadership, Observation};
 use super::{Sentinel, replies};
+use crate::cluster::has_majority;
 use crate::replication::progress::Progress;
 use crate::server::Server;
-use crate::server::minority::{CutoffTimer, has_majority};
+use crate::server::minority::CutoffTimer;
 
 /// Interval between observations.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -92,7 +93,7 @@ impl Monitor<'_> {
     fn observe(&mut self, now: u64) -> Observation {
         let (server, view) = (self.server, self.server.node_core.view());
         let peers = self.peers(now, &view);
-        let keyspace = server.strong(server.config.first_database());
+        let keyspace = server.cluster.strong(server.config.first_database());
         let shard = keyspace.as_ref();
         let shard = shard.and_then(|name| ShardPlacement::first(&view, name));
         let is_up = |node: &NodeName| node == view.me() || peers.get(node) == Some(&true);
@@ -163,14 +164,14 @@ impl Monitor<'_> {
         let messages = match effect {
             Effect::Announce(own) => {
                 let leadership = own.leadership;
-                let progress = Progress::reported(self.server).encode();
+                let progress = Progress::reported(&self.server.cluster).encode();
                 let texts = [
                     own.redis.into(),
                     own.sentinel.into(),
                     own.run_id.into(),
                     progress,
                 ];
-                if let Some(peers) = &self.server.peers {
+                if let Some(peers) = &self.server.cluster.peers {
                     peers.broadcast(&RedisMessage::Sentinel { leadership }, &texts);
                 }
                 return;

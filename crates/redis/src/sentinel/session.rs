@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use rkv_resp::connection::{Credentials, auth, client_info, client_name, hello};
 use rkv_resp::error::shown;
 use rkv_resp::frame::detach;
-use rkv_resp::{CommandError, Protocol, Reply, command, glob};
+use rkv_resp::{CommandError, Protocol, REDIS_VERSION, Reply, command, glob};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -17,9 +17,8 @@ use super::{Sentinel, replies};
 use crate::acl::log::Denial;
 use crate::acl::users::Identity;
 use crate::net::address::split;
-use crate::replication::table::{ListedReplica, ReplicationStatus};
+use crate::replication::table::ListedReplica;
 use crate::server::Server;
-use rkv_resp::REDIS_VERSION;
 
 /// How long a question waits for a master, so that an election rarely causes an error.
 const MASTER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -221,7 +220,7 @@ impl Session {
     fn replicas(&self, topology: &Topology) -> Vec<ListedReplica> {
         let own = &self.server.config.announced;
         let master = topology.master.as_ref().map_or(own, |it| &it.redis);
-        ReplicationStatus::of_master(&self.server, master).replicas
+        self.server.replicas.status_of_master(master).replicas
     }
 
     /// Returns the topology once it has a live master, or after a timeout.

@@ -24,7 +24,7 @@ pub(crate) struct ClientCounts {
 impl ClientCounts {
     /// Counts the clients of this node.
     pub(crate) fn local(server: &Server) -> ClientCounts {
-        let clients = server.clients();
+        let clients = server.clients.all();
         ClientCounts {
             blocked: clients.iter().filter(|it| it.is_blocked()).count() as u64,
             tracking: server.tracking.stats().clients as u64,
@@ -34,11 +34,11 @@ impl ClientCounts {
 
     /// Counts the clients of this node and of the standalone peers that reply in time.
     pub(crate) async fn total(server: &Server) -> ClientCounts {
-        let peers = server.standalone_peers();
+        let peers = server.cluster.standalone_peers();
         let query = |node| {
             timeout(
                 TIMEOUT,
-                server.query(node, ListenerQuery::ClientCounts, &[]),
+                server.cluster.query(node, ListenerQuery::ClientCounts, &[]),
             )
         };
         let replies = join_all(peers.iter().map(query)).await;

@@ -14,8 +14,8 @@ use rkv_messages::alarm::AlarmKind;
 use rkv_messages::redis::RedisMessage;
 use rkv_ring::{NodeName, WITH_DATABASE_CHECK};
 
-use crate::server::Server;
-use crate::server::minority::has_majority;
+use super::Server;
+use crate::cluster::has_majority;
 
 /// The interval at which a node sends its databases to its peers.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -76,8 +76,7 @@ impl Server {
         let remedy = "set redis.mode and redis.databases as on the other members, and restart it";
         if host.troubled(cause, what.clone(), remedy) {
             tracing::error!("{what}; {remedy}");
-            let clients = self.clients().into_iter();
-            (clients.filter(|it| it.has_socket())).for_each(|it| it.kill());
+            self.clients.kill_sockets();
         }
     }
 }
@@ -87,7 +86,7 @@ pub(crate) async fn announce(server: Weak<Server>) {
     while let Some(server) = server.upgrade().filter(|it| it.local.port() != 0) {
         let databases = &server.config.databases;
         let body = Vec::from_iter(databases.iter().map(|it| Bytes::from(it.clone())));
-        if let Some(peers) = &server.peers {
+        if let Some(peers) = &server.cluster.peers {
             for node in peers.supporting(WITH_DATABASE_CHECK) {
                 peers.send(&node, RedisMessage::Databases, &body);
             }

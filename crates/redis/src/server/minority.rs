@@ -11,7 +11,7 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::server::Server;
+use super::Server;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A member counts as lost after it has been unreachable for this long.
@@ -35,11 +35,6 @@ impl CutoffTimer {
     }
 }
 
-/// Returns whether more than half of some nodes are up.
-pub(crate) fn has_majority(is_up: impl Iterator<Item = bool>) -> bool {
-    is_up.map(|is_up| if is_up { 1 } else { -1 }).sum::<i64>() > 0
-}
-
 impl Server {
     pub(crate) fn is_cut_off(&self) -> bool {
         self.stats.is_cut_off.load(Ordering::Relaxed)
@@ -53,10 +48,7 @@ impl Server {
             return tracing::info!("a majority is reachable again; accepting Redis clients");
         }
         tracing::warn!("this node cannot reach a majority; rejecting Redis clients until it can");
-        let clients = self.clients().into_iter();
-        clients
-            .filter(|it| it.has_socket())
-            .for_each(|it| it.kill());
+        self.clients.kill_sockets();
     }
 
     /// Returns the error for a connection that was not admitted.
@@ -69,7 +61,7 @@ impl Server {
             true => {
                 b"-LOADING this node cannot reach a majority of its cluster; use another node\r\n"
             }
-            false if !self.has_users() => {
+            false if !self.user_replication.has_users() => {
                 b"-LOADING this node cannot read the stored users; use another node\r\n"
             }
             false => b"-ERR max number of clients reached\r\n",
@@ -110,7 +102,7 @@ fn is_in_minority(missing_ms: impl Iterator<Item = Option<u64>>) -> bool {
 }
 
 fn disconnect_subscribers(server: &Server) {
-    let mut subscribers = server.clients();
+    let mut subscribers = server.clients.all();
     subscribers.retain(|client| client.is_subscriber());
     if !subscribers.is_empty() {
         tracing::warn!(

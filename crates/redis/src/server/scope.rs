@@ -10,10 +10,11 @@ use std::sync::Arc;
 use rkv_kv::{Keyspace, KeyspaceTable, KvError};
 use rkv_resp::Reply;
 use rkv_resp::acl::Rules;
+use rkv_ring::keyspace::Eviction;
 use rkv_server::internal_keyspaces::is_internal;
 
+use super::Server;
 use crate::acl::isolation::check_not_internal;
-use crate::server::Server;
 
 /// The server together with one keyspace.
 #[derive(Clone)]
@@ -43,7 +44,7 @@ impl Scope {
         if is_internal(name) {
             return Ok(Scope::with(server, Keyspace::missing(name), None));
         }
-        if let Some(strong) = server.strong(name) {
+        if let Some(strong) = server.cluster.strong(name) {
             return Ok(Scope::with(server, Keyspace::missing(name), Some(strong)));
         }
         let table = server.node_core.keyspaces();
@@ -64,7 +65,7 @@ impl Scope {
     /// Returns the scope of the quorum keyspace that a KEYSPACE option names, or the error reply.
     pub(crate) fn elsewhere(&self, name: &str) -> Result<Arc<Scope>, Reply> {
         check_not_internal(name)?;
-        if self.server.strong(name).is_some() {
+        if self.server.cluster.strong(name).is_some() {
             return Err(Reply::error(format!(
                 "ERR '{name}' is a strong keyspace, which does not support this command; use RKV.USE and plain Redis commands"
             )));
@@ -102,6 +103,46 @@ impl Scope {
         let is_current = self.server.node_core.has_keyspaces(&self.table);
         (!is_current)
             .then(|| Scope::new(&self.server, &self.keyspace.name).for_user(self.rules.clone()))
+    }
+
+    /// Removes the key counts of other keyspaces from the reply to INFO.
+    pub(crate) fn filter_info(&self, info: Reply) -> Reply {
+        let (Some(rules), Reply::Verbatim(text)) = (&self.rules, &info) else {
+            return info;
+        };
+        let is_hidden = |line: &[u8]| {
+            let index = line.strip_prefix(b"db");
+            index.is_some_and(|index| self.config.hides_database(rules, index))
+        };
+        let lines = text.split_inclusive(|byte| *byte == b'\n');
+        Reply::Verbatim(
+            lines
+                .filter(|line| !is_hidden(line))
+                .flatten()
+                .copied()
+                .collect(),
+        )
+    }
+
+    /// Returns the settings of the selected database. A quorum keyspace has only the limit of the
+    /// node's store, and a disk backend has none.
+    pub(crate) fn eviction(&self) -> Eviction {
+        match &self.strong {
+            Some(keyspace) => self.cluster.eviction_of(keyspace),
+            None => {
+                let is_volatile = self.node_core.host().store().is_volatile();
+                let limit = self.config.memory_bytes.filter(|_| is_volatile);
+                Eviction {
+                    maxmemory: limit.unwrap_or(0),
+                    ..Eviction::default()
+                }
+            }
+        }
+    }
+
+    /// Returns the selected keyspace if it is strong and has a limit.
+    pub(crate) fn limited_keyspace(&self) -> Option<&Arc<str>> {
+        (self.strong.as_ref()).filter(|it| self.cluster.eviction_of(it).maxmemory > 0)
     }
 }
 

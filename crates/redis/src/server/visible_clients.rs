@@ -45,12 +45,12 @@ impl VisibleClients {
 
     /// Returns the open connection to this node that has this ID.
     pub(crate) fn find_local(&self, id: u64) -> Option<Arc<Client>> {
-        let client = self.server.client(id);
+        let client = self.server.clients.get(id);
         client.filter(|it| !it.is_closed() && self.includes(it))
     }
 
     fn local(&self) -> impl Iterator<Item = Arc<Client>> {
-        let clients = self.server.clients().into_iter();
+        let clients = self.server.clients.all().into_iter();
         clients.filter(|client| self.includes(client))
     }
 
@@ -78,7 +78,7 @@ impl VisibleClients {
 
     /// Returns the lines of the other nodes. `args` is the filter of CLIENT LIST.
     pub(crate) async fn remote_lines(&self, args: &[Bytes]) -> Result<Lines, Reply> {
-        let nodes = self.server.standalone_peers();
+        let nodes = self.server.cluster.standalone_peers();
         let all = try_join_all(nodes.iter().map(|node| self.lines_of(node, args))).await?;
         Ok(all.into_iter().flatten().collect())
     }
@@ -111,7 +111,7 @@ impl VisibleClients {
         is_single: bool,
     ) -> Result<Vec<(NodeName, QueryReply)>, Reply> {
         let query = |node| async move { Ok((self.query(&node, op, args).await?, node)) };
-        let nodes = self.server.standalone_peers().into_iter();
+        let nodes = self.server.cluster.standalone_peers().into_iter();
         let mut replies: FuturesUnordered<_> = nodes.map(query).collect();
         let (mut found, mut failure) = (Vec::new(), None);
         while let Some(result) = replies.next().await {
@@ -133,7 +133,7 @@ impl VisibleClients {
     ) -> Result<QueryReply, Reply> {
         let user = self.user.clone();
         let query = ListenerQuery::Clients { user, op };
-        let result = self.server.query(node, query, args).await;
+        let result = self.server.cluster.query(node, query, args).await;
         result.or_else(|error| error.reply().map_or(Ok(QueryReply::default()), Err))
     }
 }
@@ -203,7 +203,7 @@ pub(crate) async fn serve(
         }
         ClientOp::Redirect { id } => {
             if let Some(client) = clients.find_local(id) {
-                remote::watch_source(server, client, from);
+                remote::watch_source(&server.tracking, client, from);
                 reply.count = 1;
             }
         }

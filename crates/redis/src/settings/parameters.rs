@@ -8,9 +8,9 @@ use rkv_types::{EventClasses, Limits};
 
 use super::syntax::{self, Syntax};
 use super::{Binding, EVENT_CLASSES, Parameter};
-use crate::front_end::listener;
+use crate::net::socket::KEEPALIVE;
 use crate::server::scope::Scope;
-use crate::stats::{latency as latency_stats, slow_log};
+use crate::stats::{latency, slow_log};
 
 const COUNT: Syntax = Syntax::Integer(0, i64::MAX);
 const SMALL_COUNT: Syntax = Syntax::Integer(0, i32::MAX as i64);
@@ -21,17 +21,17 @@ const TRIM_BATCH: &str = "stream-node-max-entries";
 pub(super) static PARAMETERS: &[Parameter] = &[
     // Parameters that take effect at run time.
     live("busy-reply-threshold", COUNT,
-        |scope| scope.busy_threshold.get_ms().to_string(),
-        |scope, value| scope.busy_threshold.set_ms(number(value))).alias("lua-time-limit"),
+        |scope| scope.running_scripts.busy_threshold_ms().to_string(),
+        |scope, value| scope.running_scripts.set_busy_threshold_ms(number(value))).alias("lua-time-limit"),
     live("latency-tracking", Syntax::Bool,
         |scope| yes_or_no(scope.stats.by_command.latency.is_enabled()),
         |scope, value| scope.stats.by_command.latency.set_enabled(value == "yes")),
-    live("latency-tracking-info-percentiles", Syntax::Custom(latency_stats::normalize_percentiles),
+    live("latency-tracking-info-percentiles", Syntax::Custom(latency::normalize_percentiles),
         |scope| scope.stats.by_command.latency.percentiles_text(),
         |scope, value| scope.stats.by_command.latency.set_percentiles(value)),
     live(EVENT_CLASSES, Syntax::Custom(syntax::event_classes),
-        |scope| scope.event_classes().to_string(),
-        |scope, value| scope.set_event_classes(EventClasses::parse(value.as_bytes()).unwrap_or_default())),
+        |scope| scope.events.classes().to_string(),
+        |scope, value| scope.events.set_classes(EventClasses::parse(value.as_bytes()).unwrap_or_default())),
     Parameter::new("requirepass", Syntax::Text, Binding::Password),
     live("slowlog-log-slower-than", Syntax::Integer(-1, i64::MAX),
         |scope| scope.slow_log.slower_than_us().to_string(),
@@ -44,10 +44,10 @@ pub(super) static PARAMETERS: &[Parameter] = &[
         set_trim_batch),
     live("tracking-table-max-keys", Syntax::Integer(0, i64::MAX),
         |scope| scope.tracking.max_keys().to_string(),
-        |scope, value| scope.server().track(|it, _, effects| it.set_max_keys(number(value), effects))),
+        |scope, value| scope.tracking.track(|it, _, effects| it.set_max_keys(number(value), effects))),
     live("timeout", SMALL_COUNT,
-        |scope| scope.idle_timeout_s().to_string(),
-        |scope, value| scope.set_idle_timeout_s(number(value))),
+        |scope| scope.clients.idle_timeout_s().to_string(),
+        |scope, value| scope.clients.set_idle_timeout_s(number(value))),
 
     // Properties of the connection's database.
     keyspace("maxmemory", Syntax::Memory(u64::MAX), |scope| scope.eviction().maxmemory.to_string()),
@@ -68,7 +68,7 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     fixed("port", SMALL_COUNT, |scope| scope.local.port().to_string()),
     fixed("proto-max-bulk-len", SIZE, |scope| scope.limits().max_bulk.to_string()),
     fixed("replicaof", Syntax::Text, |_| String::new()).alias("slaveof"),
-    fixed("tcp-keepalive", SMALL_COUNT, |_| listener::KEEPALIVE.as_secs().to_string()),
+    fixed("tcp-keepalive", SMALL_COUNT, |_| KEEPALIVE.as_secs().to_string()),
 
     // The thresholds of Redis's in-memory encodings.
     remembered("hash-max-listpack-entries", COUNT, "512").alias("hash-max-ziplist-entries"),

@@ -38,14 +38,9 @@ pub(crate) struct SharedSettings {
 }
 
 impl Server {
-    /// Returns whether CONFIG SET stores its values for all nodes.
-    pub(crate) fn shares_settings(&self) -> bool {
-        self.config.is_standalone && self.stores_server_state()
-    }
-
     /// Returns whether a stored value is in force for the named parameter.
     pub(crate) fn has_stored_setting(&self, name: &str) -> bool {
-        self.shared_settings.overridden.lock().contains_key(name) && self.shares_settings()
+        self.shared_settings.overridden.lock().contains_key(name) && self.cluster.shares_settings()
     }
 
     /// Waits until the stored values are in force, or have failed to load for too long.
@@ -75,9 +70,9 @@ impl Server {
 
     /// Applies every value stored before this call. Fails with the text of the error reply.
     pub(crate) async fn reload_settings(self: &Arc<Self>) -> Result<(), String> {
-        if self.shares_settings() {
+        if self.cluster.shares_settings() {
             let _updating = self.shared_settings.updating.lock().await;
-            match InternalStore::existing(self, FUNCTIONS_KEYSPACE)? {
+            match InternalStore::existing(&self.cluster, FUNCTIONS_KEYSPACE)? {
                 Some(store) => self.apply_settings_after(&store, Vec::new()).await?,
                 None => self.apply_settings(&BTreeMap::new()),
             }
@@ -92,7 +87,7 @@ impl Server {
         self: &Arc<Self>,
         values: Vec<(&'static str, String)>,
     ) -> Result<(), String> {
-        let store = InternalStore::new(self, FUNCTIONS_KEYSPACE)?;
+        let store = InternalStore::new(&self.cluster, FUNCTIONS_KEYSPACE)?;
         store.create().await?;
         let mut write = vec!["hset".into(), KEY];
         for (name, value) in values {
@@ -102,7 +97,7 @@ impl Server {
             let _updating = self.shared_settings.updating.lock().await;
             self.apply_settings_after(&store, vec![write]).await?;
         }
-        if let Some(peers) = &self.peers
+        if let Some(peers) = &self.cluster.peers
             && !peers.announce_change(STORED_SETTINGS).await
         {
             tracing::warn!("a member has not confirmed a CONFIG SET; it will apply it later");

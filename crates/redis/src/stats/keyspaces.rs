@@ -3,52 +3,52 @@
 use parking_lot::Mutex;
 use rkv_kv::key_count::KeyActivity;
 
-use crate::server::Server;
-use crate::stats::TurnStats;
+use super::{Stats, TurnStats};
+use crate::cluster::ClusterAccess;
 
 /// The totals at the last CONFIG RESETSTAT.
 #[derive(Default)]
 pub(crate) struct ActivityBaseline(Mutex<KeyActivity>);
 
-impl Server {
-    fn all_key_activity(&self) -> KeyActivity {
-        let here = self.config.strong.as_ref().map(|strong| {
-            let (figures, counts) = (strong.figures(), strong.stats().counts());
-            KeyActivity {
-                evicted: figures.evicted_keys,
-                expired: figures.expired_keys,
-                expired_fields: counts.expired_fields,
-                hits: counts.hits,
-                misses: counts.misses,
-            }
-        });
-        let others = self.node_core.activity_of_peers();
-        others.combine(here.unwrap_or_default(), u64::saturating_add)
-    }
+fn all_key_activity(cluster: &ClusterAccess) -> KeyActivity {
+    let here = cluster.config.strong.as_ref().map(|strong| {
+        let (figures, counts) = (strong.figures(), strong.stats().counts());
+        KeyActivity {
+            evicted: figures.evicted_keys,
+            expired: figures.expired_keys,
+            expired_fields: counts.expired_fields,
+            hits: counts.hits,
+            misses: counts.misses,
+        }
+    });
+    let others = cluster.node_core.activity_of_peers();
+    others.combine(here.unwrap_or_default(), u64::saturating_add)
+}
 
+impl ActivityBaseline {
     /// Returns the totals of all nodes since the last CONFIG RESETSTAT on this node. A node that
     /// restarts takes its share with it.
-    pub(crate) fn key_activity(&self) -> KeyActivity {
-        let (all, mut baseline) = (self.all_key_activity(), self.activity_baseline.0.lock());
+    pub(crate) fn activity(&self, cluster: &ClusterAccess) -> KeyActivity {
+        let (all, mut baseline) = (all_key_activity(cluster), self.0.lock());
         *baseline = baseline.combine(all, u64::min);
         all.combine(*baseline, u64::saturating_sub)
     }
 
+    /// CONFIG RESETSTAT
+    pub(crate) fn reset(&self, cluster: &ClusterAccess) {
+        *self.0.lock() = all_key_activity(cluster);
+    }
+}
+
+impl Stats {
     /// Adds the commands that scripts on this node have called to its command statistics.
-    pub(crate) fn collect_script_calls(&self) {
-        let Some(strong) = &self.config.strong else {
+    pub(crate) fn collect_script_calls(&self, cluster: &ClusterAccess) {
+        let Some(strong) = &cluster.config.strong else {
             return;
         };
         let (calls, mut counted) = (strong.stats().take_script_calls(), TurnStats::default());
         counted.errors = calls.errors.iter().map(|(_, count)| count).sum();
         counted.called.add_script_calls(calls);
-        self.stats.add(&mut counted);
-    }
-
-    /// CONFIG RESETSTAT
-    pub(crate) fn reset_stats(&self) {
-        self.collect_script_calls();
-        self.stats.reset();
-        *self.activity_baseline.0.lock() = self.all_key_activity();
+        self.add(&mut counted);
     }
 }

@@ -11,9 +11,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_groups::ScriptTrace;
 
+use super::redact::redact;
 use crate::clients::client::Client;
-use crate::server::Server;
-use crate::stats::redact::redact;
 
 /// A line is cut off once it has reached this length.
 const MAX_LINE_BYTES: usize = 1 << 20;
@@ -27,25 +26,25 @@ pub(crate) struct Monitors {
 
 /// A client's registration as a monitor. Dropping it ends the registration.
 pub(crate) struct Monitor {
-    server: Arc<Server>,
+    monitors: Arc<Monitors>,
     client: Arc<Client>,
 }
 
 impl Monitor {
-    pub(crate) fn new(server: Arc<Server>, client: Arc<Client>) -> Monitor {
+    pub(crate) fn new(monitors: Arc<Monitors>, client: Arc<Client>) -> Monitor {
         client.shown.lock().is_monitor = true;
-        let mut clients = server.monitors.clients.lock();
+        let mut clients = monitors.clients.lock();
         clients.insert(client.id, client.clone());
-        server.monitors.is_on.store(true, Ordering::Release);
+        monitors.is_on.store(true, Ordering::Release);
         drop(clients);
-        Monitor { server, client }
+        Monitor { monitors, client }
     }
 }
 
 impl Drop for Monitor {
     fn drop(&mut self) {
         self.client.shown.lock().is_monitor = false;
-        let monitors = &self.server.monitors;
+        let monitors = &self.monitors;
         let mut clients = monitors.clients.lock();
         clients.remove(&self.client.id);
         monitors.is_on.store(!clients.is_empty(), Ordering::Release);

@@ -18,10 +18,10 @@ use rkv_ring::NodeName;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::session::redirect;
+use super::Tracking;
+use super::push::redirect;
 use crate::clients::client::Client;
 use crate::cluster::peers::query::QueryError;
-use crate::server::Server;
 
 /// Approximate maximum size of the keys that are combined into one message.
 const BATCH_BYTES: usize = 64 << 10;
@@ -40,20 +40,20 @@ pub(crate) struct RemoteTarget {
 impl RemoteTarget {
     /// Starts forwarding the invalidations of `source` to the client `id` on `node`.
     pub(crate) fn start(
-        server: &Arc<Server>,
+        tracking: &Arc<Tracking>,
         source: &Arc<Client>,
         node: NodeName,
         id: u64,
     ) -> RemoteTarget {
         let (queue, (wakeups, receiver)) = (Arc::default(), mpsc::channel(1));
         let forwarder = Forwarder {
-            server: server.clone(),
+            tracking: tracking.clone(),
             source: source.clone(),
             queue: Arc::clone(&queue),
             node,
             id,
         };
-        server.runtime.spawn(forwarder.run(receiver));
+        tracking.cluster.runtime.spawn(forwarder.run(receiver));
         RemoteTarget { queue, wakeups }
     }
 
@@ -71,7 +71,7 @@ impl RemoteTarget {
 }
 
 struct Forwarder {
-    server: Arc<Server>,
+    tracking: Arc<Tracking>,
     source: Arc<Client>,
     queue: Arc<Mutex<InvalidationQueue>>,
     node: NodeName,
@@ -110,7 +110,7 @@ impl Forwarder {
     async fn send(&self, keys: &[Bytes]) -> Result<bool, QueryError> {
         let (user, op) = (None, ClientOp::Invalidate { id: self.id });
         let query = ListenerQuery::Clients { user, op };
-        let reply = self.server.query(&self.node, query, keys).await?;
+        let reply = self.tracking.cluster.query(&self.node, query, keys).await?;
         Ok(reply.count > 0)
     }
 
@@ -120,7 +120,7 @@ impl Forwarder {
         );
         self.source.kill();
         let deadline = Instant::now() + RESEND_TIMEOUT;
-        while Instant::now() < deadline && !self.server.is_stopping() {
+        while Instant::now() < deadline && !self.tracking.clients.is_stopping() {
             if self.send(&[]).await.is_ok() {
                 return;
             }
@@ -139,21 +139,21 @@ pub(crate) fn receive(target: &Client, keys: Vec<Bytes>) {
 }
 
 /// Sends `target` a null invalidation whenever the node `source` goes down.
-pub(crate) fn watch_source(server: &Arc<Server>, target: Arc<Client>, source: &NodeName) {
-    let (server, entry) = (server.clone(), (target.id, source.clone()));
-    if !server.tracking.sources.0.lock().insert(entry.clone()) {
+pub(crate) fn watch_source(tracking: &Arc<Tracking>, target: Arc<Client>, source: &NodeName) {
+    let (tracking, entry) = (tracking.clone(), (target.id, source.clone()));
+    if !tracking.sources.0.lock().insert(entry.clone()) {
         return;
     }
     tokio::spawn(async move {
         let mut was_down = false;
         while !target.is_closed() {
-            let is_down = server.is_down(&entry.1);
+            let is_down = tracking.cluster.is_down(&entry.1);
             if is_down && !was_down {
                 redirect(&target, None);
             }
             was_down = is_down;
             sleep(CHECK_INTERVAL).await;
         }
-        server.tracking.sources.0.lock().remove(&entry);
+        tracking.sources.0.lock().remove(&entry);
     });
 }

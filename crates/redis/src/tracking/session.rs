@@ -6,18 +6,15 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use rkv_groups::tracking::{ClientId, Invalidation, InvalidationQueue};
 use rkv_resp::acl::Rules;
-use rkv_resp::reply::{write_bulk, write_length};
+use rkv_resp::reply::write_bulk;
 use rkv_resp::{Protocol, Reply};
 
+use super::push::{invalidation, redirect};
 use super::remote::RemoteTarget;
-use super::{Mode, Options, Recipient};
+use super::{Mode, Options, Recipient, Tracking};
 use crate::clients::client::Client;
 use crate::pubsub::write_push;
 use crate::replies::output::Output;
-use crate::server::Server;
-
-/// The channel on which RESP2 clients receive invalidations.
-const CHANNEL: &[u8] = b"__redis__:invalidate";
 
 /// The client that receives redirected invalidations.
 pub(crate) enum Target {
@@ -27,7 +24,7 @@ pub(crate) enum Target {
 
 /// A connection's tracking. Dropping it turns tracking off.
 pub(crate) struct ClientTracking {
-    server: Arc<Server>,
+    tracking: Arc<Tracking>,
     client: Arc<Client>,
     pub(crate) id: ClientId,
     pub(crate) options: Options,
@@ -44,15 +41,15 @@ pub(crate) struct ClientTracking {
 
 impl ClientTracking {
     pub(crate) fn new(
-        server: Arc<Server>,
+        tracking: Arc<Tracking>,
         client: Arc<Client>,
         rules: Option<Arc<Rules>>,
         options: Options,
     ) -> ClientTracking {
         let queue = Arc::default();
         ClientTracking {
-            id: register(&server, &client, &queue, &options),
-            server,
+            id: register(&tracking, &client, &queue, &options),
+            tracking,
             client,
             options,
             has_caching_flag: false,
@@ -65,7 +62,7 @@ impl ClientTracking {
 
     /// Applies the options of CLIENT TRACKING ON.
     pub(crate) fn configure(&mut self, options: Options, target: Option<Target>) {
-        self.server.track(|tracker, _, _| {
+        self.tracking.track(|tracker, _, _| {
             tracker.enable(self.id, &options.prefixes, options.skips_own_writes);
         });
         (self.options, self.target) = (options, target);
@@ -80,11 +77,11 @@ impl ClientTracking {
             keyspace.filter(|name| rules.is_none_or(|it| it.check_keyspace(name).is_ok()));
         if self.options.mode == Mode::Broadcast && self.rules.as_deref() != rules.map(|it| &**it) {
             // The new user may have access to other keyspaces.
-            self.server.remove_recipient(self.id);
-            self.id = register(&self.server, &self.client, &self.queue, &self.options);
+            self.tracking.remove_recipient(self.id);
+            self.id = register(&self.tracking, &self.client, &self.queue, &self.options);
             *self.queue.lock() = InvalidationQueue::default();
             let queue = self.queue.clone();
-            self.server.track_and_wait(
+            self.tracking.track_and_wait(
                 |tracker, now, effects| {
                     keyspace.inspect(|name| tracker.follow(now, self.id, name, effects));
                     Some(tracker.start(now, self.id, effects))
@@ -98,7 +95,7 @@ impl ClientTracking {
                 },
             );
         } else if let Some(name) = keyspace {
-            self.server
+            self.tracking
                 .track(|tracker, now, effects| tracker.follow(now, self.id, name, effects));
         }
         self.rules = rules.cloned();
@@ -114,15 +111,27 @@ impl ClientTracking {
     }
 
     /// Returns whether [`ClientTracking::deliver`] would make progress.
-    pub(crate) fn can_deliver(&self, written: u64, output: &Output) -> bool {
-        let has_room = self.target.is_some() || output.len() < self.server.output_bytes();
+    pub(crate) fn can_deliver(
+        &self,
+        written: u64,
+        output: &Output,
+        max_bytes: impl Fn() -> usize,
+    ) -> bool {
+        let has_room = self.target.is_some() || output.len() < max_bytes();
         has_room && self.queue.lock().is_due(written)
     }
 
-    /// Sends the invalidations that may follow the first `written` replies.
-    pub(crate) fn deliver(&mut self, written: u64, protocol: Protocol, output: &mut Output) {
+    /// Sends the invalidations that may follow the first `written` replies. `max_bytes` returns
+    /// the current limit on the output.
+    pub(crate) fn deliver(
+        &mut self,
+        written: u64,
+        protocol: Protocol,
+        output: &mut Output,
+        max_bytes: impl Fn() -> usize,
+    ) {
         let mut has_reported_loss = false;
-        while self.target.is_some() || output.len() < self.server.output_bytes() {
+        while self.target.is_some() || output.len() < max_bytes() {
             let Some(mut keys) = self.queue.lock().pop(written) else {
                 return;
             };
@@ -146,7 +155,7 @@ impl ClientTracking {
                 Some(_) => self.break_redirect(),
             };
             // RESP2 has no push messages.
-            if protocol == Protocol::Resp3 && output.len() < self.server.output_bytes() {
+            if protocol == Protocol::Resp3 && output.len() < max_bytes() {
                 output.push(&Reply::Written(push), protocol);
             }
         }
@@ -186,13 +195,13 @@ impl ClientTracking {
 
 impl Drop for ClientTracking {
     fn drop(&mut self) {
-        self.server.remove_recipient(self.id);
+        self.tracking.remove_recipient(self.id);
         self.client.shown.lock().tracking = None;
     }
 }
 
 fn register(
-    server: &Arc<Server>,
+    tracking: &Arc<Tracking>,
     client: &Arc<Client>,
     queue: &Arc<Mutex<InvalidationQueue>>,
     options: &Options,
@@ -202,31 +211,5 @@ fn register(
         queue: queue.clone(),
         is_broadcast: options.mode == Mode::Broadcast,
     };
-    server.add_recipient(recipient, options)
-}
-
-/// Sends an invalidation to another client. In RESP2, only a subscriber can receive it.
-pub(super) fn redirect(target: &Client, keys: Option<Vec<Bytes>>) {
-    let protocol = target.shown.lock().protocol;
-    if protocol == Protocol::Resp3 || target.is_subscriber() {
-        target.push(&invalidation(keys, protocol));
-    }
-}
-
-fn invalidation(keys: Option<Vec<Bytes>>, protocol: Protocol) -> Bytes {
-    let mut out = BytesMut::new();
-    let head: &[&[u8]] = match protocol {
-        Protocol::Resp2 => &[b"message", CHANNEL],
-        Protocol::Resp3 => &[b"invalidate"],
-    };
-    write_push(protocol, head.len() + 1, &mut out);
-    head.iter().for_each(|text| write_bulk(text, &mut out));
-    match keys {
-        Some(keys) => {
-            write_length(b'*', keys.len(), &mut out);
-            keys.iter().for_each(|key| write_bulk(key, &mut out));
-        }
-        None => Reply::Null.write(protocol, &mut out),
-    }
-    out.freeze()
+    tracking.add_recipient(recipient, options)
 }

@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use rkv_resp::acl::User;
 
+use super::credentials::hash;
 use super::record::{Origin, Record, Records, StoredUser};
 use super::{Entry, NEEDS_PASSWORD, Users};
-use crate::acl::users::credentials::{DEFAULT_USER, RUST_CLIENT_USER, hash};
+use crate::clients::client::{DEFAULT_USER, RUST_CLIENT_USER};
 
 /// ACL SETUSER creates no user beyond this number.
 pub(super) const MAX_USERS: usize = 4096;

@@ -9,13 +9,9 @@ use rkv_resp::acl::PasswordHash;
 use rkv_resp::connection::Credentials;
 use subtle::{Choice, ConstantTimeEq};
 
-use crate::acl::users::{Entry, Identity, Users};
+use super::{Entry, Identity, Users};
+use crate::clients::client::DEFAULT_USER;
 use crate::stats::redact::REDACTED;
-
-/// The user that AUTH assumes when it is given only a password.
-pub(crate) const DEFAULT_USER: &str = "default";
-/// The user that CLIENT LIST shows for a Rust client that has not logged in as one.
-pub(crate) const RUST_CLIENT_USER: &str = "(rust-client)";
 
 /// Returns the SHA-256 hash of a password.
 pub(crate) fn hash(password: &[u8]) -> PasswordHash {

@@ -18,12 +18,14 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::Change;
 use super::record::Records;
 use super::store::Store;
+use super::{Change, Users};
+use crate::clients::Clients;
+use crate::cluster::ClusterAccess;
 use crate::cluster::internal_store::random_version;
 use crate::cluster::peers::STORED_USERS;
-use crate::server::Server;
+use crate::stats::Stats;
 
 /// The interval at which a node reads the version.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,8 +39,11 @@ const ADOPTION_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_ATTEMPTS: usize = 100;
 
 /// The progress of a node in following the stored users.
-#[derive(Default)]
 pub(crate) struct UserReplication {
+    cluster: Arc<ClusterAccess>,
+    clients: Arc<Clients>,
+    users: Arc<Users>,
+    stats: Arc<Stats>,
     /// Held from a read of the store until the table reflects it, so that the table never goes back
     /// to an older version.
     updating: tokio::sync::Mutex<()>,
@@ -48,19 +53,36 @@ pub(crate) struct UserReplication {
     suspension: Notify,
 }
 
-impl Server {
-    /// Starts following the stored users, until the returned task is aborted.
-    pub(crate) fn start_user_replication(self: &Arc<Self>) -> JoinHandle<()> {
-        // The node must not report ready before the task has run.
-        self.has_users();
-        tokio::spawn(self.clone().poll_users())
+impl UserReplication {
+    pub(crate) fn new(
+        cluster: Arc<ClusterAccess>,
+        clients: Arc<Clients>,
+        users: Arc<Users>,
+        stats: Arc<Stats>,
+    ) -> UserReplication {
+        UserReplication {
+            cluster,
+            clients,
+            users,
+            stats,
+            updating: Default::default(),
+            suspended_at: Default::default(),
+            suspension: Notify::new(),
+        }
     }
 
-    async fn poll_users(self: Arc<Self>) {
+    /// Starts following the stored users, until the returned task is aborted.
+    pub(crate) fn start(self: &Arc<Self>) -> JoinHandle<()> {
+        // The node must not report ready before the task has run.
+        self.has_users();
+        tokio::spawn(self.clone().poll())
+    }
+
+    async fn poll(self: Arc<Self>) {
         let mut is_failing = false;
         loop {
             self.has_users();
-            let result = self.reload_users().await;
+            let result = self.reload().await;
             match &result {
                 Err(why) if !is_failing => tracing::warn!(
                     "failed to read the stored users: {why}; {} until a retry succeeds",
@@ -77,7 +99,7 @@ impl Server {
                 Some(deadline) if Instant::now() < deadline => RETRY_INTERVAL,
                 _ => POLL_INTERVAL,
             };
-            let _ = timeout(interval, self.user_replication.suspension.notified()).await;
+            let _ = timeout(interval, self.suspension.notified()).await;
         }
     }
 
@@ -87,16 +109,16 @@ impl Server {
         let Some(gate) = self.user_gate() else {
             return true;
         };
-        let mut suspended_at = self.user_replication.suspended_at.lock();
-        let view = self.node_core.view();
-        if self.config.ignores_stored_users {
+        let mut suspended_at = self.suspended_at.lock();
+        let view = self.cluster.node_core.view();
+        if self.cluster.config.ignores_stored_users {
             gate.open(view.id().cluster);
         } else if suspended_at.is_none() && !gate.is_open(view.ring()) {
             *suspended_at = Some(Instant::now());
             self.users.suspend();
             self.stats.awaits_users.store(true, Ordering::Relaxed);
-            self.user_replication.suspension.notify_one();
-            self.wake_clients();
+            self.suspension.notify_one();
+            self.clients.wake_all();
         }
         suspended_at.is_none()
     }
@@ -113,52 +135,54 @@ impl Server {
     }
 
     fn load_deadline(&self) -> Option<Instant> {
-        let suspended_at = *self.user_replication.suspended_at.lock();
+        let suspended_at = *self.suspended_at.lock();
         suspended_at.map(|at| at + LOAD_TIMEOUT)
     }
 
     /// Returns `None` if the front end runs without a cluster, and so cannot store users.
     fn user_gate(&self) -> Option<&UserGate> {
-        self.config.peers.as_ref().map(|peers| peers.user_gate())
-    }
-
-    fn wake_clients(&self) {
-        self.clients().iter().for_each(|client| client.wake());
+        self.cluster
+            .config
+            .peers
+            .as_ref()
+            .map(|peers| peers.user_gate())
     }
 
     fn has_users_keyspace(&self) -> bool {
-        self.node_core.view().ring().keyspaces.has_users()
+        self.cluster.node_core.view().ring().keyspaces.has_users()
     }
 
     /// Puts every change into force that was stored before this call. Fails with the text of the
     /// error reply.
-    pub(crate) async fn reload_users(&self) -> Result<(), String> {
-        if self.config.ignores_stored_users {
+    pub(crate) async fn reload(&self) -> Result<(), String> {
+        if self.cluster.config.ignores_stored_users {
             return Ok(());
         }
         let version = match self.has_users_keyspace() {
-            true => Store::new(self)?.version().await?,
+            true => Store::new(&self.cluster)?.version().await?,
             false => Default::default(),
         };
         if self.users.has_stored_version(&version) {
             return Ok(());
         }
-        let _updating = self.user_replication.updating.lock().await;
-        let view = self.node_core.view();
+        let _updating = self.updating.lock().await;
+        let view = self.cluster.node_core.view();
         let records = match view.ring().keyspaces.has_users() {
-            true => Store::new(self)?.fetch().await?,
+            true => Store::new(&self.cluster)?.fetch().await?,
             false => Records::default(),
         };
-        self.install_users(view.id().cluster, records);
+        self.install(view.id().cluster, records);
         Ok(())
     }
 
     /// Puts the records into force that were read from `cluster`.
-    fn install_users(&self, cluster: ClusterId, records: Records) {
+    fn install(&self, cluster: ClusterId, records: Records) {
         // Logins from before a join must be revoked first.
         self.has_users();
-        let mut suspended_at = self.user_replication.suspended_at.lock();
-        if self.config.ignores_stored_users || self.node_core.view().id().cluster != cluster {
+        let mut suspended_at = self.suspended_at.lock();
+        if self.cluster.config.ignores_stored_users
+            || self.cluster.node_core.view().id().cluster != cluster
+        {
             return;
         }
         self.users.install(records);
@@ -167,16 +191,16 @@ impl Server {
         }
         *suspended_at = None;
         self.stats.awaits_users.store(false, Ordering::Relaxed);
-        self.wake_clients();
+        self.clients.wake_all();
     }
 
     /// Changes users on all nodes, or only on this one while a member is too old. Returns the
     /// number of users that were set or deleted. Fails with the text of the error reply.
-    pub(crate) async fn change_users(&self, change: &Change) -> Result<usize, String> {
-        let (Some(link), Some(peers)) = (&self.config.peers, &self.peers) else {
+    pub(crate) async fn change(&self, change: &Change) -> Result<usize, String> {
+        let (Some(link), Some(peers)) = (&self.cluster.config.peers, &self.cluster.peers) else {
             return self.change_local_users(change);
         };
-        let store = Store::new(self)?;
+        let store = Store::new(&self.cluster)?;
         if !self.has_users_keyspace() {
             if link.has_member_without_server_state() {
                 tracing::warn!(
@@ -199,7 +223,7 @@ impl Server {
 
     fn change_local_users(&self, change: &Change) -> Result<usize, String> {
         let count = self.users.change_locally(change).map_err(with_code)?;
-        self.wake_clients();
+        self.clients.wake_all();
         Ok(count)
     }
 
@@ -211,8 +235,8 @@ impl Server {
     }
 
     async fn store_change(&self, store: &Store<'_>, change: &Change) -> Result<usize, String> {
-        let _updating = self.user_replication.updating.lock().await;
-        let cluster = self.node_core.view().id().cluster;
+        let _updating = self.updating.lock().await;
+        let cluster = self.cluster.node_core.view().id().cluster;
         for _ in 0..MAX_ATTEMPTS {
             let (watch, mut records) = store.watch().await?;
             if records.version().is_empty() {
@@ -220,7 +244,7 @@ impl Server {
             }
             let count = self.change_records(&mut records, change)?;
             if count == 0 || store.commit(watch, &mut records).await? {
-                self.install_users(cluster, records);
+                self.install(cluster, records);
                 return Ok(count);
             }
         }
@@ -230,7 +254,7 @@ impl Server {
     /// Waits until every member has this node's ring, or a later one.
     async fn await_adoption(&self) -> Result<(), String> {
         let (ring, deadline) = (
-            self.node_core.view().id(),
+            self.cluster.node_core.view().id(),
             Instant::now() + ADOPTION_TIMEOUT,
         );
         while let Some(node) = self.member_behind(ring) {
@@ -247,7 +271,7 @@ impl Server {
 
     /// Returns a member that is not known to have adopted `ring`. A staged joiner has its own ring.
     fn member_behind(&self, ring: RingId) -> Option<NodeName> {
-        let view = self.node_core.view();
+        let view = self.cluster.node_core.view();
         let has_adopted = |seen: RingId| seen == ring || seen.supersedes(&ring);
         let mut members = view.ring().members.iter();
         let behind = members.find(|(node, member)| {

@@ -5,8 +5,8 @@ use rkv_resp::Reply;
 use rkv_ring::keyspace::USERS_NAME;
 
 use super::record::{Records, VERSION_BYTES};
+use crate::cluster::ClusterAccess;
 use crate::cluster::internal_store::{InternalStore, random_version};
-use crate::server::Server;
 
 const KEY: Bytes = Bytes::from_static(b"users");
 
@@ -18,10 +18,10 @@ pub(super) struct Store<'a> {
 }
 
 impl<'a> Store<'a> {
-    pub(super) fn new(server: &'a Server) -> Result<Store<'a>, String> {
-        let bounds = server.node_core.bounds();
+    pub(super) fn new(cluster: &'a ClusterAccess) -> Result<Store<'a>, String> {
+        let bounds = cluster.node_core.bounds();
         Ok(Store {
-            store: InternalStore::new(server, USERS_NAME)?,
+            store: InternalStore::new(cluster, USERS_NAME)?,
             max_bytes: bounds.value_bytes.min(bounds.request_bytes / 2),
         })
     }

@@ -1,6 +1,5 @@
 //! Queries that one node answers about its own state.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,13 +11,10 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::{Peers, PendingQuery};
-use crate::replication::progress;
-use crate::server::Server;
-use crate::server::client_counts::ClientCounts;
-use crate::server::visible_clients as cluster_clients;
+use crate::cluster::ClusterAccess;
 
 /// Timeout of a query. The failure detector usually reports a hung node before then.
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks whether the queried node is down.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -62,7 +58,7 @@ impl Drop for Registration<'_> {
     }
 }
 
-impl Server {
+impl ClusterAccess {
     /// Returns the other nodes that act as one server together with this one. There are none in
     /// cluster mode.
     pub(crate) fn standalone_peers(&self) -> Vec<NodeName> {
@@ -123,31 +119,5 @@ impl Peers {
             peers: self,
             number,
         }
-    }
-
-    /// Answers the query of another node. One that fails gets no reply.
-    pub(super) fn serve(
-        &self,
-        server: &Arc<Server>,
-        from: &NodeName,
-        number: u64,
-        query: ListenerQuery,
-        texts: Vec<Bytes>,
-    ) {
-        let (server, link, from) = (server.clone(), self.link.clone(), from.clone());
-        self.runtime.spawn(async move {
-            let reply = async {
-                match query {
-                    ListenerQuery::CommitIndexes => progress::serve(&server).await,
-                    ListenerQuery::ClientCounts => Some(ClientCounts::local(&server).reply()),
-                    ListenerQuery::Clients { user, op } => {
-                        cluster_clients::serve(&server, &from, user.as_deref(), op, texts).await
-                    }
-                }
-            };
-            if let Ok(Some(QueryReply { count, texts })) = timeout(TIMEOUT, reply).await {
-                link.send(&from, RedisMessage::Answer { number, count }, join(&texts));
-            }
-        });
     }
 }

@@ -12,7 +12,7 @@ use rkv_ring::NodeName;
 use rkv_server::{GroupId, ShardPlacement};
 use rkv_vnode::View;
 
-use crate::server::Server;
+use crate::cluster::ClusterAccess;
 
 /// Minimum interval between queries to the members, and their timeout.
 const REFRESH_INTERVAL_MS: u64 = 1_000;
@@ -35,28 +35,33 @@ struct Reported {
 
 impl ReportedLeaders {
     /// Returns the shards of a strong keyspace with their leaders.
-    pub(crate) fn shards(&self, server: &Server, view: &View, keyspace: &str) -> Vec<LedShard> {
+    pub(crate) fn shards(
+        &self,
+        cluster: &ClusterAccess,
+        view: &View,
+        keyspace: &str,
+    ) -> Vec<LedShard> {
         let (now, shards) = (
-            server.node_core.now_ms(),
+            cluster.node_core.now_ms(),
             ShardPlacement::all(view, keyspace),
         );
         let is_remote = |shard: &ShardPlacement| !shard.nodes.contains(view.me());
         if shards.iter().any(is_remote) {
-            self.refresh(server, now);
+            self.refresh(cluster, now);
         }
         let reported = self.0.lock();
         let with_leader = |shard: ShardPlacement| {
             let leader = reported.leaders.get(&shard.group);
             let leader = leader.filter(|_| is_remote(&shard) && now < reported.valid_until);
             let presumed =
-                || (server.config.strong.as_ref())?.presumed_leader(keyspace, shard.slots.0);
+                || (cluster.config.strong.as_ref())?.presumed_leader(keyspace, shard.slots.0);
             let leader = leader.cloned().or_else(presumed);
             (shard, leader)
         };
         shards.into_iter().map(with_leader).collect()
     }
 
-    fn refresh(&self, server: &Server, now: u64) {
+    fn refresh(&self, cluster: &ClusterAccess, now: u64) {
         let mut reported = self.0.lock();
         if now < reported.refresh_at {
             return;
@@ -69,7 +74,7 @@ impl ReportedLeaders {
             reported.leaders = leaders(&reports);
             reported.valid_until = now + MAX_AGE_MS;
         });
-        server.node_core.reports(REFRESH_INTERVAL_MS, done);
+        cluster.node_core.reports(REFRESH_INTERVAL_MS, done);
     }
 }
 

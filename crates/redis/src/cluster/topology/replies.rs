@@ -6,13 +6,30 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use rkv_resp::Reply;
+use rkv_resp::{Protocol, Reply};
 
 use super::snapshot::{Node, Range, Snapshot};
 
+impl Snapshot {
+    /// CLUSTER SLOTS
+    pub(crate) fn slots(&self, protocol: Protocol) -> Reply {
+        self.written(0, protocol, slots)
+    }
+
+    /// CLUSTER SHARDS
+    pub(crate) fn shards(&self, protocol: Protocol) -> Reply {
+        self.written(1, protocol, shards)
+    }
+
+    /// CLUSTER NODES
+    pub(crate) fn nodes(&self, protocol: Protocol) -> Reply {
+        self.written(2, protocol, nodes)
+    }
+}
+
 /// CLUSTER SLOTS: one range per partition or shard. Omits owners that are down, and ranges without a live
 /// owner.
-pub(crate) fn slots(snapshot: &Snapshot) -> Reply {
+fn slots(snapshot: &Snapshot) -> Reply {
     let owner = |&number: &usize| {
         let node = &snapshot.nodes[number];
         Reply::Array(vec![
@@ -37,7 +54,7 @@ pub(crate) fn slots(snapshot: &Snapshot) -> Reply {
 }
 
 /// CLUSTER SHARDS: groups the partitions that have the same owners.
-pub(crate) fn shards(snapshot: &Snapshot) -> Reply {
+fn shards(snapshot: &Snapshot) -> Reply {
     let mut shards: BTreeMap<(&[usize], &[usize]), Vec<&Range>> = BTreeMap::new();
     for range in &snapshot.ranges {
         let owners = (&range.up[..], &range.down[..]);
@@ -79,7 +96,7 @@ fn shard_member(node: &Node, role: &'static str) -> Reply {
 }
 
 /// CLUSTER NODES: one line per member, with the slots for which it is the first live owner.
-pub(crate) fn nodes(snapshot: &Snapshot) -> Reply {
+fn nodes(snapshot: &Snapshot) -> Reply {
     let epoch = snapshot.epoch();
     let mut text = String::new();
     for (number, node) in snapshot.nodes.iter().enumerate() {

@@ -15,9 +15,8 @@ use rkv_vnode::View;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::leaders::LedShard;
-use super::replies;
+use crate::cluster::has_majority;
 use crate::net::address::split;
-use crate::server::minority::has_majority;
 
 /// A routing view in the form that CLUSTER replies need.
 pub(crate) struct Snapshot {
@@ -195,22 +194,13 @@ impl Snapshot {
         nodes.find(|node| id.eq_ignore_ascii_case(node.id.as_bytes()))
     }
 
-    /// CLUSTER SLOTS
-    pub(crate) fn slots(&self, protocol: Protocol) -> Reply {
-        self.written(0, protocol, replies::slots)
-    }
-
-    /// CLUSTER SHARDS
-    pub(crate) fn shards(&self, protocol: Protocol) -> Reply {
-        self.written(1, protocol, replies::shards)
-    }
-
-    /// CLUSTER NODES
-    pub(crate) fn nodes(&self, protocol: Protocol) -> Reply {
-        self.written(2, protocol, replies::nodes)
-    }
-
-    fn written(&self, which: usize, protocol: Protocol, build: fn(&Snapshot) -> Reply) -> Reply {
+    /// Returns the result of `build`, which is encoded once and cached at index `which`.
+    pub(super) fn written(
+        &self,
+        which: usize,
+        protocol: Protocol,
+        build: fn(&Snapshot) -> Reply,
+    ) -> Reply {
         let written = match protocol {
             Protocol::Resp2 => &self.written[which].resp2,
             Protocol::Resp3 => &self.written[which].resp3,

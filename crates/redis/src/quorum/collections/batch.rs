@@ -15,9 +15,8 @@ use rkv_resp::Reply;
 
 use super::Command;
 use super::changes::evaluate_writes;
-use super::state::WRONG_TYPE;
-use super::state::{ReadSet, read_set, type_of};
-use crate::commands::failed;
+use super::state::{ReadSet, WRONG_TYPE, read_set, type_of};
+use crate::replies::failed;
 use crate::replies::inbox::ReplyHandle;
 use crate::server::scope::Scope;
 

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Command;
 use super::state::type_of;
-use crate::commands::failed;
+use crate::replies::failed;
 use crate::replies::inbox::ReplyHandle;
 use crate::server::scope::Scope;
 

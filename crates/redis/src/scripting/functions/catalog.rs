@@ -6,8 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_scripts::{Function, Library};
 
-use super::store::{Version, stored_bytes};
-
 /// The libraries at one version.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
@@ -194,6 +192,21 @@ impl Catalog {
             self.bytes -= stored_bytes(&library);
         }
     }
+}
+
+/// Identifies the stored libraries.
+pub(super) struct Version {
+    /// Replaced by each change.
+    pub(super) token: Option<Bytes>,
+    /// Distinguishes the states of a restore that writes the hash in several steps.
+    pub(super) libraries: usize,
+}
+
+/// Returns an upper bound for the size of a library's stored field and value.
+fn stored_bytes(library: &Library) -> usize {
+    let bytes = |it: &Function| it.name.len() + it.description.as_ref().map_or(0, Bytes::len) + 14;
+    let functions: usize = library.functions.iter().map(bytes).sum();
+    library.name.len() + library.source.len() + 4 + functions
 }
 
 #[cfg(test)]

@@ -9,21 +9,13 @@ use rkv_resp::Reply;
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
 use rkv_scripts::{Flags, Function, Library};
 
-use super::catalog::{Catalog, Change};
+use super::catalog::{Catalog, Change, Version};
+use crate::cluster::ClusterAccess;
 use crate::cluster::internal_store::{InternalStore, random_version};
-use crate::server::Server;
 
 const KEY: Bytes = rkv_server::LIBRARIES_KEY;
 /// No library can have this name.
 const VERSION: Bytes = Bytes::from_static(b":version");
-
-/// Identifies the contents of the hash.
-pub(super) struct Version {
-    /// Replaced by each change.
-    pub(super) token: Option<Bytes>,
-    /// Distinguishes the states of a restore that writes the hash in several steps.
-    pub(super) libraries: usize,
-}
 
 /// The keyspace of the libraries. All methods fail with the text of the error reply.
 pub(super) struct Store<'a>(InternalStore<'a>);
@@ -31,8 +23,8 @@ pub(super) struct Store<'a>(InternalStore<'a>);
 impl<'a> Store<'a> {
     /// Creates the keyspace unless it exists. A read needs it too, because this node's ring may be
     /// outdated.
-    pub(super) async fn open(server: &'a Server) -> Result<Store<'a>, String> {
-        let store = InternalStore::new(server, FUNCTIONS_KEYSPACE)?;
+    pub(super) async fn open(cluster: &'a ClusterAccess) -> Result<Store<'a>, String> {
+        let store = InternalStore::new(cluster, FUNCTIONS_KEYSPACE)?;
         store.create().await?;
         Ok(Store(store))
     }
@@ -117,13 +109,6 @@ fn parse_version(replies: &[Reply]) -> Option<Version> {
     };
     let libraries = usize::try_from(fields).ok()?;
     Some(Version { token, libraries })
-}
-
-/// Returns an upper bound for the size of a library's field and value.
-pub(super) fn stored_bytes(library: &Library) -> usize {
-    let bytes = |it: &Function| it.name.len() + it.description.as_ref().map_or(0, Bytes::len) + 14;
-    let functions: usize = library.functions.iter().map(bytes).sum();
-    library.name.len() + library.source.len() + 4 + functions
 }
 
 /// Encodes the source, and for each function its name, two bytes for its flags and whether it has a

@@ -7,9 +7,9 @@ use rkv_resp::acl::FUNCTIONS_KEYSPACE;
 use rkv_resp::{Reply, integer};
 
 use super::OVER_LIMIT;
+use crate::cluster::ClusterAccess;
 use crate::cluster::internal_store::InternalStore;
 use crate::scripting::cache::{ENTRY_BYTES, MAX_BYTES};
-use crate::server::Server;
 
 const KEY: Bytes = Bytes::from_static(b"scripts");
 const TOTAL: Bytes = Bytes::from_static(b":bytes");
@@ -21,15 +21,15 @@ pub(super) struct Store<'a>(InternalStore<'a>);
 
 impl<'a> Store<'a> {
     /// Creates the keyspace unless it exists.
-    pub(super) async fn create(server: &'a Server) -> Result<Store<'a>, String> {
-        let store = InternalStore::new(server, FUNCTIONS_KEYSPACE)?;
+    pub(super) async fn create(cluster: &'a ClusterAccess) -> Result<Store<'a>, String> {
+        let store = InternalStore::new(cluster, FUNCTIONS_KEYSPACE)?;
         store.create().await?;
         Ok(Store(store))
     }
 
     /// Returns `None` if the keyspace does not exist.
-    pub(super) fn existing(server: &'a Server) -> Result<Option<Store<'a>>, String> {
-        Ok(InternalStore::existing(server, FUNCTIONS_KEYSPACE)?.map(Store))
+    pub(super) fn existing(cluster: &'a ClusterAccess) -> Result<Option<Store<'a>>, String> {
+        Ok(InternalStore::existing(cluster, FUNCTIONS_KEYSPACE)?.map(Store))
     }
 
     pub(super) async fn contains(&self, digest: &Bytes) -> Result<bool, String> {

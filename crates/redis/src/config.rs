@@ -1,0 +1,103 @@
+//! The configuration of the front end.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rkv_resp::acl::Account;
+use rkv_ring::keyspace::DEFAULT_NAME;
+use rkv_server::memory_budget::MemoryBudget;
+use rkv_server::{RedisPeers, Strong};
+use rkv_tls::gate::TlsGate;
+use rkv_types::EventClasses;
+
+use crate::clients::client::DEFAULT_USER;
+use crate::handle::RedisHandle;
+use crate::net::slow_clients::ClientTimeouts;
+use crate::sentinel::Sentinel;
+use crate::stats::metrics::RedisMetrics;
+
+/// The configuration of the Redis listener.
+#[derive(Clone)]
+pub struct RedisConfig {
+    /// `redis.password`: the password of the user `default`.
+    pub password: Option<String>,
+    /// `redis.users`, by name. Stored users take precedence.
+    pub users: BTreeMap<String, Account>,
+    /// Whether `redis.stored_users` is `ignore`.
+    pub ignores_stored_users: bool,
+    /// Whether `redis.mode` is `standalone`.
+    pub is_standalone: bool,
+    /// Refers to the front end once it has started.
+    pub handle: RedisHandle,
+    /// `redis.databases`: the names of the keyspaces that SELECT chooses from.
+    pub databases: Vec<String>,
+    /// `redis.notify_keyspace_events`
+    pub event_classes: EventClasses,
+    /// `limits.connections`.
+    pub connections: usize,
+    /// `limits.memory_bytes`, which applies to the memory backend.
+    pub memory_bytes: Option<u64>,
+    /// `limits.memory_budget_bytes` and its parts.
+    pub memory: MemoryBudget,
+    /// `advertise.redis`: the address that is advertised to clients.
+    pub announced: String,
+    /// Timeouts for clients.
+    pub patience: ClientTimeouts,
+    /// The TLS acceptor. `None` disables TLS.
+    pub door: Option<TlsGate>,
+    /// The service for strong keyspaces. `None` if they are unavailable.
+    pub strong: Option<Arc<Strong>>,
+    /// The link to the Redis listeners of other nodes.
+    pub peers: Option<Arc<RedisPeers>>,
+    /// The node's Sentinel. `None` unless it is in standalone mode.
+    pub sentinel: Option<Arc<Sentinel>>,
+    /// The counters that the listener updates for metrics.
+    pub figures: RedisMetrics,
+}
+
+impl Default for RedisConfig {
+    fn default() -> RedisConfig {
+        RedisConfig {
+            password: None,
+            users: BTreeMap::new(),
+            ignores_stored_users: false,
+            is_standalone: false,
+            handle: RedisHandle::default(),
+            databases: vec!["default".to_owned()],
+            event_classes: EventClasses::default(),
+            connections: 10_000,
+            memory_bytes: None,
+            memory: MemoryBudget::default(),
+            announced: String::new(),
+            patience: ClientTimeouts::default(),
+            door: None,
+            strong: None,
+            peers: None,
+            sentinel: None,
+            figures: RedisMetrics::default(),
+        }
+    }
+}
+
+impl RedisConfig {
+    /// Returns the keyspace that database `index` maps to for `user`.
+    pub(crate) fn database(&self, index: usize, user: &str) -> Option<&str> {
+        let user = self.users.get(user).filter(|_| index == 0);
+        let own = user.and_then(|user| user.keyspace.as_ref());
+        own.or_else(|| self.databases.get(index))
+            .map(String::as_str)
+    }
+
+    /// Returns `redis.mode`, as INFO and HELLO report it.
+    pub(crate) fn mode(&self) -> &'static str {
+        match self.is_standalone {
+            true => "standalone",
+            false => "cluster",
+        }
+    }
+
+    /// Returns the initial keyspace of a connection.
+    pub(crate) fn first_database(&self) -> &str {
+        self.database(0, DEFAULT_USER).unwrap_or(DEFAULT_NAME)
+    }
+}
