@@ -230,6 +230,9 @@ macro_rules! forward {
     )*) => {
         impl NodeCore {$(
             #[doc(hidden)]
+            #[deprecated = concat!(
+                "use `", $(stringify!($component), "().",)+ stringify!($method), "`"
+            )]
             pub fn $name(self: $receiver, $($arg: $type),*) $(-> $output)? {
                 self$(.$component())+.$method($($arg),*)
             }
@@ -350,14 +353,17 @@ forward! {
 
 #[doc(hidden)]
 impl NodeCore {
+    #[deprecated(note = "use `records().prefetch`")]
     pub fn expect<'a>(&self, located: impl Iterator<Item = &'a Located>) {
         self.records().prefetch(located);
     }
 
+    #[deprecated(note = "use `records().prefetch_keys`")]
     pub fn expect_keys<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
         self.records().prefetch_keys(keys);
     }
 
+    #[deprecated(note = "use `collection_reader().fold`")]
     pub fn fold_parts<F: ElementFold>(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -368,11 +374,13 @@ impl NodeCore {
         self.collection_reader().fold(keyspace, key, fold, done);
     }
 
+    #[deprecated(note = "use `key_counter().count`")]
     pub fn size(self: &Arc<Self>, keyspace: &Keyspace, done: Done<u64>) {
         let (counter, id) = (self.key_counter(), keyspace.id);
         counter.finished_counts(Box::new(move |counts| done(counts.total(id).0)));
     }
 
+    #[deprecated(note = "use `services().call`")]
     pub fn ask(
         self: &Arc<Self>,
         service: ServiceId,
@@ -386,6 +394,7 @@ impl NodeCore {
             .call((service, None), key, command, timeout_ms, done);
     }
 
+    #[deprecated(note = "use `services().call`")]
     pub fn ask_named(
         self: &Arc<Self>,
         service: (ServiceId, Option<String>),

@@ -53,7 +53,7 @@ impl Keyspace {
             true => Ok(()),
             false => Err(bad_property(format!(
                 "state machine {} has a single state, which is never split: only \
-                     stale_reads and the Raft options can be set",
+                 stale_reads and the Raft options can be set",
                 self.name
             ))),
         }

@@ -44,7 +44,7 @@ impl Keyspace {
         match self.policy.raft.min_majority {
             Some(required) if required > members => Err(bad_property(format!(
                 "min_majority={required} cannot be met by {members} members: lower it, or \
-                     choose more members"
+                 choose more members"
             ))),
             _ => Ok(()),
         }
