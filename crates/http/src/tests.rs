@@ -4,17 +4,14 @@
 //! is stepped once per event.
 
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
 
-use parking_lot::Mutex;
-use rkv_kv::{Environment, NodeCore, NodeLimits, test_node};
-use rkv_messages::message::Message;
+use rkv_kv::test_node::{self, TestNetwork};
+use rkv_kv::{NodeCore, NodeLimits};
 use rkv_quorum::clock::Clock;
-use rkv_ring::cluster::{ClusterMessage, Config, Event, GossipState, Stored, Target};
+use rkv_ring::cluster::{Config, Stored};
 use rkv_ring::driver::{RingDriver, RingStore};
-use rkv_ring::{Cluster, ClusterId, NodeName, PartitionCount, Ring};
+use rkv_ring::{Cluster, ClusterId, PartitionCount};
 use rkv_storage::{BackendKind, Durability};
-use rkv_vnode::World;
 use rkv_wire::faults::FaultSwitch;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -23,41 +20,6 @@ use tokio::sync::oneshot;
 use super::report::fixture::identity;
 use super::*;
 use rkv_api::documents;
-
-/// The environment of a node without peers.
-struct SingleNode {
-    start: Instant,
-    keeper: Mutex<std::sync::mpsc::Sender<Event>>,
-}
-
-impl World for SingleNode {
-    fn now_ms(&self) -> u64 {
-        self.start.elapsed().as_millis() as u64
-    }
-
-    fn wall_ms(&self) -> u64 {
-        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        since.unwrap().as_millis() as u64
-    }
-
-    fn send(&self, to: &NodeName, message: Message) {
-        panic!("a single node must not send to {to}: {message:?}");
-    }
-}
-
-impl Environment for SingleNode {
-    fn tell_keeper(&self, event: Event) {
-        // Fails once the ring driver's thread has exited.
-        let _ = self.keeper.lock().send(event);
-    }
-    fn send_cluster(&self, _: Target, _: ClusterMessage) {}
-    fn publish(&self, _: GossipState) {}
-    fn adopted(&self, _: &Arc<Ring>) {}
-    fn left(&self) {}
-    fn warn(&self, text: String) {
-        panic!("{text}");
-    }
-}
 
 struct NullRingStore;
 
@@ -68,12 +30,9 @@ impl RingStore for NullRingStore {
 }
 
 fn engine(dir: &std::path::Path, faults: rkv_storage::Faults) -> Arc<NodeCore> {
-    let (keeper, events) = std::sync::mpsc::channel();
-    let world = Arc::new(SingleNode {
-        start: Instant::now(),
-        keeper: Mutex::new(keeper),
-    });
-    let me = identity(1);
+    let (sender, events) = std::sync::mpsc::channel();
+    let (me, network) = (identity(1), TestNetwork::with_real_time());
+    let env = network.attach(me.name.clone()).with_ring_driver(sender);
     let q = PartitionCount::new(16).unwrap();
     let stored = Stored::found(&me, ClusterId(7), "rkv", q, 3);
     let opened = rkv_storage::open(BackendKind::Memory, dir).unwrap();
@@ -83,7 +42,7 @@ fn engine(dir: &std::path::Path, faults: rkv_storage::Faults) -> Arc<NodeCore> {
         (me.name.clone(), 1),
         stored.ring.clone(),
         store,
-        world.clone(),
+        Arc::new(env.strict()),
         Arc::new(Clock::new(1, 500)),
         NodeLimits::default(),
     );
@@ -92,7 +51,7 @@ fn engine(dir: &std::path::Path, faults: rkv_storage::Faults) -> Arc<NodeCore> {
     std::thread::spawn(move || {
         let mut keeper = RingDriver::new(machine, Box::new(NullRingStore));
         for event in events {
-            keeper.step(world.now_ms(), event, &*outward);
+            keeper.step(network.now_ms(), event, &*outward);
         }
     });
     engine
@@ -514,8 +473,8 @@ async fn metrics_track_requests_with_bounded_label_sets() {
 
     for number in 0..1_000 {
         let key = format!("key-{number}");
-        node.engine.get(
-            node.engine.default_keyspace(),
+        node.engine.keys().get(
+            node.engine.catalog().default_keyspace(),
             key.as_bytes(),
             &rkv_quorum::policy::GetOptions::default(),
             Box::new(drop),
