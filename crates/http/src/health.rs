@@ -110,10 +110,14 @@ pub(crate) struct Ready {
 pub(crate) async fn ready(State(http): State<Arc<Http>>) -> (StatusCode, Json<Ready>) {
     let node_core = &http.node_core;
     // Read before the cluster, so that a join that commits in between is seen by one of the two.
-    let joining = node_core.check_joined().err().map(|error| NotReady {
-        reason: error.reason(),
-        message: error.to_string(),
-    });
+    let joining = node_core
+        .join_gate()
+        .check_joined()
+        .err()
+        .map(|error| NotReady {
+            reason: error.reason(),
+            message: error.to_string(),
+        });
     let cluster = node_core.view().id().cluster;
     let (reason, message) = match http.state.not_ready(cluster, || node_core.has_arrived()) {
         Some(reason) => (Some(reason), None),
@@ -147,7 +151,7 @@ pub(crate) async fn cluster(
 ) -> Result<(StatusCode, Json<ClusterHealth>), ApiError> {
     let cluster_report = ClusterReport::take(&http).await?;
     let (partitions, troubles) = (partitions(&cluster_report), alarms(&cluster_report));
-    let health = match http.node_core.awaits_join() {
+    let health = match http.node_core.join_gate().awaits_join() {
         true => Health::NoQuorum,
         false => health(&cluster_report, &partitions, &troubles),
     };

@@ -161,7 +161,7 @@ pub(crate) struct KeyspaceList {
 
 /// `GET /v1/keyspaces`
 pub(crate) async fn list(State(http): State<Arc<Http>>) -> Result<Json<KeyspaceList>, ApiError> {
-    http.node_core.check_joined()?;
+    http.node_core.join_gate().check_joined()?;
     let keyspaces = documents(&ClusterReport::take(&http).await?);
     let (machines, services) = rkv_server::custom_names(&http.node_core.view());
     let exportable = crate::records::user_state::exportable(&http.node_core);
@@ -191,7 +191,7 @@ pub(crate) async fn show_reserved_name(
 }
 
 async fn one(http: &Http, name: &str) -> Result<KeyspaceInfo, ApiError> {
-    http.node_core.check_joined()?;
+    http.node_core.join_gate().check_joined()?;
     let report = ClusterReport::take(http).await?;
     let Some((number, listed)) = report.ring().keyspaces.named(name) else {
         return Err(KvError::Keyspace(name.to_owned()).into());
@@ -337,7 +337,7 @@ pub(crate) async fn apply_change(
     node_core: &NodeCore,
     request: KeyspaceChange,
 ) -> Result<Epoch, ApiError> {
-    node_core.check_joined()?;
+    node_core.join_gate().check_joined()?;
     let epoch = change(node_core, AdminRequest::Keyspace(request)).await?;
     let propagated = async {
         while !node_core.view().all_reachable_agree() {

@@ -83,7 +83,7 @@ pub(crate) async fn get(
     State(http): State<Arc<Http>>,
     Body(operation): Body<Operation>,
 ) -> Result<Json<GetResponse>, ApiError> {
-    http.node_core.check_joined()?;
+    http.node_core.join_gate().check_joined()?;
     let node_core = &http.node_core;
     if let Some(keyspace) = operation.strong(node_core) {
         let request = Request::Get {
@@ -102,10 +102,11 @@ pub(crate) async fn get(
     let (keyspace, key) = operation.target(node_core)?;
     let options = operation.get_options();
     if keyspace.strings == StringMode::Siblings {
-        let read = await_callback(|done| node_core.get_siblings(&keyspace, &key, &options, done));
+        let read = await_callback(|done| node_core.siblings().get(&keyspace, &key, &options, done));
         return Ok(Json(show_siblings(read.await??)));
     }
-    let got = await_callback(|done| node_core.get(&keyspace, &key, &options, done)).await??;
+    let got =
+        await_callback(|done| node_core.keys().get(&keyspace, &key, &options, done)).await??;
     Ok(Json(show_got(got, node_core.wall_ms())))
 }
 
@@ -114,7 +115,7 @@ pub(crate) async fn put(
     State(http): State<Arc<Http>>,
     Body(operation): Body<Operation>,
 ) -> Result<Json<WriteResponse>, ApiError> {
-    http.node_core.check_joined()?;
+    http.node_core.join_gate().check_joined()?;
     let (text, base64) = (operation.value.clone(), operation.value_base64.clone());
     let body: Bytes = bytes_of("value", text, base64)?.into();
     if let Some(keyspace) = operation.strong(&http.node_core) {
@@ -142,7 +143,7 @@ pub(crate) async fn delete(
     State(http): State<Arc<Http>>,
     Body(operation): Body<Operation>,
 ) -> Result<Json<WriteResponse>, ApiError> {
-    http.node_core.check_joined()?;
+    http.node_core.join_gate().check_joined()?;
     if let Some(keyspace) = operation.strong(&http.node_core) {
         let request = Request::Delete {
             keyspace,
@@ -168,12 +169,15 @@ async fn write(
     let options = operation.put_options();
     if keyspace.strings == StringMode::Siblings {
         let sibling = Sibling::of(write, context_of(operation.context.as_deref())?);
-        let put =
-            await_callback(|done| node_core.put_sibling(&keyspace, &key, sibling, &options, done));
+        let put = await_callback(|done| {
+            node_core
+                .siblings()
+                .put(&keyspace, &key, sibling, &options, done)
+        });
         return Ok(Json(show_written(put.await??)));
     }
-    let put =
-        await_callback(|done| node_core.put(&keyspace, &key, write, &options, done)).await??;
+    let put = await_callback(|done| node_core.keys().put(&keyspace, &key, write, &options, done))
+        .await??;
     Ok(Json(show_written(put)))
 }
 
@@ -207,7 +211,7 @@ impl Operation {
         body: Bytes,
     ) -> Result<(Reply, Bytes), ApiError> {
         let node_core = &http.node_core;
-        let default_ms = node_core.keyspace(None)?.defaults.timeout_ms;
+        let default_ms = node_core.catalog().keyspace(None)?.defaults.timeout_ms;
         let within_ms = self.timeout_ms.unwrap_or(default_ms).max(1);
         let within_ms = u32::try_from(within_ms).unwrap_or(u32::MAX);
         let strong = http.watched.strong.clone();
@@ -223,7 +227,7 @@ impl Operation {
 
     /// Validates the request and returns its keyspace and key.
     fn target(&self, node_core: &NodeCore) -> Result<(Arc<Keyspace>, Vec<u8>), ApiError> {
-        let keyspace = node_core.keyspace(self.keyspace.as_deref())?;
+        let keyspace = node_core.catalog().keyspace(self.keyspace.as_deref())?;
         context_of(self.context.as_deref())?;
         let key = key_of(self.key.clone(), self.key_base64.clone())?;
         Ok((keyspace, key))

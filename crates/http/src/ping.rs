@@ -7,6 +7,7 @@ use axum::body::Bytes;
 use axum::extract::State;
 use rkv_kv::coordinate::Reply;
 use rkv_messages::message::Answer;
+use rkv_messages::service::CallScope;
 use rkv_ring::{NodeName, Partition};
 use rkv_vnode::ping::PING;
 use serde::{Deserialize, Serialize};
@@ -40,14 +41,14 @@ pub(crate) async fn ping(
 ) -> Result<Json<Pong>, ApiError> {
     let value = number(ping.value)?;
     let key = format!("ping{value}");
-    let command = Bytes::from(value.to_string());
+    let command = (Bytes::from(value.to_string()), CallScope::default());
     let node_core = &http.node_core;
     let within_ms = ping
         .timeout_ms
-        .unwrap_or(node_core.default_keyspace().defaults.timeout_ms);
-    let answered =
-        await_callback(|done| node_core.ask(PING, key.as_bytes(), command, within_ms, done))
-            .await?;
+        .unwrap_or(node_core.catalog().default_keyspace().defaults.timeout_ms);
+    let services = node_core.services();
+    let call = |done| services.call((PING, None), key.as_bytes(), command, within_ms, done);
+    let answered = await_callback(call).await?;
     match answered {
         Some((partition, reply)) => pong(partition, reply).map(Json),
         None => {

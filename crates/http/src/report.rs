@@ -69,7 +69,7 @@ impl ClusterReport {
         while node_core.host().renumbers() && node_core.now_ms() < until_ms {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let reports = await_callback(|done| node_core.reports(within_ms, done)).await?;
+        let reports = await_callback(|done| node_core.queries().reports(within_ms, done)).await?;
         let mut cluster_report = ClusterReport::new(node_core.view(), reports);
         let ahead_ms = cluster_report.clock_ahead_ms(node_core.me());
         cluster_report.wall_ms = node_core.wall_ms().saturating_add_signed(-ahead_ms);

@@ -192,8 +192,8 @@ pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Overview>
         busiest: http
             .busiest
             .sample(&cluster_report, http.node_core.now_ms()),
-        joining: http.node_core.asked(),
-        awaits_join: http.node_core.awaits_join(),
+        joining: http.node_core.join_gate().contact(),
+        awaits_join: http.node_core.join_gate().awaits_join(),
         ..overview
     }))
 }

@@ -408,17 +408,3 @@ impl NodeCore {
             .call(service, key, command, timeout_ms, done);
     }
 }
-
-forward! {
-    &Self;
-    fn majority_time() -> rkv_messages::clock::ClockReading => clock::majority_time;
-    fn silent_peers() -> std::collections::BTreeSet<NodeName> => peers::silent;
-    fn discover(discovery: &mut rkv_ring::discovery::Discovery, seeds: &[rkv_ring::discovery::Seed]) -> rkv_ring::discovery::Action => join_gate::discover;
-    fn confirm_bootstrap() => join_gate::confirm_bootstrap;
-    fn set_conflict(conflict: Option<&rkv_ring::cluster::Conflict>) => join_gate::set_conflict;
-}
-
-forward! {
-    &Arc<Self>;
-    fn try_size(keyspace: &Keyspace, done: Fallible<u64>) => key_counter::count;
-}

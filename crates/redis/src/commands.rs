@@ -175,13 +175,16 @@ fn read_any(key: Bytes, to_reply: impl FnOnce(Found) -> Reply + Send + Sync + 's
                     Err(error) => failed(&error),
                 });
             });
-            scope
-                .node_core
-                .what(&scope.keyspace, &name, stored.as_ref(), on_type);
+            scope.node_core.collection_reader().key_type(
+                &scope.keyspace,
+                &name,
+                stored.as_ref(),
+                on_type,
+            );
         });
         let keyspace = &server.keyspace;
         let options = GetOptions::default();
-        server.node_core.get(keyspace, &key, &options, done);
+        server.node_core.keys().get(keyspace, &key, &options, done);
     });
     Work::Key(key, op)
 }

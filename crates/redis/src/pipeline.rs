@@ -334,8 +334,11 @@ impl Pipeline {
         {
             let node_core = &self.server.node_core;
             let keyspace = &self.scope.keyspace;
-            let flush = node_core.landing();
-            if node_core.put_at_once(keyspace, &key, None, body, *at_ms) {
+            let flush = node_core.records().pending_flush();
+            if node_core
+                .records()
+                .put_inline(keyspace, &key, None, body, *at_ms)
+            {
                 let awaits_flush = flush.is_some();
                 self.require_flush(flush);
                 self.remember(&key);
@@ -370,7 +373,7 @@ impl Pipeline {
         let mut awaits_flush = false;
         let reply = match (name, &args[1..]) {
             (Name::GET, [key]) => {
-                let Some(object) = node_core.get_at_once(keyspace, key, located) else {
+                let Some(object) = node_core.records().get_inline(keyspace, key, located) else {
                     return false;
                 };
                 if object
@@ -385,8 +388,11 @@ impl Pipeline {
                 value.map_or(Reply::Null, Reply::Bulk)
             }
             (Name::SET, [key, value]) => {
-                let flush = node_core.landing();
-                if !node_core.put_at_once(keyspace, key, located, value, None) {
+                let flush = node_core.records().pending_flush();
+                if !node_core
+                    .records()
+                    .put_inline(keyspace, key, located, value, None)
+                {
                     return false;
                 }
                 awaits_flush = flush.is_some();
@@ -550,7 +556,7 @@ impl Pipeline {
     /// times out, their replies become errors.
     pub(crate) fn flush_writes(&mut self, output: &mut Output) -> bool {
         if let FlushState::Needed(flush) = self.flush_state {
-            let flushed = self.server.node_core.land_at_once(flush);
+            let flushed = self.server.node_core.records().try_persist(flush);
             self.flush_state = match flushed {
                 Some(Ok(())) => FlushState::None,
                 Some(Err(_)) => FlushState::Lost,
@@ -580,12 +586,21 @@ impl Pipeline {
             access: Access::Write,
         };
         let handle = ReplyHandle::new(self.inbox.clone(), ticket);
-        self.server.node_core.land(flush, move |flushed| {
-            handle.complete(Answer::Flushed(flushed.is_ok()));
-        });
+        self.server
+            .node_core
+            .records()
+            .persist(flush, move |flushed| {
+                handle.complete(Answer::Flushed(flushed.is_ok()));
+            });
         self.next += 1;
         self.in_flight += 1;
-        let timeout_ms = self.server.node_core.default_keyspace().defaults.timeout_ms;
+        let timeout_ms = self
+            .server
+            .node_core
+            .catalog()
+            .default_keyspace()
+            .defaults
+            .timeout_ms;
         FlushState::InFlight {
             operation,
             until: Instant::now() + Duration::from_millis(timeout_ms),
@@ -848,7 +863,9 @@ impl Pipeline {
             let us = (!note.may_block).then_some(us);
             self.server
                 .node_core
-                .count_requests(op, result, count.into(), us);
+                .coordinator()
+                .counters()
+                .record_requests(op, result, count.into(), us);
         }
     }
 

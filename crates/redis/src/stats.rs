@@ -111,7 +111,12 @@ impl RequestCounts {
             }
             for (result, &count) in RequestResult::ALL.into_iter().zip(counts) {
                 if count > 0 {
-                    node_core.count_requests(op, result, count.into(), Some(us));
+                    node_core.coordinator().counters().record_requests(
+                        op,
+                        result,
+                        count.into(),
+                        Some(us),
+                    );
                 }
             }
         }

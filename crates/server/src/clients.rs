@@ -190,7 +190,7 @@ impl Clients {
         }
         // This includes requests for the ring, which would bind the client to the wrong cluster.
         // An in-process client is bound to this node instead, and follows it into its cluster.
-        if let Err(error) = node_core.check_joined()
+        if let Err(error) = node_core.join_gate().check_joined()
             && !(matches!(request, Request::Ring) && from.is_local_client())
         {
             return reply(reply::from_kv_error(&error), Bytes::new());

@@ -302,8 +302,9 @@ impl Node {
         if self.components.transport.has_clients() {
             tokio::time::sleep(REDIRECT_PERIOD).await;
         }
-        let in_flight =
-            || self.components.node_core.in_flight() + self.components.strong.in_flight();
+        let in_flight = || {
+            self.components.node_core.coordinator().in_flight() + self.components.strong.in_flight()
+        };
         while in_flight() > 0 {
             tokio::time::sleep(TICK).await;
         }

@@ -152,7 +152,7 @@ impl Strong {
         if now >= self.alarms_updated_at.load(Ordering::Relaxed) + ALARM_INTERVAL_MS {
             self.alarms_updated_at.store(now, Ordering::Relaxed);
             alarms::report_log_time(node_core, &self.reports());
-            let silent = node_core.silent_peers();
+            let silent = node_core.peers().silent();
             if !silent.is_empty() {
                 self.driver.silent_peers(silent);
             }
@@ -171,7 +171,7 @@ impl Strong {
 
     fn pass_clock(&self, node_core: &NodeCore) {
         let mut last = self.clock.lock();
-        let reading = node_core.majority_time();
+        let reading = node_core.clock().majority_time();
         if last.is_none_or(|last| reading.supersedes(&last)) {
             self.driver.clock_reading(*last.insert(reading));
         }

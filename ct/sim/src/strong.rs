@@ -58,11 +58,11 @@ impl Strong {
     /// either.
     pub fn look(&mut self, engine: &NodeCore, now_ms: u64) -> bool {
         let mut has_changed = false;
-        let reading = engine.majority_time();
+        let reading = engine.clock().majority_time();
         if self.clock.is_none_or(|last| reading.supersedes(&last)) {
             self.clock = Some(reading);
             self.groups.take(now_ms, Event::ClockReading(reading));
-            let silent = engine.silent_peers();
+            let silent = engine.peers().silent();
             if !silent.is_empty() {
                 self.groups.take(now_ms, Event::SilentPeers(silent));
             }

@@ -154,7 +154,7 @@ fn oversized(commands: &[Vec<Bytes>], most: usize) -> Option<StepResult> {
 
 impl Http {
     fn check_live_import(&self) -> Result<(), ApiError> {
-        self.node_core.check_joined()?;
+        self.node_core.join_gate().check_joined()?;
         if self.node_core.view().ring().version() < WITH_LIVE_IMPORT {
             let text = "a live import requires all members to support it: upgrade them and run \
                         `rkv cluster upgrade`";

@@ -19,17 +19,17 @@ pub(crate) async fn bootstrap(
     State(http): State<Arc<Http>>,
 ) -> Result<Json<Bootstrapped>, ApiError> {
     let node_core = &http.node_core;
-    if let Some(contact) = node_core.asked() {
+    if let Some(contact) = node_core.join_gate().contact() {
         let message = format!(
             "this node's join is staged at {contact}: run `rkv cluster commit` there, or withdraw \
              the join with `rkv cluster clear` on this node"
         );
         return Err(ApiError::refused("awaits_join", message));
     }
-    let changed = node_core.awaits_join();
-    node_core.confirm_bootstrap();
+    let changed = node_core.join_gate().awaits_join();
+    node_core.join_gate().confirm_bootstrap();
     let deadline = Instant::now() + DISMISS_TIMEOUT;
-    while node_core.awaits_join() {
+    while node_core.join_gate().awaits_join() {
         if Instant::now() >= deadline {
             let message = "another cluster is up, and it lists this node or is among its seeds: \
                            see `rkv status`, and join that cluster or stop its nodes";

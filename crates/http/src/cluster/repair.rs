@@ -108,7 +108,7 @@ async fn ask(
         node: selection.node.clone(),
         begin,
     };
-    let replies = await_callback(|done| http.node_core.mend(&ask, done)).await?;
+    let replies = await_callback(|done| http.node_core.queries().repair(&ask, done)).await?;
     Ok((view, replies))
 }
 

@@ -15,7 +15,7 @@ use crate::report::ClusterReport;
 
 /// `POST /v1/cluster/upgrade`
 pub(crate) async fn upgrade(State(http): State<Arc<Http>>) -> Result<Json<Upgraded>, ApiError> {
-    if http.node_core.awaits_join() || http.node_core.asked().is_some() {
+    if http.node_core.join_gate().awaits_join() || http.node_core.join_gate().contact().is_some() {
         let message = "this node has not joined its cluster yet; send the request to a member";
         return Err(ApiError::refused("awaits_join", message));
     }

@@ -38,7 +38,7 @@ pub(super) fn write(http: &Http, text: &mut Text) {
         other(
             "quorum_requests",
             budget.quorum_request_bytes,
-            node_core.in_flight_bytes(),
+            node_core.coordinator().in_flight_bytes(),
         ),
     ];
     let help = "The node's memory budget, limits.memory_budget_bytes.";

@@ -150,7 +150,7 @@ pub(super) fn write_keyspaces(node_core: &NodeCore, report: &Report, text: &mut 
     let all: u64 = report.copies.iter().map(|copy| copy.live).sum();
     let counts = || report.copies.iter().flat_map(|copy| &copy.elsewhere);
     let elsewhere: u64 = counts().map(|keys| keys.live).sum();
-    for keyspace in node_core.keyspaces().all() {
+    for keyspace in node_core.catalog().table().all() {
         let own = counts().filter(|keys| keys.keyspace == keyspace.id);
         let keys = match keyspace.id {
             DEFAULT_KEYSPACE => all.saturating_sub(elsewhere),

@@ -7,14 +7,14 @@ use super::text::{Kind, Text, seconds};
 
 /// Writes the metrics of the requests that this node coordinated, over all protocols.
 pub(super) fn write(node_core: &NodeCore, text: &mut Text) {
-    let figures = node_core.figures();
+    let figures = node_core.coordinator().counters().read();
     write_results(&figures, text);
     write_durations(&figures, text);
     text.one(
         "rkv_requests_in_flight",
         Kind::Gauge,
         "Requests in flight at this coordinator.",
-        node_core.in_flight() as f64,
+        node_core.coordinator().in_flight() as f64,
     );
     text.one(
         "rkv_read_repairs_total",
@@ -29,7 +29,7 @@ pub(super) fn write(node_core: &NodeCore, text: &mut Text) {
         figures.hedged_gets as f64,
     );
     write_peers(&figures, text);
-    let (ahead_ms, may_coordinate) = node_core.drift();
+    let (ahead_ms, may_coordinate) = node_core.clock().drift();
     text.one(
         "rkv_clock_skew_seconds",
         Kind::Gauge,

@@ -38,6 +38,7 @@ impl Eventual {
     pub(super) async fn page(&self, position: u64, max_keys: u32) -> Result<Page, RecordError> {
         let scan = |done| {
             self.node_core
+                .scanner()
                 .scan(&self.keyspace, position, max_keys, done)
         };
         Ok(await_callback(scan).await??)
@@ -55,7 +56,11 @@ impl Eventual {
     async fn first(&self, key: &Bytes) -> Result<Option<Piece>, RecordError> {
         let options = GetOptions::default();
         for _ in 0..MAX_READ_ATTEMPTS {
-            let get = |done| self.node_core.get(&self.keyspace, key, &options, done);
+            let get = |done| {
+                self.node_core
+                    .keys()
+                    .get(&self.keyspace, key, &options, done)
+            };
             let got = await_callback(get).await??;
             let Some(object) = got.object else {
                 return Ok(None);
@@ -104,7 +109,8 @@ impl Eventual {
         let options = GetOptions::default();
         let get = |done| {
             self.node_core
-                .get_siblings(&self.keyspace, key, &options, done);
+                .siblings()
+                .get(&self.keyspace, key, &options, done);
         };
         let mut values = await_callback(get).await??.values;
         values.reverse();
@@ -119,7 +125,11 @@ impl Eventual {
         key: &Bytes,
         selection: ElementSelection,
     ) -> Result<KeyRead, RecordError> {
-        let read = |done| self.node_core.parts(&self.keyspace, key, selection, done);
+        let read = |done| {
+            self.node_core
+                .collection_reader()
+                .read(&self.keyspace, key, selection, done)
+        };
         Ok(await_callback(read).await??)
     }
 
@@ -207,6 +217,7 @@ impl Eventual {
         let options = PutOptions::default();
         let put = |done| {
             self.node_core
+                .keys()
                 .put(&self.keyspace, key, write, &options, done)
         };
         await_callback(put).await??;
@@ -231,7 +242,8 @@ impl Eventual {
             let sibling = Sibling::of(write, None);
             let put = |done| {
                 self.node_core
-                    .put_sibling(keyspace, key, sibling, &options, done);
+                    .siblings()
+                    .put(keyspace, key, sibling, &options, done);
             };
             await_callback(put).await??;
         }
@@ -286,8 +298,11 @@ impl Eventual {
         };
         let options = PutOptions::default();
         let (node_core, keyspace) = (&self.node_core, &self.keyspace);
-        let write =
-            |done| node_core.change_parts(keyspace, &key, (change, key_read), &options, done);
+        let write = |done| {
+            node_core
+                .collection_writer()
+                .apply(keyspace, &key, (change, key_read), &options, done)
+        };
         if await_callback(write).await?? == Changed::OtherType {
             return Err(RecordError::changes(&key));
         }
@@ -296,7 +311,12 @@ impl Eventual {
                 at_ms: ends_ms,
                 when: ExpiryCondition::Always,
             };
-            await_callback(|done| node_core.end(keyspace, &key, ending, &options, done)).await??;
+            await_callback(|done| {
+                node_core
+                    .expiry()
+                    .change(keyspace, &key, ending, &options, done)
+            })
+            .await??;
         }
         Ok(())
     }

@@ -47,10 +47,10 @@ impl Keyspace {
         groups: Option<&Arc<Groups>>,
         name: &str,
     ) -> Result<Keyspace, RecordError> {
-        node_core.check_joined()?;
+        node_core.join_gate().check_joined()?;
         let node_core = node_core.clone();
         if !plain_values::is_strong(&node_core, name) {
-            let keyspace = node_core.keyspace(Some(name))?;
+            let keyspace = node_core.catalog().keyspace(Some(name))?;
             let keyspace = Arc::new(keyspace.with_owner_reads(node_core.view().ring().replicas));
             return Ok(Keyspace::Eventual(Eventual {
                 node_core,

@@ -51,7 +51,7 @@ fn position(reply: Bytes) -> Result<Position, RecordError> {
 impl Snapshot {
     /// Looks up the keyspaces in a comma-separated list. Fails unless all are Raft keyspaces.
     pub(crate) fn of(http: &Http, names: &str) -> Result<Snapshot, ApiError> {
-        http.node_core.check_joined()?;
+        http.node_core.join_gate().check_joined()?;
         if http.node_core.view().ring().version() < WITH_BACKUP_SNAPSHOTS {
             let text = "snapshots need data format 2: run `rkv cluster upgrade`";
             return Err(ApiError::refused("too_old", text));

@@ -71,7 +71,7 @@ impl UserState {
         name: &str,
         machine: Option<&str>,
     ) -> Result<Option<UserState>, RecordError> {
-        node_core.check_joined()?;
+        node_core.join_gate().check_joined()?;
         let view = node_core.view();
         let (machines, services) = custom_names(&view);
         let is_machine = match view.ring().keyspaces.named(name) {

@@ -125,7 +125,7 @@ impl NodeHandle {
         let mut found = pending_joins(&*self.node_core()?);
         let (sender, reports) = oneshot::channel();
         let done = Box::new(move |reports| drop(sender.send(reports)));
-        self.node_core()?.reports(REPORT_TIMEOUT_MS, done);
+        self.node_core()?.queries().reports(REPORT_TIMEOUT_MS, done);
         let reports = reports.await.map_err(|_| NodeError::NotRunning)?;
         let node_core = self.node_core()?;
         found.extend(pending_joins(&node_core));

@@ -77,7 +77,9 @@ impl NodeStatus {
         let alarms = alarms.map(|alarm| format!("{}; {}", alarm.what, alarm.remedy));
         let store = node_core.host().store_report();
         Ok(NodeStatus {
-            is_ready: view.serves() && !node_core.awaits_join() && node_core.has_arrived(),
+            is_ready: view.serves()
+                && !node_core.join_gate().awaits_join()
+                && node_core.has_arrived(),
             epoch: view.ring().epoch.0,
             members: members.collect(),
             replicas: replicas.collect(),

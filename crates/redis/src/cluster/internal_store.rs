@@ -49,7 +49,10 @@ impl<'a> InternalStore<'a> {
             return Ok(());
         }
         let node_core = &self.cluster.node_core;
-        node_core.check_joined().map_err(|it| it.redis_text())?;
+        node_core
+            .join_gate()
+            .check_joined()
+            .map_err(|it| it.redis_text())?;
         let request = AdminRequest::Keyspace(KeyspaceChange::Create {
             name: keyspace.to_owned(),
             settings: Settings::of(&[("rule", "strong")]),

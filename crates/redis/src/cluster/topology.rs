@@ -51,7 +51,7 @@ impl Snapshots {
     /// Returns the snapshot of the current routing view.
     pub(crate) fn now(&self) -> Arc<Snapshot> {
         let view = self.cluster.node_core.view();
-        let lost = self.cluster.node_core.lost_lately(LOST_MS);
+        let lost = self.cluster.node_core.peers().recently_lost(LOST_MS);
         if let Some(last) = self.last.load_full()
             && last.is_of(&view, &lost)
         {

@@ -114,6 +114,8 @@ fn keys_in_slot(query: SlotKeys) -> Work {
             });
         });
         let (node_core, keyspace) = (&server.node_core, &server.keyspace);
-        node_core.keys_in_slot(keyspace, Slot(slot), most.unwrap_or(0), done);
+        node_core
+            .scanner()
+            .keys_in_slot(keyspace, Slot(slot), most.unwrap_or(0), done);
     }))
 }

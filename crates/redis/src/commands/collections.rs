@@ -36,7 +36,10 @@ pub(super) fn run(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
 fn read(scope: &Arc<Scope>, key: Bytes, command: Command, handle: ReplyHandle) {
     let (node, keyspace) = (&scope.node_core, &scope.keyspace);
     let (reads, of) = (read_set(command.name, &command.args), type_of(command.name));
-    let (is_streamed, seed) = (matches!(reads, ReadSet::Streamed(_)), node.clock_reading());
+    let (is_streamed, seed) = (
+        matches!(reads, ReadSet::Streamed(_)),
+        node.clock().reading(),
+    );
     let summary = move |command: &Command, named: &KeyRead| {
         is_streamed.then(|| Summary::of(command, named, seed))?
     };
@@ -54,10 +57,16 @@ fn read(scope: &Arc<Scope>, key: Bytes, command: Command, handle: ReplyHandle) {
     });
     match reads {
         ReadSet::Named(names) | ReadSet::Streamed(names) => {
-            node.parts_named(keyspace, &key, (of, names), done);
+            node.collection_reader()
+                .read_named(keyspace, &key, (of, names), done);
         }
-        ReadSet::Names => node.parts(keyspace, &key, ElementSelection::Names, done),
-        ReadSet::All => node.parts(keyspace, &key, ElementSelection::All, done),
+        ReadSet::Names => {
+            node.collection_reader()
+                .read(keyspace, &key, ElementSelection::Names, done)
+        }
+        ReadSet::All => node
+            .collection_reader()
+            .read(keyspace, &key, ElementSelection::All, done),
     }
 }
 
@@ -112,7 +121,9 @@ async fn read_each(scope: &Scope, keys: &[Bytes]) -> Result<Vec<(Bytes, KeyRead)
         let (sender, result) = oneshot::channel();
         let done = Box::new(move |read| drop(sender.send(read)));
         let (node_core, keyspace) = (&scope.node_core, &scope.keyspace);
-        node_core.parts(keyspace, key, ElementSelection::Names, done);
+        node_core
+            .collection_reader()
+            .read(keyspace, key, ElementSelection::Names, done);
         let read = result.await.map_err(|_| KvError::NotListed {
             why: "the node is shutting down".to_owned(),
         })?;
@@ -148,13 +159,17 @@ pub(super) fn scan(server: &Scope, args: &mut Arguments) -> CommandResult<Work> 
                     let scope = of.clone();
                     let key = name.clone();
                     let done = Box::new(move |held| handle.reply(page(&scope, key, command, held)));
-                    of.node_core.parts(&of.keyspace, &name, wanted, done);
+                    of.node_core
+                        .collection_reader()
+                        .read(&of.keyspace, &name, wanted, done);
                 }
                 held => handle.reply(page(&of, name, command, held)),
             }
         });
         let (node_core, keyspace) = (&scope.node_core, &scope.keyspace);
-        node_core.parts_named(keyspace, &key, (type_of, Vec::new()), done);
+        node_core
+            .collection_reader()
+            .read_named(keyspace, &key, (type_of, Vec::new()), done);
     });
     Ok(Work::Key(args.take(1)?, ask))
 }

@@ -55,7 +55,10 @@ fn add(
                 Err(error) => failed(&error),
             });
         });
-        server.node_core.add(&server.keyspace, &key, by, done);
+        server
+            .node_core
+            .counters()
+            .add(&server.keyspace, &key, by, done);
     });
     Ok(Work::Key(args.take(1)?, op))
 }

@@ -150,11 +150,15 @@ fn sample(key: Bytes, answer: fn(Bytes, KeyRead) -> Reply) -> Work {
             let done = Box::new(move |held| handle.reply(reply(key, held)));
             of_scope
                 .node_core
-                .parts(&of_scope.keyspace, &name, page, done);
+                .collection_reader()
+                .read(&of_scope.keyspace, &name, page, done);
         });
-        scope
-            .node_core
-            .parts(&scope.keyspace, &key, ElementSelection::Any, done);
+        scope.node_core.collection_reader().read(
+            &scope.keyspace,
+            &key,
+            ElementSelection::Any,
+            done,
+        );
     });
     Work::Key(key, op)
 }

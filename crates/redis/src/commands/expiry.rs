@@ -128,7 +128,9 @@ pub(super) fn getex(change: GetEx, wall_ms: u64) -> KeyOp {
         });
         let (keyspace, options) = (&server.keyspace, PutOptions::default());
         let node_core = &server.node_core;
-        node_core.end_string(keyspace, &key, ending, &options, done);
+        node_core
+            .expiry()
+            .change_string(keyspace, &key, ending, &options, done);
     })
 }
 
@@ -137,7 +139,10 @@ fn write(ending: ExpiryChange, answer: fn(ExpiryOutcome) -> Answer) -> KeyOp {
         let done = done(handle, answer);
         let keyspace = &server.keyspace;
         let options = PutOptions::default();
-        server.node_core.end(keyspace, &key, ending, &options, done);
+        server
+            .node_core
+            .expiry()
+            .change(keyspace, &key, ending, &options, done);
     })
 }
 
@@ -164,7 +169,7 @@ fn fail_if_exists(server: &Arc<Scope>, key: &[u8], error: CommandError, handle: 
     });
     let keyspace = &server.keyspace;
     let options = GetOptions::default();
-    server.node_core.get(keyspace, key, &options, done);
+    server.node_core.keys().get(keyspace, key, &options, done);
 }
 
 /// The TTL commands. `time` computes the reply from the expiry time and the current time.

@@ -38,13 +38,13 @@ fn flush(scope: &Scope, keyspace: &str, outcome: Arc<Outcome>) {
     let name = keyspace.to_owned();
     let Some(strong_keyspace) = scope.cluster.strong(keyspace) else {
         // A keyspace that an operator has yet to create has no keys.
-        if let Ok(keyspace) = scope.node_core.keyspace(Some(keyspace)) {
+        if let Ok(keyspace) = scope.node_core.catalog().keyspace(Some(keyspace)) {
             let done = move |result: Result<u64, rkv_kv::KvError>| {
                 if let Err(error) = result {
                     outcome.fail(&name, &error.redis_text());
                 }
             };
-            scope.node_core.flush(&keyspace, Box::new(done));
+            scope.node_core.flusher().flush(&keyspace, Box::new(done));
         }
         return;
     };

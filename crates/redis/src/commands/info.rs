@@ -265,15 +265,24 @@ fn keyspace_fields(server: &Server) -> Fields {
     let databases = server.config.databases.iter().enumerate();
     let lines = databases.filter_map(|(index, name)| {
         let (keys, ending) = match server.cluster.strong(name) {
-            Some(_) => server.node_core.strong_size_known(name),
+            Some(_) => server.node_core.key_counter().cached_strong_count(name),
             None => server
                 .node_core
-                .size_known(&*server.node_core.keyspace(Some(name)).ok()?),
+                .key_counter()
+                .cached_count(&*server.node_core.catalog().keyspace(Some(name)).ok()?),
         };
         let mut text = format!("keys={keys},expires={ending}");
         if server.cluster.strong(name).is_some() {
-            let mean_ms = server.node_core.strong_mean_ttl_ms(name).unwrap_or(0);
-            let hashes = server.node_core.strong_hashes_with_ttls(name).unwrap_or(0);
+            let mean_ms = server
+                .node_core
+                .key_counter()
+                .strong_mean_ttl_ms(name)
+                .unwrap_or(0);
+            let hashes = server
+                .node_core
+                .key_counter()
+                .strong_hashes_with_ttls(name)
+                .unwrap_or(0);
             text += &format!(",avg_ttl={mean_ms},subexpiry={hashes}");
         }
         (keys > 0).then(|| field(&format!("db{index}"), text))
@@ -300,8 +309,8 @@ fn quorum_fields(server: &Server) -> Fields {
     let node_core = &server.node_core;
     let report = node_core.host().report();
     let hints: u64 = report.hints.iter().map(|hint| hint.keys).sum();
-    let (drift_ms, may_coordinate) = node_core.drift();
-    let defaults = &node_core.default_keyspace().defaults;
+    let (drift_ms, may_coordinate) = node_core.clock().drift();
+    let defaults = &node_core.catalog().default_keyspace().defaults;
     let number =
         |requested: Option<u8>| requested.map_or_else(|| "majority".to_owned(), |k| k.to_string());
     vec![
@@ -312,7 +321,7 @@ fn quorum_fields(server: &Server) -> Fields {
         field("quorum_r", number(defaults.r)),
         field("quorum_w", number(defaults.w)),
         field("quorum_timeout_ms", defaults.timeout_ms),
-        field("requests_in_flight", node_core.in_flight()),
+        field("requests_in_flight", node_core.coordinator().in_flight()),
         field("hints", hints),
         field("transfers", report.transfers.len()),
         field("clock_drift_ms", drift_ms),

@@ -55,7 +55,7 @@ pub(super) fn flush(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
             let done = Box::new(move |flushed: Result<u64, KvError>| {
                 handle.reply(flushed.map_or_else(|error| failed(&error), |_| Reply::OK));
             });
-            server.node_core.flush(&server.keyspace, done);
+            server.node_core.flusher().flush(&server.keyspace, done);
         },
     )))
 }
@@ -72,19 +72,19 @@ pub(super) fn flush_all(scope: &Scope, args: &mut Arguments) -> CommandResult<Wo
             let done = Box::new(move |flushed: Result<(), KvError>| {
                 handle.reply(flushed.map_or_else(|error| failed(&error), |()| Reply::OK));
             });
-            server.node_core.flush_all(done);
+            server.node_core.flusher().flush_all(done);
         },
     )))
 }
 
 fn size(server: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
-    if let Err(error) = server.node_core.check_joined() {
+    if let Err(error) = server.node_core.join_gate().check_joined() {
         return handle.reply(failed(&error));
     }
     let done = Box::new(move |keys: Result<u64, KvError>| {
         handle.reply(keys.map_or_else(|error| failed(&error), count));
     });
-    server.node_core.try_size(&server.keyspace, done);
+    server.node_core.key_counter().count(&server.keyspace, done);
 }
 
 fn random_key(server: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
@@ -94,7 +94,10 @@ fn random_key(server: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
             Err(error) => failed(&error),
         });
     });
-    server.node_core.random_key(&server.keyspace, done);
+    server
+        .node_core
+        .scanner()
+        .random_key(&server.keyspace, done);
 }
 
 /// Limits on one SCAN call: the number of keys examined, regardless of COUNT, and the duration,
@@ -112,6 +115,7 @@ async fn page(server: &Arc<Scope>, position: u64, most: usize) -> Result<Page, K
     let most = u32::try_from(most).unwrap_or(u32::MAX);
     server
         .node_core
+        .scanner()
         .scan(&server.keyspace, position, most, done);
     receiver.await.unwrap_or_else(|_| {
         let why = "the node is shutting down".to_owned();
@@ -131,13 +135,15 @@ async fn what(server: &Arc<Scope>, key: &Bytes) -> Result<KeyType, KvError> {
         match got {
             Ok(got) => {
                 let (node_core, keyspace) = (&of.node_core, &of.keyspace);
-                node_core.what(keyspace, &name, got.object.as_ref(), done);
+                node_core
+                    .collection_reader()
+                    .key_type(keyspace, &name, got.object.as_ref(), done);
             }
             Err(error) => done(Err(error)),
         }
     });
     let (node_core, options) = (&server.node_core, GetOptions::default());
-    node_core.get(&server.keyspace, key, &options, done);
+    node_core.keys().get(&server.keyspace, key, &options, done);
     receiver.await.unwrap_or(Ok(KeyType::Nothing))
 }
 

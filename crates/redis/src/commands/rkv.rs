@@ -82,9 +82,11 @@ fn write_with(write: Write, context: Option<Bytes>, options: PutOptions) -> KeyO
         let (node_core, keyspace) = (&server.node_core, &server.keyspace);
         if has_siblings {
             let sibling = Sibling::of(write, seen);
-            return node_core.put_sibling(keyspace, &key, sibling, &options, done);
+            return node_core
+                .siblings()
+                .put(keyspace, &key, sibling, &options, done);
         }
-        node_core.put(keyspace, &key, write, &options, done);
+        node_core.keys().put(keyspace, &key, write, &options, done);
     })
 }
 
@@ -118,7 +120,9 @@ pub(super) fn get(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
                 });
             });
             let node_core = &server.node_core;
-            return node_core.get_siblings(&server.keyspace, &key, &quorum, done);
+            return node_core
+                .siblings()
+                .get(&server.keyspace, &key, &quorum, done);
         }
         let of = server.clone();
         let done = Box::new(move |got: Result<GetOutcome, KvError>| {
@@ -128,7 +132,7 @@ pub(super) fn get(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
             });
         });
         let keyspace = &server.keyspace;
-        server.node_core.get(keyspace, &key, &quorum, done);
+        server.node_core.keys().get(keyspace, &key, &quorum, done);
     });
     Ok(in_keyspace(server, &options, args.take(1)?, op))
 }
@@ -167,7 +171,10 @@ pub(super) fn replicas(server: &Scope, args: &mut Arguments) -> CommandResult<Wo
         });
         let keyspace = &server.keyspace;
         let timeout_ms = keyspace.defaults.timeout_ms;
-        server.node_core.replicas(keyspace, &key, timeout_ms, done);
+        server
+            .node_core
+            .records()
+            .inspect(keyspace, &key, timeout_ms, done);
     });
     Ok(in_keyspace(server, &options, args.take(1)?, op))
 }

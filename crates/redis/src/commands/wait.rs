@@ -137,7 +137,10 @@ async fn ask(server: &Scope, key: &[u8], deadline: Instant) -> Result<Vec<Replic
     let left = deadline.duration_since(Instant::now()).min(POLL_TIMEOUT);
     let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
     let keyspace = &server.keyspace;
-    server.node_core.replicas(keyspace, key, timeout_ms, done);
+    server
+        .node_core
+        .records()
+        .inspect(keyspace, key, timeout_ms, done);
     receiver.await.unwrap_or(Ok(Vec::new()))
 }
 

@@ -38,7 +38,7 @@ impl Command {
 
     pub(crate) fn evaluate(&self, scope: &Scope, keys: &[(Bytes, KeyRead)]) -> Reply {
         // Any value will do as the seed for random selection.
-        let seed = scope.node_core.clock_reading();
+        let seed = scope.node_core.clock().reading();
         evaluate(self.name, &self.args, keys, seed)
     }
 }

@@ -105,7 +105,9 @@ fn is_there(
         move |what: Result<KeyType, KvError>| then(what.map(|what| what != KeyType::Nothing));
     let keyspace = &server.keyspace;
     let node_core = &server.node_core;
-    node_core.what(keyspace, key, Some(object), Box::new(done));
+    node_core
+        .collection_reader()
+        .key_type(keyspace, key, Some(object), Box::new(done));
 }
 
 /// GET
@@ -128,7 +130,7 @@ fn get(server: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
     });
     let keyspace = &server.keyspace;
     let options = GetOptions::default();
-    server.node_core.get(keyspace, key, &options, done);
+    server.node_core.keys().get(keyspace, key, &options, done);
 }
 
 /// Returns the value that is live at time `wall_ms`.
@@ -148,7 +150,7 @@ fn get_part(server: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
     });
     let keyspace = &server.keyspace;
     let options = GetOptions::default();
-    server.node_core.get(keyspace, key, &options, done);
+    server.node_core.keys().get(keyspace, key, &options, done);
 }
 
 /// One key of MSET.
@@ -158,7 +160,10 @@ fn set_part(server: &Scope, key: &[u8], write: Write, handle: ReplyHandle) {
     });
     let keyspace = &server.keyspace;
     let options = PutOptions::default();
-    server.node_core.put(keyspace, key, write, &options, done);
+    server
+        .node_core
+        .keys()
+        .put(keyspace, key, write, &options, done);
 }
 
 /// SET
@@ -171,7 +176,10 @@ fn set(server: &Scope, key: &[u8], write: Write, handle: ReplyHandle) {
     });
     let keyspace = &server.keyspace;
     let options = PutOptions::default();
-    server.node_core.put(keyspace, key, write, &options, done);
+    server
+        .node_core
+        .keys()
+        .put(keyspace, key, write, &options, done);
 }
 
 /// One key of EXISTS.
@@ -188,7 +196,7 @@ fn exists(server: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
     });
     let keyspace = &server.keyspace;
     let options = GetOptions::default();
-    server.node_core.get(keyspace, key, &options, done);
+    server.node_core.keys().get(keyspace, key, &options, done);
 }
 
 /// One key of DEL.
@@ -207,7 +215,10 @@ fn delete(server: Arc<Scope>, key: Bytes, handle: ReplyHandle) {
     });
     let keyspace = &server.keyspace;
     let options = GetOptions::default();
-    server.node_core.get(keyspace, &key, &options, and_write);
+    server
+        .node_core
+        .keys()
+        .get(keyspace, &key, &options, and_write);
 }
 
 fn write_tombstone(server: &Scope, key: &[u8], was_there: bool, handle: ReplyHandle) {
@@ -216,7 +227,9 @@ fn write_tombstone(server: &Scope, key: &[u8], was_there: bool, handle: ReplyHan
     });
     let (keyspace, options) = (&server.keyspace, PutOptions::default());
     let node_core = &server.node_core;
-    node_core.put(keyspace, key, Write::Delete, &options, done);
+    node_core
+        .keys()
+        .put(keyspace, key, Write::Delete, &options, done);
 }
 
 fn is_live(got: &GetOutcome, wall_ms: u64) -> bool {

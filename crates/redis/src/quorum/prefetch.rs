@@ -101,9 +101,12 @@ impl LookAhead {
         }
         let (node_core, keyspace) = (&scope.node_core, &scope.keyspace);
         for parsed in &mut self.requests {
-            parsed.located = key_of(&parsed.request).map(|key| node_core.locate(keyspace, key));
+            parsed.located =
+                key_of(&parsed.request).map(|key| node_core.records().locate(keyspace, key));
         }
-        node_core.expect(self.requests.iter().filter_map(|it| it.located.as_ref()));
+        node_core
+            .records()
+            .prefetch(self.requests.iter().filter_map(|it| it.located.as_ref()));
     }
 }
 

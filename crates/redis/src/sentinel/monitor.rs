@@ -105,7 +105,7 @@ impl Monitor<'_> {
         let groups = server.config.strong.as_ref().zip(keyspace.as_ref());
         let serves = view.serves()
             && !groups.is_some_and(|(groups, name)| groups.is_unserved(name))
-            && !server.node_core.awaits_join()
+            && !server.node_core.join_gate().awaits_join()
             && !server.database_agreement.is_outvoted()
             && !self.sentinel.is_stopping.load(Ordering::Relaxed);
         let leadership = shard.as_ref().and_then(|it| self.leadership(now, it.group));

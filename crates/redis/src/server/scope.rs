@@ -47,7 +47,7 @@ impl Scope {
         if let Some(strong) = server.cluster.strong(name) {
             return Ok(Scope::with(server, Keyspace::missing(name), Some(strong)));
         }
-        let table = server.node_core.keyspaces();
+        let table = server.node_core.catalog().table();
         let keyspace = Keyspace::clone(table.named(name)?);
         Ok(Scope::with(server, keyspace, None))
     }
@@ -89,7 +89,7 @@ impl Scope {
 
     fn with(server: &Arc<Server>, keyspace: Keyspace, strong: Option<Arc<str>>) -> Arc<Scope> {
         Arc::new(Scope {
-            table: server.node_core.keyspaces(),
+            table: server.node_core.catalog().table(),
             server: server.clone(),
             is_internal: is_internal(&keyspace.name),
             keyspace,
@@ -100,7 +100,7 @@ impl Scope {
 
     /// Returns an updated scope if the keyspace table has changed.
     pub(crate) fn renewed(&self) -> Option<Arc<Scope>> {
-        let is_current = self.server.node_core.has_keyspaces(&self.table);
+        let is_current = self.server.node_core.catalog().is_current(&self.table);
         (!is_current)
             .then(|| Scope::new(&self.server, &self.keyspace.name).for_user(self.rules.clone()))
     }

@@ -21,7 +21,7 @@ fn all_key_activity(cluster: &ClusterAccess) -> KeyActivity {
             misses: counts.misses,
         }
     });
-    let others = cluster.node_core.activity_of_peers();
+    let others = cluster.node_core.key_counter().activity_of_peers();
     others.combine(here.unwrap_or_default(), u64::saturating_add)
 }
 

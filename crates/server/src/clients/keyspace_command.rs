@@ -92,5 +92,7 @@ fn shards(node_core: &Arc<NodeCore>, world: &Arc<RealWorld>, name: String, done:
         });
         respond(&asked, &RespReply::Array(shown.collect()), done);
     };
-    node_core.reports(REPORT_TIMEOUT_MS, Box::new(then));
+    node_core
+        .queries()
+        .reports(REPORT_TIMEOUT_MS, Box::new(then));
 }

@@ -84,7 +84,7 @@ fn put(
     options: &PutOptions,
     done: Done,
 ) {
-    let keyspace = match node_core.keyspace(keyspace.as_deref()) {
+    let keyspace = match node_core.catalog().keyspace(keyspace.as_deref()) {
         Ok(keyspace) => keyspace,
         Err(error) => return done(reply::from_kv_error(&error), Bytes::new()),
     };
@@ -98,7 +98,9 @@ fn put(
         };
         done(reply, Bytes::new());
     });
-    node_core.put(&keyspace, key, write, options, callback);
+    node_core
+        .keys()
+        .put(&keyspace, key, write, options, callback);
 }
 
 fn get(
@@ -108,7 +110,7 @@ fn get(
     options: &GetOptions,
     done: Done,
 ) {
-    let keyspace = match node_core.keyspace(keyspace.as_deref()) {
+    let keyspace = match node_core.catalog().keyspace(keyspace.as_deref()) {
         Ok(keyspace) => keyspace,
         Err(error) => return done(reply::from_kv_error(&error), Bytes::new()),
     };
@@ -128,5 +130,5 @@ fn get(
         }
         Err(error) => done(reply::from_kv_error(&error), Bytes::new()),
     });
-    node_core.get(&keyspace, key, options, callback);
+    node_core.keys().get(&keyspace, key, options, callback);
 }

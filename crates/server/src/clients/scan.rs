@@ -44,7 +44,7 @@ fn redis_command(scan: ScanRequest) -> Vec<Bytes> {
 }
 
 fn scan_quorum_keyspace(node_core: &Arc<NodeCore>, scan: ScanRequest, done: Done) {
-    let keyspace = match node_core.keyspace(scan.keyspace.as_deref()) {
+    let keyspace = match node_core.catalog().keyspace(scan.keyspace.as_deref()) {
         Ok(keyspace) => keyspace,
         Err(error) => return done(reply::from_kv_error(&error), Bytes::new()),
     };
@@ -64,5 +64,7 @@ fn scan_quorum_keyspace(node_core: &Arc<NodeCore>, scan: ScanRequest, done: Done
         }
         Err(error) => done(reply::from_kv_error(&error), Bytes::new()),
     });
-    node_core.scan(&keyspace, scan.cursor, scan.count, on_page);
+    node_core
+        .scanner()
+        .scan(&keyspace, scan.cursor, scan.count, on_page);
 }

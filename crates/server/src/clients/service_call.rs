@@ -53,7 +53,7 @@ pub(super) fn begin(
             Ok((partition, page)) => done(reply(Some(page.node), partition), page.body),
             Err(error) => done(failure(&error), Bytes::new()),
         });
-        return node_core.cover(query, timeout_ms, on_page);
+        return node_core.services().cover(query, timeout_ms, on_page);
     }
     let on_replies = Box::new(
         move |(partition, replies): (Partition, EachResult)| match replies {
@@ -62,7 +62,9 @@ pub(super) fn begin(
         },
     );
     let (service, call) = ((id, service), (key, command));
-    node_core.ask_each(service, call, quorum, timeout_ms, on_replies);
+    node_core
+        .services()
+        .call_each(service, call, quorum, timeout_ms, on_replies);
 }
 
 /// Starts a call that one owner of `key` executes. `done` is called exactly once.
@@ -103,7 +105,9 @@ pub(super) fn call(
     });
     let service = (id, Some(service.to_owned()));
     let call = (command, scope);
-    node_core.ask_scoped(service, key, call, u64::from(within_ms), callback);
+    node_core
+        .services()
+        .call(service, key, call, u64::from(within_ms), callback);
 }
 
 fn to_reply(partition: Partition, reply: coordinate::Reply) -> Reply {

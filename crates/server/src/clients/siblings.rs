@@ -23,7 +23,7 @@ pub(super) fn begin(
         let text = "failed to decode the siblings request";
         return done(reply::usage("bad_command", text), Bytes::new());
     };
-    let keyspace = match node_core.keyspace(asked.keyspace.as_deref()) {
+    let keyspace = match node_core.catalog().keyspace(asked.keyspace.as_deref()) {
         Ok(keyspace) => keyspace,
         Err(error) => return done(reply::from_kv_error(&error), Bytes::new()),
     };
@@ -71,7 +71,7 @@ pub(super) fn begin(
             replicas: read.replicas,
         };
         let done = Box::new(move |read: Result<Siblings, KvError>| answer(read.map(to_reply)));
-        return node_core.get_siblings(&keyspace, &key, &options, done);
+        return node_core.siblings().get(&keyspace, &key, &options, done);
     }
     let at_ms = asked
         .ttl_ms
@@ -96,5 +96,7 @@ pub(super) fn begin(
         replicas: put.replicas,
     };
     let done = Box::new(move |put: Result<PutOutcome, KvError>| answer(put.map(to_reply)));
-    node_core.put_sibling(&keyspace, &key, sibling, &options, done);
+    node_core
+        .siblings()
+        .put(&keyspace, &key, sibling, &options, done);
 }

@@ -57,5 +57,6 @@ fn is_committed_to_format_2(node_core: &NodeCore) -> bool {
         report.copies.iter().any(|replica| replica.live > 0)
             || report.groups.iter().any(|group| group.keys > 0)
     };
-    view.ring().format_2 && (members.count() > 1 || node_core.asked().is_none() && has_data())
+    view.ring().format_2
+        && (members.count() > 1 || node_core.join_gate().contact().is_none() && has_data())
 }

@@ -71,11 +71,11 @@ pub fn replica_changes(view: &View) -> Vec<String> {
 
 /// Returns the reasons to wait that the members' reports do not show.
 pub fn pending_joins(node_core: &NodeCore) -> Vec<String> {
-    let newcomers = node_core.awaited_newcomers().into_iter();
+    let newcomers = node_core.peers().awaited_newcomers().into_iter();
     let mut waits: Vec<String> = newcomers
         .map(|node| format!("{node} was admitted and has not reported its replicas yet"))
         .collect();
-    if node_core.awaits_join() || node_core.asked().is_some() {
+    if node_core.join_gate().awaits_join() || node_core.join_gate().contact().is_some() {
         waits.push(format!(
             "the join of {} is not committed yet",
             node_core.me()

@@ -73,7 +73,7 @@ pub(crate) fn start(
         } = published.facts;
         let liveness = &world.liveness;
         liveness.holds_back(node, (incarnation, boot), &published.peer)
-            || !node_core.is_itself(node, incarnation, boot)
+            || !node_core.peers().verify_identity(node, incarnation, boot)
     };
     let me = from.facts;
     let (weak_core, weak_env) = (Arc::downgrade(node_core), Arc::downgrade(world));

@@ -46,7 +46,7 @@ impl SeedDriver {
             let seeds = self.probe_all().await?;
             let (action, is_late) = {
                 let node_core = self.node_core.upgrade()?;
-                let action = node_core.discover(&mut discovery, &seeds);
+                let action = node_core.join_gate().discover(&mut discovery, &seeds);
                 (action, discovery.is_late(node_core.now_ms()))
             };
             if action == Action::AwaitGossip {

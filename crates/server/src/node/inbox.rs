@@ -37,7 +37,7 @@ fn may_share_cluster(node_core: &NodeCore, node: &NodeName) -> bool {
     let ring = view.ring();
     ring.members.contains_key(node)
         || ring.removed.iter().any(|removed| removed.node == *node)
-        || node_core.asked().is_some()
+        || node_core.join_gate().contact().is_some()
 }
 
 /// The transport's handler, which passes incoming messages to the node core.
@@ -97,16 +97,24 @@ impl Inbox {
     /// Handles a batch of messages from a peer. Its identity and clock are checked once per batch.
     fn handle_peer(&self, node_core: &NodeCore, from: &PeerInfo, envelopes: &mut Vec<Envelope>) {
         let start = (from.incarnation, from.boot);
-        let is_itself = node_core.is_itself(&from.name, start.0, start.1);
+        let is_itself = node_core
+            .peers()
+            .verify_identity(&from.name, start.0, start.1);
         if is_itself {
             self.world.record_address(&from.name, &from.address);
             let clocks = envelopes.iter().map(|envelope| envelope.clock);
-            node_core.hears_clock(&from.name, clocks.max().unwrap_or(0));
+            node_core
+                .clock()
+                .observe(&from.name, clocks.max().unwrap_or(0));
         }
         for envelope in envelopes.drain(..) {
             let heard = match is_itself {
-                true => node_core.hears_itself(&from.name, start.0, &envelope.message),
-                false => node_core.hears(&from.name, start, &envelope.message),
+                true => node_core
+                    .peers()
+                    .classify_verified(&from.name, start.0, &envelope.message),
+                false => node_core
+                    .peers()
+                    .classify(&from.name, start, &envelope.message),
             };
             match heard {
                 SenderStatus::Itself => self.take_in(node_core, &from.name, envelope),
@@ -138,7 +146,9 @@ impl Handler for Inbox {
             }
             Role::Peer => {
                 rkv_yielding::came(envelopes.iter().filter_map(key_of).count());
-                node_core.expect_keys(envelopes.iter().filter_map(key_of));
+                node_core
+                    .records()
+                    .prefetch_keys(envelopes.iter().filter_map(key_of));
                 self.handle_peer(&node_core, from, envelopes);
             }
         }
@@ -175,7 +185,9 @@ impl Handler for Inbox {
     fn appeared(&self, peer: &PeerInfo) {
         let node_core = self.node_core.upgrade();
         let is_another = |node_core: &Arc<NodeCore>| {
-            !node_core.is_itself(&peer.name, peer.incarnation, peer.boot)
+            !node_core
+                .peers()
+                .verify_identity(&peer.name, peer.incarnation, peer.boot)
         };
         if node_core.as_ref().is_some_and(is_another) {
             return;

@@ -320,8 +320,12 @@ pub(crate) async fn open(
     let machine = Cluster::new(who, stored, machine_config, world.now_ms());
     let facts = machine.facts();
     // This must precede client writes, which the join could lose.
-    node_core.resume_join(machine.asks(), !settings.seeds.is_empty());
-    node_core.set_conflict(machine.conflict().as_ref());
+    node_core
+        .join_gate()
+        .resume(machine.asks(), !settings.seeds.is_empty());
+    node_core
+        .join_gate()
+        .set_conflict(machine.conflict().as_ref());
     let ring_disk = RingDisk {
         file: ring_file,
         faults: switches.disk,

@@ -69,16 +69,18 @@ pub(crate) fn spawn_ring_driver(
             {
                 strong.refresh(&node_core);
             }
-            node_core.has_asked(ring_driver.machine().asks());
+            node_core
+                .join_gate()
+                .set_contact(ring_driver.machine().asks());
             let current = ring_driver.machine().conflict();
             if current != conflict {
-                node_core.set_conflict(current.as_ref());
+                node_core.join_gate().set_conflict(current.as_ref());
                 conflict = current;
             }
             layout.follow(&node_core);
             let has = ring_driver.machine().has_namesake();
             if std::mem::replace(&mut has_namesake, has) != has {
-                node_core.has_namesake(has);
+                node_core.join_gate().set_name_taken(has);
             }
         }
     };
@@ -111,7 +113,7 @@ pub(crate) async fn tick(
             continue;
         }
         node_core.tick();
-        let is_serving = !node_core.awaits_join();
+        let is_serving = !node_core.join_gate().awaits_join();
         if std::mem::replace(&mut was_serving, is_serving) != is_serving
             && let Some(gossip) = gossip.upgrade()
         {

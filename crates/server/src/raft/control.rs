@@ -119,7 +119,7 @@ impl RaftControl {
         if self.strong.has_ended() {
             return Err(draining());
         }
-        let reports = callback(|done| self.node_core.reports(REPORT_TIMEOUT_MS, done));
+        let reports = callback(|done| self.node_core.queries().reports(REPORT_TIMEOUT_MS, done));
         let Ok(Ok(reports)) = timeout(CALLBACK_TIMEOUT, reports).await else {
             return Err(draining());
         };

@@ -28,7 +28,7 @@ const MIN_DEFAULT_TIMEOUT_MS: u64 = 10_000;
 
 /// Returns the timeout of a call whose caller sets none.
 pub fn default_timeout_ms(node_core: &NodeCore) -> u64 {
-    let configured_ms = node_core.default_keyspace().defaults.timeout_ms;
+    let configured_ms = node_core.catalog().default_keyspace().defaults.timeout_ms;
     configured_ms.max(MIN_DEFAULT_TIMEOUT_MS)
 }
 

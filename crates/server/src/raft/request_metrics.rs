@@ -83,7 +83,10 @@ impl RequestTimer {
             Err(Failure::Refused(text)) => result_of_error(text.as_bytes()),
         };
         let us = node_core.now_us().saturating_sub(started_us);
-        node_core.count_requests(op, result, 1, Some(us));
+        node_core
+            .coordinator()
+            .counters()
+            .record_requests(op, result, 1, Some(us));
     }
 }
 

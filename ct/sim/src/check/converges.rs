@@ -60,7 +60,7 @@ pub fn settled(nodes: &[SimNode]) -> Result<(), String> {
         if !report.hints.is_empty() {
             return Err(format!("{} holds hints", node.name));
         }
-        if running.engine.in_flight() > 0 {
+        if running.engine.coordinator().in_flight() > 0 {
             return Err(format!("{} has requests in flight", node.name));
         }
     }

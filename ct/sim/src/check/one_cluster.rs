@@ -12,7 +12,11 @@ impl OneCluster {
     /// Fails if a node accepts data requests for any other cluster.
     pub fn check(&mut self, nodes: &[SimNode]) -> Result<(), String> {
         for node in nodes {
-            let Some(running) = node.running.as_ref().filter(|it| !it.engine.awaits_join()) else {
+            let Some(running) = node
+                .running
+                .as_ref()
+                .filter(|it| !it.engine.join_gate().awaits_join())
+            else {
                 continue;
             };
             let cluster = running.engine.view().id().cluster;

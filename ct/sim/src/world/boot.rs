@@ -229,7 +229,7 @@ impl World {
         match wish {
             NodeEffect::Send(to, message) => {
                 if let Some(to) = self.index(&to) {
-                    self.send(node, to, engine.clock_reading(), message);
+                    self.send(node, to, engine.clock().reading(), message);
                 }
             }
             NodeEffect::SendCluster(target, message) => {
@@ -319,9 +319,12 @@ impl World {
             mortal: &mortal,
         };
         running.keeper.step(self.now(), event, &crashing);
-        running.engine.has_asked(running.keeper.machine().asks());
+        running
+            .engine
+            .join_gate()
+            .set_contact(running.keeper.machine().asks());
         let conflict = running.keeper.machine().conflict();
-        running.engine.set_conflict(conflict.as_ref());
+        running.engine.join_gate().set_conflict(conflict.as_ref());
         self.nodes[node].running = Some(running);
         self.with(node, |_| ());
         if let Some(what) = mortal.died_before() {

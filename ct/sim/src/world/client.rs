@@ -148,7 +148,7 @@ impl World {
             }
         });
         let keyspace = Keyspace::default_with(Defaults::default());
-        self.with(node, |engine| engine.flush(&keyspace, done));
+        self.with(node, |engine| engine.flusher().flush(&keyspace, done));
     }
 
     pub(super) fn is_reachable(&self, node: usize) -> bool {
@@ -194,13 +194,13 @@ impl World {
         let keyspace = keyspace_with(key);
         // Try the fast path first, as a Redis connection does.
         self.with(node, |engine| {
-            match engine.get_at_once(&keyspace, key.as_bytes(), None) {
+            match engine.records().get_inline(&keyspace, key.as_bytes(), None) {
                 Some(object) => done(Ok(GetOutcome {
                     reason: FINISHED,
                     object,
                     replicas: Replicas::new(),
                 })),
-                None => engine.get(&keyspace, key.as_bytes(), &options, done),
+                None => engine.keys().get(&keyspace, key.as_bytes(), &options, done),
             }
         });
     }
@@ -239,7 +239,9 @@ impl World {
         };
         let keyspace = keyspace_with(key);
         self.with(node, |engine| {
-            engine.end(&keyspace, key.as_bytes(), ending, &options, done);
+            engine
+                .expiry()
+                .change(&keyspace, key.as_bytes(), ending, &options, done);
         });
     }
 
@@ -281,7 +283,9 @@ impl World {
         };
         let keyspace = keyspace_with(key);
         self.with(node, |engine| {
-            engine.put(&keyspace, key.as_bytes(), write, &options, done);
+            engine
+                .keys()
+                .put(&keyspace, key.as_bytes(), write, &options, done);
         });
     }
 }

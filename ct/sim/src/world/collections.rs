@@ -85,7 +85,9 @@ impl World {
                     ends(put.map(|put: rkv_quorum::PutOutcome| put.replicas));
                 });
                 return self.with(node, |engine| {
-                    engine.put(&keyspace, &key, Write::Delete, &options, done);
+                    engine
+                        .keys()
+                        .put(&keyspace, &key, Write::Delete, &options, done);
                 });
             }
         };
@@ -105,11 +107,15 @@ impl World {
             let read = Box::new(move |held: Result<KeyRead, KvError>| match held {
                 Ok(held) => {
                     let change = (Change { of, parts }, held);
-                    again.change_parts(&space, &name_of, change, &options, done);
+                    again
+                        .collection_writer()
+                        .apply(&space, &name_of, change, &options, done);
                 }
                 Err(error) => done(Err(error)),
             });
-            engine.parts_named(&keyspace, &key, (of, vec![name]), read);
+            engine
+                .collection_reader()
+                .read_named(&keyspace, &key, (of, vec![name]), read);
         });
     }
 
@@ -137,7 +143,9 @@ impl World {
         });
         let keyspace = keyspace_with(key);
         self.with(node, |engine| {
-            engine.parts(&keyspace, key.as_bytes(), ElementSelection::All, done);
+            engine
+                .collection_reader()
+                .read(&keyspace, key.as_bytes(), ElementSelection::All, done);
         });
     }
 

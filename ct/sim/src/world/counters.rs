@@ -87,7 +87,9 @@ impl World {
                     }
                 });
                 self.with(node, |engine| {
-                    engine.add(&keyspace, name.as_bytes(), i64::from(more), done);
+                    engine
+                        .counters()
+                        .add(&keyspace, name.as_bytes(), i64::from(more), done);
                 });
             }
             None => {
@@ -101,7 +103,9 @@ impl World {
                     ends(put.map(is_fallback));
                 });
                 self.with(node, |engine| {
-                    engine.put(&keyspace, name.as_bytes(), Write::Delete, &options, done);
+                    engine
+                        .keys()
+                        .put(&keyspace, name.as_bytes(), Write::Delete, &options, done);
                 });
             }
         }
@@ -126,7 +130,7 @@ impl World {
     /// Returns the keyspace `default`, if the node knows that it has counters enabled.
     fn counted(&self, node: usize) -> Option<Arc<Keyspace>> {
         let running = self.nodes[node].running.as_ref()?;
-        let keyspace = running.engine.keyspace(None).ok()?;
+        let keyspace = running.engine.catalog().keyspace(None).ok()?;
         (keyspace.strings == StringMode::Counted).then_some(keyspace)
     }
 
@@ -153,7 +157,9 @@ impl World {
                 });
                 self.with(node, |engine| {
                     let options = GetOptions::default();
-                    engine.get(&keyspace, format!("c{key}").as_bytes(), &options, done);
+                    engine
+                        .keys()
+                        .get(&keyspace, format!("c{key}").as_bytes(), &options, done);
                 });
             }
         }

@@ -121,7 +121,7 @@ impl World {
         let engine = &self.nodes[node].running.as_ref()?.engine;
         let view = engine.view();
         let is_member = node == 0 || view.ring().members.len() > 1;
-        let serves = view.serves() && engine.check_joined().is_ok();
+        let serves = view.serves() && engine.join_gate().check_joined().is_ok();
         (is_member && serves && self.takes_commands(node)).then(|| view.ring().clone())
     }
 
@@ -142,7 +142,9 @@ impl World {
         });
         self.with(node, |engine| {
             let (service, call) = ((DOCUMENTS, None), (command, scope));
-            engine.ask_scoped(service, tag.as_bytes(), call, TIMEOUT_MS, done);
+            engine
+                .services()
+                .call(service, tag.as_bytes(), call, TIMEOUT_MS, done);
         });
     }
 
@@ -186,7 +188,9 @@ impl World {
             r: None,
         };
         let done = Box::new(move |page| *slot.lock() = Some(page));
-        self.with(node, |engine| engine.cover(query, TIMEOUT_MS, done));
+        self.with(node, |engine| {
+            engine.services().cover(query, TIMEOUT_MS, done)
+        });
     }
 
     fn take_page(&mut self, call: &mut Call, from: &Cursor, page: ResultPage) {

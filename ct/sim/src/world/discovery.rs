@@ -51,8 +51,11 @@ impl World {
         self.seed_tasks.insert(node, task);
         if let Some(running) = &self.nodes[node].running {
             let machine = running.keeper.machine();
-            running.engine.resume_join(machine.asks(), true);
-            running.engine.set_conflict(machine.conflict().as_ref());
+            running.engine.join_gate().resume(machine.asks(), true);
+            running
+                .engine
+                .join_gate()
+                .set_conflict(machine.conflict().as_ref());
         }
         let boot = self.nodes[node].boot;
         self.push(0, SimEvent::Discover { node, boot });
@@ -70,7 +73,7 @@ impl World {
         let state = SeedState {
             cluster: facts.cluster,
             has_peers: facts.is_asked,
-            is_serving: Some(!running.engine.awaits_join()),
+            is_serving: Some(!running.engine.join_gate().awaits_join()),
         };
         task.states.insert(of, (facts.incarnation, state));
     }
@@ -96,7 +99,10 @@ impl World {
         }
         let action = match before {
             RequestState::InFlight => Action::Idle,
-            _ => running.engine.discover(&mut task.discovery, &seeds),
+            _ => running
+                .engine
+                .join_gate()
+                .discover(&mut task.discovery, &seeds),
         };
         self.log(|| format!("{} discovers: {action:?}", self.nodes[node].name));
         if action == Action::Done {
@@ -145,7 +151,8 @@ impl World {
     pub(super) fn commit_of_seeds(&self) -> Option<(usize, AdminRequest)> {
         let at = self.nodes.iter().position(|node| {
             node.running.as_ref().is_some_and(|running| {
-                !running.engine.awaits_join() && !running.engine.view().ring().staged.is_empty()
+                !running.engine.join_gate().awaits_join()
+                    && !running.engine.view().ring().staged.is_empty()
             })
         })?;
         Some((at, self.commit()))

@@ -32,7 +32,7 @@ impl World {
 
     fn second(&self, node: usize) -> Option<u32> {
         let running = self.nodes[node].running.as_ref()?;
-        let second = running.engine.keyspace(Some(SECOND)).ok()?;
+        let second = running.engine.catalog().keyspace(Some(SECOND)).ok()?;
         Some(second.id)
     }
 

@@ -101,7 +101,11 @@ impl World {
         if let (Some(running), Some(facts)) = (&self.nodes[to].running, speaks_as) {
             let start = (facts.incarnation, facts.boot);
             let name = &self.nodes[from].name;
-            match running.engine.hears(name, start, &envelope.message) {
+            match running
+                .engine
+                .peers()
+                .classify(name, start, &envelope.message)
+            {
                 SenderStatus::Itself => {}
                 SenderStatus::Stranger => envelope.clock = 0,
                 SenderStatus::Not => {
@@ -123,7 +127,7 @@ impl World {
         let from = self.nodes[from].name.clone();
         match envelope.message {
             Message::Raft { message, body } => {
-                self.with(to, |engine| engine.hears_clock(&from, envelope.clock));
+                self.with(to, |engine| engine.clock().observe(&from, envelope.clock));
                 let message = *message;
                 if self.loses_cancellation(&message) {
                     return self.count("cancellation lost");
@@ -181,7 +185,11 @@ impl World {
     /// older boot.
     fn is_itself(&self, at: usize, of: &NodeName, facts: GossipState) -> bool {
         let running = self.nodes[at].running.as_ref();
-        running.is_none_or(|it| it.engine.is_itself(of, facts.incarnation, facts.boot))
+        running.is_none_or(|it| {
+            it.engine
+                .peers()
+                .verify_identity(of, facts.incarnation, facts.boot)
+        })
     }
 
     pub(super) fn look(&mut self, at: usize, of: usize) {

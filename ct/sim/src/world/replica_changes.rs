@@ -40,7 +40,7 @@ impl World {
             let view = running.engine.view();
             self.replica_changes.lock().ring_in_use(view.ring());
         }
-        let keyspace = running.and_then(|it| it.engine.keyspace(Some(NAME)).ok());
+        let keyspace = running.and_then(|it| it.engine.catalog().keyspace(Some(NAME)).ok());
         let key = self.rng.random_range(0..KEYS);
         match (keyspace, self.rng.random_range(0..40)) {
             (None, 0..10) => self.set_n(node, false),
@@ -97,7 +97,7 @@ impl World {
             ..PutOptions::default()
         };
         self.with(node, |engine| {
-            engine.put(
+            engine.keys().put(
                 keyspace,
                 format!("r{key}").as_bytes(),
                 write,
@@ -126,7 +126,9 @@ impl World {
             ..GetOptions::default()
         };
         self.with(node, |engine| {
-            engine.get(keyspace, format!("r{key}").as_bytes(), &options, done);
+            engine
+                .keys()
+                .get(keyspace, format!("r{key}").as_bytes(), &options, done);
         });
     }
 }

@@ -86,7 +86,9 @@ impl World {
         let keyspace = Keyspace::default_with(Defaults::default());
         let count = self.rng.random_range(2..8);
         let done = Box::new(move |page| *slot.lock() = Some(page));
-        self.with(node, |engine| engine.scan(&keyspace, cursor, count, done));
+        self.with(node, |engine| {
+            engine.scanner().scan(&keyspace, cursor, count, done)
+        });
     }
 
     fn take_quorum_page(&mut self, page: Page) {

@@ -86,7 +86,9 @@ impl World {
                     timeout_ms: Some(TIMEOUT_MS),
                     ..PutOptions::default()
                 };
-                again.put_sibling(&space, name_of.as_bytes(), sibling, &options, ends);
+                again
+                    .siblings()
+                    .put(&space, name_of.as_bytes(), sibling, &options, ends);
             };
             if !looks {
                 return write(CausalContext::default());
@@ -109,14 +111,16 @@ impl World {
                 write(read.seen);
             });
             let options = GetOptions::default();
-            engine.get_siblings(&keyspace, name.as_bytes(), &options, looked);
+            engine
+                .siblings()
+                .get(&keyspace, name.as_bytes(), &options, looked);
         });
     }
 
     /// Returns the keyspace of siblings, if the node knows it.
     fn carts_of(&self, node: usize) -> Option<Arc<Keyspace>> {
         let running = self.nodes[node].running.as_ref()?;
-        running.engine.keyspace(Some(CARTS)).ok()
+        running.engine.catalog().keyspace(Some(CARTS)).ok()
     }
 
     /// Starts the final read of every key at every node.
@@ -137,7 +141,9 @@ impl World {
                 });
                 self.with(node, |engine| {
                     let options = GetOptions::default();
-                    engine.get_siblings(&keyspace, format!("s{key}").as_bytes(), &options, done);
+                    engine
+                        .siblings()
+                        .get(&keyspace, format!("s{key}").as_bytes(), &options, done);
                 });
             }
         }

@@ -72,7 +72,11 @@ impl RingService {
         let up = owners.iter().filter(|node| view.known(node) != Some(false));
         let calls = up.map(|node| {
             let call = (command.clone(), body.clone());
-            await_callback(move |done| self.node_core.call_vnode(node, (service, slot), call, done))
+            await_callback(move |done| {
+                self.node_core
+                    .services()
+                    .call_vnode(node, (service, slot), call, done)
+            })
         });
         let replies = join_all(Vec::from_iter(calls)).await;
         Replies {

@@ -19,7 +19,7 @@ const SIZE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns how far this node's clock must be advanced to agree with its peers'.
 pub(crate) fn clock_correction_ms(http: &Http) -> i64 {
-    -http.node_core.clock_ahead_ms()
+    -http.node_core.clock().ahead_ms()
 }
 
 /// Returns the cluster's Unix time in milliseconds.
@@ -40,7 +40,7 @@ impl Meter {
     pub(crate) async fn read(&mut self, http: &Http) -> Reading {
         Reading {
             now_ms: http.node_core.now_ms(),
-            requests: http.node_core.figures(),
+            requests: http.node_core.coordinator().counters().read(),
             cpu_seconds: process::cpu_seconds().map(|(user, system)| user + system),
             memory_bytes: process::resident_bytes(),
             connections: http.watched.redis.read().open,

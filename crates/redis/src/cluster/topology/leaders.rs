@@ -74,7 +74,10 @@ impl ReportedLeaders {
             reported.leaders = leaders(&reports);
             reported.valid_until = now + MAX_AGE_MS;
         });
-        cluster.node_core.reports(REFRESH_INTERVAL_MS, done);
+        cluster
+            .node_core
+            .queries()
+            .reports(REFRESH_INTERVAL_MS, done);
     }
 }
 

@@ -91,7 +91,8 @@ impl WriteBatch {
         let named = (type_of(name), Vec::from_iter(names));
         scope
             .node_core
-            .parts_named(&scope.keyspace, &key, named, done);
+            .collection_reader()
+            .read_named(&scope.keyspace, &key, named, done);
     }
 
     fn write(self, scope: &Scope, read: KeyRead) {
@@ -114,6 +115,7 @@ impl WriteBatch {
         });
         let (key, read) = key;
         let (node, options) = (&scope.node_core, PutOptions::default());
-        node.change_parts(&scope.keyspace, &key, (change, read), &options, done);
+        node.collection_writer()
+            .apply(&scope.keyspace, &key, (change, read), &options, done);
     }
 }

@@ -126,7 +126,8 @@ impl Summary {
             handle.reply(command.evaluate(&own_scope, &[(own_key, read)]));
         });
         let node = &scope.node_core;
-        node.fold_parts(&scope.keyspace, &key, (of, self), done);
+        node.collection_reader()
+            .fold(&scope.keyspace, &key, (of, self), done);
     }
 }
 

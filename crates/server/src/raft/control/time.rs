@@ -37,7 +37,7 @@ impl RaftControl {
     /// Sends the confirmation to the leaders that need it. Returns whether every shard has a leader
     /// that does not.
     async fn request_corrections(&self) -> Result<bool, ControlError> {
-        let reports = callback(|done| self.node_core.reports(REPORT_TIMEOUT_MS, done));
+        let reports = callback(|done| self.node_core.queries().reports(REPORT_TIMEOUT_MS, done));
         let reports = timeout(CALLBACK_TIMEOUT, reports).await;
         let reports = reports.map_err(|_| stopping())??;
         let view = self.node_core.view();
