@@ -1,6 +1,7 @@
 //! The storage engines, which implement [`Backend`](crate::Backend).
 //!
-//! - [`memory`]: the volatile engine, which also serves as the WAL's memtable. It uses [`prefetch`].
+//! - [`memory`]: the volatile engine, which also serves as the WAL's memtable. It uses
+//!   [`prefetch`].
 //! - [`fjall`]: layout 1 of the default backend.
 //! - `lsm`, `upgrade`: layout 2 of the default backend, and the migration to it.
 //! - [`sled`]: the sled backend.

@@ -181,8 +181,9 @@ impl StoreKey {
         Some(u32::from_be_bytes(number))
     }
 
-    /// Returns the store key of the element `name` of the collection whose store key is `collection_key`.
-    /// The header is that of `collection_key`, with the top bit of the keyspace ID set.
+    /// Returns the store key of the element `name` of the collection whose store key is
+    /// `collection_key`. The header is that of `collection_key`, with the top bit of the keyspace
+    /// ID set.
     ///
     /// ```text
     /// header | key length (4) | key | kind (1) | xxh3 of the name (6) | name

@@ -13,7 +13,8 @@
 //! - [`backend`]: the engine interface.
 //! - [`engines`]: the memory, fjall, sled and custom engines.
 //! - [`wal`]: the WAL and memtables in front of an engine.
-//! - [`layers`]: checksums, the entry cache, reopening after a failure, and the fence around losses.
+//! - [`layers`]: checksums, the entry cache, reopening after a failure, and the fence around
+//!   losses.
 //! - [`open`](mod@open): opens a data directory and assembles the engine, the WAL and the layers.
 //! - [`store`]: the interface that the rest of a node uses, with group commit.
 //! - [`salvage`]: reads a damaged store offline.

@@ -10,7 +10,8 @@ pub(crate) const MEMTABLE_BYTES: u64 = 32 << 20;
 /// replayed in about a second.
 pub const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// Default limit on the total size of queued jobs in bytes. An empty queue accepts a job of any size.
+/// Default limit on the total size of queued jobs in bytes. An empty queue accepts a job of any
+/// size.
 pub const MAX_QUEUE_BYTES: usize = 256 << 20;
 
 /// Sizes of WAL segments and memtables.

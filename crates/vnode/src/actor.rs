@@ -119,7 +119,7 @@ pub struct Actor {
     is_started: bool,
     pub(crate) phase: Phase,
     pub(crate) assignment: Assignment,
-    pub(crate) holding: ReplicaStore,
+    pub(crate) replica: ReplicaStore,
     vnode: Box<dyn Vnode>,
     /// The continuation of each in-flight write, in token order.
     then: VecDeque<(u64, Continuation)>,
@@ -158,7 +158,7 @@ pub struct Actor {
     /// The number of entries repaired by anti-entropy, for metrics and for convergence checks.
     pub(crate) repairs: u64,
     /// The number of commands handled by the service, to identify hot partitions.
-    pub(crate) asked: u64,
+    pub(crate) commands_handled: u64,
 }
 
 impl Actor {
@@ -181,7 +181,7 @@ impl Actor {
             is_started: false,
             phase,
             assignment: Assignment::default(),
-            holding: ReplicaStore::new(id, partitions, vnode.cut()),
+            replica: ReplicaStore::new(id, partitions, vnode.cut()),
             vnode,
             then: VecDeque::new(),
             failures: 0,
@@ -207,20 +207,20 @@ impl Actor {
             ids: Ids::new(id, seed),
             effects: Vec::new(),
             repairs: 0,
-            asked: 0,
+            commands_handled: 0,
         }
     }
 
     /// Loads the totals from the store. Call once, before the first event.
     pub fn load(&mut self, store: &dyn Store) -> Result<(), Error> {
-        self.holding.count(store, &*self.vnode)
+        self.replica.count(store, &*self.vnode)
     }
 
     /// Like [`Actor::load`], but reads no more entries than `limit` and stops at corrupt data. The
     /// host finishes the count with [`Actor::count_step`].
     pub(crate) fn begin_load(&mut self, store: &dyn Store, limit: CountLimit) -> Result<(), Error> {
-        self.holding.begin_count();
-        match self.holding.count_step(store, &*self.vnode, limit) {
+        self.replica.begin_count();
+        match self.replica.count_step(store, &*self.vnode, limit) {
             Err(Error::Corrupt(_)) => Ok(()),
             result => result,
         }
@@ -228,13 +228,13 @@ impl Actor {
 
     /// Counts the next entries, if the first count has not finished.
     pub(crate) fn count_step(&mut self, store: &dyn Store) -> Result<(), Error> {
-        self.holding
+        self.replica
             .count_step(store, &*self.vnode, CountLimit::STEP)
     }
 
     /// Sets the initial flush watermarks. Call before [`Actor::load`].
     pub(crate) fn open_under(&mut self, floors: &FlushWatermarks) {
-        self.holding.rename_floors(floors);
+        self.replica.rename_floors(floors);
     }
 
     /// Returns whether the replica has every write that it ever acknowledged, and acknowledges
@@ -244,7 +244,7 @@ impl Actor {
             self.phase,
             Phase::Serving | Phase::CatchingUp { lost: false, .. }
         );
-        lost_nothing && !self.importing && self.holding.is_counted()
+        lost_nothing && !self.importing && self.replica.is_counted()
     }
 
     /// Returns whether this replica lacks writes of a partition that `view` assigns to it. That
@@ -257,12 +257,12 @@ impl Actor {
 
     /// Returns the replica's totals.
     pub fn totals(&self) -> Totals {
-        self.holding.totals()
+        self.replica.totals()
     }
 
     /// Returns the number of collection elements that are not tombstones.
     pub fn part_count(&self) -> u64 {
-        self.holding.parts()
+        self.replica.parts()
     }
 
     /// Returns whether the replica answers commands. It does not during an import.
@@ -278,7 +278,7 @@ impl Actor {
     /// Returns the highest HLC timestamp that the replica stores or may have lost.
     pub(crate) fn newest(&self) -> u64 {
         let lost = self.floor().map_or(0, |floor| floor.time);
-        self.holding.newest().max(lost)
+        self.replica.newest().max(lost)
     }
 
     /// Returns whether the replica is serving under the ring of `view` with no outgoing handoff, so
@@ -299,17 +299,17 @@ impl Actor {
     pub fn is_restless(&self) -> bool {
         !matches!(self.phase, Phase::Serving | Phase::Absent)
             || self.importing
-            || !self.holding.is_counted()
+            || !self.replica.is_counted()
             || self.is_left_over()
-            || self.holding.is_masked()
-            || self.holding.hints() > 0
+            || self.replica.is_masked()
+            || self.replica.hints() > 0
             || self.outgoing.out.is_some()
             || self.outgoing.is_due()
             || self.hint_delivery.drain.is_some()
             || self.repair.is_in_progress()
             || self.backfill.next_peer().is_some()
             || self.expiry_scan.is_in_progress()
-            || self.holding.next_buried().is_some()
+            || self.replica.next_buried().is_some()
             || self.reaping.is_in_progress()
             || !self.gated.is_empty()
             || !self.replications.is_empty()
@@ -334,7 +334,7 @@ impl Actor {
         }
         self.apply_watermarks(cx);
         match event {
-            Event::Command(asked) => self.command(cx, asked, effects),
+            Event::Command(request) => self.command(cx, request, effects),
             Event::Message { from, message } => self.message(cx, from, *message, effects),
             Event::Landed { token, result } => self.landed(cx, token, result, effects),
             Event::Confirmed => self.execute_confirmed_call(cx, effects),
@@ -418,9 +418,6 @@ impl Actor {
 
     /// Returns read access to the entries.
     fn contents(&self) -> Contents<'_> {
-        Contents {
-            holding: &self.holding,
-            vnode: &*self.vnode,
-        }
+        Contents::new(&self.replica, &*self.vnode)
     }
 }

@@ -76,16 +76,20 @@ impl Cx<'_> {
         overrides.limit_or(self.settings.transfers)
     }
 
-    /// Tries to acquire a permit for an outgoing transfer of `copy`.
-    pub(crate) fn take_out(&self, turn: TransferClass, copy: VnodeId) -> Option<TransferPermit> {
-        let most = self.max_transfers();
-        self.places.take_out(turn, copy, most, self.now_ms)
+    /// Tries to acquire a permit for an outgoing transfer of `vnode_id`.
+    pub(crate) fn take_out(
+        &self,
+        class: TransferClass,
+        vnode_id: VnodeId,
+    ) -> Option<TransferPermit> {
+        let limit = self.max_transfers();
+        self.places.take_out(class, vnode_id, limit, self.now_ms)
     }
 
-    /// Tries to acquire a permit for the handoff of the small replica `copy` to `to`.
-    pub(crate) fn take_small(&self, copy: VnodeId, to: &NodeName) -> Option<TransferPermit> {
-        let most = self.max_transfers();
-        self.places.take_small(copy, to, most, self.now_ms)
+    /// Tries to acquire a permit for the handoff of the small replica `vnode_id` to `to`.
+    pub(crate) fn take_small(&self, vnode_id: VnodeId, to: &NodeName) -> Option<TransferPermit> {
+        let limit = self.max_transfers();
+        self.places.take_small(vnode_id, to, limit, self.now_ms)
     }
 
     /// Charges a sent page to the budgets and metrics.

@@ -7,7 +7,7 @@
 //! command, message, tick --> mailbox --> Actor::step --> effects --> store, network
 //!                               ^                           |          |
 //!                               |                           v          |
-//!                               |                  outbox --> Upward   |
+//!                               |                  outbox --> events   |
 //!                               +----------- write completed ----------+
 //! ```
 //!
@@ -84,21 +84,21 @@ const MAX_CONCURRENT_SWEEPS: usize = 2;
 /// All vnodes of one node.
 pub struct Host {
     this: Weak<Host>,
-    world: Arc<dyn World>,
+    env: Arc<dyn World>,
     store: Arc<dyn Store>,
     settings: Settings,
-    places: TransferPermits,
+    permits: TransferPermits,
     sweeps: Limits,
     budget: Budget,
-    figures: Counters,
+    counters: Counters,
     view: ArcSwap<View>,
     services: Vec<Running>,
     /// Replicas with background work, which receive every tick.
     active: Mutex<BTreeSet<VnodeId>>,
     parked: Mutex<Vec<Parked>>,
     hints: Mutex<PeerHints>,
-    quiet: Mutex<GcBarrier>,
-    upward: OnceLock<Arc<dyn HostEvents>>,
+    gc_barrier: Mutex<GcBarrier>,
+    events: OnceLock<Arc<dyn HostEvents>>,
     sweep: AtomicUsize,
     /// Whether this node's clock agrees with its peers' clocks. False until reported otherwise.
     clock_fits: AtomicBool,
@@ -110,7 +110,7 @@ pub struct Host {
     /// The change of the partition count in progress, if any.
     resize_state: ResizeState,
     /// This node's active alarms.
-    troubles: alarms::Alarms,
+    alarms: alarms::Alarms,
     store_watch: store_watch::StoreWatch,
     count_retries: counting::CountRetries,
     next_id: Mutex<u64>,
@@ -151,13 +151,13 @@ impl Host {
         ring: Arc<Ring>,
         services: Vec<Arc<dyn Service>>,
         store: Arc<dyn Store>,
-        world: Arc<dyn World>,
+        env: Arc<dyn World>,
         settings: Settings,
-        beginning: BootKind,
+        boot_kind: BootKind,
     ) -> Result<Arc<Host>, Error> {
-        let own = services.iter();
-        let own = own.map(|service| (service.id(), service.name().to_owned()));
-        let mut view = View::new(me.clone(), ring).with_offered(&me, own.collect());
+        let local = services.iter();
+        let local = local.map(|service| (service.id(), service.name().to_owned()));
+        let mut view = View::new(me.clone(), ring).with_offered(&me, local.collect());
         if settings.fault == Fault::UntriedTakenForDead {
             let peers: Vec<NodeName> = view.peers().cloned().collect();
             view = peers
@@ -168,10 +168,10 @@ impl Host {
             store: &*store,
             view: &view,
             settings: &settings,
-            beginning,
-            wall_ms: world.wall_ms(),
+            boot_kind,
+            wall_ms: env.wall_ms(),
         };
-        opening.renumber(&services)?;
+        opening.resize_records(&services)?;
         let running: Result<Vec<Running>, Error> = services
             .into_iter()
             .map(|service| opening.service(service))
@@ -179,29 +179,29 @@ impl Host {
         let services = running?;
         Ok(Arc::new_cyclic(|this| Host {
             this: this.clone(),
-            world,
+            env,
             store,
             next_id: Mutex::new(settings.boot),
             is_broken: AtomicBool::new(false),
-            places: TransferPermits::default(),
+            permits: TransferPermits::default(),
             sweeps: Limits::new(MAX_CONCURRENT_SWEEPS),
             budget: Budget::new(settings.bytes_per_s),
-            figures: Counters::default(),
+            counters: Counters::default(),
             settings,
             view: ArcSwap::from_pointee(view),
             services,
             active: Mutex::new(BTreeSet::new()),
             parked: Mutex::new(Vec::new()),
             hints: Mutex::new(PeerHints::default()),
-            quiet: Mutex::new(GcBarrier::default()),
-            upward: OnceLock::new(),
+            gc_barrier: Mutex::new(GcBarrier::default()),
+            events: OnceLock::new(),
             sweep: AtomicUsize::new(0),
             clock_fits: AtomicBool::new(false),
             correction_ms: AtomicI64::new(0),
             loss_watch: losses::LossWatch::default(),
             notes: Mutex::default(),
             resize_state: ResizeState::default(),
-            troubles: alarms::Alarms::default(),
+            alarms: alarms::Alarms::default(),
             store_watch: store_watch::StoreWatch::default(),
             count_retries: counting::CountRetries::default(),
         }))
@@ -209,9 +209,9 @@ impl Host {
 
     /// Registers the callbacks and applies the current ring to every replica. Panics if called
     /// twice.
-    pub fn start(&self, upward: Arc<dyn HostEvents>) {
+    pub fn start(&self, events: Arc<dyn HostEvents>) {
         assert!(
-            self.upward.set(upward).is_ok(),
+            self.events.set(events).is_ok(),
             "the host was already started"
         );
         self.notify_all(|| Event::View);
@@ -230,15 +230,15 @@ impl Host {
 
     /// Returns the service `name` if it runs on this node.
     pub fn local_service(&self, name: &str) -> Option<Arc<dyn Service>> {
-        let found = self.services.iter().find(|r| r.service.name() == name);
-        found.map(|running| running.service.clone())
+        let matching = self.services.iter().find(|r| r.service.name() == name);
+        matching.map(|running| running.service.clone())
     }
 
     /// Returns the ID of the service `name`, whether it runs on this node or only on other members.
     pub fn service_named(&self, name: &str) -> Option<ServiceId> {
-        let found = self.services.iter().find(|r| r.service.name() == name);
-        let own = found.map(|running| running.service.id());
-        own.or_else(|| self.view.load().service_named(name))
+        let matching = self.services.iter().find(|r| r.service.name() == name);
+        let local = matching.map(|running| running.service.id());
+        local.or_else(|| self.view.load().service_named(name))
     }
 
     /// Sends a command to a local vnode. Returns the reply if it is available immediately.
@@ -256,7 +256,7 @@ impl Host {
         let fence = (route.ring, route.role);
         let (command, body) = match self.execute_inline(mailbox, fence, (command, body), false) {
             Ok(answered) => return Some(answered),
-            Err(asked) => asked,
+            Err(returned) => returned,
         };
         let event = Event::Command(Request {
             to: ReplyTo::Local(route.id),
@@ -335,15 +335,17 @@ impl Host {
                 self.remote_command(from, route, command, body);
             }
             Message::Answer { id, answer, body } => match asking_copy(id) {
-                Some(copy) => self.to_copy(copy, from, Message::Answer { id, answer, body }),
-                None => self.upward().answered(id, from, answer, body),
+                Some(copy) => {
+                    self.deliver_message(copy, from, Message::Answer { id, answer, body })
+                }
+                None => self.events().answered(id, from, answer, body),
             },
             // No ring check is needed: the attempt number identifies the handoff.
             Message::HandoffOpen { copy, ring, .. } => {
                 if ring.supersedes(&self.view.load().id()) {
-                    self.upward().pull(from);
+                    self.events().pull(from);
                 }
-                self.to_copy(copy, from, message);
+                self.deliver_message(copy, from, message);
             }
             Message::AskSums {
                 copy,
@@ -364,12 +366,12 @@ impl Host {
                 ..
             } => {
                 if ring.supersedes(&self.view.load().id()) {
-                    self.upward().pull(from);
+                    self.events().pull(from);
                 }
                 // Under a different partition count the ID means other slots. The sender retries
                 // until both nodes use the same count.
                 if numbered == self.view.load().numbered() {
-                    self.to_copy(copy, from, message);
+                    self.deliver_message(copy, from, message);
                 }
             }
             Message::HandoffOpened { copy, .. }
@@ -378,12 +380,12 @@ impl Host {
             | Message::HandoffTook { copy, .. }
             | Message::HandoffMark { copy, .. }
             | Message::HandoffMarked { copy, .. }
-            | Message::HandoffBroken { copy, .. } => self.to_copy(copy, from, message),
+            | Message::HandoffBroken { copy, .. } => self.deliver_message(copy, from, message),
             Message::SumsAre { id, .. }
             | Message::Compared { id, .. }
             | Message::Filled { id, .. } => {
                 if let Some(copy) = asking_copy(id) {
-                    self.to_copy(copy, from, message);
+                    self.deliver_message(copy, from, message);
                 }
             }
             // The state of closed replicas is unknown during a resize. The sender will retry.
@@ -394,7 +396,7 @@ impl Host {
                     numbered: self.view.load().numbered(),
                     counted: self.counted_hints(),
                 };
-                self.world.send(from, message);
+                self.env.send(from, message);
             }
             Message::HintsAre {
                 id,
@@ -408,7 +410,7 @@ impl Host {
             Message::AskUnsettled { id } => {
                 let ring = self.view.load().id();
                 let copies = self.unsettled();
-                self.world
+                self.env
                     .send(from, Message::UnsettledAre { id, ring, copies });
             }
             Message::UnsettledAre { id, ring, copies } => {
@@ -416,7 +418,7 @@ impl Host {
             }
             Message::AskReport { id } => {
                 let report = Box::new(self.report());
-                self.world.send(from, Message::ReportIs { id, report });
+                self.env.send(from, Message::ReportIs { id, report });
             }
             Message::AskRepair {
                 id,
@@ -425,7 +427,7 @@ impl Host {
                 begin,
             } => {
                 if ring.supersedes(&self.view.load().id()) {
-                    self.upward().pull(from);
+                    self.events().pull(from);
                 }
                 let begun = if begin {
                     self.begin_repair(partition)
@@ -434,7 +436,7 @@ impl Host {
                 };
                 let copies = self.repair_reports(partition);
                 let message = Message::RepairIs { id, begun, copies };
-                self.world.send(from, message);
+                self.env.send(from, message);
             }
             Message::Cluster(_)
             | Message::Compact { .. }
@@ -453,7 +455,7 @@ impl Host {
     /// the replicas have been resized.
     pub fn adopt(&self, ring: Arc<Ring>) {
         if self.schedule_resize(&ring) {
-            return self.renumber();
+            return self.advance_resize();
         }
         self.route_by(ring);
         self.notify_all(|| Event::View);
@@ -493,7 +495,7 @@ impl Host {
 
     /// Runs timers and background work. Call about twenty times per second.
     pub fn tick(&self) {
-        self.renumber();
+        self.advance_resize();
         self.advance_counts();
         self.recount_next_estimate();
         self.watch_store();
@@ -538,7 +540,7 @@ impl Host {
     /// the peers' time if they have found it to be wrong.
     pub fn wall_ms(&self) -> u64 {
         let correction_ms = self.correction_ms.load(Ordering::Relaxed);
-        self.world.wall_ms().saturating_add_signed(correction_ms)
+        self.env.wall_ms().saturating_add_signed(correction_ms)
     }
 
     /// Returns the injected fault.
@@ -567,7 +569,7 @@ impl Host {
     /// Returns whether this node has no replicas and no hints left to hand off.
     pub fn is_drained(&self) -> bool {
         let is_empty =
-            |actor: &Actor| matches!(actor.phase, Phase::Absent) && !actor.holding.may_have_hints();
+            |actor: &Actor| matches!(actor.phase, Phase::Absent) && !actor.replica.may_have_hints();
         self.mailboxes().all(|mailbox| self.look(mailbox, is_empty))
     }
 
@@ -580,28 +582,32 @@ impl Host {
 
     /// Returns a snapshot of the metrics.
     pub fn figures(&self) -> Metrics {
-        self.figures.read(self.mailboxes().map(Mailbox::waiting))
+        self.counters.read(self.mailboxes().map(Mailbox::waiting))
     }
 
     /// Calls `look` with a replica's state, for tests and checkers. `None` if there is no such
     /// replica.
-    pub fn inspect<T>(&self, copy: VnodeId, look: impl FnOnce(&Phase, &Actor) -> T) -> Option<T> {
-        let mailbox = self.mailbox(copy)?;
+    pub fn inspect<T>(
+        &self,
+        vnode_id: VnodeId,
+        look: impl FnOnce(&Phase, &Actor) -> T,
+    ) -> Option<T> {
+        let mailbox = self.mailbox(vnode_id)?;
         Some(self.look(mailbox, |actor| look(&actor.phase, actor)))
     }
 
     /// Returns all entries of a replica that readers can see, for tests and checkers.
-    pub fn shown(&self, copy: VnodeId) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        let Some(mailbox) = self.mailbox(copy) else {
+    pub fn shown(&self, vnode_id: VnodeId) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        let Some(mailbox) = self.mailbox(vnode_id) else {
             return Ok(Vec::new());
         };
         let actor = mailbox.actor.lock();
         if !actor.answers() {
             return Ok(Vec::new());
         }
-        let (from, to) = actor.holding.range(Space::Data);
+        let (from, to) = actor.replica.range(Space::Data);
         let all = usize::MAX;
-        let page = actor.holding.page(&*self.store, &from, &to, all, all)?;
+        let page = actor.replica.page(&*self.store, &from, &to, all, all)?;
         Ok(page.entries)
     }
 

@@ -7,7 +7,7 @@ use rkv_ring::Partition;
 /// sequence number.
 #[derive(Debug)]
 pub struct Ids {
-    copy: VnodeId,
+    vnode_id: VnodeId,
     last: u64,
 }
 
@@ -15,9 +15,9 @@ const NUMBER_BITS: u32 = 40;
 const NUMBER_MASK: u64 = (1 << NUMBER_BITS) - 1;
 
 impl Ids {
-    pub(crate) fn new(copy: VnodeId, seed: u64) -> Ids {
+    pub(crate) fn new(vnode_id: VnodeId, seed: u64) -> Ids {
         Ids {
-            copy,
+            vnode_id,
             last: seed & NUMBER_MASK,
         }
     }
@@ -25,8 +25,8 @@ impl Ids {
     /// Returns the next ID.
     pub fn fresh(&mut self) -> RequestId {
         self.last = (self.last + 1) & NUMBER_MASK;
-        let service = u64::from(self.copy.service.0) << 55;
-        let partition = u64::from(self.copy.partition.0) << NUMBER_BITS;
+        let service = u64::from(self.vnode_id.service.0) << 55;
+        let partition = u64::from(self.vnode_id.partition.0) << NUMBER_BITS;
         RequestId((1 << 63) | service | partition | self.last)
     }
 }
@@ -46,15 +46,15 @@ mod tests {
     #[test]
     fn request_id_identifies_its_replica() {
         for (service, partition) in [(0, 0), (1, 16_383), (255, 32_767)] {
-            let copy = VnodeId {
+            let vnode_id = VnodeId {
                 service: ServiceId(service),
                 partition: Partition(partition),
             };
-            let mut ids = Ids::new(copy, u64::MAX);
+            let mut ids = Ids::new(vnode_id, u64::MAX);
             let (first, second) = (ids.fresh(), ids.fresh());
             assert_ne!(first, second);
-            assert_eq!(asking_copy(first), Some(copy));
-            assert_eq!(asking_copy(second), Some(copy));
+            assert_eq!(asking_copy(first), Some(vnode_id));
+            assert_eq!(asking_copy(second), Some(vnode_id));
         }
         assert_eq!(asking_copy(RequestId(7)), None);
     }

@@ -130,7 +130,7 @@ impl Record {
 }
 
 /// Returns the store key of a replica's record.
-pub fn phase_key(copy: VnodeId) -> Bytes {
-    let name = format!("copy/{}/{}", copy.service.0, copy.partition);
+pub fn phase_key(vnode_id: VnodeId) -> Bytes {
+    let name = format!("copy/{}/{}", vnode_id.service.0, vnode_id.partition);
     StoreKey::meta(name.as_bytes())
 }

@@ -1,7 +1,8 @@
 //! The protocols that find and repair the differences between replicas.
 //!
 //! - [`anti_entropy`]: one exchange with a peer.
-//! - [`merkle_diff`], [`range_diff`]: its two stages, which find the slots and the keys that differ.
+//! - [`merkle_diff`], [`range_diff`]: its two stages, which find the slots and the keys that
+//!   differ.
 //! - [`catch_up`]: when a recovering replica counts towards read quorums again.
 //! - `read_barrier`: when an owner may execute a command of a user-defined service.
 

@@ -59,14 +59,14 @@ pub struct Write {
     /// The new entry, or `None` to delete the key.
     pub value: Option<Bytes>,
     /// Metadata of the old and new entry, if the vnode supplied it.
-    known: Option<WriteMeta>,
+    meta: Option<WriteMeta>,
 }
 
 impl Write {
     /// Creates a put of `value`, or a delete if it is `None`.
     pub fn new(key: Bytes, value: Option<Bytes>) -> Write {
-        let known = None;
-        Write { key, value, known }
+        let meta = None;
+        Write { key, value, meta }
     }
 
     /// Creates a put.
@@ -86,8 +86,8 @@ impl Write {
             return false;
         };
         match StoreKey::space_of(&self.key) {
-            Some(Space::Data) => match self.known {
-                Some(known) => known.nature.trace_ms.is_none(),
+            Some(Space::Data) => match self.meta {
+                Some(meta) => meta.nature.trace_ms.is_none(),
                 None => vnode.nature(value).trace_ms.is_none(),
             },
             Some(Space::Hint) => {
@@ -100,8 +100,8 @@ impl Write {
     }
 
     /// Attaches metadata that saves reading the old entry again.
-    pub fn knowing(self, known: Option<WriteMeta>) -> Write {
-        Write { known, ..self }
+    pub fn knowing(self, meta: Option<WriteMeta>) -> Write {
+        Write { meta, ..self }
     }
 }
 
@@ -112,6 +112,15 @@ pub struct Contents<'a> {
     pub holding: &'a ReplicaStore,
     /// Merges and digests the entries.
     pub vnode: &'a dyn Vnode,
+}
+
+impl<'a> Contents<'a> {
+    pub(crate) fn new(replica: &'a ReplicaStore, vnode: &'a dyn Vnode) -> Contents<'a> {
+        Contents {
+            holding: replica,
+            vnode,
+        }
+    }
 }
 
 /// A page of a replica's entries in key order.
@@ -511,46 +520,46 @@ impl ReplicaStore {
             bytes: entry.len(),
             nature: vnode.nature(&entry),
         };
-        let look = || self.get(store, key).map(|held| held.map(weighed));
-        let held = match write.known {
-            Some(known) => Ok(known.held),
+        let look = || self.get(store, key).map(|previous| previous.map(weighed));
+        let previous = match write.meta {
+            Some(meta) => Ok(meta.held),
             None => look(),
         };
-        let Ok(held) = held else {
+        let Ok(previous) = previous else {
             self.miscounted = true;
             return;
         };
         debug_assert!(
-            look().is_ok_and(|seen| seen == held) || look().is_err(),
+            look().is_ok_and(|seen| seen == previous) || look().is_err(),
             "the vnode supplied wrong entry metadata"
         );
         let is_covered = self.covers(key);
-        if let Some(held) = held.filter(|_| is_covered) {
-            self.tally.remove(key, &held);
+        if let Some(previous) = previous.filter(|_| is_covered) {
+            self.tally.remove(key, &previous);
         }
         if let Some(value) = &write.value {
             let bytes = value.len();
-            let known = write.known.map(|known| known.nature);
-            let nature = known.unwrap_or_else(|| vnode.nature(value));
+            let meta = write.meta.map(|meta| meta.nature);
+            let nature = meta.unwrap_or_else(|| vnode.nature(value));
             debug_assert_eq!(
                 nature,
                 vnode.nature(value),
                 "the vnode supplied wrong entry metadata"
             );
-            let held = held.as_ref().map(|held| &held.nature);
-            self.queue_purge_if_changed(key, held, &nature);
+            let previous = previous.as_ref().map(|previous| &previous.nature);
+            self.queue_purge_if_changed(key, previous, &nature);
             if StoreKey::is_part(key) && nature.trace_ms.is_none() {
                 self.queue_purge_if_deleted(store, vnode, (key, value));
             }
             if is_covered {
                 self.tally.add(key, &SizedMeta { bytes, nature });
             }
-            self.note(key, &nature);
+            self.note_entry(key, &nature);
         }
     }
 
     /// Updates the time bounds for a newly stored entry.
-    fn note(&mut self, key: &[u8], nature: &EntryMeta) {
+    fn note_entry(&mut self, key: &[u8], nature: &EntryMeta) {
         self.note_end(nature.ends_ms);
         self.note_trace(nature.trace_ms);
         self.has_unstamped |= nature.newest == 0;
@@ -559,12 +568,12 @@ impl ReplicaStore {
 
     fn recount_hint(&mut self, store: &dyn Store, vnode: &dyn Vnode, write: &Write) {
         let key = &write.key;
-        let Ok(held) = self.get(store, key) else {
+        let Ok(previous) = self.get(store, key) else {
             self.miscounted = true;
             return;
         };
-        if let Some(held) = held {
-            self.hints.remove(key, &held);
+        if let Some(previous) = previous {
+            self.hints.remove(key, &previous);
         }
         if let Some(value) = &write.value {
             self.hints.add(key, value);
@@ -612,7 +621,7 @@ impl ReplicaStore {
     }
 
     fn take_keys(&mut self, token: u64) -> SmallVec<[Bytes; 1]> {
-        let at = self.keys.binary_search_by_key(&token, |(of, _)| *of);
+        let at = self.keys.binary_search_by_key(&token, |(write, _)| *write);
         let taken = at.ok().and_then(|at| self.keys.remove(at));
         taken.map(|(_, keys)| keys).unwrap_or_default()
     }

@@ -41,7 +41,7 @@ pub(crate) fn resized_records(
     records: &Records,
     (from, to): (PartitionCount, PartitionCount),
 ) -> Records {
-    let mut services: Vec<ServiceId> = records.keys().map(|copy| copy.service).collect();
+    let mut services: Vec<ServiceId> = records.keys().map(|vnode_id| vnode_id.service).collect();
     services.dedup();
     let mut successors = Records::new();
     for service in services {
@@ -63,8 +63,8 @@ fn merged_record(parts: &[Option<&Record>]) -> Option<Record> {
     if let [part] = parts {
         return part.cloned();
     }
-    let known = || parts.iter().copied().flatten();
-    let first = known().next()?;
+    let existing = || parts.iter().copied().flatten();
+    let first = existing().next()?;
     let phases: Option<Vec<&Phase>> = parts.iter().map(|it| it.map(|it| &it.phase)).collect();
     let phase = phases.and_then(|phases| {
         let phases = phases.into_iter();
@@ -83,8 +83,8 @@ fn merged_record(parts: &[Option<&Record>]) -> Option<Record> {
         phase,
         // Use the minimum: the merged replica may lack writes for a position that only some of its
         // predecessors held.
-        places: known().filter_map(|record| record.places).min(),
-        reaped: known().map(|record| record.reaped).max().unwrap_or(0),
+        places: existing().filter_map(|record| record.places).min(),
+        reaped: existing().map(|record| record.reaped).max().unwrap_or(0),
     })
 }
 
@@ -125,14 +125,14 @@ pub(crate) fn stored(store: &dyn Store) -> Result<Records, Error> {
         };
         from = rkv_storage::key_encoding::after(last);
         for (key, value) in page {
-            if let (Some(copy), Some(record)) = (copy_of(&key), Record::decode(&value)) {
-                records.insert(copy, record);
+            if let (Some(vnode_id), Some(record)) = (vnode_id_of(&key), Record::decode(&value)) {
+                records.insert(vnode_id, record);
             }
         }
     }
 }
 
-fn copy_of(key: &[u8]) -> Option<VnodeId> {
+fn vnode_id_of(key: &[u8]) -> Option<VnodeId> {
     let name = std::str::from_utf8(key.get(1..)?).ok()?;
     let (service, partition) = name.strip_prefix(RECORD_PREFIX)?.split_once('/')?;
     Some(VnodeId {
@@ -152,13 +152,13 @@ pub(crate) fn batch<'a>(
         without_values: true,
         ..Batch::default()
     };
-    for copy in before {
-        if !successors.contains_key(copy) {
-            batch.delete(phase_key(*copy));
+    for vnode_id in before {
+        if !successors.contains_key(vnode_id) {
+            batch.delete(phase_key(*vnode_id));
         }
     }
-    for (copy, record) in successors {
-        batch.put(phase_key(*copy), record.encode());
+    for (vnode_id, record) in successors {
+        batch.put(phase_key(*vnode_id), record.encode());
     }
     let number = Bytes::copy_from_slice(&partitions.get().to_be_bytes());
     batch.put(number_key(), number);
@@ -185,7 +185,7 @@ mod tests {
         }
     }
 
-    fn copy(partition: u16) -> VnodeId {
+    fn vnode_id(partition: u16) -> VnodeId {
         VnodeId {
             service: ServiceId(1),
             partition: Partition(partition),
@@ -267,7 +267,7 @@ mod tests {
         assert_eq!(stored_count(store), Ok(None));
         let all = q(16).partitions();
         let before: Records = all
-            .map(|partition| (copy(partition.0), record(Phase::Serving)))
+            .map(|partition| (vnode_id(partition.0), record(Phase::Serving)))
             .collect();
         store.apply(&batch([], &before, q(16))).unwrap();
         assert_eq!(stored(store).unwrap(), before);

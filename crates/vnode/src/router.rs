@@ -16,13 +16,13 @@ pub use crate::host::Route;
 #[derive(Clone)]
 pub struct Router {
     host: Arc<Host>,
-    world: Arc<dyn World>,
+    env: Arc<dyn World>,
 }
 
 impl Router {
-    /// Creates a router that reaches local vnodes through `host` and remote ones through `world`.
-    pub fn new(host: Arc<Host>, world: Arc<dyn World>) -> Router {
-        Router { host, world }
+    /// Creates a router that reaches local vnodes through `host` and remote ones through `env`.
+    pub fn new(host: Arc<Host>, env: Arc<dyn World>) -> Router {
+        Router { host, env }
     }
 
     /// Returns the current routing view.
@@ -32,7 +32,7 @@ impl Router {
 
     /// Returns the monotonic time in microseconds.
     pub fn now_us(&self) -> u64 {
-        self.world.now_us()
+        self.env.now_us()
     }
 
     /// Returns the corrected Unix time in milliseconds: see [`Host::wall_ms`].
@@ -71,7 +71,7 @@ impl Router {
             command,
             body,
         };
-        self.world.send(to, message);
+        self.env.send(to, message);
         None
     }
 }

@@ -178,8 +178,8 @@ impl EntryMeta {
     /// one by expiry. `None` if it is neither deleted nor expiring.
     pub fn gone_ms(&self) -> Option<u64> {
         let written_ms = Timestamp::last_of(self.newest).wall_ms();
-        let ended = || self.ends_ms.map(|ends_ms| ends_ms.max(written_ms));
-        self.trace_ms.or_else(ended)
+        let expired_ms = || self.ends_ms.map(|ends_ms| ends_ms.max(written_ms));
+        self.trace_ms.or_else(expired_ms)
     }
 }
 
@@ -227,16 +227,16 @@ pub trait Vnode: Send {
         false
     }
 
-    /// Merges an entry from another replica into the stored one, `held`.
+    /// Merges an entry from another replica into the stored one, `stored`.
     ///
     /// Must be commutative, associative and idempotent, because entries can arrive out of order,
     /// late or twice. Must return [`Merged::Unchanged`] if `incoming` is malformed.
-    fn merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Merged;
+    fn merge(&self, stored: Option<&Bytes>, incoming: &Bytes) -> Merged;
 
     /// Like [`merge`](Vnode::merge), for a write that another owner is waiting to have
     /// acknowledged. An error means that this replica has not stored the write.
-    fn try_merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Result<Merged, String> {
-        Ok(self.merge(held, incoming))
+    fn try_merge(&self, stored: Option<&Bytes>, incoming: &Bytes) -> Result<Merged, String> {
+        Ok(self.merge(stored, incoming))
     }
 
     /// Returns a hash that identifies the entry's version. Equal versions must have equal digests
@@ -266,16 +266,16 @@ pub trait Vnode: Send {
     }
 
     /// Returns whether the element `part` is live at `wall_ms`, given its collection's metadata
-    /// record `whole`.
-    fn holds(&self, whole: &[u8], part: &[u8], wall_ms: u64) -> bool {
-        let _ = (whole, part, wall_ms);
+    /// record `head`.
+    fn holds(&self, head: &[u8], part: &[u8], wall_ms: u64) -> bool {
+        let _ = (head, part, wall_ms);
         true
     }
 
     /// Returns the action to take on the element `part`, given its collection's metadata record
-    /// `whole`. All nodes agree that expiry times before `wall_ms` have passed.
-    fn fate(&self, whole: &[u8], part: &Bytes, wall_ms: u64) -> ElementAction {
-        let _ = (whole, part, wall_ms);
+    /// `head`. All nodes agree that expiry times before `wall_ms` have passed.
+    fn fate(&self, head: &[u8], part: &Bytes, wall_ms: u64) -> ElementAction {
+        let _ = (head, part, wall_ms);
         ElementAction::Stays
     }
 

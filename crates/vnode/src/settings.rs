@@ -41,25 +41,25 @@ impl Settings {
 #[derive(Debug, Clone)]
 pub struct Limits {
     running: Arc<AtomicUsize>,
-    most: usize,
+    limit: usize,
 }
 
 impl Limits {
-    /// Creates a semaphore with `most` permits, but at least one.
-    pub fn new(most: usize) -> Limits {
+    /// Creates a semaphore with `limit` permits, but at least one.
+    pub fn new(limit: usize) -> Limits {
         Limits {
             running: Arc::new(AtomicUsize::new(0)),
-            most: most.max(1),
+            limit: limit.max(1),
         }
     }
 
     /// Acquires a permit. `None` if all are in use.
     pub fn take(&self) -> Option<Permit> {
-        let most = self.most;
+        let limit = self.limit;
         let claimed = self
             .running
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, |running| {
-                (running < most).then_some(running + 1)
+                (running < limit).then_some(running + 1)
             });
         claimed.ok().map(|_| Permit(self.running.clone()))
     }

@@ -92,8 +92,8 @@ impl World for NodeWorld {
 }
 
 impl HostEvents for NodeWorld {
-    fn answered(&self, id: RequestId, _: &NodeName, answer: Answer, body: Bytes) {
-        self.net.answers.lock().insert(id, (answer, body));
+    fn answered(&self, id: RequestId, _: &NodeName, reply: Answer, body: Bytes) {
+        self.net.answers.lock().insert(id, (reply, body));
     }
 
     fn move_ready(&self, partition: Partition, attempt: u32, _: &NodeName) {
@@ -153,8 +153,8 @@ impl TestRing {
     }
 
     /// Like [`TestRing::start`], with the given storage engine.
-    pub fn start_on(&mut self, name: &str, engine: Arc<dyn Backend>) {
-        let store = self.store(name, engine);
+    pub fn start_on(&mut self, name: &str, backend: Arc<dyn Backend>) {
+        let store = self.store(name, backend);
         self.open(name, self.ring.clone(), store, BootKind::Founded);
     }
 
@@ -172,9 +172,9 @@ impl TestRing {
         self.open(name, Arc::new(ring), store, BootKind::Founded);
     }
 
-    fn store(&mut self, name: &str, engine: Arc<dyn Backend>) -> Arc<dyn Store> {
+    fn store(&mut self, name: &str, backend: Arc<dyn Backend>) -> Arc<dyn Store> {
         let faults = self.faults.entry(name.into()).or_default();
-        Arc::new(Direct::new(engine, faults.clone()))
+        Arc::new(Direct::new(backend, faults.clone()))
     }
 
     /// Returns the handle for injecting disk faults into a node.
@@ -196,7 +196,7 @@ impl TestRing {
 
     fn open(&mut self, name: &str, ring: Arc<Ring>, store: Arc<dyn Store>, beginning: BootKind) {
         let me = NodeName::from(name);
-        let place = Arc::new(NodeWorld {
+        let env = Arc::new(NodeWorld {
             me: me.clone(),
             net: self.net.clone(),
         });
@@ -210,12 +210,12 @@ impl TestRing {
             ring,
             (self.services)(),
             store,
-            place.clone(),
+            env.clone(),
             settings,
             beginning,
         )
         .expect("an in-memory store opens");
-        host.start(place);
+        host.start(env);
         for (other, running) in &self.hosts {
             running.suspect(&me, true);
             host.suspect(other, true);
@@ -241,11 +241,11 @@ impl TestRing {
     }
 
     /// Like [`TestRing::join`], with the given storage engine.
-    pub fn join_on(&mut self, name: &str, engine: Arc<dyn Backend>) {
+    pub fn join_on(&mut self, name: &str, backend: Arc<dyn Backend>) {
         if self.ring.members.contains_key(&NodeName::from(name)) {
             return;
         }
-        self.start_on(name, engine);
+        self.start_on(name, backend);
         self.adopt(self.joined(name));
         let end_ms = self.now_ms() + TIMEOUT_MS;
         while !self.ring.moves.is_empty() {
@@ -279,8 +279,8 @@ impl TestRing {
         let mut ring = (*self.ring).clone();
         let mut completed = false;
         for (partition, attempt) in std::mem::take(&mut *self.net.ready.lock()) {
-            let listed = ring.moves.get(&partition);
-            if listed.is_some_and(|listed| listed.attempt == attempt) {
+            let handoff = ring.moves.get(&partition);
+            if handoff.is_some_and(|handoff| handoff.attempt == attempt) {
                 completed |= moves::complete(&mut ring, partition);
             }
         }
@@ -301,11 +301,11 @@ impl TestRing {
     pub fn ask(
         &mut self,
         name: &str,
-        place: (ServiceId, Slot),
+        destination: (ServiceId, Slot),
         command: Command,
         body: Bytes,
     ) -> (Answer, Bytes) {
-        self.ask_as(Role::Owner, name, place, command, body)
+        self.ask_as(Role::Owner, name, destination, command, body)
     }
 
     /// Like [`TestRing::ask`], with the given role.
@@ -343,7 +343,7 @@ impl TestRing {
     /// Removes and returns the reply to a command that was passed to [`Host::ask_here`].
     pub fn reply_to(&self, id: RequestId) -> Option<Answer> {
         let reply = self.net.answers.lock().remove(&id);
-        reply.map(|(answer, _)| answer)
+        reply.map(|(reply, _)| reply)
     }
 
     /// Returns the simulated monotonic time in milliseconds.

@@ -26,7 +26,7 @@ pub struct View {
     me: NodeName,
     by_ring: Arc<ByRing>,
     /// Whether each other node is up. Nodes of unknown liveness are absent.
-    known: BTreeMap<NodeName, bool>,
+    liveness: BTreeMap<NodeName, bool>,
     /// The latest ring that each member is known to use.
     seen: BTreeMap<NodeName, RingId>,
     /// The services of each node that has announced them.
@@ -75,14 +75,14 @@ impl View {
         let walk = Arc::new(Walk::of(&ring));
         let floors = ring.keyspaces.floors();
         let by_ring = ByRing::new(&me, ring, walk, floors);
-        let (known, seen, offered) = Default::default();
-        View::assemble(me, by_ring.into(), known, seen, offered)
+        let (liveness, seen, offered) = Default::default();
+        View::assemble(me, by_ring.into(), liveness, seen, offered)
     }
 
     fn assemble(
         me: NodeName,
         by_ring: Arc<ByRing>,
-        known: BTreeMap<NodeName, bool>,
+        liveness: BTreeMap<NodeName, bool>,
         seen: BTreeMap<NodeName, RingId>,
         offered: Arc<BTreeMap<NodeName, ServiceNames>>,
     ) -> View {
@@ -91,7 +91,7 @@ impl View {
             me,
             preflists: partitions.map(|_| OnceLock::new()).collect(),
             by_ring,
-            known,
+            liveness,
             seen,
             offered,
         }
@@ -110,32 +110,36 @@ impl View {
         }
         let me = self.me.clone();
         let by_ring = ByRing::new(&me, ring, walk, floors);
-        let (known, seen, offered) = (self.known.clone(), self.seen.clone(), self.offered.clone());
-        View::assemble(me, by_ring.into(), known, seen, offered)
+        let (liveness, seen, offered) = (
+            self.liveness.clone(),
+            self.seen.clone(),
+            self.offered.clone(),
+        );
+        View::assemble(me, by_ring.into(), liveness, seen, offered)
     }
 
     /// Returns this view with `node` marked as up or down.
     pub fn with_node(&self, node: &NodeName, up: bool) -> View {
-        let mut known = self.known.clone();
-        known.insert(node.clone(), up);
-        self.with_peers(known, self.seen.clone())
+        let mut liveness = self.liveness.clone();
+        liveness.insert(node.clone(), up);
+        self.with_peers(liveness, self.seen.clone())
     }
 
     /// Returns this view with `node` known to use the ring `id`.
     pub fn with_seen(&self, node: &NodeName, id: RingId) -> View {
         let mut seen = self.seen.clone();
         seen.insert(node.clone(), id);
-        self.with_peers(self.known.clone(), seen)
+        self.with_peers(self.liveness.clone(), seen)
     }
 
     /// Returns this view with the given liveness and ring knowledge.
     fn with_peers(
         &self,
-        known: BTreeMap<NodeName, bool>,
+        liveness: BTreeMap<NodeName, bool>,
         seen: BTreeMap<NodeName, RingId>,
     ) -> View {
         let (me, by_ring, offered) = (self.me.clone(), self.by_ring.clone(), self.offered.clone());
-        View::assemble(me, by_ring, known, seen, offered)
+        View::assemble(me, by_ring, liveness, seen, offered)
     }
 
     /// Returns this view with the services that `node` has announced.
@@ -144,7 +148,7 @@ impl View {
         offered.insert(node.clone(), services);
         View {
             offered: offered.into(),
-            ..self.with_peers(self.known.clone(), self.seen.clone())
+            ..self.with_peers(self.liveness.clone(), self.seen.clone())
         }
     }
 
@@ -156,7 +160,7 @@ impl View {
     /// Returns the ID of the service `name`, if any member runs it.
     pub fn service_named(&self, name: &str) -> Option<ServiceId> {
         let all = self.offered.values().flatten();
-        let mut named = all.filter(|(_, of)| *of == name);
+        let mut named = all.filter(|(_, service_name)| *service_name == name);
         named.next().map(|(service, _)| *service)
     }
 
@@ -166,10 +170,10 @@ impl View {
         let Some(offered) = self.offered.get(node) else {
             return true;
         };
-        let own = self.offered.get(&self.me);
-        let own = own.and_then(|own| own.get(&service));
+        let local = self.offered.get(&self.me);
+        let local = local.and_then(|local| local.get(&service));
         let theirs = offered.get(&service);
-        theirs.is_some_and(|theirs| own.is_none_or(|own| own == theirs))
+        theirs.is_some_and(|theirs| local.is_none_or(|local| local == theirs))
     }
 
     /// Returns whether `node` runs the service `name` under this number, or has not announced its
@@ -180,24 +184,24 @@ impl View {
     }
 
     /// Returns the owners of the replica's partition that run its service.
-    pub fn owners_of(&self, copy: VnodeId) -> Vec<NodeName> {
-        let mut owners = self.owners(copy.partition);
-        owners.retain(|node| self.offers(node, copy.service));
+    pub fn owners_of(&self, vnode_id: VnodeId) -> Vec<NodeName> {
+        let mut owners = self.owners(vnode_id.partition);
+        owners.retain(|node| self.offers(node, vnode_id.service));
         owners
     }
 
     /// Like [`View::owners_of`], for the first `n` positions of the replica set. `None` means all.
-    pub fn first_owners_of(&self, copy: VnodeId, n: Option<u8>) -> Vec<NodeName> {
-        let row = self.ring().row(copy.partition);
+    pub fn first_owners_of(&self, vnode_id: VnodeId, n: Option<u8>) -> Vec<NodeName> {
+        let row = self.ring().row(vnode_id.partition);
         let first = &row[..n.map_or(row.len(), |n| row.len().min(n.into()))];
-        let mut owners = self.owners_of(copy);
+        let mut owners = self.owners_of(vnode_id);
         owners.retain(|node| first.contains(node));
         owners
     }
 
     /// Returns [`View::owners_of`] without this node.
-    pub fn others_of(&self, copy: VnodeId) -> Vec<NodeName> {
-        let mut owners = self.owners_of(copy);
+    pub fn others_of(&self, vnode_id: VnodeId) -> Vec<NodeName> {
+        let mut owners = self.owners_of(vnode_id);
         owners.retain(|node| *node != self.me);
         owners
     }
@@ -246,7 +250,7 @@ impl View {
     pub fn known(&self, node: &NodeName) -> Option<bool> {
         match *node == self.me {
             true => Some(true),
-            false => self.known.get(node).copied(),
+            false => self.liveness.get(node).copied(),
         }
     }
 
@@ -255,9 +259,15 @@ impl View {
         self.known(node) == Some(true)
     }
 
+    /// Returns whether `node` is suspected to be down. A node of unknown liveness is not.
+    pub(crate) fn is_down(&self, node: &NodeName) -> bool {
+        self.known(node) == Some(false)
+    }
+
     /// Returns the other members whose liveness is unknown.
     pub fn untried(&self) -> impl Iterator<Item = &NodeName> {
-        self.peers().filter(|node| !self.known.contains_key(*node))
+        self.peers()
+            .filter(|node| !self.liveness.contains_key(*node))
     }
 
     /// Returns whether a majority of the members that hold data is known to be up, counting this
@@ -323,7 +333,7 @@ impl View {
                 &self.by_ring.ring,
                 &self.by_ring.walk,
                 partition,
-                |node| self.known(node) != Some(false),
+                |node| !self.is_down(node),
             ))
         })
     }

@@ -1,5 +1,6 @@
-//! The top layer of a disk store, which fails the reads and writes that a [loss](crate::integrity::loss)
-//! affects, and keeps the [loss file](crate::integrity::loss_file) up to date.
+//! The top layer of a disk store, which fails the reads and writes that a
+//! [loss](crate::integrity::loss) affects, and keeps the [loss file](crate::integrity::loss_file)
+//! up to date.
 //!
 //! A read is checked afterwards, against the range that it has really covered. While the store has
 //! no loss, that takes no lock.

@@ -64,20 +64,20 @@ impl Actor {
         let backfill = &mut self.backfill;
         let is_over =
             |it: &mut Exchange| it.is_done() || it.is_refused() || !cx.view.is_up(&it.with);
-        if let Some(ended) = backfill.exchange.take_if(is_over) {
+        if let Some(finished) = backfill.exchange.take_if(is_over) {
             backfill.permit = None;
-            match ended.is_done() {
-                true => backfill.remaining.retain(|node| *node != ended.with),
+            match finished.is_done() {
+                true => backfill.remaining.retain(|node| *node != finished.with),
                 false => backfill.not_before_ms = cx.now_ms + RETRY_DELAY_MS,
             }
         }
         let may_start =
-            is_serving && self.holding.is_counted() && cx.now_ms >= backfill.not_before_ms;
+            is_serving && self.replica.is_counted() && cx.now_ms >= backfill.not_before_ms;
         if may_start
             && backfill.exchange.is_none()
             && let Some(peer) = backfill.remaining.iter().find(|node| cx.view.is_up(node))
         {
-            let exchange = Exchange::new(self.id, peer.clone(), ExchangeMode::Cover, &self.holding);
+            let exchange = Exchange::new(self.id, peer.clone(), ExchangeMode::Cover, &self.replica);
             backfill.exchange = Some(exchange);
             self.pump_comparisons(cx, effects);
         }

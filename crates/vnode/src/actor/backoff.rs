@@ -14,7 +14,7 @@ const AT_LIMIT_DELAY_MS: u64 = 200;
 pub(crate) struct Backoff {
     not_before_ms: u64,
     tries: u32,
-    refusals: u32,
+    rejections: u32,
     last_error: Option<String>,
     /// The peer's reason for not being ready. Cleared when it accepts.
     not_ready: Option<String>,
@@ -30,29 +30,29 @@ impl Backoff {
         self.not_before_ms = now_ms + wait;
     }
 
-    pub(super) fn failed(&mut self, now_ms: u64, why: String) {
+    pub(super) fn failed(&mut self, now_ms: u64, reason: String) {
         self.pause(now_ms);
-        self.last_error = Some(why);
+        self.last_error = Some(reason);
     }
 
     /// Records that the peer is not ready. This counts as an error only if it persists.
-    pub(super) fn put_off(&mut self, now_ms: u64, why: String) {
+    pub(super) fn put_off(&mut self, now_ms: u64, reason: String) {
         self.pause(now_ms);
-        self.refusals += 1;
-        self.not_ready = Some(why);
+        self.rejections += 1;
+        self.not_ready = Some(reason);
         self.full = None;
     }
 
     /// Records that the peer is at its transfer limit. This is no error and is retried soon.
-    pub(super) fn peer_at_limit(&mut self, now_ms: u64, why: String) {
+    pub(super) fn peer_at_limit(&mut self, now_ms: u64, reason: String) {
         self.began();
         self.not_before_ms = now_ms + AT_LIMIT_DELAY_MS;
-        self.full = Some(why);
+        self.full = Some(reason);
     }
 
     /// Records that the peer is ready.
     pub(super) fn began(&mut self) {
-        self.refusals = 0;
+        self.rejections = 0;
         self.not_ready = None;
         self.full = None;
     }
@@ -89,7 +89,7 @@ impl Backoff {
 
     /// Returns the error to show to the operator.
     pub(crate) fn trouble(&self) -> Option<&String> {
-        let persists = self.refusals >= REJECTIONS_BEFORE_ERROR;
+        let persists = self.rejections >= REJECTIONS_BEFORE_ERROR;
         let refused = self.not_ready.as_ref().filter(|_| persists);
         refused.or(self.last_error.as_ref())
     }

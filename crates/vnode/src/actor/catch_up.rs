@@ -22,17 +22,17 @@ impl Actor {
         let catch_up = self
             .catch_up
             .get_or_insert_with(|| CatchUp::new(cx.now_ms, lost, cx.is_coordinated));
-        catch_up.advance(self.id, cx.view, &self.holding);
+        catch_up.advance(self.id, cx.view, &self.replica);
         self.pump_comparisons(cx, effects);
         let done = self.catch_up.as_ref().is_some_and(|c| {
             c.is_done(cx.view, self.id)
                 && c.has_settled(cx.now_ms, cx.view)
                 && cx.hints_clear_since >= Some(c.since_ms())
         });
-        if !done || self.holding.count_error().is_some() {
+        if !done || self.replica.count_error().is_some() {
             return;
         }
-        if lost && !self.holding.may_have_entries() {
+        if lost && !self.replica.may_have_entries() {
             effects.push(Effect::Warn(format!(
                 "partition {} is empty after its rebuild: no owner had any entries",
                 self.id.partition
@@ -46,7 +46,7 @@ impl Actor {
     /// Handles the loss of entries to corruption. The replica may have acknowledged them, so it does
     /// not count towards read quorums until it has been rebuilt from its peers.
     pub(super) fn damaged(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        self.holding.doubt(cx.store, &*self.vnode);
+        self.replica.doubt(cx.store, &*self.vnode);
         let phase = match self.phase.clone() {
             // No read relies on these entries, and an owner starts from them only by a rebuild.
             _ if self.importing => None,

@@ -25,14 +25,14 @@ impl Actor {
         let can_run = self.phase == Phase::Serving
             && self.outgoing.out.is_none()
             && cx.clock_fits
-            && !self.holding.is_full()
+            && !self.replica.is_full()
             && !is_writing(effects);
         if !can_run {
             return;
         }
         let (mut left, mut writes) = (PAGE_ENTRIES, Vec::new());
         while left > 0
-            && let Some(key) = self.holding.next_buried().cloned()
+            && let Some(key) = self.replica.next_buried().cloned()
         {
             left -= 1;
             match self.purge_elements(cx, &key, left.max(1), &mut writes) {
@@ -56,12 +56,10 @@ impl Actor {
         max: usize,
         writes: &mut Vec<Write>,
     ) -> Result<usize, rkv_storage::Error> {
-        let whole = self.holding.get(cx.store, key)?;
-        let range = whole
-            .as_ref()
-            .and_then(|whole| self.vnode.parts(key, whole));
-        let (Some(whole), Some((start, end))) = (whole, range) else {
-            self.holding.has_buried(key);
+        let head = self.replica.get(cx.store, key)?;
+        let range = head.as_ref().and_then(|head| self.vnode.parts(key, head));
+        let (Some(head), Some((start, end))) = (head, range) else {
+            self.replica.has_buried(key);
             self.purge_cursor = None;
             return Ok(0);
         };
@@ -70,12 +68,12 @@ impl Actor {
             .take()
             .filter(|at| start <= *at && *at < end);
         let page = self
-            .holding
+            .replica
             .page(cx.store, &from.unwrap_or(start), &end, max, PAGE_BYTES)?;
-        let ended_ms = cx.wall_ms.saturating_sub(2 * cx.settings.max_drift_ms);
+        let expired_ms = cx.wall_ms.saturating_sub(2 * cx.settings.max_drift_ms);
         let checked = page.entries.len();
-        for (key, part) in page.entries {
-            match self.vnode.fate(&whole, &part, ended_ms) {
+        for (key, element) in page.entries {
+            match self.vnode.fate(&head, &element, expired_ms) {
                 ElementAction::Stays => {}
                 ElementAction::Becomes(tombstone) => writes.push(Write::put(key, tombstone)),
                 ElementAction::Goes => writes.push(Write::delete(key)),
@@ -83,7 +81,7 @@ impl Actor {
         }
         match page.next {
             Some(next) => self.purge_cursor = Some(next),
-            None => self.holding.has_buried(key),
+            None => self.replica.has_buried(key),
         }
         Ok(checked)
     }

@@ -11,7 +11,7 @@ use rkv_ring::NodeName;
 use rkv_storage::{Error, Store};
 
 use super::forwarding::Gate;
-use super::reply::{PendingReply, answer, bad_key, failed};
+use super::reply::{PendingReply, bad_key, failed, send_reply};
 use super::writes::Continuation;
 use super::{Actor, Request};
 use crate::cx::Cx;
@@ -42,50 +42,58 @@ impl<'a> CommandEnv<'a> {
 }
 
 impl Actor {
-    pub(super) fn command(&mut self, cx: &Cx<'_>, asked: Request, effects: &mut Vec<Effect>) {
+    pub(super) fn command(&mut self, cx: &Cx<'_>, request: Request, effects: &mut Vec<Effect>) {
         if self.importing {
-            return answer(asked.to, Answer::Busy, effects);
+            return send_reply(request.to, Answer::Busy, effects);
         }
-        if let Command::Inspect { key } = &asked.command {
-            let stored = match self.holding.get(cx.store, key) {
+        if let Command::Inspect { key } = &request.command {
+            let stored = match self.replica.get(cx.store, key) {
                 Ok(stored) => stored,
-                Err(error) => return answer(asked.to, failed(&error), effects),
+                Err(error) => return send_reply(request.to, failed(&error), effects),
             };
             return effects.push(Effect::Answer {
-                to: asked.to,
+                to: request.to,
                 answer: Answer::Held(self.state()),
                 body: stored.unwrap_or_default(),
             });
         }
-        if let Command::Keys { from, to, most } = asked.command {
-            return self.list_keys(cx, asked.to, (from, to), most, effects);
+        if let Command::Keys {
+            from,
+            to,
+            most: limit,
+        } = request.command
+        {
+            return self.list_keys(cx, request.to, (from, to), limit, effects);
         }
-        if let Command::Parts { .. } = asked.command {
-            return self.list_parts(cx, asked, effects);
+        if let Command::Parts { .. } = request.command {
+            return self.list_parts(cx, request, effects);
         }
-        if self.holding.is_full() {
-            return answer(asked.to, Answer::Busy, effects);
+        if self.replica.is_full() {
+            return send_reply(request.to, Answer::Busy, effects);
         }
-        if matches!(asked.command, Command::Hint { .. }) {
-            return self.keep_hint(cx, asked, effects);
+        if matches!(request.command, Command::Hint { .. }) {
+            return self.keep_hint(cx, request, effects);
         }
-        if asked.role == Role::Fallback {
-            return self.command_on_hint(cx, asked, effects);
+        if request.role == Role::Fallback {
+            return self.command_on_hint(cx, request, effects);
         }
-        if !self.may_answer(cx, asked.role) {
-            return answer(asked.to, Answer::NotOwner(cx.view.id()), effects);
+        if !self.may_answer(cx, request.role) {
+            return send_reply(request.to, Answer::NotOwner(cx.view.id()), effects);
         }
-        if VnodeRequest::is_carried_by(&asked.command) {
-            return self.service_request(cx, asked, effects);
+        if VnodeRequest::is_carried_by(&request.command) {
+            return self.service_request(cx, request, effects);
         }
-        if !cx.is_coordinated && cx.has_entries && matches!(asked.command, Command::Custom(_)) {
-            return self.confirm_call(cx, asked, CallScope::default(), effects);
+        if !cx.is_coordinated && cx.has_entries && matches!(request.command, Command::Custom(_)) {
+            return self.confirm_call(cx, request, CallScope::default(), effects);
         }
-        let writes = matches!(asked.command, Command::Put { .. } | Command::Repair { .. });
+        let writes = matches!(
+            request.command,
+            Command::Put { .. } | Command::Repair { .. }
+        );
         if self.relays_reads() && !writes {
-            return self.relay(cx, asked, effects);
+            return self.relay(cx, request, effects);
         }
-        self.decide(cx, asked, CallScope::default(), effects);
+        self.decide(cx, request, CallScope::default(), effects);
     }
 
     /// Returns whether the replica may answer in `role`.
@@ -94,10 +102,10 @@ impl Actor {
         match role {
             Role::Owner => self.phase.answers() && owns,
             Role::Fallback => false,
-            Role::Relayed(asked) => match &self.phase {
+            Role::Relayed(relayed_session) => match &self.phase {
                 Phase::Receiving {
                     session, complete, ..
-                } => *complete && *session == asked,
+                } => *complete && *session == relayed_session,
                 phase => matches!(phase, Phase::Serving) && owns,
             },
         }
@@ -107,33 +115,33 @@ impl Actor {
     pub(super) fn decide(
         &mut self,
         cx: &Cx<'_>,
-        asked: Request,
+        request: Request,
         scope: CallScope,
         effects: &mut Vec<Effect>,
     ) {
-        let until_ms = asked.until_ms(cx);
+        let until_ms = request.until_ms(cx);
         let Request {
             to,
             role,
             command,
             body,
             ..
-        } = asked;
+        } = request;
         let (key, hint_for) = match &command {
             Command::Put { key, hint_for } => (Some(key), hint_for.clone()),
             Command::Get { key } | Command::Repair { key } => (Some(key), Vec::new()),
             _ => (None, Vec::new()),
         };
-        if key.is_some_and(|key| !self.holding.is_place_of(key)) {
-            return answer(to, bad_key(), effects);
+        if key.is_some_and(|key| !self.replica.is_place_of(key)) {
+            return send_reply(to, bad_key(), effects);
         }
         if let Command::Put { key, .. } = &command {
-            self.holding.expect(key);
+            self.replica.expect(key);
         }
         let body = match &command {
             Command::Repair { key } => match self.above(cx, key, body) {
                 Some(body) => body,
-                None => return answer(to, Answer::Stored, effects),
+                None => return send_reply(to, Answer::Stored, effects),
             },
             _ => body,
         };
@@ -148,7 +156,7 @@ impl Actor {
             !cx.is_coordinated && cx.has_entries && matches!(command, Command::Custom(_));
         if replications && matches!(self.phase, Phase::CatchingUp { .. }) {
             // The replica may be missing writes that other owners acknowledged.
-            return answer(to, Answer::Busy, effects);
+            return send_reply(to, Answer::Busy, effects);
         }
         let counts = !matches!(self.phase, Phase::CatchingUp { .. })
             || role != Role::Owner
@@ -158,14 +166,14 @@ impl Actor {
                 match self.call_with_reader(cx, (body, command), scope) {
                     CallDecision::Single(decision) => decision,
                     CallDecision::Batch { entries, reply } if entries.is_empty() => {
-                        return answer(to, Answer::Custom(reply), effects);
+                        return send_reply(to, Answer::Custom(reply), effects);
                     }
                     CallDecision::Batch { entries, reply } => {
-                        let due = PendingReply {
-                            answer: Answer::Custom(reply),
+                        let pending = PendingReply {
+                            reply: Answer::Custom(reply),
                             ..PendingReply::stored(to, until_ms)
                         };
-                        return self.write_everywhere(cx, entries, scope, due, effects);
+                        return self.write_everywhere(cx, entries, scope, pending, effects);
                     }
                 }
             }
@@ -178,29 +186,35 @@ impl Actor {
                 answer,
                 known,
             } => {
-                let due = PendingReply {
+                let pending = PendingReply {
                     to,
-                    answer,
+                    reply: answer,
                     until_ms,
                     replication: None,
                 };
                 if replications {
-                    return self.write_everywhere(cx, [(key, value)].into(), scope, due, effects);
+                    return self.write_everywhere(
+                        cx,
+                        [(key, value)].into(),
+                        scope,
+                        pending,
+                        effects,
+                    );
                 }
                 let write = Write::put(key, value).knowing(known);
-                self.write_and_answer(cx, write, &hint_for, due, effects);
+                self.write_and_answer(cx, write, &hint_for, pending, effects);
             }
             Decision::Held { key } => {
                 // The entry may still be in flight to the disk or the handoff target, and the reply
                 // must wait for both. A forwarding replica may have entries that its target lacks,
                 // even after their session has ended.
-                let is_stored = !self.holding.is_leaving(&key);
+                let is_stored = !self.replica.is_leaving(&key);
                 let alone = self.outgoing.out.is_none() && self.gate_without_session().is_none();
                 if is_stored && hint_for.is_empty() && alone {
-                    return answer(to, Answer::Stored, effects);
+                    return send_reply(to, Answer::Stored, effects);
                 }
-                let due = PendingReply::stored(to, until_ms);
-                self.answer_when_held(cx, &key, &hint_for, due, effects);
+                let pending = PendingReply::stored(to, until_ms);
+                self.answer_when_held(cx, &key, &hint_for, pending, effects);
             }
             Decision::Answer(Answer::Found | Answer::NotFound, body) if !counts => {
                 let answer = Answer::CatchingUp;
@@ -250,33 +264,33 @@ impl Actor {
         env: CommandEnv<'_>,
         call: impl FnOnce(&mut dyn Vnode, &Context<'_>, &ReplicaStore) -> T,
     ) -> T {
-        self.asked += 1;
+        self.commands_handled += 1;
         let CommandEnv {
             view,
             store,
             wall_ms,
         } = env;
-        let holding = &self.holding;
-        let held = |key: &Bytes| holding.get(store, key);
-        let look = |key: &Bytes, see: &mut dyn FnMut(Option<&[u8]>)| holding.look(store, key, see);
+        let replica = &self.replica;
+        let held = |key: &Bytes| replica.get(store, key);
+        let look = |key: &Bytes, see: &mut dyn FnMut(Option<&[u8]>)| replica.look(store, key, see);
         let context = Context {
             node: view.me(),
             partition: self.id.partition,
             wall_ms,
             floor: self.floor(),
-            floors: self.holding.floors(),
+            floors: self.replica.floors(),
             reaped: self.reaped,
             held: &held,
             look: &look,
         };
-        call(&mut *self.vnode, &context, holding)
+        call(&mut *self.vnode, &context, replica)
     }
 
     /// Returns the error if the store has no capacity for this write. Rejecting it early is cheap,
     /// whereas a failed write forces a recount of the replica.
-    pub(super) fn refusal(&self, store: &dyn Store, write: &Write) -> Option<Error> {
-        let refusal = store.refusal()?;
-        write.needs_capacity(&*self.vnode).then_some(refusal)
+    pub(super) fn capacity_error(&self, store: &dyn Store, write: &Write) -> Option<Error> {
+        let error = store.refusal()?;
+        write.needs_capacity(&*self.vnode).then_some(error)
     }
 
     /// Writes an entry and a hint for the owners in `hint_for`. Replies once both have completed
@@ -286,23 +300,23 @@ impl Actor {
         cx: &Cx<'_>,
         write: Write,
         hint_for: &[NodeName],
-        due: PendingReply,
+        pending: PendingReply,
         effects: &mut Vec<Effect>,
     ) {
-        if let Some(refusal) = self.refusal(cx.store, &write) {
-            return answer(due.to, failed(&refusal), effects);
+        if let Some(error) = self.capacity_error(cx.store, &write) {
+            return send_reply(pending.to, failed(&error), effects);
         }
         let mut hint = None;
         if !hint_for.is_empty() {
             match self.hint_of_key(cx, &write.key, hint_for, write.value.as_ref()) {
                 Ok(write) => hint = Some(write),
-                Err(error) => return answer(due.to, failed(&error), effects),
+                Err(error) => return send_reply(pending.to, failed(&error), effects),
             }
         }
         let value = write.value.as_ref();
         let gate = value.and_then(|value| self.forward(&write.key, value, effects));
         let gate = gate.or_else(|| self.gate_without_session());
-        let then = Continuation::Answer(due, gate);
+        let then = Continuation::Answer(pending, gate);
         match hint {
             Some(hint) => self.write(cx, [hint, write], false, then, effects),
             None => self.write(cx, [write], false, then, effects),
@@ -315,14 +329,14 @@ impl Actor {
         cx: &Cx<'_>,
         key: &Bytes,
         hint_for: &[NodeName],
-        due: PendingReply,
+        pending: PendingReply,
         effects: &mut Vec<Effect>,
     ) {
         let mut hint = None;
         if !hint_for.is_empty() {
             match self.hint_of_key(cx, key, hint_for, None) {
                 Ok(write) => hint = Some(write),
-                Err(error) => return answer(due.to, failed(&error), effects),
+                Err(error) => return send_reply(pending.to, failed(&error), effects),
             }
         }
         let out = self.outgoing.out.as_ref().filter(|out| out.is_open());
@@ -331,6 +345,12 @@ impl Actor {
             forward: out.forwards_sent(),
         });
         let gate = gate.or_else(|| self.gate_without_session());
-        self.write(cx, hint, false, Continuation::Answer(due, gate), effects);
+        self.write(
+            cx,
+            hint,
+            false,
+            Continuation::Answer(pending, gate),
+            effects,
+        );
     }
 }

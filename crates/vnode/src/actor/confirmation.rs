@@ -6,7 +6,7 @@ use rkv_messages::message::{Answer, Message, RequestId, Role, Totals};
 use rkv_messages::service::{CallScope, VnodeRequest, WriteMark, pack, unpack};
 use rkv_ring::{NodeName, RingId, Slot};
 
-use super::reply::answer;
+use super::reply::send_reply;
 use super::{Actor, Request};
 use crate::cx::Cx;
 use crate::effect::{Effect, ReplyTo};
@@ -75,7 +75,7 @@ impl Actor {
             return self.execute_call(cx, request, scope, effects);
         }
         if self.confirmation.barrier.len() >= MAX_QUEUED_WRITES {
-            return answer(request.to, Answer::Busy, effects);
+            return send_reply(request.to, Answer::Busy, effects);
         }
         self.confirmation.barrier.push(WaitingCall {
             request,
@@ -103,7 +103,7 @@ impl Actor {
         } else if scope == CallScope::default() {
             self.relay(cx, request, effects);
         } else {
-            answer(request.to, Answer::Busy, effects);
+            send_reply(request.to, Answer::Busy, effects);
         }
     }
 
@@ -118,8 +118,8 @@ impl Actor {
             return;
         };
         let left_ms = call.until_ms().saturating_sub(cx.now_ms);
-        if left_ms == 0 || self.holding.is_full() {
-            return answer(call.request.to, Answer::Busy, effects);
+        if left_ms == 0 || self.replica.is_full() {
+            return send_reply(call.request.to, Answer::Busy, effects);
         }
         call.request.within_ms = u32::try_from(left_ms).unwrap_or(u32::MAX);
         self.execute_call(cx, call.request, call.scope, effects);
@@ -137,7 +137,7 @@ impl Actor {
         };
         let previous = std::mem::replace(&mut self.confirmation, fresh);
         for call in previous.barrier.into_commands() {
-            answer(call.request.to, Answer::NotOwner(cx.view.id()), effects);
+            send_reply(call.request.to, Answer::NotOwner(cx.view.id()), effects);
         }
     }
 
@@ -148,7 +148,7 @@ impl Actor {
         }
         let needed = self.confirmations_needed(cx);
         let mut peers = cx.view.others_of(self.id);
-        peers.retain(|node| cx.view.known(node) != Some(false));
+        peers.retain(|node| !cx.view.is_down(node));
         let Confirmation {
             barrier,
             sync,
@@ -168,14 +168,14 @@ impl Actor {
             is_behind || cx.now_ms >= call.until_ms()
         };
         while let Some(call) = barrier.pop_unconfirmed_if(is_overdue) {
-            answer(call.request.to, Answer::Busy, effects);
+            send_reply(call.request.to, Answer::Busy, effects);
         }
         for (peer, id) in barrier.advance(cx.now_ms, (&peers, needed), || self.ids.fresh()) {
             let (command, body) = VnodeRequest::Mark.to_command();
             let message = Message::Command {
                 id,
                 service: self.id.service,
-                slot: Slot(self.holding.span().first),
+                slot: Slot(self.replica.span().first),
                 ring: cx.view.id(),
                 role: Role::Owner,
                 within_ms: PROBE_TIMEOUT_MS,
@@ -193,18 +193,18 @@ impl Actor {
             Phase::CatchingUp { lost: true, .. } | Phase::Forwarding { lost: true, .. }
         );
         if is_lost {
-            return answer(to, Answer::Busy, effects);
+            return send_reply(to, Answer::Busy, effects);
         }
         let mark = WriteMark {
             boot: cx.settings.boot,
             writes: self.confirmation.writes.of_others(sender(cx, &to)),
             totals: self.exact_totals(),
         };
-        answer(to, Answer::Custom(pack(&mark)), effects);
+        send_reply(to, Answer::Custom(pack(&mark)), effects);
     }
 
     fn exact_totals(&self) -> Option<Totals> {
-        self.holding.is_exact().then(|| self.holding.totals())
+        self.replica.is_exact().then(|| self.replica.totals())
     }
 
     /// Handles a peer's reply to a request for its mark. Returns `false` if `id` is not such a
@@ -239,10 +239,10 @@ impl Actor {
         let Some(mark) = unpack(mark) else {
             return self.confirmation.barrier.unsupported(peer);
         };
-        let own = self.exact_totals();
-        let is_confirmed = self.confirmation.barrier.marked(&peer, mark, own);
-        if !is_confirmed && self.confirmation.sync.is_none() && self.holding.is_counted() {
-            let exchange = Exchange::new(self.id, peer, ExchangeMode::Fill, &self.holding);
+        let local = self.exact_totals();
+        let is_confirmed = self.confirmation.barrier.marked(&peer, mark, local);
+        if !is_confirmed && self.confirmation.sync.is_none() && self.replica.is_counted() {
+            let exchange = Exchange::new(self.id, peer, ExchangeMode::Fill, &self.replica);
             self.confirmation.sync = Some((exchange, mark));
             self.pump_comparisons(cx, effects);
         }

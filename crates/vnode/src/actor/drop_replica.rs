@@ -15,7 +15,7 @@ use rkv_ring::NodeName;
 use rkv_storage::{Error, Space, StoreKey};
 
 use super::Actor;
-use super::reply::answer;
+use super::reply::send_reply;
 use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
@@ -77,7 +77,7 @@ impl Actor {
         self.leaving.since_ms = cx.now_ms;
         self.enter(cx, Phase::Draining { to }, Continuation::Nothing, effects);
         for (_, relay) in std::mem::take(&mut self.relays) {
-            answer(relay.to, Answer::NotOwner(cx.view.id()), effects);
+            send_reply(relay.to, Answer::NotOwner(cx.view.id()), effects);
         }
     }
 
@@ -87,15 +87,15 @@ impl Actor {
             return self.drop_leftovers(cx, effects);
         };
         if cx.settings.fault == Fault::DeleteSourceEarly {
-            return self.drop_copy(cx, effects);
+            return self.drop_replica(cx, effects);
         }
-        if self.holding.in_flight() > 0 || self.leaving.dropping || !self.holding.is_counted() {
+        if self.replica.in_flight() > 0 || self.leaving.dropping || !self.replica.is_counted() {
             return;
         }
         if self.leaving.proofs.is_empty() && !self.leaving.proven {
             self.leaving.proofs = self.proofs(cx, to.as_ref());
             // If no other owner runs the service, only an empty replica can be dropped.
-            let is_empty = self.holding.totals().entries == 0 && self.holding.hints() == 0;
+            let is_empty = self.replica.totals().entries == 0 && self.replica.hints() == 0;
             self.leaving.proven = self.leaving.proofs.is_empty() && is_empty;
         }
         self.pump_comparisons(cx, effects);
@@ -114,7 +114,7 @@ impl Actor {
         let is_ring_adopted = cx.view.all_reachable_agree()
             || waited_ms >= grace_ms + MAX_WAIT_ROUNDS * cx.settings.anti_entropy_ms;
         if self.leaving.proven && waited_ms >= grace_ms && is_ring_adopted {
-            self.drop_copy(cx, effects);
+            self.drop_replica(cx, effects);
         }
     }
 
@@ -122,18 +122,18 @@ impl Actor {
     /// a position, creates one with every owner.
     fn proofs(&self, cx: &Cx<'_>, to: Option<&NodeName>) -> Vec<Exchange> {
         let row = cx.view.ring().row(self.id.partition);
-        let places = |of: &NodeName| row.iter().filter(|node| *node == of).count();
+        let places = |owner: &NodeName| row.iter().filter(|node| *node == owner).count();
         let with = match to {
             Some(to) if places(to) == 1 => vec![to.clone()],
             _ => cx.view.owners_of(self.id),
         };
         with.into_iter()
             .filter(|node| node != cx.view.me())
-            .map(|node| Exchange::new(self.id, node, ExchangeMode::Cover, &self.holding))
+            .map(|node| Exchange::new(self.id, node, ExchangeMode::Cover, &self.replica))
             .collect()
     }
 
-    pub(super) fn drop_copy(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+    pub(super) fn drop_replica(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         let Ok(writes) = self.hints_with_entries(cx) else {
             return;
         };
@@ -150,13 +150,13 @@ impl Actor {
 
     /// Returns whether entries remain because the deletion of a dropped replica failed.
     pub(crate) fn is_left_over(&self) -> bool {
-        self.phase == Phase::Absent && self.holding.may_have_entries()
+        self.phase == Phase::Absent && self.replica.may_have_entries()
     }
 
     /// Retries a failed deletion. The entries waste space, and a restart would send them to the
     /// owners, which may have deleted them since.
     fn drop_leftovers(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let is_busy = self.holding.in_flight() > 0 || self.leaving.dropping;
+        let is_busy = self.replica.in_flight() > 0 || self.leaving.dropping;
         let is_due = cx.now_ms >= self.leaving.since_ms + RETRY_DELAY_MS;
         let is_kept = cx.settings.fault == Fault::MergeIntoLeftover;
         if self.is_left_over() && is_due && !is_busy && !is_kept {
@@ -167,7 +167,7 @@ impl Actor {
 
     fn drop_entries(&mut self, effects: &mut Vec<Effect>) {
         self.leaving.dropping = true;
-        let token = self.holding.drop_all(Space::Data, effects);
+        let token = self.replica.drop_all(Space::Data, effects);
         self.then.push_back((token, Continuation::Nothing));
     }
 
@@ -175,18 +175,18 @@ impl Actor {
     /// to dropped data.
     fn hints_with_entries(&self, cx: &Cx<'_>) -> Result<Vec<Write>, Error> {
         let mut writes = Vec::new();
-        if !self.holding.may_have_hints() {
+        if !self.replica.may_have_hints() {
             return Ok(writes);
         }
-        let (from, to) = self.holding.range(Space::Hint);
+        let (from, to) = self.replica.range(Space::Hint);
         let all = usize::MAX;
-        let page = self.holding.page(cx.store, &from, &to, all, all)?;
+        let page = self.replica.page(cx.store, &from, &to, all, all)?;
         for (key, raw) in page.entries {
             let Some(mut hint) = Hint::decode(raw).filter(|hint| hint.entry.is_none()) else {
                 continue;
             };
             let data_key = StoreKey::respace(&key, Space::Data);
-            hint.entry = self.holding.get(cx.store, &data_key)?;
+            hint.entry = self.replica.get(cx.store, &data_key)?;
             let kept = hint.entry.is_some().then(|| hint.encode());
             writes.push(Write::new(key, kept));
         }

@@ -23,7 +23,7 @@ use crate::transfer::permits::{TransferClass, TransferPermit};
 
 /// Returns the replica's exchanges, except the one that belongs to a handoff session. Unlike a
 /// method, this leaves the actor's other fields available.
-macro_rules! own_exchanges {
+macro_rules! local_exchanges {
     ($actor:ident) => {
         ($actor.leaving.proofs.iter_mut())
             .chain($actor.catch_up.as_mut().and_then(CatchUp::comparison_mut))
@@ -36,20 +36,20 @@ macro_rules! own_exchanges {
 /// Returns the exchange if it holds a permit or can acquire one. Releases the permit if the
 /// exchange is done, paused or backing off.
 fn with_permit<'a>(
-    comparison: Option<&'a mut Exchange>,
-    place: &mut Option<TransferPermit>,
+    exchange: Option<&'a mut Exchange>,
+    permit: &mut Option<TransferPermit>,
     cx: &Cx<'_>,
-    (turn, copy): (TransferClass, VnodeId),
+    (class, vnode_id): (TransferClass, VnodeId),
 ) -> Option<&'a mut Exchange> {
     let wants = |c: &&mut Exchange| !c.is_done() && !c.is_resting(cx.now_ms);
-    let comparison = comparison.filter(wants);
-    place.take_if(|place| !place.is_for(turn));
-    match &comparison {
-        None => *place = None,
-        Some(_) if place.is_none() => *place = cx.take_out(turn, copy),
+    let exchange = exchange.filter(wants);
+    permit.take_if(|permit| !permit.is_for(class));
+    match &exchange {
+        None => *permit = None,
+        Some(_) if permit.is_none() => *permit = cx.take_out(class, vnode_id),
         Some(_) => {}
     }
-    comparison.filter(|_| place.is_some())
+    exchange.filter(|_| permit.is_some())
 }
 
 fn fallback_rejection() -> Answer {
@@ -93,14 +93,14 @@ impl Actor {
                 body,
                 ..
             } => {
-                let stretch = RangeRequest {
+                let range = RangeRequest {
                     spared_ms: spares.then(|| cx.reap_cutoff_ms(cx.wall_ms)),
                     from: start,
                     to: end,
                     both_ways,
                     digests: body,
                 };
-                self.answer_compare(cx, from, id, stretch, effects);
+                self.answer_compare(cx, from, id, range, effects);
             }
             Message::Compared {
                 id,
@@ -146,7 +146,7 @@ impl Actor {
     /// while this node also holds counted hints as a fallback. A write stored only on these two
     /// nodes would be left with one replica although two acknowledged it.
     fn may_cover(&self) -> bool {
-        !self.holding.addressed().has_votes()
+        !self.replica.addressed().has_votes()
     }
 
     fn answer_sums(
@@ -158,7 +158,7 @@ impl Actor {
     ) {
         let refused = if !self.is_comparable(cx, &to) {
             Some(Answer::NotOwner(cx.view.id()))
-        } else if !self.holding.is_counted() {
+        } else if !self.replica.is_counted() {
             Some(Answer::Busy)
         } else if !both_ways && !self.may_cover() {
             Some(fallback_rejection())
@@ -169,7 +169,7 @@ impl Actor {
             self.repair.defer_to(cx.view.me(), &to, cx.now_ms);
         }
         let differ = match refused {
-            None => merkle_diff::answer(&self.holding, &sums),
+            None => merkle_diff::answer(&self.replica, &sums),
             Some(_) => Vec::new(),
         };
         let immediately = both_ways || refused.is_some();
@@ -218,18 +218,15 @@ impl Actor {
             return;
         }
         let resumed = self.outgoing.resumed_mut();
-        let found = own_exchanges!(self)
+        let awaiting = local_exchanges!(self)
             .chain(resumed)
-            .find(|comparison| comparison.is_about(id));
-        let Some(comparison) = found else {
+            .find(|exchange| exchange.is_about(id));
+        let Some(exchange) = awaiting else {
             return;
         };
-        let contents = Contents {
-            holding: &self.holding,
-            vnode: &*self.vnode,
-        };
+        let contents = Contents::new(&self.replica, &*self.vnode);
         let reply = (refused, differ);
-        match comparison.surveyed(cx, contents, reply, &mut self.ids, effects) {
+        match exchange.surveyed(cx, contents, reply, &mut self.ids, effects) {
             Ok(()) => self.comparisons_moved(cx, effects),
             Err(error) => effects.push(Effect::Warn(error.to_string())),
         }
@@ -264,10 +261,10 @@ impl Actor {
         cx: &Cx<'_>,
         to: NodeName,
         id: RequestId,
-        asked: RangeRequest,
+        request: RangeRequest,
         effects: &mut Vec<Effect>,
     ) {
-        let (start, both_ways) = (asked.from.clone(), asked.both_ways);
+        let (start, both_ways) = (request.from.clone(), request.both_ways);
         let answered = if !self.is_comparable(cx, &to) {
             Err(Answer::NotOwner(cx.view.id()))
         } else if !both_ways && !self.may_cover() {
@@ -275,23 +272,23 @@ impl Actor {
         } else if both_ways && !cx.budget.allows(Urgency::Repair, cx.now_ms) {
             Err(Answer::Busy)
         } else {
-            let most_bytes = cx.budget.message_bytes(FILL_BYTES);
-            let found = range_diff::answer(cx.store, self.contents(), asked, most_bytes);
-            found.map_err(|error| Answer::Failed {
+            let max_bytes = cx.budget.message_bytes(FILL_BYTES);
+            let diff = range_diff::answer(cx.store, self.contents(), request, max_bytes);
+            diff.map_err(|error| Answer::Failed {
                 text: error.to_string(),
                 maybe_applied: false,
             })
         };
         let succeeded = answered.is_ok();
-        let (found, refused) = match answered {
-            Ok(found) => {
-                cx.spend(Urgency::Repair, found.items.len());
-                if found.spared {
+        let (diff, refused) = match answered {
+            Ok(diff) => {
+                cx.spend(Urgency::Repair, diff.items.len());
+                if diff.spared {
                     // Repair skips the entry, so only reaping can make the replicas equal. A
                     // collection without elements is no tombstone and would not trigger that.
-                    self.holding.note_trace(Some(0));
+                    self.replica.note_trace(Some(0));
                 }
-                (found, None)
+                (diff, None)
             }
             Err(refused) => {
                 let upto = start;
@@ -304,12 +301,12 @@ impl Actor {
         };
         let message = Message::Compared {
             id,
-            lacking: found.lacking,
-            absent: found.absent,
-            spared: found.spared,
+            lacking: diff.lacking,
+            absent: diff.absent,
+            spared: diff.spared,
             refused,
-            upto: found.upto,
-            body: found.items,
+            upto: diff.upto,
+            body: diff.items,
         };
         self.answer_comparison(cx, to, message, both_ways || !succeeded, effects);
     }
@@ -325,7 +322,7 @@ impl Actor {
     ) {
         let merged = if !(self.phase.answers() && cx.view.owns(self.id.partition)) {
             Err(Answer::NotOwner(cx.view.id()))
-        } else if self.holding.is_full() || matches!(self.phase, Phase::Forwarding { .. }) {
+        } else if self.replica.is_full() || matches!(self.phase, Phase::Forwarding { .. }) {
             // Nothing may be confirmed without the handoff target. The peer retries after the
             // epoch.
             Err(Answer::Busy)
@@ -388,17 +385,14 @@ impl Actor {
             ..compared
         };
         let resumed = self.outgoing.resumed_mut();
-        let found = own_exchanges!(self)
+        let awaiting = local_exchanges!(self)
             .chain(resumed)
-            .find(|comparison| comparison.is_about(compared.id));
-        let Some(comparison) = found else {
+            .find(|exchange| exchange.is_about(compared.id));
+        let Some(exchange) = awaiting else {
             return;
         };
-        let contents = Contents {
-            holding: &self.holding,
-            vnode: &*self.vnode,
-        };
-        match comparison.compared(cx, contents, compared, &mut self.ids, effects) {
+        let contents = Contents::new(&self.replica, &*self.vnode);
+        match exchange.compared(cx, contents, compared, &mut self.ids, effects) {
             Ok(true) => {
                 if !writes.is_empty() {
                     self.count_repairs(writes.len() as u32);
@@ -418,25 +412,22 @@ impl Actor {
         cx: &Cx<'_>,
         id: RequestId,
         changed: u32,
-        answer: &Answer,
+        reply: &Answer,
         effects: &mut Vec<Effect>,
     ) {
         if let Some(drain) = self.hint_delivery.drain.as_mut() {
-            drain.filled(cx.now_ms, id, answer);
+            drain.filled(cx.now_ms, id, reply);
         }
         let resumed = self.outgoing.resumed_mut();
-        let found = own_exchanges!(self)
+        let awaiting = local_exchanges!(self)
             .chain(resumed)
-            .find(|comparison| comparison.is_about(id));
-        let Some(comparison) = found else {
+            .find(|exchange| exchange.is_about(id));
+        let Some(exchange) = awaiting else {
             return self.pump_hints(cx, effects);
         };
-        let contents = Contents {
-            holding: &self.holding,
-            vnode: &*self.vnode,
-        };
-        let reply = (id, changed, answer);
-        match comparison.filled(cx, contents, reply, &mut self.ids, effects) {
+        let contents = Contents::new(&self.replica, &*self.vnode);
+        let filled = (id, changed, reply);
+        match exchange.filled(cx, contents, filled, &mut self.ids, effects) {
             Ok(()) => {
                 self.comparisons_moved(cx, effects);
             }
@@ -460,10 +451,7 @@ impl Actor {
     }
 
     pub(super) fn pump_comparisons(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let contents = Contents {
-            holding: &self.holding,
-            vnode: &*self.vnode,
-        };
+        let contents = Contents::new(&self.replica, &*self.vnode);
         // A pause stops all exchanges except catch-up, which reads depend on.
         let is_paused = cx.is_paused();
         let proofs = self.leaving.proofs.iter_mut().filter(|_| !is_paused);
@@ -474,21 +462,21 @@ impl Actor {
             cx,
             (TransferClass::CatchUp, self.id),
         );
-        let turn = self.repair.permit_kind();
+        let class = self.repair.permit_kind();
         let repair = self.repair.exchange.as_mut().filter(|_| !is_paused);
-        let repair = with_permit(repair, &mut self.repair.place, cx, (turn, self.id));
+        let repair = with_permit(repair, &mut self.repair.permit, cx, (class, self.id));
         let backfill = self.backfill.exchange.as_mut().filter(|_| !is_paused);
         let class = (TransferClass::Repair, self.id);
         let backfill = with_permit(backfill, &mut self.backfill.permit, cx, class);
         // Commands wait for this exchange, so it needs no permit and is never paused.
         let urgent = self.confirmation.exchange_mut().into_iter();
-        for comparison in urgent
+        for exchange in urgent
             .chain(proofs)
             .chain(catch_up)
             .chain(backfill)
             .chain(repair)
         {
-            if let Err(error) = comparison.pump(cx, contents, &mut self.ids, effects) {
+            if let Err(error) = exchange.pump(cx, contents, &mut self.ids, effects) {
                 effects.push(Effect::Warn(error.to_string()));
             }
         }

@@ -45,29 +45,29 @@ impl Actor {
         let can_run = self.phase == Phase::Serving
             && self.outgoing.out.is_none()
             && cx.clock_fits
-            && !self.holding.is_full()
+            && !self.replica.is_full()
             && !is_writing(effects);
         if !can_run {
             return;
         }
         let expired_ms = cx.wall_ms.saturating_sub(2 * cx.settings.max_drift_ms);
-        let (start, end) = self.holding.range(Space::Data);
+        let (start, end) = self.replica.range(Space::Data);
         if self.expiry_scan.cursor.is_none() {
-            let none = self.holding.first_end_ms().is_none_or(|at| at > expired_ms);
+            let none = self.replica.first_end_ms().is_none_or(|at| at > expired_ms);
             if none || cx.now_ms < self.expiry_scan.paused_until_ms {
                 return;
             }
             // The scan and concurrent writes rebuild the bound from the entries that remain.
-            self.holding.forget_ends();
+            self.replica.forget_ends();
         }
         let from = self.expiry_scan.cursor.take().unwrap_or(start);
         let page = self
-            .holding
+            .replica
             .page(cx.store, &from, &end, PAGE_ENTRIES, PAGE_BYTES);
         let page = match page {
             Ok(page) => page,
             Err(error) => {
-                self.holding.note_end(Some(0));
+                self.replica.note_end(Some(0));
                 self.expiry_scan.paused_until_ms = cx.now_ms + PAUSE_MS;
                 return effects.push(Effect::Warn(error.to_string()));
             }
@@ -79,7 +79,7 @@ impl Actor {
                     let shrunk = self.vnode.shrunk(&entry, expired_ms);
                     writes.extend(shrunk.map(|shrunk| Write::put(key, shrunk)));
                 }
-                ends_ms => self.holding.note_end(ends_ms),
+                ends_ms => self.replica.note_end(ends_ms),
             }
         }
         if !writes.is_empty() {

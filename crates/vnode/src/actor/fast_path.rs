@@ -28,7 +28,7 @@ impl Actor {
         is_landed_by_caller: bool,
     ) -> bool {
         let may_land_later =
-            |key| is_landed_by_caller && store.takes_at_once() && self.holding.may_overtake(key);
+            |key| is_landed_by_caller && store.takes_at_once() && self.replica.may_overtake(key);
         let key = match command {
             Command::Get { key } => key,
             Command::Put { key, hint_for }
@@ -40,15 +40,15 @@ impl Actor {
         };
         self.serves_by_itself(view)
             && view.owns(self.id.partition)
-            && self.holding.floors().is_same(view.floors())
-            && !self.holding.is_full()
-            && self.holding.is_place_of(key)
+            && self.replica.floors().is_same(view.floors())
+            && !self.replica.is_full()
+            && self.replica.is_place_of(key)
     }
 
     /// Records that inline writes failed to persist.
     pub(crate) fn has_lost(&mut self) {
         self.failures += 1;
-        self.holding.has_lost();
+        self.replica.has_lost();
     }
 
     /// Executes a command for which [`Actor::can_execute_inline`] holds, and returns the reply.
@@ -59,7 +59,7 @@ impl Actor {
         body: Bytes,
     ) -> (Answer, Bytes) {
         if let Command::Put { key, .. } = &command {
-            self.holding.expect(key);
+            self.replica.expect(key);
         }
         match self.call_service(env, command, body) {
             Decision::Write {
@@ -70,10 +70,10 @@ impl Actor {
             } => {
                 let write = Write::put(key, value).knowing(known);
                 let CommandEnv { store, .. } = env;
-                if let Some(refusal) = self.refusal(store, &write) {
-                    return (failed(&refusal), Bytes::new());
+                if let Some(error) = self.capacity_error(store, &write) {
+                    return (failed(&error), Bytes::new());
                 }
-                let answer = match self.holding.write_at_once(store, &*self.vnode, write) {
+                let answer = match self.replica.write_at_once(store, &*self.vnode, write) {
                     Some(Ok(())) => answer,
                     // The retry takes the normal path.
                     None => failed(&Error::Busy),

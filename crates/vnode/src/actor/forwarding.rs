@@ -10,7 +10,7 @@ use rkv_messages::message::{Answer, Command, Message, RequestId, Role, SessionId
 use rkv_ring::Slot;
 use rkv_storage::StoreKey;
 
-use super::reply::{PendingReply, answer, bad_key};
+use super::reply::{PendingReply, bad_key, send_reply};
 use super::{Actor, Request};
 use crate::cx::Cx;
 use crate::effect::{Effect, ReplyTo};
@@ -28,7 +28,7 @@ pub(super) struct Gate {
 /// A reply that waits for the handoff target.
 pub(super) struct Gated {
     pub(super) gate: Gate,
-    pub(super) due: PendingReply,
+    pub(super) pending: PendingReply,
 }
 
 /// A read that was relayed to the handoff target.
@@ -121,16 +121,16 @@ impl Actor {
 
     /// Sends the replies whose gates have opened, and drops those whose deadline has passed.
     pub(super) fn release_gates(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        for Gated { gate, due } in std::mem::take(&mut self.gated) {
-            if due.until_ms < cx.now_ms {
+        for Gated { gate, pending } in std::mem::take(&mut self.gated) {
+            if pending.until_ms < cx.now_ms {
                 continue;
             }
             if self.is_unconfirmed_after_handoff(gate) {
-                answer(due.to, Answer::Moved(cx.view.id()), effects);
+                send_reply(pending.to, Answer::Moved(cx.view.id()), effects);
             } else if self.is_gate_closed(cx, gate) {
-                self.gated.push(Gated { gate, due });
+                self.gated.push(Gated { gate, pending });
             } else {
-                self.acknowledge(due, effects);
+                self.acknowledge(pending, effects);
             }
         }
     }
@@ -140,7 +140,7 @@ impl Actor {
     }
 
     /// Relays a read to the handoff target, which may already be the owner.
-    pub(super) fn relay(&mut self, cx: &Cx<'_>, asked: Request, effects: &mut Vec<Effect>) {
+    pub(super) fn relay(&mut self, cx: &Cx<'_>, request: Request, effects: &mut Vec<Effect>) {
         let Phase::Forwarding {
             to: target,
             session,
@@ -149,16 +149,16 @@ impl Actor {
         else {
             unreachable!("only a forwarding replica relays reads");
         };
-        let Command::Get { key } = &asked.command else {
+        let Command::Get { key } = &request.command else {
             // Any other command may write, so it has to wait for the next epoch.
-            return answer(asked.to, Answer::Busy, effects);
+            return send_reply(request.to, Answer::Busy, effects);
         };
         let Some(slot) = StoreKey::slot_of(key) else {
-            return answer(asked.to, bad_key(), effects);
+            return send_reply(request.to, bad_key(), effects);
         };
         let id = self.ids.fresh();
-        let until_ms = asked.until_ms(cx);
-        let to = asked.to;
+        let until_ms = request.until_ms(cx);
+        let to = request.to;
         self.relays.insert(id, Relay { to, until_ms });
         let message = Message::Command {
             id,
@@ -166,8 +166,8 @@ impl Actor {
             slot: Slot(slot),
             ring: cx.view.id(),
             role: Role::Relayed(session),
-            within_ms: asked.within_ms,
-            command: asked.command,
+            within_ms: request.within_ms,
+            command: request.command,
             body: Bytes::new(),
         };
         effects.push(Effect::send(target, message));
@@ -178,12 +178,16 @@ impl Actor {
     pub(super) fn relay_answered(
         &mut self,
         id: RequestId,
-        answer: Answer,
+        reply: Answer,
         body: Bytes,
         effects: &mut Vec<Effect>,
     ) {
         if let Some(Relay { to, .. }) = self.relays.remove(&id) {
-            effects.push(Effect::Answer { to, answer, body });
+            effects.push(Effect::Answer {
+                to,
+                answer: reply,
+                body,
+            });
         }
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct OutgoingHandoff {
     /// Whether the ring lists a handoff of this replica.
     is_listed: bool,
     /// Held while entries are being transferred.
-    place: Option<TransferPermit>,
+    permit: Option<TransferPermit>,
     pub(crate) backoff: Backoff,
     reported_ms: u64,
     sessions: u64,
@@ -46,7 +46,7 @@ impl OutgoingHandoff {
         OutgoingHandoff {
             out: None,
             is_listed: false,
-            place: None,
+            permit: None,
             backoff: Backoff::default(),
             reported_ms: 0,
             sessions: seed & 0xffff_ffff,
@@ -81,7 +81,7 @@ impl OutgoingHandoff {
 
     /// Removes and returns the session, and releases its permit.
     pub(super) fn take(&mut self) -> Option<HandoffOut> {
-        self.place = None;
+        self.permit = None;
         self.out.take()
     }
 }
@@ -92,21 +92,21 @@ impl Actor {
         if !cx.has_entries {
             return;
         }
-        let listed = cx.view.ring().moves.get(&self.id.partition);
-        let Some(listed) = listed.filter(|m| self.moves_by(cx, m)) else {
+        let handoff = cx.view.ring().moves.get(&self.id.partition);
+        let Some(handoff) = handoff.filter(|m| self.moves_by(cx, m)) else {
             return;
         };
         self.repeat_readiness(cx, effects);
         if self.outgoing.out.is_some() {
             self.run_session(cx, effects);
         } else {
-            self.begin_session(cx, listed, effects);
+            self.begin_session(cx, handoff, effects);
         }
     }
 
-    /// Returns whether this node is the source of `listed` and the target runs the service.
-    pub(super) fn moves_by(&self, cx: &Cx<'_>, listed: &Move) -> bool {
-        listed.from == *cx.view.me() && cx.view.offers(&listed.to, self.id.service)
+    /// Returns whether this node is the source of `handoff` and the target runs the service.
+    pub(super) fn moves_by(&self, cx: &Cx<'_>, handoff: &Move) -> bool {
+        handoff.from == *cx.view.me() && cx.view.offers(&handoff.to, self.id.service)
     }
 
     fn repeat_readiness(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
@@ -139,41 +139,41 @@ impl Actor {
         self.pump_out(cx, effects);
     }
 
-    fn begin_session(&mut self, cx: &Cx<'_>, listed: &Move, effects: &mut Vec<Effect>) {
+    fn begin_session(&mut self, cx: &Cx<'_>, handoff: &Move, effects: &mut Vec<Effect>) {
         let startable = self.phase == Phase::Serving
-            && self.holding.is_counted()
+            && self.replica.is_counted()
             && self.outgoing.backoff.is_over(cx.now_ms)
-            && cx.view.is_up(&listed.to)
+            && cx.view.is_up(&handoff.to)
             && !cx.is_paused();
         if !startable {
             return;
         }
-        let is_small = self.holding.totals().bytes <= MAX_SMALL_BYTES;
-        let place = match is_small {
-            true => cx.take_small(self.id, &listed.to),
+        let is_small = self.replica.totals().bytes <= MAX_SMALL_BYTES;
+        let permit = match is_small {
+            true => cx.take_small(self.id, &handoff.to),
             false => cx.take_out(TransferClass::Move, self.id),
         };
-        let Some(place) = place else {
+        let Some(permit) = permit else {
             return;
         };
-        if let Err(reason) = self.vnode.handoff_starting(&listed.to) {
+        if let Err(reason) = self.vnode.handoff_starting(&handoff.to) {
             return self.outgoing.backoff.failed(cx.now_ms, reason);
         }
         let session = self.fresh_session(cx);
-        let (to, attempt) = (listed.to.clone(), listed.attempt);
+        let (to, attempt) = (handoff.to.clone(), handoff.attempt);
         let resume = !self.outgoing.must_start_empty;
         let mut out = HandoffOut::new(self.id, to, session, attempt, resume, cx.now_ms);
         out.ask(cx.now_ms.max(1_000), (cx.view.id(), self.reaped), effects);
         self.outgoing.out = Some(out);
-        self.outgoing.place = Some(place);
+        self.outgoing.permit = Some(permit);
     }
 
     fn fresh_session(&mut self, cx: &Cx<'_>) -> SessionId {
         self.outgoing.sessions += 1;
-        let copy = (u64::from(self.id.service.0) << 16) | u64::from(self.id.partition.0);
+        let vnode_id = (u64::from(self.id.service.0) << 16) | u64::from(self.id.partition.0);
         SessionId {
             boot: cx.settings.boot,
-            number: (self.outgoing.sessions << 24) | copy,
+            number: (self.outgoing.sessions << 24) | vnode_id,
         }
     }
 
@@ -223,7 +223,7 @@ impl Actor {
                         // The replicas should be equal. Either an earlier session left stale data
                         // at the target, or the local totals are wrong.
                         self.outgoing.must_start_empty = true;
-                        self.holding.doubt(cx.store, &*self.vnode);
+                        self.replica.doubt(cx.store, &*self.vnode);
                         self.abort_handoff(cx, reason, effects);
                     }
                     Some(Ok(false)) | None => {}
@@ -256,7 +256,7 @@ impl Actor {
                 self.outgoing.backoff.began();
                 let kept = kept.filter(|_| !self.outgoing.must_start_empty);
                 self.outgoing.must_start_empty = false;
-                out.opened(cx, kept, &self.holding, effects);
+                out.opened(cx, kept, &self.replica, effects);
                 self.pump_out(cx, effects);
             }
         }
@@ -266,10 +266,7 @@ impl Actor {
         let Some(out) = self.outgoing.out.as_mut() else {
             return;
         };
-        let contents = Contents {
-            holding: &self.holding,
-            vnode: &*self.vnode,
-        };
+        let contents = Contents::new(&self.replica, &*self.vnode);
         if let Err(error) = out.pump(cx, contents, &mut self.ids, effects) {
             self.abort_handoff(cx, error.to_string(), effects);
         }
@@ -299,7 +296,7 @@ impl Actor {
         if let Some(out) = self.outgoing.session(session) {
             out.stage = Stage::Ready;
             out.note_quiet(cx.now_ms);
-            self.outgoing.place = None;
+            self.outgoing.permit = None;
             self.report_ready(cx, effects);
         }
     }
@@ -333,8 +330,8 @@ impl Actor {
     /// dropping an old replica.
     fn put_off(&mut self, cx: &Cx<'_>, reason: String, effects: &mut Vec<Effect>) {
         if let Some(out) = &self.outgoing.out {
-            let why = format!("{} is not ready: {reason}", out.to);
-            self.outgoing.backoff.put_off(cx.now_ms, why);
+            let status = format!("{} is not ready: {reason}", out.to);
+            self.outgoing.backoff.put_off(cx.now_ms, status);
         }
         self.close_session(cx, reason, effects);
     }
@@ -358,13 +355,13 @@ impl Actor {
     pub(super) fn align_session(
         &mut self,
         cx: &Cx<'_>,
-        listed: Option<&Move>,
+        handoff: Option<&Move>,
         effects: &mut Vec<Effect>,
     ) {
-        self.outgoing.is_listed = listed.is_some();
+        self.outgoing.is_listed = handoff.is_some();
         self.outgoing.backoff.shorten(cx.now_ms, NEW_RING_MS);
         let goes_on =
-            |out: &HandoffOut| listed.is_some_and(|m| m.to == out.to && m.attempt == out.attempt);
+            |out: &HandoffOut| handoff.is_some_and(|m| m.to == out.to && m.attempt == out.attempt);
         if self.outgoing.out.as_ref().is_some_and(|out| !goes_on(out)) {
             self.end_session(cx, effects);
         }

@@ -140,16 +140,16 @@ impl Actor {
         };
         // A new session replaces any earlier one.
         self.incoming = None;
-        let most = cx.max_transfers();
-        let Some(place) = cx.places.take_in(most) else {
+        let limit = cx.max_transfers();
+        let Some(permit) = cx.places.take_in(limit) else {
             let full = format!(
-                "{} to finish a transfer (transfers.limit is {most})",
+                "{} to finish a transfer (transfers.limit is {limit})",
                 cx.view.me()
             );
             return effects.push(self.opened(from, session, Err(full), true));
         };
         self.learn_reaped(cx, reaped, effects);
-        let incoming = |kept| HandoffIn::new(from.clone(), session, kept, place, cx.now_ms);
+        let incoming = |kept| HandoffIn::new(from.clone(), session, kept, permit, cx.now_ms);
         if self.phase == Phase::Serving {
             self.incoming = Some(incoming(None));
             return self.answer_open(from, session, Ok(None), effects);
@@ -158,9 +158,9 @@ impl Actor {
             Fault::MergeIntoLeftover => true,
             _ => resume && self.is_left_by(&from, since),
         };
-        let kept = keeps.then(|| self.holding.totals());
+        let kept = keeps.then(|| self.replica.totals());
         if kept.is_none() {
-            let token = self.holding.drop_all(Space::Data, effects);
+            let token = self.replica.drop_all(Space::Data, effects);
             self.then.push_back((token, Continuation::Nothing));
         }
         self.incoming = Some(incoming(kept));
@@ -194,21 +194,21 @@ impl Actor {
     /// Returns the epoch since which the handoff is listed, or the reason for rejecting the
     /// session.
     fn check_open(&self, cx: &Cx<'_>, from: &NodeName, attempt: u32) -> Result<u32, String> {
-        let listed = cx.view.ring().moves.get(&self.id.partition);
+        let handoff = cx.view.ring().moves.get(&self.id.partition);
         let is_it = |m: &&Move| m.to == *cx.view.me() && m.from == *from && m.attempt == attempt;
-        let Some(listed) = listed.filter(is_it) else {
+        let Some(handoff) = handoff.filter(is_it) else {
             return Err("it has not adopted the ring that lists this handoff".to_owned());
         };
-        if !self.holding.is_counted() {
+        if !self.replica.is_counted() {
             Err("it is still counting the entries of its replica".to_owned())
         } else if self.phase == Phase::Serving {
-            Ok(listed.since)
-        } else if self.leaving.dropping || self.holding.in_flight() > 0 {
+            Ok(handoff.since)
+        } else if self.leaving.dropping || self.replica.in_flight() > 0 {
             Err("it is still deleting an old replica of the partition".to_owned())
         } else if !matches!(self.phase, Phase::Absent | Phase::Receiving { .. }) {
             Err(format!("its replica is in state {:?}", self.state()))
         } else {
-            Ok(listed.since)
+            Ok(handoff.since)
         }
     }
 
@@ -335,24 +335,24 @@ impl Actor {
         let items = read_items(body).map_err(|e| e.to_string())?;
         let mut writes: BTreeMap<Bytes, Bytes> = BTreeMap::new();
         for (key, entry) in items {
-            if !self.holding.is_place_of(&key) {
+            if !self.replica.is_place_of(&key) {
                 return Err("received an entry of another partition".to_owned());
             }
             let Some(entry) = self.above(cx, &key, entry) else {
                 continue;
             };
-            let held = match writes.get(&key) {
+            let stored = match writes.get(&key) {
                 Some(written) => Some(written.clone()),
                 None => self
-                    .holding
+                    .replica
                     .get(cx.store, &key)
                     .map_err(|e| e.to_string())?,
             };
             let merged = match cx.settings.fault {
-                Fault::OverwriteInsteadOfMerge if held.as_ref() != Some(&entry) => {
+                Fault::OverwriteInsteadOfMerge if stored.as_ref() != Some(&entry) => {
                     Merged::Changed(entry)
                 }
-                _ => self.vnode.merge(held.as_ref(), &entry),
+                _ => self.vnode.merge(stored.as_ref(), &entry),
             };
             if let Merged::Changed(merged) = merged {
                 writes.insert(key, merged);
@@ -403,7 +403,7 @@ impl Actor {
 
     /// If the mark is reached, compares the totals. The session fails if they differ.
     fn check_mark(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let totals = self.holding.totals();
+        let totals = self.replica.totals();
         let Some(incoming) = self.incoming.as_mut() else {
             return;
         };

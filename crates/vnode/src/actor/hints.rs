@@ -6,7 +6,7 @@ use rkv_ring::NodeName;
 use rkv_storage::{Error, Space, StoreKey};
 
 use super::backoff::Backoff;
-use super::reply::{PendingReply, answer, bad_key, failed};
+use super::reply::{PendingReply, bad_key, failed, send_reply};
 use super::writes::Continuation;
 use super::{Actor, Request};
 use crate::cx::Cx;
@@ -23,7 +23,7 @@ pub(crate) struct HintDelivery {
     /// The drain in progress.
     pub(crate) drain: Option<HintDrain>,
     /// Held while hints are being sent.
-    place: Option<TransferPermit>,
+    permit: Option<TransferPermit>,
     pub(super) backoff: Backoff,
 }
 
@@ -31,7 +31,7 @@ impl HintDelivery {
     /// Returns whether the drain is waiting for a permit.
     pub(crate) fn waits_for_permit(&self, now_ms: u64) -> bool {
         let drain = self.drain.as_ref();
-        self.place.is_none() && drain.is_some_and(|drain| !drain.is_resting(now_ms))
+        self.permit.is_none() && drain.is_some_and(|drain| !drain.is_resting(now_ms))
     }
 
     /// Returns the reason why hints are not being delivered.
@@ -48,25 +48,25 @@ impl Actor {
     pub(super) fn command_on_hint(
         &mut self,
         cx: &Cx<'_>,
-        asked: Request,
+        request: Request,
         effects: &mut Vec<Effect>,
     ) {
-        let until_ms = asked.until_ms(cx);
+        let until_ms = request.until_ms(cx);
         let Request {
             to, command, body, ..
-        } = asked;
+        } = request;
         let (key, hint_for) = match &command {
             Command::Put { key, hint_for } => (key.clone(), hint_for.clone()),
             Command::Get { key } => (key.clone(), Vec::new()),
-            _ => return answer(to, Answer::NotOwner(cx.view.id()), effects),
+            _ => return send_reply(to, Answer::NotOwner(cx.view.id()), effects),
         };
-        if !self.holding.is_place_of(&key) {
-            return answer(to, bad_key(), effects);
+        if !self.replica.is_place_of(&key) {
+            return send_reply(to, bad_key(), effects);
         }
         let hint_key = StoreKey::respace(&key, Space::Hint);
         let existing = match self.hint_at(cx, &hint_key) {
             Ok(existing) => existing,
-            Err(error) => return answer(to, failed(&error), effects),
+            Err(error) => return send_reply(to, failed(&error), effects),
         };
         let entry = existing.as_ref().and_then(|hint| hint.entry.clone());
         let context = Context {
@@ -74,7 +74,7 @@ impl Actor {
             partition: self.id.partition,
             wall_ms: cx.wall_ms,
             floor: None,
-            floors: self.holding.floors(),
+            floors: self.replica.floors(),
             reaped: 0,
             held: &|_| Ok(entry.clone()),
             look: &|_, see| {
@@ -88,22 +88,28 @@ impl Actor {
                 let mut hint = existing.unwrap_or_else(|| Hint::under(cx.view.id()));
                 hint.absorb(ring, &hint_for, true);
                 hint.entry = Some(value);
-                let due = PendingReply {
+                let pending = PendingReply {
                     to,
-                    answer,
+                    reply: answer,
                     until_ms,
                     replication: None,
                 };
                 let writes = vec![Write::put(hint_key, hint.encode())];
-                self.write(cx, writes, false, Continuation::Answer(due, None), effects);
+                self.write(
+                    cx,
+                    writes,
+                    false,
+                    Continuation::Answer(pending, None),
+                    effects,
+                );
             }
             Decision::Held { .. } => {
-                let due = PendingReply::stored(to, until_ms);
+                let pending = PendingReply::stored(to, until_ms);
                 self.write(
                     cx,
                     Vec::new(),
                     false,
-                    Continuation::Answer(due, None),
+                    Continuation::Answer(pending, None),
                     effects,
                 );
             }
@@ -112,16 +118,16 @@ impl Actor {
     }
 
     /// Stores a hint for owners that turned out not to acknowledge a write.
-    pub(super) fn keep_hint(&mut self, cx: &Cx<'_>, asked: Request, effects: &mut Vec<Effect>) {
-        let until_ms = asked.until_ms(cx);
-        let Command::Hint { key, missing } = asked.command else {
+    pub(super) fn keep_hint(&mut self, cx: &Cx<'_>, request: Request, effects: &mut Vec<Effect>) {
+        let until_ms = request.until_ms(cx);
+        let Command::Hint { key, missing } = request.command else {
             unreachable!("expected a hint command");
         };
-        if !self.holding.is_place_of(&key) {
-            return answer(asked.to, bad_key(), effects);
+        if !self.replica.is_place_of(&key) {
+            return send_reply(request.to, bad_key(), effects);
         }
-        let Some(body) = self.above(cx, &key, asked.body) else {
-            return answer(asked.to, Answer::Stored, effects);
+        let Some(body) = self.above(cx, &key, request.body) else {
+            return send_reply(request.to, Answer::Stored, effects);
         };
         let write = if cx.view.owns(self.id.partition) && self.phase.answers() {
             self.hint_of_key(cx, &key, &missing, Some(&body))
@@ -130,16 +136,16 @@ impl Actor {
         };
         match write {
             Ok(write) => {
-                let due = PendingReply::stored(asked.to, until_ms);
+                let pending = PendingReply::stored(request.to, until_ms);
                 self.write(
                     cx,
                     vec![write],
                     false,
-                    Continuation::Answer(due, None),
+                    Continuation::Answer(pending, None),
                     effects,
                 );
             }
-            Err(error) => answer(asked.to, failed(&error), effects),
+            Err(error) => send_reply(request.to, failed(&error), effects),
         }
     }
 
@@ -158,8 +164,8 @@ impl Actor {
         let mut hint = existing.unwrap_or_else(|| Hint::under(cx.view.id()));
         hint.absorb(Some(cx.view.id()), missing, false);
         if hint.entry.is_some() {
-            let held = self.holding.get(cx.store, key)?;
-            for entry in [held.as_ref(), written].into_iter().flatten() {
+            let stored = self.replica.get(cx.store, key)?;
+            for entry in [stored.as_ref(), written].into_iter().flatten() {
                 if let Merged::Changed(merged) = self.vnode.merge(hint.entry.as_ref(), entry) {
                     hint.entry = Some(merged);
                 }
@@ -186,20 +192,20 @@ impl Actor {
     }
 
     fn hint_at(&self, cx: &Cx<'_>, hint_key: &Bytes) -> Result<Option<Hint>, Error> {
-        let held = self.holding.get(cx.store, hint_key)?;
-        Ok(held.and_then(Hint::decode))
+        let stored = self.replica.get(cx.store, hint_key)?;
+        Ok(stored.and_then(Hint::decode))
     }
 
     /// Advances the delivery of hints to reachable owners.
     pub(super) fn pump_hints(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         if self.hint_delivery.drain.is_none() {
-            let idle = self.holding.hints() == 0
+            let idle = self.replica.hints() == 0
                 || cx.is_paused()
                 || !self.hint_delivery.backoff.is_over(cx.now_ms);
             if idle || !self.has_deliverable_hints(cx) {
                 return;
             }
-            self.hint_delivery.drain = Some(HintDrain::new(self.id, &self.holding));
+            self.hint_delivery.drain = Some(HintDrain::new(self.id, &self.replica));
         }
         if !self.acquire_hint_permit(cx) {
             return;
@@ -207,10 +213,7 @@ impl Actor {
         let Some(mut drain) = self.hint_delivery.drain.take() else {
             return;
         };
-        let contents = Contents {
-            holding: &self.holding,
-            vnode: &*self.vnode,
-        };
+        let contents = Contents::new(&self.replica, &*self.vnode);
         let delivered = drain.delivered;
         match drain.pump(cx, contents, &mut self.ids, effects) {
             Ok(writes) => {
@@ -235,7 +238,7 @@ impl Actor {
         }
         let drain = self.hint_delivery.drain.as_ref();
         if drain.is_none_or(|drain| drain.is_resting(cx.now_ms)) {
-            self.hint_delivery.place = None;
+            self.hint_delivery.permit = None;
         }
     }
 
@@ -243,8 +246,8 @@ impl Actor {
     fn has_deliverable_hints(&self, cx: &Cx<'_>) -> bool {
         let owners = cx.view.owners_of(self.id);
         let is_there = |node: &NodeName| cx.view.is_up(node);
-        let held = self.holding.addressed();
-        held.can_leave(cx.view.id(), &owners, is_there)
+        let counts = self.replica.addressed();
+        counts.can_leave(cx.view.id(), &owners, is_there)
     }
 
     /// Returns whether the drain may advance, and acquires its permit if needed. It holds no permit
@@ -252,16 +255,16 @@ impl Actor {
     fn acquire_hint_permit(&mut self, cx: &Cx<'_>) -> bool {
         let drain = self.hint_delivery.drain.as_ref();
         if drain.is_some_and(|drain| drain.is_resting(cx.now_ms)) {
-            self.hint_delivery.place = None;
+            self.hint_delivery.permit = None;
             return false;
         }
         if cx.is_paused() {
-            self.hint_delivery.place = None;
+            self.hint_delivery.permit = None;
             return true;
         }
-        if self.hint_delivery.place.is_none() {
-            self.hint_delivery.place = cx.take_out(TransferClass::Hint, self.id);
+        if self.hint_delivery.permit.is_none() {
+            self.hint_delivery.permit = cx.take_out(TransferClass::Hint, self.id);
         }
-        self.hint_delivery.place.is_some()
+        self.hint_delivery.permit.is_some()
     }
 }

@@ -52,15 +52,15 @@ impl Actor {
     /// Converts the replica to hints once no write is in flight. This blocks on the store; if the
     /// current thread may not block, the next tick retries.
     pub(super) fn absorb(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if !self.importing || self.holding.in_flight() > 0 {
+        if !self.importing || self.replica.in_flight() > 0 {
             return;
         }
-        let lift = ImportOptions {
+        let options = ImportOptions {
             floors: cx.view.floors().clone(),
             boot: cx.settings.boot,
             is_foreign: true,
         };
-        match self.turn_to_hints(cx.store, &lift) {
+        match self.turn_to_hints(cx.store, &options) {
             Ok(_) => {
                 self.importing = false;
                 self.cluster = cx.view.id().cluster;
@@ -75,9 +75,13 @@ impl Actor {
     /// Converts every entry of this replica into a hint, page by page, and returns their number.
     /// Used for data from a previous cluster or from a replica without a record. Call only before
     /// the first event or while no write is in flight.
-    pub fn turn_to_hints(&mut self, store: &dyn Store, lift: &ImportOptions) -> Result<u64, Error> {
+    pub fn turn_to_hints(
+        &mut self,
+        store: &dyn Store,
+        options: &ImportOptions,
+    ) -> Result<u64, Error> {
         let mut turned = 0;
-        let (mut from, to) = self.holding.range(Space::Data);
+        let (mut from, to) = self.replica.range(Space::Data);
         loop {
             let page = store.page(&from, &to, PAGE_ENTRIES, PAGE_BYTES)?;
             let Some((last, _)) = page.last() else {
@@ -90,8 +94,8 @@ impl Actor {
                 ..Batch::default()
             };
             for (key, entry) in page {
-                let alive = self.holding.above(&key, entry);
-                if let Some(entry) = alive.and_then(|entry| self.lifted(&key, entry, lift)) {
+                let alive = self.replica.above(&key, entry);
+                if let Some(entry) = alive.and_then(|entry| self.lifted(&key, entry, options)) {
                     let hint_key = StoreKey::respace(&key, Space::Hint);
                     let hint = self.hint_of_foreign(store, &hint_key, entry)?;
                     batch.put(hint_key, hint.encode());
@@ -101,24 +105,24 @@ impl Actor {
             }
             store.apply(&batch)?;
         }
-        self.open_under(&lift.floors);
+        self.open_under(&options.floors);
         self.load(store)?;
         Ok(turned)
     }
 
-    fn lifted(&self, key: &[u8], entry: Bytes, lift: &ImportOptions) -> Option<Bytes> {
+    fn lifted(&self, key: &[u8], entry: Bytes, options: &ImportOptions) -> Option<Bytes> {
         let keyspace = StoreKey::keyspace_of(key)?;
-        if lift.is_foreign && keyspace != DEFAULT_KEYSPACE {
+        if options.is_foreign && keyspace != DEFAULT_KEYSPACE {
             return None;
         }
-        let floor = lift.floors.of(keyspace);
+        let floor = options.floors.of(keyspace);
         if floor == 0 {
             return Some(entry);
         }
         // No restamped request uses this sequence number.
         let stamp = Timestamp {
             time: floor.saturating_add(1),
-            boot: lift.boot,
+            boot: options.boot,
             seq: u32::MAX,
         };
         self.vnode.lifted(&entry, floor, stamp)

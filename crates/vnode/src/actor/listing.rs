@@ -11,7 +11,7 @@ use rkv_messages::message::{Answer, Command, Role};
 use rkv_storage::key_encoding::after;
 use rkv_storage::{Error, Space, StoreKey};
 
-use super::reply::{answer, bad_key, failed};
+use super::reply::{bad_key, failed, send_reply};
 use super::{Actor, Request};
 use crate::cx::Cx;
 use crate::effect::{Effect, ReplyTo};
@@ -23,21 +23,21 @@ use crate::replica_store::hint::Hint;
 const MAX_SCANNED_ENTRIES: usize = 4096;
 
 impl Actor {
-    /// Replies with the number of live keys in a key range, and the first `most` of them.
+    /// Replies with the number of live keys in a key range, and the first `limit` of them.
     pub(super) fn list_keys(
         &self,
         cx: &Cx<'_>,
         to: ReplyTo,
-        stretch: (Bytes, Bytes),
-        most: u32,
+        range: (Bytes, Bytes),
+        limit: u32,
         effects: &mut Vec<Effect>,
     ) {
-        if let Some(refusal) = self.may_not_list(cx) {
-            return answer(to, refusal, effects);
+        if let Some(rejection) = self.may_not_list(cx) {
+            return send_reply(to, rejection, effects);
         }
-        match self.live_keys(cx, stretch, most) {
+        match self.live_keys(cx, range, limit) {
             Ok((answer, body)) => effects.push(Effect::Answer { to, answer, body }),
-            Err(error) => answer(to, failed(&error), effects),
+            Err(error) => send_reply(to, failed(&error), effects),
         }
     }
 
@@ -56,19 +56,19 @@ impl Actor {
         &self,
         cx: &Cx<'_>,
         (from, to): (Bytes, Bytes),
-        most: u32,
+        limit: u32,
     ) -> Result<(Answer, Bytes), Error> {
-        let (start, end) = self.holding.range(Space::Data);
+        let (start, end) = self.replica.range(Space::Data);
         let (from, to) = (from.max(start), to.min(end));
         let mut items = ItemsWriter::new();
         let (mut live, mut next, mut scanned) = (0, Some(from), 0);
         while let Some(from) = next.take()
             && scanned < MAX_SCANNED_ENTRIES
         {
-            let most_now = MAX_SCANNED_ENTRIES - scanned;
+            let remaining = MAX_SCANNED_ENTRIES - scanned;
             let page = self
-                .holding
-                .page(cx.store, &from, &to, most_now, usize::MAX)?;
+                .replica
+                .page(cx.store, &from, &to, remaining, usize::MAX)?;
             scanned += page.entries.len().max(1);
             next = page.next.filter(|next| *next < to);
             for (key, entry) in &page.entries {
@@ -83,7 +83,7 @@ impl Actor {
                     continue;
                 }
                 live += 1;
-                if items.count() < most as usize {
+                if items.count() < limit as usize {
                     items.push(key, b"");
                 }
                 if items.bytes() >= FILL_BYTES {
@@ -115,22 +115,22 @@ impl Actor {
     ///
     /// A fallback replies from its hints. An owner that is addressed as a fallback replies with its
     /// entries even if they may be incomplete.
-    pub(super) fn list_parts(&self, cx: &Cx<'_>, asked: Request, effects: &mut Vec<Effect>) {
+    pub(super) fn list_parts(&self, cx: &Cx<'_>, request: Request, effects: &mut Vec<Effect>) {
         let Request {
             to, command, role, ..
-        } = asked;
+        } = request;
         let space = match (role, self.may_not_list(cx)) {
             (Role::Fallback, Some(Answer::NotOwner(_))) => Space::Hint,
             (Role::Fallback, _) => Space::Data,
-            (_, Some(refusal)) => return answer(to, refusal, effects),
+            (_, Some(rejection)) => return send_reply(to, rejection, effects),
             // The handoff target may have newer data, and the other owners can serve the request.
-            _ if self.relays_reads() => return answer(to, Answer::Busy, effects),
+            _ if self.relays_reads() => return send_reply(to, Answer::Busy, effects),
             _ => Space::Data,
         };
         match self.parts(cx, command, space) {
             Ok(Some((answer, body))) => effects.push(Effect::Answer { to, answer, body }),
-            Ok(None) => answer(to, bad_key(), effects),
-            Err(error) => answer(to, failed(&error), effects),
+            Ok(None) => send_reply(to, bad_key(), effects),
+            Err(error) => send_reply(to, failed(&error), effects),
         }
     }
 
@@ -142,19 +142,19 @@ impl Actor {
         space: Space,
     ) -> Result<Option<(Answer, Bytes)>, Error> {
         let Command::Parts {
-            whole,
+            whole: collection_key,
             from,
             to,
-            most,
+            most: limit,
             bare,
         } = command
         else {
             return Ok(None);
         };
         let (from, to) = (*from, *to);
-        if ![&whole, &from]
+        if ![&collection_key, &from]
             .into_iter()
-            .all(|key| self.holding.is_place_of(key))
+            .all(|key| self.replica.is_place_of(key))
         {
             return Ok(None);
         }
@@ -167,25 +167,27 @@ impl Actor {
             Space::Data => Some(stored),
             _ => Hint::decode(stored)?.entry,
         };
-        let head = self.holding.get(cx.store, &respace(&whole, space))?;
+        let head = self
+            .replica
+            .get(cx.store, &respace(&collection_key, space))?;
         if let Some(entry) = head.and_then(entry_of) {
-            items.push(&whole, &entry);
+            items.push(&collection_key, &entry);
         }
-        let to = to.min(self.holding.range(Space::Data).1);
-        let most = (most as usize).clamp(1, MAX_SCANNED_ENTRIES);
+        let to = to.min(self.replica.range(Space::Data).1);
+        let limit = (limit as usize).clamp(1, MAX_SCANNED_ENTRIES);
         let (start, end) = (respace(&from, space), respace(&to, space));
         let page = self
-            .holding
-            .page(cx.store, &start, &end, most, FILL_BYTES)?;
+            .replica
+            .page(cx.store, &start, &end, limit, FILL_BYTES)?;
         // Without masked entries or in-flight writes, a short page is the last one. This saves the
         // caller a request for an empty page.
-        let is_plain = self.holding.in_flight() == 0 && !self.holding.is_masked();
+        let is_plain = self.replica.in_flight() == 0 && !self.replica.is_masked();
         let bytes = page
             .entries
             .iter()
             .map(|(key, entry)| key.len() + entry.len());
         let is_last =
-            is_plain && page.entries.len() < most && bytes.sum::<usize>() < FILL_BYTES / 2;
+            is_plain && page.entries.len() < limit && bytes.sum::<usize>() < FILL_BYTES / 2;
         let next = page.next.filter(|next| *next < end && !is_last);
         let (mut live, mut next) = (0, next.map(|next| respace(&next, Space::Data)));
         for (key, stored) in page.entries {

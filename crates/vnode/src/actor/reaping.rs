@@ -86,7 +86,7 @@ impl Reaping {
 impl Actor {
     /// Returns whether the replica has tombstones that are old enough to reap.
     pub(crate) fn wants_to_reap(&self, cx: &Cx<'_>) -> bool {
-        let oldest = self.holding.oldest_trace_ms();
+        let oldest = self.replica.oldest_trace_ms();
         oldest.is_some_and(|oldest| oldest <= cx.reap_cutoff_ms(cx.wall_ms))
     }
 
@@ -95,7 +95,7 @@ impl Actor {
         let can_run = self.phase == Phase::Serving
             && cx.has_entries
             && self.outgoing.out.is_none()
-            && (!self.holding.may_have_hints() || cx.settings.fault == Fault::ReapDespiteHints)
+            && (!self.replica.may_have_hints() || cx.settings.fault == Fault::ReapDespiteHints)
             && cx.clock_fits
             && cx.view.owns(self.id.partition)
             && (self.reaping.is_in_progress() || self.wants_to_reap(cx));
@@ -122,7 +122,7 @@ impl Actor {
         if self.reaping.proof.as_ref().is_some_and(|it| !holds(it)) {
             if self.reaping.is_in_progress() {
                 // The unfinished scan has not yet rebuilt the time bound.
-                self.holding.note_trace(Some(0));
+                self.replica.note_trace(Some(0));
             }
             self.reaping.forget();
         }
@@ -149,25 +149,25 @@ impl Actor {
     /// Reaps the tombstones in one page that date from `cutoff_ms` or earlier. A completed scan
     /// consumes the proof.
     fn reap_page(&mut self, cx: &Cx<'_>, cutoff_ms: u64, effects: &mut Vec<Effect>) {
-        if self.holding.is_full() || is_writing(effects) {
+        if self.replica.is_full() || is_writing(effects) {
             return;
         }
-        let (start, end) = self.holding.range(Space::Data);
+        let (start, end) = self.replica.range(Space::Data);
         let from = match self.reaping.cursor.take() {
             Some(cursor) => cursor,
             None => {
                 // The scan and concurrent writes rebuild the bound from the tombstones that remain.
-                self.holding.forget_traces();
+                self.replica.forget_traces();
                 start
             }
         };
         let page = self
-            .holding
+            .replica
             .page(cx.store, &from, &end, PAGE_ENTRIES, PAGE_BYTES);
         let page = match page {
             Ok(page) => page,
             Err(error) => {
-                self.holding.note_trace(Some(0));
+                self.replica.note_trace(Some(0));
                 self.reaping.paused_until_ms = cx.now_ms + PAUSE_MS;
                 return effects.push(Effect::Warn(error.to_string()));
             }
@@ -180,13 +180,13 @@ impl Actor {
                     self.reaped = self.reaped.max(nature.newest);
                     if StoreKey::is_part(&key) {
                         // This may be the last element, so another scan must check its collection.
-                        self.holding.note_trace(nature.trace_ms);
+                        self.replica.note_trace(nature.trace_ms);
                     }
                     writes.push(Write::delete(key));
                 }
-                Ok(false) => self.holding.note_trace(nature.trace_ms),
+                Ok(false) => self.replica.note_trace(nature.trace_ms),
                 Err(error) => {
-                    self.holding.note_trace(Some(0));
+                    self.replica.note_trace(Some(0));
                     effects.push(Effect::Warn(error.to_string()));
                 }
             }

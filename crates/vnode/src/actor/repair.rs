@@ -29,7 +29,7 @@ pub(crate) struct Repair {
     /// The exchange in progress.
     pub(crate) exchange: Option<Exchange>,
     /// Held while the exchange runs.
-    pub(super) place: Option<TransferPermit>,
+    pub(super) permit: Option<TransferPermit>,
     /// The time of the next routine exchange. 0 before the first tick.
     due_ms: u64,
     /// The start time of the exchange in progress.
@@ -65,10 +65,10 @@ impl Repair {
     /// Defers to an exchange that `from` has started. It repairs both replicas, so the node with
     /// the higher name postpones its own.
     pub(super) fn defer_to(&mut self, me: &NodeName, from: &NodeName, now_ms: u64) {
-        let is_duplicate = |own: &mut Exchange| own.with == *from && !own.has_walked();
+        let is_duplicate = |local: &mut Exchange| local.with == *from && !local.has_walked();
         let may = from < me && !self.deferred_to.contains(from);
         if may && self.exchange.take_if(is_duplicate).is_some() {
-            self.place = None;
+            self.permit = None;
             self.deferred_to.insert(from.clone());
             self.not_before_ms = now_ms + DEFER_MS;
             self.due_ms = self.not_before_ms;
@@ -121,7 +121,7 @@ impl Actor {
     pub(super) fn run_repair(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         if !self.may_be_repaired(cx)
             || self.repair.exchange.is_some()
-            || !self.holding.is_counted()
+            || !self.replica.is_counted()
             || cx.is_paused()
             || cx.now_ms < self.repair.not_before_ms
         {
@@ -134,7 +134,7 @@ impl Actor {
         let interval_ms = cx.settings.anti_entropy_ms;
         if let Some(with) = self.repair.next_peer(cx.now_ms, interval_ms, &up) {
             let aim = ExchangeMode::Mend(self.repair.turn);
-            let exchange = Exchange::new(self.id, with, aim, &self.holding);
+            let exchange = Exchange::new(self.id, with, aim, &self.replica);
             self.repair.exchange = Some(exchange);
             self.repair.began_ms = cx.now_ms;
             self.pump_comparisons(cx, effects);
@@ -157,20 +157,20 @@ impl Actor {
     /// Finishes a completed exchange. The entries are now equal, so hashes that still differ are
     /// wrong and trigger a recount.
     pub(super) fn end_repair(&mut self, cx: &Cx<'_>) {
-        let Some(ended) = self.repair.exchange.take_if(|c| c.is_done()) else {
+        let Some(finished) = self.repair.exchange.take_if(|c| c.is_done()) else {
             return;
         };
-        self.repair.place = None;
-        if ended.shows_miscount() {
-            self.holding.doubt(cx.store, &*self.vnode);
+        self.repair.permit = None;
+        if finished.shows_miscount() {
+            self.replica.doubt(cx.store, &*self.vnode);
         }
-        if ended.is_certain() {
-            self.reaping.compared(&ended.with, self.repair.began_ms);
+        if finished.is_certain() {
+            self.reaping.compared(&finished.with, self.repair.began_ms);
         }
         self.repair.trouble = None;
-        self.repair.requested.remove(&ended.with);
-        self.repair.deferred_to.remove(&ended.with);
-        self.repair.ended_ms.insert(ended.with, cx.wall_ms);
+        self.repair.requested.remove(&finished.with);
+        self.repair.deferred_to.remove(&finished.with);
+        self.repair.ended_ms.insert(finished.with, cx.wall_ms);
     }
 
     /// Aborts the exchange if the peer is down, is no longer an owner, or has rejected it.
@@ -182,7 +182,7 @@ impl Actor {
             .exchange
             .take_if(|c| !serves || !cx.view.is_up(&c.with) || !owns(&c.with) || c.is_refused());
         if let Some(aborted) = aborted {
-            self.repair.place = None;
+            self.repair.permit = None;
             self.repair.not_before_ms = cx.now_ms + PAUSE_MS;
             let gone = || format!("{} is not reachable", aborted.with);
             self.repair.trouble = Some(aborted.trouble.clone().unwrap_or_else(gone));

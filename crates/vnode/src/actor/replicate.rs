@@ -15,7 +15,7 @@ use rkv_storage::StoreKey;
 
 use super::Actor;
 use super::confirmation::sender;
-use super::reply::{PendingReply, answer, failed, rejected};
+use super::reply::{PendingReply, failed, rejected, send_reply};
 use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::{Effect, is_writing};
@@ -42,7 +42,7 @@ struct Replication {
     /// The required number of replicas.
     needed: usize,
     /// The reply to send. Set from the completion of the local write until it is sent.
-    due: Option<PendingReply>,
+    pending: Option<PendingReply>,
     until_ms: u64,
 }
 
@@ -107,33 +107,36 @@ impl Actor {
         cx: &Cx<'_>,
         entries: BTreeMap<Bytes, Bytes>,
         scope: CallScope,
-        mut due: PendingReply,
+        mut pending: PendingReply,
         effects: &mut Vec<Effect>,
     ) {
-        if !entries.keys().all(|key| self.holding.is_place_of(key)) {
-            return answer(due.to, rejected(FOREIGN_WRITE), effects);
+        if !entries.keys().all(|key| self.replica.is_place_of(key)) {
+            return send_reply(pending.to, rejected(FOREIGN_WRITE), effects);
         }
         let put = |(key, entry): (&Bytes, &Bytes)| Write::put(key.clone(), entry.clone());
         let mut writes: Vec<Write> = entries.iter().map(put).collect();
-        if let Some(refusal) = writes.iter().find_map(|it| self.refusal(cx.store, it)) {
-            return answer(due.to, failed(&refusal), effects);
+        if let Some(error) = writes
+            .iter()
+            .find_map(|it| self.capacity_error(cx.store, it))
+        {
+            return send_reply(pending.to, failed(&error), effects);
         }
         let mut others = cx.view.first_owners_of(self.id, scope.n);
         others.retain(|node| node != cx.view.me());
         let replicas = scope.n.unwrap_or(cx.view.ring().replicas);
         let needed = usize::from(scope.w.unwrap_or(replicas / 2 + 1)).min(others.len() + 1);
-        let is_down = |node: &NodeName| cx.view.known(node) == Some(false);
+        let is_down = |node: &NodeName| cx.view.is_down(node);
         let (down, up): (Vec<_>, Vec<_>) = others.into_iter().partition(is_down);
         let mut hints = Vec::new();
         for (key, entry) in entries.iter().filter(|_| !down.is_empty()) {
             match self.hint_of_key(cx, key, &down, Some(entry)) {
                 Ok(hint) => hints.push(hint),
-                Err(error) => return answer(due.to, failed(&error), effects),
+                Err(error) => return send_reply(pending.to, failed(&error), effects),
             }
         }
         if scope.each.is_none() {
             if up.len() + 1 < needed || self.replications.open.len() >= MAX_QUEUED_WRITES {
-                return answer(due.to, Answer::Busy, effects);
+                return send_reply(pending.to, Answer::Busy, effects);
             }
             self.confirmation.writes.record(cx.view.me());
             self.replications.last += 1;
@@ -147,16 +150,22 @@ impl Actor {
                 is_stored_locally: false,
                 is_owner: true,
                 needed,
-                due: None,
-                until_ms: due.until_ms,
+                pending: None,
+                until_ms: pending.until_ms,
             };
             self.replications.open.insert(number, replication);
             self.send_replication(cx, number, effects);
-            due.replication = Some(number);
+            pending.replication = Some(number);
         }
         let gate = self.forward_batch(&writes, effects);
         writes.append(&mut hints);
-        self.write(cx, writes, false, Continuation::Answer(due, gate), effects);
+        self.write(
+            cx,
+            writes,
+            false,
+            Continuation::Answer(pending, gate),
+            effects,
+        );
     }
 
     /// Sends the entries to each remaining owner that has no pending request.
@@ -196,10 +205,10 @@ impl Actor {
         &mut self,
         cx: &Cx<'_>,
         id: RequestId,
-        answer: &Answer,
+        reply: &Answer,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let found = self
+        let matching = self
             .replications
             .open
             .iter_mut()
@@ -208,10 +217,10 @@ impl Actor {
                 let (node, _) = waits_for.find(|(_, request)| **request == Some(id))?;
                 Some((*number, node.clone(), replication))
             });
-        let Some((number, node, replication)) = found else {
+        let Some((number, node, replication)) = matching else {
             return false;
         };
-        match answer {
+        match reply {
             Answer::Stored => {
                 replication.waits_for.remove(&node);
                 replication.stored_by.push(node);
@@ -249,7 +258,7 @@ impl Actor {
                 replication.waits_for = owners.into_iter().map(|node| (node, None)).collect();
             }
             let is_over = replication.until_ms < cx.now_ms;
-            let is_down = |node: &NodeName| cx.view.known(node) == Some(false);
+            let is_down = |node: &NodeName| cx.view.is_down(node);
             let up = replication.waits_for.keys().filter(|node| !is_down(node));
             // A suspected owner may merely be slow, so it is awaited if the quorum needs it.
             let has_quorum = replication.stored() + up.count() >= replication.needed;
@@ -286,14 +295,14 @@ impl Actor {
 
     /// Sends the reply to a locally completed write, or defers it until the other owners have it
     /// too.
-    pub(super) fn acknowledge(&mut self, due: PendingReply, effects: &mut Vec<Effect>) {
-        let Some(number) = due.replication else {
-            return answer(due.to, due.answer, effects);
+    pub(super) fn acknowledge(&mut self, pending: PendingReply, effects: &mut Vec<Effect>) {
+        let Some(number) = pending.replication else {
+            return send_reply(pending.to, pending.reply, effects);
         };
         // A replication that no longer exists has timed out.
         if let Some(replication) = self.replications.open.get_mut(&number) {
             replication.is_stored_locally = true;
-            replication.due = Some(due);
+            replication.pending = Some(pending);
             self.finish_replication(number, effects);
         }
     }
@@ -307,15 +316,15 @@ impl Actor {
         let stored = replication.stored();
         let (needed, is_over) = (replication.needed, replication.waits_for.is_empty());
         let has_quorum = replication.scope.w.is_some() && stored >= needed;
-        if let Some(due) = replication.due.take_if(|_| is_over || has_quorum) {
+        if let Some(pending) = replication.pending.take_if(|_| is_over || has_quorum) {
             let reply = match stored >= needed {
-                true => due.answer,
+                true => pending.reply,
                 false => Answer::Failed {
                     text: format!("only {stored} of {needed} required owners stored the write"),
                     maybe_applied: true,
                 },
             };
-            answer(due.to, reply, effects);
+            send_reply(pending.to, reply, effects);
         }
         if is_over {
             self.replications.open.remove(&number);
@@ -327,17 +336,23 @@ impl Actor {
         &mut self,
         cx: &Cx<'_>,
         entries: BTreeMap<Bytes, Bytes>,
-        due: PendingReply,
+        pending: PendingReply,
         effects: &mut Vec<Effect>,
     ) {
         match self.merged_writes(cx, entries) {
             // Even without a change, the reply waits for the writes that are still in flight.
             Ok(writes) => {
-                self.confirmation.writes.record(sender(cx, &due.to));
+                self.confirmation.writes.record(sender(cx, &pending.to));
                 let gate = self.forward_batch(&writes, effects);
-                self.write(cx, writes, false, Continuation::Answer(due, gate), effects);
+                self.write(
+                    cx,
+                    writes,
+                    false,
+                    Continuation::Answer(pending, gate),
+                    effects,
+                );
             }
-            Err(rejection) => answer(due.to, rejection, effects),
+            Err(rejection) => send_reply(pending.to, rejection, effects),
         }
     }
 
@@ -348,21 +363,24 @@ impl Actor {
     ) -> Result<Vec<Write>, Answer> {
         let mut writes = Vec::new();
         for (key, entry) in entries {
-            if !self.holding.is_place_of(&key) {
+            if !self.replica.is_place_of(&key) {
                 return Err(rejected(FOREIGN_WRITE));
             }
             let Some(entry) = self.above(cx, &key, entry) else {
                 continue;
             };
-            let held = self.holding.get(cx.store, &key);
-            let held = held.map_err(|error| failed(&error))?;
-            let merged = self.vnode.try_merge(held.as_ref(), &entry);
+            let stored = self.replica.get(cx.store, &key);
+            let stored = stored.map_err(|error| failed(&error))?;
+            let merged = self.vnode.try_merge(stored.as_ref(), &entry);
             if let Merged::Changed(merged) = merged.map_err(rejected)? {
                 writes.push(Write::put(key, merged));
             }
         }
-        match writes.iter().find_map(|it| self.refusal(cx.store, it)) {
-            Some(refusal) => Err(failed(&refusal)),
+        match writes
+            .iter()
+            .find_map(|it| self.capacity_error(cx.store, it))
+        {
+            Some(error) => Err(failed(&error)),
             None => Ok(writes),
         }
     }

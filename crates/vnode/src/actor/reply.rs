@@ -9,7 +9,7 @@ use crate::effect::{Effect, ReplyTo};
 /// A reply to send once its write has completed.
 pub(super) struct PendingReply {
     pub(super) to: ReplyTo,
-    pub(super) answer: Answer,
+    pub(super) reply: Answer,
     /// The request's deadline.
     pub(super) until_ms: u64,
     /// The number of the replication that must also complete, if any.
@@ -18,19 +18,23 @@ pub(super) struct PendingReply {
 
 impl PendingReply {
     pub(super) fn stored(to: ReplyTo, until_ms: u64) -> PendingReply {
-        let answer = Answer::Stored;
+        let reply = Answer::Stored;
         PendingReply {
             to,
-            answer,
+            reply,
             until_ms,
             replication: None,
         }
     }
 }
 
-pub(super) fn answer(to: ReplyTo, answer: Answer, effects: &mut Vec<Effect>) {
+pub(super) fn send_reply(to: ReplyTo, reply: Answer, effects: &mut Vec<Effect>) {
     let body = Bytes::new();
-    effects.push(Effect::Answer { to, answer, body });
+    effects.push(Effect::Answer {
+        to,
+        answer: reply,
+        body,
+    });
 }
 
 pub(super) fn bad_key() -> Answer {

@@ -12,7 +12,7 @@ use super::backfill::Backfill;
 use super::drop_replica::Leaving;
 use super::forwarding::Gated;
 use super::hints::HintDelivery;
-use super::reply::answer;
+use super::reply::send_reply;
 use super::watermarks::Sweep;
 use super::{Actor, Event};
 use crate::cx::Cx;
@@ -54,7 +54,7 @@ impl Actor {
         self.sweep = Sweep::default();
         self.leaving.begin_proof();
         for (_, relay) in std::mem::take(&mut self.relays) {
-            answer(relay.to, Answer::NotOwner(cx.view.id()), effects);
+            send_reply(relay.to, Answer::NotOwner(cx.view.id()), effects);
         }
         self.fail_gated(cx, effects);
     }
@@ -67,7 +67,9 @@ impl Actor {
     /// Handles an event on a closed replica: rejects commands and completes in-flight writes.
     pub(super) fn closed_step(&mut self, cx: &Cx<'_>, event: Event, effects: &mut Vec<Effect>) {
         match event {
-            Event::Command(asked) => answer(asked.to, Answer::NotOwner(cx.view.id()), effects),
+            Event::Command(request) => {
+                send_reply(request.to, Answer::NotOwner(cx.view.id()), effects)
+            }
             Event::Landed { token, result } => {
                 self.landed(cx, token, result, effects);
                 self.fail_gated(cx, effects);
@@ -78,15 +80,15 @@ impl Actor {
 
     /// Fails the replies that wait for a handoff target, which can no longer confirm their writes.
     fn fail_gated(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        for Gated { due, .. } in std::mem::take(&mut self.gated) {
-            let reply = match due.replication {
+        for Gated { pending, .. } in std::mem::take(&mut self.gated) {
+            let reply = match pending.replication {
                 None => Answer::Moved(cx.view.id()),
                 Some(_) => Answer::Failed {
                     text: "the partition count changed during the request".to_owned(),
                     maybe_applied: true,
                 },
             };
-            answer(due.to, reply, effects);
+            send_reply(pending.to, reply, effects);
         }
     }
 
@@ -95,11 +97,11 @@ impl Actor {
         self.record_in(&self.phase)
     }
 
-    /// Creates the replica that takes over its slots from `parts`. These must be closed and have no
-    /// writes in flight.
+    /// Creates the replica that takes over its slots from `predecessors`. These must be closed and
+    /// have no writes in flight.
     pub(crate) fn successor(
         successor: Successor,
-        parts: &mut [impl std::ops::DerefMut<Target = Actor>],
+        predecessors: &mut [impl std::ops::DerefMut<Target = Actor>],
         store: &dyn Store,
     ) -> Actor {
         let Successor {
@@ -110,36 +112,39 @@ impl Actor {
             seed,
             now_ms,
         } = successor;
-        let cluster = parts[0].cluster;
+        let cluster = predecessors[0].cluster;
         let phase = record.as_ref().map_or(Phase::Absent, |it| it.phase.clone());
         let mut successor = Actor::new(id, cluster, partitions, phase, vnode, seed);
         successor.leaving = Leaving::since(now_ms);
         successor.assignment.places = record.as_ref().and_then(|record| record.places);
         successor.reaped = record.map_or(0, |record| record.reaped);
-        let holdings: Vec<_> = parts.iter().map(|part| &part.holding).collect();
+        let replicas: Vec<_> = predecessors
+            .iter()
+            .map(|predecessor| &predecessor.replica)
+            .collect();
         successor
-            .holding
-            .inherit(&holdings, store, &*successor.vnode);
-        for part in parts {
+            .replica
+            .inherit(&replicas, store, &*successor.vnode);
+        for predecessor in predecessors {
             // An unfinished scan has not yet rebuilt the time bound.
-            if part.expiry_scan.is_in_progress() {
-                successor.holding.note_end(Some(0));
+            if predecessor.expiry_scan.is_in_progress() {
+                successor.replica.note_end(Some(0));
             }
-            if part.reaping.is_in_progress() {
-                successor.holding.note_trace(Some(0));
+            if predecessor.reaping.is_in_progress() {
+                successor.replica.note_trace(Some(0));
             }
-            let holding = &successor.holding;
-            let is_mine = |key: &bytes::Bytes| holding.is_place_of(key);
+            let replica = &successor.replica;
+            let is_mine = |key: &bytes::Bytes| replica.is_place_of(key);
             successor
                 .replications
-                .take_over(&mut part.replications, is_mine);
-            successor.repairs += std::mem::take(&mut part.repairs);
+                .take_over(&mut predecessor.replications, is_mine);
+            successor.repairs += std::mem::take(&mut predecessor.repairs);
         }
         successor
     }
 
     /// Recounts the replica if its totals are estimates.
     pub(crate) fn count_estimated(&mut self, store: &dyn Store) {
-        self.holding.count_estimate(store, &*self.vnode);
+        self.replica.count_estimate(store, &*self.vnode);
     }
 }

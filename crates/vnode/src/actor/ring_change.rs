@@ -24,8 +24,8 @@ impl Assignment {
     fn of(view: &View, partition: Partition) -> Assignment {
         let row = view.ring().row(partition);
         let places = row.iter().filter(|node| *node == view.me()).count();
-        let listed = view.ring().moves.get(&partition);
-        let awaited = listed.filter(|m| m.to == *view.me());
+        let handoff = view.ring().moves.get(&partition);
+        let awaited = handoff.filter(|m| m.to == *view.me());
         Assignment {
             places: Some(u8::try_from(places).unwrap_or(u8::MAX)),
             awaited: awaited.map(|m| m.attempt),
@@ -62,8 +62,8 @@ impl Actor {
             return self.begin_import(cx, effects);
         }
         self.hint_delivery.backoff.reset();
-        let listed = cx.view.ring().moves.get(&self.id.partition);
-        let mine = listed.filter(|m| self.moves_by(cx, m));
+        let handoff = cx.view.ring().moves.get(&self.id.partition);
+        let mine = handoff.filter(|m| self.moves_by(cx, m));
         self.align_session(cx, mine, effects);
         self.set_started(cx.view.owns(self.id.partition));
         let before = std::mem::replace(
@@ -73,7 +73,7 @@ impl Actor {
         if cx.view.owns(self.id.partition) {
             self.apply_as_owner(cx, mine, before, effects);
         } else {
-            self.apply_as_non_owner(cx, listed, effects);
+            self.apply_as_non_owner(cx, handoff, effects);
         }
         self.tick(cx, effects);
     }
@@ -132,9 +132,9 @@ impl Actor {
                 self.enter(cx, phase, Continuation::Nothing, effects);
             }
             Phase::Serving | Phase::CatchingUp { .. } => {
-                let listed = cx.view.ring().moves.get(&self.id.partition);
+                let handoff = cx.view.ring().moves.get(&self.id.partition);
                 let goes_on = |source: &NodeName| {
-                    listed.is_some_and(|m| m.to == *cx.view.me() && m.from == *source)
+                    handoff.is_some_and(|m| m.to == *cx.view.me() && m.from == *source)
                 };
                 self.incoming.take_if(|incoming| !goes_on(&incoming.from));
                 if before.grew_by_force(&self.assignment, completed) {
@@ -150,7 +150,7 @@ impl Actor {
     fn apply_as_non_owner(
         &mut self,
         cx: &Cx<'_>,
-        listed: Option<&Move>,
+        handoff: Option<&Move>,
         effects: &mut Vec<Effect>,
     ) {
         match &self.phase {
@@ -160,9 +160,9 @@ impl Actor {
                 self.start_draining(cx, Some(to), effects);
             }
             Phase::Receiving { .. } => {
-                if listed.is_none_or(|m| m.to != *cx.view.me()) {
+                if handoff.is_none_or(|m| m.to != *cx.view.me()) {
                     self.incoming = None;
-                    self.drop_copy(cx, effects);
+                    self.drop_replica(cx, effects);
                 }
             }
             // The owners may have changed.

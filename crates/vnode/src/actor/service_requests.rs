@@ -10,7 +10,7 @@ use rkv_messages::machine::check_size;
 use rkv_messages::message::{Answer, Command};
 use rkv_messages::service::{VnodeRequest, pack, unpack};
 
-use super::reply::{PendingReply, answer, rejected};
+use super::reply::{PendingReply, rejected, send_reply};
 use super::{Actor, Request};
 use crate::cx::Cx;
 use crate::effect::Effect;
@@ -23,19 +23,19 @@ impl Actor {
     pub(super) fn service_request(
         &mut self,
         cx: &Cx<'_>,
-        asked: Request,
+        request: Request,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(request) = unpack(&asked.body) else {
+        let Some(decoded) = unpack(&request.body) else {
             let text = "failed to decode the request; upgrade this node";
-            return answer(asked.to, rejected(text), effects);
+            return send_reply(request.to, rejected(text), effects);
         };
-        let page = match request {
+        let page = match decoded {
             VnodeRequest::Merge(entries) => {
-                let due = PendingReply::stored(asked.to.clone(), asked.until_ms(cx));
-                return self.merge_replicated(cx, entries, due, effects);
+                let pending = PendingReply::stored(request.to.clone(), request.until_ms(cx));
+                return self.merge_replicated(cx, entries, pending, effects);
             }
-            VnodeRequest::Mark => return self.report_mark(cx, asked.to, effects),
+            VnodeRequest::Mark => return self.report_mark(cx, request.to, effects),
             // The handoff target may already be the owner and have later writes.
             _ if self.relays_reads() => Err(Answer::Busy),
             VnodeRequest::Call {
@@ -46,7 +46,7 @@ impl Actor {
                 let call = Request {
                     command: Command::Custom(command),
                     body: key,
-                    ..asked
+                    ..request
                 };
                 return match !cx.is_coordinated && cx.has_entries {
                     true => self.confirm_call(cx, call, scope, effects),
@@ -68,18 +68,18 @@ impl Actor {
         });
         match page {
             Ok(body) => effects.push(Effect::Answer {
-                to: asked.to,
+                to: request.to,
                 answer: Answer::Custom(Bytes::new()),
                 body,
             }),
-            Err(rejection) => answer(asked.to, rejection, effects),
+            Err(rejection) => send_reply(request.to, rejection, effects),
         }
     }
 
     fn reader<'a>(&'a self, cx: &Cx<'a>) -> PartitionReader<'a> {
         PartitionReader {
             service: self.id.service,
-            replica: &self.holding,
+            replica: &self.replica,
             store: cx.store,
             is_sorted: self.vnode.has_sorted_keys(),
         }
@@ -101,11 +101,11 @@ impl Actor {
         query: &Bytes,
         others: Vec<EntryPage>,
     ) -> Result<ResultPage, Answer> {
-        let own = self.read_page(cx, range)?;
+        let local = self.read_page(cx, range)?;
         let ends = others.iter().map(|page| &page.next);
-        let next = ends.fold(&own.next, Ord::min).clone();
+        let next = ends.fold(&local.next, Ord::min).clone();
         let end = self.reader(cx).position(&next);
-        let mut merged: BTreeMap<Bytes, Bytes> = own.entries.into_iter().collect();
+        let mut merged: BTreeMap<Bytes, Bytes> = local.entries.into_iter().collect();
         for (key, entry) in others.into_iter().flat_map(|page| page.entries) {
             if let Merged::Changed(entry) = self.vnode.merge(merged.get(&key), &entry) {
                 merged.insert(key, entry);
@@ -115,7 +115,7 @@ impl Actor {
         let live = covered.filter(|(_, entry)| self.vnode.nature(entry).is_live(cx.wall_ms));
         let entries = live.filter_map(|(key, entry)| Some((user_key(&key)?, entry)));
         let entries = entries.collect();
-        self.asked += 1;
+        self.commands_handled += 1;
         let items = self.vnode.handle_coverage(query, entries);
         let items = items.map_err(rejected)?;
         Ok(ResultPage { items, next })

@@ -1,9 +1,9 @@
 //! Applies a raised flush watermark to a replica.
 //!
 //! From the replica's next event on, all data at or below the watermark counts as deleted: it is
-//! excluded from the totals and hidden from reads ([`crate::replica_store::mask`]). A sweep removes it from the
-//! store later, page by page and a few replicas at a time. Correctness does not depend on the
-//! sweep's progress.
+//! excluded from the totals and hidden from reads ([`crate::replica_store::mask`]). A sweep removes
+//! it from the store later, page by page and a few replicas at a time. Correctness does not depend
+//! on the sweep's progress.
 
 use bytes::Bytes;
 use rkv_storage::Space;
@@ -43,18 +43,18 @@ impl Actor {
     /// Applies the flush watermarks of the current ring.
     pub(super) fn apply_watermarks(&mut self, cx: &Cx<'_>) {
         let floors = cx.view.floors();
-        if self.holding.floors().is_same(floors) || !cx.has_entries {
+        if self.replica.floors().is_same(floors) || !cx.has_entries {
             return;
         }
         // Data from another cluster keeps that cluster's watermarks until it is converted to hints.
         if self.importing || self.cluster != cx.view.id().cluster {
             return;
         }
-        if self.holding.floors() == floors {
-            self.holding.rename_floors(floors);
+        if self.replica.floors() == floors {
+            self.replica.rename_floors(floors);
             return;
         }
-        self.holding.keep_to(floors, cx.store, &*self.vnode);
+        self.replica.keep_to(floors, cx.store, &*self.vnode);
         self.sweep = Sweep::default();
     }
 
@@ -69,19 +69,20 @@ impl Actor {
             {
                 None
             }
-            _ => self.holding.above(key, entry),
+            _ => self.replica.above(key, entry),
         }
     }
 
     /// Deletes the next page of flushed entries.
     pub(super) fn run_sweep(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         // The count finds out whether there is anything to sweep.
-        if !self.holding.is_masked() || !self.holding.is_counted() {
+        if !self.replica.is_masked() || !self.replica.is_counted() {
             self.sweep = Sweep::default();
             return;
         }
         let waits = self.sweep.last_write;
-        if waits.is_some_and(|token| self.then.iter().any(|(of, _)| *of == token)) || self.importing
+        if waits.is_some_and(|token| self.then.iter().any(|(write, _)| *write == token))
+            || self.importing
         {
             return;
         }
@@ -101,22 +102,22 @@ impl Actor {
             Some(at) => at,
             None => {
                 self.sweep.failures = self.failures;
-                (Space::Data, self.holding.range(Space::Data).0)
+                (Space::Data, self.replica.range(Space::Data).0)
             }
         };
         match self
-            .holding
+            .replica
             .dead(cx.store, space, &from, PAGE_ENTRIES, PAGE_BYTES)
         {
             Ok((dead, next)) => {
                 self.sweep.at = match (next, space) {
                     (Some(next), space) => Some((space, next)),
-                    (None, Space::Data) => Some((Space::Hint, self.holding.range(Space::Hint).0)),
+                    (None, Space::Data) => Some((Space::Hint, self.replica.range(Space::Hint).0)),
                     (None, _) => None,
                 };
                 if !dead.is_empty() {
                     self.write(cx, dead, false, Continuation::Nothing, effects);
-                    self.sweep.last_write = Some(self.holding.last_token());
+                    self.sweep.last_write = Some(self.replica.last_token());
                 }
                 self.sweep.is_scanned = self.sweep.at.is_none();
             }
@@ -133,7 +134,7 @@ impl Actor {
         let is_clean = self.failures == self.sweep.failures;
         self.sweep = Sweep::default();
         if is_clean {
-            self.holding.unmask();
+            self.replica.unmask();
         } else {
             self.sweep.not_before_ms = cx.now_ms + RETRY_DELAY_MS;
         }

@@ -6,7 +6,7 @@ use rkv_storage::{Batch, Error, Store};
 
 use super::Actor;
 use super::forwarding::{Gate, Gated};
-use super::reply::{PendingReply, answer, failed, failed_here};
+use super::reply::{PendingReply, failed, failed_here, send_reply};
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::handoff::target::Stream;
@@ -66,14 +66,14 @@ impl Actor {
         effects: &mut Vec<Effect>,
     ) {
         let token = self
-            .holding
+            .replica
             .write(cx.store, &*self.vnode, writes, sync, effects);
         self.then.push_back((token, then));
     }
 
     /// Removes and returns the continuation of the write `token`.
     fn take_continuation(&mut self, token: u64) -> Continuation {
-        let at = self.then.binary_search_by_key(&token, |(of, _)| *of);
+        let at = self.then.binary_search_by_key(&token, |(write, _)| *write);
         let taken = at.ok().and_then(|at| self.then.remove(at));
         taken.map_or(Continuation::Nothing, |(_, then)| then)
     }
@@ -129,7 +129,7 @@ impl Actor {
         result: Result<(), Error>,
         effects: &mut Vec<Effect>,
     ) {
-        self.holding.landed(cx.store, &*self.vnode, token, &result);
+        self.replica.landed(cx.store, &*self.vnode, token, &result);
         let then = self.take_continuation(token);
         match &result {
             Ok(()) => self.run_continuation(cx, then, effects),
@@ -139,7 +139,7 @@ impl Actor {
             }
         }
         // Also cleared after a failed drop: a later handoff first deletes the remaining entries.
-        if self.holding.in_flight() == 0 {
+        if self.replica.in_flight() == 0 {
             self.leaving.dropping = false;
         }
     }
@@ -148,13 +148,15 @@ impl Actor {
         match then {
             Continuation::Nothing => {}
             Continuation::LossRecorded => self.recorded_losses += 1,
-            Continuation::Answer(due, Some(gate)) if self.is_unconfirmed_after_handoff(gate) => {
-                answer(due.to, Answer::Moved(cx.view.id()), effects);
+            Continuation::Answer(pending, Some(gate))
+                if self.is_unconfirmed_after_handoff(gate) =>
+            {
+                send_reply(pending.to, Answer::Moved(cx.view.id()), effects);
             }
-            Continuation::Answer(due, Some(gate)) if self.is_gate_closed(cx, gate) => {
-                self.gated.push(Gated { gate, due });
+            Continuation::Answer(pending, Some(gate)) if self.is_gate_closed(cx, gate) => {
+                self.gated.push(Gated { gate, pending });
             }
-            Continuation::Answer(due, _) => self.acknowledge(due, effects),
+            Continuation::Answer(pending, _) => self.acknowledge(pending, effects),
             Continuation::Opened {
                 from,
                 session,
@@ -198,15 +200,15 @@ impl Actor {
     ) {
         match then {
             Continuation::Answer(
-                due @ PendingReply {
+                pending @ PendingReply {
                     replication: None, ..
                 },
                 None,
             ) => {
-                answer(due.to, failed(error), effects);
+                send_reply(pending.to, failed(error), effects);
             }
             // The handoff target or other owners received the write and may have stored it.
-            Continuation::Answer(due, _) => answer(due.to, failed_here(error), effects),
+            Continuation::Answer(pending, _) => send_reply(pending.to, failed_here(error), effects),
             Continuation::Filled { to, id, .. } => {
                 let message = Message::Filled {
                     id,

@@ -58,7 +58,7 @@ impl InFlightHint {
 /// One pass over the hints of a replica.
 #[derive(Debug)]
 pub struct HintDrain {
-    copy: VnodeId,
+    vnode_id: VnodeId,
     cursor: Bytes,
     page: Vec<InFlightHint>,
     awaited: BTreeMap<RequestId, NodeName>,
@@ -77,10 +77,10 @@ pub struct HintDrain {
 
 impl HintDrain {
     /// Creates a drain that starts at the first hint.
-    pub fn new(copy: VnodeId, holding: &ReplicaStore) -> HintDrain {
+    pub fn new(vnode_id: VnodeId, replica: &ReplicaStore) -> HintDrain {
         HintDrain {
-            copy,
-            cursor: holding.range(Space::Hint).0,
+            vnode_id,
+            cursor: replica.range(Space::Hint).0,
             page: Vec::new(),
             awaited: BTreeMap::new(),
             refused: BTreeSet::new(),
@@ -109,7 +109,7 @@ impl HintDrain {
     pub fn pump(
         &mut self,
         cx: &Cx<'_>,
-        copy: Contents<'_>,
+        contents: Contents<'_>,
         ids: &mut Ids,
         effects: &mut Vec<Effect>,
     ) -> Result<Vec<Write>, Error> {
@@ -128,16 +128,16 @@ impl HintDrain {
                 .for_each(|node| self.note_rejection(node));
             self.awaited.clear();
         }
-        let writes = self.settle(cx, copy)?;
+        let writes = self.settle(cx, contents)?;
         if !writes.is_empty() || now_ms < self.not_before_ms {
             return Ok(writes);
         }
         if cx.is_paused() || !cx.budget.allows(Urgency::Hint, now_ms) {
             return Ok(writes);
         }
-        self.send_page(cx, copy.holding, ids, effects)?;
+        self.send_page(cx, contents.holding, ids, effects)?;
         if !self.finished && self.awaited.is_empty() {
-            return self.settle(cx, copy);
+            return self.settle(cx, contents);
         }
         Ok(Vec::new())
     }
@@ -145,16 +145,16 @@ impl HintDrain {
     fn send_page(
         &mut self,
         cx: &Cx<'_>,
-        holding: &ReplicaStore,
+        replica: &ReplicaStore,
         ids: &mut Ids,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Error> {
         let view = cx.view;
-        let end = holding.range(Space::Hint).1;
-        let owners = view.owners_of(self.copy);
+        let end = replica.range(Space::Hint).1;
+        let owners = view.owners_of(self.vnode_id);
         let mut items: BTreeMap<NodeName, ItemsWriter> = BTreeMap::new();
         let bytes = cx.budget.message_bytes(PAGE_BYTES);
-        let page = holding.page(cx.store, &self.cursor, &end, PAGE_ENTRIES, bytes)?;
+        let page = replica.page(cx.store, &self.cursor, &end, PAGE_ENTRIES, bytes)?;
         for (key, raw) in page.entries {
             let Some(hint) = Hint::decode(raw.clone()) else {
                 continue;
@@ -162,7 +162,7 @@ impl HintDrain {
             let data_key = StoreKey::respace(&key, Space::Data);
             let entry = match &hint.entry {
                 Some(entry) => Some(entry.clone()),
-                None => holding.get(cx.store, &data_key)?,
+                None => replica.get(cx.store, &data_key)?,
             };
             let targets = match cx.settings.fault {
                 Fault::HintToOldOwner if !hint.head.missing.is_empty() => hint.head.missing.clone(),
@@ -203,7 +203,7 @@ impl HintDrain {
             self.awaited.insert(id, node.clone());
             let message = Message::Fill {
                 id,
-                copy: self.copy,
+                copy: self.vnode_id,
                 ring: view.id(),
                 numbered: view.numbered(),
                 mends: false,
@@ -212,7 +212,7 @@ impl HintDrain {
             effects.push(Effect::send(node, message));
         }
         self.since_ms = cx.now_ms;
-        self.finished = self.page.is_empty() && self.cursor >= holding.range(Space::Hint).1;
+        self.finished = self.page.is_empty() && self.cursor >= replica.range(Space::Hint).1;
         Ok(())
     }
 
@@ -227,15 +227,15 @@ impl HintDrain {
     }
 
     /// Handles a recipient's reply.
-    pub fn filled(&mut self, now_ms: u64, id: RequestId, answer: &Answer) {
+    pub fn filled(&mut self, now_ms: u64, id: RequestId, reply: &Answer) {
         let Some(node) = self.awaited.remove(&id) else {
             return;
         };
-        if *answer == Answer::Stored {
+        if *reply == Answer::Stored {
             self.trouble = None;
             self.refusals.remove(&node);
         } else {
-            self.trouble = Some(format!("{node} rejected the hints: {answer:?}"));
+            self.trouble = Some(format!("{node} rejected the hints: {reply:?}"));
             self.not_before_ms = now_ms + RETRY_DELAY_MS;
             self.note_rejection(node);
         }
@@ -247,11 +247,14 @@ impl HintDrain {
     }
 
     /// Returns the writes that delete or rewrite the delivered hints.
-    fn settle(&mut self, cx: &Cx<'_>, copy: Contents<'_>) -> Result<Vec<Write>, Error> {
-        let Contents { holding, vnode } = copy;
+    fn settle(&mut self, cx: &Cx<'_>, contents: Contents<'_>) -> Result<Vec<Write>, Error> {
+        let Contents {
+            holding: replica,
+            vnode,
+        } = contents;
         let mut writes = Vec::new();
         let refused = std::mem::take(&mut self.refused);
-        let owners = cx.view.owners_of(self.copy);
+        let owners = cx.view.owners_of(self.vnode_id);
         let mut must_restart = !refused.is_empty();
         for sent in std::mem::take(&mut self.page) {
             if sent.sent_to.iter().any(|node| refused.contains(node)) {
@@ -270,16 +273,16 @@ impl HintDrain {
             }
             if sent.merge_locally {
                 let data_key = StoreKey::respace(&sent.key, Space::Data);
-                let held = holding.get(cx.store, &data_key)?;
+                let stored = replica.get(cx.store, &data_key)?;
                 let entry = sent.hint.entry.clone();
                 let entry = entry.expect("a locally merged hint has an entry");
-                if let Some(entry) = holding.above(&data_key, entry)
-                    && let Merged::Changed(merged) = vnode.merge(held.as_ref(), &entry)
+                if let Some(entry) = replica.above(&data_key, entry)
+                    && let Merged::Changed(merged) = vnode.merge(stored.as_ref(), &entry)
                 {
                     writes.push(Write::put(data_key, merged));
                 }
             }
-            if holding.get(cx.store, &sent.key)? != Some(sent.raw) {
+            if replica.get(cx.store, &sent.key)? != Some(sent.raw) {
                 continue;
             }
             if sent.absent.is_empty() {
@@ -293,7 +296,7 @@ impl HintDrain {
         }
         if must_restart {
             // Rejected hints and hints with new recipients remain. Start over after a delay.
-            self.cursor = holding.range(Space::Hint).0;
+            self.cursor = replica.range(Space::Hint).0;
             self.not_before_ms = self.not_before_ms.max(cx.now_ms + RETRY_DELAY_MS);
         }
         Ok(writes)

@@ -57,7 +57,7 @@ pub enum Stage {
 /// The source's side of one session.
 #[derive(Debug)]
 pub struct HandoffOut {
-    copy: VnodeId,
+    vnode_id: VnodeId,
     /// The target node.
     pub to: NodeName,
     /// The session's ID.
@@ -87,7 +87,7 @@ impl HandoffOut {
     /// Creates a session in the `Opening` stage. Writes do not wait for the target until it
     /// accepts.
     pub fn new(
-        copy: VnodeId,
+        vnode_id: VnodeId,
         to: NodeName,
         session: SessionId,
         attempt: u32,
@@ -95,7 +95,7 @@ impl HandoffOut {
         now_ms: u64,
     ) -> HandoffOut {
         HandoffOut {
-            copy,
+            vnode_id,
             to,
             session,
             attempt,
@@ -129,7 +129,7 @@ impl HandoffOut {
     pub(crate) fn forward_items(&mut self, body: Bytes, effects: &mut Vec<Effect>) -> u64 {
         self.forwards_sent += 1;
         let message = Message::HandoffForward {
-            copy: self.copy,
+            copy: self.vnode_id,
             session: self.session,
             seq: self.forwards_sent,
             body,
@@ -154,7 +154,7 @@ impl HandoffOut {
         &mut self,
         cx: &Cx<'_>,
         kept: Option<Totals>,
-        holding: &ReplicaStore,
+        replica: &ReplicaStore,
         effects: &mut Vec<Effect>,
     ) {
         self.last_received_ms = cx.now_ms;
@@ -168,13 +168,17 @@ impl HandoffOut {
                 self.progress.begin_behind(cx.now_ms, kept.into());
                 if cx.settings.fault != Fault::ResumeByCursorAlone {
                     let to = self.to.clone();
-                    self.resumed =
-                        Some(Exchange::new(self.copy, to, ExchangeMode::Resume, holding));
+                    self.resumed = Some(Exchange::new(
+                        self.vnode_id,
+                        to,
+                        ExchangeMode::Resume,
+                        replica,
+                    ));
                 }
             }
-            None => self.cursor = Some(holding.range(Space::Data).0),
+            None => self.cursor = Some(replica.range(Space::Data).0),
         }
-        for (key, value) in holding.leaving(Space::Data) {
+        for (key, value) in replica.leaving(Space::Data) {
             self.forward(&key, &value, effects);
         }
     }
@@ -214,11 +218,11 @@ impl HandoffOut {
     pub fn pump(
         &mut self,
         cx: &Cx<'_>,
-        copy: Contents<'_>,
+        contents: Contents<'_>,
         ids: &mut Ids,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Error> {
-        let holding = copy.holding;
+        let replica = contents.holding;
         match self.stage {
             Stage::Opening => {}
             Stage::Filling => {
@@ -226,21 +230,21 @@ impl HandoffOut {
                     let Some(cursor) = self.cursor.take() else {
                         break;
                     };
-                    self.send_next_range(cx, cursor, holding, effects)?;
+                    self.send_next_range(cx, cursor, replica, effects)?;
                 }
                 while self.may_send_page(cx) {
-                    if !self.send_missing(cx, copy, ids, effects)? {
+                    if !self.send_missing(cx, contents, ids, effects)? {
                         break;
                     }
                 }
                 if self.has_sent_all() && self.items_acked == self.items_sent {
                     self.stage = Stage::Marking;
-                    self.send_mark(cx.now_ms, holding, effects);
+                    self.send_mark(cx.now_ms, replica, effects);
                 }
             }
             Stage::Marking => {
                 if cx.now_ms.saturating_sub(self.last_sent_ms) >= REPEAT_MS {
-                    self.send_mark(cx.now_ms, holding, effects);
+                    self.send_mark(cx.now_ms, replica, effects);
                 }
             }
             Stage::Equal | Stage::Ready => {}
@@ -264,7 +268,7 @@ impl HandoffOut {
     fn send_missing(
         &mut self,
         cx: &Cx<'_>,
-        copy: Contents<'_>,
+        contents: Contents<'_>,
         ids: &mut Ids,
         effects: &mut Vec<Effect>,
     ) -> Result<bool, Error> {
@@ -272,16 +276,16 @@ impl HandoffOut {
             return Ok(false);
         };
         if !resumed.has_lacking() {
-            resumed.pump(cx, copy, ids, effects)?;
+            resumed.pump(cx, contents, ids, effects)?;
         }
-        let most = cx.budget.message_bytes(PAGE_BYTES);
+        let max_bytes = cx.budget.message_bytes(PAGE_BYTES);
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        let most_entries = cx.budget.courtesy.page_entries(cx.now_ms, PAGE_ENTRIES);
-        while entries.len() < most_entries && bytes < most {
+        let max_entries = cx.budget.courtesy.page_entries(cx.now_ms, PAGE_ENTRIES);
+        while entries.len() < max_entries && bytes < max_bytes {
             let Some(key) = resumed.next_lacking() else {
                 break;
             };
-            if let Some(value) = copy.holding.get(cx.store, &key)? {
+            if let Some(value) = contents.holding.get(cx.store, &key)? {
                 bytes += key.len() + value.len();
                 entries.push((key, value));
             }
@@ -297,13 +301,13 @@ impl HandoffOut {
         &mut self,
         cx: &Cx<'_>,
         cursor: Bytes,
-        holding: &ReplicaStore,
+        replica: &ReplicaStore,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Error> {
-        let end = holding.range(Space::Data).1;
+        let end = replica.range(Space::Data).1;
         let bytes = cx.budget.message_bytes(PAGE_BYTES);
         let entries = cx.budget.courtesy.page_entries(cx.now_ms, PAGE_ENTRIES);
-        let page = holding.page(cx.store, &cursor, &end, entries, bytes)?;
+        let page = replica.page(cx.store, &cursor, &end, entries, bytes)?;
         self.cursor = page.next;
         if !page.entries.is_empty() {
             self.send_page(cx, &page.entries, effects);
@@ -322,7 +326,7 @@ impl HandoffOut {
         self.items_sent += 1;
         self.progress.add(cx.now_ms, sent);
         let message = Message::HandoffItems {
-            copy: self.copy,
+            copy: self.vnode_id,
             session: self.session,
             seq: self.items_sent,
             body: items.finish(),
@@ -330,15 +334,15 @@ impl HandoffOut {
         effects.push(Effect::send(self.to.clone(), message));
     }
 
-    fn send_mark(&mut self, now_ms: u64, holding: &ReplicaStore, effects: &mut Vec<Effect>) {
+    fn send_mark(&mut self, now_ms: u64, replica: &ReplicaStore, effects: &mut Vec<Effect>) {
         self.last_sent_ms = now_ms;
         self.mark = self.forwards_sent;
         let message = Message::HandoffMark {
-            copy: self.copy,
+            copy: self.vnode_id,
             session: self.session,
             items: self.items_sent,
             forwards: self.forwards_sent,
-            totals: holding.totals(),
+            totals: replica.totals(),
         };
         effects.push(Effect::send(self.to.clone(), message));
     }
@@ -349,7 +353,7 @@ impl HandoffOut {
         if self.stage == Stage::Opening && now_ms.saturating_sub(self.last_sent_ms) >= REPEAT_MS {
             self.last_sent_ms = now_ms;
             let message = Message::HandoffOpen {
-                copy: self.copy,
+                copy: self.vnode_id,
                 session: self.session,
                 ring,
                 attempt: self.attempt,

@@ -57,7 +57,7 @@ pub struct HandoffIn {
     early: [BTreeMap<u64, Bytes>; 2],
     mark: Option<Mark>,
     /// Held while entries are being transferred.
-    place: Option<TransferPermit>,
+    permit: Option<TransferPermit>,
     heard_ms: u64,
 }
 
@@ -67,7 +67,7 @@ impl HandoffIn {
         from: NodeName,
         session: SessionId,
         kept: Option<Totals>,
-        place: TransferPermit,
+        permit: TransferPermit,
         now_ms: u64,
     ) -> HandoffIn {
         HandoffIn {
@@ -78,7 +78,7 @@ impl HandoffIn {
             stored: [0; 2],
             early: Default::default(),
             mark: None,
-            place: Some(place),
+            permit: Some(permit),
             heard_ms: now_ms,
         }
     }
@@ -90,14 +90,14 @@ impl HandoffIn {
 
     /// Releases the permit so that another incoming handoff can start.
     pub fn give_place_back(&mut self) {
-        self.place = None;
+        self.permit = None;
     }
 
     /// Releases the permit if the source has been silent for too long, so that a dead source does
     /// not block other handoffs. The session continues if the source resumes.
     pub fn give_idle_place_back(&mut self, now_ms: u64) {
         if now_ms.saturating_sub(self.heard_ms) >= IDLE_MS {
-            self.place = None;
+            self.permit = None;
         }
     }
 
@@ -173,10 +173,10 @@ mod tests {
     #[test]
     fn mark_is_checked_exactly_at_its_position() {
         let session = SessionId { boot: 1, number: 1 };
-        let place = TransferPermits::default()
+        let permit = TransferPermits::default()
             .take_in(1)
             .expect("a permit is free");
-        let mut handoff = HandoffIn::new("a".into(), session, None, place, 0);
+        let mut handoff = HandoffIn::new("a".into(), session, None, permit, 0);
         let mark = Mark {
             items: 1,
             forwards: 2,

@@ -21,14 +21,14 @@ const RETRY_DELAY_MS: u64 = 1_000;
 pub(super) struct CountRetries(Mutex<BTreeMap<VnodeId, u64>>);
 
 impl CountRetries {
-    fn is_due(&self, copy: VnodeId, now_ms: u64) -> bool {
+    fn is_due(&self, vnode_id: VnodeId, now_ms: u64) -> bool {
         let mut retries = self.0.lock();
         retries.retain(|_, at_ms| *at_ms > now_ms);
-        !retries.contains_key(&copy)
+        !retries.contains_key(&vnode_id)
     }
 
-    fn defer(&self, copy: VnodeId, now_ms: u64) {
-        self.0.lock().insert(copy, now_ms + RETRY_DELAY_MS);
+    fn defer(&self, vnode_id: VnodeId, now_ms: u64) {
+        self.0.lock().insert(vnode_id, now_ms + RETRY_DELAY_MS);
     }
 }
 
@@ -36,10 +36,10 @@ impl Host {
     /// Counts replicas, one after another, for one tick's budget.
     pub(super) fn advance_counts(&self) {
         let (mut steps, mut began_us) = (0, None);
-        for (copy, mailbox) in self.uncounted() {
-            let now_ms = self.world.now_ms();
-            while self.count_retries.is_due(copy, now_ms) {
-                let now_us = self.world.now_us();
+        for (vnode_id, mailbox) in self.uncounted() {
+            let now_ms = self.env.now_ms();
+            while self.count_retries.is_due(vnode_id, now_ms) {
+                let now_us = self.env.now_us();
                 let spent_us = now_us.saturating_sub(*began_us.get_or_insert(now_us));
                 if steps == MAX_TICK_STEPS || spent_us >= TICK_BUDGET_US {
                     return;
@@ -49,10 +49,10 @@ impl Host {
                     Ok(true) => break,
                     Ok(false) => {}
                     Err(error) => {
-                        self.count_retries.defer(copy, now_ms);
+                        self.count_retries.defer(vnode_id, now_ms);
                         let line = format!("failed to count a replica; will retry: {error}");
                         if self.is_due(&line) {
-                            self.upward().warn(line);
+                            self.events().warn(line);
                         }
                     }
                 }
@@ -67,16 +67,16 @@ impl Host {
     }
 
     fn uncounted(&self) -> impl Iterator<Item = (VnodeId, &Mailbox)> {
-        let copies = self.active_replicas().into_iter();
-        let mailboxes = copies.filter_map(|copy| Some((copy, self.mailbox(copy)?)));
-        mailboxes.filter(|(_, mailbox)| !self.look(mailbox, |actor| actor.holding.is_counted()))
+        let vnode_ids = self.active_replicas().into_iter();
+        let mailboxes = vnode_ids.filter_map(|vnode_id| Some((vnode_id, self.mailbox(vnode_id)?)));
+        mailboxes.filter(|(_, mailbox)| !self.look(mailbox, |actor| actor.replica.is_counted()))
     }
 
     /// Takes one step. Returns whether the count has finished.
     fn count_step(&self, mailbox: &Mailbox) -> Result<bool, Error> {
         let result = mailbox.actor.lock().count_step(&*self.store);
         // Also handles the events that were queued in the meantime.
-        let is_counted = self.look(mailbox, |actor| actor.holding.is_counted());
+        let is_counted = self.look(mailbox, |actor| actor.replica.is_counted());
         result.map(|()| is_counted)
     }
 }

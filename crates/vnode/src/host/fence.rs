@@ -54,74 +54,76 @@ impl Host {
             if route.ring.supersedes(&view.id()) {
                 return self.park(Parked {
                     from: from.clone(),
-                    until_ms: self.world.now_ms() + u64::from(route.within_ms),
+                    until_ms: self.env.now_ms() + u64::from(route.within_ms),
                     route,
                     command,
                     body,
                 });
             }
-            let answer = Answer::NotOwner(view.id());
-            return self.reply_remote(from, route.id, answer, Bytes::new());
+            let reply = Answer::NotOwner(view.id());
+            return self.reply_remote(from, route.id, reply, Bytes::new());
         }
         let service = route.service;
         let partition = view.ring().partition_of(route.slot);
-        let copy = VnodeId { service, partition };
-        let Some(mailbox) = self.mailbox_in(&view, copy) else {
-            let answer = no_such_service(service);
-            return self.reply_remote(from, route.id, answer, Bytes::new());
+        let vnode_id = VnodeId { service, partition };
+        let Some(mailbox) = self.mailbox_in(&view, vnode_id) else {
+            let reply = no_such_service(service);
+            return self.reply_remote(from, route.id, reply, Bytes::new());
         };
         let fence = (route.ring, route.role);
         let (command, body) = match self.execute_inline(mailbox, fence, (command, body), false) {
-            Ok((answer, body)) => return self.reply_remote(from, route.id, answer, body),
-            Err(asked) => asked,
+            Ok((reply, body)) => return self.reply_remote(from, route.id, reply, body),
+            Err(returned) => returned,
         };
-        let asked = Request {
+        let request = Request {
             to: ReplyTo::Remote(from.clone(), route.id),
             role: route.role,
             command,
             body,
             within_ms: route.within_ms,
         };
-        self.notify(copy, Event::Command(asked));
+        self.notify(vnode_id, Event::Command(request));
     }
 
     /// Holds a command from a newer ring until that ring is adopted.
-    fn park(&self, asked: Parked) {
-        let (from, id, ring) = (asked.from.clone(), asked.route.id, asked.route.ring);
+    fn park(&self, request: Parked) {
+        let (from, id, ring) = (request.from.clone(), request.route.id, request.route.ring);
         let mut parked = self.parked.lock();
         if parked.len() < MAX_PARKED {
-            parked.push(asked);
+            parked.push(request);
             drop(parked);
             if ring.supersedes(&self.view.load().id()) {
-                self.upward().pull(&from);
+                self.events().pull(&from);
             } else {
                 // The ring was adopted after the caller's check, so no other thread would retry it.
                 self.unpark();
             }
         } else {
             drop(parked);
-            let answer = Answer::Behind(self.view.load().id());
-            self.reply_remote(&from, id, answer, Bytes::new());
+            let reply = Answer::Behind(self.view.load().id());
+            self.reply_remote(&from, id, reply, Bytes::new());
         }
     }
 
     /// Retries the parked commands after a ring was adopted.
     pub(super) fn unpark(&self) {
         let parked = std::mem::take(&mut *self.parked.lock());
-        let now_ms = self.world.now_ms();
-        for mut asked in parked {
-            if asked.until_ms > now_ms {
-                let within_ms = asked.until_ms - now_ms;
-                asked.route.within_ms = u32::try_from(within_ms).unwrap_or(u32::MAX);
-                self.remote_command(&asked.from, asked.route, asked.command, asked.body);
+        let now_ms = self.env.now_ms();
+        for mut request in parked {
+            if request.until_ms > now_ms {
+                let within_ms = request.until_ms - now_ms;
+                request.route.within_ms = u32::try_from(within_ms).unwrap_or(u32::MAX);
+                self.remote_command(&request.from, request.route, request.command, request.body);
             }
         }
     }
 
     /// Drops parked commands whose deadline has passed.
     pub(super) fn forget_parked(&self) {
-        let now_ms = self.world.now_ms();
-        self.parked.lock().retain(|asked| asked.until_ms > now_ms);
+        let now_ms = self.env.now_ms();
+        self.parked
+            .lock()
+            .retain(|request| request.until_ms > now_ms);
     }
 }
 

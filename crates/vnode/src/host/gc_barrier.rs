@@ -26,7 +26,7 @@ const POLL_INTERVAL_MS: u64 = 2_000;
 pub(super) struct GcBarrier {
     /// Whether a replica has requested a round.
     pub(super) is_wanted: bool,
-    asked_ms: u64,
+    polled_ms: u64,
     round: Option<Round>,
     last: Option<RoundResult>,
     /// The reason why reaping is blocked, for status reports.
@@ -56,11 +56,11 @@ impl Host {
         let is_unsettled = |actor: &Actor| {
             let is_plain =
                 matches!(actor.phase, Phase::Serving | Phase::Absent) && !actor.is_left_over();
-            let has_hints = actor.holding.may_have_hints();
+            let has_hints = actor.replica.may_have_hints();
             !is_plain || (has_hints && !ignores_hints) || actor.is_moving()
         };
-        let is_unsettled = |copy: &VnodeId| {
-            let mailbox = self.mailbox(*copy);
+        let is_unsettled = |vnode_id: &VnodeId| {
+            let mailbox = self.mailbox(*vnode_id);
             mailbox.is_some_and(|mailbox| self.look(mailbox, is_unsettled))
         };
         copies.into_iter().filter(is_unsettled).collect()
@@ -68,29 +68,31 @@ impl Host {
 
     /// Starts a round if a replica has requested one and the interval has passed.
     pub(super) fn poll_gc_barrier(&self) {
-        let now_ms = self.world.now_ms();
+        let now_ms = self.env.now_ms();
         let view = self.view.load();
         {
-            let mut quiet = self.quiet.lock();
-            if !quiet.is_wanted || now_ms.saturating_sub(quiet.asked_ms) < POLL_INTERVAL_MS {
+            let mut gc_barrier = self.gc_barrier.lock();
+            if !gc_barrier.is_wanted
+                || now_ms.saturating_sub(gc_barrier.polled_ms) < POLL_INTERVAL_MS
+            {
                 return;
             }
-            quiet.is_wanted = false;
-            quiet.asked_ms = now_ms;
-            quiet.round = None;
+            gc_barrier.is_wanted = false;
+            gc_barrier.polled_ms = now_ms;
+            gc_barrier.round = None;
         }
         if !self.clock_fits.load(Ordering::Relaxed) {
             return;
         }
-        // An actor step locks `quiet` while holding its actor, so no actor may be locked while
-        // `quiet` is held.
+        // An actor step locks `gc_barrier` while holding its actor, so no actor may be locked while
+        // `gc_barrier` is held.
         let unsettled = self.unsettled().into_iter().collect();
         let wall_ms = self.wall_ms();
-        let mut quiet = self.quiet.lock();
+        let mut gc_barrier = self.gc_barrier.lock();
         let ignores_down = self.settings.fault == Fault::ReapDespiteHints;
-        quiet.waits_for = self.blocker(&view, wall_ms).filter(|_| !ignores_down);
-        if quiet.waits_for.is_some() {
-            quiet.last = None;
+        gc_barrier.waits_for = self.blocker(&view, wall_ms).filter(|_| !ignores_down);
+        if gc_barrier.waits_for.is_some() {
+            gc_barrier.last = None;
             return;
         }
         let mut round = Round {
@@ -107,10 +109,10 @@ impl Host {
             }
             let id = self.fresh_id();
             round.awaited.insert(id, node.clone());
-            self.world.send(node, Message::AskUnsettled { id });
+            self.env.send(node, Message::AskUnsettled { id });
         }
-        quiet.round = Some(round);
-        quiet.end_round();
+        gc_barrier.round = Some(round);
+        gc_barrier.end_round();
     }
 
     /// Returns the reason why no round can succeed: a member is down or was recently force-removed.
@@ -140,42 +142,43 @@ impl Host {
         ring: RingId,
         copies: Vec<VnodeId>,
     ) {
-        let mut quiet = self.quiet.lock();
-        let Some(round) = quiet.round.as_mut() else {
+        let mut gc_barrier = self.gc_barrier.lock();
+        let Some(round) = gc_barrier.round.as_mut() else {
             return;
         };
         if round.awaited.get(&id) != Some(from) {
             return;
         }
         if round.ring != ring {
-            quiet.round = None;
+            gc_barrier.round = None;
             return;
         }
         round.awaited.remove(&id);
         round.unsettled.extend(copies);
-        quiet.end_round();
+        gc_barrier.end_round();
     }
 
     /// Returns a time at which, under the ring of `view`, no node held a hint or stray replica of
-    /// `copy`. `None` if no such time is known.
-    pub(super) fn quiet_at(&self, view: &View, copy: VnodeId) -> Option<BarrierTime> {
-        let (now_ms, wall_ms) = (self.world.now_ms(), self.wall_ms());
+    /// `vnode_id`. `None` if no such time is known.
+    pub(super) fn quiet_at(&self, view: &View, vnode_id: VnodeId) -> Option<BarrierTime> {
+        let (now_ms, wall_ms) = (self.env.now_ms(), self.wall_ms());
         let max_drift_ms = self.settings.max_drift_ms;
-        let quiet = self.quiet.lock();
-        let last = quiet.last.as_ref();
-        let last = last.filter(|last| last.ring == view.id() && !last.unsettled.contains(&copy));
+        let gc_barrier = self.gc_barrier.lock();
+        let last = gc_barrier.last.as_ref();
+        let last =
+            last.filter(|last| last.ring == view.id() && !last.unsettled.contains(&vnode_id));
         let began = last.map(|last| last.began);
         began.filter(|began| began.is_credible(now_ms, wall_ms, max_drift_ms))
     }
 
     /// Requests a round, because a replica has tombstones that are old enough to reap.
     pub(super) fn request_gc_barrier(&self) {
-        self.quiet.lock().is_wanted = true;
+        self.gc_barrier.lock().is_wanted = true;
     }
 
     /// Returns the reason why reaping is blocked, if it is.
     pub(super) fn reaping_waits_for(&self) -> Option<String> {
-        self.quiet.lock().waits_for.clone()
+        self.gc_barrier.lock().waits_for.clone()
     }
 }
 

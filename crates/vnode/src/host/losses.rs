@@ -33,7 +33,7 @@ pub fn is_replicated(ring: &Ring, me: &NodeName, default_n: Option<u8>) -> bool 
     for (_, keyspace) in ring.keyspaces.all() {
         if keyspace.rule.is_eventual() {
             for properties in [keyspace.properties, keyspace.active_properties()] {
-                n = (properties.n.or(default_n)).map_or(n, |own| n.min(own.into()));
+                n = (properties.n.or(default_n)).map_or(n, |local| n.min(local.into()));
             }
         } else if keyspace.members.len() == 1 && keyspace.members.contains(me) {
             return false;
@@ -44,7 +44,7 @@ pub fn is_replicated(ring: &Ring, me: &NodeName, default_n: Option<u8>) -> bool 
 }
 
 fn is_affected(actor: &Actor, loss: &Loss) -> bool {
-    let ranges = [Space::Data, Space::Hint].map(|space| actor.holding.range(space));
+    let ranges = [Space::Data, Space::Hint].map(|space| actor.replica.range(space));
     ranges.iter().any(|(start, end)| loss.overlaps(start, end))
 }
 
@@ -60,7 +60,7 @@ impl Host {
         let Some(mut current) = self.loss_watch.0.try_lock() else {
             return;
         };
-        let (now_ms, partitions) = (self.world.now_ms(), self.view().ring().partitions);
+        let (now_ms, partitions) = (self.env.now_ms(), self.view().ring().partitions);
         current.take_if(|it| (it.loss, it.partitions) != (loss.id, partitions));
         let is_new = current.is_none();
         let marking = current.get_or_insert_with(|| Marking {

@@ -62,10 +62,10 @@ impl Mailbox {
 
 impl Mailbox {
     /// Queues write completions in order.
-    fn enqueue_completions(&self, ended: &mut [WriteResult]) {
-        let events = ended.iter_mut().map(|ended| Event::Landed {
-            token: ended.number,
-            result: std::mem::replace(&mut ended.result, Ok(())),
+    fn enqueue_completions(&self, results: &mut [WriteResult]) {
+        let events = results.iter_mut().map(|write| Event::Landed {
+            token: write.number,
+            result: std::mem::replace(&mut write.result, Ok(())),
         });
         self.queue.lock().extend(events);
     }
@@ -73,22 +73,22 @@ impl Mailbox {
 
 impl Listener for Host {
     /// Groups completions by replica, so that each is locked once. Replies are sent at the end.
-    fn landed(&self, mut ended: Vec<WriteResult>) {
-        ended.sort_by_key(|ended| ended.of);
+    fn landed(&self, mut results: Vec<WriteResult>) {
+        results.sort_by_key(|write| write.of);
         let mut outbox = Outbox::default();
-        for of_one in ended.chunk_by_mut(|a, b| a.of == b.of) {
-            self.serve_completions(of_one, &mut outbox);
+        for of_replica in results.chunk_by_mut(|a, b| a.of == b.of) {
+            self.serve_completions(of_replica, &mut outbox);
         }
         self.dispatch(outbox);
     }
 }
 
 /// Returns the ID by which the store refers to a replica.
-fn number_of(copy: VnodeId) -> u64 {
-    (u64::from(copy.service.0) << 16) | u64::from(copy.partition.0)
+fn number_of(vnode_id: VnodeId) -> u64 {
+    (u64::from(vnode_id.service.0) << 16) | u64::from(vnode_id.partition.0)
 }
 
-fn copy_of(number: u64) -> VnodeId {
+fn vnode_id_of(number: u64) -> VnodeId {
     VnodeId {
         service: ServiceId((number >> 16) as u8),
         partition: Partition(number as u16),
@@ -167,8 +167,8 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    fn answer(&mut self, to: ReplyTo, answer: Answer, body: Bytes) {
-        self.answers.push((to, answer, body));
+    fn push_reply(&mut self, to: ReplyTo, reply: Answer, body: Bytes) {
+        self.answers.push((to, reply, body));
     }
 
     fn is_empty(&self) -> bool {
@@ -181,24 +181,24 @@ impl Outbox {
     }
 
     /// Removes and returns the reply to a request, if there is one.
-    pub(super) fn take_answer(&mut self, asked: &ReplyTo) -> Option<(Answer, Bytes)> {
-        let at = self.answers.iter().position(|(to, ..)| to == asked)?;
-        let (_, answer, body) = self.answers.swap_remove(at);
-        Some((answer, body))
+    pub(super) fn take_answer(&mut self, reply_to: &ReplyTo) -> Option<(Answer, Bytes)> {
+        let at = self.answers.iter().position(|(to, ..)| to == reply_to)?;
+        let (_, reply, body) = self.answers.swap_remove(at);
+        Some((reply, body))
     }
 }
 
 impl Host {
-    pub(super) fn mailbox(&self, copy: VnodeId) -> Option<&Mailbox> {
-        self.mailbox_in(&self.view.load(), copy)
+    pub(super) fn mailbox(&self, vnode_id: VnodeId) -> Option<&Mailbox> {
+        self.mailbox_in(&self.view.load(), vnode_id)
     }
 
-    /// Returns the mailbox of `copy` under the partition count of `view`.
-    pub(super) fn mailbox_in(&self, view: &View, copy: VnodeId) -> Option<&Mailbox> {
+    /// Returns the mailbox of `vnode_id` under the partition count of `view`.
+    pub(super) fn mailbox_in(&self, view: &View, vnode_id: VnodeId) -> Option<&Mailbox> {
         let mut running = self.services.iter();
-        let running = running.find(|r| r.service.id() == copy.service)?;
+        let running = running.find(|r| r.service.id() == vnode_id.service)?;
         let mailboxes = running.mailboxes(view.ring().partitions);
-        mailboxes.get(copy.partition.index())
+        mailboxes.get(vnode_id.partition.index())
     }
 
     /// Returns all mailboxes, ordered by service.
@@ -209,18 +209,18 @@ impl Host {
     }
 
     /// Delivers an event to one replica and dispatches the output.
-    pub(super) fn notify(&self, copy: VnodeId, event: Event) {
-        if let Some(mailbox) = self.mailbox(copy) {
+    pub(super) fn notify(&self, vnode_id: VnodeId, event: Event) {
+        if let Some(mailbox) = self.mailbox(vnode_id) {
             let mut outbox = Outbox::default();
             self.deliver(mailbox, event, &mut outbox);
             self.dispatch(outbox);
         }
     }
 
-    pub(super) fn to_copy(&self, copy: VnodeId, from: &NodeName, message: Message) {
-        self.figures.count_incoming(&message);
+    pub(super) fn deliver_message(&self, vnode_id: VnodeId, from: &NodeName, message: Message) {
+        self.counters.count_incoming(&message);
         let (from, message) = (from.clone(), Box::new(message));
-        self.notify(copy, Event::Message { from, message });
+        self.notify(vnode_id, Event::Message { from, message });
     }
 
     pub(super) fn notify_all(&self, event: impl Fn() -> Event) {
@@ -237,9 +237,12 @@ impl Host {
     }
 
     pub(super) fn notify_active(&self, event: impl Fn() -> Event) {
-        let copies = self.active_replicas();
+        let vnode_ids = self.active_replicas();
         let mut outbox = Outbox::default();
-        for mailbox in copies.into_iter().filter_map(|copy| self.mailbox(copy)) {
+        for mailbox in vnode_ids
+            .into_iter()
+            .filter_map(|vnode_id| self.mailbox(vnode_id))
+        {
             self.deliver(mailbox, event(), &mut outbox);
         }
         self.dispatch(outbox);
@@ -255,8 +258,8 @@ impl Host {
                     return;
                 };
                 if let Err(to) = mailbox.enqueue(event) {
-                    self.figures.count_rejection();
-                    outbox.answer(to, Answer::Busy, Bytes::new());
+                    self.counters.count_rejection();
+                    outbox.push_reply(to, Answer::Busy, Bytes::new());
                     return;
                 }
                 continue;
@@ -291,12 +294,12 @@ impl Host {
     }
 
     /// Delivers write completions that all belong to one replica.
-    fn serve_completions(&self, ended: &mut [WriteResult], outbox: &mut Outbox) {
-        let copy = ended.first().map(|first| copy_of(first.of));
-        let Some(mailbox) = copy.and_then(|copy| self.mailbox(copy)) else {
+    fn serve_completions(&self, results: &mut [WriteResult], outbox: &mut Outbox) {
+        let vnode_id = results.first().map(|first| vnode_id_of(first.of));
+        let Some(mailbox) = vnode_id.and_then(|vnode_id| self.mailbox(vnode_id)) else {
             return;
         };
-        mailbox.enqueue_completions(ended);
+        mailbox.enqueue_completions(results);
         self.drain_mailbox(mailbox, outbox);
     }
 
@@ -394,13 +397,13 @@ impl Host {
         let _step = PanicGuard {
             is_broken: &self.is_broken,
         };
-        let now_ms = self.world.now_ms();
+        let now_ms = self.env.now_ms();
         let hints_clear_since = match actor.phase {
             Phase::CatchingUp { .. } => self.hints_clear_since(view, actor.id, now_ms),
             _ => None,
         };
         let quiet_at = match event {
-            Event::Tick if actor.holding.oldest_trace_ms().is_some() => {
+            Event::Tick if actor.replica.oldest_trace_ms().is_some() => {
                 self.quiet_at(view, actor.id)
             }
             _ => None,
@@ -413,10 +416,10 @@ impl Host {
             view,
             store: &*self.store,
             settings: &self.settings,
-            places: &self.places,
+            places: &self.permits,
             sweeps: &self.sweeps,
             budget: &self.budget,
-            figures: &self.figures,
+            figures: &self.counters,
             hints_clear_since,
             quiet_at,
             clock_fits: self.clock_fits.load(Ordering::Relaxed),
@@ -438,7 +441,7 @@ impl Host {
             | Event::Repair
             | Event::Damaged
             | Event::MoveOn
-            | Event::CompareOn => Some(self.world.now_us()),
+            | Event::CompareOn => Some(self.env.now_us()),
         };
         let mut effects = std::mem::take(&mut actor.effects);
         let mut landed: SmallVec<[(u64, Result<(), Error>); 2]> = SmallVec::new();
@@ -467,10 +470,10 @@ impl Host {
         }
         actor.effects = effects;
         if !is_command {
-            outbox.freed += self.places.take_freed();
+            outbox.freed += self.permits.take_freed();
         }
         if let Some(began_us) = began_us {
-            let us = self.world.now_us().saturating_sub(began_us);
+            let us = self.env.now_us().saturating_sub(began_us);
             self.budget.courtesy.spend(now_ms, us);
         }
     }
@@ -479,7 +482,7 @@ impl Host {
     /// writes to a volatile store do.
     fn execute(
         &self,
-        copy: VnodeId,
+        vnode_id: VnodeId,
         effect: Effect,
         outbox: &mut Outbox,
     ) -> Option<(u64, Result<(), Error>)> {
@@ -495,42 +498,48 @@ impl Host {
             } => {
                 let ticket = WriteTicket {
                     by: self.this.clone(),
-                    of: number_of(copy),
+                    of: number_of(vnode_id),
                     number: token,
                 };
                 if let Some(wakeup) = defer_wakeup(|| self.store.submit_awaited(batch, ticket)) {
-                    self.world.wake_writer_soon(wakeup);
+                    self.env.wake_writer_soon(wakeup);
                 }
             }
             Effect::Write { token, batch, sync } => {
-                let done = self.when_landed(copy, token);
+                let done = self.when_landed(vnode_id, token);
                 self.store.submit(Job { batch, sync, done });
             }
             Effect::Drop { token, start, end } if volatile => {
                 return Some((token, self.store.drop_now(&start, &end)));
             }
             Effect::Drop { token, start, end } => {
-                let done = self.when_landed(copy, token);
+                let done = self.when_landed(vnode_id, token);
                 self.store.drop_range(start, end, done);
             }
-            Effect::Answer { to, answer, body } => outbox.answer(to, answer, body),
+            Effect::Answer {
+                to,
+                answer: reply,
+                body,
+            } => outbox.push_reply(to, reply, body),
             Effect::Send { to, message } => {
-                self.figures.count_outgoing(&message);
-                self.world.send(&to, *message);
+                self.counters.count_outgoing(&message);
+                self.env.send(&to, *message);
             }
-            Effect::MoveReady { attempt, to } => outbox.ready.push((copy.partition, attempt, to)),
-            Effect::MoveBroken { attempt } => outbox.broken.push((copy.partition, attempt)),
+            Effect::MoveReady { attempt, to } => {
+                outbox.ready.push((vnode_id.partition, attempt, to))
+            }
+            Effect::MoveBroken { attempt } => outbox.broken.push((vnode_id.partition, attempt)),
             Effect::Pull(from) => outbox.pulls.push(from),
             Effect::Warn(text) => outbox.warnings.push(text),
         }
         None
     }
 
-    fn when_landed(&self, copy: VnodeId, token: u64) -> Landed {
+    fn when_landed(&self, vnode_id: VnodeId, token: u64) -> Landed {
         let host = self.this.clone();
         Box::new(move |result| {
             if let Some(host) = host.upgrade() {
-                host.notify(copy, Event::Landed { token, result });
+                host.notify(vnode_id, Event::Landed { token, result });
             }
         })
     }
@@ -545,7 +554,7 @@ impl Host {
         self.send_output(outbox);
         while freed > 0 {
             freed -= 1;
-            let Some(next) = self.places.next_waiting(self.world.now_ms()) else {
+            let Some(next) = self.permits.next_waiting(self.env.now_ms()) else {
                 return;
             };
             if let Some(mailbox) = self.mailbox(next) {
@@ -558,31 +567,31 @@ impl Host {
     }
 
     fn send_output(&self, outbox: Outbox) {
-        let upward = self.upward();
+        let events = self.events();
         let mut me = None;
-        for (to, answer, body) in outbox.answers {
+        for (to, reply, body) in outbox.answers {
             match to {
                 ReplyTo::Local(id) => {
                     let me = me.get_or_insert_with(|| self.view.load().me().clone());
-                    upward.answered(id, me, answer, body);
+                    events.answered(id, me, reply, body);
                 }
-                ReplyTo::Remote(node, id) => self.reply_remote(&node, id, answer, body),
+                ReplyTo::Remote(node, id) => self.reply_remote(&node, id, reply, body),
             }
         }
         for (partition, attempt, to) in outbox.ready {
             if self.all_ready(partition, attempt) {
-                upward.move_ready(partition, attempt, &to);
+                events.move_ready(partition, attempt, &to);
             }
         }
         for (partition, attempt) in outbox.broken {
-            upward.move_broken(partition, attempt);
+            events.move_broken(partition, attempt);
         }
         for from in outbox.pulls {
-            upward.pull(&from);
+            events.pull(&from);
         }
         for text in outbox.warnings {
             if self.is_due(&text) {
-                upward.warn(text);
+                events.warn(text);
             }
         }
     }
@@ -591,10 +600,10 @@ impl Host {
     /// all of them together.
     fn all_ready(&self, partition: Partition, attempt: u32) -> bool {
         let view = self.view.load();
-        let listed = view.ring().moves.get(&partition);
+        let handoff = view.ring().moves.get(&partition);
         // A target that does not run a service receives no replica of it.
         let is_moved =
-            |service: ServiceId| listed.is_none_or(|listed| view.offers(&listed.to, service));
+            |service: ServiceId| handoff.is_none_or(|handoff| view.offers(&handoff.to, service));
         let with_entries = self.services.iter().filter(|r| r.service.has_entries());
         let with_entries = with_entries.filter(|r| is_moved(r.service.id()));
         let partitions = view.ring().partitions;
@@ -610,12 +619,19 @@ impl Host {
         })
     }
 
-    pub(super) fn reply_remote(&self, to: &NodeName, id: RequestId, answer: Answer, body: Bytes) {
-        self.world.send(to, Message::Answer { id, answer, body });
+    pub(super) fn reply_remote(&self, to: &NodeName, id: RequestId, reply: Answer, body: Bytes) {
+        self.env.send(
+            to,
+            Message::Answer {
+                id,
+                answer: reply,
+                body,
+            },
+        );
     }
 
-    pub(super) fn upward(&self) -> &Arc<dyn HostEvents> {
-        self.upward
+    pub(super) fn events(&self) -> &Arc<dyn HostEvents> {
+        self.events
             .get()
             .expect("the host is started before it handles events")
     }

@@ -28,7 +28,7 @@ pub(super) struct Opening<'a> {
     pub(super) store: &'a dyn Store,
     pub(super) view: &'a View,
     pub(super) settings: &'a Settings,
-    pub(super) beginning: BootKind,
+    pub(super) boot_kind: BootKind,
     pub(super) wall_ms: u64,
 }
 
@@ -36,14 +36,14 @@ impl Opening<'_> {
     /// Opens every replica of a service.
     pub(super) fn service(&self, service: Arc<dyn Service>) -> Result<Running, Error> {
         let partitions = self.view.ring().partitions.partitions();
-        let actors = partitions.map(|partition| self.copy(&*service, partition));
+        let actors = partitions.map(|partition| self.open_replica(&*service, partition));
         let actors: Result<Vec<Actor>, Error> = actors.collect();
         Ok(Running::new(service, actors?))
     }
 
     /// Converts the stored replica records to the ring's partition count. The previous process may
     /// have exited after saving the ring but before converting them.
-    pub(super) fn renumber(&self, services: &[Arc<dyn Service>]) -> Result<(), Error> {
+    pub(super) fn resize_records(&self, services: &[Arc<dyn Service>]) -> Result<(), Error> {
         let to = self.view.ring().partitions;
         let stored_count = resize::stored_count(self.store)?;
         if stored_count == Some(to) {
@@ -53,11 +53,11 @@ impl Opening<'_> {
         let (mut before, mut successors) = (Records::new(), Records::new());
         if from != to {
             before = resize::stored(self.store)?;
-            let mut known = before.clone();
+            let mut local_records = before.clone();
             for service in services.iter().filter(|service| service.has_entries()) {
-                self.turn_foreign_data_to_hints(&**service, from, &mut known)?;
+                self.turn_foreign_data_to_hints(&**service, from, &mut local_records)?;
             }
-            successors = resize::resized_records(&known, (from, to));
+            successors = resize::resized_records(&local_records, (from, to));
         }
         self.store
             .apply(&resize::batch(before.keys(), &successors, to))
@@ -69,20 +69,23 @@ impl Opening<'_> {
         &self,
         service: &dyn Service,
         from: PartitionCount,
-        known: &mut Records,
+        local_records: &mut Records,
     ) -> Result<(), Error> {
         let cluster = self.view.ring().cluster;
         for partition in from.partitions() {
-            let copy = VnodeId {
+            let vnode_id = VnodeId {
                 service: service.id(),
                 partition,
             };
-            if known.get(&copy).is_some_and(|it| it.cluster == cluster) {
+            if local_records
+                .get(&vnode_id)
+                .is_some_and(|it| it.cluster == cluster)
+            {
                 continue;
             }
-            let is_foreign = known.remove(&copy).is_some();
+            let is_foreign = local_records.remove(&vnode_id).is_some();
             let slots = from.slots(partition);
-            let (start, end) = StoreKey::range(Space::Data, copy.service.0, slots);
+            let (start, end) = StoreKey::range(Space::Data, vnode_id.service.0, slots);
             match self.store.is_empty(&start, &end) {
                 Ok(false) => {}
                 Ok(true) => continue,
@@ -90,14 +93,14 @@ impl Opening<'_> {
                 Err(error) => return Err(error),
             }
             let (vnode, seed) = (service.vnode(partition), self.settings.boot);
-            let mut actor = Actor::new(copy, cluster, from, Phase::Absent, vnode, seed);
+            let mut actor = Actor::new(vnode_id, cluster, from, Phase::Absent, vnode, seed);
             actor.load(self.store)?;
-            actor.turn_to_hints(self.store, &self.lift(is_foreign))?;
+            actor.turn_to_hints(self.store, &self.import_options(is_foreign))?;
         }
         Ok(())
     }
 
-    fn lift(&self, is_foreign: bool) -> ImportOptions {
+    fn import_options(&self, is_foreign: bool) -> ImportOptions {
         ImportOptions {
             floors: self.view.floors().clone(),
             boot: self.settings.boot,
@@ -105,20 +108,20 @@ impl Opening<'_> {
         }
     }
 
-    fn copy(&self, service: &dyn Service, partition: Partition) -> Result<Actor, Error> {
+    fn open_replica(&self, service: &dyn Service, partition: Partition) -> Result<Actor, Error> {
         let ring = self.view.ring();
-        let copy = VnodeId {
+        let vnode_id = VnodeId {
             service: service.id(),
             partition,
         };
         let owns = self.view.owns(partition);
-        let stored = self.store.get(&phase_key(copy))?;
+        let stored = self.store.get(&phase_key(vnode_id))?;
         let record = stored.and_then(|bytes| Record::decode(&bytes));
         let foreign = record.as_ref().is_none_or(|r| r.cluster != ring.cluster);
         let is_foreign = foreign && record.is_some();
-        let founded = self.beginning == BootKind::Founded;
-        let known = record.as_ref().filter(|_| !foreign);
-        let (places, reaped) = known.map_or((None, 0), |r| (r.places, r.reaped));
+        let founded = self.boot_kind == BootKind::Founded;
+        let local_record = record.as_ref().filter(|_| !foreign);
+        let (places, reaped) = local_record.map_or((None, 0), |r| (r.places, r.reaped));
         let phase = match record {
             _ if !service.has_entries() && owns => Phase::Serving,
             _ if !service.has_entries() => Phase::Absent,
@@ -129,7 +132,7 @@ impl Opening<'_> {
         };
         let vnode = service.vnode(partition);
         let seed = self.settings.boot ^ (u64::from(partition.0) << 20);
-        let mut actor = Actor::new(copy, ring.cluster, ring.partitions, phase, vnode, seed);
+        let mut actor = Actor::new(vnode_id, ring.cluster, ring.partitions, phase, vnode, seed);
         if !service.has_entries() {
             return Ok(actor);
         }
@@ -144,8 +147,8 @@ impl Opening<'_> {
             true => actor.load(self.store)?,
             false => actor.begin_load(self.store, COUNT_AT_OPEN)?,
         }
-        if foreign && !founded && actor.holding.totals().entries > 0 {
-            actor.turn_to_hints(self.store, &self.lift(is_foreign))?;
+        if foreign && !founded && actor.replica.totals().entries > 0 {
+            actor.turn_to_hints(self.store, &self.import_options(is_foreign))?;
         }
         actor.open_under(floors);
         actor.write_phase(self.store)?;
@@ -155,7 +158,7 @@ impl Opening<'_> {
     /// Returns the phase after a restart, given the persisted phase.
     fn after_restart(&self, before: Phase) -> Phase {
         let alone = self.view.peers().next().is_none();
-        match (before, self.beginning) {
+        match (before, self.boot_kind) {
             (Phase::Serving | Phase::CatchingUp { .. }, BootKind::Lossy) => self.lost(),
             // Fallbacks may have acknowledged writes while this node was down.
             (Phase::Serving, _) if !alone => Phase::CatchingUp {

@@ -14,13 +14,13 @@ use crate::phase::Phase;
 use crate::view::View;
 
 /// The interval between polls.
-const ASK_HINTS_MS: u64 = 200;
+const POLL_INTERVAL_MS: u64 = 200;
 
 /// The peers' reports of the counted hints that they hold.
 #[derive(Default)]
 pub(super) struct PeerHints {
-    asked_ms: u64,
-    asked: BTreeMap<RequestId, NodeName>,
+    polled_ms: u64,
+    polled: BTreeMap<RequestId, NodeName>,
     /// For each peer that replied: when it was polled, and the replicas for which it holds hints.
     reports: BTreeMap<NodeName, (u64, BTreeSet<VnodeId>)>,
 }
@@ -35,39 +35,39 @@ impl Host {
     /// Returns the replicas for which this node holds hints as a fallback.
     pub(super) fn counted_hints(&self) -> Vec<VnodeId> {
         let view = self.view.load();
-        let copies = self.active_replicas();
-        let holds = |copy: &VnodeId| {
-            let mailbox = self.mailbox(*copy);
+        let vnode_ids = self.active_replicas();
+        let holds = |vnode_id: &VnodeId| {
+            let mailbox = self.mailbox(*vnode_id);
             mailbox
-                .is_some_and(|mailbox| self.look(mailbox, |actor| actor.holding.may_have_hints()))
+                .is_some_and(|mailbox| self.look(mailbox, |actor| actor.replica.may_have_hints()))
         };
-        let not_owned = copies.into_iter().filter(|c| !view.owns(c.partition));
+        let not_owned = vnode_ids.into_iter().filter(|c| !view.owns(c.partition));
         not_owned.filter(holds).collect()
     }
 
     /// Polls the peers if a replica is catching up and the interval has passed.
     pub(super) fn poll_hints(&self) {
         let catching_up = self.catches_up();
-        let now_ms = self.world.now_ms();
+        let now_ms = self.env.now_ms();
         let mut hints = self.hints.lock();
-        if !catching_up || now_ms.saturating_sub(hints.asked_ms) < ASK_HINTS_MS {
+        if !catching_up || now_ms.saturating_sub(hints.polled_ms) < POLL_INTERVAL_MS {
             return;
         }
-        hints.asked_ms = now_ms;
-        hints.asked.clear();
+        hints.polled_ms = now_ms;
+        hints.polled.clear();
         let view = self.view.load();
         for node in view.peers_up() {
             let id = self.fresh_id();
-            hints.asked.insert(id, node.clone());
-            self.world.send(node, Message::AskHints { id });
+            hints.polled.insert(id, node.clone());
+            self.env.send(node, Message::AskHints { id });
         }
     }
 
     /// Returns whether any local replica is catching up and therefore excluded from read quorums.
     pub fn catches_up(&self) -> bool {
-        let copies = self.active_replicas();
-        copies.into_iter().any(|copy| {
-            let mailbox = self.mailbox(copy);
+        let vnode_ids = self.active_replicas();
+        vnode_ids.into_iter().any(|vnode_id| {
+            let mailbox = self.mailbox(vnode_id);
             let catches_up = |actor: &Actor| matches!(actor.phase, Phase::CatchingUp { .. });
             mailbox.is_some_and(|mailbox| self.look(mailbox, catches_up))
         })
@@ -83,21 +83,26 @@ impl Host {
 
     pub(super) fn record_peer_hints(&self, from: &NodeName, id: RequestId, counted: Vec<VnodeId>) {
         let mut hints = self.hints.lock();
-        if hints.asked.get(&id) == Some(from) {
-            let asked_ms = hints.asked_ms;
+        if hints.polled.get(&id) == Some(from) {
+            let polled_ms = hints.polled_ms;
             let counted = counted.into_iter().collect();
-            hints.reports.insert(from.clone(), (asked_ms, counted));
+            hints.reports.insert(from.clone(), (polled_ms, counted));
         }
     }
 
-    /// Returns the time since which no reachable peer holds hints for `copy`. `None` if one does or
-    /// has not replied.
-    pub(super) fn hints_clear_since(&self, view: &View, copy: VnodeId, now_ms: u64) -> Option<u64> {
+    /// Returns the time since which no reachable peer holds hints for `vnode_id`. `None` if one
+    /// does or has not replied.
+    pub(super) fn hints_clear_since(
+        &self,
+        view: &View,
+        vnode_id: VnodeId,
+        now_ms: u64,
+    ) -> Option<u64> {
         let hints = self.hints.lock();
         let mut since = now_ms;
         for node in view.peers_up() {
             let (polled_ms, counted) = hints.reports.get(node)?;
-            if counted.contains(&copy) {
+            if counted.contains(&vnode_id) {
                 return None;
             }
             since = since.min(*polled_ms);

@@ -14,19 +14,19 @@ impl Host {
     /// or are moving, draining or catching up, are excluded.
     pub fn begin_repair(&self, partition: Option<Partition>) -> u32 {
         let view = self.view();
-        let has_peer_up = |copy: VnodeId| {
-            let mut others = view.others_of(copy).into_iter();
-            view.owns(copy.partition) && others.any(|node| view.is_up(&node))
+        let has_peer_up = |vnode_id: VnodeId| {
+            let mut others = view.others_of(vnode_id).into_iter();
+            view.owns(vnode_id.partition) && others.any(|node| view.is_up(&node))
         };
         let serving = |mailbox: &Mailbox| {
             let actor = mailbox.actor.lock();
             (actor.phase == Phase::Serving && has_peer_up(actor.id)).then_some(actor.id)
         };
-        let copies: Vec<VnodeId> = self.repairable(partition).filter_map(serving).collect();
-        for copy in &copies {
-            self.notify(*copy, Event::Repair);
+        let vnode_ids: Vec<VnodeId> = self.repairable(partition).filter_map(serving).collect();
+        for vnode_id in &vnode_ids {
+            self.notify(*vnode_id, Event::Repair);
         }
-        copies.len() as u32
+        vnode_ids.len() as u32
     }
 
     /// Adds a storage warning to this node's reports until the process exits.
@@ -63,19 +63,19 @@ impl Host {
         let mailboxes =
             with_entries.flat_map(move |running| running.mailboxes(partitions).iter().enumerate());
         mailboxes
-            .filter(move |(at, _)| partition.is_none_or(|wanted| wanted.index() == *at))
+            .filter(move |(at, _)| partition.is_none_or(|requested| requested.index() == *at))
             .map(|(_, mailbox)| mailbox)
     }
 }
 
 fn report(actor: &Actor, others: &[NodeName]) -> RepairReport {
     let repair = &actor.repair;
-    let ended = |node| repair.ended_ms.get(node).copied();
-    let all: Option<Vec<u64>> = others.iter().map(ended).collect();
+    let exchanged_ms = |node| repair.ended_ms.get(node).copied();
+    let all: Option<Vec<u64>> = others.iter().map(exchanged_ms).collect();
     RepairReport {
         copy: actor.id,
         state: actor.state(),
-        exchanged_ms: all.and_then(|ended| ended.into_iter().min()),
+        exchanged_ms: all.and_then(|times| times.into_iter().min()),
         repaired: actor.repairs,
         divergence: repair.divergence(),
         with: repair

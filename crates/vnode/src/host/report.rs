@@ -15,7 +15,7 @@ impl Host {
     /// Returns this node's status report.
     pub fn report(&self) -> Report {
         let view = self.view();
-        let now_ms = self.world.now_ms();
+        let now_ms = self.env.now_ms();
         let mut report = Report {
             ring: Some(view.id()),
             digest: view.ring().digest().to_string(),
@@ -65,11 +65,11 @@ impl Reporter<'_> {
     fn all(&self, has_entries: bool, report: &mut Report) {
         // Includes the highest timestamp that the replica may have lost.
         report.newest = report.newest.max(self.actor.newest());
-        self.copy(report);
+        self.add_replica(report);
         // A service without entries is never transferred.
         if has_entries {
-            let entries = self.actor.holding.totals().entries;
-            report.traces += entries.saturating_sub(self.actor.holding.live());
+            let entries = self.actor.replica.totals().entries;
+            report.traces += entries.saturating_sub(self.actor.replica.live());
             self.hints(report);
             report.transfers.extend(self.outgoing_handoff());
             report.transfers.extend(self.draining());
@@ -80,25 +80,25 @@ impl Reporter<'_> {
         }
     }
 
-    fn copy(&self, report: &mut Report) {
+    fn add_replica(&self, report: &mut Report) {
         if self.actor.phase != Phase::Absent {
             report.copies.push(ReplicaReport {
                 copy: self.actor.id,
                 state: self.actor.state(),
-                totals: self.actor.holding.totals(),
-                live: self.actor.holding.live(),
-                ending: self.actor.holding.ending(),
-                elsewhere: self.actor.holding.elsewhere(),
+                totals: self.actor.replica.totals(),
+                live: self.actor.replica.live(),
+                ending: self.actor.replica.ending(),
+                elsewhere: self.actor.replica.elsewhere(),
                 whole: self.actor.is_whole(),
-                counting: !self.actor.holding.is_counted(),
-                asked: self.actor.asked,
+                counting: !self.actor.replica.is_counted(),
+                asked: self.actor.commands_handled,
             });
         }
     }
 
     /// Returns a report of a transfer to `to` with no progress.
     fn transfer(&self, kind: TransferKind, to: &NodeName) -> TransferReport {
-        let totals = self.actor.holding.totals();
+        let totals = self.actor.replica.totals();
         TransferReport {
             kind,
             copy: self.actor.id,
@@ -118,19 +118,19 @@ impl Reporter<'_> {
 
     /// Reports the hints, and one transfer per recipient.
     fn hints(&self, report: &mut Report) {
-        let holding = &self.actor.holding;
-        if holding.hints() == 0 {
+        let replica = &self.actor.replica;
+        if replica.hints() == 0 {
             return;
         }
         let owners = self.view.owners_of(self.actor.id);
-        let mut targets = holding.addressed().targets(self.view.id(), &owners);
+        let mut targets = replica.addressed().targets(self.view.id(), &owners);
         targets.remove(self.view.me());
         for (to, amount) in &targets {
             report.transfers.push(self.hinted(to, *amount));
         }
         report.hints.push(HintReport {
             copy: self.actor.id,
-            keys: holding.hints(),
+            keys: replica.hints(),
             waiting_for: targets.into_keys().collect(),
         });
     }
@@ -167,9 +167,9 @@ impl Reporter<'_> {
 
     /// Reports the outgoing handoff that the ring lists for this replica.
     fn outgoing_handoff(&self) -> Option<TransferReport> {
-        let listed = self.view.ring().moves.get(&self.actor.id.partition)?;
-        let is_offered = self.view.offers(&listed.to, self.actor.id.service);
-        if listed.from != *self.view.me() || !is_offered {
+        let handoff = self.view.ring().moves.get(&self.actor.id.partition)?;
+        let is_offered = self.view.offers(&handoff.to, self.actor.id.service);
+        if handoff.from != *self.view.me() || !is_offered {
             return None;
         }
         let outgoing = &self.actor.outgoing;
@@ -178,16 +178,16 @@ impl Reporter<'_> {
             _ if self.is_paused() => Some(PAUSED.to_owned()),
             (Some(_), _) => None,
             (None, Phase::CatchingUp { .. }) => Some("the source to catch up".to_owned()),
-            (None, _) if !self.view.is_up(&listed.to) => {
-                Some(format!("{}, which is not reachable", listed.to))
+            (None, _) if !self.view.is_up(&handoff.to) => {
+                Some(format!("{}, which is not reachable", handoff.to))
             }
             (None, _) if outgoing.full().is_some() => outgoing.full().cloned(),
             (None, _) if outgoing.is_target_not_ready() => {
-                Some(format!("{} to be ready", listed.to))
+                Some(format!("{} to be ready", handoff.to))
             }
             (None, _) => Some("a transfer slot (transfers.limit)".to_owned()),
         };
-        let totals = self.actor.holding.totals();
+        let totals = self.actor.replica.totals();
         let out = outgoing.out.as_ref();
         let (done, per_s) = out
             .map(|out| out.progress(totals, self.now_ms))
@@ -197,7 +197,7 @@ impl Reporter<'_> {
             waiting_for,
             last_error: outgoing.backoff.trouble().cloned(),
             ..with_progress(
-                self.transfer(TransferKind::Ownership, &listed.to),
+                self.transfer(TransferKind::Ownership, &handoff.to),
                 done,
                 per_s,
             )

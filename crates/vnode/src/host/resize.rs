@@ -75,7 +75,7 @@ impl Host {
     }
 
     /// Advances the resize as far as possible without waiting.
-    pub(super) fn renumber(&self) {
+    pub(super) fn advance_resize(&self) {
         if !self.renumbers() {
             return;
         }
@@ -93,7 +93,7 @@ impl Host {
         }
         drop(pending);
         self.unpark();
-        self.upward().routes_anew();
+        self.events().routes_anew();
     }
 
     /// Runs the next steps of a change. Returns whether it has completed.
@@ -144,7 +144,7 @@ impl Host {
     fn warn_of(&self, error: &Error) {
         let text = format!("failed to apply the new partition count; will retry: {error}");
         if self.is_due(&text) {
-            self.upward().warn(text);
+            self.events().warn(text);
         }
     }
 
@@ -204,7 +204,7 @@ impl Host {
                     record: records.get(&id).cloned(),
                     vnode: running.service.vnode(partition),
                     seed: self.seed_of(ring, partition),
-                    now_ms: self.world.now_ms(),
+                    now_ms: self.env.now_ms(),
                 };
                 Actor::successor(successor, &mut parts, &*self.store)
             };
@@ -234,11 +234,11 @@ impl Host {
 
     /// Returns a seed that differs from that of any earlier replica with this partition number.
     fn seed_of(&self, ring: &Ring, partition: Partition) -> u64 {
-        let mut of = self.settings.boot.to_le_bytes().to_vec();
-        of.extend(ring.lineage.to_le_bytes());
-        of.extend(ring.epoch.0.to_le_bytes());
-        of.extend(partition.0.to_le_bytes());
-        xxhash_rust::xxh3::xxh3_64(&of)
+        let mut input = self.settings.boot.to_le_bytes().to_vec();
+        input.extend(ring.lineage.to_le_bytes());
+        input.extend(ring.epoch.0.to_le_bytes());
+        input.extend(partition.0.to_le_bytes());
+        xxhash_rust::xxh3::xxh3_64(&input)
     }
 
     /// Recounts one replica whose totals have been estimates since a split.
@@ -246,7 +246,7 @@ impl Host {
         if self.renumbers() || !self.resize_state.has_estimates.load(Ordering::Relaxed) {
             return;
         }
-        let is_estimate = |actor: &Actor| actor.holding.is_estimate();
+        let is_estimate = |actor: &Actor| actor.replica.is_estimate();
         let Some(mailbox) = self
             .mailboxes()
             .find(|mailbox| self.look(mailbox, is_estimate))
@@ -263,5 +263,5 @@ impl Host {
 }
 
 fn is_idle(actor: &Actor) -> bool {
-    actor.holding.in_flight() == 0
+    actor.replica.in_flight() == 0
 }

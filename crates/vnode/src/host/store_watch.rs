@@ -72,7 +72,7 @@ impl Host {
     /// Returns whether `line` may be logged now. While the store fails, many replicas produce the
     /// same warning; each is logged at most once per minute.
     pub(super) fn is_due(&self, line: &str) -> bool {
-        let now_ms = self.world.now_ms();
+        let now_ms = self.env.now_ms();
         let mut recent_lines = self.store_watch.recent_lines.lock();
         recent_lines.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < LOG_EVERY_MS);
         if recent_lines.contains_key(line) || recent_lines.len() >= MAX_REMEMBERED_LINES {
@@ -84,7 +84,7 @@ impl Host {
 
     /// Polls the store for problems, if the interval has passed.
     pub(super) fn watch_store(&self) {
-        let now_ms = self.world.now_ms();
+        let now_ms = self.env.now_ms();
         let mut watched = self.store_watch.watched.lock();
         if !watched.is_due(now_ms) {
             return;
@@ -122,17 +122,17 @@ impl Host {
         if should_compact && self.is_counted() {
             self.store.tidy(self.live_bytes());
         }
-        lines.into_iter().for_each(|line| self.upward().warn(line));
+        lines.into_iter().for_each(|line| self.events().warn(line));
     }
 }
 
 impl Host {
     /// Returns the total size of all replicas in bytes, including hints.
     fn live_bytes(&self) -> u64 {
-        let held = self
+        let sizes = self
             .mailboxes()
-            .map(|mailbox| self.look(mailbox, |actor| actor.holding.live_bytes()));
-        held.sum()
+            .map(|mailbox| self.look(mailbox, |actor| actor.replica.live_bytes()));
+        sizes.sum()
     }
 }
 

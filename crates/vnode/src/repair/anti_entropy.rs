@@ -1,10 +1,11 @@
 //! Anti-entropy: compares two replicas of a partition and sends the missing entries.
 //!
-//! The initiator finds the slot spans that differ ([`crate::repair::merkle_diff`]) and scans its entries in
-//! those spans in key order. For each key range it sends the digests of its entries. The responder
-//! ([`crate::repair::range_diff`]) replies with the entries it needs and, in a two-way exchange, includes
-//! the entries that the initiator needs. Missing entries are sent, merged and synced before the
-//! scan continues. Every step is a merge, so concurrent writes and repeated steps are safe.
+//! The initiator finds the slot spans that differ ([`crate::repair::merkle_diff`]) and scans its
+//! entries in those spans in key order. For each key range it sends the digests of its entries. The
+//! responder ([`crate::repair::range_diff`]) replies with the entries it needs and, in a two-way
+//! exchange, includes the entries that the initiator needs. Missing entries are sent, merged and
+//! synced before the scan continues. Every step is a merge, so concurrent writes and repeated steps
+//! are safe.
 //!
 //! ```text
 //! initiator                          responder
@@ -102,11 +103,11 @@ enum Step {
 /// The initiator's side of an anti-entropy exchange with one peer.
 #[derive(Debug)]
 pub struct Exchange {
-    copy: VnodeId,
+    vnode_id: VnodeId,
     /// The peer.
     pub with: NodeName,
-    aim: ExchangeMode,
-    survey: MerkleDiff,
+    mode: ExchangeMode,
+    merkle_diff: MerkleDiff,
     /// Differing spans that have not been fully scanned.
     walk: VecDeque<Differing>,
     /// Whether any span differed.
@@ -130,21 +131,21 @@ pub struct Exchange {
 impl Exchange {
     /// Creates an exchange that compares the whole replica with the one on node `with`.
     pub fn new(
-        copy: VnodeId,
+        vnode_id: VnodeId,
         with: NodeName,
-        aim: ExchangeMode,
-        holding: &ReplicaStore,
+        mode: ExchangeMode,
+        replica: &ReplicaStore,
     ) -> Exchange {
-        let patient = match aim {
+        let patient = match mode {
             ExchangeMode::Mend(round) => Some(round),
             ExchangeMode::Cover | ExchangeMode::Fill | ExchangeMode::Resume => None,
         };
-        let both_ways = aim != ExchangeMode::Cover;
+        let both_ways = mode != ExchangeMode::Cover;
         Exchange {
-            copy,
-            survey: MerkleDiff::new(copy, with.clone(), both_ways, patient, holding),
+            vnode_id,
+            merkle_diff: MerkleDiff::new(vnode_id, with.clone(), both_ways, patient, replica),
             with,
-            aim,
+            mode,
             walk: VecDeque::new(),
             has_walked: false,
             cursor: Bytes::new(),
@@ -181,7 +182,7 @@ impl Exchange {
     /// Returns the number of slots currently known to differ.
     pub fn slots(&self) -> u64 {
         let walk = self.walk.iter();
-        self.survey.slots()
+        self.merkle_diff.slots()
             + walk
                 .map(|differing| merkle_diff::slots(differing.span))
                 .sum::<u64>()
@@ -189,7 +190,7 @@ impl Exchange {
 
     /// Returns whether a difference was found that no in-flight write can explain.
     pub fn has_certain(&self) -> bool {
-        self.has_walked && self.survey.is_certain()
+        self.has_walked && self.merkle_diff.is_certain()
     }
 
     /// Returns whether a range hash differed in the same way twice although all its entries were
@@ -200,14 +201,16 @@ impl Exchange {
 
     /// Returns whether no difference was skipped because of in-flight writes.
     pub fn is_certain(&self) -> bool {
-        self.survey.is_certain()
+        self.merkle_diff.is_certain()
     }
 
     /// Returns whether this exchange is waiting for the reply to `id`.
     pub fn is_about(&self, id: RequestId) -> bool {
         match &self.step {
-            Step::Asked { id: asked, .. } | Step::Filling { id: asked, .. } => *asked == id,
-            Step::Surveying { .. } => self.survey.is_about(id),
+            Step::Asked { id: request_id, .. } | Step::Filling { id: request_id, .. } => {
+                *request_id == id
+            }
+            Step::Surveying { .. } => self.merkle_diff.is_about(id),
             Step::Survey { .. } | Step::Ask { .. } | Step::Fill { .. } | Step::Done => false,
         }
     }
@@ -217,7 +220,7 @@ impl Exchange {
     pub fn pump(
         &mut self,
         cx: &Cx<'_>,
-        copy: Contents<'_>,
+        contents: Contents<'_>,
         ids: &mut Ids,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Error> {
@@ -227,34 +230,34 @@ impl Exchange {
                 if cx.now_ms.saturating_sub(*since_ms) >= REPLY_TIMEOUT_MS =>
             {
                 self.trouble = Some(format!("{} is not responding", self.with));
-                self.ask(cx, copy, ids, effects)
+                self.send_digests(cx, contents, ids, effects)
             }
             Step::Surveying { since_ms }
                 if cx.now_ms.saturating_sub(*since_ms) >= REPLY_TIMEOUT_MS =>
             {
                 self.trouble = Some(format!("{} is not responding", self.with));
-                self.request_hashes(cx, copy, ids, effects)
+                self.request_hashes(cx, contents, ids, effects)
             }
             Step::Survey { not_before_ms } if allowed && cx.now_ms >= *not_before_ms => {
-                self.request_hashes(cx, copy, ids, effects)
+                self.request_hashes(cx, contents, ids, effects)
             }
             Step::Ask { not_before_ms }
                 if allowed
                     && cx.now_ms >= *not_before_ms
                     && self.lacking.len() < MAX_QUEUED_KEYS =>
             {
-                self.ask(cx, copy, ids, effects)
+                self.send_digests(cx, contents, ids, effects)
             }
             Step::Fill { lacking, upto } if allowed => {
-                let stretch = (std::mem::take(lacking), std::mem::take(upto));
-                self.fill(cx, copy.holding, stretch, ids, effects)
+                let range = (std::mem::take(lacking), std::mem::take(upto));
+                self.fill(cx, contents.holding, range, ids, effects)
             }
             _ => Ok(()),
         }
     }
 
     fn urgency(&self) -> Urgency {
-        match self.aim {
+        match self.mode {
             ExchangeMode::Fill | ExchangeMode::Mend(_) => Urgency::Repair,
             ExchangeMode::Cover | ExchangeMode::Resume => Urgency::Move,
         }
@@ -264,22 +267,24 @@ impl Exchange {
     /// lacks their key. Two serving owners both know of such a deletion already. `None` for all
     /// other aims, which must send every entry.
     fn spared_ms(&self, cx: &Cx<'_>) -> Option<u64> {
-        matches!(self.aim, ExchangeMode::Mend(_)).then(|| cx.reap_cutoff_ms(cx.wall_ms))
+        matches!(self.mode, ExchangeMode::Mend(_)).then(|| cx.reap_cutoff_ms(cx.wall_ms))
     }
 
     /// Returns whether to skip the entry of `key`, which the peer does not have.
-    fn skips(&self, cx: &Cx<'_>, copy: Contents<'_>, key: &Bytes) -> Result<bool, Error> {
+    fn skips(&self, cx: &Cx<'_>, contents: Contents<'_>, key: &Bytes) -> Result<bool, Error> {
         let Some(spared_ms) = self.spared_ms(cx) else {
             return Ok(false);
         };
-        match copy.holding.get(cx.store, key)? {
-            Some(entry) => range_diff::is_spared(cx.store, copy, (key, &entry), Some(spared_ms)),
+        match contents.holding.get(cx.store, key)? {
+            Some(entry) => {
+                range_diff::is_spared(cx.store, contents, (key, &entry), Some(spared_ms))
+            }
             None => Ok(false),
         }
     }
 
     fn both_ways(&self) -> bool {
-        self.aim != ExchangeMode::Cover
+        self.mode != ExchangeMode::Cover
     }
 
     /// Removes and returns the next key that the handoff session must send.
@@ -304,21 +309,24 @@ impl Exchange {
     fn request_hashes(
         &mut self,
         cx: &Cx<'_>,
-        copy: Contents<'_>,
+        contents: Contents<'_>,
         ids: &mut Ids,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Error> {
         self.progress.begin(cx.now_ms);
         let urgency = self.urgency();
-        if self.survey.ask(cx, urgency, copy.holding, ids, effects) {
+        if self
+            .merkle_diff
+            .ask(cx, urgency, contents.holding, ids, effects)
+        {
             let since_ms = cx.now_ms;
             self.step = Step::Surveying { since_ms };
-        } else if self.survey.is_done() {
-            self.walk = self.survey.take_found();
+        } else if self.merkle_diff.is_done() {
+            self.walk = self.merkle_diff.take_found();
             self.has_walked = !self.walk.is_empty();
-            self.note_equal(cx.now_ms, copy.holding);
-            self.next_span(copy.holding);
-            return self.pump(cx, copy, ids, effects);
+            self.note_equal(cx.now_ms, contents.holding);
+            self.next_span(contents.holding);
+            return self.pump(cx, contents, ids, effects);
         } else {
             self.step = Step::Survey { not_before_ms: 0 };
         }
@@ -326,13 +334,13 @@ impl Exchange {
     }
 
     /// Counts all entries outside the differing spans as compared.
-    fn note_equal(&mut self, now_ms: u64, holding: &ReplicaStore) {
+    fn note_equal(&mut self, now_ms: u64, replica: &ReplicaStore) {
         let differ: u64 = self
             .walk
             .iter()
-            .map(|differing| holding.sum(differing.span).entries)
+            .map(|differing| replica.sum(differing.span).entries)
             .sum();
-        let all = holding.totals();
+        let all = replica.totals();
         let equal = Amount {
             entries: all.entries.saturating_sub(differ),
             bytes: all.share(all.entries.saturating_sub(differ)),
@@ -344,13 +352,13 @@ impl Exchange {
     pub fn surveyed(
         &mut self,
         cx: &Cx<'_>,
-        copy: Contents<'_>,
+        contents: Contents<'_>,
         (refused, differ): (Option<Answer>, Vec<SpanHash>),
         ids: &mut Ids,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Error> {
         if let Some(refused) = refused {
-            self.trouble = Some(self.refusal(&refused));
+            self.trouble = Some(self.describe_rejection(&refused));
             self.is_refused = refused != Answer::Busy;
             self.step = Step::Survey {
                 not_before_ms: cx.now_ms + RETRY_DELAY_MS,
@@ -358,29 +366,29 @@ impl Exchange {
             return Ok(());
         }
         self.trouble = None;
-        self.survey.answered(cx.now_ms, differ);
+        self.merkle_diff.answered(cx.now_ms, differ);
         self.step = Step::Survey { not_before_ms: 0 };
         if cx.budget.allows(self.urgency(), cx.now_ms) {
-            return self.request_hashes(cx, copy, ids, effects);
+            return self.request_hashes(cx, contents, ids, effects);
         }
         Ok(())
     }
 
     /// Advances to the next differing span, or completes the exchange.
-    fn next_span(&mut self, holding: &ReplicaStore) {
+    fn next_span(&mut self, replica: &ReplicaStore) {
         self.step = match self.walk.front() {
             Some(next) => {
-                self.cursor = holding.keys_of(next.span).0;
+                self.cursor = replica.keys_of(next.span).0;
                 Step::Ask { not_before_ms: 0 }
             }
             None => Step::Done,
         };
     }
 
-    fn ask(
+    fn send_digests(
         &mut self,
         cx: &Cx<'_>,
-        copy: Contents<'_>,
+        contents: Contents<'_>,
         ids: &mut Ids,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Error> {
@@ -388,9 +396,10 @@ impl Exchange {
             self.step = Step::Done;
             return Ok(());
         };
-        let end = copy.holding.keys_of(differing.span).1;
+        let end = contents.holding.keys_of(differing.span).1;
         let page =
-            copy.holding
+            contents
+                .holding
                 .page(cx.store, &self.cursor, &end, MAX_RANGE_ENTRIES, usize::MAX)?;
         let to = page.next.unwrap_or(end);
         if differing.is_empty_there {
@@ -399,25 +408,25 @@ impl Exchange {
             let mut lacking = Vec::with_capacity(page.entries.len());
             for (key, entry) in &page.entries {
                 compared += Amount::one(key, entry);
-                if range_diff::is_spared(cx.store, copy, (key, entry), self.spared_ms(cx))? {
+                if range_diff::is_spared(cx.store, contents, (key, entry), self.spared_ms(cx))? {
                     self.has_spared = true;
                 } else {
                     lacking.push(key.clone());
                 }
             }
             self.progress.add(cx.now_ms, compared);
-            return self.fill(cx, copy.holding, (lacking, to), ids, effects);
+            return self.fill(cx, contents.holding, (lacking, to), ids, effects);
         }
         let mut digests = ItemsWriter::new();
         for (key, value) in &page.entries {
-            digests.push(key, &copy.vnode.digest(value).to_le_bytes());
+            digests.push(key, &contents.vnode.digest(value).to_le_bytes());
         }
         cx.spend(self.urgency(), digests.bytes());
         self.progress.begin(cx.now_ms);
         let id = ids.fresh();
         let message = Message::Compare {
             id,
-            copy: self.copy,
+            copy: self.vnode_id,
             ring: cx.view.id(),
             numbered: cx.view.numbered(),
             from: self.cursor.clone(),
@@ -440,44 +449,44 @@ impl Exchange {
     pub fn compared(
         &mut self,
         cx: &Cx<'_>,
-        copy: Contents<'_>,
-        answer: Compared,
+        contents: Contents<'_>,
+        reply: Compared,
         ids: &mut Ids,
         effects: &mut Vec<Effect>,
     ) -> Result<bool, Error> {
         let keys = match &mut self.step {
-            Step::Asked { id, keys, .. } if *id == answer.id => std::mem::take(keys),
+            Step::Asked { id, keys, .. } if *id == reply.id => std::mem::take(keys),
             _ => return Ok(false),
         };
-        if let Some(refused) = answer.refused {
+        if let Some(refused) = reply.refused {
             self.back_off(cx.now_ms, &refused);
             return Ok(false);
         }
         self.trouble = None;
-        self.has_spared |= answer.spared;
-        let mut lacking = Vec::with_capacity(answer.lacking.len());
-        for at in &answer.lacking {
+        self.has_spared |= reply.spared;
+        let mut lacking = Vec::with_capacity(reply.lacking.len());
+        for at in &reply.lacking {
             let Some((key, _)) = keys.get(*at as usize) else {
                 continue;
             };
-            if answer.absent.contains(at) && self.skips(cx, copy, key)? {
+            if reply.absent.contains(at) && self.skips(cx, contents, key)? {
                 self.has_spared = true;
             } else {
                 lacking.push(key.clone());
             }
         }
-        if answer.upto <= self.cursor {
+        if reply.upto <= self.cursor {
             // A valid reply advances by at least one entry.
             self.back_off(cx.now_ms, &Answer::Busy);
             return Ok(false);
         }
-        self.mended += answer.mended;
+        self.mended += reply.mended;
         let mut compared = Amount::default();
-        for (_, amount) in keys.iter().filter(|(key, _)| *key < answer.upto) {
+        for (_, amount) in keys.iter().filter(|(key, _)| *key < reply.upto) {
             compared += *amount;
         }
         self.progress.add(cx.now_ms, compared);
-        self.fill(cx, copy.holding, (lacking, answer.upto), ids, effects)?;
+        self.fill(cx, contents.holding, (lacking, reply.upto), ids, effects)?;
         Ok(true)
     }
 
@@ -486,33 +495,33 @@ impl Exchange {
     fn fill(
         &mut self,
         cx: &Cx<'_>,
-        holding: &ReplicaStore,
+        replica: &ReplicaStore,
         (lacking, upto): (Vec<Bytes>, Bytes),
         ids: &mut Ids,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Error> {
-        if self.aim == ExchangeMode::Resume {
+        if self.mode == ExchangeMode::Resume {
             self.lacking.extend(lacking);
-            self.advance(upto, holding);
+            self.advance(upto, replica);
             return Ok(());
         }
         if !lacking.is_empty() && !cx.budget.allows(self.urgency(), cx.now_ms) {
             self.step = Step::Fill { lacking, upto };
             return Ok(());
         }
-        let most = cx.budget.message_bytes(FILL_BYTES);
+        let max_bytes = cx.budget.message_bytes(FILL_BYTES);
         let mut items = ItemsWriter::new();
         let mut lacking = lacking.into_iter();
         for key in lacking.by_ref() {
-            if let Some(value) = holding.get(cx.store, &key)? {
+            if let Some(value) = replica.get(cx.store, &key)? {
                 items.push(&key, &value);
             }
-            if items.bytes() >= most {
+            if items.bytes() >= max_bytes {
                 break;
             }
         }
         if items.is_empty() {
-            self.advance(upto, holding);
+            self.advance(upto, replica);
             return Ok(());
         }
         cx.spend(self.urgency(), items.bytes());
@@ -525,10 +534,10 @@ impl Exchange {
         };
         let message = Message::Fill {
             id,
-            copy: self.copy,
+            copy: self.vnode_id,
             ring: cx.view.id(),
             numbered: cx.view.numbered(),
-            mends: matches!(self.aim, ExchangeMode::Fill | ExchangeMode::Mend(_)),
+            mends: matches!(self.mode, ExchangeMode::Fill | ExchangeMode::Mend(_)),
             body: items.finish(),
         };
         effects.push(Effect::send(self.with.clone(), message));
@@ -539,49 +548,49 @@ impl Exchange {
     pub fn filled(
         &mut self,
         cx: &Cx<'_>,
-        copy: Contents<'_>,
-        (id, changed, answer): (RequestId, u32, &Answer),
+        contents: Contents<'_>,
+        (id, changed, reply): (RequestId, u32, &Answer),
         ids: &mut Ids,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Error> {
         let (rest, upto) = match &mut self.step {
             Step::Filling {
-                id: asked,
+                id: request_id,
                 rest,
                 upto,
                 ..
-            } if *asked == id => (std::mem::take(rest), upto.clone()),
+            } if *request_id == id => (std::mem::take(rest), upto.clone()),
             _ => return Ok(()),
         };
-        if *answer == Answer::Stored {
+        if *reply == Answer::Stored {
             self.trouble = None;
             self.mended += u64::from(changed);
-            self.fill(cx, copy.holding, (rest, upto), ids, effects)
+            self.fill(cx, contents.holding, (rest, upto), ids, effects)
         } else {
-            self.back_off(cx.now_ms, answer);
+            self.back_off(cx.now_ms, reply);
             Ok(())
         }
     }
 
-    fn advance(&mut self, upto: Bytes, holding: &ReplicaStore) {
+    fn advance(&mut self, upto: Bytes, replica: &ReplicaStore) {
         let current = self.walk.front();
-        if current.is_some_and(|current| upto < holding.keys_of(current.span).1) {
+        if current.is_some_and(|current| upto < replica.keys_of(current.span).1) {
             self.cursor = upto;
             self.step = Step::Ask { not_before_ms: 0 };
         } else {
             self.walk.pop_front();
-            self.next_span(holding);
+            self.next_span(replica);
         }
     }
 
     fn back_off(&mut self, now_ms: u64, refused: &Answer) {
-        self.trouble = Some(self.refusal(refused));
+        self.trouble = Some(self.describe_rejection(refused));
         self.step = Step::Ask {
             not_before_ms: now_ms + RETRY_DELAY_MS,
         };
     }
 
-    fn refusal(&self, refused: &Answer) -> String {
+    fn describe_rejection(&self, refused: &Answer) -> String {
         match refused {
             Answer::Busy => format!("{} is busy", self.with),
             Answer::Failed { text, .. } => format!("{}: {text}", self.with),

@@ -58,23 +58,24 @@ impl CatchUp {
     }
 
     /// Starts the next exchange if one is needed and none is in progress.
-    pub fn advance(&mut self, copy: VnodeId, view: &View, holding: &ReplicaStore) {
+    pub fn advance(&mut self, vnode_id: VnodeId, view: &View, replica: &ReplicaStore) {
         if let Some(done) = self.comparison.take_if(|c| c.is_done()) {
             self.exchanged.push(done.with);
         }
-        let mut others = view.others_of(copy);
+        let mut others = view.others_of(vnode_id);
         self.comparison
             .take_if(|c| !view.is_up(&c.with) || !others.contains(&c.with));
-        if self.comparison.is_some() || self.has_exchanged(view, copy) || !holding.is_counted() {
+        if self.comparison.is_some() || self.has_exchanged(view, vnode_id) || !replica.is_counted()
+        {
             return;
         }
         others.retain(|node| view.is_up(node) && !self.exchanged.contains(node));
         if let Some(next) = others.into_iter().next() {
-            self.comparison = Some(Exchange::new(copy, next, ExchangeMode::Fill, holding));
+            self.comparison = Some(Exchange::new(vnode_id, next, ExchangeMode::Fill, replica));
         }
     }
 
-    fn has_exchanged(&self, view: &View, copy: VnodeId) -> bool {
+    fn has_exchanged(&self, view: &View, vnode_id: VnodeId) -> bool {
         if !self.lost && self.is_coordinated {
             return true;
         }
@@ -86,7 +87,7 @@ impl CatchUp {
                 .get(*node)
                 .is_some_and(|m| m.status != Status::Down)
         };
-        let others = view.others_of(copy);
+        let others = view.others_of(vnode_id);
         let possible = others.iter().filter(counted).count();
         let exchanged = self.exchanged.iter().filter(|node| others.contains(node));
         let needed = match self.lost {
@@ -103,7 +104,7 @@ impl CatchUp {
     }
 
     /// Returns whether enough exchanges have completed. The caller must check for hints itself.
-    pub fn is_done(&self, view: &View, copy: VnodeId) -> bool {
-        self.comparison.is_none() && self.has_exchanged(view, copy)
+    pub fn is_done(&self, view: &View, vnode_id: VnodeId) -> bool {
+        self.comparison.is_none() && self.has_exchanged(view, vnode_id)
     }
 }

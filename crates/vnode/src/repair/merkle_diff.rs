@@ -49,7 +49,7 @@ pub struct Differing {
 /// The initiator's side of a Merkle tree diff with one peer.
 #[derive(Debug)]
 pub struct MerkleDiff {
-    copy: VnodeId,
+    vnode_id: VnodeId,
     with: NodeName,
     both_ways: bool,
     /// The round number, if differences must be confirmed by a recheck. `None` accepts them
@@ -57,14 +57,14 @@ pub struct MerkleDiff {
     patient: Option<usize>,
     /// Spans that remain to be compared.
     todo: VecDeque<Span>,
-    asked: Option<(RequestId, Vec<SpanHash>)>,
+    requested: Option<(RequestId, Vec<SpanHash>)>,
     /// Differing spans that await a recheck, with the local and remote hashes.
     suspects: BTreeMap<Span, (RangeHash, RangeHash)>,
     /// The number of rechecks so far, and the time of the next one.
     rechecks: u32,
     recheck_at_ms: u64,
     /// Spans that are accepted as differing.
-    found: Vec<Differing>,
+    differing_spans: Vec<Differing>,
     /// Whether some spans changed on every check.
     has_busy: bool,
 }
@@ -73,26 +73,26 @@ impl MerkleDiff {
     /// Creates a diff of the whole replica against node `with`. If `patient` is a round number,
     /// differences are rechecked before they are accepted.
     pub fn new(
-        copy: VnodeId,
+        vnode_id: VnodeId,
         with: NodeName,
         both_ways: bool,
         patient: Option<usize>,
-        holding: &ReplicaStore,
+        replica: &ReplicaStore,
     ) -> MerkleDiff {
-        let whole = holding.span();
+        let full_span = replica.span();
         // An empty replica has nothing to send in a one-way exchange.
-        let is_needed = both_ways || !holding.is_exact() || holding.sum(whole).entries > 0;
+        let is_needed = both_ways || !replica.is_exact() || replica.sum(full_span).entries > 0;
         MerkleDiff {
-            copy,
+            vnode_id,
             with,
             both_ways,
             patient,
-            todo: is_needed.then_some(whole).into_iter().collect(),
-            asked: None,
+            todo: is_needed.then_some(full_span).into_iter().collect(),
+            requested: None,
             suspects: BTreeMap::new(),
             rechecks: 0,
             recheck_at_ms: 0,
-            found: Vec::new(),
+            differing_spans: Vec::new(),
             has_busy: false,
         }
     }
@@ -111,30 +111,32 @@ impl MerkleDiff {
 
     /// Returns whether this diff is waiting for the reply to `id`.
     pub fn is_about(&self, id: RequestId) -> bool {
-        self.asked.as_ref().is_some_and(|(asked, _)| *asked == id)
+        self.requested
+            .as_ref()
+            .is_some_and(|(request_id, _)| *request_id == id)
     }
 
     /// Returns whether all differing spans have been found.
     pub fn is_done(&self) -> bool {
-        self.todo.is_empty() && self.asked.is_none() && self.suspects.is_empty()
+        self.todo.is_empty() && self.requested.is_none() && self.suspects.is_empty()
     }
 
     /// Removes and returns the differing spans in slot order, with adjacent ones joined.
     pub fn take_found(&mut self) -> VecDeque<Differing> {
-        self.found.sort_by_key(|differing| differing.span);
-        let mut found: VecDeque<Differing> = VecDeque::new();
-        for next in std::mem::take(&mut self.found) {
-            match found.back_mut() {
+        self.differing_spans.sort_by_key(|differing| differing.span);
+        let mut joined: VecDeque<Differing> = VecDeque::new();
+        for next in std::mem::take(&mut self.differing_spans) {
+            match joined.back_mut() {
                 Some(last)
                     if last.is_empty_there == next.is_empty_there
                         && last.span.last.checked_add(1) == Some(next.span.first) =>
                 {
                     last.span.last = next.span.last;
                 }
-                _ => found.push_back(next),
+                _ => joined.push_back(next),
             }
         }
-        found
+        joined
     }
 
     /// Sends the next request if one is due. Returns whether it did.
@@ -142,48 +144,48 @@ impl MerkleDiff {
         &mut self,
         cx: &Cx<'_>,
         urgency: Urgency,
-        holding: &ReplicaStore,
+        replica: &ReplicaStore,
         ids: &mut Ids,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        if !holding.is_exact() {
-            return self.assume_all_differ(holding.span());
+        if !replica.is_exact() {
+            return self.assume_all_differ(replica.span());
         }
-        if let Some((_, unanswered)) = self.asked.take() {
-            self.todo.extend(unanswered.iter().map(|asked| asked.span));
+        if let Some((_, unanswered)) = self.requested.take() {
+            self.todo.extend(unanswered.iter().map(|hash| hash.span));
         }
         if self.todo.is_empty() && !self.queue_recheck(cx.now_ms) {
             return false;
         }
-        let most = self.todo.len().min(MAX_SPANS);
+        let count = self.todo.len().min(MAX_SPANS);
         let ours = |span| SpanHash {
             span,
-            sum: holding.sum(span),
+            sum: replica.sum(span),
         };
-        let sums: Vec<SpanHash> = self.todo.drain(..most).map(ours).collect();
+        let sums: Vec<SpanHash> = self.todo.drain(..count).map(ours).collect();
         cx.spend(urgency, sums.len() * SPAN_BYTES);
         let id = ids.fresh();
         let message = Message::AskSums {
             id,
-            copy: self.copy,
+            copy: self.vnode_id,
             ring: cx.view.id(),
             numbered: cx.view.numbered(),
             both_ways: self.both_ways,
             sums: sums.clone(),
         };
-        self.asked = Some((id, sums));
+        self.requested = Some((id, sums));
         effects.push(Effect::send(self.with.clone(), message));
         true
     }
 
-    /// Marks all of `whole` as differing, because the local hashes are unreliable. Returns `false`:
-    /// no request was sent.
-    fn assume_all_differ(&mut self, whole: Span) -> bool {
+    /// Marks all of `full_span` as differing, because the local hashes are unreliable. Returns
+    /// `false`: no request was sent.
+    fn assume_all_differ(&mut self, full_span: Span) -> bool {
         self.todo.clear();
         self.suspects.clear();
-        self.asked = None;
-        self.found = vec![Differing {
-            span: whole,
+        self.requested = None;
+        self.differing_spans = vec![Differing {
+            span: full_span,
             is_empty_there: false,
         }];
         false
@@ -211,7 +213,7 @@ impl MerkleDiff {
         self.has_busy |= !busy.is_empty();
         for step in 0..MAX_BUSY_SPANS.min(busy.len()) {
             let (span, (_, theirs)) = busy[first.wrapping_add(step) % busy.len()];
-            self.found.push(Differing {
+            self.differing_spans.push(Differing {
                 span,
                 is_empty_there: theirs.entries == 0,
             });
@@ -220,11 +222,11 @@ impl MerkleDiff {
 
     /// Handles the peer's reply, which lists the spans that differ.
     pub fn answered(&mut self, now_ms: u64, differ: Vec<SpanHash>) {
-        let Some((_, asked)) = self.asked.take() else {
+        let Some((_, requested)) = self.requested.take() else {
             return;
         };
         let mut differ = differ.into_iter().peekable();
-        for ours in asked {
+        for ours in requested {
             let theirs = differ.next_if(|theirs| theirs.span == ours.span);
             let before = self.suspects.remove(&ours.span);
             if let Some(theirs) = theirs {
@@ -257,7 +259,7 @@ impl MerkleDiff {
             self.suspects.insert(span, (sum, theirs));
             return;
         }
-        self.found.push(Differing {
+        self.differing_spans.push(Differing {
             span,
             is_empty_there: theirs.entries == 0,
         });
@@ -283,18 +285,18 @@ fn split(span: Span) -> impl Iterator<Item = Span> {
 
 /// The responder's side: returns the local hashes of the requested spans that differ. If the local
 /// hashes are unreliable, all spans count as differing.
-pub fn answer(holding: &ReplicaStore, asked: &[SpanHash]) -> Vec<SpanHash> {
-    let asked = asked.iter().take(MAX_SPANS);
-    let held = asked.map(|theirs| {
+pub fn answer(replica: &ReplicaStore, requested: &[SpanHash]) -> Vec<SpanHash> {
+    let requested = requested.iter().take(MAX_SPANS);
+    let pairs = requested.map(|theirs| {
         let mut ours = SpanHash {
             span: theirs.span,
-            sum: holding.sum(theirs.span),
+            sum: replica.sum(theirs.span),
         };
         // The initiator fetches nothing from a span that is reported as empty.
-        ours.sum.entries = ours.sum.entries.max(u64::from(!holding.is_exact()));
+        ours.sum.entries = ours.sum.entries.max(u64::from(!replica.is_exact()));
         (theirs, ours)
     });
-    let differ = held.filter(|(theirs, ours)| theirs.sum != ours.sum || !holding.is_exact());
+    let differ = pairs.filter(|(theirs, ours)| theirs.sum != ours.sum || !replica.is_exact());
     differ.map(|(_, ours)| ours).collect()
 }
 
@@ -309,7 +311,7 @@ mod tests {
 
     /// Returns a diff in round `turn` in which `SPANS` spans changed on every check.
     fn busy(turn: usize) -> MerkleDiff {
-        let copy = VnodeId {
+        let vnode_id = VnodeId {
             service: ServiceId(1),
             partition: Partition(0),
         };
@@ -318,18 +320,18 @@ mod tests {
             last: slot,
         };
         MerkleDiff {
-            copy,
+            vnode_id,
             with: "b".into(),
             both_ways: true,
             patient: Some(turn),
             todo: VecDeque::new(),
-            asked: None,
+            requested: None,
             suspects: (0..SPANS)
                 .map(|slot| (span(slot), Default::default()))
                 .collect(),
             rechecks: MAX_RECHECKS,
             recheck_at_ms: 0,
-            found: Vec::new(),
+            differing_spans: Vec::new(),
             has_busy: false,
         }
     }
@@ -342,9 +344,9 @@ mod tests {
             let mut survey = busy(turn);
             assert!(!survey.queue_recheck(0), "no further recheck");
             assert!(!survey.is_certain());
-            let found = std::mem::take(&mut survey.found);
-            assert_eq!(found.len(), MAX_BUSY_SPANS);
-            seen.extend(found.into_iter().map(|differing| differing.span));
+            let differing_spans = std::mem::take(&mut survey.differing_spans);
+            assert_eq!(differing_spans.len(), MAX_BUSY_SPANS);
+            seen.extend(differing_spans.into_iter().map(|differing| differing.span));
         }
         assert_eq!(seen.len(), usize::from(SPANS));
     }

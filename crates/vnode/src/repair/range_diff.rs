@@ -48,13 +48,13 @@ pub struct RangeDiff {
 }
 
 /// Compares the local entries in a key range with the initiator's digests. In a two-way exchange,
-/// stops early after collecting about `most_bytes` of entries for the initiator. Fails if the
+/// stops early after collecting about `max_bytes` of entries for the initiator. Fails if the
 /// digests are malformed or the store cannot be read.
 pub fn answer(
     store: &dyn Store,
-    copy: Contents<'_>,
-    stretch: RangeRequest,
-    most_bytes: usize,
+    contents: Contents<'_>,
+    range: RangeRequest,
+    max_bytes: usize,
 ) -> Result<RangeDiff, Uncomparable> {
     let RangeRequest {
         from,
@@ -62,38 +62,41 @@ pub fn answer(
         both_ways,
         spared_ms,
         digests,
-    } = stretch;
-    let Contents { holding, vnode } = copy;
+    } = range;
+    let Contents {
+        holding: replica,
+        vnode,
+    } = contents;
     let theirs = read_items(digests)?;
-    let (start, end) = holding.range(Space::Data);
+    let (start, end) = replica.range(Space::Data);
     let (from, to) = (from.max(start), to.min(end));
     let mut items = ItemsWriter::new();
-    let mut found = RangeDiff::default();
+    let mut diff = RangeDiff::default();
     let mut next_theirs = 0usize;
     let mut cursor = from;
     loop {
         let Page { entries, next } =
-            holding.page(store, &cursor, &to, MAX_RANGE_ENTRIES, most_bytes)?;
+            replica.page(store, &cursor, &to, MAX_RANGE_ENTRIES, max_bytes)?;
         for (key, value) in &entries {
             while theirs
                 .get(next_theirs)
                 .is_some_and(|(their, _)| their < key)
             {
-                found.lacking.push(next_theirs as u32);
-                found.absent.push(next_theirs as u32);
+                diff.lacking.push(next_theirs as u32);
+                diff.absent.push(next_theirs as u32);
                 next_theirs += 1;
             }
             let same = match theirs.get(next_theirs) {
                 Some((their, digest)) if their == key => {
                     let same = digest[..] == vnode.digest(value).to_le_bytes();
                     if !same {
-                        found.lacking.push(next_theirs as u32);
+                        diff.lacking.push(next_theirs as u32);
                     }
                     next_theirs += 1;
                     same
                 }
-                _ if is_spared(store, copy, (key, value), spared_ms)? => {
-                    found.spared = true;
+                _ if is_spared(store, contents, (key, value), spared_ms)? => {
+                    diff.spared = true;
                     true
                 }
                 _ => false,
@@ -101,10 +104,10 @@ pub fn answer(
             if both_ways && !same {
                 items.push(key, value);
             }
-            if items.bytes() >= most_bytes {
-                found.upto = after(key);
-                found.items = items.finish();
-                return Ok(found);
+            if items.bytes() >= max_bytes {
+                diff.upto = after(key);
+                diff.items = items.finish();
+                return Ok(diff);
             }
         }
         match next {
@@ -113,25 +116,25 @@ pub fn answer(
         }
     }
     let behind = next_theirs as u32..theirs.len() as u32;
-    found.lacking.extend(behind.clone());
-    found.absent.extend(behind);
-    found.upto = to;
-    found.items = items.finish();
-    Ok(found)
+    diff.lacking.extend(behind.clone());
+    diff.absent.extend(behind);
+    diff.upto = to;
+    diff.items = items.finish();
+    Ok(diff)
 }
 
 /// Returns whether an entry was deleted or expired by `spared_ms`. A peer that lacks its key may
 /// have reaped it already, even if this replica still stores the expired value.
 pub fn is_spared(
     store: &dyn Store,
-    copy: Contents<'_>,
+    contents: Contents<'_>,
     (key, entry): (&Bytes, &Bytes),
     spared_ms: Option<u64>,
 ) -> Result<bool, Error> {
     let Some(spared_ms) = spared_ms else {
         return Ok(false);
     };
-    let gone_ms = copy.gone_ms(store, key, entry)?;
+    let gone_ms = contents.gone_ms(store, key, entry)?;
     Ok(gone_ms.is_some_and(|gone_ms| gone_ms <= spared_ms))
 }
 

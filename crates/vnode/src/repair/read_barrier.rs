@@ -129,17 +129,22 @@ impl<C> ReadBarrier<C> {
     /// Returns the peer that was asked with `id`, if its reply is awaited.
     pub(crate) fn peer_of(&self, id: RequestId) -> Option<NodeName> {
         let is_it = |probe: &Probe| matches!(probe, Probe::Open { id: open, .. } if *open == id);
-        let found = self.probes.iter().find(|(_, probe)| is_it(probe));
-        found.map(|(peer, _)| peer.clone())
+        let matching = self.probes.iter().find(|(_, probe)| is_it(probe));
+        matching.map(|(peer, _)| peer.clone())
     }
 
-    /// Handles a peer's mark. `own` are the local totals, if they are exact. Returns whether the
+    /// Handles a peer's mark. `local` are the local totals, if they are exact. Returns whether the
     /// peer has confirmed the round; if not, it may have writes that the local replica lacks.
-    pub(crate) fn marked(&mut self, peer: &NodeName, mark: WriteMark, own: Option<Totals>) -> bool {
+    pub(crate) fn marked(
+        &mut self,
+        peer: &NodeName,
+        mark: WriteMark,
+        local: Option<Totals>,
+    ) -> bool {
         let position = (mark.boot, mark.writes);
-        let is_equal = own
+        let is_equal = local
             .zip(mark.totals)
-            .is_some_and(|(own, theirs)| own.is_equal_copy(&theirs));
+            .is_some_and(|(local, theirs)| local.is_equal_copy(&theirs));
         let is_confirmed = is_equal || self.synced.get(peer) == Some(&position);
         if is_confirmed {
             self.synced.insert(peer.clone(), position);
@@ -217,12 +222,12 @@ mod tests {
 
     #[test]
     fn command_that_arrives_during_a_round_waits_for_the_next() {
-        let (mut barrier, own) = (ReadBarrier::default(), mark(0, 7).totals);
+        let (mut barrier, local) = (ReadBarrier::default(), mark(0, 7).totals);
         barrier.push(1);
         assert_eq!(advance(&mut barrier, 1), "bc");
         barrier.push(2);
         assert_eq!(advance(&mut barrier, 2), "");
-        assert!(barrier.marked(&"b".into(), mark(0, 7), own));
+        assert!(barrier.marked(&"b".into(), mark(0, 7), local));
         assert_eq!(advance(&mut barrier, 3), "bc");
         assert_eq!(
             [barrier.pop_confirmed(), barrier.pop_confirmed()],
@@ -238,22 +243,22 @@ mod tests {
 
     #[test]
     fn different_replica_confirms_only_while_no_other_owner_writes() {
-        let (mut barrier, own, b) = (ReadBarrier::default(), mark(0, 7).totals, "b".into());
+        let (mut barrier, local, b) = (ReadBarrier::default(), mark(0, 7).totals, "b".into());
         barrier.push(1);
         advance(&mut barrier, 1);
-        assert!(!barrier.marked(&b, mark(5, 8), own));
+        assert!(!barrier.marked(&b, mark(5, 8), local));
         barrier.exchanged(b.clone(), mark(5, 8));
         assert_eq!(advance(&mut barrier, 2), "b");
-        assert!(!barrier.marked(&b, mark(6, 9), own));
+        assert!(!barrier.marked(&b, mark(6, 9), local));
         assert!(!barrier.marked(
             &b,
             WriteMark {
                 boot: 2,
                 ..mark(5, 9)
             },
-            own
+            local
         ));
-        assert!(barrier.marked(&b, mark(5, 9), own));
+        assert!(barrier.marked(&b, mark(5, 9), local));
     }
 
     #[test]

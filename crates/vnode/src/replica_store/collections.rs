@@ -19,10 +19,10 @@ impl ReplicaStore {
     pub(super) fn queue_purge_if_changed(
         &mut self,
         key: &[u8],
-        held: Option<&EntryMeta>,
+        previous: Option<&EntryMeta>,
         nature: &EntryMeta,
     ) {
-        if nature.buries != held.map_or(0, |held| held.buries) {
+        if nature.buries != previous.map_or(0, |previous| previous.buries) {
             self.purge_queue.insert(Bytes::copy_from_slice(key));
         }
     }
@@ -40,20 +40,20 @@ impl ReplicaStore {
         vnode: &dyn Vnode,
         (key, part): (&Bytes, &Bytes),
     ) {
-        let Some((whole, ..)) = StoreKey::split_part(key) else {
+        let Some((collection_key, ..)) = StoreKey::split_part(key) else {
             return;
         };
         let mut is_dead = false;
-        let looked = self.look(store, &whole, &mut |entry| {
-            is_dead = entry.is_some_and(|whole| {
+        let looked = self.look(store, &collection_key, &mut |entry| {
+            is_dead = entry.is_some_and(|head| {
                 // If the metadata record is a tombstone, its expiry time has passed.
-                let has_expired = vnode.nature(whole).trace_ms.is_some();
+                let has_expired = vnode.nature(head).trace_ms.is_some();
                 let wall_ms = if has_expired { u64::MAX } else { 0 };
-                vnode.fate(whole, part, wall_ms) != ElementAction::Stays
+                vnode.fate(head, part, wall_ms) != ElementAction::Stays
             });
         });
         if is_dead || looked.is_err() {
-            self.purge_queue.insert(whole);
+            self.purge_queue.insert(collection_key);
         }
     }
 
@@ -122,8 +122,8 @@ impl Contents<'_> {
             return Ok(Some(gone_ms));
         }
         let written_ms = Timestamp::last_of(nature.newest).wall_ms();
-        if let Some((whole, ..)) = StoreKey::split_part(key) {
-            let is_orphan = self.holding.get(store, &whole)?.is_none();
+        if let Some((collection_key, ..)) = StoreKey::split_part(key) {
+            let is_orphan = self.holding.get(store, &collection_key)?.is_none();
             return Ok(is_orphan.then_some(written_ms));
         }
         let Some((from, to)) = self.vnode.parts(key, entry).filter(|_| nature.needs_parts) else {

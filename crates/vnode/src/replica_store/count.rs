@@ -113,8 +113,8 @@ impl Tally {
     /// Returns the counters of the keyspace that contains `key`.
     fn keyspace_counts(&mut self, key: &[u8]) -> &mut KeyCount {
         let keyspace = StoreKey::keyspace_of(key).unwrap_or(DEFAULT_KEYSPACE);
-        let known = self.keys.iter().position(|keys| keys.keyspace == keyspace);
-        let at = known.unwrap_or_else(|| {
+        let existing = self.keys.iter().position(|keys| keys.keyspace == keyspace);
+        let at = existing.unwrap_or_else(|| {
             self.keys.push(KeyCount {
                 keyspace,
                 ..KeyCount::default()
@@ -179,7 +179,7 @@ pub(super) fn newest_of_hint(hint: Bytes, vnode: &dyn Vnode) -> u64 {
 
 pub(super) fn note_newest(newest: &mut BTreeMap<u32, u64>, key: &[u8], time: u64) {
     if let Some(keyspace) = StoreKey::keyspace_of(key) {
-        let known = newest.entry(keyspace).or_default();
-        *known = (*known).max(time);
+        let existing = newest.entry(keyspace).or_default();
+        *existing = (*existing).max(time);
     }
 }

@@ -118,27 +118,29 @@ pub struct HintCounts {
 impl HintCounts {
     /// Counts a stored hint.
     pub fn add(&mut self, key: &[u8], raw: &Bytes) {
-        *self.of(raw) += Amount::one(key, raw);
+        *self.amount_mut(raw) += Amount::one(key, raw);
     }
 
     /// Uncounts a hint that was deleted or replaced.
     pub fn remove(&mut self, key: &[u8], raw: &Bytes) {
         let gone = Amount::one(key, raw);
-        let held = self.of(raw);
-        held.entries = held.entries.saturating_sub(gone.entries);
-        held.bytes = held.bytes.saturating_sub(gone.bytes);
-        self.heads.retain(|(_, held)| held.entries > 0);
+        let amount = self.amount_mut(raw);
+        amount.entries = amount.entries.saturating_sub(gone.entries);
+        amount.bytes = amount.bytes.saturating_sub(gone.bytes);
+        self.heads.retain(|(_, amount)| amount.entries > 0);
     }
 
     /// Returns the counter for this hint's header. A malformed hint counts for all owners.
-    fn of(&mut self, raw: &Bytes) -> &mut Amount {
+    fn amount_mut(&mut self, raw: &Bytes) -> &mut Amount {
         let head = Hint::decode(raw.clone()).map(|hint| hint.head);
         let head = head.unwrap_or_default();
         let mut heads = self.heads.iter();
-        let at = heads.position(|(of, _)| *of == head).unwrap_or_else(|| {
-            self.heads.push((head, Amount::default()));
-            self.heads.len() - 1
-        });
+        let at = heads
+            .position(|(other, _)| *other == head)
+            .unwrap_or_else(|| {
+                self.heads.push((head, Amount::default()));
+                self.heads.len() - 1
+            });
         &mut self.heads[at].1
     }
 
@@ -149,7 +151,7 @@ impl HintCounts {
 
     /// Returns the number of hints.
     pub fn count(&self) -> u64 {
-        self.heads.iter().map(|(_, held)| held.entries).sum()
+        self.heads.iter().map(|(_, amount)| amount.entries).sum()
     }
 
     /// Returns whether any hint can be delivered now, or has no recipient and can be dropped.
@@ -168,15 +170,15 @@ impl HintCounts {
 
     /// Returns the total size of the hints' keys and values in bytes.
     pub fn bytes(&self) -> u64 {
-        self.heads.iter().map(|(_, held)| held.bytes).sum()
+        self.heads.iter().map(|(_, amount)| amount.bytes).sum()
     }
 
     /// Returns the amount of hints for each current owner.
     pub fn targets(&self, ring: RingId, owners: &[NodeName]) -> BTreeMap<NodeName, Amount> {
         let mut all: BTreeMap<NodeName, Amount> = BTreeMap::new();
-        for (head, held) in &self.heads {
+        for (head, amount) in &self.heads {
             for node in head.targets(ring, owners) {
-                *all.entry(node).or_default() += *held;
+                *all.entry(node).or_default() += *amount;
             }
         }
         all
@@ -216,7 +218,9 @@ mod tests {
         addressed.add(&key, &hint.encode());
         let to_c = |addressed: &HintCounts, ring, owners: &[NodeName]| {
             let targets = addressed.targets(ring, owners);
-            let entries = targets.get(&NodeName::from("c")).map(|held| held.entries);
+            let entries = targets
+                .get(&NodeName::from("c"))
+                .map(|amount| amount.entries);
             (targets.len(), entries)
         };
         assert_eq!(to_c(&addressed, ring(3), &then), (1, Some(1)));

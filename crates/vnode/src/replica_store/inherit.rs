@@ -28,8 +28,8 @@ impl ReplicaStore {
             self.oldest_trace_ms = earlier(self.oldest_trace_ms, part.oldest_trace_ms);
             self.has_unstamped |= part.has_unstamped;
             for (keyspace, newest) in &part.newest {
-                let known = self.newest.entry(*keyspace).or_default();
-                *known = (*known).max(*newest);
+                let existing = self.newest.entry(*keyspace).or_default();
+                *existing = (*existing).max(*newest);
             }
             let purge_queue = part.purge_queue.iter().filter(|key| self.is_place_of(key));
             let purge_queue: Vec<_> = purge_queue.cloned().collect();
@@ -72,18 +72,18 @@ impl Tally {
     fn inherit(&mut self, other: &Tally) -> bool {
         let all = other.totals.entries;
         let (before, taken) = self.tree.inherit(&other.tree);
-        let upto = |whole: u64, entries: u64| {
-            let share = u128::from(whole) * u128::from(entries);
-            u64::try_from(share.checked_div(u128::from(all)).unwrap_or(0)).unwrap_or(whole)
+        let upto = |total: u64, entries: u64| {
+            let share = u128::from(total) * u128::from(entries);
+            u64::try_from(share.checked_div(u128::from(all)).unwrap_or(0)).unwrap_or(total)
         };
-        let share = |whole: u64| upto(whole, before + taken.entries) - upto(whole, before);
+        let share = |total: u64| upto(total, before + taken.entries) - upto(total, before);
         self.totals.entries += taken.entries;
         self.totals.hash = self.totals.hash.wrapping_add(taken.hash);
         self.totals.bytes += share(other.totals.bytes);
         self.parts += share(other.parts);
         for keys in &other.keys {
-            let known = self.keys.iter().position(|it| it.keyspace == keys.keyspace);
-            let at = known.unwrap_or_else(|| {
+            let existing = self.keys.iter().position(|it| it.keyspace == keys.keyspace);
+            let at = existing.unwrap_or_else(|| {
                 self.keys.push(KeyCount {
                     keyspace: keys.keyspace,
                     ..KeyCount::default()

@@ -122,16 +122,16 @@ impl<H: Handler> Vnode for HandlerVnode<H> {
         true
     }
 
-    fn merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Merged {
-        match time_of(incoming).is_some() && held < Some(incoming) {
+    fn merge(&self, stored: Option<&Bytes>, incoming: &Bytes) -> Merged {
+        match time_of(incoming).is_some() && stored < Some(incoming) {
             true => Merged::Changed(incoming.clone()),
             false => Merged::Unchanged,
         }
     }
 
-    fn try_merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Result<Merged, String> {
+    fn try_merge(&self, stored: Option<&Bytes>, incoming: &Bytes) -> Result<Merged, String> {
         time_of(incoming).ok_or("the entry has no timestamp")?;
-        Ok(self.merge(held, incoming))
+        Ok(self.merge(stored, incoming))
     }
 
     fn nature(&self, entry: &[u8]) -> EntryMeta {

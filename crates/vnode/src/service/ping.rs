@@ -40,14 +40,14 @@ impl Vnode for PingVnode {
                 .and_then(|text| text.parse::<i64>().ok()),
             _ => None,
         };
-        let answer = match value.and_then(|value| value.checked_add(1)) {
+        let reply = match value.and_then(|value| value.checked_add(1)) {
             Some(pong) => Answer::Custom(Bytes::from(pong.to_string())),
             None => Answer::Failed {
                 text: "ping expects an integer below 2^63 - 1".to_owned(),
                 maybe_applied: false,
             },
         };
-        Decision::Answer(answer, Bytes::new())
+        Decision::Answer(reply, Bytes::new())
     }
 
     fn merge(&self, _: Option<&Bytes>, _: &Bytes) -> Merged {

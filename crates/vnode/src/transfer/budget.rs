@@ -79,11 +79,11 @@ impl Budget {
         }
     }
 
-    /// Returns the message size to use: `most` bytes, capped at the bucket's capacity.
-    pub fn message_bytes(&self, most: usize) -> usize {
+    /// Returns the message size to use: `max_bytes`, capped at the bucket's capacity.
+    pub fn message_bytes(&self, max_bytes: usize) -> usize {
         match usize::try_from(self.bytes_per_s / BURST_DIVISOR) {
-            Ok(burst) if self.bytes_per_s > 0 => most.min(burst.max(1)),
-            _ => most,
+            Ok(burst) if self.bytes_per_s > 0 => max_bytes.min(burst.max(1)),
+            _ => max_bytes,
         }
     }
 
@@ -130,11 +130,11 @@ mod tests {
     fn transfers_stay_within_the_configured_rate() {
         for (bytes_per_s, message) in [(100_000, 1_000), (1_000_000, 250_000), (1_000, 7)] {
             let sent = sent(&Budget::new(bytes_per_s), Urgency::Move, message);
-            let most = bytes_per_s as usize * 10 + bytes_per_s as usize / 4 + message;
-            assert!(sent <= most, "{sent} of at most {most}");
+            let max_bytes = bytes_per_s as usize * 10 + bytes_per_s as usize / 4 + message;
+            assert!(sent <= max_bytes, "{sent} of at most {max_bytes}");
             assert!(
-                sent * 10 > most * 9,
-                "{sent} of {most}: the transfer is starved"
+                sent * 10 > max_bytes * 9,
+                "{sent} of {max_bytes}: the transfer is starved"
             );
         }
         assert_eq!(sent(&Budget::new(0), Urgency::Move, 1 << 20), 1 << 30);

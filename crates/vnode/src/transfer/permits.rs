@@ -70,19 +70,19 @@ struct Waiting {
 }
 
 impl TransferPermits {
-    /// Acquires a permit for an outgoing transfer, with a limit of `most`. Returns `None` if there
-    /// is none. `copy` is then queued for [`TransferPermits::next_waiting`], and should also retry
-    /// periodically.
+    /// Acquires a permit for an outgoing transfer if fewer than `limit` run. Returns `None` if
+    /// there is none. `vnode_id` is then queued for [`TransferPermits::next_waiting`], and should
+    /// also retry periodically.
     pub fn take_out(
         &self,
-        turn: TransferClass,
-        copy: VnodeId,
-        most: usize,
+        class: TransferClass,
+        vnode_id: VnodeId,
+        limit: usize,
         now_ms: u64,
     ) -> Option<TransferPermit> {
         let waiting = &mut *self.waiting.lock();
         let running = &mut *self.out.lock();
-        let ahead: usize = match turn {
+        let ahead: usize = match class {
             TransferClass::Hint => running[TransferClass::Hint as usize],
             TransferClass::CatchUp => {
                 running[TransferClass::Hint as usize] + running[TransferClass::CatchUp as usize]
@@ -92,47 +92,47 @@ impl TransferPermits {
             }
             TransferClass::Look => running[TransferClass::Look as usize],
         };
-        if ahead >= most || (turn == TransferClass::Move && waiting.must_handoff_yield(now_ms)) {
-            waiting.requests[turn as usize].insert(copy, now_ms);
+        if ahead >= limit || (class == TransferClass::Move && waiting.must_handoff_yield(now_ms)) {
+            waiting.requests[class as usize].insert(vnode_id, now_ms);
             return None;
         }
-        waiting.requests[turn as usize].remove(&copy);
-        if turn == TransferClass::Move {
+        waiting.requests[class as usize].remove(&vnode_id);
+        if class == TransferClass::Move {
             waiting.moves_since = None;
         }
-        running[turn as usize] += 1;
-        Some(self.place(&self.out, turn))
+        running[class as usize] += 1;
+        Some(self.permit(&self.out, class))
     }
 
-    /// Like [`TransferPermits::take_out`], for the handoff of a small replica to `to`. `most` is
+    /// Like [`TransferPermits::take_out`], for the handoff of a small replica to `to`. `limit` is
     /// the limit on concurrent handoffs to one target.
     pub fn take_small(
         &self,
-        copy: VnodeId,
+        vnode_id: VnodeId,
         to: &NodeName,
-        most: usize,
+        limit: usize,
         now_ms: u64,
     ) -> Option<TransferPermit> {
-        let is_taken = self.small.lock().take(copy, to, most, now_ms);
+        let is_taken = self.small.lock().take(vnode_id, to, limit, now_ms);
         is_taken.then(|| TransferPermit {
             pool: Pool::Small(self.small.clone(), to.clone()),
             freed: self.freed.clone(),
         })
     }
 
-    /// Acquires a permit for an incoming handoff. `None` if `most` are already running.
-    pub fn take_in(&self, most: usize) -> Option<TransferPermit> {
+    /// Acquires a permit for an incoming handoff. `None` if `limit` are already running.
+    pub fn take_in(&self, limit: usize) -> Option<TransferPermit> {
         let running = &mut *self.incoming.lock();
-        if running.iter().sum::<usize>() >= most {
+        if running.iter().sum::<usize>() >= limit {
             return None;
         }
         running[TransferClass::Move as usize] += 1;
-        Some(self.place(&self.incoming, TransferClass::Move))
+        Some(self.permit(&self.incoming, TransferClass::Move))
     }
 
-    fn place(&self, running: &Arc<Mutex<[usize; TURNS]>>, turn: TransferClass) -> TransferPermit {
+    fn permit(&self, running: &Arc<Mutex<[usize; TURNS]>>, class: TransferClass) -> TransferPermit {
         TransferPermit {
-            pool: Pool::Turn(running.clone(), turn),
+            pool: Pool::Turn(running.clone(), class),
             freed: self.freed.clone(),
         }
     }
@@ -153,22 +153,22 @@ impl TransferPermits {
             return Some(small);
         }
         let waiting = &mut *self.waiting.lock();
-        (0..TURNS).find_map(|turn| waiting.next(turn, now_ms))
+        (0..TURNS).find_map(|class| waiting.next(class, now_ms))
     }
 }
 
 impl Waiting {
-    fn next(&mut self, turn: usize, now_ms: u64) -> Option<VnodeId> {
-        let requests = &mut self.requests[turn];
+    fn next(&mut self, class: usize, now_ms: u64) -> Option<VnodeId> {
+        let requests = &mut self.requests[class];
         requests.retain(|_, requested_ms| now_ms.saturating_sub(*requested_ms) < STALE_MS);
-        let after = match self.last_woken[turn] {
+        let after = match self.last_woken[class] {
             Some(last_woken) => Bound::Excluded(last_woken),
             None => Bound::Unbounded,
         };
         let mut behind = requests.range((after, Bound::Unbounded));
         let (&next, _) = behind.next().or_else(|| requests.first_key_value())?;
         requests.remove(&next);
-        self.last_woken[turn] = Some(next);
+        self.last_woken[class] = Some(next);
         Some(next)
     }
 
@@ -203,15 +203,15 @@ enum Pool {
 
 impl TransferPermit {
     /// Returns whether the permit was granted for this kind of transfer.
-    pub fn is_for(&self, turn: TransferClass) -> bool {
-        matches!(self.pool, Pool::Turn(_, given) if given == turn)
+    pub fn is_for(&self, class: TransferClass) -> bool {
+        matches!(self.pool, Pool::Turn(_, given) if given == class)
     }
 }
 
 impl Drop for TransferPermit {
     fn drop(&mut self) {
         match &self.pool {
-            Pool::Turn(running, turn) => running.lock()[*turn as usize] -= 1,
+            Pool::Turn(running, class) => running.lock()[*class as usize] -= 1,
             Pool::Small(small, to) => small.lock().give_back(to),
         }
         self.freed.fetch_add(1, Ordering::Relaxed);
@@ -225,7 +225,7 @@ mod tests {
 
     use super::*;
 
-    fn copy(partition: u16) -> VnodeId {
+    fn vnode_id(partition: u16) -> VnodeId {
         VnodeId {
             service: ServiceId(1),
             partition: Partition(partition),
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn urgent_transfers_do_not_wait_for_less_urgent_ones() {
         let places = TransferPermits::default();
-        let take = |turn, at| places.take_out(turn, copy(at), 2, 1_000);
+        let take = |class, at| places.take_out(class, vnode_id(at), 2, 1_000);
         let moves = [take(TransferClass::Move, 1), take(TransferClass::Move, 2)];
         assert!(moves.iter().all(Option::is_some) && take(TransferClass::Move, 3).is_none());
         assert!(take(TransferClass::Repair, 4).is_none());
@@ -255,13 +255,13 @@ mod tests {
     fn waiters_are_woken_round_robin() {
         let places = TransferPermits::default();
         let now_ms = 1_000;
-        let mut held = places.take_out(TransferClass::Move, copy(9), 1, now_ms);
+        let mut held = places.take_out(TransferClass::Move, vnode_id(9), 1, now_ms);
         let mut woken = Vec::new();
         for _ in 0..6 {
             for at in 1..=3 {
                 assert!(
                     places
-                        .take_out(TransferClass::Move, copy(at), 1, now_ms)
+                        .take_out(TransferClass::Move, vnode_id(at), 1, now_ms)
                         .is_none()
                 );
             }
@@ -280,7 +280,7 @@ mod tests {
     #[test]
     fn routine_checks_and_handoffs_do_not_block_each_other() {
         let places = TransferPermits::default();
-        let take = |turn, at| places.take_out(turn, copy(at), 2, 1_000);
+        let take = |class, at| places.take_out(class, vnode_id(at), 2, 1_000);
         let looks = [take(TransferClass::Look, 1), take(TransferClass::Look, 2)];
         assert!(looks.iter().all(Option::is_some) && take(TransferClass::Look, 3).is_none());
         let moves = [take(TransferClass::Move, 4), take(TransferClass::Move, 5)];
@@ -295,18 +295,18 @@ mod tests {
     #[test]
     fn handoffs_yield_to_repair_for_a_bounded_time() {
         let places = TransferPermits::default();
-        let held = [1, 2].map(|at| places.take_out(TransferClass::Repair, copy(at), 2, 0));
+        let held = [1, 2].map(|at| places.take_out(TransferClass::Repair, vnode_id(at), 2, 0));
         drop(held);
         let mut granted_ms = None;
         for now_ms in (0..5_000).step_by(100) {
             let others =
-                [3, 4].map(|at| places.take_out(TransferClass::Repair, copy(at), 2, now_ms));
-            let third = places.take_out(TransferClass::Repair, copy(5), 2, now_ms);
+                [3, 4].map(|at| places.take_out(TransferClass::Repair, vnode_id(at), 2, now_ms));
+            let third = places.take_out(TransferClass::Repair, vnode_id(5), 2, now_ms);
             assert!(third.is_none());
             let [first, _second] = others;
             drop(first);
             if places
-                .take_out(TransferClass::Move, copy(6), 2, now_ms)
+                .take_out(TransferClass::Move, vnode_id(6), 2, now_ms)
                 .is_some()
             {
                 granted_ms = Some(now_ms);
@@ -324,7 +324,7 @@ mod tests {
         assert!(places.take_in(2).is_none());
         assert!(
             places
-                .take_out(TransferClass::Move, copy(1), 1, 0)
+                .take_out(TransferClass::Move, vnode_id(1), 1, 0)
                 .is_some()
         );
         drop(first);
@@ -335,20 +335,20 @@ mod tests {
     fn small_handoffs_are_limited_in_total_and_per_target() {
         let places = TransferPermits::default();
         let node = |at: u16| NodeName::from(format!("n{at}"));
-        let take = |at: u16, to: u16| places.take_small(copy(at), &node(to), 2, 1_000);
+        let take = |at: u16, to: u16| places.take_small(vnode_id(at), &node(to), 2, 1_000);
         let mut held: Vec<_> = (0..300).map(|at| take(at, at / 3)).collect();
         let begun = held.iter().flatten().count();
         assert_eq!(begun, 2 * SMALL_HANDOFFS_PER_PERMIT);
         assert!(held[0].is_some() && held[1].is_some() && held[2].is_none());
-        let large = places.take_out(TransferClass::Move, copy(400), 2, 1_000);
+        let large = places.take_out(TransferClass::Move, vnode_id(400), 2, 1_000);
         assert!(large.is_some(), "small handoffs blocked a large one");
         assert_eq!(places.next_waiting(1_000), None, "no capacity");
         // A target's third replica waits for that target; the others wait for any permit.
         held[4] = None;
-        assert_eq!(places.next_waiting(1_000), Some(copy(5)));
+        assert_eq!(places.next_waiting(1_000), Some(vnode_id(5)));
         assert!(take(5, 1).is_some() && take(2, 0).is_none());
         let next = places.next_waiting(1_000).expect("a permit was released");
-        assert!(next != copy(2) && take(next.partition.0, next.partition.0 / 3).is_some());
+        assert!(next != vnode_id(2) && take(next.partition.0, next.partition.0 / 3).is_some());
         assert_eq!(places.next_waiting(1_000 + STALE_MS), None);
     }
 }

@@ -70,11 +70,11 @@ impl Throttle {
         now_ms.saturating_sub(self.last_request_ms.load(Ordering::Relaxed)) < BUSY_WINDOW_MS
     }
 
-    /// Returns the page size in entries: `most` on an idle node, fewer on a busy one.
-    pub fn page_entries(&self, now_ms: u64, most: usize) -> usize {
+    /// Returns the page size in entries: `max_entries` on an idle node, fewer on a busy one.
+    pub fn page_entries(&self, now_ms: u64, max_entries: usize) -> usize {
         match self.is_asked(now_ms) {
-            true => most.div_ceil(PAGE_DIVISOR),
-            false => most,
+            true => max_entries.div_ceil(PAGE_DIVISOR),
+            false => max_entries,
         }
     }
 
@@ -135,7 +135,7 @@ mod tests {
     /// Returns the total number of steps and the largest burst.
     fn steps(request_each_ms: Option<u64>) -> (u64, u64) {
         let throttle = Throttle::default();
-        let (mut steps, mut most) = (0, 0);
+        let (mut steps, mut max_entries) = (0, 0);
         for now_ms in 5_000..15_000 {
             if request_each_ms.is_some_and(|each| now_ms % each == 0) {
                 throttle.asked();
@@ -146,19 +146,19 @@ mod tests {
                 burst += 1;
             }
             steps += burst;
-            most = most.max(burst);
+            max_entries = max_entries.max(burst);
         }
-        (steps, most)
+        (steps, max_entries)
     }
 
     #[test]
     fn handoffs_get_their_time_share_and_no_more() {
         let all = 10_000_000 / 100;
         for each_ms in [1, 2, 50] {
-            let (steps, most) = steps(Some(each_ms));
+            let (steps, max_entries) = steps(Some(each_ms));
             let part = all / TIME_DIVISOR;
             assert!(steps.abs_diff(part) * 10 < part, "{steps} and not {part}");
-            assert!(most <= 4, "burst of {most}");
+            assert!(max_entries <= 4, "burst of {max_entries}");
         }
         assert_eq!(steps(None), (all, 10), "an idle node is not throttled");
     }

@@ -36,17 +36,23 @@ impl Small {
         self.all < self.limit * SMALL_HANDOFFS_PER_PERMIT && running < self.limit
     }
 
-    /// Tries to acquire a permit for sending `copy` to `to`, which accepts `limit` handoffs at a
-    /// time. Queues the replica and returns `false` if there is none.
-    pub(super) fn take(&mut self, copy: VnodeId, to: &NodeName, limit: usize, now_ms: u64) -> bool {
+    /// Tries to acquire a permit for sending `vnode_id` to `to`, which accepts `limit` handoffs at
+    /// a time. Queues the replica and returns `false` if there is none.
+    pub(super) fn take(
+        &mut self,
+        vnode_id: VnodeId,
+        to: &NodeName,
+        limit: usize,
+        now_ms: u64,
+    ) -> bool {
         self.limit = limit;
         if !self.has_capacity(to) {
             let requests = self.requests.entry(to.clone()).or_default();
-            requests.insert(copy, now_ms);
+            requests.insert(vnode_id, now_ms);
             return false;
         }
         if let Some(requests) = self.requests.get_mut(to) {
-            requests.remove(&copy);
+            requests.remove(&vnode_id);
         }
         self.all += 1;
         *self.by_target.entry(to.clone()).or_default() += 1;
@@ -76,9 +82,11 @@ impl Small {
             let mut targets = behind.chain(self.requests.keys());
             let to = targets.find(|to| self.has_capacity(to))?.clone();
             match self.requests.get_mut(&to)?.pop_first() {
-                Some((copy, requested_ms)) if now_ms.saturating_sub(requested_ms) < STALE_MS => {
+                Some((vnode_id, requested_ms))
+                    if now_ms.saturating_sub(requested_ms) < STALE_MS =>
+                {
                     self.last_woken = Some(to);
-                    return Some(copy);
+                    return Some(vnode_id);
                 }
                 Some(_) => {}
                 None => drop(self.requests.remove(&to)),
