@@ -33,16 +33,12 @@
 //! - `backoff`: retry delays.
 //! - `step`: the current transfer steps, for the simulator.
 
-mod backfill;
-mod backoff;
 mod catch_up;
-mod collection_gc;
 mod commands;
 mod confirmation;
 mod drop_replica;
 mod event;
 mod exchange;
-mod expiry;
 mod fast_path;
 mod forwarding;
 mod handoff_source;
@@ -50,15 +46,12 @@ mod handoff_target;
 mod hints;
 mod import;
 mod listing;
-mod reaping;
-mod repair;
 mod replicate;
 mod reply;
 mod resize;
 mod ring_change;
 mod service_requests;
 mod step;
-mod watermarks;
 mod writes;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -87,18 +80,18 @@ pub use step::Step;
 
 pub(crate) use resize::Successor;
 
-use backfill::Backfill;
+use crate::repair::backfill::Backfill;
 use confirmation::Confirmation;
 use drop_replica::Leaving;
-use expiry::ExpiryScan;
+use crate::gc::expiry::ExpiryScan;
 use forwarding::{Gate, Gated, Relay};
 use handoff_source::OutgoingHandoff;
 use hints::HintDelivery;
-use reaping::Reaping;
-use repair::Repair;
+use crate::gc::reaping::Reaping;
+use crate::repair::schedule::Repair;
 use replicate::Replications;
 pub(crate) use ring_change::Assignment;
-use watermarks::Sweep;
+use crate::gc::sweep::Sweep;
 use writes::Continuation;
 
 #[doc(hidden)]

@@ -42,6 +42,7 @@
 //! | place | a permit to run a transfer, or a position in a replica set |
 //! | trouble | alarm |
 
+mod gc;
 pub mod actor;
 mod compat;
 mod cx;

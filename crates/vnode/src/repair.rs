@@ -6,6 +6,8 @@
 //! - [`catch_up`]: when a recovering replica counts towards read quorums again.
 //! - `read_barrier`: when an owner may execute a command of a user-defined service.
 
+pub(crate) mod schedule;
+pub(crate) mod backfill;
 pub mod anti_entropy;
 pub mod catch_up;
 pub mod merkle_diff;

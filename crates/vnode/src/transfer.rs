@@ -5,6 +5,7 @@
 //! - [`throttle`]: limits their CPU time while requests are waiting.
 //! - [`progress`]: the progress and rate of one transfer.
 
+pub(crate) mod backoff;
 pub mod budget;
 pub mod permits;
 pub mod progress;

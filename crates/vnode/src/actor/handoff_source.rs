@@ -9,7 +9,7 @@ use rkv_messages::message::{Message, SessionId, Totals};
 use rkv_ring::Move;
 
 use super::Actor;
-use super::backoff::Backoff;
+use crate::transfer::backoff::Backoff;
 use super::forwarding::Gate;
 use super::writes::Continuation;
 use crate::cx::Cx;

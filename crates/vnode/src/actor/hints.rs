@@ -5,7 +5,7 @@ use rkv_messages::message::{Answer, Command};
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Space, StoreKey};
 
-use super::backoff::Backoff;
+use crate::transfer::backoff::Backoff;
 use super::reply::{PendingReply, bad_key, failed, send_reply};
 use super::writes::Continuation;
 use super::{Actor, Request};

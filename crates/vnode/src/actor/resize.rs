@@ -8,12 +8,12 @@ use rkv_messages::message::{Answer, VnodeId};
 use rkv_ring::PartitionCount;
 use rkv_storage::Store;
 
-use super::backfill::Backfill;
+use crate::repair::backfill::Backfill;
 use super::drop_replica::Leaving;
 use super::forwarding::Gated;
 use super::hints::HintDelivery;
 use super::reply::send_reply;
-use super::watermarks::Sweep;
+use crate::gc::sweep::Sweep;
 use super::{Actor, Event};
 use crate::cx::Cx;
 use crate::effect::Effect;

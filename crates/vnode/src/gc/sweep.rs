@@ -8,8 +8,8 @@
 use bytes::Bytes;
 use rkv_storage::Space;
 
-use super::Actor;
-use super::writes::Continuation;
+use crate::actor::Actor;
+use crate::actor::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::fault::Fault;
@@ -23,7 +23,7 @@ const PAGE_BYTES: usize = 4 << 20;
 
 /// The state of a sweep that deletes flushed entries.
 #[derive(Debug, Default)]
-pub(super) struct Sweep {
+pub(crate) struct Sweep {
     /// The start of the next page. `None` before the first page.
     at: Option<(Space, Bytes)>,
     /// The token of the last page's write.
@@ -41,7 +41,7 @@ pub(super) struct Sweep {
 
 impl Actor {
     /// Applies the flush watermarks of the current ring.
-    pub(super) fn apply_watermarks(&mut self, cx: &Cx<'_>) {
+    pub(crate) fn apply_watermarks(&mut self, cx: &Cx<'_>) {
         let floors = cx.view.floors();
         if self.replica.floors().is_same(floors) || !cx.has_entries {
             return;
@@ -60,7 +60,7 @@ impl Actor {
 
     /// Returns the part of an incoming entry that is above the watermark. `None` if it is entirely
     /// flushed and need not be merged.
-    pub(super) fn above(&self, cx: &Cx<'_>, key: &[u8], entry: Bytes) -> Option<Bytes> {
+    pub(crate) fn above(&self, cx: &Cx<'_>, key: &[u8], entry: Bytes) -> Option<Bytes> {
         match cx.settings.fault {
             Fault::MergeIgnoresFloor => Some(entry),
             Fault::DriftCheckOnMerges
@@ -74,7 +74,7 @@ impl Actor {
     }
 
     /// Deletes the next page of flushed entries.
-    pub(super) fn run_sweep(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+    pub(crate) fn run_sweep(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         // The count finds out whether there is anything to sweep.
         if !self.replica.is_masked() || !self.replica.is_counted() {
             self.sweep = Sweep::default();

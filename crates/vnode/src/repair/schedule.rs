@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rkv_ring::NodeName;
 
-use super::Actor;
+use crate::actor::Actor;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::phase::Phase;
@@ -29,7 +29,7 @@ pub(crate) struct Repair {
     /// The exchange in progress.
     pub(crate) exchange: Option<Exchange>,
     /// Held while the exchange runs.
-    pub(super) permit: Option<TransferPermit>,
+    pub(crate) permit: Option<TransferPermit>,
     /// The time of the next routine exchange. 0 before the first tick.
     due_ms: u64,
     /// The start time of the exchange in progress.
@@ -50,21 +50,21 @@ pub(crate) struct Repair {
 }
 
 impl Repair {
-    pub(super) fn is_in_progress(&self) -> bool {
+    pub(crate) fn is_in_progress(&self) -> bool {
         self.exchange.is_some() || !self.requested.is_empty()
     }
 
-    pub(super) fn comparison_mut(&mut self) -> Option<&mut Exchange> {
+    pub(crate) fn comparison_mut(&mut self) -> Option<&mut Exchange> {
         self.exchange.as_mut()
     }
 
-    pub(super) fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         *self = Repair::default();
     }
 
     /// Defers to an exchange that `from` has started. It repairs both replicas, so the node with
     /// the higher name postpones its own.
-    pub(super) fn defer_to(&mut self, me: &NodeName, from: &NodeName, now_ms: u64) {
+    pub(crate) fn defer_to(&mut self, me: &NodeName, from: &NodeName, now_ms: u64) {
         let is_duplicate = |local: &mut Exchange| local.with == *from && !local.has_walked();
         let may = from < me && !self.deferred_to.contains(from);
         if may && self.exchange.take_if(is_duplicate).is_some() {
@@ -82,7 +82,7 @@ impl Repair {
     }
 
     /// Returns the kind of permit that the current exchange needs.
-    pub(super) fn permit_kind(&self) -> TransferClass {
+    pub(crate) fn permit_kind(&self) -> TransferClass {
         let is_routine = |c: &Exchange| !c.has_walked() && !self.requested.contains(&c.with);
         match self.exchange.as_ref().is_some_and(is_routine) {
             true => TransferClass::Look,
@@ -118,7 +118,7 @@ impl Repair {
 
 impl Actor {
     /// Starts the next exchange if one is due.
-    pub(super) fn run_repair(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+    pub(crate) fn run_repair(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         if !self.may_be_repaired(cx)
             || self.repair.exchange.is_some()
             || !self.replica.is_counted()
@@ -156,7 +156,7 @@ impl Actor {
 
     /// Finishes a completed exchange. The entries are now equal, so hashes that still differ are
     /// wrong and trigger a recount.
-    pub(super) fn end_repair(&mut self, cx: &Cx<'_>) {
+    pub(crate) fn end_repair(&mut self, cx: &Cx<'_>) {
         let Some(finished) = self.repair.exchange.take_if(|c| c.is_done()) else {
             return;
         };
@@ -174,7 +174,7 @@ impl Actor {
     }
 
     /// Aborts the exchange if the peer is down, is no longer an owner, or has rejected it.
-    pub(super) fn abort_stale_repair(&mut self, cx: &Cx<'_>) {
+    pub(crate) fn abort_stale_repair(&mut self, cx: &Cx<'_>) {
         let owns = |node: &NodeName| cx.view.ring().owns(node, self.id.partition);
         let serves = self.phase == Phase::Serving;
         let aborted = self

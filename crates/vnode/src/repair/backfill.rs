@@ -7,7 +7,7 @@
 
 use rkv_ring::{NodeName, RingId};
 
-use super::Actor;
+use crate::actor::Actor;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::phase::Phase;
@@ -26,7 +26,7 @@ pub(crate) struct Backfill {
     /// The owners that may still lack entries of this replica.
     remaining: Vec<NodeName>,
     pub(crate) exchange: Option<Exchange>,
-    pub(super) permit: Option<TransferPermit>,
+    pub(crate) permit: Option<TransferPermit>,
     not_before_ms: u64,
 }
 
@@ -44,7 +44,7 @@ impl Backfill {
 
 impl Actor {
     /// Starts the next exchange if the ring requires one.
-    pub(super) fn run_backfill(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+    pub(crate) fn run_backfill(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         let is_serving = self.phase == Phase::Serving;
         // A replica that is catching up may gain entries that it must pass on.
         if self.backfill.ring != Some(cx.view.id()) || !is_serving {

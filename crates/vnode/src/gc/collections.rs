@@ -7,8 +7,8 @@
 
 use bytes::Bytes;
 
-use super::Actor;
-use super::writes::Continuation;
+use crate::actor::Actor;
+use crate::actor::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::{Effect, is_writing};
 use crate::phase::Phase;
@@ -21,7 +21,7 @@ const PAGE_BYTES: usize = 1 << 20;
 
 impl Actor {
     /// Purges the next page of elements that may be deleted.
-    pub(super) fn run_collection_gc(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+    pub(crate) fn run_collection_gc(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         let can_run = self.phase == Phase::Serving
             && self.outgoing.out.is_none()
             && cx.clock_fits

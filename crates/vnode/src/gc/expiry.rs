@@ -8,8 +8,8 @@
 use bytes::Bytes;
 use rkv_storage::Space;
 
-use super::Actor;
-use super::writes::Continuation;
+use crate::actor::Actor;
+use crate::actor::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::{Effect, is_writing};
 use crate::phase::Phase;
@@ -23,7 +23,7 @@ const PAUSE_MS: u64 = 5_000;
 
 /// The state of a replica's scan for expired values.
 #[derive(Debug, Default)]
-pub(super) struct ExpiryScan {
+pub(crate) struct ExpiryScan {
     /// The start of the next page. `None` between scans.
     cursor: Option<Bytes>,
     /// The earliest start of the next scan. 0 before the first tick.
@@ -31,14 +31,14 @@ pub(super) struct ExpiryScan {
 }
 
 impl ExpiryScan {
-    pub(super) fn is_in_progress(&self) -> bool {
+    pub(crate) fn is_in_progress(&self) -> bool {
         self.cursor.is_some()
     }
 }
 
 impl Actor {
     /// Scans the next page, or starts a scan if one is due.
-    pub(super) fn run_expiry_scan(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+    pub(crate) fn run_expiry_scan(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         if self.expiry_scan.paused_until_ms == 0 {
             self.expiry_scan.paused_until_ms = cx.now_ms + PAUSE_MS;
         }

@@ -24,19 +24,19 @@ pub(crate) struct Backoff {
 
 impl Backoff {
     /// Delays the next attempt without recording an error.
-    pub(super) fn pause(&mut self, now_ms: u64) {
+    pub(crate) fn pause(&mut self, now_ms: u64) {
         let wait = INITIAL_DELAY_MS << self.tries.min(5);
         self.tries += 1;
         self.not_before_ms = now_ms + wait;
     }
 
-    pub(super) fn failed(&mut self, now_ms: u64, reason: String) {
+    pub(crate) fn failed(&mut self, now_ms: u64, reason: String) {
         self.pause(now_ms);
         self.last_error = Some(reason);
     }
 
     /// Records that the peer is not ready. This counts as an error only if it persists.
-    pub(super) fn put_off(&mut self, now_ms: u64, reason: String) {
+    pub(crate) fn put_off(&mut self, now_ms: u64, reason: String) {
         self.pause(now_ms);
         self.rejections += 1;
         self.not_ready = Some(reason);
@@ -44,46 +44,46 @@ impl Backoff {
     }
 
     /// Records that the peer is at its transfer limit. This is no error and is retried soon.
-    pub(super) fn peer_at_limit(&mut self, now_ms: u64, reason: String) {
+    pub(crate) fn peer_at_limit(&mut self, now_ms: u64, reason: String) {
         self.began();
         self.not_before_ms = now_ms + AT_LIMIT_DELAY_MS;
         self.full = Some(reason);
     }
 
     /// Records that the peer is ready.
-    pub(super) fn began(&mut self) {
+    pub(crate) fn began(&mut self) {
         self.rejections = 0;
         self.not_ready = None;
         self.full = None;
     }
 
-    pub(super) fn is_over(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_over(&self, now_ms: u64) -> bool {
         now_ms >= self.not_before_ms
     }
 
     /// Schedules the next attempt within `wait_ms`, after a change that may let it succeed.
-    pub(super) fn shorten(&mut self, now_ms: u64, wait_ms: u64) {
+    pub(crate) fn shorten(&mut self, now_ms: u64, wait_ms: u64) {
         self.not_before_ms = self.not_before_ms.min(now_ms + wait_ms);
     }
 
     /// Allows an immediate attempt and resets the delay.
-    pub(super) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.not_before_ms = 0;
         self.tries = 0;
     }
 
     /// Resets the delay after the transfer made progress.
-    pub(super) fn moved(&mut self) {
+    pub(crate) fn moved(&mut self) {
         self.tries = 0;
     }
 
     /// Returns whether the peer's last reply was "not ready".
-    pub(super) fn is_refused(&self) -> bool {
+    pub(crate) fn is_refused(&self) -> bool {
         self.not_ready.is_some()
     }
 
     /// Returns the peer's message if the transfer is waiting for the peer's transfer limit.
-    pub(super) fn full(&self) -> Option<&String> {
+    pub(crate) fn full(&self) -> Option<&String> {
         self.full.as_ref()
     }
 

@@ -23,8 +23,8 @@ use rkv_quorum::clock::Timestamp;
 use rkv_ring::{NodeName, RingId};
 use rkv_storage::{Error, Space, StoreKey};
 
-use super::Actor;
-use super::writes::Continuation;
+use crate::actor::Actor;
+use crate::actor::writes::Continuation;
 use crate::cx::{BarrierTime, Cx};
 use crate::effect::{Effect, is_writing};
 use crate::fault::Fault;
@@ -60,17 +60,17 @@ struct Proof {
 }
 
 impl Reaping {
-    pub(super) fn is_in_progress(&self) -> bool {
+    pub(crate) fn is_in_progress(&self) -> bool {
         self.cursor.is_some()
     }
 
     /// Returns whether a proof is in progress.
-    pub(super) fn is_proving(&self) -> bool {
+    pub(crate) fn is_proving(&self) -> bool {
         self.proof.is_some()
     }
 
     /// Records a complete exchange with `with` that started at `began_ms`.
-    pub(super) fn compared(&mut self, with: &NodeName, began_ms: u64) {
+    pub(crate) fn compared(&mut self, with: &NodeName, began_ms: u64) {
         if let Some(proof) = self.proof.as_mut()
             && began_ms > proof.quiet.now_ms
         {
@@ -78,7 +78,7 @@ impl Reaping {
         }
     }
 
-    pub(super) fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         *self = Reaping::default();
     }
 }
@@ -91,7 +91,7 @@ impl Actor {
     }
 
     /// Advances the proof, and reaps tombstones once it is complete.
-    pub(super) fn run_reaping(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+    pub(crate) fn run_reaping(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         let can_run = self.phase == Phase::Serving
             && cx.has_entries
             && self.outgoing.out.is_none()
@@ -224,7 +224,7 @@ impl Actor {
 
     /// Adopts a peer's reap watermark, because a key that the peer lacks may have been deleted up
     /// to that time. Ignores a value in the future, which cannot belong to a reaped tombstone.
-    pub(super) fn learn_reaped(&mut self, cx: &Cx<'_>, reaped: u64, effects: &mut Vec<Effect>) {
+    pub(crate) fn learn_reaped(&mut self, cx: &Cx<'_>, reaped: u64, effects: &mut Vec<Effect>) {
         let is_past = Timestamp::last_of(reaped).wall_ms() <= cx.wall_ms + cx.settings.max_drift_ms;
         if reaped > self.reaped && is_past {
             self.reaped = reaped;
