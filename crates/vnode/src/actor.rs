@@ -5,33 +5,39 @@
 //! work: handoff, hint delivery, anti-entropy and garbage collection. It upholds the invariants
 //! stated in the crate's documentation.
 //!
-//! Submodules, in reading order:
+//! The actor owns the phase and the order of events. The state of each background task belongs to a
+//! component that cannot reach the actor: see `gc`, [`repair`](crate::repair) and
+//! [`handoff`](crate::handoff) at the top of the crate, and the last group below.
+//!
+//! Commands:
 //!
 //! - `event`, `reply`: the inputs, and the replies to commands.
-//! - `commands`: reads and writes.
-//! - `fast_path`: reads and writes that need no waiting.
+//! - `commands`, `fast_path`: reads and writes, and those that need no waiting.
 //! - `writes`: continuations of completed writes.
-//! - `replicate`: sends a command's write to the other owners.
-//! - `confirmation`: delays a command until the replica has the writes of other owners.
-//! - `service_requests`: quorum calls, batches and coverage of user-defined services.
 //! - `hints`: writes that owners missed.
-//! - `handoff_source`, `forwarding`: the source of a handoff.
-//! - `handoff_target`: the target of a handoff.
-//! - `watermarks`: flushes.
 //! - `listing`: lists keys and collection elements.
-//! - `exchange`: both sides of anti-entropy exchanges.
-//! - `catch_up`: recovery after a restart or data loss.
-//! - `repair`: schedules routine anti-entropy.
-//! - `backfill`: sends all entries to the other owners while a keyspace's n changes.
-//! - `expiry`: frees expired values.
-//! - `collection_gc`: purges the elements of deleted collections.
-//! - `reaping`: removes tombstones.
-//! - `drop_replica`: drops a replica that this node no longer owns.
+//! - `service_requests`, `replicate`: calls of user-defined services, and their replication.
+//!
+//! Ownership:
+//!
 //! - `ring_change`: adapts to a new ring.
+//! - `handoff_source`, `forwarding`, `handoff_target`: the two sides of a handoff.
+//! - `drop_replica`: drops a replica that this node no longer owns.
 //! - `import`: imports data from another cluster.
 //! - `resize`: closes a replica and creates its successors when the partition count changes.
-//! - `backoff`: retry delays.
+//!
+//! Background work:
+//!
+//! - `exchange`: both sides of anti-entropy exchanges.
+//! - `catch_up`, `repair`: recovery after a restart or data loss, and routine anti-entropy.
+//! - `gc`: frees dead data.
 //! - `step`: the current transfer steps, for the simulator.
+//!
+//! Components that hold waiting requests:
+//!
+//! - `gates`: replies that depend on the target of a handoff.
+//! - `replications`: writes that the other owners have yet to store.
+//! - `confirmation`: commands that wait until the replica has the writes of other owners.
 
 mod catch_up;
 mod commands;
@@ -41,12 +47,16 @@ mod event;
 mod exchange;
 mod fast_path;
 mod forwarding;
+mod gates;
+mod gc;
 mod handoff_source;
 mod handoff_target;
 mod hints;
 mod import;
 mod listing;
+mod repair;
 mod replicate;
+mod replications;
 mod reply;
 mod resize;
 mod ring_change;
@@ -54,13 +64,14 @@ mod service_requests;
 mod step;
 mod writes;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use bytes::Bytes;
-use rkv_messages::message::{Message, ReplicaState, RequestId, Totals, VnodeId};
+use rkv_messages::message::{Message, ReplicaState, Totals, VnodeId};
 use rkv_ring::{ClusterId, FlushWatermarks, NodeName, PartitionCount, RingId};
 use rkv_storage::{Error, Store};
 
+use crate::gc::collections::CollectionPurge;
+use crate::handoff::hint_delivery::HintDelivery;
 use crate::handoff::target::HandoffIn;
 use crate::phase::Phase;
 use crate::repair::catch_up::CatchUp;
@@ -80,18 +91,17 @@ pub use step::Step;
 
 pub(crate) use resize::Successor;
 
+use crate::gc::expiry::ExpiryScan;
+use crate::gc::reaping::Reaping;
+use crate::gc::sweep::Sweep;
 use crate::repair::backfill::Backfill;
+use crate::repair::schedule::RepairSchedule;
 use confirmation::Confirmation;
 use drop_replica::Leaving;
-use crate::gc::expiry::ExpiryScan;
-use forwarding::{Gate, Gated, Relay};
+use gates::Gates;
 use handoff_source::OutgoingHandoff;
-use hints::HintDelivery;
-use crate::gc::reaping::Reaping;
-use crate::repair::schedule::Repair;
-use replicate::Replications;
+use replications::Replications;
 pub(crate) use ring_change::Assignment;
-use crate::gc::sweep::Sweep;
 use writes::Continuation;
 
 #[doc(hidden)]
@@ -118,17 +128,12 @@ pub struct Actor {
     then: VecDeque<(u64, Continuation)>,
     /// The number of failed writes.
     failures: u64,
-    /// Replies that wait for the handoff target.
-    gated: Vec<Gated>,
-    /// The last completed handoff session, and the last forwarded write that its target confirmed.
-    handed_over: Option<Gate>,
-    /// Reads relayed to the handoff target.
-    relays: BTreeMap<RequestId, Relay>,
+    gates: Gates,
     pub(crate) outgoing: OutgoingHandoff,
     incoming: Option<HandoffIn>,
     /// Writes being replicated to the other owners.
     replications: Replications,
-    confirmation: Confirmation,
+    pub(crate) confirmation: Confirmation,
     pub(crate) hint_delivery: HintDelivery,
     pub(crate) leaving: Leaving,
     catch_up: Option<CatchUp>,
@@ -136,14 +141,11 @@ pub struct Actor {
     pub(crate) recorded_losses: u64,
     /// Held while a catch-up exchange runs.
     catch_up_permit: Option<TransferPermit>,
-    pub(crate) repair: Repair,
+    pub(crate) repair: RepairSchedule,
     pub(crate) backfill: Backfill,
     expiry_scan: ExpiryScan,
-    /// The position in the collection that is being purged.
-    purge_cursor: Option<Bytes>,
-    reaping: Reaping,
-    /// The highest HLC timestamp of any reaped tombstone.
-    pub(crate) reaped: u64,
+    purge: CollectionPurge,
+    pub(crate) reaping: Reaping,
     sweep: Sweep,
     ids: Ids,
     /// A reusable buffer for effects. Empty between steps.
@@ -178,9 +180,7 @@ impl Actor {
             vnode,
             then: VecDeque::new(),
             failures: 0,
-            gated: Vec::new(),
-            handed_over: None,
-            relays: BTreeMap::new(),
+            gates: Gates::default(),
             outgoing: OutgoingHandoff::new(seed),
             incoming: None,
             replications: Replications::default(),
@@ -190,12 +190,12 @@ impl Actor {
             catch_up: None,
             recorded_losses: 0,
             catch_up_permit: None,
-            repair: Repair::default(),
+            repair: RepairSchedule::default(),
             backfill: Backfill::default(),
             expiry_scan: ExpiryScan::default(),
-            purge_cursor: None,
+            purge: CollectionPurge::default(),
             reaping: Reaping::default(),
-            reaped: 0,
+
             sweep: Sweep::default(),
             ids: Ids::new(id, seed),
             effects: Vec::new(),
@@ -298,16 +298,15 @@ impl Actor {
             || self.replica.hints() > 0
             || self.outgoing.out.is_some()
             || self.outgoing.is_due()
-            || self.hint_delivery.drain.is_some()
+            || self.hint_delivery.drain().is_some()
             || self.repair.is_in_progress()
             || self.backfill.next_peer().is_some()
             || self.expiry_scan.is_in_progress()
             || self.replica.next_buried().is_some()
             || self.reaping.is_in_progress()
-            || !self.gated.is_empty()
+            || !self.gates.is_empty()
             || !self.replications.is_empty()
             || self.confirmation.is_in_progress()
-            || !self.relays.is_empty()
     }
 
     /// Returns whether the ring of `view` has not been applied yet. If so, [`Event::View`] must be
@@ -336,8 +335,8 @@ impl Actor {
             Event::Repair | Event::MoveOn | Event::CompareOn if self.importing => {}
             Event::Repair => self.request_repair(cx, effects),
             Event::Damaged => self.damaged(cx, effects),
-            Event::MoveOn => self.pump_out(cx, effects),
-            Event::CompareOn => self.pump_comparisons(cx, effects),
+            Event::MoveOn => self.pump_handoff(cx, effects),
+            Event::CompareOn => self.pump_exchanges(cx, effects),
             Event::Close => self.close(cx, effects),
         }
     }
@@ -379,7 +378,10 @@ impl Actor {
                 if !self.handle_replication_reply(cx, id, &answer, effects)
                     && !self.handle_mark_reply(cx, id, &answer, effects) =>
             {
-                self.relay_answered(id, answer, body, effects);
+                // A rejection is passed on too, because this node may not answer the read itself.
+                if let Some(to) = self.gates.take_read(id) {
+                    effects.push(Effect::Answer { to, answer, body });
+                }
             }
             _ => {}
         }
@@ -391,22 +393,28 @@ impl Actor {
         }
         self.run_reaping(cx, effects);
         self.release_gates(cx, effects);
-        self.relays.retain(|_, relay| relay.until_ms >= cx.now_ms);
+        self.gates.expire_reads(cx.now_ms);
         self.run_sweep(cx, effects);
-        self.run_move(cx, effects);
+        self.run_handoff(cx, effects);
         self.watch_incoming(cx);
         self.run_drain(cx, effects);
         self.run_catch_up(cx, effects);
         self.run_repair(cx, effects);
-        self.abort_stale_repair(cx);
-        self.pump_comparisons(cx, effects);
+        let is_serving = self.phase == Phase::Serving;
+        self.repair
+            .abort_if_stale(cx, self.id.partition, is_serving);
+        self.pump_exchanges(cx, effects);
         self.end_repair(cx);
         self.run_backfill(cx, effects);
         self.pump_hints(cx, effects);
-        self.run_expiry_scan(cx, effects);
-        self.run_collection_gc(cx, effects);
+        self.run_purges(cx, effects);
         self.run_replications(cx, effects);
         self.run_confirmation(cx, effects);
+    }
+
+    /// Returns whether the ring and the phase let the replica answer as an owner.
+    fn is_owner(&self, cx: &Cx<'_>) -> bool {
+        self.phase.answers() && cx.view.owns(self.id.partition)
     }
 
     /// Returns read access to the entries.

@@ -21,6 +21,7 @@
 //! - [`replica_store`]: a replica's entries and hints.
 //! - [`repair`]: anti-entropy and catch-up.
 //! - [`handoff`]: ownership handoff and hinted handoff.
+//! - `gc`: frees expired, deleted and flushed data.
 //! - [`actor`]: the state machine of one replica, which sequences all of the above.
 //! - [`host`]: runs the actors of this node.
 //! - [`router`]: sends a command to a local or remote vnode.
@@ -42,12 +43,14 @@
 //! | place | a permit to run a transfer, or a position in a replica set |
 //! | trouble | alarm |
 
-mod gc;
 pub mod actor;
 mod compat;
 mod cx;
 mod effect;
 pub mod fault;
+#[cfg(test)]
+mod fixtures;
+mod gc;
 pub mod handoff;
 pub mod host;
 mod ids;

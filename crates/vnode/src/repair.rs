@@ -3,13 +3,15 @@
 //! - [`anti_entropy`]: one exchange with a peer.
 //! - [`merkle_diff`], [`range_diff`]: its two stages, which find the slots and the keys that
 //!   differ.
+//! - `schedule`: when a serving replica compares itself with which peer.
+//! - `backfill`: sends all entries to the other owners while a keyspace's n changes.
 //! - [`catch_up`]: when a recovering replica counts towards read quorums again.
 //! - `read_barrier`: when an owner may execute a command of a user-defined service.
 
-pub(crate) mod schedule;
-pub(crate) mod backfill;
 pub mod anti_entropy;
+pub(crate) mod backfill;
 pub mod catch_up;
 pub mod merkle_diff;
 pub mod range_diff;
 pub(crate) mod read_barrier;
+pub(crate) mod schedule;

@@ -12,6 +12,7 @@
 //! - `initial_count`: the first count, which proceeds in steps.
 //! - `tree`: the Merkle tree, which gives the totals of any slot range.
 //! - [`hint`]: the stored form of a hint, and the hint counts.
+//! - `hint_writes`, `merge`: the writes that store hints, and entries from other replicas.
 //! - `watermarks`, [`mask`]: entries deleted by a flush, and the filter that hides them.
 //! - `collections`: collections and their elements.
 //! - `inherit`: takes over other replicas' contents when the partition count changes.
@@ -19,9 +20,11 @@
 mod collections;
 mod count;
 pub mod hint;
+mod hint_writes;
 mod inherit;
 mod initial_count;
 pub mod mask;
+mod merge;
 mod tree;
 mod watermarks;
 

@@ -3,6 +3,7 @@
 //! - [`permits`]: limits the number of concurrent transfers.
 //! - [`budget`]: limits their bandwidth.
 //! - [`throttle`]: limits their CPU time while requests are waiting.
+//! - `backoff`: the delay before a failed transfer is retried.
 //! - [`progress`]: the progress and rate of one transfer.
 
 pub(crate) mod backoff;

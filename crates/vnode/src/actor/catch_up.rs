@@ -9,6 +9,7 @@ use crate::effect::Effect;
 use crate::phase::Phase;
 use crate::repair::anti_entropy::Exchange;
 use crate::repair::catch_up::CatchUp;
+use crate::repair::schedule::RepairSchedule;
 
 impl Actor {
     /// Advances the catch-up. The replica starts serving once enough exchanges have completed and
@@ -23,7 +24,7 @@ impl Actor {
             .catch_up
             .get_or_insert_with(|| CatchUp::new(cx.now_ms, lost, cx.is_coordinated));
         catch_up.advance(self.id, cx.view, &self.replica);
-        self.pump_comparisons(cx, effects);
+        self.pump_exchanges(cx, effects);
         let done = self.catch_up.as_ref().is_some_and(|c| {
             c.is_done(cx.view, self.id)
                 && c.has_settled(cx.now_ms, cx.view)
@@ -71,7 +72,7 @@ impl Actor {
         if let Some(incoming) = self.incoming.take() {
             self.refuse_session(incoming.from, incoming.session, reason.to_owned(), effects);
         }
-        self.repair.forget();
+        self.repair = RepairSchedule::default();
         self.catch_up = None;
         self.enter(cx, phase, Continuation::LossRecorded, effects);
         self.run_catch_up(cx, effects);

@@ -10,7 +10,7 @@ use rkv_messages::service::{CallScope, VnodeRequest};
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Store};
 
-use super::forwarding::Gate;
+use super::gates::Gate;
 use super::reply::{PendingReply, bad_key, failed, send_reply};
 use super::writes::Continuation;
 use super::{Actor, Request};
@@ -139,7 +139,7 @@ impl Actor {
             self.replica.expect(key);
         }
         let body = match &command {
-            Command::Repair { key } => match self.above(cx, key, body) {
+            Command::Repair { key } => match self.contents().above(cx, key, body) {
                 Some(body) => body,
                 None => return send_reply(to, Answer::Stored, effects),
             },
@@ -279,7 +279,7 @@ impl Actor {
             wall_ms,
             floor: self.floor(),
             floors: self.replica.floors(),
-            reaped: self.reaped,
+            reaped: self.reaping.watermark(),
             held: &held,
             look: &look,
         };
@@ -308,7 +308,10 @@ impl Actor {
         }
         let mut hint = None;
         if !hint_for.is_empty() {
-            match self.hint_of_key(cx, &write.key, hint_for, write.value.as_ref()) {
+            match self
+                .contents()
+                .hint_of_key(cx, &write.key, hint_for, write.value.as_ref())
+            {
                 Ok(write) => hint = Some(write),
                 Err(error) => return send_reply(pending.to, failed(&error), effects),
             }
@@ -334,7 +337,7 @@ impl Actor {
     ) {
         let mut hint = None;
         if !hint_for.is_empty() {
-            match self.hint_of_key(cx, key, hint_for, None) {
+            match self.contents().hint_of_key(cx, key, hint_for, None) {
                 Ok(write) => hint = Some(write),
                 Err(error) => return send_reply(pending.to, failed(&error), effects),
             }
@@ -345,12 +348,6 @@ impl Actor {
             forward: out.forwards_sent(),
         });
         let gate = gate.or_else(|| self.gate_without_session());
-        self.write(
-            cx,
-            hint,
-            false,
-            Continuation::Answer(pending, gate),
-            effects,
-        );
+        self.write_then_reply(cx, hint, pending, gate, effects);
     }
 }

@@ -1,19 +1,18 @@
 //! Holds back the commands of user-defined services until the [`ReadBarrier`] confirms them, and
 //! reports this replica's write mark to the other owners.
 
-use bytes::Bytes;
-use rkv_messages::message::{Answer, Message, RequestId, Role, Totals};
-use rkv_messages::service::{CallScope, VnodeRequest, WriteMark, pack, unpack};
+use rkv_messages::message::{Answer, Message, RequestId, Role, Totals, VnodeId};
+use rkv_messages::service::{CallScope, VnodeRequest, WriteMark, unpack};
 use rkv_ring::{NodeName, RingId, Slot};
 
+use super::event::Request;
 use super::reply::send_reply;
-use super::{Actor, Request};
 use crate::cx::Cx;
 use crate::effect::{Effect, ReplyTo};
-use crate::phase::Phase;
+use crate::ids::Ids;
 use crate::repair::anti_entropy::{Exchange, ExchangeMode};
 use crate::repair::read_barrier::{ReadBarrier, WriteCounts};
-use crate::replica_store::MAX_QUEUED_WRITES;
+use crate::replica_store::{MAX_QUEUED_WRITES, ReplicaStore};
 
 /// How long a command waits for an exchange before it is left to another owner.
 const MAX_EXCHANGE_WAIT_MS: u64 = 250;
@@ -34,10 +33,10 @@ impl WaitingCall {
 
 /// A replica's read barrier and write counts, which are valid under one ring.
 #[derive(Default)]
-pub(super) struct Confirmation {
+pub(crate) struct Confirmation {
     ring: Option<RingId>,
     barrier: ReadBarrier<WaitingCall>,
-    pub(super) writes: WriteCounts,
+    writes: WriteCounts,
     /// The exchange with a peer that may have other writes, and the mark that it had reported.
     sync: Option<(Exchange, WriteMark)>,
     /// The replica's number of failed writes when the barrier last advanced.
@@ -52,110 +51,77 @@ impl Confirmation {
     pub(super) fn exchange_mut(&mut self) -> Option<&mut Exchange> {
         self.sync.as_mut().map(|(exchange, _)| exchange)
     }
-}
 
-impl Actor {
-    /// Executes a service's command once this replica has all acknowledged writes. A call that has
-    /// opted out of majority quorums does not wait.
-    pub(super) fn confirm_call(
-        &mut self,
-        cx: &Cx<'_>,
-        request: Request,
-        scope: CallScope,
-        effects: &mut Vec<Effect>,
-    ) {
-        let replicas = cx.view.ring().replicas;
-        let has_majority = scope.each.is_none()
-            && scope.n.is_none_or(|n| n >= replicas)
-            && scope.w.is_none_or(|w| w > replicas / 2);
-        let is_catching_up = matches!(self.phase, Phase::CatchingUp { .. });
-        // The source of a handoff has already confirmed the commands that it relays.
-        let is_exempt = !has_majority || is_catching_up || request.role != Role::Owner;
-        if is_exempt || self.confirmations_needed(cx) == 0 {
-            return self.execute_call(cx, request, scope, effects);
+    /// Counts a write that the owner `executor` has executed.
+    pub(super) fn record_write(&mut self, executor: &NodeName) {
+        self.writes.record(executor);
+    }
+
+    /// Returns this replica's mark for `peer`.
+    pub(super) fn mark_for(&self, peer: &NodeName, boot: u64, replica: &ReplicaStore) -> WriteMark {
+        WriteMark {
+            boot,
+            writes: self.writes.of_others(peer),
+            totals: exact_totals(replica),
         }
-        if self.confirmation.barrier.len() >= MAX_QUEUED_WRITES {
-            return send_reply(request.to, Answer::Busy, effects);
-        }
-        self.confirmation.barrier.push(WaitingCall {
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.barrier.len() >= MAX_QUEUED_WRITES
+    }
+
+    /// Holds a command back until a round that starts after `now_ms` confirms it.
+    pub(super) fn push(&mut self, request: Request, scope: CallScope, now_ms: u64) {
+        self.barrier.push(WaitingCall {
             request,
             scope,
-            since_ms: cx.now_ms,
+            since_ms: now_ms,
         });
-        self.run_confirmation(cx, effects);
-    }
-
-    /// Returns how many of the other owners include one that has any given acknowledged write.
-    fn confirmations_needed(&self, cx: &Cx<'_>) -> usize {
-        let majority = usize::from(cx.view.ring().replicas / 2 + 1);
-        cx.view.owners_of(self.id).len().saturating_sub(majority)
-    }
-
-    fn execute_call(
-        &mut self,
-        cx: &Cx<'_>,
-        request: Request,
-        scope: CallScope,
-        effects: &mut Vec<Effect>,
-    ) {
-        if !self.relays_reads() {
-            self.decide(cx, request, scope, effects);
-        } else if scope == CallScope::default() {
-            self.relay(cx, request, effects);
-        } else {
-            send_reply(request.to, Answer::Busy, effects);
-        }
     }
 
     /// Returns whether [`Event::Confirmed`](super::Event::Confirmed) is due.
-    pub(crate) fn has_confirmed_call(&self) -> bool {
-        self.confirmation.barrier.has_confirmed()
+    pub(crate) fn has_confirmed(&self) -> bool {
+        self.barrier.has_confirmed()
     }
 
-    /// Executes one confirmed command. The next needs a step of its own to see these writes.
-    pub(super) fn execute_confirmed_call(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let Some(mut call) = self.confirmation.barrier.pop_confirmed() else {
-            return;
-        };
-        let left_ms = call.until_ms().saturating_sub(cx.now_ms);
-        if left_ms == 0 || self.replica.is_full() {
-            return send_reply(call.request.to, Answer::Busy, effects);
-        }
+    /// Removes the next confirmed command. Its timeout is the time that remains, which may be 0.
+    pub(super) fn pop_confirmed(&mut self, now_ms: u64) -> Option<(Request, CallScope)> {
+        let mut call = self.barrier.pop_confirmed()?;
+        let left_ms = call.until_ms().saturating_sub(now_ms);
         call.request.within_ms = u32::try_from(left_ms).unwrap_or(u32::MAX);
-        self.execute_call(cx, call.request, call.scope, effects);
+        Some((call.request, call.scope))
     }
 
     /// Starts afresh under a new ring, or under none if the replica is closed. The waiting commands
     /// are routed again.
-    pub(super) fn reset_confirmation(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if self.confirmation.ring == self.applied_ring {
-            return;
-        }
-        let fresh = Confirmation {
-            ring: self.applied_ring,
-            ..Confirmation::default()
-        };
-        let previous = std::mem::replace(&mut self.confirmation, fresh);
-        for call in previous.barrier.into_commands() {
-            send_reply(call.request.to, Answer::NotOwner(cx.view.id()), effects);
+    pub(super) fn reset(&mut self, cx: &Cx<'_>, ring: Option<RingId>, effects: &mut Vec<Effect>) {
+        if self.ring != ring {
+            for call in std::mem::take(self).barrier.into_commands() {
+                send_reply(call.request.to, Answer::NotOwner(cx.view.id()), effects);
+            }
+            self.ring = ring;
         }
     }
 
     /// Advances the exchange and the round, and rejects the commands that have waited too long.
-    pub(super) fn run_confirmation(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if !self.confirmation.is_in_progress() {
+    /// `failures` is the replica's number of failed writes.
+    pub(super) fn advance(
+        &mut self,
+        cx: &Cx<'_>,
+        vnode_id: VnodeId,
+        replica: &ReplicaStore,
+        failures: u64,
+        ids: &mut Ids,
+        effects: &mut Vec<Effect>,
+    ) {
+        if !self.is_in_progress() {
             return;
         }
-        let needed = self.confirmations_needed(cx);
-        let mut peers = cx.view.others_of(self.id);
+        let needed = confirmations_needed(cx, vnode_id);
+        let mut peers = cx.view.others_of(vnode_id);
         peers.retain(|node| !cx.view.is_down(node));
-        let Confirmation {
-            barrier,
-            sync,
-            failures,
-            ..
-        } = &mut self.confirmation;
-        if std::mem::replace(failures, self.failures) != self.failures {
+        let Confirmation { barrier, sync, .. } = self;
+        if std::mem::replace(&mut self.failures, failures) != failures {
             barrier.forget_peers();
             *sync = None;
         }
@@ -170,12 +136,12 @@ impl Actor {
         while let Some(call) = barrier.pop_unconfirmed_if(is_overdue) {
             send_reply(call.request.to, Answer::Busy, effects);
         }
-        for (peer, id) in barrier.advance(cx.now_ms, (&peers, needed), || self.ids.fresh()) {
+        for (peer, id) in barrier.advance(cx.now_ms, (&peers, needed), || ids.fresh()) {
             let (command, body) = VnodeRequest::Mark.to_command();
             let message = Message::Command {
                 id,
-                service: self.id.service,
-                slot: Slot(self.replica.span().first),
+                service: vnode_id.service,
+                slot: Slot(replica.span().first),
                 ring: cx.view.id(),
                 role: Role::Owner,
                 within_ms: PROBE_TIMEOUT_MS,
@@ -186,67 +152,46 @@ impl Actor {
         }
     }
 
-    /// Replies with this replica's mark, unless it may have lost writes that it acknowledged.
-    pub(super) fn report_mark(&self, cx: &Cx<'_>, to: ReplyTo, effects: &mut Vec<Effect>) {
-        let is_lost = matches!(
-            self.phase,
-            Phase::CatchingUp { lost: true, .. } | Phase::Forwarding { lost: true, .. }
-        );
-        if is_lost {
-            return send_reply(to, Answer::Busy, effects);
-        }
-        let mark = WriteMark {
-            boot: cx.settings.boot,
-            writes: self.confirmation.writes.of_others(sender(cx, &to)),
-            totals: self.exact_totals(),
-        };
-        send_reply(to, Answer::Custom(pack(&mark)), effects);
-    }
-
-    fn exact_totals(&self) -> Option<Totals> {
-        self.replica.is_exact().then(|| self.replica.totals())
-    }
-
-    /// Handles a peer's reply to a request for its mark. Returns `false` if `id` is not such a
-    /// request.
-    pub(super) fn handle_mark_reply(
+    /// Handles a peer's reply to a request for its mark. Returns whether that has started an
+    /// exchange, or `None` if `id` is not such a request.
+    pub(super) fn handle_reply(
         &mut self,
-        cx: &Cx<'_>,
         id: RequestId,
         reply: &Answer,
-        effects: &mut Vec<Effect>,
-    ) -> bool {
-        let Some(peer) = self.confirmation.barrier.peer_of(id) else {
-            return false;
-        };
-        match reply {
-            Answer::Custom(mark) => self.handle_mark(cx, peer, mark, effects),
-            Answer::Failed { .. } => self.confirmation.barrier.unsupported(peer),
+        vnode_id: VnodeId,
+        replica: &ReplicaStore,
+    ) -> Option<bool> {
+        let peer = self.barrier.peer_of(id)?;
+        let mark = match reply {
+            Answer::Custom(mark) => unpack(mark),
+            Answer::Failed { .. } => None,
             // The peer is busy or has another ring, and is asked again.
-            _ => {}
-        }
-        self.run_confirmation(cx, effects);
-        true
-    }
-
-    fn handle_mark(
-        &mut self,
-        cx: &Cx<'_>,
-        peer: NodeName,
-        mark: &Bytes,
-        effects: &mut Vec<Effect>,
-    ) {
-        let Some(mark) = unpack(mark) else {
-            return self.confirmation.barrier.unsupported(peer);
+            _ => return Some(false),
         };
-        let local = self.exact_totals();
-        let is_confirmed = self.confirmation.barrier.marked(&peer, mark, local);
-        if !is_confirmed && self.confirmation.sync.is_none() && self.replica.is_counted() {
-            let exchange = Exchange::new(self.id, peer, ExchangeMode::Fill, &self.replica);
-            self.confirmation.sync = Some((exchange, mark));
-            self.pump_comparisons(cx, effects);
+        let Some(mark) = mark else {
+            self.barrier.unsupported(peer);
+            return Some(false);
+        };
+        let is_confirmed = self.barrier.marked(&peer, mark, exact_totals(replica));
+        let must_sync = !is_confirmed && self.sync.is_none() && replica.is_counted();
+        if must_sync {
+            self.sync = Some((
+                Exchange::new(vnode_id, peer, ExchangeMode::Fill, replica),
+                mark,
+            ));
         }
+        Some(must_sync)
     }
+}
+
+/// Returns how many of the other owners include one that has any given acknowledged write.
+pub(super) fn confirmations_needed(cx: &Cx<'_>, vnode_id: VnodeId) -> usize {
+    let majority = usize::from(cx.view.ring().replicas / 2 + 1);
+    cx.view.owners_of(vnode_id).len().saturating_sub(majority)
+}
+
+fn exact_totals(replica: &ReplicaStore) -> Option<Totals> {
+    replica.is_exact().then(|| replica.totals())
 }
 
 /// Returns the node that expects a reply at `to`.
@@ -254,5 +199,48 @@ pub(super) fn sender<'a>(cx: &'a Cx<'_>, to: &'a ReplyTo) -> &'a NodeName {
     match to {
         ReplyTo::Remote(node, _) => node,
         ReplyTo::Local(_) => cx.view.me(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{Fixture, ID, VALUE};
+
+    #[test]
+    fn command_is_confirmed_by_a_peer_with_equal_totals_and_otherwise_waits_for_an_exchange() {
+        for is_equal in [true, false] {
+            let node = Fixture::new(&["a", "b", "c"]);
+            let replica = node.replica_with(&[(1, VALUE)]);
+            let mut confirmation = Confirmation::default();
+            let request = Request {
+                to: ReplyTo::Local(RequestId(1)),
+                role: Role::Owner,
+                command: rkv_messages::message::Command::Custom(VALUE),
+                body: VALUE,
+                within_ms: 100,
+            };
+            confirmation.push(request, CallScope::default(), node.now_ms);
+            let (mut ids, mut effects) = (Ids::new(ID, 0), Vec::new());
+            confirmation.advance(&node.cx(), ID, &replica, 0, &mut ids, &mut effects);
+            let totals = Some(if is_equal {
+                replica.totals()
+            } else {
+                Totals::default()
+            });
+            let mark = Answer::Custom(rkv_messages::service::pack(&WriteMark {
+                boot: 2,
+                writes: 1,
+                totals,
+            }));
+            let must_sync = confirmation.handle_reply(Ids::new(ID, 0).fresh(), &mark, ID, &replica);
+            assert_eq!(must_sync, Some(!is_equal));
+            confirmation.advance(&node.cx(), ID, &replica, 0, &mut ids, &mut effects);
+            let confirmed = confirmation.pop_confirmed(node.now_ms + 30);
+            assert_eq!(
+                confirmed.map(|(it, _)| it.within_ms),
+                is_equal.then_some(70)
+            );
+        }
     }
 }

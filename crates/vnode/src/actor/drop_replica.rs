@@ -10,20 +10,17 @@
 //! replica set or has acknowledged writes as a fallback. Afterwards, every write must be on as many
 //! nodes as acknowledged it.
 
-use rkv_messages::message::Answer;
 use rkv_ring::NodeName;
-use rkv_storage::{Error, Space, StoreKey};
+use rkv_storage::Space;
 
 use super::Actor;
-use super::reply::send_reply;
 use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::repair::anti_entropy::{Exchange, ExchangeMode};
-use crate::replica_store::Write;
-use crate::replica_store::hint::Hint;
+use crate::repair::schedule::RepairSchedule;
 
 /// How many anti-entropy intervals to wait for members that do not adopt the ring. A member with a
 /// full disk cannot, and is then treated as unreachable: its requests under the old ring are
@@ -72,13 +69,11 @@ impl Actor {
     ) {
         self.catch_up = None;
         self.catch_up_permit = None;
-        self.repair.forget();
+        self.repair = RepairSchedule::default();
         self.leaving.begin_proof();
         self.leaving.since_ms = cx.now_ms;
         self.enter(cx, Phase::Draining { to }, Continuation::Nothing, effects);
-        for (_, relay) in std::mem::take(&mut self.relays) {
-            send_reply(relay.to, Answer::NotOwner(cx.view.id()), effects);
-        }
+        self.gates.reject_reads(cx.view.id(), effects);
     }
 
     /// Verifies that the owners have all entries, then drops the replica.
@@ -98,7 +93,7 @@ impl Actor {
             let is_empty = self.replica.totals().entries == 0 && self.replica.hints() == 0;
             self.leaving.proven = self.leaving.proofs.is_empty() && is_empty;
         }
-        self.pump_comparisons(cx, effects);
+        self.pump_exchanges(cx, effects);
         let proofs = &self.leaving.proofs;
         if !proofs.is_empty() && proofs.iter().all(Exchange::is_done) {
             self.leaving.proofs.clear();
@@ -134,7 +129,7 @@ impl Actor {
     }
 
     pub(super) fn drop_replica(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let Ok(writes) = self.hints_with_entries(cx) else {
+        let Ok(writes) = self.contents().hints_with_entries(cx) else {
             return;
         };
         if !writes.is_empty() {
@@ -169,27 +164,5 @@ impl Actor {
         self.leaving.dropping = true;
         let token = self.replica.drop_all(Space::Data, effects);
         self.then.push_back((token, Continuation::Nothing));
-    }
-
-    /// Returns the writes that copy entries into their key-only hints, which would otherwise refer
-    /// to dropped data.
-    fn hints_with_entries(&self, cx: &Cx<'_>) -> Result<Vec<Write>, Error> {
-        let mut writes = Vec::new();
-        if !self.replica.may_have_hints() {
-            return Ok(writes);
-        }
-        let (from, to) = self.replica.range(Space::Hint);
-        let all = usize::MAX;
-        let page = self.replica.page(cx.store, &from, &to, all, all)?;
-        for (key, raw) in page.entries {
-            let Some(mut hint) = Hint::decode(raw).filter(|hint| hint.entry.is_none()) else {
-                continue;
-            };
-            let data_key = StoreKey::respace(&key, Space::Data);
-            hint.entry = self.replica.get(cx.store, &data_key)?;
-            let kept = hint.entry.is_some().then(|| hint.encode());
-            writes.push(Write::new(key, kept));
-        }
-        Ok(writes)
     }
 }

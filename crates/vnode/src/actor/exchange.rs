@@ -4,60 +4,39 @@
 //! repair. As responder, it reports the entries that it is missing and merges those it receives.
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, Message, RequestId, SpanHash, VnodeId};
+use rkv_messages::message::{Answer, Message, RequestId, SpanHash};
 use rkv_ring::NodeName;
 
 use super::Actor;
+use super::reply::{filled, rejected};
 use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::phase::Phase;
-use crate::repair::anti_entropy::{Compared, Exchange};
+use crate::repair::anti_entropy::{Compared, with_permit};
 use crate::repair::catch_up::CatchUp;
 use crate::repair::merkle_diff;
 use crate::repair::range_diff::{self, FILL_BYTES, RangeDiff, RangeRequest};
 use crate::replica_store::Contents;
 use crate::transfer::budget::Urgency;
-use crate::transfer::permits::{TransferClass, TransferPermit};
+use crate::transfer::permits::TransferClass;
 
-/// Returns the replica's exchanges, except the one that belongs to a handoff session. Unlike a
-/// method, this leaves the actor's other fields available.
-macro_rules! local_exchanges {
-    ($actor:ident) => {
+/// Returns the replica's exchange that awaits the reply to `$id`. Unlike a method, this leaves the
+/// actor's other fields available.
+macro_rules! exchange_awaiting {
+    ($actor:ident, $id:expr) => {
         ($actor.leaving.proofs.iter_mut())
             .chain($actor.catch_up.as_mut().and_then(CatchUp::comparison_mut))
-            .chain($actor.repair.comparison_mut())
+            .chain($actor.repair.exchange_mut())
             .chain($actor.confirmation.exchange_mut())
-            .chain($actor.backfill.exchange.as_mut())
+            .chain($actor.backfill.exchange_mut())
+            .chain($actor.outgoing.resumed_mut())
+            .find(|exchange| exchange.is_about($id))
     };
 }
 
-/// Returns the exchange if it holds a permit or can acquire one. Releases the permit if the
-/// exchange is done, paused or backing off.
-fn with_permit<'a>(
-    exchange: Option<&'a mut Exchange>,
-    permit: &mut Option<TransferPermit>,
-    cx: &Cx<'_>,
-    (class, vnode_id): (TransferClass, VnodeId),
-) -> Option<&'a mut Exchange> {
-    let wants = |c: &&mut Exchange| !c.is_done() && !c.is_resting(cx.now_ms);
-    let exchange = exchange.filter(wants);
-    permit.take_if(|permit| !permit.is_for(class));
-    match &exchange {
-        None => *permit = None,
-        Some(_) if permit.is_none() => *permit = cx.take_out(class, vnode_id),
-        Some(_) => {}
-    }
-    exchange.filter(|_| permit.is_some())
-}
-
-fn fallback_rejection() -> Answer {
-    Answer::Failed {
-        text: "it must first deliver the hints that it holds for an unreachable owner".to_owned(),
-        maybe_applied: false,
-    }
-}
+const HOLDS_HINTS: &str = "it must first deliver the hints that it holds for an unreachable owner";
 
 impl Actor {
     /// Handles an anti-entropy message from a peer.
@@ -137,7 +116,7 @@ impl Actor {
     /// Returns whether `from` may compare with this replica: either this is an owner, or `from` is
     /// the source of its incoming handoff.
     fn is_comparable(&self, cx: &Cx<'_>, from: &NodeName) -> bool {
-        let answers = self.phase.answers() && cx.view.owns(self.id.partition);
+        let answers = self.is_owner(cx);
         let incoming = self.incoming.as_ref();
         answers || incoming.is_some_and(|incoming| incoming.from == *from)
     }
@@ -161,7 +140,7 @@ impl Actor {
         } else if !self.replica.is_counted() {
             Some(Answer::Busy)
         } else if !both_ways && !self.may_cover() {
-            Some(fallback_rejection())
+            Some(rejected(HOLDS_HINTS))
         } else {
             None
         };
@@ -177,7 +156,7 @@ impl Actor {
             id,
             refused,
             differ,
-            reaped: self.reaped,
+            reaped: self.reaping.watermark(),
         };
         self.answer_comparison(cx, to, message, immediately, effects);
     }
@@ -217,17 +196,13 @@ impl Actor {
         if self.is_session_refused(cx, id, refused.as_ref(), effects) {
             return;
         }
-        let resumed = self.outgoing.resumed_mut();
-        let awaiting = local_exchanges!(self)
-            .chain(resumed)
-            .find(|exchange| exchange.is_about(id));
-        let Some(exchange) = awaiting else {
+        let Some(exchange) = exchange_awaiting!(self, id) else {
             return;
         };
         let contents = Contents::new(&self.replica, &*self.vnode);
         let reply = (refused, differ);
         match exchange.surveyed(cx, contents, reply, &mut self.ids, effects) {
-            Ok(()) => self.comparisons_moved(cx, effects),
+            Ok(()) => self.exchange_advanced(cx, effects),
             Err(error) => effects.push(Effect::Warn(error.to_string())),
         }
     }
@@ -268,16 +243,13 @@ impl Actor {
         let answered = if !self.is_comparable(cx, &to) {
             Err(Answer::NotOwner(cx.view.id()))
         } else if !both_ways && !self.may_cover() {
-            Err(fallback_rejection())
+            Err(rejected(HOLDS_HINTS))
         } else if both_ways && !cx.budget.allows(Urgency::Repair, cx.now_ms) {
             Err(Answer::Busy)
         } else {
             let max_bytes = cx.budget.message_bytes(FILL_BYTES);
             let diff = range_diff::answer(cx.store, self.contents(), request, max_bytes);
-            diff.map_err(|error| Answer::Failed {
-                text: error.to_string(),
-                maybe_applied: false,
-            })
+            diff.map_err(|error| rejected(error.to_string()))
         };
         let succeeded = answered.is_ok();
         let (diff, refused) = match answered {
@@ -320,17 +292,14 @@ impl Actor {
         body: Bytes,
         effects: &mut Vec<Effect>,
     ) {
-        let merged = if !(self.phase.answers() && cx.view.owns(self.id.partition)) {
+        let merged = if !self.is_owner(cx) {
             Err(Answer::NotOwner(cx.view.id()))
         } else if self.replica.is_full() || matches!(self.phase, Phase::Forwarding { .. }) {
             // Nothing may be confirmed without the handoff target. The peer retries after the
             // epoch.
             Err(Answer::Busy)
         } else {
-            self.merge_items(cx, body).map_err(|text| Answer::Failed {
-                text,
-                maybe_applied: false,
-            })
+            self.contents().merge_items(cx, body).map_err(rejected)
         };
         match merged {
             Ok(writes) => {
@@ -338,13 +307,7 @@ impl Actor {
                 let changed = writes.len() as u32;
                 self.count_repairs(if mends { changed } else { 0 });
                 if cx.settings.fault == Fault::HintAckedBeforeSync {
-                    let answer = Answer::Stored;
-                    let message = Message::Filled {
-                        id,
-                        changed,
-                        answer,
-                    };
-                    effects.push(Effect::send(to, message));
+                    effects.push(filled(to, id, changed, Answer::Stored));
                     return self.write(cx, writes, false, Continuation::Nothing, effects);
                 }
                 self.write(
@@ -355,15 +318,7 @@ impl Actor {
                     effects,
                 );
             }
-            Err(answer) => {
-                let changed = 0;
-                let message = Message::Filled {
-                    id,
-                    changed,
-                    answer,
-                };
-                effects.push(Effect::send(to, message));
-            }
+            Err(rejection) => effects.push(filled(to, id, 0, rejection)),
         }
     }
 
@@ -379,16 +334,12 @@ impl Actor {
         if self.is_session_refused(cx, compared.id, refused.as_ref(), effects) {
             return;
         }
-        let writes = self.merge_items(cx, body).unwrap_or_default();
+        let writes = self.contents().merge_items(cx, body).unwrap_or_default();
         let compared = Compared {
             mended: writes.len() as u64,
             ..compared
         };
-        let resumed = self.outgoing.resumed_mut();
-        let awaiting = local_exchanges!(self)
-            .chain(resumed)
-            .find(|exchange| exchange.is_about(compared.id));
-        let Some(exchange) = awaiting else {
+        let Some(exchange) = exchange_awaiting!(self, compared.id) else {
             return;
         };
         let contents = Contents::new(&self.replica, &*self.vnode);
@@ -399,7 +350,7 @@ impl Actor {
                     self.forward_all(&writes, effects);
                     self.write(cx, writes, false, Continuation::Nothing, effects);
                 }
-                self.comparisons_moved(cx, effects);
+                self.exchange_advanced(cx, effects);
             }
             Ok(false) => {}
             Err(error) => effects.push(Effect::Warn(error.to_string())),
@@ -415,21 +366,15 @@ impl Actor {
         reply: &Answer,
         effects: &mut Vec<Effect>,
     ) {
-        if let Some(drain) = self.hint_delivery.drain.as_mut() {
-            drain.filled(cx.now_ms, id, reply);
-        }
-        let resumed = self.outgoing.resumed_mut();
-        let awaiting = local_exchanges!(self)
-            .chain(resumed)
-            .find(|exchange| exchange.is_about(id));
-        let Some(exchange) = awaiting else {
+        self.hint_delivery.handle_reply(cx.now_ms, id, reply);
+        let Some(exchange) = exchange_awaiting!(self, id) else {
             return self.pump_hints(cx, effects);
         };
         let contents = Contents::new(&self.replica, &*self.vnode);
-        let filled = (id, changed, reply);
-        match exchange.filled(cx, contents, filled, &mut self.ids, effects) {
+
+        match exchange.filled(cx, contents, (id, changed, reply), &mut self.ids, effects) {
             Ok(()) => {
-                self.comparisons_moved(cx, effects);
+                self.exchange_advanced(cx, effects);
             }
             Err(error) => effects.push(Effect::Warn(error.to_string())),
         }
@@ -442,15 +387,15 @@ impl Actor {
         }
     }
 
-    fn comparisons_moved(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+    fn exchange_advanced(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         self.end_repair(cx);
         self.run_confirmation(cx, effects);
         self.run_backfill(cx, effects);
-        self.pump_comparisons(cx, effects);
-        self.pump_out(cx, effects);
+        self.pump_exchanges(cx, effects);
+        self.pump_handoff(cx, effects);
     }
 
-    pub(super) fn pump_comparisons(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+    pub(super) fn pump_exchanges(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         let contents = Contents::new(&self.replica, &*self.vnode);
         // A pause stops all exchanges except catch-up, which reads depend on.
         let is_paused = cx.is_paused();
@@ -460,14 +405,9 @@ impl Actor {
             catch_up,
             &mut self.catch_up_permit,
             cx,
-            (TransferClass::CatchUp, self.id),
+            TransferClass::CatchUp,
         );
-        let class = self.repair.permit_kind();
-        let repair = self.repair.exchange.as_mut().filter(|_| !is_paused);
-        let repair = with_permit(repair, &mut self.repair.permit, cx, (class, self.id));
-        let backfill = self.backfill.exchange.as_mut().filter(|_| !is_paused);
-        let class = (TransferClass::Repair, self.id);
-        let backfill = with_permit(backfill, &mut self.backfill.permit, cx, class);
+        let (repair, backfill) = (self.repair.runnable(cx), self.backfill.runnable(cx));
         // Commands wait for this exchange, so it needs no permit and is never paused.
         let urgent = self.confirmation.exchange_mut().into_iter();
         for exchange in urgent

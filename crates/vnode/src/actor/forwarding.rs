@@ -6,36 +6,18 @@
 
 use bytes::Bytes;
 use rkv_messages::items::ItemsWriter;
-use rkv_messages::message::{Answer, Command, Message, RequestId, Role, SessionId};
+use rkv_messages::message::{Answer, Command, Message, Role};
 use rkv_ring::Slot;
 use rkv_storage::StoreKey;
 
+use super::gates::Gate;
 use super::reply::{PendingReply, bad_key, send_reply};
 use super::{Actor, Request};
 use crate::cx::Cx;
-use crate::effect::{Effect, ReplyTo};
+use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::replica_store::Write;
-
-/// The forwarded write that a session's target must confirm before a reply is sent.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Gate {
-    pub(super) session: SessionId,
-    pub(super) forward: u64,
-}
-
-/// A reply that waits for the handoff target.
-pub(super) struct Gated {
-    pub(super) gate: Gate,
-    pub(super) pending: PendingReply,
-}
-
-/// A read that was relayed to the handoff target.
-pub(super) struct Relay {
-    pub(super) to: ReplyTo,
-    pub(super) until_ms: u64,
-}
 
 impl Actor {
     /// Forwards a write and returns the confirmation to wait for. `None` if no session is open.
@@ -100,7 +82,7 @@ impl Actor {
     }
 
     /// Returns whether a reply behind `gate` must keep waiting.
-    pub(super) fn is_gate_closed(&self, cx: &Cx<'_>, gate: Gate) -> bool {
+    fn is_gate_closed(&self, cx: &Cx<'_>, gate: Gate) -> bool {
         if cx.settings.fault == Fault::AckBeforeForward {
             return false;
         }
@@ -112,26 +94,23 @@ impl Actor {
         }
     }
 
-    /// Returns whether the handoff completed before the target confirmed this write, so that the
-    /// new owner may not have it.
-    pub(super) fn is_unconfirmed_after_handoff(&self, gate: Gate) -> bool {
-        let moved = self.handed_over.filter(|m| m.session == gate.session);
-        moved.is_some_and(|moved| moved.forward < gate.forward)
+    /// Acknowledges a completed write if its gate is open. Otherwise it keeps waiting.
+    pub(super) fn pass_gate(
+        &mut self,
+        cx: &Cx<'_>,
+        write: (Gate, PendingReply),
+        effects: &mut Vec<Effect>,
+    ) {
+        let is_closed = self.is_gate_closed(cx, write.0);
+        if let Some(pending) = self.gates.pass(write, is_closed, cx.view.id(), effects) {
+            self.replications.acknowledge(pending, effects);
+        }
     }
 
     /// Sends the replies whose gates have opened, and drops those whose deadline has passed.
     pub(super) fn release_gates(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        for Gated { gate, pending } in std::mem::take(&mut self.gated) {
-            if pending.until_ms < cx.now_ms {
-                continue;
-            }
-            if self.is_unconfirmed_after_handoff(gate) {
-                send_reply(pending.to, Answer::Moved(cx.view.id()), effects);
-            } else if self.is_gate_closed(cx, gate) {
-                self.gated.push(Gated { gate, pending });
-            } else {
-                self.acknowledge(pending, effects);
-            }
+        for write in self.gates.take_writes(cx.now_ms) {
+            self.pass_gate(cx, write, effects);
         }
     }
 
@@ -158,8 +137,7 @@ impl Actor {
         };
         let id = self.ids.fresh();
         let until_ms = request.until_ms(cx);
-        let to = request.to;
-        self.relays.insert(id, Relay { to, until_ms });
+        self.gates.add_read(id, request.to, until_ms);
         let message = Message::Command {
             id,
             service: self.id.service,
@@ -171,23 +149,5 @@ impl Actor {
             body: Bytes::new(),
         };
         effects.push(Effect::send(target, message));
-    }
-
-    /// Passes on the target's reply to a relayed read. A rejection is passed on too, because this
-    /// node may not answer the read itself.
-    pub(super) fn relay_answered(
-        &mut self,
-        id: RequestId,
-        reply: Answer,
-        body: Bytes,
-        effects: &mut Vec<Effect>,
-    ) {
-        if let Some(Relay { to, .. }) = self.relays.remove(&id) {
-            effects.push(Effect::Answer {
-                to,
-                answer: reply,
-                body,
-            });
-        }
     }
 }

@@ -9,8 +9,7 @@ use rkv_messages::message::{Message, SessionId, Totals};
 use rkv_ring::Move;
 
 use super::Actor;
-use crate::transfer::backoff::Backoff;
-use super::forwarding::Gate;
+use super::gates::Gate;
 use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
@@ -18,6 +17,7 @@ use crate::handoff::source::{HandoffOut, Stage};
 use crate::phase::Phase;
 use crate::repair::anti_entropy::Exchange;
 use crate::replica_store::Contents;
+use crate::transfer::backoff::Backoff;
 use crate::transfer::permits::{MAX_SMALL_BYTES, TransferClass, TransferPermit};
 
 /// The interval at which readiness is reported until an epoch decides the handoff.
@@ -88,7 +88,7 @@ impl OutgoingHandoff {
 
 impl Actor {
     /// Advances the outgoing handoff, if the ring lists one.
-    pub(super) fn run_move(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+    pub(super) fn run_handoff(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         if !cx.has_entries {
             return;
         }
@@ -135,8 +135,8 @@ impl Actor {
             let reason = format!("{} timed out", out.to);
             return self.abort_handoff(cx, reason, effects);
         }
-        out.ask(cx.now_ms, (cx.view.id(), self.reaped), effects);
-        self.pump_out(cx, effects);
+        out.ask(cx.now_ms, (cx.view.id(), self.reaping.watermark()), effects);
+        self.pump_handoff(cx, effects);
     }
 
     fn begin_session(&mut self, cx: &Cx<'_>, handoff: &Move, effects: &mut Vec<Effect>) {
@@ -163,7 +163,11 @@ impl Actor {
         let (to, attempt) = (handoff.to.clone(), handoff.attempt);
         let resume = !self.outgoing.must_start_empty;
         let mut out = HandoffOut::new(self.id, to, session, attempt, resume, cx.now_ms);
-        out.ask(cx.now_ms.max(1_000), (cx.view.id(), self.reaped), effects);
+        out.ask(
+            cx.now_ms.max(1_000),
+            (cx.view.id(), self.reaping.watermark()),
+            effects,
+        );
         self.outgoing.out = Some(out);
         self.outgoing.permit = Some(permit);
     }
@@ -207,7 +211,7 @@ impl Actor {
                 if let Some(out) = self.outgoing.session(session) {
                     out.took(cx.now_ms, items, forwards);
                     self.release_gates(cx, effects);
-                    self.pump_out(cx, effects);
+                    self.pump_handoff(cx, effects);
                 }
             }
             Message::HandoffMarked {
@@ -257,12 +261,12 @@ impl Actor {
                 let kept = kept.filter(|_| !self.outgoing.must_start_empty);
                 self.outgoing.must_start_empty = false;
                 out.opened(cx, kept, &self.replica, effects);
-                self.pump_out(cx, effects);
+                self.pump_handoff(cx, effects);
             }
         }
     }
 
-    pub(super) fn pump_out(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+    pub(super) fn pump_handoff(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         let Some(out) = self.outgoing.out.as_mut() else {
             return;
         };
@@ -367,13 +371,10 @@ impl Actor {
         }
         if let Phase::Forwarding { to, session, .. } = &self.phase
             && self.outgoing.out.is_none()
-            && self
-                .handed_over
-                .is_none_or(|moved| moved.session != *session)
             && cx.view.ring().owns(to, self.id.partition)
         {
             // The handoff completed without a session, so no later write reached the target.
-            self.handed_over = Some(Gate {
+            self.gates.handoff_completed(Gate {
                 session: *session,
                 forward: 0,
             });
@@ -388,7 +389,7 @@ impl Actor {
         self.outgoing.backoff = Backoff::default();
         if cx.view.ring().owns(&out.to, self.id.partition) {
             self.vnode.handoff_finished(&out.to);
-            self.handed_over = Some(Gate {
+            self.gates.handoff_completed(Gate {
                 session: out.session,
                 forward: out.forwards_took(),
             });

@@ -10,10 +10,7 @@
 //! position. It keeps the replica that it serves, which need not equal the source's: it is enough
 //! that all of the source's entries were merged.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
-use rkv_messages::items::read_items;
 use rkv_messages::message::{Message, SessionId, Totals};
 use rkv_ring::{Move, NodeName};
 use rkv_storage::Space;
@@ -25,8 +22,6 @@ use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::handoff::target::{HandoffIn, Mark, Stream};
 use crate::phase::Phase;
-use crate::replica_store::Write;
-use crate::service::Merged;
 
 /// The fields of a [`Message::HandoffOpen`].
 struct Opening {
@@ -292,7 +287,7 @@ impl Actor {
             incoming.came(stream, piece.seq, piece.body);
         }
         while let Some((seq, body)) = self.incoming.as_mut().and_then(|i| i.next(stream)) {
-            match self.merge_items(cx, body) {
+            match self.contents().merge_items(cx, body) {
                 Ok(writes) => {
                     let then = Continuation::Took {
                         session,
@@ -320,45 +315,14 @@ impl Actor {
         piece: StreamMessage,
         effects: &mut Vec<Effect>,
     ) {
-        if !(self.phase.answers() && cx.view.owns(self.id.partition)) {
+        if !self.is_owner(cx) {
             return self.reject_unknown_session(from, session, effects);
         }
-        let writes = self.merge_items(cx, piece.body).unwrap_or_default();
-        if !writes.is_empty() {
-            self.write(cx, writes, false, Continuation::Nothing, effects);
-        }
-    }
-
-    /// Returns the writes that merge the encoded entries into this replica. Fails if they are
-    /// malformed or belong to another partition, or if the store cannot be read.
-    pub(super) fn merge_items(&self, cx: &Cx<'_>, body: Bytes) -> Result<Vec<Write>, String> {
-        let items = read_items(body).map_err(|e| e.to_string())?;
-        let mut writes: BTreeMap<Bytes, Bytes> = BTreeMap::new();
-        for (key, entry) in items {
-            if !self.replica.is_place_of(&key) {
-                return Err("received an entry of another partition".to_owned());
-            }
-            let Some(entry) = self.above(cx, &key, entry) else {
-                continue;
-            };
-            let stored = match writes.get(&key) {
-                Some(written) => Some(written.clone()),
-                None => self
-                    .replica
-                    .get(cx.store, &key)
-                    .map_err(|e| e.to_string())?,
-            };
-            let merged = match cx.settings.fault {
-                Fault::OverwriteInsteadOfMerge if stored.as_ref() != Some(&entry) => {
-                    Merged::Changed(entry)
-                }
-                _ => self.vnode.merge(stored.as_ref(), &entry),
-            };
-            if let Merged::Changed(merged) = merged {
-                writes.insert(key, merged);
-            }
-        }
-        Ok(writes.into_iter().map(|(k, v)| Write::put(k, v)).collect())
+        let writes = self
+            .contents()
+            .merge_items(cx, piece.body)
+            .unwrap_or_default();
+        self.write_in_background(cx, writes, effects);
     }
 
     /// Confirms to the source that the messages up to `seq` are stored.

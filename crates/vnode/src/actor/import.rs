@@ -21,8 +21,6 @@ use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::phase::Phase;
-use crate::replica_store::hint::{Head, Hint};
-use crate::service::Merged;
 
 /// Limits on the entries and bytes converted per batch.
 const PAGE_ENTRIES: usize = 1024;
@@ -44,8 +42,7 @@ impl Actor {
         self.importing = true;
         self.outgoing.take();
         self.incoming = None;
-        self.gated.clear();
-        self.relays.clear();
+        self.gates.clear();
         self.absorb(cx, effects);
     }
 
@@ -97,7 +94,7 @@ impl Actor {
                 let alive = self.replica.above(&key, entry);
                 if let Some(entry) = alive.and_then(|entry| self.lifted(&key, entry, options)) {
                     let hint_key = StoreKey::respace(&key, Space::Hint);
-                    let hint = self.hint_of_foreign(store, &hint_key, entry)?;
+                    let hint = self.contents().hint_of_foreign(store, &hint_key, entry)?;
                     batch.put(hint_key, hint.encode());
                     turned += 1;
                 }
@@ -126,31 +123,5 @@ impl Actor {
             seq: u32::MAX,
         };
         self.vnode.lifted(&entry, floor, stamp)
-    }
-
-    /// Returns the hint for an imported entry, merged with any existing hint for its key.
-    fn hint_of_foreign(
-        &self,
-        store: &dyn Store,
-        hint_key: &Bytes,
-        entry: Bytes,
-    ) -> Result<Hint, Error> {
-        let mut hint = Hint {
-            head: Head::default(),
-            entry: Some(entry),
-        };
-        if let Some(existing) = store.get(hint_key)?.and_then(Hint::decode) {
-            hint.head = Head {
-                ring: None,
-                ..existing.head
-            };
-            let merged = existing
-                .entry
-                .map(|other| self.vnode.merge(hint.entry.as_ref(), &other));
-            if let Some(Merged::Changed(both)) = merged {
-                hint.entry = Some(both);
-            }
-        }
-        Ok(hint)
     }
 }

@@ -42,7 +42,7 @@ impl Actor {
     }
 
     fn may_not_list(&self, cx: &Cx<'_>) -> Option<Answer> {
-        if !(self.phase.answers() && cx.view.owns(self.id.partition)) {
+        if !self.is_owner(cx) {
             return Some(Answer::NotOwner(cx.view.id()));
         }
         let is_incomplete = matches!(

@@ -1,7 +1,8 @@
 //! Builds the replies to commands.
 
 use bytes::Bytes;
-use rkv_messages::message::Answer;
+use rkv_messages::message::{Answer, Message, RequestId};
+use rkv_ring::NodeName;
 use rkv_storage::Error;
 
 use crate::effect::{Effect, ReplyTo};
@@ -37,6 +38,18 @@ pub(super) fn send_reply(to: ReplyTo, reply: Answer, effects: &mut Vec<Effect>) 
     });
 }
 
+/// Returns the reply to a peer's entries, of which `changed` have changed this replica.
+pub(super) fn filled(to: NodeName, id: RequestId, changed: u32, answer: Answer) -> Effect {
+    Effect::send(
+        to,
+        Message::Filled {
+            id,
+            changed,
+            answer,
+        },
+    )
+}
+
 pub(super) fn bad_key() -> Answer {
     rejected("the key does not belong to this partition")
 }
@@ -55,7 +68,7 @@ pub(super) fn failed(error: &Error) -> Answer {
     }
     Answer::Failed {
         text: error.to_string(),
-        maybe_applied: matches!(error, Error::Broken(_) | Error::Corrupt(_)),
+        maybe_applied: error.is_maybe_applied(),
     }
 }
 

@@ -8,16 +8,17 @@ use rkv_messages::message::{Answer, VnodeId};
 use rkv_ring::PartitionCount;
 use rkv_storage::Store;
 
-use crate::repair::backfill::Backfill;
 use super::drop_replica::Leaving;
-use super::forwarding::Gated;
-use super::hints::HintDelivery;
 use super::reply::send_reply;
-use crate::gc::sweep::Sweep;
 use super::{Actor, Event};
 use crate::cx::Cx;
 use crate::effect::Effect;
+use crate::gc::reaping::Reaping;
+use crate::gc::sweep::Sweep;
+use crate::handoff::hint_delivery::HintDelivery;
 use crate::phase::{Phase, Record};
+use crate::repair::backfill::Backfill;
+use crate::repair::schedule::RepairSchedule;
 use crate::service::Vnode;
 
 /// The parameters of a replica that takes over slots from closed replicas.
@@ -43,20 +44,18 @@ impl Actor {
         self.is_closed = true;
         self.set_started(false);
         self.applied_ring = None;
-        self.reset_confirmation(cx, effects);
+        self.confirmation.reset(cx, self.applied_ring, effects);
         self.outgoing.take();
         self.incoming = None;
         self.catch_up = None;
         self.catch_up_permit = None;
-        self.repair.forget();
+        self.repair = RepairSchedule::default();
         self.backfill = Backfill::default();
         self.hint_delivery = HintDelivery::default();
         self.sweep = Sweep::default();
         self.leaving.begin_proof();
-        for (_, relay) in std::mem::take(&mut self.relays) {
-            send_reply(relay.to, Answer::NotOwner(cx.view.id()), effects);
-        }
-        self.fail_gated(cx, effects);
+        self.gates.reject_reads(cx.view.id(), effects);
+        self.gates.fail_writes(cx.view.id(), effects);
     }
 
     /// Returns whether the replica is closed.
@@ -72,23 +71,9 @@ impl Actor {
             }
             Event::Landed { token, result } => {
                 self.landed(cx, token, result, effects);
-                self.fail_gated(cx, effects);
+                self.gates.fail_writes(cx.view.id(), effects);
             }
             _ => {}
-        }
-    }
-
-    /// Fails the replies that wait for a handoff target, which can no longer confirm their writes.
-    fn fail_gated(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        for Gated { pending, .. } in std::mem::take(&mut self.gated) {
-            let reply = match pending.replication {
-                None => Answer::Moved(cx.view.id()),
-                Some(_) => Answer::Failed {
-                    text: "the partition count changed during the request".to_owned(),
-                    maybe_applied: true,
-                },
-            };
-            send_reply(pending.to, reply, effects);
         }
     }
 
@@ -117,7 +102,7 @@ impl Actor {
         let mut successor = Actor::new(id, cluster, partitions, phase, vnode, seed);
         successor.leaving = Leaving::since(now_ms);
         successor.assignment.places = record.as_ref().and_then(|record| record.places);
-        successor.reaped = record.map_or(0, |record| record.reaped);
+        successor.reaping = Reaping::new(record.map_or(0, |record| record.reaped));
         let replicas: Vec<_> = predecessors
             .iter()
             .map(|predecessor| &predecessor.replica)

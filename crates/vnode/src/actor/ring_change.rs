@@ -44,7 +44,7 @@ impl Actor {
     /// Applies the current ring to the replica.
     pub(super) fn view_changed(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         self.applied_ring = Some(cx.view.id());
-        self.reset_confirmation(cx, effects);
+        self.confirmation.reset(cx, self.applied_ring, effects);
         let cluster = cx.view.id().cluster;
         if !cx.has_entries {
             // Without entries there is nothing to hand off or lose, so ownership applies
@@ -61,7 +61,7 @@ impl Actor {
             self.set_started(false);
             return self.begin_import(cx, effects);
         }
-        self.hint_delivery.backoff.reset();
+        self.hint_delivery.ring_changed();
         let handoff = cx.view.ring().moves.get(&self.id.partition);
         let mine = handoff.filter(|m| self.moves_by(cx, m));
         self.align_session(cx, mine, effects);

@@ -7,11 +7,12 @@ use bytes::Bytes;
 use rkv_messages::MAX_BODY;
 use rkv_messages::coverage::{EntryPage, PageRange, ResultPage};
 use rkv_messages::machine::check_size;
-use rkv_messages::message::{Answer, Command};
-use rkv_messages::service::{VnodeRequest, pack, unpack};
+use rkv_messages::message::{Answer, Command, RequestId, Role};
+use rkv_messages::service::{CallScope, VnodeRequest, pack, unpack};
 
+use super::confirmation::{confirmations_needed, sender};
 use super::reply::{PendingReply, rejected, send_reply};
-use super::{Actor, Request};
+use super::{Actor, ReplyTo, Request};
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::phase::Phase;
@@ -74,6 +75,102 @@ impl Actor {
             }),
             Err(rejection) => send_reply(request.to, rejection, effects),
         }
+    }
+
+    /// Executes a service's command once this replica has all acknowledged writes. A call that has
+    /// opted out of majority quorums does not wait.
+    pub(super) fn confirm_call(
+        &mut self,
+        cx: &Cx<'_>,
+        request: Request,
+        scope: CallScope,
+        effects: &mut Vec<Effect>,
+    ) {
+        let replicas = cx.view.ring().replicas;
+        let has_majority = scope.each.is_none()
+            && scope.n.is_none_or(|n| n >= replicas)
+            && scope.w.is_none_or(|w| w > replicas / 2);
+        let is_catching_up = matches!(self.phase, Phase::CatchingUp { .. });
+        // The source of a handoff has already confirmed the commands that it relays.
+        let is_exempt = !has_majority || is_catching_up || request.role != Role::Owner;
+        if is_exempt || confirmations_needed(cx, self.id) == 0 {
+            return self.execute_call(cx, request, scope, effects);
+        }
+        if self.confirmation.is_full() {
+            return send_reply(request.to, Answer::Busy, effects);
+        }
+        self.confirmation.push(request, scope, cx.now_ms);
+        self.run_confirmation(cx, effects);
+    }
+
+    fn execute_call(
+        &mut self,
+        cx: &Cx<'_>,
+        request: Request,
+        scope: CallScope,
+        effects: &mut Vec<Effect>,
+    ) {
+        if !self.relays_reads() {
+            self.decide(cx, request, scope, effects);
+        } else if scope == CallScope::default() {
+            self.relay(cx, request, effects);
+        } else {
+            send_reply(request.to, Answer::Busy, effects);
+        }
+    }
+
+    /// Executes one confirmed command. The next needs a step of its own to see these writes.
+    pub(super) fn execute_confirmed_call(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        let Some((request, scope)) = self.confirmation.pop_confirmed(cx.now_ms) else {
+            return;
+        };
+        if request.within_ms == 0 || self.replica.is_full() {
+            return send_reply(request.to, Answer::Busy, effects);
+        }
+        self.execute_call(cx, request, scope, effects);
+    }
+
+    pub(super) fn run_confirmation(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        let (replica, ids) = (&self.replica, &mut self.ids);
+        self.confirmation
+            .advance(cx, self.id, replica, self.failures, ids, effects);
+    }
+
+    /// Replies with this replica's mark, unless it may have lost writes that it acknowledged.
+    fn report_mark(&self, cx: &Cx<'_>, to: ReplyTo, effects: &mut Vec<Effect>) {
+        let is_lost = matches!(
+            self.phase,
+            Phase::CatchingUp { lost: true, .. } | Phase::Forwarding { lost: true, .. }
+        );
+        if is_lost {
+            return send_reply(to, Answer::Busy, effects);
+        }
+        let mark = self
+            .confirmation
+            .mark_for(sender(cx, &to), cx.settings.boot, &self.replica);
+        send_reply(to, Answer::Custom(pack(&mark)), effects);
+    }
+
+    /// Handles a peer's reply to a request for its mark. Returns `false` if `id` is not such a
+    /// request.
+    pub(super) fn handle_mark_reply(
+        &mut self,
+        cx: &Cx<'_>,
+        id: RequestId,
+        reply: &Answer,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let Some(must_sync) = self
+            .confirmation
+            .handle_reply(id, reply, self.id, &self.replica)
+        else {
+            return false;
+        };
+        if must_sync {
+            self.pump_exchanges(cx, effects);
+        }
+        self.run_confirmation(cx, effects);
+        true
     }
 
     fn reader<'a>(&'a self, cx: &Cx<'a>) -> PartitionReader<'a> {

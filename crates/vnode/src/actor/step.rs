@@ -82,8 +82,8 @@ impl Actor {
         };
         let others = [
             (self.leaving.dropping, Step::Dropping),
-            (self.hint_delivery.drain.is_some(), Step::DrainingHints),
-            (self.repair.exchange.is_some(), Step::Mending),
+            (self.hint_delivery.drain().is_some(), Step::DrainingHints),
+            (self.repair.exchange().is_some(), Step::Mending),
             (self.reaping.is_proving(), Step::Reaping),
         ];
         let others = others.into_iter().filter(|(is_in, _)| *is_in);
@@ -93,7 +93,7 @@ impl Actor {
 
     /// Returns the step that sent the request `id`, or `None` if no reply to it is awaited.
     pub fn step_of(&self, id: RequestId) -> Option<Step> {
-        let drain = self.hint_delivery.drain.as_ref();
+        let drain = self.hint_delivery.drain();
         let catch_up = self.catch_up.as_ref().and_then(CatchUp::comparison);
         let mut proofs = self.leaving.proofs.iter();
         if drain.is_some_and(|drain| drain.is_about(id)) {
@@ -103,7 +103,7 @@ impl Actor {
         } else if catch_up.is_some_and(|exchange| exchange.is_about(id)) {
             Some(Step::CatchingUp)
         } else {
-            let exchange = self.repair.exchange.as_ref();
+            let exchange = self.repair.exchange();
             exchange
                 .is_some_and(|exchange| exchange.is_about(id))
                 .then_some(Step::Mending)

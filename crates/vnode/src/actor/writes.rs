@@ -5,8 +5,8 @@ use rkv_ring::NodeName;
 use rkv_storage::{Batch, Error, Store};
 
 use super::Actor;
-use super::forwarding::{Gate, Gated};
-use super::reply::{PendingReply, failed, failed_here, send_reply};
+use super::gates::Gate;
+use super::reply::{PendingReply, failed, failed_here, filled, send_reply};
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::handoff::target::Stream;
@@ -71,6 +71,36 @@ impl Actor {
         self.then.push_back((token, then));
     }
 
+    /// Submits writes that nothing waits for, if there are any.
+    pub(super) fn write_in_background(
+        &mut self,
+        cx: &Cx<'_>,
+        writes: Vec<Write>,
+        effects: &mut Vec<Effect>,
+    ) {
+        if !writes.is_empty() {
+            self.write(cx, writes, false, Continuation::Nothing, effects);
+        }
+    }
+
+    /// Submits writes, and sends `pending` once they have completed and `gate` is open.
+    pub(super) fn write_then_reply(
+        &mut self,
+        cx: &Cx<'_>,
+        writes: impl IntoIterator<Item = Write>,
+        pending: PendingReply,
+        gate: Option<Gate>,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.write(
+            cx,
+            writes,
+            false,
+            Continuation::Answer(pending, gate),
+            effects,
+        );
+    }
+
     /// Removes and returns the continuation of the write `token`.
     fn take_continuation(&mut self, token: u64) -> Continuation {
         let at = self.then.binary_search_by_key(&token, |(write, _)| *write);
@@ -90,7 +120,7 @@ impl Actor {
             cluster: self.cluster,
             phase: phase.clone(),
             places: self.assignment.places,
-            reaped: self.reaped,
+            reaped: self.reaping.watermark(),
         })
     }
 
@@ -148,15 +178,10 @@ impl Actor {
         match then {
             Continuation::Nothing => {}
             Continuation::LossRecorded => self.recorded_losses += 1,
-            Continuation::Answer(pending, Some(gate))
-                if self.is_unconfirmed_after_handoff(gate) =>
-            {
-                send_reply(pending.to, Answer::Moved(cx.view.id()), effects);
+            Continuation::Answer(pending, Some(gate)) => {
+                self.pass_gate(cx, (gate, pending), effects)
             }
-            Continuation::Answer(pending, Some(gate)) if self.is_gate_closed(cx, gate) => {
-                self.gated.push(Gated { gate, pending });
-            }
-            Continuation::Answer(pending, _) => self.acknowledge(pending, effects),
+            Continuation::Answer(pending, None) => self.replications.acknowledge(pending, effects),
             Continuation::Opened {
                 from,
                 session,
@@ -172,12 +197,7 @@ impl Actor {
             }
             Continuation::Forwarding { session } => self.forwarding_written(cx, session, effects),
             Continuation::Filled { to, id, changed } => {
-                let message = Message::Filled {
-                    id,
-                    changed,
-                    answer: Answer::Stored,
-                };
-                effects.push(Effect::send(to, message));
+                effects.push(filled(to, id, changed, Answer::Stored));
             }
             Continuation::Compared {
                 to,
@@ -210,12 +230,7 @@ impl Actor {
             // The handoff target or other owners received the write and may have stored it.
             Continuation::Answer(pending, _) => send_reply(pending.to, failed_here(error), effects),
             Continuation::Filled { to, id, .. } => {
-                let message = Message::Filled {
-                    id,
-                    changed: 0,
-                    answer: failed(error),
-                };
-                effects.push(Effect::send(to, message));
+                effects.push(filled(to, id, 0, failed(error)));
             }
             Continuation::Took { session, .. }
             | Continuation::Marked { session, .. }

@@ -7,35 +7,37 @@
 
 use bytes::Bytes;
 
-use crate::actor::Actor;
-use crate::actor::writes::Continuation;
 use crate::cx::Cx;
-use crate::effect::{Effect, is_writing};
-use crate::phase::Phase;
-use crate::replica_store::Write;
-use crate::service::ElementAction;
+use crate::effect::Effect;
+use crate::replica_store::{ReplicaStore, Write};
+use crate::service::{ElementAction, Vnode};
 
 /// Limits on the work per tick.
 const PAGE_ENTRIES: usize = 512;
 const PAGE_BYTES: usize = 1 << 20;
 
-impl Actor {
-    /// Purges the next page of elements that may be deleted.
-    pub(crate) fn run_collection_gc(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let can_run = self.phase == Phase::Serving
-            && self.outgoing.out.is_none()
-            && cx.clock_fits
-            && !self.replica.is_full()
-            && !is_writing(effects);
-        if !can_run {
-            return;
-        }
+/// The state of a replica's purge of deleted collections.
+#[derive(Debug, Default)]
+pub(crate) struct CollectionPurge {
+    /// The position in the collection that is being purged.
+    cursor: Option<Bytes>,
+}
+
+impl CollectionPurge {
+    /// Returns the writes that purge the next page of elements that may be deleted.
+    pub(crate) fn run(
+        &mut self,
+        cx: &Cx<'_>,
+        replica: &mut ReplicaStore,
+        vnode: &dyn Vnode,
+        effects: &mut Vec<Effect>,
+    ) -> Vec<Write> {
         let (mut left, mut writes) = (PAGE_ENTRIES, Vec::new());
         while left > 0
-            && let Some(key) = self.replica.next_buried().cloned()
+            && let Some(key) = replica.next_buried().cloned()
         {
             left -= 1;
-            match self.purge_elements(cx, &key, left.max(1), &mut writes) {
+            match self.purge_elements(cx, replica, vnode, &key, left.max(1), &mut writes) {
                 Ok(checked) => left = left.saturating_sub(checked),
                 Err(error) => {
                     effects.push(Effect::Warn(error.to_string()));
@@ -43,46 +45,69 @@ impl Actor {
                 }
             }
         }
-        if !writes.is_empty() {
-            self.write(cx, writes, false, Continuation::Nothing, effects);
-        }
+        writes
     }
 
     /// Checks up to `max` elements of one collection. Returns the number checked.
     fn purge_elements(
         &mut self,
         cx: &Cx<'_>,
+        replica: &mut ReplicaStore,
+        vnode: &dyn Vnode,
         key: &Bytes,
         max: usize,
         writes: &mut Vec<Write>,
     ) -> Result<usize, rkv_storage::Error> {
-        let head = self.replica.get(cx.store, key)?;
-        let range = head.as_ref().and_then(|head| self.vnode.parts(key, head));
+        let head = replica.get(cx.store, key)?;
+        let range = head.as_ref().and_then(|head| vnode.parts(key, head));
         let (Some(head), Some((start, end))) = (head, range) else {
-            self.replica.has_buried(key);
-            self.purge_cursor = None;
+            replica.has_buried(key);
+            self.cursor = None;
             return Ok(0);
         };
-        let from = self
-            .purge_cursor
-            .take()
-            .filter(|at| start <= *at && *at < end);
-        let page = self
-            .replica
-            .page(cx.store, &from.unwrap_or(start), &end, max, PAGE_BYTES)?;
+        let from = self.cursor.take().filter(|at| start <= *at && *at < end);
+        let page = replica.page(cx.store, &from.unwrap_or(start), &end, max, PAGE_BYTES)?;
         let expired_ms = cx.wall_ms.saturating_sub(2 * cx.settings.max_drift_ms);
         let checked = page.entries.len();
         for (key, element) in page.entries {
-            match self.vnode.fate(&head, &element, expired_ms) {
+            match vnode.fate(&head, &element, expired_ms) {
                 ElementAction::Stays => {}
                 ElementAction::Becomes(tombstone) => writes.push(Write::put(key, tombstone)),
                 ElementAction::Goes => writes.push(Write::delete(key)),
             }
         }
         match page.next {
-            Some(next) => self.purge_cursor = Some(next),
-            None => self.replica.has_buried(key),
+            Some(next) => self.cursor = Some(next),
+            None => replica.has_buried(key),
         }
         Ok(checked)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{DELETED_COLLECTION, Fixture, TestVnode, VALUE, key};
+
+    #[test]
+    fn large_collection_is_purged_page_by_page() {
+        let node = Fixture::new(&["a"]);
+        let mut replica = node.replica_with(&[(1, DELETED_COLLECTION)]);
+        let element = |n: usize| rkv_storage::StoreKey::part(&key(1), 0, &n.to_be_bytes());
+        let count = PAGE_ENTRIES + 10;
+        node.apply(
+            &mut replica,
+            (0..count).map(|n| Write::put(element(n), VALUE)),
+        );
+        let mut purge = CollectionPurge::default();
+        let mut run = || {
+            purge
+                .run(&node.cx(), &mut replica, &TestVnode, &mut Vec::new())
+                .len()
+        };
+        let (first, second) = (run(), run());
+        assert!(first <= PAGE_ENTRIES);
+        assert_eq!(first + second, count);
+        assert_eq!(replica.next_buried(), None);
     }
 }

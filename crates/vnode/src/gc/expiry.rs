@@ -8,12 +8,10 @@
 use bytes::Bytes;
 use rkv_storage::Space;
 
-use crate::actor::Actor;
-use crate::actor::writes::Continuation;
 use crate::cx::Cx;
-use crate::effect::{Effect, is_writing};
-use crate::phase::Phase;
-use crate::replica_store::Write;
+use crate::effect::Effect;
+use crate::replica_store::{ReplicaStore, Write};
+use crate::service::Vnode;
 
 /// Limits on the work per tick.
 const PAGE_ENTRIES: usize = 256;
@@ -34,60 +32,80 @@ impl ExpiryScan {
     pub(crate) fn is_in_progress(&self) -> bool {
         self.cursor.is_some()
     }
-}
 
-impl Actor {
-    /// Scans the next page, or starts a scan if one is due.
-    pub(crate) fn run_expiry_scan(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if self.expiry_scan.paused_until_ms == 0 {
-            self.expiry_scan.paused_until_ms = cx.now_ms + PAUSE_MS;
+    /// Starts the delay before the first scan, unless it has started.
+    pub(crate) fn start_delay(&mut self, now_ms: u64) {
+        if self.paused_until_ms == 0 {
+            self.paused_until_ms = now_ms + PAUSE_MS;
         }
-        let can_run = self.phase == Phase::Serving
-            && self.outgoing.out.is_none()
-            && cx.clock_fits
-            && !self.replica.is_full()
-            && !is_writing(effects);
-        if !can_run {
-            return;
-        }
+    }
+
+    /// Scans the next page, or starts a scan if one is due. Returns the writes of the markers.
+    pub(crate) fn run(
+        &mut self,
+        cx: &Cx<'_>,
+        replica: &mut ReplicaStore,
+        vnode: &dyn Vnode,
+        effects: &mut Vec<Effect>,
+    ) -> Vec<Write> {
         let expired_ms = cx.wall_ms.saturating_sub(2 * cx.settings.max_drift_ms);
-        let (start, end) = self.replica.range(Space::Data);
-        if self.expiry_scan.cursor.is_none() {
-            let none = self.replica.first_end_ms().is_none_or(|at| at > expired_ms);
-            if none || cx.now_ms < self.expiry_scan.paused_until_ms {
-                return;
+        let (start, end) = replica.range(Space::Data);
+        if self.cursor.is_none() {
+            let none = replica.first_end_ms().is_none_or(|at| at > expired_ms);
+            if none || cx.now_ms < self.paused_until_ms {
+                return Vec::new();
             }
             // The scan and concurrent writes rebuild the bound from the entries that remain.
-            self.replica.forget_ends();
+            replica.forget_ends();
         }
-        let from = self.expiry_scan.cursor.take().unwrap_or(start);
-        let page = self
-            .replica
-            .page(cx.store, &from, &end, PAGE_ENTRIES, PAGE_BYTES);
+        let from = self.cursor.take().unwrap_or(start);
+        let page = replica.page(cx.store, &from, &end, PAGE_ENTRIES, PAGE_BYTES);
         let page = match page {
             Ok(page) => page,
             Err(error) => {
-                self.replica.note_end(Some(0));
-                self.expiry_scan.paused_until_ms = cx.now_ms + PAUSE_MS;
-                return effects.push(Effect::Warn(error.to_string()));
+                replica.note_end(Some(0));
+                self.paused_until_ms = cx.now_ms + PAUSE_MS;
+                effects.push(Effect::Warn(error.to_string()));
+                return Vec::new();
             }
         };
         let mut writes = Vec::new();
         for (key, entry) in page.entries {
-            match self.vnode.nature(&entry).ends_ms {
+            match vnode.nature(&entry).ends_ms {
                 Some(at) if at <= expired_ms => {
-                    let shrunk = self.vnode.shrunk(&entry, expired_ms);
+                    let shrunk = vnode.shrunk(&entry, expired_ms);
                     writes.extend(shrunk.map(|shrunk| Write::put(key, shrunk)));
                 }
-                ends_ms => self.replica.note_end(ends_ms),
+                ends_ms => replica.note_end(ends_ms),
             }
         }
-        if !writes.is_empty() {
-            self.write(cx, writes, false, Continuation::Nothing, effects);
+
+        self.cursor = page.next;
+        if self.cursor.is_none() {
+            self.paused_until_ms = cx.now_ms + PAUSE_MS;
         }
-        self.expiry_scan.cursor = page.next;
-        if self.expiry_scan.cursor.is_none() {
-            self.expiry_scan.paused_until_ms = cx.now_ms + PAUSE_MS;
-        }
+        writes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{EXPIRED, Fixture, TOMBSTONE, TestVnode, VALUE, key};
+
+    #[test]
+    fn expired_value_is_replaced_after_the_initial_delay() {
+        let mut node = Fixture::new(&["a"]);
+        let mut replica = node.replica_with(&[(1, EXPIRED), (2, VALUE)]);
+        let mut scan = ExpiryScan::default();
+        scan.start_delay(node.now_ms);
+        assert_eq!(
+            scan.run(&node.cx(), &mut replica, &TestVnode, &mut Vec::new()),
+            []
+        );
+        node.now_ms += PAUSE_MS;
+        let writes = scan.run(&node.cx(), &mut replica, &TestVnode, &mut Vec::new());
+        assert_eq!(writes, [Write::put(key(1), TOMBSTONE)]);
+        assert_eq!(replica.first_end_ms(), None);
     }
 }

@@ -19,18 +19,16 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use rkv_messages::message::VnodeId;
 use rkv_quorum::clock::Timestamp;
 use rkv_ring::{NodeName, RingId};
 use rkv_storage::{Error, Space, StoreKey};
 
-use crate::actor::Actor;
-use crate::actor::writes::Continuation;
 use crate::cx::{BarrierTime, Cx};
 use crate::effect::{Effect, is_writing};
 use crate::fault::Fault;
-use crate::phase::Phase;
-use crate::replica_store::Write;
-use crate::service::EntryMeta;
+use crate::replica_store::{Contents, ReplicaStore, Write};
+use crate::service::{EntryMeta, Vnode};
 
 /// Limits on the work per tick.
 const PAGE_ENTRIES: usize = 256;
@@ -41,6 +39,8 @@ const PAUSE_MS: u64 = 2_000;
 /// The state of a replica's tombstone reaping.
 #[derive(Debug, Default)]
 pub(crate) struct Reaping {
+    /// The highest HLC timestamp of any reaped tombstone.
+    watermark: u64,
     proof: Option<Proof>,
     /// The start of the next page. `None` between scans.
     cursor: Option<Bytes>,
@@ -60,6 +60,19 @@ struct Proof {
 }
 
 impl Reaping {
+    /// Creates the state of a replica that has persisted `watermark`.
+    pub(crate) fn new(watermark: u64) -> Reaping {
+        Reaping {
+            watermark,
+            ..Reaping::default()
+        }
+    }
+
+    /// Returns the highest HLC timestamp of any reaped tombstone.
+    pub(crate) fn watermark(&self) -> u64 {
+        self.watermark
+    }
+
     pub(crate) fn is_in_progress(&self) -> bool {
         self.cursor.is_some()
     }
@@ -78,38 +91,39 @@ impl Reaping {
         }
     }
 
-    pub(crate) fn forget(&mut self) {
-        *self = Reaping::default();
-    }
-}
-
-impl Actor {
-    /// Returns whether the replica has tombstones that are old enough to reap.
-    pub(crate) fn wants_to_reap(&self, cx: &Cx<'_>) -> bool {
-        let oldest = self.replica.oldest_trace_ms();
-        oldest.is_some_and(|oldest| oldest <= cx.reap_cutoff_ms(cx.wall_ms))
-    }
-
-    /// Advances the proof, and reaps tombstones once it is complete.
-    pub(crate) fn run_reaping(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let can_run = self.phase == Phase::Serving
-            && cx.has_entries
-            && self.outgoing.out.is_none()
-            && (!self.replica.may_have_hints() || cx.settings.fault == Fault::ReapDespiteHints)
+    /// Advances the proof, and returns the next deletes once it is complete. The caller must
+    /// persist the watermark in the same batch.
+    pub(crate) fn run(
+        &mut self,
+        cx: &Cx<'_>,
+        vnode_id: VnodeId,
+        replica: &mut ReplicaStore,
+        vnode: &dyn Vnode,
+        effects: &mut Vec<Effect>,
+    ) -> Vec<Write> {
+        let can_run = cx.has_entries
+            && (!replica.may_have_hints() || cx.settings.fault == Fault::ReapDespiteHints)
             && cx.clock_fits
-            && cx.view.owns(self.id.partition)
-            && (self.reaping.is_in_progress() || self.wants_to_reap(cx));
-        if !can_run || cx.now_ms < self.reaping.paused_until_ms {
-            return;
+            && cx.view.owns(vnode_id.partition)
+            && (self.is_in_progress() || has_old_tombstones(cx, replica));
+        if !can_run || cx.now_ms < self.paused_until_ms {
+            return Vec::new();
         }
-        let Some(quiet_ms) = self.proven_at(cx) else {
-            return;
-        };
-        self.reap_page(cx, cx.reap_cutoff_ms(quiet_ms), effects);
+        match self.proven_at(cx, vnode_id, replica) {
+            Some(quiet_ms) => {
+                self.reap_page(cx, replica, vnode, cx.reap_cutoff_ms(quiet_ms), effects)
+            }
+            None => Vec::new(),
+        }
     }
 
     /// Returns the time C as Unix time in milliseconds, or `None` if the proof is incomplete.
-    fn proven_at(&mut self, cx: &Cx<'_>) -> Option<u64> {
+    fn proven_at(
+        &mut self,
+        cx: &Cx<'_>,
+        vnode_id: VnodeId,
+        replica: &mut ReplicaStore,
+    ) -> Option<u64> {
         if cx.settings.fault == Fault::ReapByAgeAlone {
             return Some(cx.wall_ms);
         }
@@ -119,23 +133,23 @@ impl Actor {
             let quiet = proof.quiet;
             proof.ring == ring && quiet.is_credible(cx.now_ms, cx.wall_ms, max_drift_ms)
         };
-        if self.reaping.proof.as_ref().is_some_and(|it| !holds(it)) {
-            if self.reaping.is_in_progress() {
+        if self.proof.as_ref().is_some_and(|it| !holds(it)) {
+            if self.is_in_progress() {
                 // The unfinished scan has not yet rebuilt the time bound.
-                self.replica.note_trace(Some(0));
+                replica.note_trace(Some(0));
             }
-            self.reaping.forget();
+            *self = Reaping::new(self.watermark);
         }
-        if self.reaping.proof.is_none() {
-            self.reaping.proof = cx.quiet_at.map(|quiet| Proof {
+        if self.proof.is_none() {
+            self.proof = cx.quiet_at.map(|quiet| Proof {
                 ring,
                 quiet,
                 compared: BTreeSet::new(),
                 complete_ms: None,
             });
         }
-        let proof = self.reaping.proof.as_mut()?;
-        let mut others = cx.view.others_of(self.id).into_iter();
+        let proof = self.proof.as_mut()?;
+        let mut others = cx.view.others_of(vnode_id).into_iter();
         let ignores_down = cx.settings.fault == Fault::ReapDespiteHints;
         let is_ignored = |owner: &NodeName| ignores_down && !cx.view.is_up(owner);
         if !others.all(|owner| proof.compared.contains(&owner) || is_ignored(&owner)) {
@@ -148,93 +162,146 @@ impl Actor {
 
     /// Reaps the tombstones in one page that date from `cutoff_ms` or earlier. A completed scan
     /// consumes the proof.
-    fn reap_page(&mut self, cx: &Cx<'_>, cutoff_ms: u64, effects: &mut Vec<Effect>) {
-        if self.replica.is_full() || is_writing(effects) {
-            return;
+    fn reap_page(
+        &mut self,
+        cx: &Cx<'_>,
+        replica: &mut ReplicaStore,
+        vnode: &dyn Vnode,
+        cutoff_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Vec<Write> {
+        if replica.is_full() || is_writing(effects) {
+            return Vec::new();
         }
-        let (start, end) = self.replica.range(Space::Data);
-        let from = match self.reaping.cursor.take() {
+        let (start, end) = replica.range(Space::Data);
+        let from = match self.cursor.take() {
             Some(cursor) => cursor,
             None => {
                 // The scan and concurrent writes rebuild the bound from the tombstones that remain.
-                self.replica.forget_traces();
+                replica.forget_traces();
                 start
             }
         };
-        let page = self
-            .replica
-            .page(cx.store, &from, &end, PAGE_ENTRIES, PAGE_BYTES);
+        let page = replica.page(cx.store, &from, &end, PAGE_ENTRIES, PAGE_BYTES);
         let page = match page {
             Ok(page) => page,
             Err(error) => {
-                self.replica.note_trace(Some(0));
-                self.reaping.paused_until_ms = cx.now_ms + PAUSE_MS;
-                return effects.push(Effect::Warn(error.to_string()));
+                replica.note_trace(Some(0));
+                self.paused_until_ms = cx.now_ms + PAUSE_MS;
+                effects.push(Effect::Warn(error.to_string()));
+                return Vec::new();
             }
         };
         let mut writes = Vec::new();
         for (key, entry) in page.entries {
-            let nature = self.vnode.nature(&entry);
-            match self.is_reapable(cx, (&key, &entry), &nature, cutoff_ms) {
+            let nature = vnode.nature(&entry);
+            match is_reapable(
+                cx,
+                Contents::new(replica, vnode),
+                (&key, &entry),
+                &nature,
+                cutoff_ms,
+            ) {
                 Ok(true) => {
-                    self.reaped = self.reaped.max(nature.newest);
+                    self.watermark = self.watermark.max(nature.newest);
                     if StoreKey::is_part(&key) {
                         // This may be the last element, so another scan must check its collection.
-                        self.replica.note_trace(nature.trace_ms);
+                        replica.note_trace(nature.trace_ms);
                     }
                     writes.push(Write::delete(key));
                 }
-                Ok(false) => self.replica.note_trace(nature.trace_ms),
+                Ok(false) => replica.note_trace(nature.trace_ms),
                 Err(error) => {
-                    self.replica.note_trace(Some(0));
+                    replica.note_trace(Some(0));
                     effects.push(Effect::Warn(error.to_string()));
                 }
             }
         }
         if !writes.is_empty() {
             cx.figures.reaped(writes.len() as u64);
-            writes.push(self.record(&self.phase));
-            self.write(cx, writes, false, Continuation::Nothing, effects);
         }
-        self.reaping.cursor = page.next;
-        if self.reaping.cursor.is_none() {
-            self.reaping.proof = None;
-            self.reaping.paused_until_ms = cx.now_ms + PAUSE_MS;
+
+        self.cursor = page.next;
+        if self.cursor.is_none() {
+            self.proof = None;
+            self.paused_until_ms = cx.now_ms + PAUSE_MS;
         }
+        writes
     }
 
-    /// Returns whether an entry may be reaped: it was deleted by `cutoff_ms` and has no elements
-    /// left.
-    fn is_reapable(
-        &self,
-        cx: &Cx<'_>,
-        (key, entry): (&Bytes, &Bytes),
-        nature: &EntryMeta,
-        cutoff_ms: u64,
-    ) -> Result<bool, Error> {
-        let gone_ms = match nature.trace_ms {
-            // An expired value must first be replaced by its marker.
-            None if nature.ends_ms.is_some() => None,
-            None => self.contents().gone_ms(cx.store, key, entry)?,
-            trace_ms => trace_ms,
-        };
-        Ok(gone_ms.is_some_and(|at_ms| at_ms <= cutoff_ms)
-            && !self.contents().has_parts(cx.store, key, entry)?)
-    }
-
-    /// Adopts a peer's reap watermark, because a key that the peer lacks may have been deleted up
-    /// to that time. Ignores a value in the future, which cannot belong to a reaped tombstone.
-    pub(crate) fn learn_reaped(&mut self, cx: &Cx<'_>, reaped: u64, effects: &mut Vec<Effect>) {
+    /// Adopts a peer's watermark, because a key that the peer lacks may have been deleted up to
+    /// that time. Ignores a value in the future, which cannot belong to a reaped tombstone. Returns
+    /// whether the watermark has risen.
+    pub(crate) fn adopt_watermark(&mut self, cx: &Cx<'_>, reaped: u64) -> bool {
         let is_past = Timestamp::last_of(reaped).wall_ms() <= cx.wall_ms + cx.settings.max_drift_ms;
-        if reaped > self.reaped && is_past {
-            self.reaped = reaped;
-            self.write(
-                cx,
-                vec![self.record(&self.phase)],
-                false,
-                Continuation::Nothing,
-                effects,
-            );
+        let rises = reaped > self.watermark && is_past;
+        if rises {
+            self.watermark = reaped;
         }
+        rises
+    }
+}
+
+/// Returns whether the replica has tombstones that are old enough to reap.
+pub(crate) fn has_old_tombstones(cx: &Cx<'_>, replica: &ReplicaStore) -> bool {
+    let oldest = replica.oldest_trace_ms();
+    oldest.is_some_and(|oldest| oldest <= cx.reap_cutoff_ms(cx.wall_ms))
+}
+
+/// Returns whether an entry may be reaped: it was deleted by `cutoff_ms` and has no elements
+/// left.
+fn is_reapable(
+    cx: &Cx<'_>,
+    contents: Contents<'_>,
+    (key, entry): (&Bytes, &Bytes),
+    nature: &EntryMeta,
+    cutoff_ms: u64,
+) -> Result<bool, Error> {
+    let gone_ms = match nature.trace_ms {
+        // An expired value must first be replaced by its marker.
+        None if nature.ends_ms.is_some() => None,
+        None => contents.gone_ms(cx.store, key, entry)?,
+        trace_ms => trace_ms,
+    };
+    Ok(gone_ms.is_some_and(|at_ms| at_ms <= cutoff_ms)
+        && !contents.has_parts(cx.store, key, entry)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{Fixture, ID, TOMBSTONE, TestVnode, VALUE, WRITTEN_AT, key};
+
+    #[test]
+    fn tombstone_is_reaped_only_after_the_whole_proof() {
+        let mut node = Fixture::new(&["a", "b"]);
+        let mut replica = node.replica_with(&[(1, TOMBSTONE), (2, VALUE)]);
+        let mut reaping = Reaping::default();
+        let mut run = |reaping: &mut Reaping, node: &Fixture| {
+            reaping.run(&node.cx(), ID, &mut replica, &TestVnode, &mut Vec::new())
+        };
+        let (now_ms, wall_ms) = (node.now_ms, node.cx().wall_ms);
+        assert_eq!(run(&mut reaping, &node), [], "no barrier yet");
+        node.quiet_at = Some(BarrierTime { now_ms, wall_ms });
+        for began_ms in [now_ms, now_ms, now_ms + 1] {
+            node.now_ms += node.settings.void_after_ms;
+            assert_eq!(
+                run(&mut reaping, &node),
+                [],
+                "no exchange since the barrier"
+            );
+            reaping.compared(&"b".into(), began_ms);
+        }
+        assert_eq!(run(&mut reaping, &node), [], "requests may be in flight");
+        node.now_ms += node.settings.void_after_ms;
+        assert_eq!(run(&mut reaping, &node), [Write::delete(key(1))]);
+        assert_eq!(reaping.watermark(), WRITTEN_AT);
+    }
+
+    #[test]
+    fn watermark_neither_falls_nor_moves_into_the_future() {
+        let (node, mut reaping) = (Fixture::new(&["a"]), Reaping::new(10));
+        let adopted = [9, u64::MAX, 11].map(|it| reaping.adopt_watermark(&node.cx(), it));
+        assert_eq!((adopted, reaping.watermark()), ([false, false, true], 11));
     }
 }

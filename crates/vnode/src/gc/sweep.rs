@@ -1,6 +1,6 @@
-//! Applies a raised flush watermark to a replica.
+//! Deletes the entries that a flush has hidden.
 //!
-//! From the replica's next event on, all data at or below the watermark counts as deleted: it is
+//! Once a flush watermark is raised, all data at or below it counts as deleted: it is
 //! excluded from the totals and hidden from reads ([`crate::replica_store::mask`]). A sweep removes
 //! it from the store later, page by page and a few replicas at a time. Correctness does not depend
 //! on the sweep's progress.
@@ -8,11 +8,9 @@
 use bytes::Bytes;
 use rkv_storage::Space;
 
-use crate::actor::Actor;
-use crate::actor::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
-use crate::fault::Fault;
+use crate::replica_store::{ReplicaStore, Write};
 use crate::settings::Permit;
 
 /// The delay before a sweep restarts after a failed write.
@@ -39,104 +37,104 @@ pub(crate) struct Sweep {
     permit: Option<Permit>,
 }
 
-impl Actor {
-    /// Applies the flush watermarks of the current ring.
-    pub(crate) fn apply_watermarks(&mut self, cx: &Cx<'_>) {
-        let floors = cx.view.floors();
-        if self.replica.floors().is_same(floors) || !cx.has_entries {
-            return;
-        }
-        // Data from another cluster keeps that cluster's watermarks until it is converted to hints.
-        if self.importing || self.cluster != cx.view.id().cluster {
-            return;
-        }
-        if self.replica.floors() == floors {
-            self.replica.rename_floors(floors);
-            return;
-        }
-        self.replica.keep_to(floors, cx.store, &*self.vnode);
-        self.sweep = Sweep::default();
-    }
-
-    /// Returns the part of an incoming entry that is above the watermark. `None` if it is entirely
-    /// flushed and need not be merged.
-    pub(crate) fn above(&self, cx: &Cx<'_>, key: &[u8], entry: Bytes) -> Option<Bytes> {
-        match cx.settings.fault {
-            Fault::MergeIgnoresFloor => Some(entry),
-            Fault::DriftCheckOnMerges
-                if self.vnode.nature(&entry).newest
-                    > cx.wall_ms.saturating_add(cx.settings.max_drift_ms) << 16 =>
-            {
-                None
-            }
-            _ => self.replica.above(key, entry),
-        }
-    }
-
-    /// Deletes the next page of flushed entries.
-    pub(crate) fn run_sweep(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+impl Sweep {
+    /// Returns the writes that delete the next page of flushed entries. The caller must report
+    /// their token to [`Sweep::submitted`]. `failures` is the replica's number of failed writes.
+    pub(crate) fn run(
+        &mut self,
+        cx: &Cx<'_>,
+        replica: &mut ReplicaStore,
+        failures: u64,
+        is_in_flight: impl Fn(u64) -> bool,
+        effects: &mut Vec<Effect>,
+    ) -> Vec<Write> {
         // The count finds out whether there is anything to sweep.
-        if !self.replica.is_masked() || !self.replica.is_counted() {
-            self.sweep = Sweep::default();
-            return;
-        }
-        let waits = self.sweep.last_write;
-        if waits.is_some_and(|token| self.then.iter().any(|(write, _)| *write == token))
-            || self.importing
-        {
-            return;
-        }
-        if self.sweep.is_scanned {
-            return self.end_sweep(cx);
-        }
-        if cx.now_ms < self.sweep.not_before_ms {
-            return;
-        }
-        if self.sweep.permit.is_none() {
-            self.sweep.permit = cx.sweeps.take();
-        }
-        if self.sweep.permit.is_none() {
-            return;
-        }
-        let (space, from) = match self.sweep.at.take() {
-            Some(at) => at,
-            None => {
-                self.sweep.failures = self.failures;
-                (Space::Data, self.replica.range(Space::Data).0)
+        if !replica.is_masked() || !replica.is_counted() {
+            *self = Sweep::default();
+        } else if self.last_write.is_some_and(is_in_flight) {
+            // One page is deleted at a time.
+        } else if self.is_scanned {
+            self.finish(cx.now_ms, replica, failures);
+        } else if cx.now_ms >= self.not_before_ms {
+            self.permit = self.permit.take().or_else(|| cx.sweeps.take());
+            if self.permit.is_some() {
+                return self.next_page(cx, replica, failures, effects);
             }
-        };
-        match self
-            .replica
-            .dead(cx.store, space, &from, PAGE_ENTRIES, PAGE_BYTES)
-        {
+        }
+        Vec::new()
+    }
+
+    /// Records the token of the last page's write.
+    pub(crate) fn submitted(&mut self, token: u64) {
+        self.last_write = Some(token);
+    }
+
+    fn next_page(
+        &mut self,
+        cx: &Cx<'_>,
+        replica: &ReplicaStore,
+        failures: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Vec<Write> {
+        let (space, from) = self.at.take().unwrap_or_else(|| {
+            self.failures = failures;
+            (Space::Data, replica.range(Space::Data).0)
+        });
+        match replica.dead(cx.store, space, &from, PAGE_ENTRIES, PAGE_BYTES) {
             Ok((dead, next)) => {
-                self.sweep.at = match (next, space) {
+                self.at = match (next, space) {
                     (Some(next), space) => Some((space, next)),
-                    (None, Space::Data) => Some((Space::Hint, self.replica.range(Space::Hint).0)),
+                    (None, Space::Data) => Some((Space::Hint, replica.range(Space::Hint).0)),
                     (None, _) => None,
                 };
-                if !dead.is_empty() {
-                    self.write(cx, dead, false, Continuation::Nothing, effects);
-                    self.sweep.last_write = Some(self.replica.last_token());
-                }
-                self.sweep.is_scanned = self.sweep.at.is_none();
+                self.is_scanned = self.at.is_none();
+                dead
             }
             Err(error) => {
-                self.sweep.at = Some((space, from));
+                self.at = Some((space, from));
                 effects.push(Effect::Warn(error.to_string()));
+                Vec::new()
             }
         }
     }
 
     /// Turns the mask off if all deletions succeeded. Otherwise flushed entries would reappear, so
     /// the sweep starts over.
-    fn end_sweep(&mut self, cx: &Cx<'_>) {
-        let is_clean = self.failures == self.sweep.failures;
-        self.sweep = Sweep::default();
-        if is_clean {
-            self.replica.unmask();
+    fn finish(&mut self, now_ms: u64, replica: &mut ReplicaStore, failures: u64) {
+        if std::mem::take(self).failures == failures {
+            replica.unmask();
         } else {
-            self.sweep.not_before_ms = cx.now_ms + RETRY_DELAY_MS;
+            self.not_before_ms = now_ms + RETRY_DELAY_MS;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{Fixture, TestVnode, VALUE, flushed, key};
+
+    #[test]
+    fn mask_stays_on_if_a_write_fails_during_the_sweep() {
+        for (failures, stays_masked) in [(0, false), (1, true)] {
+            let node = Fixture::new(&["a"]);
+            let mut replica = node.replica_with(&[(1, VALUE)]);
+            replica.keep_to(&flushed(), &node.store, &TestVnode);
+            let mut sweep = Sweep::default();
+            let deletes = sweep.run(&node.cx(), &mut replica, 0, |_| false, &mut Vec::new());
+            assert_eq!(deletes, [Write::delete(key(1))]);
+            sweep.submitted(7);
+            for is_in_flight in [true, true, false, false] {
+                assert!(replica.is_masked());
+                sweep.run(
+                    &node.cx(),
+                    &mut replica,
+                    failures,
+                    |_| is_in_flight,
+                    &mut Vec::new(),
+                );
+            }
+            assert_eq!(replica.is_masked(), stays_masked);
         }
     }
 }

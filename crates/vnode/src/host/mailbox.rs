@@ -19,6 +19,7 @@ use super::{Host, HostEvents};
 use crate::actor::{Actor, CommandEnv, Event, Request};
 use crate::cx::Cx;
 use crate::effect::{Effect, ReplyTo};
+use crate::gc::reaping::has_old_tombstones;
 use crate::phase::Phase;
 use crate::replica_store::MAX_QUEUED_WRITES;
 use crate::service::Service;
@@ -426,7 +427,7 @@ impl Host {
             has_entries: running.is_some_and(|running| running.service.has_entries()),
             is_coordinated: running.is_some_and(|running| running.service.is_coordinated()),
         };
-        if matches!(event, Event::Tick) && actor.wants_to_reap(&cx) {
+        if matches!(event, Event::Tick) && has_old_tombstones(&cx, &actor.replica) {
             self.request_gc_barrier();
         }
         let is_command = matches!(event, Event::Command(_));
@@ -453,7 +454,7 @@ impl Host {
             } else if waiting.is_some() && actor.is_behind(view) {
                 waiting.take_if(|event| matches!(event, Event::View));
                 Some(Event::View)
-            } else if actor.has_confirmed_call() {
+            } else if actor.confirmation.has_confirmed() {
                 Some(Event::Confirmed)
             } else {
                 waiting.take()

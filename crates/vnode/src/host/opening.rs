@@ -10,6 +10,7 @@ use super::BootKind;
 use super::mailbox::Running;
 use crate::actor::{Actor, ImportOptions};
 use crate::fault::Fault;
+use crate::gc::reaping::Reaping;
 use crate::phase::{Phase, Record, phase_key};
 use crate::replica_store::CountLimit;
 use crate::resize::{self, Records};
@@ -137,7 +138,7 @@ impl Opening<'_> {
             return Ok(actor);
         }
         actor.assignment.places = places;
-        actor.reaped = reaped;
+        actor.reaping = Reaping::new(reaped);
         let floors = self.view.floors();
         if !foreign && self.settings.fault != Fault::FloorNotAppliedAtOpening {
             actor.open_under(floors);

@@ -70,7 +70,7 @@ impl Host {
 
 fn report(actor: &Actor, others: &[NodeName]) -> RepairReport {
     let repair = &actor.repair;
-    let exchanged_ms = |node| repair.ended_ms.get(node).copied();
+    let exchanged_ms = |node| repair.exchanged_ms(node);
     let all: Option<Vec<u64>> = others.iter().map(exchanged_ms).collect();
     RepairReport {
         copy: actor.id,
@@ -78,11 +78,8 @@ fn report(actor: &Actor, others: &[NodeName]) -> RepairReport {
         exchanged_ms: all.and_then(|times| times.into_iter().min()),
         repaired: actor.repairs,
         divergence: repair.divergence(),
-        with: repair
-            .exchange
-            .as_ref()
-            .map(|exchange| exchange.with.clone()),
-        asked_for: repair.requested.iter().cloned().collect(),
-        last_error: repair.trouble.clone(),
+        with: repair.exchange().map(|exchange| exchange.with.clone()),
+        asked_for: repair.requested().iter().cloned().collect(),
+        last_error: repair.last_error(),
     }
 }

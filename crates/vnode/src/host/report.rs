@@ -136,7 +136,7 @@ impl Reporter<'_> {
     }
 
     fn hinted(&self, to: &NodeName, left: Amount) -> TransferReport {
-        let drain = self.actor.hint_delivery.drain.as_ref();
+        let drain = self.actor.hint_delivery.drain();
         let progress = drain.and_then(|drain| drain.progress(to));
         let done = progress.map(Progress::done).unwrap_or_default();
         let up = self.view.is_up(to);
@@ -274,7 +274,7 @@ impl Reporter<'_> {
     /// Reports the entries that another owner needs because a keyspace's n is changing.
     fn backfill(&self) -> Option<TransferReport> {
         let backfill = &self.actor.backfill;
-        let Some(exchange) = backfill.exchange.as_ref().filter(|_| !self.is_paused()) else {
+        let Some(exchange) = backfill.exchange().filter(|_| !self.is_paused()) else {
             let to = backfill.next_peer()?;
             let waiting_for = match self.view.is_up(to) {
                 _ if self.is_paused() => PAUSED.to_owned(),
@@ -301,12 +301,12 @@ impl Reporter<'_> {
         let repair = &self.actor.repair;
         let waits = || {
             repair
-                .requested
+                .requested()
                 .first()
-                .filter(|_| repair.exchange.is_none())
+                .filter(|_| repair.exchange().is_none())
         };
         let transfer = |to: &NodeName| self.transfer(TransferKind::Repair, to);
-        match repair.exchange.as_ref().filter(|_| repair.should_report()) {
+        match repair.exchange().filter(|_| repair.should_report()) {
             Some(exchange) => {
                 let progress = &exchange.progress;
                 let per_s = progress.entries_per_s(self.now_ms);
@@ -318,7 +318,7 @@ impl Reporter<'_> {
             }
             None => waits().map(|to| TransferReport {
                 waiting_for: Some(format!("anti-entropy with {to} to start")),
-                last_error: repair.trouble.clone(),
+                last_error: repair.last_error(),
                 ..transfer(to)
             }),
         }

@@ -37,6 +37,7 @@ use crate::repair::merkle_diff::{self, Differing, MerkleDiff};
 use crate::repair::range_diff::{self, FILL_BYTES, MAX_RANGE_ENTRIES};
 use crate::replica_store::{Contents, ReplicaStore};
 use crate::transfer::budget::Urgency;
+use crate::transfer::permits::{TransferClass, TransferPermit};
 use crate::transfer::progress::{Amount, Progress};
 
 #[doc(hidden)]
@@ -597,6 +598,24 @@ impl Exchange {
             _ => format!("{} rejected the request: {refused:?}", self.with),
         }
     }
+}
+
+/// Returns the exchange if it holds a permit or can acquire one. Releases the permit if the
+/// exchange is absent, done or backing off.
+pub(crate) fn with_permit<'a>(
+    exchange: Option<&'a mut Exchange>,
+    permit: &mut Option<TransferPermit>,
+    cx: &Cx<'_>,
+    class: TransferClass,
+) -> Option<&'a mut Exchange> {
+    let exchange = exchange.filter(|it| !it.is_done() && !it.is_resting(cx.now_ms));
+    permit.take_if(|permit| !permit.is_for(class));
+    match &exchange {
+        None => *permit = None,
+        Some(exchange) if permit.is_none() => *permit = cx.take_out(class, exchange.vnode_id),
+        Some(_) => {}
+    }
+    exchange.filter(|_| permit.is_some())
 }
 
 fn key_and_size((key, value): &(Bytes, Bytes)) -> (Bytes, Amount) {

@@ -8,13 +8,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rkv_ring::NodeName;
+use rkv_messages::message::VnodeId;
+use rkv_ring::{NodeName, Partition};
 
-use crate::actor::Actor;
 use crate::cx::Cx;
-use crate::effect::Effect;
-use crate::phase::Phase;
-use crate::repair::anti_entropy::{Exchange, ExchangeMode};
+use crate::repair::anti_entropy::{Exchange, ExchangeMode, with_permit};
+use crate::replica_store::ReplicaStore;
 use crate::transfer::permits::{TransferClass, TransferPermit};
 
 /// The delay after an aborted exchange.
@@ -25,11 +24,11 @@ const DEFER_MS: u64 = 1_000;
 
 /// The anti-entropy state of a serving replica.
 #[derive(Debug, Default)]
-pub(crate) struct Repair {
+pub(crate) struct RepairSchedule {
     /// The exchange in progress.
-    pub(crate) exchange: Option<Exchange>,
+    exchange: Option<Exchange>,
     /// Held while the exchange runs.
-    pub(crate) permit: Option<TransferPermit>,
+    permit: Option<TransferPermit>,
     /// The time of the next routine exchange. 0 before the first tick.
     due_ms: u64,
     /// The start time of the exchange in progress.
@@ -41,25 +40,103 @@ pub(crate) struct Repair {
     /// The earliest start of the next exchange after an aborted one.
     not_before_ms: u64,
     /// Peers with which an operator has requested an exchange.
-    pub(crate) requested: BTreeSet<NodeName>,
+    requested: BTreeSet<NodeName>,
     /// The Unix time in milliseconds of the last completed exchange with each peer. Not persisted:
     /// a restart recounts the replica and soon compares it anyway.
-    pub(crate) ended_ms: BTreeMap<NodeName, u64>,
+    exchanged_ms: BTreeMap<NodeName, u64>,
     /// The reason why the last exchange was aborted, if it was.
-    pub(crate) trouble: Option<String>,
+    last_error: Option<String>,
 }
 
-impl Repair {
+impl RepairSchedule {
     pub(crate) fn is_in_progress(&self) -> bool {
         self.exchange.is_some() || !self.requested.is_empty()
     }
 
-    pub(crate) fn comparison_mut(&mut self) -> Option<&mut Exchange> {
+    /// Returns the exchange in progress.
+    pub(crate) fn exchange(&self) -> Option<&Exchange> {
+        self.exchange.as_ref()
+    }
+
+    pub(crate) fn exchange_mut(&mut self) -> Option<&mut Exchange> {
         self.exchange.as_mut()
     }
 
-    pub(crate) fn forget(&mut self) {
-        *self = Repair::default();
+    /// Returns the peers with which an operator has requested an exchange.
+    pub(crate) fn requested(&self) -> &BTreeSet<NodeName> {
+        &self.requested
+    }
+
+    /// Returns the Unix time in milliseconds of the last completed exchange with `peer`.
+    pub(crate) fn exchanged_ms(&self, peer: &NodeName) -> Option<u64> {
+        self.exchanged_ms.get(peer).copied()
+    }
+
+    /// Returns the reason why the last exchange was aborted, if it was.
+    pub(crate) fn last_error(&self) -> Option<String> {
+        self.last_error.clone()
+    }
+
+    /// Schedules an exchange with each of `peers`.
+    pub(crate) fn request(&mut self, peers: Vec<NodeName>) {
+        self.requested = peers.into_iter().collect();
+    }
+
+    /// Starts the next exchange if one is due. Returns whether it did.
+    pub(crate) fn start_if_due(
+        &mut self,
+        cx: &Cx<'_>,
+        vnode_id: VnodeId,
+        replica: &ReplicaStore,
+    ) -> bool {
+        let is_blocked = self.exchange.is_some() || !replica.is_counted() || cx.is_paused();
+        if is_blocked || cx.now_ms < self.not_before_ms {
+            return false;
+        }
+        let mut peers = cx.view.others_of(vnode_id);
+        self.exchanged_ms.retain(|node, _| peers.contains(node));
+        peers.retain(|node| cx.view.is_up(node));
+        self.requested.retain(|node| peers.contains(node));
+        let Some(peer) = self.next_peer(cx.now_ms, cx.settings.anti_entropy_ms, &peers) else {
+            return false;
+        };
+        let mode = ExchangeMode::Mend(self.turn);
+        self.exchange = Some(Exchange::new(vnode_id, peer, mode, replica));
+        self.began_ms = cx.now_ms;
+        true
+    }
+
+    /// Returns the exchange if transfers are not paused and it has a permit.
+    pub(crate) fn runnable(&mut self, cx: &Cx<'_>) -> Option<&mut Exchange> {
+        let class = self.permit_class();
+        let exchange = self.exchange.as_mut().filter(|_| !cx.is_paused());
+        with_permit(exchange, &mut self.permit, cx, class)
+    }
+
+    /// Removes the exchange if it has completed, and returns it with its start time.
+    pub(crate) fn take_completed(&mut self, wall_ms: u64) -> Option<(Exchange, u64)> {
+        let completed = self.exchange.take_if(|it| it.is_done())?;
+        self.permit = None;
+        self.last_error = None;
+        self.requested.remove(&completed.with);
+        self.deferred_to.remove(&completed.with);
+        self.exchanged_ms.insert(completed.with.clone(), wall_ms);
+        Some((completed, self.began_ms))
+    }
+
+    /// Aborts the exchange if the replica has stopped serving, or if the peer is down, is no longer
+    /// an owner, or has rejected it.
+    pub(crate) fn abort_if_stale(&mut self, cx: &Cx<'_>, partition: Partition, is_serving: bool) {
+        let is_peer = |node| cx.view.is_up(node) && cx.view.ring().owns(node, partition);
+        let exchange = self.exchange.as_ref();
+        let is_valid =
+            exchange.is_some_and(|it| is_serving && is_peer(&it.with) && !it.is_refused());
+        if let Some(aborted) = self.exchange.take_if(|_| !is_valid) {
+            self.permit = None;
+            self.not_before_ms = cx.now_ms + PAUSE_MS;
+            let unreachable = || format!("{} is not reachable", aborted.with);
+            self.last_error = Some(aborted.trouble.unwrap_or_else(unreachable));
+        }
     }
 
     /// Defers to an exchange that `from` has started. It repairs both replicas, so the node with
@@ -81,8 +158,8 @@ impl Repair {
         self.exchange.as_ref().map_or(0, Exchange::slots)
     }
 
-    /// Returns the kind of permit that the current exchange needs.
-    pub(crate) fn permit_kind(&self) -> TransferClass {
+    /// Returns the class of permit that the current exchange needs.
+    fn permit_class(&self) -> TransferClass {
         let is_routine = |c: &Exchange| !c.has_walked() && !self.requested.contains(&c.with);
         match self.exchange.as_ref().is_some_and(is_routine) {
             true => TransferClass::Look,
@@ -116,76 +193,36 @@ impl Repair {
     }
 }
 
-impl Actor {
-    /// Starts the next exchange if one is due.
-    pub(crate) fn run_repair(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if !self.may_be_repaired(cx)
-            || self.repair.exchange.is_some()
-            || !self.replica.is_counted()
-            || cx.is_paused()
-            || cx.now_ms < self.repair.not_before_ms
-        {
-            return;
-        }
-        let others = cx.view.others_of(self.id);
-        self.repair.ended_ms.retain(|node, _| others.contains(node));
-        let up: Vec<NodeName> = others.into_iter().filter(|n| cx.view.is_up(n)).collect();
-        self.repair.requested.retain(|node| up.contains(node));
-        let interval_ms = cx.settings.anti_entropy_ms;
-        if let Some(with) = self.repair.next_peer(cx.now_ms, interval_ms, &up) {
-            let aim = ExchangeMode::Mend(self.repair.turn);
-            let exchange = Exchange::new(self.id, with, aim, &self.replica);
-            self.repair.exchange = Some(exchange);
-            self.repair.began_ms = cx.now_ms;
-            self.pump_comparisons(cx, effects);
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{Fixture, ID};
+
+    fn start(schedule: &mut RepairSchedule, node: &Fixture) -> Option<NodeName> {
+        schedule.start_if_due(&node.cx(), ID, &node.replica_with(&[]));
+        schedule.exchange().map(|exchange| exchange.with.clone())
+    }
+
+    #[test]
+    fn routine_exchanges_wait_for_the_interval_and_rotate_among_the_peers() {
+        let mut node = Fixture::new(&["a", "b", "c"]);
+        let mut schedule = RepairSchedule::default();
+        for expected in ["c", "b", "c"] {
+            assert_eq!(start(&mut schedule, &node), None);
+            node.now_ms += node.settings.anti_entropy_ms;
+            assert_eq!(start(&mut schedule, &node), Some(expected.into()));
+            schedule.abort_if_stale(&node.cx(), ID.partition, false);
         }
     }
 
-    fn may_be_repaired(&self, cx: &Cx<'_>) -> bool {
-        self.phase == Phase::Serving && cx.has_entries && cx.view.owns(self.id.partition)
-    }
-
-    /// Schedules an exchange with every reachable peer. Does nothing unless this is a serving
-    /// owner.
-    pub(crate) fn request_repair(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if self.may_be_repaired(cx) {
-            self.repair.requested = cx.view.others_of(self.id).into_iter().collect();
-            self.run_repair(cx, effects);
-        }
-    }
-
-    /// Finishes a completed exchange. The entries are now equal, so hashes that still differ are
-    /// wrong and trigger a recount.
-    pub(crate) fn end_repair(&mut self, cx: &Cx<'_>) {
-        let Some(finished) = self.repair.exchange.take_if(|c| c.is_done()) else {
-            return;
-        };
-        self.repair.permit = None;
-        if finished.shows_miscount() {
-            self.replica.doubt(cx.store, &*self.vnode);
-        }
-        if finished.is_certain() {
-            self.reaping.compared(&finished.with, self.repair.began_ms);
-        }
-        self.repair.trouble = None;
-        self.repair.requested.remove(&finished.with);
-        self.repair.deferred_to.remove(&finished.with);
-        self.repair.ended_ms.insert(finished.with, cx.wall_ms);
-    }
-
-    /// Aborts the exchange if the peer is down, is no longer an owner, or has rejected it.
-    pub(crate) fn abort_stale_repair(&mut self, cx: &Cx<'_>) {
-        let owns = |node: &NodeName| cx.view.ring().owns(node, self.id.partition);
-        let serves = self.phase == Phase::Serving;
-        let aborted = self
-            .repair
-            .exchange
-            .take_if(|c| !serves || !cx.view.is_up(&c.with) || !owns(&c.with) || c.is_refused());
-        if let Some(aborted) = aborted {
-            self.repair.permit = None;
-            self.repair.not_before_ms = cx.now_ms + PAUSE_MS;
-            let gone = || format!("{} is not reachable", aborted.with);
-            self.repair.trouble = Some(aborted.trouble.clone().unwrap_or_else(gone));
-        }
+    #[test]
+    fn requested_exchange_starts_immediately_and_is_aborted_if_the_peer_fails() {
+        let mut node = Fixture::new(&["a", "b"]);
+        let mut schedule = RepairSchedule::default();
+        schedule.request(vec!["b".into()]);
+        assert_eq!(start(&mut schedule, &node), Some("b".into()));
+        node.set_up("b", false);
+        schedule.abort_if_stale(&node.cx(), ID.partition, true);
+        assert_eq!(schedule.last_error().unwrap(), "b is not reachable");
     }
 }

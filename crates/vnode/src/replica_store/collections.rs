@@ -1,7 +1,7 @@
 //! Collections and their elements ("parts"), such as the fields of a hash, within one replica.
 //!
 //! Deleting a collection writes only its metadata record. That record marks the elements as
-//! deleted, and `actor::collection_gc` purges them later. The record is removed last, because
+//! deleted, and `gc::collections` purges them later. The record is removed last, because
 //! without it the elements could not be recognised as deleted.
 
 use bytes::Bytes;

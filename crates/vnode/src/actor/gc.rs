@@ -1,0 +1,84 @@
+//! Decides when the scans of [`crate::gc`] may run, and submits their writes.
+
+use super::Actor;
+use super::writes::Continuation;
+use crate::cx::Cx;
+use crate::effect::{Effect, is_writing};
+use crate::gc::sweep::Sweep;
+use crate::phase::Phase;
+
+impl Actor {
+    /// Applies the flush watermarks of the current ring.
+    pub(super) fn apply_watermarks(&mut self, cx: &Cx<'_>) {
+        let floors = cx.view.floors();
+        if self.replica.floors().is_same(floors) || !cx.has_entries {
+            return;
+        }
+        // Data from another cluster keeps that cluster's watermarks until it is converted to hints.
+        if self.importing || self.cluster != cx.view.id().cluster {
+            return;
+        }
+        if self.replica.floors() == floors {
+            self.replica.rename_floors(floors);
+            return;
+        }
+        self.replica.keep_to(floors, cx.store, &*self.vnode);
+        self.sweep = Sweep::default();
+    }
+
+    pub(super) fn run_sweep(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        let is_in_flight = |token| self.then.iter().any(|(write, _)| *write == token);
+        let deletes = self
+            .sweep
+            .run(cx, &mut self.replica, self.failures, is_in_flight, effects);
+        if !deletes.is_empty() {
+            self.write(cx, deletes, false, Continuation::Nothing, effects);
+            self.sweep.submitted(self.replica.last_token());
+        }
+    }
+
+    /// Returns whether the replica is serving and no handoff compares its entries.
+    fn is_settled(&self) -> bool {
+        self.phase == Phase::Serving && self.outgoing.out.is_none()
+    }
+
+    /// Returns whether entries may be rewritten according to the clock in this step.
+    fn may_rewrite(&self, cx: &Cx<'_>, effects: &[Effect]) -> bool {
+        self.is_settled() && cx.clock_fits && !self.replica.is_full() && !is_writing(effects)
+    }
+
+    /// Frees expired values and the elements of deleted collections.
+    pub(super) fn run_purges(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        self.expiry_scan.start_delay(cx.now_ms);
+        if self.may_rewrite(cx, effects) {
+            let writes = self
+                .expiry_scan
+                .run(cx, &mut self.replica, &*self.vnode, effects);
+            self.write_in_background(cx, writes, effects);
+        }
+        if self.may_rewrite(cx, effects) {
+            let writes = self.purge.run(cx, &mut self.replica, &*self.vnode, effects);
+            self.write_in_background(cx, writes, effects);
+        }
+    }
+
+    pub(super) fn run_reaping(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        if !self.is_settled() {
+            return;
+        }
+        let (replica, vnode) = (&mut self.replica, &*self.vnode);
+        let mut writes = self.reaping.run(cx, self.id, replica, vnode, effects);
+        if !writes.is_empty() {
+            writes.push(self.record(&self.phase));
+            self.write(cx, writes, false, Continuation::Nothing, effects);
+        }
+    }
+
+    /// Adopts and persists a peer's reap watermark.
+    pub(super) fn learn_reaped(&mut self, cx: &Cx<'_>, reaped: u64, effects: &mut Vec<Effect>) {
+        if self.reaping.adopt_watermark(cx, reaped) {
+            let record = self.record(&self.phase);
+            self.write(cx, [record], false, Continuation::Nothing, effects);
+        }
+    }
+}

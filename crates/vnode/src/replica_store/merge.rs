@@ -1,0 +1,60 @@
+//! Merges the entries that other replicas send.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rkv_messages::items::read_items;
+
+use super::{Contents, Write};
+use crate::cx::Cx;
+use crate::fault::Fault;
+use crate::service::Merged;
+
+impl Contents<'_> {
+    /// Returns the part of an incoming entry that is above the watermark. `None` if it is entirely
+    /// flushed and need not be merged.
+    pub(crate) fn above(&self, cx: &Cx<'_>, key: &[u8], entry: Bytes) -> Option<Bytes> {
+        match cx.settings.fault {
+            Fault::MergeIgnoresFloor => Some(entry),
+            Fault::DriftCheckOnMerges
+                if self.vnode.nature(&entry).newest
+                    > cx.wall_ms.saturating_add(cx.settings.max_drift_ms) << 16 =>
+            {
+                None
+            }
+            _ => self.holding.above(key, entry),
+        }
+    }
+
+    /// Returns the writes that merge the encoded entries into this replica. Fails if they are
+    /// malformed or belong to another partition, or if the store cannot be read.
+    pub(crate) fn merge_items(&self, cx: &Cx<'_>, body: Bytes) -> Result<Vec<Write>, String> {
+        let items = read_items(body).map_err(|e| e.to_string())?;
+        let mut writes: BTreeMap<Bytes, Bytes> = BTreeMap::new();
+        for (key, entry) in items {
+            if !self.holding.is_place_of(&key) {
+                return Err("received an entry of another partition".to_owned());
+            }
+            let Some(entry) = self.above(cx, &key, entry) else {
+                continue;
+            };
+            let stored = match writes.get(&key) {
+                Some(written) => Some(written.clone()),
+                None => self
+                    .holding
+                    .get(cx.store, &key)
+                    .map_err(|e| e.to_string())?,
+            };
+            let merged = match cx.settings.fault {
+                Fault::OverwriteInsteadOfMerge if stored.as_ref() != Some(&entry) => {
+                    Merged::Changed(entry)
+                }
+                _ => self.vnode.merge(stored.as_ref(), &entry),
+            };
+            if let Merged::Changed(merged) = merged {
+                writes.insert(key, merged);
+            }
+        }
+        Ok(writes.into_iter().map(|(k, v)| Write::put(k, v)).collect())
+    }
+}
