@@ -63,6 +63,14 @@ impl Error {
         matches!(self, Error::Broken(_) | Error::Corrupt(_))
     }
 
+    /// Returns the message without the generic prefix of [`Error::Broken`].
+    pub(crate) fn reason(&self) -> String {
+        match self {
+            Error::Broken(reason) => reason.clone(),
+            error => error.to_string(),
+        }
+    }
+
     /// Classifies an I/O error on an engine's files.
     pub(crate) fn from_io(error: &std::io::Error) -> Error {
         match error.kind() {

@@ -30,6 +30,7 @@ use parking_lot::Mutex;
 
 use crate::backend::{Backend, Batch};
 use crate::backend_kind::BackendKind;
+use crate::disk::files::sync_dir;
 use crate::disk::headroom::{self, Headroom};
 use crate::disk::marker::{DirContents, check_marker, write_marker};
 #[cfg(feature = "fjall")]
@@ -184,7 +185,7 @@ pub(crate) fn prepare(dir: &Path) -> Result<(), Error> {
     let prepare = || -> io::Result<()> {
         if !dir.exists() {
             std::fs::create_dir_all(dir)?;
-            File::open(data_dir(dir))?.sync_all()?;
+            sync_dir(data_dir(dir))?;
         }
         let probe = dir.join("probe");
         File::create(&probe)?;

@@ -221,15 +221,8 @@ impl<B: Backend> Shared<B> {
 
     /// Rejects all further writes and returns the error that they will get.
     fn fail(&self, error: &Error) -> Error {
-        let cause = match error {
-            Error::Broken(cause) => cause.clone(),
-            error => error.to_string(),
-        };
-        let failed = self
-            .failed
-            .lock()
-            .get_or_insert(Error::Broken(cause))
-            .clone();
+        let failure = Error::Broken(error.reason());
+        let failed = self.failed.lock().get_or_insert(failure).clone();
         // Take the lock so that a thread between its check and its wait cannot miss the
         // notification.
         let _flush = self.flush.lock();

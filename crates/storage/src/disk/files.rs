@@ -16,6 +16,16 @@ pub(crate) fn sync_named_dir(dir: &Path) -> io::Result<()> {
     sync_dir(dir).map_err(at(dir))
 }
 
+/// Atomically and durably replaces the contents of the file `name` in `dir`.
+pub(crate) fn replace_file(dir: &Path, name: &str, contents: &[u8]) -> io::Result<()> {
+    let temporary = dir.join(format!("{name}.new"));
+    let mut file = File::create(&temporary)?;
+    file.write_all(contents)?;
+    file.sync_all()?;
+    fs::rename(&temporary, dir.join(name))?;
+    sync_dir(dir)
+}
+
 /// Deletes a file or directory, if it exists.
 pub(crate) fn remove_all(path: &Path) -> io::Result<()> {
     let removed = match path.symlink_metadata() {

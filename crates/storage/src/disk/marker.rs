@@ -3,10 +3,11 @@
 //! The subdirectories also tell a built-in backend and its layout, so a damaged or missing file is
 //! rewritten from them.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use super::files::replace_file;
 use crate::backend_kind::BackendKind;
 use crate::disk::names::{CUSTOM, TREE};
 use crate::error::{Error, OpenError, at, dir_error};
@@ -132,12 +133,7 @@ pub(crate) fn write_marker(dir: &Path, backend: &str, is_upgraded: bool) -> Resu
         if read(dir).is_ok_and(|contents| contents.is_damaged) {
             tracing::warn!("{} is damaged; rewriting it", path.display());
         }
-        let temporary = dir.join(format!("{MARKER}.new"));
-        let mut file = File::create(&temporary)?;
-        file.write_all(marker.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, &path)?;
-        File::open(dir)?.sync_all()
+        replace_file(dir, MARKER, marker.as_bytes())
     };
     write().map_err(|error| dir_error(dir, at(&path)(error)))
 }

@@ -21,7 +21,6 @@ pub(crate) mod format;
 pub(crate) mod journal;
 pub(crate) mod verify;
 
-use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -37,6 +36,7 @@ use parking_lot::Mutex;
 use crate::backend::discard::Amount;
 use crate::backend::layout::Compacted;
 use crate::backend::{Backend, Batch, CompactionStats, Op, Scan, Stats};
+use crate::disk::files::sync_dir;
 use crate::disk::headroom;
 use crate::error::Error;
 use crate::integrity::loss::{DataLossCallback, fail_on_missing};
@@ -160,8 +160,7 @@ impl Fjall {
         }
         // fjall syncs a keyspace's directory but not its parents.
         for directory in [dir.join("keyspaces"), dir.to_owned()] {
-            let synced = File::open(directory).and_then(|directory| directory.sync_all());
-            synced.map_err(|error| Error::from_io(&error))?;
+            sync_dir(&directory).map_err(|error| Error::from_io(&error))?;
         }
         Ok(Fjall {
             entries,

@@ -272,14 +272,8 @@ impl Shared {
 
     /// Rejects all further writes and returns the error that they will get.
     fn fail(&self, error: &Error) -> Error {
-        let cause = match error {
-            Error::Broken(cause) => cause.clone(),
-            error => error.to_string(),
-        };
-        self.failed
-            .lock()
-            .get_or_insert(Error::Broken(cause))
-            .clone()
+        let failure = Error::Broken(error.reason());
+        self.failed.lock().get_or_insert(failure).clone()
     }
 
     /// Returns a snapshot of `start..end`, which must not be empty.

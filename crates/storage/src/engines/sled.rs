@@ -20,6 +20,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::backend::{Backend, Batch, Op, Scan, Stats, take_page};
+use crate::disk::files::sync_dir;
 use crate::engines::preimage::{Live, Preimages};
 use crate::error::Error;
 use crate::memory_limits::CACHE_BYTES;
@@ -118,7 +119,7 @@ impl Sled {
             }
         }
         if any {
-            File::open(&dir)?.sync_all()?;
+            sync_dir(&dir)?;
         }
         *synced = present;
         Ok(())
@@ -130,7 +131,7 @@ fn sync_files(dir: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         File::open(entry?.path())?.sync_all()?;
     }
-    File::open(dir)?.sync_all()
+    sync_dir(dir)
 }
 
 fn is_locked(error: &sled::Error) -> bool {

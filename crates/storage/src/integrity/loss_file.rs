@@ -7,12 +7,12 @@
 //!
 //! The file is replaced atomically, and exists only while it has a record.
 
-use std::fs::File;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use bytes::{BufMut, Bytes};
 
+use crate::disk::files::{replace_file, sync_dir};
 use crate::error::Error;
 use crate::integrity::loss::LossExtent;
 
@@ -40,7 +40,7 @@ pub fn read(storage_dir: &Path) -> Result<Vec<(LossExtent, String)>, Error> {
 pub fn remove(storage_dir: &Path) -> Result<(), Error> {
     let removed = match std::fs::remove_file(storage_dir.join(NAME)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| File::open(storage_dir)?.sync_all()),
+        removed => removed.and_then(|()| sync_dir(storage_dir)),
     };
     removed.map_err(|error| failure("remove", storage_dir, &error))
 }
@@ -51,15 +51,8 @@ pub(crate) fn write(storage_dir: &Path, losses: &[(LossExtent, String)]) -> Resu
     if losses.iter().all(|it| it.0 == LossExtent::Unsynced) {
         return remove(storage_dir);
     }
-    let replace = || -> io::Result<()> {
-        let temporary = storage_dir.join(format!("{NAME}.new"));
-        let mut file = File::create(&temporary)?;
-        file.write_all(&encode(losses))?;
-        file.sync_all()?;
-        std::fs::rename(temporary, storage_dir.join(NAME))?;
-        File::open(storage_dir)?.sync_all()
-    };
-    replace().map_err(|error| failure("write", storage_dir, &error))
+    let written = replace_file(storage_dir, NAME, &encode(losses));
+    written.map_err(|error| failure("write", storage_dir, &error))
 }
 
 fn failure(operation: &str, storage_dir: &Path, error: &io::Error) -> Error {

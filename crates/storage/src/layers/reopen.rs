@@ -312,7 +312,7 @@ impl Shared {
                 Ok(())
             }
             Err(error) => {
-                failure.cause = reason(error.clone());
+                failure.cause = error.reason();
                 Err(error)
             }
         }
@@ -322,14 +322,6 @@ impl Shared {
     fn is_lost(&self) -> bool {
         let since = self.failure.lock().reopening_since;
         since.is_some_and(|since| since.elapsed() > REOPEN_TIMEOUT)
-    }
-}
-
-/// Returns the error's message without the generic "storage failed" prefix.
-fn reason(error: Error) -> String {
-    match error {
-        Error::Broken(cause) => cause,
-        error => error.to_string(),
     }
 }
 

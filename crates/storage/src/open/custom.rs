@@ -2,7 +2,7 @@
 //!
 //! rkv cannot tell why a program's engine fails to open, so such an error never replaces the store.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use crate::backend::Backend;
 use crate::backend_kind::BackendKind;
+use crate::disk::files::sync_dir;
 use crate::disk::marker::check_marker;
 use crate::disk::names::CUSTOM;
 use crate::engines::custom::CustomBackend;
@@ -67,7 +68,7 @@ impl CustomBackend {
             source,
         };
         let engine_dir = dir.join(CUSTOM);
-        let created = fs::create_dir_all(&engine_dir).and_then(|()| File::open(dir)?.sync_all());
+        let created = fs::create_dir_all(&engine_dir).and_then(|()| sync_dir(dir));
         created.map_err(failed)?;
         let engine = Adapter::open(self, &engine_dir).map_err(failed)?;
 
