@@ -50,7 +50,7 @@ use rkv_messages::message::{Answer, Command, Message, RequestId, ServiceId, Vnod
 use rkv_ring::{Incarnation, NodeName, Partition, Ring, RingId};
 use rkv_storage::{Error, Space, Store};
 
-use crate::actor::{Actor, Event, Request};
+use crate::actor::{Actor, Event};
 use crate::effect::ReplyTo;
 use crate::fault::Fault;
 use crate::ids::asking_copy;
@@ -258,13 +258,7 @@ impl Host {
             Ok(answered) => return Some(answered),
             Err(returned) => returned,
         };
-        let event = Event::Command(Request {
-            to: ReplyTo::Local(route.id),
-            role: route.role,
-            command,
-            body,
-            within_ms: route.within_ms,
-        });
+        let event = route.event(ReplyTo::Local(route.id), command, body);
         let mut outbox = Outbox::default();
         self.deliver(mailbox, event, &mut outbox);
         let mine = outbox.take_answer(&ReplyTo::Local(route.id));
@@ -342,9 +336,7 @@ impl Host {
             },
             // No ring check is needed: the attempt number identifies the handoff.
             Message::HandoffOpen { copy, ring, .. } => {
-                if ring.supersedes(&self.view.load().id()) {
-                    self.events().pull(from);
-                }
+                self.pull_if_newer(from, ring);
                 self.deliver_message(copy, from, message);
             }
             Message::AskSums {
@@ -365,9 +357,7 @@ impl Host {
                 numbered,
                 ..
             } => {
-                if ring.supersedes(&self.view.load().id()) {
-                    self.events().pull(from);
-                }
+                self.pull_if_newer(from, ring);
                 // Under a different partition count the ID means other slots. The sender retries
                 // until both nodes use the same count.
                 if numbered == self.view.load().numbered() {
@@ -426,9 +416,7 @@ impl Host {
                 partition,
                 begin,
             } => {
-                if ring.supersedes(&self.view.load().id()) {
-                    self.events().pull(from);
-                }
+                self.pull_if_newer(from, ring);
                 let begun = if begin {
                     self.begin_repair(partition)
                 } else {
@@ -448,6 +436,13 @@ impl Host {
             | Message::Raft { .. }
             | Message::Redis { .. }
             | Message::Reply { .. } => {}
+        }
+    }
+
+    /// Fetches the ring of `from` if it supersedes this node's.
+    fn pull_if_newer(&self, from: &NodeName, ring: RingId) {
+        if ring.supersedes(&self.view.load().id()) {
+            self.events().pull(from);
         }
     }
 

@@ -367,28 +367,16 @@ impl HandoffOut {
     /// Returns the amount sent and the rate in entries per second, for status reports. Once all
     /// pages are sent, the amount equals `totals`, which includes forwarded writes.
     pub fn progress(&self, totals: Totals, now_ms: u64) -> (Amount, u64) {
-        let all = Amount {
-            entries: totals.entries,
-            bytes: totals.bytes,
-        };
         let done = match self.stage {
             Stage::Opening | Stage::Filling => self.progress.done(),
-            Stage::Marking | Stage::Equal | Stage::Ready => all,
+            Stage::Marking | Stage::Equal | Stage::Ready => totals.into(),
         };
         (done, self.progress.entries_per_s(now_ms))
     }
 
     /// Returns whether an outstanding reply from the target has timed out.
     pub fn is_silent(&self, now_ms: u64) -> bool {
-        let compares = self.resumed.as_ref().is_some_and(Exchange::waits);
-        let outstanding = match self.stage {
-            Stage::Opening | Stage::Marking => true,
-            Stage::Filling if compares => true,
-            Stage::Filling | Stage::Equal | Stage::Ready => {
-                self.items_acked < self.items_sent || self.forwards_took < self.forwards_sent
-            }
-        };
-        outstanding && now_ms.saturating_sub(self.last_received_ms) >= SILENCE_MS
+        !self.was_quiet() && now_ms.saturating_sub(self.last_received_ms) >= SILENCE_MS
     }
 
     /// Returns whether no reply is outstanding, so that the timeout should restart.

@@ -50,10 +50,7 @@ impl Host {
                     Ok(false) => {}
                     Err(error) => {
                         self.count_retries.defer(vnode_id, now_ms);
-                        let line = format!("failed to count a replica; will retry: {error}");
-                        if self.is_due(&line) {
-                            self.events().warn(line);
-                        }
+                        self.warn(format!("failed to count a replica; will retry: {error}"));
                     }
                 }
             }

@@ -31,6 +31,19 @@ pub struct Route {
     pub within_ms: u32,
 }
 
+impl Route {
+    /// Returns the event that delivers a command to its replica.
+    pub(super) fn event(&self, to: ReplyTo, command: Command, body: Bytes) -> Event {
+        Event::Command(Request {
+            to,
+            role: self.role,
+            command,
+            body,
+            within_ms: self.within_ms,
+        })
+    }
+}
+
 /// A command from another node.
 pub(super) struct Parked {
     from: NodeName,
@@ -75,14 +88,8 @@ impl Host {
             Ok((reply, body)) => return self.reply_remote(from, route.id, reply, body),
             Err(returned) => returned,
         };
-        let request = Request {
-            to: ReplyTo::Remote(from.clone(), route.id),
-            role: route.role,
-            command,
-            body,
-            within_ms: route.within_ms,
-        };
-        self.notify(vnode_id, Event::Command(request));
+        let to = ReplyTo::Remote(from.clone(), route.id);
+        self.notify(vnode_id, route.event(to, command, body));
     }
 
     /// Holds a command from a newer ring until that ring is adopted.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rkv_messages::message::{Answer, Command, Message, RequestId, Role, ServiceId, VnodeId};
 use rkv_ring::{NodeName, Partition, PartitionCount, RingId};
-use rkv_storage::{Error, Job, Listener, WriteResult, WriteTicket, defer_wakeup};
+use rkv_storage::{Done, Error, Job, Listener, WriteResult, WriteTicket, defer_wakeup};
 use smallvec::SmallVec;
 
 use super::{Host, HostEvents};
@@ -59,9 +59,7 @@ impl Mailbox {
             }
         }
     }
-}
 
-impl Mailbox {
     /// Queues write completions in order.
     fn enqueue_completions(&self, results: &mut [WriteResult]) {
         let events = results.iter_mut().map(|write| Event::Landed {
@@ -276,12 +274,17 @@ impl Host {
     /// senders found the actor locked and rely on the lock holder to do so.
     pub(super) fn look<T>(&self, mailbox: &Mailbox, look: impl FnOnce(&Actor) -> T) -> T {
         let seen = look(&mailbox.actor.lock());
+        self.serve_queued(mailbox);
+        seen
+    }
+
+    /// Handles the events that were queued while this thread held the actor, and sends the output.
+    fn serve_queued(&self, mailbox: &Mailbox) {
         if !mailbox.queue.lock().is_empty() {
             let mut outbox = Outbox::default();
             self.drain_mailbox(mailbox, &mut outbox);
             self.dispatch(outbox);
         }
-        seen
     }
 
     /// Handles an actor's queued events, unless another thread holds the lock and will do so.
@@ -360,11 +363,7 @@ impl Host {
         let answered = actor.execute_inline(env, command, body);
         self.update_active(mailbox, &actor);
         drop(actor);
-        if !mailbox.queue.lock().is_empty() {
-            let mut outbox = Outbox::default();
-            self.drain_mailbox(mailbox, &mut outbox);
-            self.dispatch(outbox);
-        }
+        self.serve_queued(mailbox);
         Ok(answered)
     }
 
@@ -536,7 +535,7 @@ impl Host {
         None
     }
 
-    fn when_landed(&self, vnode_id: VnodeId, token: u64) -> Landed {
+    fn when_landed(&self, vnode_id: VnodeId, token: u64) -> Done {
         let host = self.this.clone();
         Box::new(move |result| {
             if let Some(host) = host.upgrade() {
@@ -591,9 +590,7 @@ impl Host {
             events.pull(&from);
         }
         for text in outbox.warnings {
-            if self.is_due(&text) {
-                events.warn(text);
-            }
+            self.warn(text);
         }
     }
 
@@ -637,6 +634,3 @@ impl Host {
             .expect("the host is started before it handles events")
     }
 }
-
-/// Called when a write has completed.
-type Landed = Box<dyn FnOnce(Result<(), Error>) + Send + 'static>;

@@ -8,6 +8,7 @@ use super::Host;
 use crate::actor::Actor;
 use crate::handoff::source::Stage;
 use crate::phase::Phase;
+use crate::repair::anti_entropy::Exchange;
 use crate::transfer::progress::{Amount, Progress};
 use crate::view::View;
 
@@ -249,7 +250,7 @@ impl Reporter<'_> {
             return None;
         }
         let transfer = self.transfer(TransferKind::Repair, self.view.me());
-        let Some(comparison) = self.actor.catching_up_with() else {
+        let Some(exchange) = self.actor.catching_up_with() else {
             let waiting_for = match self.is_paused() {
                 true => format!("hints that its peers may hold ({PAUSED})"),
                 false => "its peers to reply".to_owned(),
@@ -259,18 +260,24 @@ impl Reporter<'_> {
                 ..transfer
             });
         };
-        let progress = &comparison.progress;
-        let per_s = progress.entries_per_s(self.now_ms);
         Some(TransferReport {
-            active: true,
-            from: comparison.with.clone(),
-            last_error: comparison.trouble.clone(),
-            ..with_progress(transfer, progress.done(), per_s)
+            from: exchange.with.clone(),
+            to: transfer.to,
+            ..self.running(exchange)
         })
     }
-}
 
-impl Reporter<'_> {
+    /// Reports an exchange in progress as a transfer to its peer.
+    fn running(&self, exchange: &Exchange) -> TransferReport {
+        let transfer = self.transfer(TransferKind::Repair, &exchange.with);
+        let per_s = exchange.progress.entries_per_s(self.now_ms);
+        TransferReport {
+            active: true,
+            last_error: exchange.trouble.clone(),
+            ..with_progress(transfer, exchange.progress.done(), per_s)
+        }
+    }
+
     /// Reports the entries that another owner needs because a keyspace's n is changing.
     fn backfill(&self) -> Option<TransferReport> {
         let backfill = &self.actor.backfill;
@@ -286,13 +293,7 @@ impl Reporter<'_> {
                 ..self.transfer(TransferKind::Repair, to)
             });
         };
-        let transfer = self.transfer(TransferKind::Repair, &exchange.with);
-        let per_s = exchange.progress.entries_per_s(self.now_ms);
-        Some(TransferReport {
-            active: true,
-            last_error: exchange.trouble.clone(),
-            ..with_progress(transfer, exchange.progress.done(), per_s)
-        })
+        Some(self.running(exchange))
     }
 
     /// Reports an exchange that an operator requested or that found differences. Routine exchanges
@@ -305,21 +306,12 @@ impl Reporter<'_> {
                 .first()
                 .filter(|_| repair.exchange().is_none())
         };
-        let transfer = |to: &NodeName| self.transfer(TransferKind::Repair, to);
         match repair.exchange().filter(|_| repair.should_report()) {
-            Some(exchange) => {
-                let progress = &exchange.progress;
-                let per_s = progress.entries_per_s(self.now_ms);
-                Some(TransferReport {
-                    active: true,
-                    last_error: exchange.trouble.clone(),
-                    ..with_progress(transfer(&exchange.with), progress.done(), per_s)
-                })
-            }
+            Some(exchange) => Some(self.running(exchange)),
             None => waits().map(|to| TransferReport {
                 waiting_for: Some(format!("anti-entropy with {to} to start")),
                 last_error: repair.last_error(),
-                ..transfer(to)
+                ..self.transfer(TransferKind::Repair, to)
             }),
         }
     }

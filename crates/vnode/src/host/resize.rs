@@ -143,9 +143,7 @@ impl Host {
 
     fn warn_of(&self, error: &Error) {
         let text = format!("failed to apply the new partition count; will retry: {error}");
-        if self.is_due(&text) {
-            self.events().warn(text);
-        }
+        self.warn(text);
     }
 
     /// Submits the replica records for the partition count of `ring`.

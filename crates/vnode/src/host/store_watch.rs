@@ -69,17 +69,18 @@ impl Watched {
 }
 
 impl Host {
-    /// Returns whether `line` may be logged now. While the store fails, many replicas produce the
-    /// same warning; each is logged at most once per minute.
-    pub(super) fn is_due(&self, line: &str) -> bool {
+    /// Logs a warning. While the store fails, many replicas produce the same one; each is logged at
+    /// most once per minute.
+    pub(super) fn warn(&self, line: String) {
         let now_ms = self.env.now_ms();
         let mut recent_lines = self.store_watch.recent_lines.lock();
         recent_lines.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < LOG_EVERY_MS);
-        if recent_lines.contains_key(line) || recent_lines.len() >= MAX_REMEMBERED_LINES {
-            return false;
+        if recent_lines.contains_key(&line) || recent_lines.len() >= MAX_REMEMBERED_LINES {
+            return;
         }
-        recent_lines.insert(line.to_owned(), now_ms);
-        true
+        recent_lines.insert(line.clone(), now_ms);
+        drop(recent_lines);
+        self.events().warn(line);
     }
 
     /// Polls the store for problems, if the interval has passed.

@@ -110,9 +110,8 @@ impl Tally {
         }
     }
 
-    /// Returns the counters of the keyspace that contains `key`.
-    fn keyspace_counts(&mut self, key: &[u8]) -> &mut KeyCount {
-        let keyspace = StoreKey::keyspace_of(key).unwrap_or(DEFAULT_KEYSPACE);
+    /// Returns the counters of `keyspace`.
+    pub(super) fn keyspace_counts(&mut self, keyspace: u32) -> &mut KeyCount {
         let existing = self.keys.iter().position(|keys| keys.keyspace == keyspace);
         let at = existing.unwrap_or_else(|| {
             self.keys.push(KeyCount {
@@ -126,7 +125,7 @@ impl Tally {
 
     /// Adds an entry.
     pub(super) fn add(&mut self, key: &[u8], entry: &SizedMeta) {
-        let keys = self.keyspace_counts(key);
+        let keys = self.keyspace_counts(StoreKey::keyspace_of(key).unwrap_or(DEFAULT_KEYSPACE));
         keys.live += u64::from(entry.nature.is_value);
         keys.ending += u64::from(has_expiry(&entry.nature));
         self.parts += u64::from(is_part(key, &entry.nature));
@@ -141,7 +140,7 @@ impl Tally {
     /// Removes an entry.
     pub(super) fn remove(&mut self, key: &[u8], entry: &SizedMeta) {
         let (is_value, has_expiry) = (entry.nature.is_value, has_expiry(&entry.nature));
-        let keys = self.keyspace_counts(key);
+        let keys = self.keyspace_counts(StoreKey::keyspace_of(key).unwrap_or(DEFAULT_KEYSPACE));
         keys.live = keys.live.saturating_sub(u64::from(is_value));
         keys.ending = keys.ending.saturating_sub(u64::from(has_expiry));
         let was_part = is_part(key, &entry.nature);

@@ -4,7 +4,6 @@
 //! other totals are divided in proportion to the entry counts, so that the shares add up to the
 //! original. These estimates are recounted later, one replica at a time.
 
-use rkv_messages::message::KeyCount;
 use rkv_storage::Store;
 
 use super::count::{Tally, earlier};
@@ -82,16 +81,9 @@ impl Tally {
         self.totals.bytes += share(other.totals.bytes);
         self.parts += share(other.parts);
         for keys in &other.keys {
-            let existing = self.keys.iter().position(|it| it.keyspace == keys.keyspace);
-            let at = existing.unwrap_or_else(|| {
-                self.keys.push(KeyCount {
-                    keyspace: keys.keyspace,
-                    ..KeyCount::default()
-                });
-                self.keys.len() - 1
-            });
-            self.keys[at].live += share(keys.live);
-            self.keys[at].ending += share(keys.ending);
+            let counts = self.keyspace_counts(keys.keyspace);
+            counts.live += share(keys.live);
+            counts.ending += share(keys.ending);
         }
         taken.entries > 0 && taken.entries < all
     }
