@@ -3,8 +3,10 @@
 //! - `page`: the direction and limit of a range read.
 //! - [`discard`]: removal of unused key prefixes.
 //! - [`layout`]: the versions of the disk layout.
+//! - `forward`: implements the methods that a wrapper passes on unchanged.
 
 pub mod discard;
+pub(crate) mod forward;
 pub mod layout;
 pub(crate) mod page;
 

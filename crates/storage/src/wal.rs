@@ -72,6 +72,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use crate::backend::discard::Discard;
+use crate::backend::forward::forward;
 use crate::backend::layout::{Compacted, Layout};
 use crate::backend::page::{Direction, Page, PageLimit};
 use crate::backend::{Backend, Batch, Op, Scan, Stats};
@@ -501,6 +502,8 @@ impl<B: Backend> Wal<B> {
 }
 
 impl<B: Backend> Backend for Wal<B> {
+    forward!([shared.engine] layout, upgrade_layout, take_damaged);
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let stored = self.shared.tables.read().get(key);
         match stored {
@@ -637,14 +640,6 @@ impl<B: Backend> Backend for Wal<B> {
         self.compact_all()
     }
 
-    fn layout(&self) -> Layout {
-        self.shared.engine.layout()
-    }
-
-    fn upgrade_layout(&self) -> Result<(), Error> {
-        self.shared.engine.upgrade_layout()
-    }
-
     fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
         let mut step = self.shared.engine.scrub(cursor, max_bytes)?;
         if step.next.is_none() {
@@ -653,10 +648,6 @@ impl<B: Backend> Backend for Wal<B> {
             step.corrupt.extend(segments.corrupt);
         }
         Ok(step)
-    }
-
-    fn take_damaged(&self) -> Vec<Bytes> {
-        self.shared.engine.take_damaged()
     }
 
     fn is_congested(&self) -> bool {

@@ -14,6 +14,7 @@ use quick_cache::Weighter;
 use quick_cache::sync::{Cache, GuardResult};
 
 use crate::backend::discard::Discard;
+use crate::backend::forward::forward;
 use crate::backend::layout::{Compacted, Layout};
 use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
 use crate::error::Error;
@@ -99,6 +100,12 @@ fn is_cacheable(key: &[u8], value: &[u8]) -> bool {
 }
 
 impl<B: Backend> Backend for Cached<B> {
+    forward! {
+        [engine]
+        push, sync, scan, page, page_back, may_contain, is_empty, scrub, tidy, compact, layout,
+        upgrade_layout, take_damaged, stats, is_volatile
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let removals = self.corruption.removals();
         if self.purged_removals.load(Ordering::Acquire) < removals {
@@ -135,57 +142,9 @@ impl<B: Backend> Backend for Cached<B> {
         applied
     }
 
-    fn push(&self) -> Result<(), Error> {
-        self.engine.push()
-    }
-
-    fn sync(&self) -> Result<(), Error> {
-        self.engine.sync()
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8]) -> Scan {
-        self.engine.scan(start, end)
-    }
-
-    fn page(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        entries: usize,
-        bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.engine.page(start, end, entries, bytes)
-    }
-
-    fn page_back(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        entries: usize,
-        bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.engine.page_back(start, end, entries, bytes)
-    }
-
-    fn may_contain(&self, key: &[u8]) -> Result<bool, Error> {
-        self.engine.may_contain(key)
-    }
-
-    fn is_empty(&self, start: &[u8], end: &[u8]) -> Result<bool, Error> {
-        self.engine.is_empty(start, end)
-    }
-
     fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {
         // Delete page by page to evict the cached entries.
         drop_by_pages(self, start, end)
-    }
-
-    fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
-        self.engine.scrub(cursor, max_bytes)
-    }
-
-    fn tidy(&self, live: u64, prepare: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
-        self.engine.tidy(live, prepare)
     }
 
     fn discard(&self, discard: &Arc<Discard>) -> Result<(), Error> {
@@ -194,35 +153,11 @@ impl<B: Backend> Backend for Cached<B> {
         result
     }
 
-    fn compact(&self) -> Result<Compacted, Error> {
-        self.engine.compact()
-    }
-
-    fn layout(&self) -> Layout {
-        self.engine.layout()
-    }
-
-    fn upgrade_layout(&self) -> Result<(), Error> {
-        self.engine.upgrade_layout()
-    }
-
-    fn take_damaged(&self) -> Vec<Bytes> {
-        self.engine.take_damaged()
-    }
-
     fn memory_use(&self) -> MemoryUse {
         MemoryUse {
             entry_cache_bytes: self.entries.weight(),
             ..self.engine.memory_use()
         }
-    }
-
-    fn stats(&self) -> Stats {
-        self.engine.stats()
-    }
-
-    fn is_volatile(&self) -> bool {
-        self.engine.is_volatile()
     }
 }
 

@@ -21,6 +21,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::backend::discard::Discard;
+use crate::backend::forward::forward;
 use crate::backend::layout::{Compacted, Layout};
 use crate::backend::page::{Direction, Page, PageLimit};
 use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
@@ -190,6 +191,8 @@ impl<B> Drop for Checksummed<B> {
 }
 
 impl<B: Backend> Backend for Checksummed<B> {
+    forward!([values.engine] tidy, layout, upgrade_layout, memory_use, is_volatile);
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let shortened = shorten(key).map(|(engine_key, _)| engine_key);
         let engine_key = shortened.as_deref().unwrap_or(key);
@@ -299,10 +302,6 @@ impl<B: Backend> Backend for Checksummed<B> {
         drop_by_pages(self, start, end)
     }
 
-    fn tidy(&self, live: u64, prepare: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
-        self.values.engine.tidy(live, prepare)
-    }
-
     fn discard(&self, discard: &Arc<Discard>) -> Result<(), Error> {
         self.checked(self.values.engine.discard(discard))
     }
@@ -311,20 +310,8 @@ impl<B: Backend> Backend for Checksummed<B> {
         self.checked(self.values.engine.compact())
     }
 
-    fn layout(&self) -> Layout {
-        self.values.engine.layout()
-    }
-
-    fn upgrade_layout(&self) -> Result<(), Error> {
-        self.values.engine.upgrade_layout()
-    }
-
     fn take_damaged(&self) -> Vec<Bytes> {
         self.values.corruption.take_keys()
-    }
-
-    fn memory_use(&self) -> MemoryUse {
-        self.values.engine.memory_use()
     }
 
     fn stats(&self) -> Stats {
@@ -332,10 +319,6 @@ impl<B: Backend> Backend for Checksummed<B> {
             damaged: self.values.corruption.count(),
             ..self.values.engine.stats()
         }
-    }
-
-    fn is_volatile(&self) -> bool {
-        self.values.engine.is_volatile()
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::backend::discard::Discard;
+use crate::backend::forward::forward;
 use crate::backend::layout::{Compacted, Layout};
 use crate::backend::page::{Page, PageLimit};
 use crate::backend::{Backend, Batch, Scan, Stats, covered};
@@ -136,6 +137,12 @@ impl Iterator for FencedScan {
 }
 
 impl<B: Backend> Backend for Fenced<B> {
+    forward! {
+        [engine]
+        scrub, expect, takes_at_once, life, discards_concurrently, stats, memory_use, take_damaged,
+        tidy, compact, layout, upgrade_layout, problems, refusal, is_congested, is_lost
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         self.stable(|| {
             let value = self.engine.get(key)?;
@@ -229,70 +236,6 @@ impl<B: Backend> Backend for Fenced<B> {
 
     fn losses(&self) -> Option<Arc<Losses>> {
         Some(Arc::clone(&self.losses))
-    }
-
-    fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
-        self.engine.scrub(cursor, max_bytes)
-    }
-
-    fn expect(&self, keys: &[&[u8]]) {
-        self.engine.expect(keys);
-    }
-
-    fn takes_at_once(&self) -> bool {
-        self.engine.takes_at_once()
-    }
-
-    fn life(&self) -> u64 {
-        self.engine.life()
-    }
-
-    fn discards_concurrently(&self) -> bool {
-        self.engine.discards_concurrently()
-    }
-
-    fn stats(&self) -> Stats {
-        self.engine.stats()
-    }
-
-    fn memory_use(&self) -> MemoryUse {
-        self.engine.memory_use()
-    }
-
-    fn take_damaged(&self) -> Vec<Bytes> {
-        self.engine.take_damaged()
-    }
-
-    fn tidy(&self, live: u64, prepare: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
-        self.engine.tidy(live, prepare)
-    }
-
-    fn compact(&self) -> Result<Compacted, Error> {
-        self.engine.compact()
-    }
-
-    fn layout(&self) -> Layout {
-        self.engine.layout()
-    }
-
-    fn upgrade_layout(&self) -> Result<(), Error> {
-        self.engine.upgrade_layout()
-    }
-
-    fn problems(&self) -> Vec<Problem> {
-        self.engine.problems()
-    }
-
-    fn refusal(&self) -> Option<Error> {
-        self.engine.refusal()
-    }
-
-    fn is_congested(&self) -> bool {
-        self.engine.is_congested()
-    }
-
-    fn is_lost(&self) -> bool {
-        self.engine.is_lost()
     }
 }
 

@@ -14,8 +14,7 @@ mod queue;
 pub(crate) mod wait;
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Weak, mpsc};
 use std::thread::{JoinHandle, ThreadId};
 use std::time::{Duration, Instant};
 
@@ -23,6 +22,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::backend::discard::Discard;
+use crate::backend::forward::forward;
 use crate::backend::layout::{Compacted, Layout};
 use crate::backend::{Backend, Batch, Scan, Stats};
 use crate::error::Error;
@@ -210,32 +210,10 @@ impl Writer {
 }
 
 impl Store for Writer {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.backend.get(key)
-    }
-
-    fn page(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        entries: usize,
-        bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.backend.page(start, end, entries, bytes)
-    }
-
-    fn page_back(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        entries: usize,
-        bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.backend.page_back(start, end, entries, bytes)
-    }
-
-    fn expect(&self, keys: &[&[u8]]) {
-        self.backend.expect(keys);
+    forward! {
+        [backend]
+        get, page, page_back, expect, life, compact, layout, upgrade_layout, take_damaged, losses,
+        scrub, stats, is_congested, is_lost, is_volatile
     }
 
     fn submit(&self, job: Job) {
@@ -278,10 +256,6 @@ impl Store for Writer {
             true => self.backend.apply_at_once(make),
             false => None,
         }
-    }
-
-    fn life(&self) -> u64 {
-        self.backend.life()
     }
 
     fn land_at_once(&self, life: u64) -> Option<Result<(), Error>> {
@@ -330,40 +304,12 @@ impl Store for Writer {
         true
     }
 
-    fn compact(&self) -> Result<Compacted, Error> {
-        self.backend.compact()
-    }
-
-    fn layout(&self) -> Layout {
-        self.backend.layout()
-    }
-
-    fn upgrade_layout(&self) -> Result<(), Error> {
-        self.backend.upgrade_layout()
-    }
-
-    fn take_damaged(&self) -> Vec<Bytes> {
-        self.backend.take_damaged()
-    }
-
-    fn losses(&self) -> Option<Arc<Losses>> {
-        self.backend.losses()
-    }
-
-    fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
-        self.backend.scrub(cursor, max_bytes)
-    }
-
     fn memory_use(&self) -> MemoryUse {
         let commit_queue_bytes = self.job_queue.bytes() as u64;
         MemoryUse {
             commit_queue_bytes,
             ..self.backend.memory_use()
         }
-    }
-
-    fn stats(&self) -> Stats {
-        self.backend.stats()
     }
 
     fn tidy(&self, live: u64) {
@@ -401,18 +347,6 @@ impl Store for Writer {
 
     fn refusal(&self) -> Option<Error> {
         self.faults.write_error().or_else(|| self.backend.refusal())
-    }
-
-    fn is_congested(&self) -> bool {
-        self.backend.is_congested()
-    }
-
-    fn is_lost(&self) -> bool {
-        self.backend.is_lost()
-    }
-
-    fn is_volatile(&self) -> bool {
-        self.backend.is_volatile()
     }
 
     fn has_ended(&self) -> bool {

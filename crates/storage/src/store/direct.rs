@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::backend::forward::forward;
 use crate::backend::{Backend, Batch, Stats};
 use crate::error::Error;
 use crate::faults::Faults;
@@ -29,37 +30,7 @@ impl Direct {
 }
 
 impl Store for Direct {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.backend.get(key)
-    }
-
-    fn look(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
-        self.backend.look(key, see)
-    }
-
-    fn page_back(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        entries: usize,
-        bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.backend.page_back(start, end, entries, bytes)
-    }
-
-    fn expect(&self, keys: &[&[u8]]) {
-        self.backend.expect(keys);
-    }
-
-    fn page(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        entries: usize,
-        bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.backend.page(start, end, entries, bytes)
-    }
+    forward!([backend] get, look, page_back, expect, page, take_damaged, losses, stats);
 
     fn submit(&self, job: Job) {
         (job.done)(self.apply(&job.batch));
@@ -103,14 +74,6 @@ impl Store for Direct {
         self.backend.drop_range(start, end).map(|_| ())
     }
 
-    fn take_damaged(&self) -> Vec<Bytes> {
-        self.backend.take_damaged()
-    }
-
-    fn losses(&self) -> Option<Arc<Losses>> {
-        self.backend.losses()
-    }
-
     fn problems(&self) -> Vec<Problem> {
         self.faults
             .problem()
@@ -121,10 +84,6 @@ impl Store for Direct {
 
     fn refusal(&self) -> Option<Error> {
         self.faults.write_error().or_else(|| self.backend.refusal())
-    }
-
-    fn stats(&self) -> Stats {
-        self.backend.stats()
     }
 
     fn is_volatile(&self) -> bool {
