@@ -163,6 +163,12 @@ pub enum Effect {
     },
 }
 
+impl Effect {
+    pub(crate) fn refused(request: RequestId, why: Rejection) -> Effect {
+        Effect::Refused { request, why }
+    }
+}
+
 /// The reason why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rejection {

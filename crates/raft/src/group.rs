@@ -481,8 +481,8 @@ impl Group {
 
     fn propose(&mut self, request: RequestId, proposal: Proposal) {
         self.wake_for_request();
-        if let Some(why) = self.refusal() {
-            return self.out.push(Effect::Refused { request, why });
+        if let Some(rejection) = self.refusal() {
+            return self.out.push(Effect::refused(request, rejection));
         }
         if let Some(leading) = &mut self.leading {
             assert!(self.core.propose(), "this replica is the leader");

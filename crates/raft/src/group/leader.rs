@@ -81,12 +81,11 @@ impl Group {
         self.is_asleep = false;
         self.inquired_at = self.now;
         for (_, request) in leading.requests {
-            let why = Rejection::Unsure;
-            self.out.push(Effect::Refused { request, why });
+            self.out.push(Effect::refused(request, Rejection::Unsure));
         }
         for request in leading.reads.requests() {
-            let why = Rejection::NotLeader { leader: None };
-            self.out.push(Effect::Refused { request, why });
+            let rejection = Rejection::NotLeader { leader: None };
+            self.out.push(Effect::refused(request, rejection));
         }
         self.discard_own_removal();
         self.reset_election_timer();

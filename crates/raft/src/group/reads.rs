@@ -92,8 +92,8 @@ impl Group {
             }
             _ => {
                 let leader = self.leader.clone().filter(|leader| *leader != self.me);
-                let why = Rejection::NotLeader { leader };
-                self.out.push(Effect::Refused { request, why });
+                let rejection = Rejection::NotLeader { leader };
+                self.out.push(Effect::refused(request, rejection));
             }
         }
     }
