@@ -71,10 +71,15 @@ use rkv_ring::{ClusterId, FlushWatermarks, NodeName, PartitionCount, RingId};
 use rkv_storage::{Error, Store};
 
 use crate::gc::collections::CollectionPurge;
+use crate::gc::expiry::ExpiryScan;
+use crate::gc::reaping::Reaping;
+use crate::gc::sweep::Sweep;
 use crate::handoff::hint_delivery::HintDelivery;
 use crate::handoff::target::HandoffIn;
 use crate::phase::Phase;
+use crate::repair::backfill::Backfill;
 use crate::repair::catch_up::CatchUp;
+use crate::repair::schedule::RepairSchedule;
 use crate::replica_store::{Contents, CountLimit, ReplicaStore};
 use crate::service::Vnode;
 use crate::transfer::permits::TransferPermit;
@@ -91,11 +96,6 @@ pub use step::Step;
 
 pub(crate) use resize::Successor;
 
-use crate::gc::expiry::ExpiryScan;
-use crate::gc::reaping::Reaping;
-use crate::gc::sweep::Sweep;
-use crate::repair::backfill::Backfill;
-use crate::repair::schedule::RepairSchedule;
 use confirmation::Confirmation;
 use drop_replica::Leaving;
 use gates::Gates;
@@ -195,7 +195,6 @@ impl Actor {
             expiry_scan: ExpiryScan::default(),
             purge: CollectionPurge::default(),
             reaping: Reaping::default(),
-
             sweep: Sweep::default(),
             ids: Ids::new(id, seed),
             effects: Vec::new(),
@@ -270,7 +269,7 @@ impl Actor {
 
     /// Returns the highest HLC timestamp that the replica stores or may have lost.
     pub(crate) fn newest(&self) -> u64 {
-        let lost = self.floor().map_or(0, |floor| floor.time);
+        let lost = self.phase.floor().map_or(0, |floor| floor.time);
         self.replica.newest().max(lost)
     }
 

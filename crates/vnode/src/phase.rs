@@ -11,6 +11,7 @@
 
 use bytes::Bytes;
 use rkv_messages::message::{ReplicaState, SessionId, VnodeId};
+use rkv_quorum::clock::Timestamp;
 use rkv_ring::{ClusterId, NodeName};
 use rkv_storage::StoreKey;
 use serde::{Deserialize, Serialize};
@@ -90,6 +91,31 @@ impl Phase {
             _ => {}
         }
         self
+    }
+
+    /// Returns the timestamp at or below which puts are rejected, because a newer write may have
+    /// been lost. `None` if nothing was lost.
+    pub(crate) fn floor(&self) -> Option<Timestamp> {
+        match *self {
+            Phase::CatchingUp { lost: true, floor } => Some(Timestamp {
+                time: floor,
+                boot: u64::MAX,
+                seq: u32::MAX,
+            }),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the local data comes from an earlier session of the handoff listed since
+    /// that epoch. No tombstone of a partition is reaped while its handoff is listed, so this data
+    /// cannot resurrect a deleted key.
+    pub(crate) fn is_left_by(&self, source: &NodeName, listed_since: u32) -> bool {
+        match self {
+            Phase::Receiving { from, since, .. } => {
+                from == source && *since == listed_since && listed_since > 0
+            }
+            _ => false,
+        }
     }
 
     /// Returns whether a replica in this phase serves commands as an owner.

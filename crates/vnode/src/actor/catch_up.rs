@@ -1,8 +1,7 @@
 //! Catches a replica up after a restart or data loss, before it counts towards read quorums again.
 
-use rkv_quorum::clock::Timestamp;
-
 use super::Actor;
+use super::reply::session_broken;
 use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
@@ -70,25 +69,17 @@ impl Actor {
         let reason = "its replica has corrupt entries";
         self.abort_handoff(cx, reason.to_owned(), effects);
         if let Some(incoming) = self.incoming.take() {
-            self.refuse_session(incoming.from, incoming.session, reason.to_owned(), effects);
+            effects.push(session_broken(
+                self.id,
+                incoming.from,
+                incoming.session,
+                reason,
+            ));
         }
         self.repair = RepairSchedule::default();
         self.catch_up = None;
         self.enter(cx, phase, Continuation::LossRecorded, effects);
         self.run_catch_up(cx, effects);
-    }
-
-    /// Returns the timestamp at or below which puts are rejected, because a newer write may have
-    /// been lost. `None` if nothing was lost.
-    pub(super) fn floor(&self) -> Option<Timestamp> {
-        match self.phase {
-            Phase::CatchingUp { lost: true, floor } => Some(Timestamp {
-                time: floor,
-                boot: u64::MAX,
-                seq: u32::MAX,
-            }),
-            _ => None,
-        }
     }
 
     /// Returns the catch-up exchange in progress.

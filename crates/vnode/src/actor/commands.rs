@@ -277,7 +277,7 @@ impl Actor {
             node: view.me(),
             partition: self.id.partition,
             wall_ms,
-            floor: self.floor(),
+            floor: self.phase.floor(),
             floors: self.replica.floors(),
             reaped: self.reaping.watermark(),
             held: &held,
@@ -317,7 +317,7 @@ impl Actor {
             }
         }
         let value = write.value.as_ref();
-        let gate = value.and_then(|value| self.forward(&write.key, value, effects));
+        let gate = value.and_then(|value| self.outgoing.forward(&write.key, value, effects));
         let gate = gate.or_else(|| self.gate_without_session());
         let then = Continuation::Answer(pending, gate);
         match hint {

@@ -303,7 +303,7 @@ impl Actor {
         };
         match merged {
             Ok(writes) => {
-                self.forward_all(&writes, effects);
+                self.outgoing.forward_all(&writes, effects);
                 let changed = writes.len() as u32;
                 self.count_repairs(if mends { changed } else { 0 });
                 if cx.settings.fault == Fault::HintAckedBeforeSync {
@@ -347,7 +347,7 @@ impl Actor {
             Ok(true) => {
                 if !writes.is_empty() {
                     self.count_repairs(writes.len() as u32);
-                    self.forward_all(&writes, effects);
+                    self.outgoing.forward_all(&writes, effects);
                     self.write(cx, writes, false, Continuation::Nothing, effects);
                 }
                 self.exchange_advanced(cx, effects);
@@ -371,7 +371,6 @@ impl Actor {
             return self.pump_hints(cx, effects);
         };
         let contents = Contents::new(&self.replica, &*self.vnode);
-
         match exchange.filled(cx, contents, (id, changed, reply), &mut self.ids, effects) {
             Ok(()) => {
                 self.exchange_advanced(cx, effects);

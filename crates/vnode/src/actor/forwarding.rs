@@ -20,21 +20,6 @@ use crate::phase::Phase;
 use crate::replica_store::Write;
 
 impl Actor {
-    /// Forwards a write and returns the confirmation to wait for. `None` if no session is open.
-    pub(super) fn forward(
-        &mut self,
-        key: &Bytes,
-        value: &Bytes,
-        effects: &mut Vec<Effect>,
-    ) -> Option<Gate> {
-        let out = self.outgoing.out.as_mut().filter(|out| out.is_open())?;
-        let forward = out.forward(key, value, effects);
-        Some(Gate {
-            session: out.session,
-            forward,
-        })
-    }
-
     /// Forwards writes in one message. Returns the gate that opens once the target has them and
     /// all earlier ones.
     pub(super) fn forward_batch(
@@ -58,15 +43,6 @@ impl Actor {
             session: out.session,
             forward: out.forwards_sent(),
         })
-    }
-
-    /// Forwards entries that were merged from a peer.
-    pub(super) fn forward_all(&mut self, writes: &[Write], effects: &mut Vec<Effect>) {
-        for Write { key, value, .. } in writes {
-            if let Some(value) = value {
-                self.forward(key, value, effects);
-            }
-        }
     }
 
     /// Returns a gate that never opens if the replica is forwarding. Without a session, for example

@@ -5,18 +5,20 @@
 //! it persists the `Forwarding` phase and reports readiness to the claimant until an epoch decides
 //! the handoff. [`HandoffOut`] implements the session itself.
 
-use rkv_messages::message::{Message, SessionId, Totals};
+use bytes::Bytes;
+use rkv_messages::message::{Message, SessionId, Totals, VnodeId};
 use rkv_ring::Move;
 
 use super::Actor;
 use super::gates::Gate;
+use super::reply::session_broken;
 use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::handoff::source::{HandoffOut, Stage};
 use crate::phase::Phase;
 use crate::repair::anti_entropy::Exchange;
-use crate::replica_store::Contents;
+use crate::replica_store::{Contents, Write};
 use crate::transfer::backoff::Backoff;
 use crate::transfer::permits::{MAX_SMALL_BYTES, TransferClass, TransferPermit};
 
@@ -84,6 +86,50 @@ impl OutgoingHandoff {
         self.permit = None;
         self.out.take()
     }
+
+    /// Forwards a write and returns the confirmation to wait for. `None` if no session is open.
+    pub(super) fn forward(
+        &mut self,
+        key: &Bytes,
+        value: &Bytes,
+        effects: &mut Vec<Effect>,
+    ) -> Option<Gate> {
+        let out = self.out.as_mut().filter(|out| out.is_open())?;
+        let forward = out.forward(key, value, effects);
+        Some(Gate {
+            session: out.session,
+            forward,
+        })
+    }
+
+    /// Forwards entries that were merged from a peer.
+    pub(super) fn forward_all(&mut self, writes: &[Write], effects: &mut Vec<Effect>) {
+        for Write { key, value, .. } in writes {
+            if let Some(value) = value {
+                self.forward(key, value, effects);
+            }
+        }
+    }
+
+    fn fresh_session(&mut self, boot: u64, id: VnodeId) -> SessionId {
+        self.sessions += 1;
+        let replica = (u64::from(id.service.0) << 16) | u64::from(id.partition.0);
+        SessionId {
+            boot,
+            number: (self.sessions << 24) | replica,
+        }
+    }
+
+    fn report_ready(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+        let out = self.out.as_ref();
+        if let Some(out) = out.filter(|out| out.stage == Stage::Ready) {
+            self.reported_ms = now_ms;
+            effects.push(Effect::MoveReady {
+                attempt: out.attempt,
+                to: out.to.clone(),
+            });
+        }
+    }
 }
 
 impl Actor {
@@ -118,7 +164,7 @@ impl Actor {
         }
         self.outgoing.reported_ms = cx.now_ms;
         if self.outgoing.out.is_some() {
-            self.report_ready(cx, effects);
+            self.outgoing.report_ready(cx.now_ms, effects);
         } else {
             effects.push(Effect::MoveBroken { attempt });
         }
@@ -159,7 +205,7 @@ impl Actor {
         if let Err(reason) = self.vnode.handoff_starting(&handoff.to) {
             return self.outgoing.backoff.failed(cx.now_ms, reason);
         }
-        let session = self.fresh_session(cx);
+        let session = self.outgoing.fresh_session(cx.settings.boot, self.id);
         let (to, attempt) = (handoff.to.clone(), handoff.attempt);
         let resume = !self.outgoing.must_start_empty;
         let mut out = HandoffOut::new(self.id, to, session, attempt, resume, cx.now_ms);
@@ -170,15 +216,6 @@ impl Actor {
         );
         self.outgoing.out = Some(out);
         self.outgoing.permit = Some(permit);
-    }
-
-    fn fresh_session(&mut self, cx: &Cx<'_>) -> SessionId {
-        self.outgoing.sessions += 1;
-        let vnode_id = (u64::from(self.id.service.0) << 16) | u64::from(self.id.partition.0);
-        SessionId {
-            boot: cx.settings.boot,
-            number: (self.outgoing.sessions << 24) | vnode_id,
-        }
     }
 
     /// Handles a message from the handoff target.
@@ -301,18 +338,7 @@ impl Actor {
             out.stage = Stage::Ready;
             out.note_quiet(cx.now_ms);
             self.outgoing.permit = None;
-            self.report_ready(cx, effects);
-        }
-    }
-
-    fn report_ready(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let out = self.outgoing.out.as_ref();
-        if let Some(out) = out.filter(|out| out.stage == Stage::Ready) {
-            self.outgoing.reported_ms = cx.now_ms;
-            effects.push(Effect::MoveReady {
-                attempt: out.attempt,
-                to: out.to.clone(),
-            });
+            self.outgoing.report_ready(cx.now_ms, effects);
         }
     }
 
@@ -344,7 +370,7 @@ impl Actor {
         let Some(out) = self.outgoing.take() else {
             return;
         };
-        self.refuse_session(out.to, out.session, reason, effects);
+        effects.push(session_broken(self.id, out.to, out.session, reason));
         match self.phase {
             Phase::Forwarding { attempt, .. } => {
                 self.outgoing.reported_ms = cx.now_ms;

@@ -11,17 +11,20 @@
 //! that all of the source's entries were merged.
 
 use bytes::Bytes;
-use rkv_messages::message::{Message, SessionId, Totals};
+use rkv_messages::message::{Message, SessionId};
 use rkv_ring::{Move, NodeName};
 use rkv_storage::Space;
 
 use super::Actor;
+use super::reply::{session_broken, session_marked, session_opened};
 use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::handoff::target::{HandoffIn, Mark, Stream};
 use crate::phase::Phase;
+
+const UNKNOWN_SESSION: &str = "the target does not know this session";
 
 /// The fields of a [`Message::HandoffOpen`].
 struct Opening {
@@ -125,13 +128,15 @@ impl Actor {
             let kept = incoming.kept;
             let opening = |then: &Continuation| matches!(then, Continuation::Opened { .. });
             if !self.then.iter().any(|(_, then)| opening(then)) {
-                self.answer_open(from, session, Ok(kept), effects);
+                effects.push(session_opened(self.id, from, session, Ok(kept), false));
             }
             return;
         }
         let since = match self.check_open(cx, &from, attempt) {
             Ok(since) => since,
-            Err(refused) => return self.answer_open(from, session, Err(refused), effects),
+            Err(refused) => {
+                return effects.push(session_opened(self.id, from, session, Err(refused), false));
+            }
         };
         // A new session replaces any earlier one.
         self.incoming = None;
@@ -141,17 +146,17 @@ impl Actor {
                 "{} to finish a transfer (transfers.limit is {limit})",
                 cx.view.me()
             );
-            return effects.push(self.opened(from, session, Err(full), true));
+            return effects.push(session_opened(self.id, from, session, Err(full), true));
         };
         self.learn_reaped(cx, reaped, effects);
         let incoming = |kept| HandoffIn::new(from.clone(), session, kept, permit, cx.now_ms);
         if self.phase == Phase::Serving {
             self.incoming = Some(incoming(None));
-            return self.answer_open(from, session, Ok(None), effects);
+            return effects.push(session_opened(self.id, from, session, Ok(None), false));
         }
         let keeps = match cx.settings.fault {
             Fault::MergeIntoLeftover => true,
-            _ => resume && self.is_left_by(&from, since),
+            _ => resume && self.phase.is_left_by(&from, since),
         };
         let kept = keeps.then(|| self.replica.totals());
         if kept.is_none() {
@@ -172,18 +177,6 @@ impl Actor {
             kept,
         };
         self.enter(cx, phase, then, effects);
-    }
-
-    /// Returns whether the local data comes from an earlier session of the handoff listed since
-    /// that epoch. No tombstone of a partition is reaped while its handoff is listed, so this data
-    /// cannot resurrect a deleted key.
-    fn is_left_by(&self, source: &NodeName, listed_since: u32) -> bool {
-        match &self.phase {
-            Phase::Receiving { from, since, .. } => {
-                from == source && *since == listed_since && listed_since > 0
-            }
-            _ => false,
-        }
     }
 
     /// Returns the epoch since which the handoff is listed, or the reason for rejecting the
@@ -207,37 +200,6 @@ impl Actor {
         }
     }
 
-    pub(super) fn answer_open(
-        &self,
-        to: NodeName,
-        session: SessionId,
-        opened: Result<Option<Totals>, String>,
-        effects: &mut Vec<Effect>,
-    ) {
-        effects.push(self.opened(to, session, opened, false));
-    }
-
-    fn opened(
-        &self,
-        to: NodeName,
-        session: SessionId,
-        opened: Result<Option<Totals>, String>,
-        full: bool,
-    ) -> Effect {
-        let (kept, refused) = match opened {
-            Ok(kept) => (kept, None),
-            Err(refused) => (None, Some(refused)),
-        };
-        let message = Message::HandoffOpened {
-            copy: self.id,
-            session,
-            kept,
-            refused,
-            full,
-        };
-        Effect::send(to, message)
-    }
-
     /// Releases the permit of an incoming handoff whose source is down or silent.
     pub(super) fn watch_incoming(&mut self, cx: &Cx<'_>) {
         let Some(incoming) = self.incoming.as_mut() else {
@@ -250,27 +212,6 @@ impl Actor {
         } else {
             incoming.give_idle_place_back(cx.now_ms);
         }
-    }
-
-    /// Tells the peer that a session is aborted.
-    pub(super) fn refuse_session(
-        &self,
-        to: NodeName,
-        session: SessionId,
-        reason: String,
-        effects: &mut Vec<Effect>,
-    ) {
-        let message = Message::HandoffBroken {
-            copy: self.id,
-            session,
-            reason,
-        };
-        effects.push(Effect::send(to, message));
-    }
-
-    fn reject_unknown_session(&self, to: NodeName, session: SessionId, effects: &mut Vec<Effect>) {
-        let reason = "the target does not know this session".to_owned();
-        self.refuse_session(to, session, reason, effects);
     }
 
     fn stream_in(
@@ -298,7 +239,7 @@ impl Actor {
                 }
                 Err(reason) => {
                     self.incoming = None;
-                    return self.refuse_session(from, session, reason, effects);
+                    return effects.push(session_broken(self.id, from, session, reason));
                 }
             }
             self.check_mark(cx, effects);
@@ -316,7 +257,7 @@ impl Actor {
         effects: &mut Vec<Effect>,
     ) {
         if !self.is_owner(cx) {
-            return self.reject_unknown_session(from, session, effects);
+            return effects.push(session_broken(self.id, from, session, UNKNOWN_SESSION));
         }
         let writes = self
             .contents()
@@ -361,7 +302,7 @@ impl Actor {
                 incoming.marked(mark);
                 self.check_mark(cx, effects);
             }
-            None => self.reject_unknown_session(from, session, effects),
+            None => effects.push(session_broken(self.id, from, session, UNKNOWN_SESSION)),
         }
     }
 
@@ -388,7 +329,7 @@ impl Actor {
             }
             _ => {
                 self.incoming = None;
-                return self.answer_mark(from, session, forwards, false, effects);
+                return effects.push(session_marked(self.id, from, session, forwards, false));
             }
         };
         // The in-memory phase becomes complete only once this record is on disk.
@@ -418,23 +359,6 @@ impl Actor {
             Phase::Serving => {}
             _ => return,
         }
-        self.answer_mark(from, session, forwards, true, effects);
-    }
-
-    fn answer_mark(
-        &self,
-        to: NodeName,
-        session: SessionId,
-        forwards: u64,
-        equal: bool,
-        effects: &mut Vec<Effect>,
-    ) {
-        let message = Message::HandoffMarked {
-            copy: self.id,
-            session,
-            forwards,
-            equal,
-        };
-        effects.push(Effect::send(to, message));
+        effects.push(session_marked(self.id, from, session, forwards, true));
     }
 }

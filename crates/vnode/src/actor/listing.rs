@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use rkv_messages::items::ItemsWriter;
-use rkv_messages::message::{Answer, Command, Role};
+use rkv_messages::message::{Answer, Command, Role, ServiceId};
 use rkv_storage::key_encoding::after;
 use rkv_storage::{Error, Space, StoreKey};
 
@@ -17,6 +17,7 @@ use crate::cx::Cx;
 use crate::effect::{Effect, ReplyTo};
 use crate::phase::Phase;
 use crate::repair::range_diff::FILL_BYTES;
+use crate::replica_store::Contents;
 use crate::replica_store::hint::Hint;
 
 /// Maximum number of entries scanned for one reply.
@@ -35,7 +36,7 @@ impl Actor {
         if let Some(rejection) = self.may_not_list(cx) {
             return send_reply(to, rejection, effects);
         }
-        match self.live_keys(cx, range, limit) {
+        match live_keys(cx, self.contents(), self.id.service, range, limit) {
             Ok((answer, body)) => effects.push(Effect::Answer { to, answer, body }),
             Err(error) => send_reply(to, failed(&error), effects),
         }
@@ -50,64 +51,6 @@ impl Actor {
             Phase::CatchingUp { .. } | Phase::Forwarding { lost: true, .. }
         );
         is_incomplete.then_some(Answer::Busy)
-    }
-
-    fn live_keys(
-        &self,
-        cx: &Cx<'_>,
-        (from, to): (Bytes, Bytes),
-        limit: u32,
-    ) -> Result<(Answer, Bytes), Error> {
-        let (start, end) = self.replica.range(Space::Data);
-        let (from, to) = (from.max(start), to.min(end));
-        let mut items = ItemsWriter::new();
-        let (mut live, mut next, mut scanned) = (0, Some(from), 0);
-        while let Some(from) = next.take()
-            && scanned < MAX_SCANNED_ENTRIES
-        {
-            let remaining = MAX_SCANNED_ENTRIES - scanned;
-            let page = self
-                .replica
-                .page(cx.store, &from, &to, remaining, usize::MAX)?;
-            scanned += page.entries.len().max(1);
-            next = page.next.filter(|next| *next < to);
-            for (key, entry) in &page.entries {
-                if let ControlFlow::Break(behind) = self.skip_elements(key) {
-                    next = Some(behind).filter(|next| *next < to);
-                    break;
-                }
-                if !self
-                    .contents()
-                    .is_live(cx.store, (key, entry), cx.wall_ms)?
-                {
-                    continue;
-                }
-                live += 1;
-                if items.count() < limit as usize {
-                    items.push(key, b"");
-                }
-                if items.bytes() >= FILL_BYTES {
-                    next = Some(after(key));
-                    return Ok((Answer::Keys { live, next }, items.finish()));
-                }
-            }
-            if scanned >= MAX_SCANNED_ENTRIES {
-                break;
-            }
-        }
-        Ok((Answer::Keys { live, next }, items.finish()))
-    }
-
-    /// If `key` is a collection element, breaks with the start of the next slot. Elements sort
-    /// after all keys of their slot.
-    fn skip_elements(&self, key: &[u8]) -> ControlFlow<Bytes> {
-        match StoreKey::slot_of(key) {
-            Some(slot) if StoreKey::is_part(key) => {
-                let (_, end) = StoreKey::range(Space::Data, self.id.service.0, slot..=slot);
-                ControlFlow::Break(end)
-            }
-            _ => ControlFlow::Continue(()),
-        }
     }
 
     /// Replies with a collection's metadata record and a page of its elements. Deleted elements are
@@ -127,83 +70,133 @@ impl Actor {
             _ if self.relays_reads() => return send_reply(to, Answer::Busy, effects),
             _ => Space::Data,
         };
-        match self.parts(cx, command, space) {
+        match element_page(cx, self.contents(), command, space) {
             Ok(Some((answer, body))) => effects.push(Effect::Answer { to, answer, body }),
             Ok(None) => send_reply(to, bad_key(), effects),
             Err(error) => send_reply(to, failed(&error), effects),
         }
     }
+}
 
-    /// Reads a page from `space`. The command and the reply always contain data keys.
-    fn parts(
-        &self,
-        cx: &Cx<'_>,
-        command: Command,
-        space: Space,
-    ) -> Result<Option<(Answer, Bytes)>, Error> {
-        let Command::Parts {
-            whole: collection_key,
-            from,
-            to,
-            most: limit,
-            bare,
-        } = command
-        else {
-            return Ok(None);
-        };
-        let (from, to) = (*from, *to);
-        if ![&collection_key, &from]
-            .into_iter()
-            .all(|key| self.replica.is_place_of(key))
-        {
-            return Ok(None);
-        }
-        let mut items = ItemsWriter::new();
-        let respace = |key: &Bytes, into: Space| match space {
-            Space::Data => key.clone(),
-            _ => StoreKey::respace(key, into),
-        };
-        let entry_of = |stored: Bytes| match space {
-            Space::Data => Some(stored),
-            _ => Hint::decode(stored)?.entry,
-        };
-        let head = self
-            .replica
-            .get(cx.store, &respace(&collection_key, space))?;
-        if let Some(entry) = head.and_then(entry_of) {
-            items.push(&collection_key, &entry);
-        }
-        let to = to.min(self.replica.range(Space::Data).1);
-        let limit = (limit as usize).clamp(1, MAX_SCANNED_ENTRIES);
-        let (start, end) = (respace(&from, space), respace(&to, space));
-        let page = self
-            .replica
-            .page(cx.store, &start, &end, limit, FILL_BYTES)?;
-        // Without masked entries or in-flight writes, a short page is the last one. This saves the
-        // caller a request for an empty page.
-        let is_plain = self.replica.in_flight() == 0 && !self.replica.is_masked();
-        let bytes = page
-            .entries
-            .iter()
-            .map(|(key, entry)| key.len() + entry.len());
-        let is_last =
-            is_plain && page.entries.len() < limit && bytes.sum::<usize>() < FILL_BYTES / 2;
-        let next = page.next.filter(|next| *next < end && !is_last);
-        let (mut live, mut next) = (0, next.map(|next| respace(&next, Space::Data)));
-        for (key, stored) in page.entries {
-            let (key, Some(entry)) = (respace(&key, Space::Data), entry_of(stored)) else {
-                continue;
-            };
-            live += 1;
-            match bare.then(|| self.vnode.bared(&entry)).flatten() {
-                Some(bare) => items.push(&key, &bare),
-                None => items.push(&key, &entry),
-            }
-            if items.bytes() >= FILL_BYTES {
-                next = Some(after(&key)).filter(|next| *next < to);
+fn live_keys(
+    cx: &Cx<'_>,
+    contents: Contents<'_>,
+    service: ServiceId,
+    (from, to): (Bytes, Bytes),
+    limit: u32,
+) -> Result<(Answer, Bytes), Error> {
+    let replica = contents.holding;
+    let (start, end) = replica.range(Space::Data);
+    let (from, to) = (from.max(start), to.min(end));
+    let mut items = ItemsWriter::new();
+    let (mut live, mut next, mut scanned) = (0, Some(from), 0);
+    while let Some(from) = next.take()
+        && scanned < MAX_SCANNED_ENTRIES
+    {
+        let remaining = MAX_SCANNED_ENTRIES - scanned;
+        let page = replica.page(cx.store, &from, &to, remaining, usize::MAX)?;
+        scanned += page.entries.len().max(1);
+        next = page.next.filter(|next| *next < to);
+        for (key, entry) in &page.entries {
+            if let ControlFlow::Break(behind) = skip_elements(service, key) {
+                next = Some(behind).filter(|next| *next < to);
                 break;
             }
+            if !contents.is_live(cx.store, (key, entry), cx.wall_ms)? {
+                continue;
+            }
+            live += 1;
+            if items.count() < limit as usize {
+                items.push(key, b"");
+            }
+            if items.bytes() >= FILL_BYTES {
+                next = Some(after(key));
+                return Ok((Answer::Keys { live, next }, items.finish()));
+            }
         }
-        Ok(Some((Answer::Keys { live, next }, items.finish())))
+        if scanned >= MAX_SCANNED_ENTRIES {
+            break;
+        }
     }
+    Ok((Answer::Keys { live, next }, items.finish()))
+}
+
+/// If `key` is a collection element, breaks with the start of the next slot. Elements sort
+/// after all keys of their slot.
+fn skip_elements(service: ServiceId, key: &[u8]) -> ControlFlow<Bytes> {
+    match StoreKey::slot_of(key) {
+        Some(slot) if StoreKey::is_part(key) => {
+            let (_, end) = StoreKey::range(Space::Data, service.0, slot..=slot);
+            ControlFlow::Break(end)
+        }
+        _ => ControlFlow::Continue(()),
+    }
+}
+
+/// Reads a page from `space`. The command and the reply always contain data keys.
+fn element_page(
+    cx: &Cx<'_>,
+    contents: Contents<'_>,
+    command: Command,
+    space: Space,
+) -> Result<Option<(Answer, Bytes)>, Error> {
+    let Command::Parts {
+        whole: collection_key,
+        from,
+        to,
+        most: limit,
+        bare,
+    } = command
+    else {
+        return Ok(None);
+    };
+    let (replica, from, to) = (contents.holding, *from, *to);
+    if ![&collection_key, &from]
+        .into_iter()
+        .all(|key| replica.is_place_of(key))
+    {
+        return Ok(None);
+    }
+    let mut items = ItemsWriter::new();
+    let respace = |key: &Bytes, into: Space| match space {
+        Space::Data => key.clone(),
+        _ => StoreKey::respace(key, into),
+    };
+    let entry_of = |stored: Bytes| match space {
+        Space::Data => Some(stored),
+        _ => Hint::decode(stored)?.entry,
+    };
+    let head = replica.get(cx.store, &respace(&collection_key, space))?;
+    if let Some(entry) = head.and_then(entry_of) {
+        items.push(&collection_key, &entry);
+    }
+    let to = to.min(replica.range(Space::Data).1);
+    let limit = (limit as usize).clamp(1, MAX_SCANNED_ENTRIES);
+    let (start, end) = (respace(&from, space), respace(&to, space));
+    let page = replica.page(cx.store, &start, &end, limit, FILL_BYTES)?;
+    // Without masked entries or in-flight writes, a short page is the last one. This saves the
+    // caller a request for an empty page.
+    let is_plain = replica.in_flight() == 0 && !replica.is_masked();
+    let bytes = page
+        .entries
+        .iter()
+        .map(|(key, entry)| key.len() + entry.len());
+    let is_last = is_plain && page.entries.len() < limit && bytes.sum::<usize>() < FILL_BYTES / 2;
+    let next = page.next.filter(|next| *next < end && !is_last);
+    let (mut live, mut next) = (0, next.map(|next| respace(&next, Space::Data)));
+    for (key, stored) in page.entries {
+        let (key, Some(entry)) = (respace(&key, Space::Data), entry_of(stored)) else {
+            continue;
+        };
+        live += 1;
+        match bare.then(|| contents.vnode.bared(&entry)).flatten() {
+            Some(bare) => items.push(&key, &bare),
+            None => items.push(&key, &entry),
+        }
+        if items.bytes() >= FILL_BYTES {
+            next = Some(after(&key)).filter(|next| *next < to);
+            break;
+        }
+    }
+    Ok(Some((Answer::Keys { live, next }, items.finish())))
 }

@@ -181,7 +181,6 @@ impl Replications {
             }
             Answer::Failed { .. } => {
                 replication.waits_for.remove(&node);
-
                 replication.note_missing(&node, &mut missing);
             }
             // The rings differ or the owner is busy. Retry on the next tick.

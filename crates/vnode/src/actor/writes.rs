@@ -6,7 +6,9 @@ use rkv_storage::{Batch, Error, Store};
 
 use super::Actor;
 use super::gates::Gate;
-use super::reply::{PendingReply, failed, failed_here, filled, send_reply};
+use super::reply::{
+    PendingReply, failed, failed_here, filled, send_reply, session_broken, session_opened,
+};
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::handoff::target::Stream;
@@ -186,7 +188,7 @@ impl Actor {
                 from,
                 session,
                 kept,
-            } => self.answer_open(from, session, Ok(kept), effects),
+            } => effects.push(session_opened(self.id, from, session, Ok(kept), false)),
             Continuation::Took {
                 session,
                 stream,
@@ -236,7 +238,12 @@ impl Actor {
             | Continuation::Marked { session, .. }
             | Continuation::Opened { session, .. } => {
                 if let Some(incoming) = self.incoming.take_if(|i| i.session == session) {
-                    self.refuse_session(incoming.from, session, error.to_string(), effects);
+                    effects.push(session_broken(
+                        self.id,
+                        incoming.from,
+                        session,
+                        error.to_string(),
+                    ));
                 }
             }
             // The phase may be on disk despite the error, and a restart would use it. As with any

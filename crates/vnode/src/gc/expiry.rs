@@ -79,7 +79,6 @@ impl ExpiryScan {
                 ends_ms => replica.note_end(ends_ms),
             }
         }
-
         self.cursor = page.next;
         if self.cursor.is_none() {
             self.paused_until_ms = cx.now_ms + PAUSE_MS;

@@ -195,13 +195,8 @@ impl Reaping {
         let mut writes = Vec::new();
         for (key, entry) in page.entries {
             let nature = vnode.nature(&entry);
-            match is_reapable(
-                cx,
-                Contents::new(replica, vnode),
-                (&key, &entry),
-                &nature,
-                cutoff_ms,
-            ) {
+            let contents = Contents::new(replica, vnode);
+            match is_reapable(cx, contents, (&key, &entry), &nature, cutoff_ms) {
                 Ok(true) => {
                     self.watermark = self.watermark.max(nature.newest);
                     if StoreKey::is_part(&key) {
@@ -217,10 +212,7 @@ impl Reaping {
                 }
             }
         }
-        if !writes.is_empty() {
-            cx.figures.reaped(writes.len() as u64);
-        }
-
+        cx.figures.reaped(writes.len() as u64);
         self.cursor = page.next;
         if self.cursor.is_none() {
             self.proof = None;

@@ -124,7 +124,7 @@ mod tests {
             let deletes = sweep.run(&node.cx(), &mut replica, 0, |_| false, &mut Vec::new());
             assert_eq!(deletes, [Write::delete(key(1))]);
             sweep.submitted(7);
-            for is_in_flight in [true, true, false, false] {
+            for is_in_flight in [true, true, true, false, false, false] {
                 assert!(replica.is_masked());
                 sweep.run(
                     &node.cx(),

@@ -78,7 +78,6 @@ impl Backfill {
                 ..Backfill::default()
             };
         }
-
         let is_over =
             |it: &mut Exchange| it.is_done() || it.is_refused() || !cx.view.is_up(&it.with);
         if let Some(finished) = self.exchange.take_if(is_over) {
@@ -88,7 +87,7 @@ impl Backfill {
                 false => self.not_before_ms = cx.now_ms + RETRY_DELAY_MS,
             }
         }
-        let may_start = is_serving & replica.is_counted() && cx.now_ms >= self.not_before_ms;
+        let may_start = is_serving && replica.is_counted() && cx.now_ms >= self.not_before_ms;
         if may_start
             && self.exchange.is_none()
             && let Some(peer) = self.remaining.iter().find(|node| cx.view.is_up(node))
