@@ -17,13 +17,13 @@ use super::error::ApiError;
 /// `no_majority`.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Calls `ask` with a callback and waits for the result. Fails if the callback is dropped.
+/// Calls `start` with a callback and waits for the result. Fails if the callback is dropped.
 pub(crate) async fn await_callback<T: Send + 'static>(
     start: impl FnOnce(Done<T>),
 ) -> Result<T, ApiError> {
     let (sender, receiver) = oneshot::channel();
     // The handler may have been cancelled, which is harmless.
-    start(Box::new(move |answer| drop(sender.send(answer))));
+    start(Box::new(move |reply| drop(sender.send(reply))));
     receiver
         .await
         .map_err(|_| ApiError::internal("stopping", "the node stopped before it replied"))
@@ -55,10 +55,10 @@ fn unexpected_reply() -> ApiError {
 /// Sends a request to the ring state machine and waits for its reply.
 async fn admin(node_core: &NodeCore, request: AdminRequest) -> Result<AdminReply, ApiError> {
     let changes = request != AdminRequest::Plan;
-    let answer =
+    let reply =
         await_callback::<Result<AdminReply, AdminError>>(|done| node_core.admin(request, done));
-    match tokio::time::timeout(ADMIN_TIMEOUT, answer).await {
-        Ok(answer) => Ok(answer??),
+    match tokio::time::timeout(ADMIN_TIMEOUT, reply).await {
+        Ok(reply) => Ok(reply??),
         Err(_) => Err(ApiError::timeout(
             "the ring driver did not reply; see this node's log for the cause",
             changes,

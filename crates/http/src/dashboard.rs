@@ -38,8 +38,8 @@ pub(crate) async fn show() -> impl IntoResponse {
 
 /// `GET /dashboard/FILE`.
 pub(crate) async fn asset(Path(file): Path<String>) -> Result<impl IntoResponse, ApiError> {
-    let found = ASSETS.iter().find(|(name, _)| *name == file);
-    let (name, text) = found.ok_or_else(ApiError::unknown_path)?;
+    let asset = ASSETS.iter().find(|(name, _)| *name == file);
+    let (name, text) = asset.ok_or_else(ApiError::unknown_path)?;
     let content_type = match name.ends_with(".css") {
         true => "text/css; charset=utf-8",
         false => "text/javascript; charset=utf-8",

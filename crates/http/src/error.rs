@@ -194,10 +194,10 @@ impl From<KvError> for ApiError {
             KvError::Quorum(error) => error.message.clone(),
             other => other.to_string(),
         };
-        let mut shown = ApiError::new(error.kind(), error.reason(), message);
-        shown.document.maybe_applied = error.was_maybe_applied();
-        shown.document.replicas = error.replicas();
-        shown
+        let mut converted = ApiError::new(error.kind(), error.reason(), message);
+        converted.document.maybe_applied = error.was_maybe_applied();
+        converted.document.replicas = error.replicas();
+        converted
     }
 }
 
@@ -216,16 +216,16 @@ impl From<RequestError> for ApiError {
 }
 
 impl From<AdminError> for ApiError {
-    fn from(refusal: AdminError) -> ApiError {
-        let kind = match refusal {
+    fn from(rejection: AdminError) -> ApiError {
+        let kind = match rejection {
             AdminError::BadName { .. }
             | AdminError::BadProperty { .. }
             | AdminError::NoSuchKeyspace { .. } => "usage",
             _ => "refused",
         };
-        let mut error = ApiError::new(kind, refusal.word(), refusal.message());
+        let mut error = ApiError::new(kind, rejection.word(), rejection.message());
         // The only rejection after which the change may still take effect.
-        error.document.maybe_applied = refusal == AdminError::NoMajority;
+        error.document.maybe_applied = rejection == AdminError::NoMajority;
         error
     }
 }
@@ -327,13 +327,13 @@ mod tests {
             ),
         ] {
             let ApiError { status, document } = &error;
-            let shown = (
+            let converted = (
                 status.as_u16(),
                 document.kind,
                 &*document.reason,
                 document.maybe_applied,
             );
-            assert_eq!(shown, (code, kind, reason, maybe));
+            assert_eq!(converted, (code, kind, reason, maybe));
         }
         let error = quorum(ErrorKind::Timeout, true);
         let text = serde_json::to_string(&Document {

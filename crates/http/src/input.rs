@@ -48,7 +48,7 @@ impl Raw {
         request: Request,
         http: &Http,
     ) -> Result<Raw, ApiError> {
-        let within = http.patience.body;
+        let within = http.timeouts.body;
         let read = tokio::time::timeout(within, read(request, max_bytes));
         let late = |_| {
             let text = format!("the body did not arrive within {} s", within.as_secs_f64());
@@ -60,7 +60,7 @@ impl Raw {
 
 /// Reads a body without keeping it, so that a client that is still sending receives the response.
 pub(crate) async fn discard_body(request: Request, http: &Http) {
-    let _ = tokio::time::timeout(http.patience.body, read(request, 0)).await;
+    let _ = tokio::time::timeout(http.timeouts.body, read(request, 0)).await;
 }
 
 async fn read(request: Request, max_bytes: usize) -> Result<BytesMut, ApiError> {

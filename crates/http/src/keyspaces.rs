@@ -94,7 +94,7 @@ fn shard(strong: &ShardStatus<'_>) -> Shard {
         keys_known: strong.leader.is_some(),
         bytes: usage.map(|usage| usage.size()),
         load: usage.map(|usage| usage.load),
-        state: strong.wish.map(|wish| match wish {
+        state: strong.change.map(|change| match change {
             ShardRequest::Split { .. } => "splitting",
             ShardRequest::Merge { .. } => "merging",
         }),
@@ -110,7 +110,7 @@ fn shard(strong: &ShardStatus<'_>) -> Shard {
 pub(crate) fn documents(report: &ClusterReport) -> Vec<KeyspaceInfo> {
     let counts = KeyCounts::of(&report.view, &report.reports, 0);
     let all = report.ring().keyspaces.all();
-    all.map(|(number, listed)| document(report, &counts, number, listed))
+    all.map(|(number, keyspace)| document(report, &counts, number, keyspace))
         .collect()
 }
 
@@ -118,24 +118,28 @@ fn document(
     report: &ClusterReport,
     counts: &KeyCounts,
     number: u32,
-    listed: &Keyspace,
+    keyspace: &Keyspace,
 ) -> KeyspaceInfo {
-    let set = match listed.rule {
-        Rule::Strong | Rule::Machine => listed.policy.set(),
-        Rule::Lww | Rule::Siblings => listed.properties.set(),
+    let set = match keyspace.rule {
+        Rule::Strong | Rule::Machine => keyspace.policy.set(),
+        Rule::Lww | Rule::Siblings => keyspace.properties.set(),
     };
-    let (keys, keys_known, shards) = if listed.rule.is_eventual() {
+    let (keys, keys_known, shards) = if keyspace.rule.is_eventual() {
         (counts.total(number).0, counts.is_complete(), Vec::new())
     } else {
-        let shards: Vec<_> = report.shards_of(number, listed).iter().map(shard).collect();
+        let shards: Vec<_> = report
+            .shards_of(number, keyspace)
+            .iter()
+            .map(shard)
+            .collect();
         let keys = shards.iter().map(|shard| shard.keys).sum();
         (keys, shards.iter().all(|shard| shard.keys_known), shards)
     };
     KeyspaceInfo {
-        name: listed.name.clone(),
+        name: keyspace.name.clone(),
         number,
-        rule: Rule::as_str(listed.rule),
-        machine: listed.machine_name().map(str::to_owned),
+        rule: Rule::as_str(keyspace.rule),
+        machine: keyspace.machine_name().map(str::to_owned),
         properties: set
             .0
             .into_iter()
@@ -193,11 +197,11 @@ pub(crate) async fn show_reserved_name(
 async fn one(http: &Http, name: &str) -> Result<KeyspaceInfo, ApiError> {
     http.node_core.join_gate().check_joined()?;
     let report = ClusterReport::take(http).await?;
-    let Some((number, listed)) = report.ring().keyspaces.named(name) else {
+    let Some((number, keyspace)) = report.ring().keyspaces.named(name) else {
         return Err(KvError::Keyspace(name.to_owned()).into());
     };
     let counts = KeyCounts::of(&report.view, &report.reports, 0);
-    Ok(document(&report, &counts, number, listed))
+    Ok(document(&report, &counts, number, keyspace))
 }
 
 /// The body of a create or set request. Properties are numbers, booleans or strings; null resets
@@ -264,7 +268,7 @@ pub(crate) async fn set(
 /// can be merged, because a shard is paused during its merge.
 async fn check_shard_limit(http: &Http, name: &str, settings: &Settings) -> Result<(), ApiError> {
     let ring = http.node_core.view().ring().clone();
-    let Some((number, listed)) = ring.keyspaces.named(name) else {
+    let Some((number, keyspace)) = ring.keyspaces.named(name) else {
         return Ok(());
     };
     let (name, settings) = (name.to_owned(), settings.clone());
@@ -273,7 +277,7 @@ async fn check_shard_limit(http: &Http, name: &str, settings: &Settings) -> Resu
         .after(&KeyspaceChange::Set { name, settings }, ring.replicas);
     let max_shards = after.map(|all| all.0.get(&number).map_or(1, |after| after.policy.most()));
     let cluster_report = ClusterReport::take(http).await?;
-    let shards = cluster_report.shards_of(number, listed);
+    let shards = cluster_report.shards_of(number, keyspace);
     let excess = shards
         .len()
         .saturating_sub(max_shards.unwrap_or(usize::MAX));

@@ -214,12 +214,12 @@ impl Operation {
         let default_ms = node_core.catalog().keyspace(None)?.defaults.timeout_ms;
         let within_ms = self.timeout_ms.unwrap_or(default_ms).max(1);
         let within_ms = u32::try_from(within_ms).unwrap_or(u32::MAX);
-        let strong = http.watched.strong.clone();
-        let answer = await_callback(|done| {
+        let strong = http.parts.strong.clone();
+        let reply = await_callback(|done| {
             let done = move |reply, value| done((reply, value));
             plain_values::begin(node_core, strong, (request, body), within_ms, done);
         });
-        match answer.await? {
+        match reply.await? {
             (Reply::Refused(refused), _) => Err((*refused).into()),
             answered => Ok(answered),
         }

@@ -73,7 +73,7 @@ pub async fn serve(
             Some(_) = connections.join_next() => {}
             (stream, permit) = accept(&listener, &permits) => {
                 let (tls, router) = (tls.clone(), router.clone());
-                connections.spawn(answer(stream, permit, tls, router, timeouts, stopped.clone()));
+                connections.spawn(serve_connection(stream, permit, tls, router, timeouts, stopped.clone()));
             }
         }
     }
@@ -100,7 +100,7 @@ async fn accept(
 }
 
 /// Performs the TLS handshake, if configured, and serves the connection.
-async fn answer(
+async fn serve_connection(
     stream: TcpStream,
     _permit: OwnedSemaphorePermit,
     tls: Option<TlsGate>,

@@ -60,12 +60,12 @@ fn render(http: &Http) -> String {
     requests::write(node_core, &mut text);
     cluster::write(&view, &report, &mut text);
     cluster::write_transfers(node_core, &report, &mut text);
-    node::write_redis(&http.watched.redis, &mut text);
-    node::write_storage(node_core, &http.watched.backend, &report, &mut text);
+    node::write_redis(&http.parts.redis, &mut text);
+    node::write_storage(node_core, &http.parts.backend, &report, &mut text);
     node::write_keyspaces(node_core, &report, &mut text);
     integrity::write(view.me(), &report, &mut text);
     raft::write(&view, &report, &mut text);
-    if let Some(strong) = &http.watched.strong {
+    if let Some(strong) = &http.parts.strong {
         raft::write_totals(node_core, strong, &mut text);
     }
     memory::write(http, &mut text);

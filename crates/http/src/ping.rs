@@ -54,7 +54,7 @@ pub(crate) async fn ping(
         None => {
             let (_, preflist) = node_core.preflist(key.as_bytes());
             let partition = preflist.partition;
-            Err(if preflist.places.iter().any(|place| place.up) {
+            Err(if preflist.places.iter().any(|owner| owner.up) {
                 ApiError::timeout(
                     format!("partition {partition} did not reply in time"),
                     false,

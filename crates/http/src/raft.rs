@@ -83,7 +83,7 @@ async fn apply(
 fn control(http: &Http, keyspace: String) -> Result<RaftControl, ApiError> {
     http.node_core.join_gate().check_joined()?;
     let missing = || ApiError::refused("not_strong", "this node runs no Raft groups");
-    let strong = http.watched.strong.clone().ok_or_else(missing)?;
+    let strong = http.parts.strong.clone().ok_or_else(missing)?;
     Ok(RaftControl::new(http.node_core.clone(), strong, keyspace))
 }
 

@@ -34,7 +34,7 @@ impl Dataset {
         name: &str,
         machine: Option<&str>,
     ) -> Result<Dataset, RecordError> {
-        let (node_core, groups) = (&http.node_core, http.watched.strong.as_ref());
+        let (node_core, groups) = (&http.node_core, http.parts.strong.as_ref());
         match UserState::named(node_core, groups, name, machine)? {
             Some(state) => Ok(Dataset::UserState(state)),
             None => Keyspace::named(node_core, groups, name).map(Dataset::Keyspace),

@@ -83,9 +83,10 @@ impl ClusterReport {
         };
         let copies = |report: &Report| {
             let copies = report.copies.iter();
-            let serving = copies.filter(|copy| copy.copy.service == KV && serves(copy.state));
+            let serving =
+                copies.filter(|replica| replica.copy.service == KV && serves(replica.state));
             serving
-                .map(|copy| (copy.copy.partition, copy.totals))
+                .map(|replica| (replica.copy.partition, replica.totals))
                 .collect()
         };
         let serving = reports
@@ -164,15 +165,15 @@ impl ClusterReport {
     pub(crate) fn others_totals(&self, node: &NodeName, partition: Partition) -> Option<Totals> {
         let owners = self.ring().row(partition).iter();
         let others = owners.filter(|owner| *owner != node);
-        let held = others.filter_map(|owner| self.serving_totals(owner, partition));
-        held.max_by_key(|totals| totals.entries)
+        let totals = others.filter_map(|owner| self.serving_totals(owner, partition));
+        totals.max_by_key(|totals| totals.entries)
     }
 
     /// Returns the partitions for which any node holds hints.
     pub(crate) fn hinted(&self) -> BTreeSet<Partition> {
         let hints = self.reports.values().flat_map(|report| &report.hints);
-        let held = hints.filter(|hint| hint.keys > 0);
-        held.map(|hint| hint.copy.partition).collect()
+        let pending = hints.filter(|hint| hint.keys > 0);
+        pending.map(|hint| hint.copy.partition).collect()
     }
 
     /// Returns the number of tombstones over all replicas, and what blocks the reaping of those

@@ -75,7 +75,7 @@ pub(crate) struct Telemetry {
 /// Records the node's history and serves its peers until `stopped` is true.
 pub async fn run_telemetry(http: Arc<Http>, mut stopped: watch::Receiver<bool>) {
     let (sender, mut inbox) = mpsc::channel(MAX_QUEUED_MESSAGES);
-    if let Some(peers) = &http.watched.telemetry {
+    if let Some(peers) = &http.parts.telemetry {
         peers.listen(sender);
     }
     let mut recorder = Recorder::new(&http);
@@ -200,7 +200,7 @@ impl Recorder<'_> {
 
 /// Returns the other members that are up, have an HTTP listener and support these messages.
 fn reachable_peers(http: &Http) -> Vec<NodeName> {
-    let (view, peers) = (http.node_core.view(), http.watched.telemetry.as_ref());
+    let (view, peers) = (http.node_core.view(), http.parts.telemetry.as_ref());
     let members = view.ring().members.iter();
     let members = members.filter(|(_, member)| !member.addresses.http.is_empty());
     let others = members
@@ -212,7 +212,7 @@ fn reachable_peers(http: &Http) -> Vec<NodeName> {
 }
 
 fn send(http: &Http, to: &NodeName, message: &PeerMessage) {
-    if let Some(peers) = &http.watched.telemetry
+    if let Some(peers) = &http.parts.telemetry
         && let Ok(body) = serde_json::to_vec(message)
     {
         peers.send(to, body.into());

@@ -419,7 +419,7 @@ async fn watched(node: &TestNode) -> super::metrics::strict::Samples {
 async fn imports_and_exports_beyond_the_limit_are_rejected_as_busy() {
     let node = start_node(None, false).await;
     let mut permits = Vec::new();
-    for _ in 0..node.http.watched.memory.bulk_requests {
+    for _ in 0..node.http.parts.memory.bulk_requests {
         permits.push(node.http.imports.admit().await.ok().unwrap());
         permits.push(node.http.exports.admit().await.ok().unwrap());
     }

@@ -375,18 +375,18 @@ impl Decoder {
         let missing = self
             .pending
             .map_or(0, |prefix| prefix.rest().saturating_sub(buffer.len()));
-        let wanted = missing.min(buffer.len().max(READ_RESERVE_BYTES));
+        let growth = missing.min(buffer.len().max(READ_RESERVE_BYTES));
         let spare = buffer.capacity() - buffer.len();
-        if spare >= wanted.max(MIN_READ_BYTES) {
+        if spare >= growth.max(MIN_READ_BYTES) {
             return;
         }
         if buffer.len() < TRUSTED_AFTER_BYTES || missing == 0 {
-            return buffer.reserve(wanted.max(READ_RESERVE_BYTES));
+            return buffer.reserve(growth.max(READ_RESERVE_BYTES));
         }
         // `reserve` may double the capacity, and the message would retain all of it.
-        let mut whole = BytesMut::with_capacity(buffer.len() + missing + MIN_READ_BYTES);
-        whole.extend_from_slice(buffer);
-        *buffer = whole;
+        let mut grown = BytesMut::with_capacity(buffer.len() + missing + MIN_READ_BYTES);
+        grown.extend_from_slice(buffer);
+        *buffer = grown;
     }
 }
 
@@ -672,7 +672,7 @@ mod tests {
     #[test]
     fn partial_writes_lose_and_repeat_nothing() {
         let sent = sample();
-        let whole = encoded(&sent);
+        let grown = encoded(&sent);
         let mut rng = ChaCha8Rng::seed_from_u64(2);
         for pieces in [1, 2, 64] {
             let mut batch = Batch::new();
@@ -690,7 +690,7 @@ mod tests {
                 let decoded = decode_all(&mut written.clone()).unwrap();
                 assert_eq!(decoded, sent[..batch.messages_written()]);
             }
-            assert_eq!(written, whole);
+            assert_eq!(written, grown);
             assert_eq!(batch.messages_written(), sent.len());
         }
     }

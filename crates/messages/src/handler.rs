@@ -263,16 +263,16 @@ impl<V> fmt::Debug for Entries<'_, V> {
 /// Maximum length of a decode error, which may quote the value that it failed at.
 const MAX_ERROR_CHARS: usize = 300;
 
-/// Encodes one of a handler's types as MessagePack. The error names `what`.
-pub fn encode(value: &impl Serialize, what: &str) -> Result<Bytes, HandlerError> {
+/// Encodes one of a handler's types as MessagePack. The error names `description`.
+pub fn encode(value: &impl Serialize, description: &str) -> Result<Bytes, HandlerError> {
     let encoded = rmp_serde::to_vec_named(value).map(Bytes::from);
-    encoded.map_err(|error| HandlerError::Codec(format!("cannot encode {what}: {error}")))
+    encoded.map_err(|error| HandlerError::Codec(format!("cannot encode {description}: {error}")))
 }
 
-/// Decodes the result of [`encode`]. The error names `what`.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, HandlerError> {
+/// Decodes the result of [`encode`]. The error names `description`.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8], description: &str) -> Result<T, HandlerError> {
     rmp_serde::from_slice(bytes).map_err(|error| {
-        let text = format!("cannot decode {what}: {error}");
+        let text = format!("cannot decode {description}: {error}");
         HandlerError::Codec(text.chars().take(MAX_ERROR_CHARS).collect())
     })
 }

@@ -18,14 +18,14 @@ pub const MAX_HEADER_COMMAND_BYTES: usize = 64 << 10;
 /// the header is reserved for its other fields.
 pub const MAX_INLINE_BYTES: usize = crate::MAX_HEADER - 4_096;
 
-/// Checks that `what`, of `bytes` bytes, fits into a message that allows `max_bytes` for it.
+/// Checks that `description`, of `bytes` bytes, fits into a message that allows `max_bytes` for it.
 ///
 /// The transport drops an oversized message, which its receiver could only report as a timeout.
-pub fn check_size(what: &str, bytes: usize, max_bytes: usize) -> Result<(), String> {
+pub fn check_size(description: &str, bytes: usize, max_bytes: usize) -> Result<(), String> {
     match bytes <= max_bytes {
         true => Ok(()),
         false => Err(format!(
-            "{what} is too large: {bytes} bytes, and the limit is {max_bytes}"
+            "{description} is too large: {bytes} bytes, and the limit is {max_bytes}"
         )),
     }
 }

@@ -128,10 +128,10 @@ impl GroupStatus {
             nodes.extend(placement.iter().map(|node| (node, None)));
         }
         let members = nodes.into_iter().map(|(node, is_voter)| {
-            let own = reports.get(node).and_then(|report| report.raft.as_ref());
+            let raft_report = reports.get(node).and_then(|report| report.raft.as_ref());
             MemberStatus {
                 is_rebuilding: reports.get(node).is_some_and(|it| it.has_lost_state),
-                ..MemberStatus::new(node, is_voter, own, leader_state)
+                ..MemberStatus::new(node, is_voter, raft_report, leader_state)
             }
         });
         GroupStatus {
@@ -152,18 +152,18 @@ impl MemberStatus {
     fn new(
         node: &NodeName,
         is_voter: Option<bool>,
-        own: Option<&RaftReport>,
+        report: Option<&RaftReport>,
         leader: Option<&RaftReport>,
     ) -> MemberStatus {
         MemberStatus {
             node: node.clone(),
             is_voter,
-            role: own.map(|it| it.role),
-            term: own.map(|it| it.term),
-            commit_index: own.map(|it| it.commit_index),
-            applied_index: own.map(|it| it.applied_index),
-            last_index: own.map(|it| it.last_index),
-            last_term: own.map(|it| it.last_term),
+            role: report.map(|it| it.role),
+            term: report.map(|it| it.term),
+            commit_index: report.map(|it| it.commit_index),
+            applied_index: report.map(|it| it.applied_index),
+            last_index: report.map(|it| it.last_index),
+            last_term: report.map(|it| it.last_term),
             lag: leader.and_then(|leader| leader.lag(node)),
             is_rebuilding: false,
         }

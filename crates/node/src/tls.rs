@@ -67,8 +67,8 @@ pub(crate) async fn renew(certificates: Arc<Certificates>, node_core: Weak<NodeC
             .host()
             .set_certificate_expiry(certificates.expiry_s());
         let trouble = match look {
-            Reload::Refused(why) => Some((
-                format!("{why}; the previous certificate stays in use"),
+            Reload::Refused(error) => Some((
+                format!("{error}; the previous certificate stays in use"),
                 "fix the files: they are reloaded within seconds, without a restart",
             )),
             Reload::Renewed => {
@@ -83,12 +83,12 @@ pub(crate) async fn renew(certificates: Arc<Certificates>, node_core: Weak<NodeC
                 .map(|end| (end.to_string(), RENEW_REMEDY))
         };
         match trouble.or_else(ends) {
-            Some((what, remedy)) => {
+            Some((problem, remedy)) => {
                 if node_core
                     .host()
-                    .troubled(AlarmKind::Certificate, what.clone(), remedy)
+                    .troubled(AlarmKind::Certificate, problem.clone(), remedy)
                 {
-                    tracing::warn!("{what}: {remedy}");
+                    tracing::warn!("{problem}: {remedy}");
                 }
             }
             None => drop(node_core.host().recovered(AlarmKind::Certificate)),

@@ -52,7 +52,7 @@ use rkv_wire::handshake::PeerInfo;
 use crate::access::user_gate::UserGate;
 use crate::access::users::Users;
 use crate::clients::redis_tunnel::TunnelHandler;
-use crate::env::RealWorld;
+use crate::env::NodeEnv;
 use crate::raft::admission::Admission;
 use crate::reply::{self, Done};
 
@@ -63,7 +63,7 @@ pub const MAX_REQUEST_BYTES: usize = 64 * 1024 * 1024;
 
 /// The in-flight requests of all clients of a node.
 pub(crate) struct Clients {
-    world: Arc<RealWorld>,
+    env: Arc<NodeEnv>,
     /// The Redis front end replaces them when a user changes at run time.
     users: ArcSwap<Users>,
     pub(crate) user_gate: UserGate,
@@ -95,9 +95,9 @@ impl Load {
 }
 
 impl Clients {
-    pub(crate) fn new(world: Arc<RealWorld>, users: Users) -> Clients {
+    pub(crate) fn new(env: Arc<NodeEnv>, users: Users) -> Clients {
         Clients {
-            world,
+            env,
             users: ArcSwap::from_pointee(users),
             user_gate: UserGate::default(),
             tunnels: OnceLock::new(),
@@ -142,7 +142,7 @@ impl Clients {
     ) {
         let ring = node_core.view().id();
         let reply = {
-            let (world, from) = (self.world.clone(), from.clone());
+            let (env, from) = (self.env.clone(), from.clone());
             move |reply: Reply, body: Bytes| {
                 let message = Message::Reply {
                     id,
@@ -150,7 +150,7 @@ impl Clients {
                     reply: Box::new(reply),
                     body,
                 };
-                world.reply(&from, message);
+                env.reply(&from, message);
             }
         };
         // An open tunnel has been admitted, and has at most one request in flight.
@@ -231,7 +231,7 @@ impl Clients {
     ) {
         let admission = |session| Admission {
             node_core,
-            strong: self.world.strong(),
+            strong: self.env.strong(),
             session,
             within_ms,
         };
@@ -258,7 +258,7 @@ impl Clients {
                 if let Some(args) = keyspace_command_args(&body) {
                     return keyspace_command::begin(
                         node_core,
-                        &self.world,
+                        &self.env,
                         keyspace.into(),
                         &args,
                         done,

@@ -37,7 +37,7 @@ use crate::stop_reason::StopReason;
 const JOIN_CHECK_TIMEOUT_MS: u64 = 5_000;
 
 /// The environment of one node.
-pub(crate) struct RealWorld {
+pub(crate) struct NodeEnv {
     me: NodeName,
     pub(crate) monotonic: MonotonicClock,
     clock: Arc<Clock>,
@@ -47,52 +47,52 @@ pub(crate) struct RealWorld {
     /// The incarnation and the cluster of each node known to gossip.
     clusters: parking_lot::Mutex<BTreeMap<NodeName, (Incarnation, SeedState)>>,
     /// The highest ring version that each node can read, which indicates its program version.
-    reads: parking_lot::Mutex<BTreeMap<NodeName, u16>>,
-    keeper: parking_lot::Mutex<Sender<Event>>,
+    ring_versions: parking_lot::Mutex<BTreeMap<NodeName, u16>>,
+    ring_driver: parking_lot::Mutex<Sender<Event>>,
     /// Weak, so that gossip stops with the node even if this struct outlives it.
     gossip: OnceLock<Weak<Gossip>>,
     /// The strong keyspaces, once they have started.
     strong: OnceLock<Weak<Strong>>,
     /// The state to publish once gossip has started.
     facts: parking_lot::Mutex<Option<GossipState>>,
-    ending: watch::Sender<Option<StopReason>>,
+    stop_reason: watch::Sender<Option<StopReason>>,
     /// The liveness of the other nodes.
     pub(crate) liveness: Liveness,
     runtime: Handle,
 }
 
-impl RealWorld {
-    /// Creates an environment that can send but does not receive yet. `ending` is notified when the
+impl NodeEnv {
+    /// Creates an environment that can send but does not receive yet. `stop_reason` is notified when the
     /// node must stop on its own.
     pub(crate) fn new(
         me: NodeName,
         clock: Arc<Clock>,
         transport: Arc<TcpTransport>,
-        keeper: Sender<Event>,
-        ending: watch::Sender<Option<StopReason>>,
-    ) -> RealWorld {
-        RealWorld {
+        ring_driver: Sender<Event>,
+        stop_reason: watch::Sender<Option<StopReason>>,
+    ) -> NodeEnv {
+        NodeEnv {
             me,
             monotonic: MonotonicClock::start(),
             clock,
             transport,
             peers: ArcSwap::default(),
             clusters: parking_lot::Mutex::default(),
-            reads: parking_lot::Mutex::default(),
-            keeper: parking_lot::Mutex::new(keeper),
+            ring_versions: parking_lot::Mutex::default(),
+            ring_driver: parking_lot::Mutex::new(ring_driver),
             gossip: OnceLock::new(),
             strong: OnceLock::new(),
 
             facts: parking_lot::Mutex::new(None),
-            ending,
+            stop_reason,
             liveness: Liveness::default(),
             runtime: Handle::current(),
         }
     }
 
     /// Signals that the node must stop.
-    pub(crate) fn end(&self, why: StopReason) {
-        self.ending.send_replace(Some(why));
+    pub(crate) fn end(&self, reason: StopReason) {
+        self.stop_reason.send_replace(Some(reason));
     }
 
     /// Returns this node's name.
@@ -129,7 +129,7 @@ impl RealWorld {
 
     /// Records the highest ring version that `node` can read.
     pub(crate) fn record_ring_version(&self, node: &NodeName, version: u16) {
-        self.reads.lock().insert(node.clone(), version);
+        self.ring_versions.lock().insert(node.clone(), version);
     }
 
     /// Returns whether `node` supports the messages that were introduced with strong keyspaces.
@@ -139,7 +139,7 @@ impl RealWorld {
 
     /// Returns whether `node` is known to read rings of `version`.
     pub(crate) fn reads(&self, node: &NodeName, version: u16) -> bool {
-        self.reads
+        self.ring_versions
             .lock()
             .get(node)
             .is_some_and(|reads| *reads >= version)
@@ -153,12 +153,13 @@ impl RealWorld {
     }
 
     /// Applies the address changes in `ring`.
-    pub(crate) fn listed_addresses(&self, ring: &Ring) {
+    pub(crate) fn record_ring_addresses(&self, ring: &Ring) {
         let members = ring.members.iter();
-        let listed = members.map(|(name, member)| (name.clone(), member.addresses.peer.clone()));
-        let listed: BTreeMap<_, _> = listed.collect();
-        if *self.peers.load().listed() != listed {
-            self.update_peers(|peers| peers.set_listed(listed.clone()));
+        let ring_addresses =
+            members.map(|(name, member)| (name.clone(), member.addresses.peer.clone()));
+        let ring_addresses: BTreeMap<_, _> = ring_addresses.collect();
+        if *self.peers.load().ring_addresses() != ring_addresses {
+            self.update_peers(|peers| peers.set_ring_addresses(ring_addresses.clone()));
         }
     }
 
@@ -172,8 +173,8 @@ impl RealWorld {
 
     /// Returns the address of `node`.
     pub(crate) fn address_of(&self, node: &NodeName) -> Option<String> {
-        let known = self.peers.load();
-        known.get(node).map(|peer| peer.address.clone())
+        let address_book = self.peers.load();
+        address_book.get(node).map(|peer| peer.address.clone())
     }
 
     /// Records the cluster of `node`, and whether it accepts data requests.
@@ -209,9 +210,9 @@ impl RealWorld {
 
     /// Returns a node that is known at `address`.
     pub(crate) fn node_at(&self, address: &str) -> Option<NodeName> {
-        let known = self.peers.load();
-        let found = known.at(address).next();
-        found.map(|peer| peer.name.clone())
+        let address_book = self.peers.load();
+        let peer = address_book.at(address).next();
+        peer.map(|peer| peer.name.clone())
     }
 
     fn envelope(&self, message: Message) -> Envelope {
@@ -230,21 +231,21 @@ impl RealWorld {
     /// If it has the name of a known node at another address, the message does not use that node's
     /// connection.
     fn send_to_address(&self, address: String, message: ClusterMessage) {
-        let known = self.peers.load_full();
+        let address_book = self.peers.load_full();
         let envelope = self.envelope(Message::Cluster(Box::new(message)));
         // Another node may have taken over the address of one that is down.
-        let only = known.only_at(&address);
+        let only = address_book.only_at(&address);
         if let Some(peer) = only.filter(|peer| !self.liveness.is_down(&peer.name)) {
             return self.transport.send(peer, envelope);
         }
-        let is_known = known.at(&address).next().is_some();
+        let is_known = address_book.at(&address).next().is_some();
         let transport = self.transport.clone();
-        let keeper = self.keeper.lock().clone();
+        let ring_driver = self.ring_driver.lock().clone();
         self.runtime.spawn(async move {
             match transport.connect(&address).await {
                 Ok(peer) => {
-                    let known = known.get(&peer.name);
-                    let name = match known.is_some_and(|known| known.address != address) {
+                    let recorded = address_book.get(&peer.name);
+                    let name = match recorded.is_some_and(|it| it.address != address) {
                         true => peer.life(),
                         false => peer.name,
                     };
@@ -263,7 +264,7 @@ impl RealWorld {
                     };
                     if let Some(refusal) = refusal {
                         // Sending fails only during shutdown, when the event no longer matters.
-                        let _ = keeper.send(Event::TurnedAway { address, refusal });
+                        let _ = ring_driver.send(Event::TurnedAway { address, refusal });
                     }
                 }
             }
@@ -271,7 +272,7 @@ impl RealWorld {
     }
 }
 
-impl World for RealWorld {
+impl World for NodeEnv {
     fn now_ms(&self) -> u64 {
         self.monotonic.now_ms()
     }
@@ -304,14 +305,14 @@ impl World for RealWorld {
     }
 }
 
-impl Environment for RealWorld {
+impl Environment for NodeEnv {
     fn tell_keeper(&self, event: Event) {
         // A node may leave only after its Raft groups have removed it too.
         if matches!(event, Event::Drained) && self.strong().is_some_and(|it| !it.may_go()) {
             return;
         }
         // Sending fails only during shutdown, when the event no longer matters.
-        let _ = self.keeper.lock().send(event);
+        let _ = self.ring_driver.lock().send(event);
     }
 
     fn send_cluster(&self, to: Target, message: ClusterMessage) {
@@ -329,7 +330,7 @@ impl Environment for RealWorld {
     }
 
     fn adopted(&self, ring: &Arc<Ring>) {
-        self.listed_addresses(ring);
+        self.record_ring_addresses(ring);
         if let Some(gossip) = self.gossip() {
             gossip.ring_is(&self.me, ring);
         }

@@ -66,7 +66,7 @@ pub struct Node {
     probe_task: JoinHandle<()>,
     membership_task: JoinHandle<()>,
     repair_task: JoinHandle<()>,
-    ending: watch::Receiver<Option<StopReason>>,
+    stop_reason: watch::Receiver<Option<StopReason>>,
 }
 
 impl Node {
@@ -79,23 +79,23 @@ impl Node {
         listener: TcpListener,
         switches: FaultSwitches,
     ) -> anyhow::Result<Node> {
-        let (end, ending) = watch::channel(None);
+        let (end, stop_reason) = watch::channel(None);
         let components = open(settings, &listener, switches, end).await?;
         let Components {
             node_core,
             strong,
-            world,
+            env,
             ..
         } = &components;
-        let clients = Arc::new(Clients::new(world.clone(), settings.users.clone()));
+        let clients = Arc::new(Clients::new(env.clone(), settings.users.clone()));
         let redis = Arc::new(RedisPeers::new(
-            world.clone(),
+            env.clone(),
             Arc::downgrade(node_core),
             clients.clone(),
         ));
-        let compactor = Arc::new(Compactor::new(node_core, world));
-        let scrubber = Arc::new(Scrubber::spawn(settings, node_core, strong, world)?);
-        let telemetry = Arc::new(TelemetryPeers::new(world));
+        let compactor = Arc::new(Compactor::new(node_core, env));
+        let scrubber = Arc::new(Scrubber::spawn(settings, node_core, strong, env)?);
+        let telemetry = Arc::new(TelemetryPeers::new(env));
         let inbox = Inbox {
             telemetry: telemetry.clone(),
             compactor: compactor.clone(),
@@ -103,7 +103,7 @@ impl Node {
             redis: redis.clone(),
             node_core: Arc::downgrade(node_core),
             strong: Arc::downgrade(strong),
-            world: world.clone(),
+            env: env.clone(),
             clones: components.clones.clone(),
             clients: clients.clone(),
         };
@@ -118,13 +118,13 @@ impl Node {
             seeds: settings.seeds.clone(),
             expect: settings.expect,
             node_core: Arc::downgrade(node_core),
-            world: Arc::downgrade(world),
+            env: Arc::downgrade(env),
         };
         let (has_chosen, chosen) = oneshot::channel();
         let join_task = tokio::spawn(seed_driver.run(has_chosen));
         let probe_task = tokio::spawn(probe_members(
             Arc::downgrade(node_core),
-            Arc::downgrade(world),
+            Arc::downgrade(env),
         ));
         let membership = confirm_membership(
             components.identity.clone(),
@@ -156,7 +156,7 @@ impl Node {
             probe_task,
             membership_task,
             repair_task,
-            ending,
+            stop_reason,
         })
     }
 
@@ -171,8 +171,8 @@ impl Node {
     }
 
     #[cfg(test)]
-    pub(crate) fn world(&self) -> &crate::env::RealWorld {
-        &self.components.world
+    pub(crate) fn env(&self) -> &crate::env::NodeEnv {
+        &self.components.env
     }
 
     /// Returns the channel to the Redis listeners of other nodes.
@@ -202,10 +202,10 @@ impl Node {
 
     /// Resolves with the reason when this node must stop on its own. Stays pending otherwise.
     pub async fn let_go(&self) -> StopReason {
-        let mut ending = self.ending.clone();
-        let why = ending.wait_for(Option::is_some).await;
-        match why.ok().and_then(|why| why.clone()) {
-            Some(why) => why,
+        let mut receiver = self.stop_reason.clone();
+        let reason = receiver.wait_for(Option::is_some).await;
+        match reason.ok().and_then(|reason| reason.clone()) {
+            Some(reason) => reason,
             None => std::future::pending().await,
         }
     }
@@ -313,7 +313,7 @@ impl Node {
     /// Shuts down. Afterwards all writes are on disk and the data directory records a clean
     /// shutdown.
     pub async fn close(self) -> anyhow::Result<()> {
-        let stop_reason = self.ending.clone();
+        let stop_reason = self.stop_reason.clone();
         let components = self.stop_tasks().await?;
         components.transport.close(SEND_DRAIN_TIMEOUT).await;
         let closing = components.store.clone();

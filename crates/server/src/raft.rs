@@ -81,7 +81,7 @@ impl Strong {
         machines: Machines,
         (store, data_dir): (Arc<dyn Store>, &Path),
         node_core: &Arc<NodeCore>,
-        (world, clock): (Weak<dyn World>, MonotonicClock),
+        (env, clock): (Weak<dyn World>, MonotonicClock),
         memory: &MemoryBudget,
     ) -> anyhow::Result<Arc<Strong>> {
         let limits = rkv_types::Limits {
@@ -116,7 +116,7 @@ impl Strong {
         kept.for_each(|text| node_core.host().note(text));
         let myself = Arc::new(OnceLock::new());
         let environment = GroupsEnvironment {
-            world,
+            env,
             runtime: Handle::current(),
             node_core: Arc::downgrade(node_core),
             last_ms: AtomicU64::new(now),
@@ -178,7 +178,7 @@ impl Strong {
     }
 
     /// Handles a Raft group message from another node.
-    pub(crate) fn heard(&self, from: &NodeName, message: GroupMessage, body: Bytes) {
+    pub(crate) fn receive(&self, from: &NodeName, message: GroupMessage, body: Bytes) {
         match Handle::try_current() {
             Ok(_) => run_inline(self.driver.deliver_inline(from.clone(), message, body)),
             Err(_) => self.driver.heard(from.clone(), message, body),

@@ -161,17 +161,17 @@ impl DataDir {
     ) -> Result<Option<T>, FileError> {
         let copy_name = format!("{name}.copy");
         let original = read::<T>(&self.root.join(name))?;
-        let copy = read::<T>(&self.root.join(&copy_name))?;
-        let has_copy = !matches!(copy, Err(Fault::Missing));
+        let mirror = read::<T>(&self.root.join(&copy_name))?;
+        let has_copy = !matches!(mirror, Err(Fault::Missing));
         if let Err(fault) = original
             && (fault != Fault::Missing || is_required || has_copy)
         {
             self.add_damage(name, fault, "it has no keys");
         }
-        if let Err(Fault::Corrupt) = copy {
+        if let Err(Fault::Corrupt) = mirror {
             self.add_damage(&copy_name, Fault::Corrupt, "it has no keys");
         }
-        Ok(original.or(copy).ok())
+        Ok(original.or(mirror).ok())
     }
 
     fn read_ring(&mut self, may_be_mirrored: bool) -> Result<(), FileError> {

@@ -17,18 +17,18 @@ use crate::{Source, TlsFileError, pem, provider};
 /// list. `openssl req -x509` creates such self-signed CA certificates.
 #[derive(Debug)]
 struct TrustedListVerifier {
-    listed: Vec<CertificateDer<'static>>,
+    trusted: Vec<CertificateDer<'static>>,
     /// `None` if there are no trusted CAs.
     signed: Option<Arc<WebPkiServerVerifier>>,
 }
 
 impl TrustedListVerifier {
-    fn new(listed: Vec<CertificateDer<'static>>) -> Arc<TrustedListVerifier> {
+    fn new(trusted: Vec<CertificateDer<'static>>) -> Arc<TrustedListVerifier> {
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(listed.iter().cloned());
+        roots.add_parsable_certificates(trusted.iter().cloned());
         let signed = WebPkiServerVerifier::builder_with_provider(roots.into(), provider());
         let signed = signed.build().ok();
-        Arc::new(TrustedListVerifier { listed, signed })
+        Arc::new(TrustedListVerifier { trusted, signed })
     }
 }
 
@@ -46,7 +46,7 @@ impl ServerCertVerifier for TrustedListVerifier {
         match signed.verify_server_cert(certificate, intermediates, server, ocsp, now) {
             // Expired or malformed certificates yield other errors, so they stay rejected.
             Err(Error::InvalidCertificate(CertificateError::Other(_)))
-                if self.listed.contains(certificate) =>
+                if self.trusted.contains(certificate) =>
             {
                 verify_server_name(&ParsedCertificate::try_from(certificate)?, server)?;
                 Ok(ServerCertVerified::assertion())
@@ -134,7 +134,8 @@ impl Files {
         Ok(Arc::new(match (trust.own, &self.own) {
             (Some((chain, key)), Some((_, file))) => {
                 let config = builder.with_client_auth_cert(chain, key);
-                config.map_err(|why| TlsFileError::new(file, format!("cannot be used: {why}")))?
+                config
+                    .map_err(|error| TlsFileError::new(file, format!("cannot be used: {error}")))?
             }
             _ => builder.with_no_client_auth(),
         }))

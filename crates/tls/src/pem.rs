@@ -29,17 +29,18 @@ pub(crate) fn certificates(
     bytes: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
     let bytes = strip_bom(bytes);
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
-    let found = found.map_err(|why| TlsFileError::new(file, format!("is corrupt: {why}")))?;
-    if let Some(at) = found
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
+    let certificates =
+        certificates.map_err(|error| TlsFileError::new(file, format!("is corrupt: {error}")))?;
+    if let Some(at) = certificates
         .iter()
         .position(|it| server::ParsedCertificate::try_from(it).is_err())
     {
-        let why = format!("certificate number {} is corrupt", at + 1);
-        return Err(TlsFileError::new(file, why));
+        let problem = format!("certificate number {} is corrupt", at + 1);
+        return Err(TlsFileError::new(file, problem));
     }
-    match found.is_empty() {
-        false => Ok(found),
+    match certificates.is_empty() {
+        false => Ok(certificates),
         true if contains(bytes, "PRIVATE KEY-----") => Err(TlsFileError::new(
             file,
             "contains a private key and no certificate",
@@ -60,17 +61,17 @@ pub(crate) fn key(file: &Source, bytes: &[u8]) -> Result<PrivateKeyDer<'static>,
     let bytes = strip_bom(bytes);
     let is_encrypted =
         contains(bytes, "ENCRYPTED PRIVATE KEY") || contains(bytes, "Proc-Type: 4,ENCRYPTED");
-    let why = if is_encrypted {
+    let problem = if is_encrypted {
         "is encrypted with a passphrase, which is not supported: remove it \
          with `openssl pkey -in FILE -out FILE.key`"
     } else if let Some(key) = PrivateKeyDer::pem_slice_iter(bytes).next() {
-        return key.map_err(|why| TlsFileError::new(file, format!("is corrupt: {why}")));
+        return key.map_err(|error| TlsFileError::new(file, format!("is corrupt: {error}")));
     } else if contains(bytes, "BEGIN CERTIFICATE") {
         "contains a certificate and no private key"
     } else {
         "contains no private key: expected `-----BEGIN PRIVATE KEY-----`"
     };
-    Err(TlsFileError::new(file, why))
+    Err(TlsFileError::new(file, problem))
 }
 
 /// Builds a trust store from the CA certificates in a file.
@@ -78,8 +79,8 @@ pub(crate) fn authorities(file: &Source, bytes: &[u8]) -> Result<RootCertStore, 
     let mut roots = RootCertStore::empty();
     for certificate in certificates(file, bytes)? {
         let added = roots.add(certificate);
-        added.map_err(|why| {
-            TlsFileError::new(file, format!("contains an invalid CA certificate: {why}"))
+        added.map_err(|error| {
+            TlsFileError::new(file, format!("contains an invalid CA certificate: {error}"))
         })?;
     }
     Ok(roots)

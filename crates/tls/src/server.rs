@@ -120,7 +120,7 @@ impl Certificates {
                 *last_poll = None;
                 Reload::Renewed
             }
-            Err(why) => Reload::Refused(why),
+            Err(error) => Reload::Refused(error),
         }
     }
 
@@ -148,14 +148,14 @@ impl Certificates {
     fn expiry_warning_at(&self, now: UnixTime) -> Option<TlsFileError> {
         let expiry = self.active.load().expiry?;
         let left = expiry.as_secs().checked_sub(now.as_secs());
-        let why = match left {
+        let problem = match left {
             None => format!("expired on {}: clients will reject it", day(expiry)),
             Some(left) if left < EXPIRY_WARNING_PERIOD.as_secs() => {
                 format!("expires on {}", day(expiry))
             }
             Some(_) => return None,
         };
-        Some(TlsFileError::new(&self.files.certificate, why))
+        Some(TlsFileError::new(&self.files.certificate, problem))
     }
 }
 
@@ -189,7 +189,8 @@ impl Files {
                 let verifier =
                     WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
                 let verifier = verifier.build();
-                let verifier = verifier.map_err(|why| TlsFileError::new(file, why.to_string()))?;
+                let verifier =
+                    verifier.map_err(|error| TlsFileError::new(file, error.to_string()))?;
                 builder.with_client_cert_verifier(verifier)
             }
         };
@@ -214,7 +215,9 @@ impl Files {
                 &self.key,
                 format!("is not the key of the certificate in {}", self.certificate),
             ),
-            Error::InvalidCertificate(why) => TlsFileError::new(&self.certificate, why.to_string()),
+            Error::InvalidCertificate(error) => {
+                TlsFileError::new(&self.certificate, error.to_string())
+            }
             other => TlsFileError::new(&self.key, format!("cannot be used: {other}")),
         }
     }

@@ -37,7 +37,7 @@ pub(crate) struct DeleteParams {
 
 fn redis_data(http: &Http) -> Result<RedisData, ApiError> {
     http.node_core.join_gate().check_joined()?;
-    let data = http.watched.redis_handle.data();
+    let data = http.parts.redis_handle.data();
     data.ok_or_else(|| ApiError::busy("starting", "this node is starting or stopping; retry"))
 }
 

@@ -83,7 +83,7 @@ pub(crate) async fn import(
             continue;
         }
         let record = Record::read_line_in(&body, line);
-        let record = record.map_err(|why| ApiError::usage("bad_line", why));
+        let record = record.map_err(|error| ApiError::usage("bad_line", error));
         let record = record
             .and_then(|it| {
                 if is_user_state {

@@ -56,9 +56,9 @@ pub(crate) async fn position(
 ) -> Result<Json<ImportPosition>, ApiError> {
     http.check_live_import()?;
     let view = http.node_core.view();
-    let listed = view.ring().keyspaces.named(&params.keyspace);
+    let keyspace = view.ring().keyspaces.named(&params.keyspace);
     let mut position = String::new();
-    if listed.is_some_and(|(_, it)| it.rule == Rule::Strong) {
+    if keyspace.is_some_and(|(_, it)| it.rule == Rule::Strong) {
         let replies = http
             .execute_strong(&params.keyspace, Request::import_position())
             .await;
@@ -97,16 +97,16 @@ pub(crate) async fn step(
         return Ok(Json(failed));
     }
     let request = Request::import_step(params.expected, params.next, commands);
-    let refusal = match http.execute_strong(name, request).await {
+    let rejection = match http.execute_strong(name, request).await {
         Ok(replies) => {
-            let wanted = Replies::each(&replies).skip(1).filter(|_| params.replies);
-            let replies_base64 = STANDARD.encode(Vec::from_iter(wanted).concat());
+            let requested = Replies::each(&replies).skip(1).filter(|_| params.replies);
+            let replies_base64 = STANDARD.encode(Vec::from_iter(requested).concat());
             return Ok(Json(StepResult::Applied { replies_base64 }));
         }
         Err(Failure::Refused(text)) => StepRefusal::parse(&text).ok_or(Failure::Refused(text)),
         Err(failure) => Err(failure),
     };
-    Ok(Json(match refusal.map_err(RecordError::from)? {
+    Ok(Json(match rejection.map_err(RecordError::from)? {
         StepRefusal::Position(position) => StepResult::OtherPosition { position },
         StepRefusal::NotEmpty(keys) => StepResult::NotEmpty { keys },
         StepRefusal::Command(command, error) => StepResult::Failed { command, error },
@@ -128,7 +128,7 @@ fn parse(mut body: BytesMut) -> Result<Vec<Vec<Bytes>>, ApiError> {
         max_request_bytes: body.len(),
         ..Limits::default()
     });
-    let (mut commands, invalid) = (Vec::new(), |why| ApiError::usage("bad_body", why));
+    let (mut commands, invalid) = (Vec::new(), |error| ApiError::usage("bad_body", error));
     while !body.is_empty() {
         let request = parser
             .next(&mut body)
@@ -164,7 +164,7 @@ impl Http {
     }
 
     async fn execute_strong(&self, keyspace: &str, request: Request) -> Result<Bytes, Failure> {
-        let groups = self.watched.strong.as_ref().ok_or(Failure::NoLeader)?;
+        let groups = self.parts.strong.as_ref().ok_or(Failure::NoLeader)?;
         let call = RaftCall::new(keyspace, request, Deadline::AfterMs(TIMEOUT_MS));
         groups.gateway().execute(call).await
     }

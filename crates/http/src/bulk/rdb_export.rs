@@ -36,7 +36,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// file in `spool_dir`.
 pub fn serve_rdb_exports(http: &Arc<Http>, spool_dir: PathBuf) {
     let weak = Arc::downgrade(http);
-    http.watched
+    http.parts
         .redis_handle
         .set_rdb_exporter(move |contents, to| {
             let (http, spool_dir) = (weak.upgrade(), spool_dir.clone());
@@ -66,7 +66,7 @@ async fn export(
     to: mpsc::Sender<Bytes>,
 ) -> Result<(), ApiError> {
     let _permit = http.exports.admit().await?;
-    let data = http.watched.redis_handle.data();
+    let data = http.parts.redis_handle.data();
     let data = data.ok_or_else(|| ApiError::busy("draining", "this node is shutting down"))?;
     let mut export = Export {
         databases: match contents {
@@ -128,7 +128,8 @@ impl Export<'_> {
     }
 
     async fn libraries(&self) -> Result<Vec<Bytes>, ApiError> {
-        let failed = |why| ApiError::busy("libraries", format!("failed to read functions: {why}"));
+        let failed =
+            |error| ApiError::busy("libraries", format!("failed to read functions: {error}"));
         self.data.libraries().await.map_err(failed)
     }
 
@@ -144,9 +145,11 @@ impl Export<'_> {
         let out = BufWriter::with_capacity(CHUNK_BYTES, ChunkSender(self.to.clone()));
         let write = move || write_file(&libraries, &numbers, pages, assembler, out);
         let result = tokio::task::spawn_blocking(write).await;
-        result.unwrap_or_else(|why| Err(why.into())).map_err(|why| {
-            ApiError::internal("output", format!("failed to write the RDB file: {why}"))
-        })
+        result
+            .unwrap_or_else(|error| Err(error.into()))
+            .map_err(|error| {
+                ApiError::internal("output", format!("failed to write the RDB file: {error}"))
+            })
     }
 }
 

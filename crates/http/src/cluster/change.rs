@@ -24,8 +24,8 @@ use rkv_api::documents::{
 use rkv_config::keys;
 
 /// Converts a change to its API representation.
-fn shown_one(change: &Change) -> ChangeDocument {
-    let mut shown = ChangeDocument {
+fn document(change: &Change) -> ChangeDocument {
+    let mut document = ChangeDocument {
         action: String::new(),
         node: change.node().map_or_else(String::new, NodeName::to_string),
         with: change.replacement().map(NodeName::to_string),
@@ -41,25 +41,25 @@ fn shown_one(change: &Change) -> ChangeDocument {
         Change::Replace { .. } => "replace",
         Change::ForceReplace { .. } => "force-replace",
         Change::Weight { weight, .. } => {
-            shown.weight = Some(*weight);
+            document.weight = Some(*weight);
             "weight"
         }
         Change::Zone { zone, .. } => {
-            shown.zone = Some(zone.clone());
+            document.zone = Some(zone.clone());
             "zone"
         }
         Change::Resize { partitions } => {
-            shown.partitions = Some(partitions.get());
+            document.partitions = Some(partitions.get());
             "resize"
         }
     };
-    shown.action = action.to_owned();
-    shown
+    document.action = action.to_owned();
+    document
 }
 
 /// Converts changes to their API representation.
-pub(crate) fn shown(changes: &[Change]) -> Vec<ChangeDocument> {
-    changes.iter().map(shown_one).collect()
+pub(crate) fn documents(changes: &[Change]) -> Vec<ChangeDocument> {
+    changes.iter().map(document).collect()
 }
 
 /// Executes `request`, which stages the change `staged`.
@@ -71,7 +71,7 @@ async fn stage(
     Ok(Json(Staged {
         ok: true,
         epoch: change(&http.node_core, request).await?.0,
-        staged: shown_one(&staged),
+        staged: document(&staged),
     }))
 }
 
@@ -158,8 +158,8 @@ pub(crate) async fn zone(
     State(http): State<Arc<Http>>,
     Body(ZoneRequest { node, zone }): Body<ZoneRequest>,
 ) -> Result<Json<Staged>, ApiError> {
-    if let Some(Err(why)) = zone.as_deref().map(keys::node_name) {
-        return Err(ApiError::usage("bad_zone", format!("a zone {why}")));
+    if let Some(Err(error)) = zone.as_deref().map(keys::node_name) {
+        return Err(ApiError::usage("bad_zone", format!("a zone {error}")));
     }
     let node = NodeName::from(node);
     let request = AdminRequest::Zone {
@@ -228,7 +228,7 @@ async fn recover_strong(http: &Http, is_accepted: bool) -> Result<Json<Recovered
         .values()
         .flat_map(|report| &report.groups);
     let lost: BTreeSet<GroupId> = reports.filter(|it| it.is_lost).map(|it| it.group).collect();
-    let Some(strong) = http.watched.strong.as_ref().filter(|_| !lost.is_empty()) else {
+    let Some(strong) = http.parts.strong.as_ref().filter(|_| !lost.is_empty()) else {
         let message = "`without` must name the permanently lost nodes; no strong keyspace has \
             lost a majority of its replicas";
         return Err(ApiError::usage("missing_field", message.to_owned()));
@@ -239,9 +239,9 @@ async fn recover_strong(http: &Http, is_accepted: bool) -> Result<Json<Recovered
             .strong()
             .filter(|strong| is_lost(strong.group));
         let losses = named.map(|strong| {
-            let what = strong.what.trim_end_matches(',');
+            let label = strong.label.trim_end_matches(',');
             format!(
-                "strong keyspace {what} has lost a majority of its replicas and will continue \
+                "strong keyspace {label} has lost a majority of its replicas and will continue \
                  from the most up-to-date one; the latest acknowledged writes may be lost"
             )
         });
@@ -301,7 +301,7 @@ pub(crate) async fn clear(State(http): State<Arc<Http>>) -> Result<Json<Cleared>
     Ok(Json(Cleared {
         ok: true,
         epoch: change(&http.node_core, AdminRequest::Clear).await?.0,
-        cleared: was.map_or(Vec::new(), |was| shown(&was.changes)),
+        cleared: was.map_or(Vec::new(), |was| documents(&was.changes)),
     }))
 }
 

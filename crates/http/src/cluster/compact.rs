@@ -25,7 +25,7 @@ pub(crate) async fn start(
     Body(NodeRequest { node }): Body<NodeRequest>,
 ) -> Result<Json<CompactionStarted>, ApiError> {
     let number = next_number(&compactions(&ClusterReport::take(&http).await?), &node)?;
-    let Some(compactor) = &http.watched.compactor else {
+    let Some(compactor) = &http.parts.compactor else {
         return Err(ApiError::unknown_path());
     };
     compactor.request(&node.as_str().into(), number);
@@ -37,7 +37,7 @@ pub(crate) async fn start(
 }
 
 fn compactions(cluster_report: &ClusterReport) -> Vec<Compaction> {
-    let of = |node: &NodeName| {
+    let member_status = |node: &NodeName| {
         let store = cluster_report.reports.get(node).map(|it| it.store.as_ref());
         let last = store.flatten().map(|store| store.compaction.clone());
         let last = last.unwrap_or_default();
@@ -60,7 +60,7 @@ fn compactions(cluster_report: &ClusterReport) -> Vec<Compaction> {
     };
     let members = cluster_report.ring().members.iter();
     let members = members.filter(|(_, member)| member.status != Status::Joining);
-    members.map(|(node, _)| of(node)).collect()
+    members.map(|(node, _)| member_status(node)).collect()
 }
 
 /// Returns the number under which `node` will report the requested compaction, which may be one

@@ -49,7 +49,7 @@ pub(crate) struct Member {
 
 /// Describes the member of `share`. Returns `None` if the ring does not list it.
 pub(crate) fn member(cluster_report: &ClusterReport, share: MemberShare) -> Option<Member> {
-    let listed = cluster_report.ring().members.get(&share.name)?;
+    let entry = cluster_report.ring().members.get(&share.name)?;
     let report = cluster_report.reports.get(&share.name);
     let vitals = cluster_report.vitals(&share.name);
     let disk = vitals.and_then(|vitals| vitals.disk);
@@ -65,11 +65,11 @@ pub(crate) fn member(cluster_report: &ClusterReport, share: MemberShare) -> Opti
         pending_percent: share.pending_percent.map(one_decimal),
         vnodes: share.copies,
         pending_vnodes: share.pending_copies,
-        peer: listed.addresses.peer.clone(),
-        redis: listed.addresses.redis.clone(),
-        http: listed.addresses.http.clone(),
-        zone: listed.zone.clone(),
-        weight: listed.weight,
+        peer: entry.addresses.peer.clone(),
+        redis: entry.addresses.redis.clone(),
+        http: entry.addresses.http.clone(),
+        zone: entry.zone.clone(),
+        weight: entry.weight,
         version: report.map(|report| report.version.clone()),
         backend: report.and_then(|report| report.store.as_ref()?.backend.clone()),
         name: share.name,

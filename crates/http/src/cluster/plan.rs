@@ -10,7 +10,7 @@ use rkv_ring::{Epoch, NodeName, Partition, PartitionCount, Plan};
 use rkv_vnode::View;
 use serde::Serialize;
 
-use super::change::shown;
+use super::change::documents;
 use super::members::{Member, member};
 use crate::Http;
 use crate::awaited::staged;
@@ -68,11 +68,11 @@ fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> PlanDocument 
     // The partition count after the commit, and the factor by which each partition splits.
     let (partitions, parts) = split(cluster_report.ring().partitions, &plan.changes);
     let planned = |kind: TransferKind, transfer: rkv_ring::Transfer| {
-        let whole = Partition(transfer.partition.0 / parts);
+        let parent = Partition(transfer.partition.0 / parts);
         let totals = match kind {
             // The replica is lost, so estimate its size from another owner.
-            TransferKind::Repair => cluster_report.others_totals(&transfer.from, whole),
-            _ => cluster_report.serving_totals(&transfer.from, whole),
+            TransferKind::Repair => cluster_report.others_totals(&transfer.from, parent),
+            _ => cluster_report.serving_totals(&transfer.from, parent),
         };
         let is_known = totals.is_some();
         let totals = totals.unwrap_or_default();
@@ -124,7 +124,7 @@ fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> PlanDocument 
     PlanDocument {
         plan: Some(plan.id),
         epoch,
-        changes: shown(&plan.changes),
+        changes: documents(&plan.changes),
         members: shares
             .filter_map(|share| member(cluster_report, share))
             .collect(),
@@ -156,13 +156,17 @@ fn split(now: PartitionCount, changes: &[rkv_ring::Change]) -> (PartitionCount, 
 
 /// Returns one warning for each member whose program lacks a service that others run.
 fn lacking(view: &View, members: &[&NodeName]) -> Vec<String> {
-    let known = members.iter().filter_map(|node| {
+    let announced = members.iter().filter_map(|node| {
         let names = view.offered(node)?.values();
         Some((*node, names.map(String::as_str).collect::<BTreeSet<_>>()))
     });
-    let known: Vec<_> = known.collect();
-    let all: BTreeSet<&str> = known.iter().flat_map(|(_, names)| names).copied().collect();
-    let lacking = known.iter().filter_map(|(node, names)| {
+    let announced: Vec<_> = announced.collect();
+    let all: BTreeSet<&str> = announced
+        .iter()
+        .flat_map(|(_, names)| names)
+        .copied()
+        .collect();
+    let lacking = announced.iter().filter_map(|(node, names)| {
         // The names of state machines already have a prefix.
         let named = |name: &&str| match *name {
             machine if machine.starts_with(&rkv_server::led("")) => machine.to_owned(),
@@ -215,8 +219,8 @@ fn cannot_leave(view: &View, changes: &[rkv_ring::Change], members: &[&NodeName]
     };
     let others: BTreeSet<&String> = offered.iter().flat_map(|it| it.values()).collect();
     let kept = leaving.iter().filter_map(|node| {
-        let own = view.offered(node)?.values();
-        let alone: Vec<&str> = own
+        let offered = view.offered(node)?.values();
+        let alone: Vec<&str> = offered
             .filter(|name| !others.contains(name))
             .map(String::as_str)
             .collect();
@@ -299,32 +303,32 @@ mod tests {
         let ring = joining(bootstrapped(), &[2, 3]);
         let plan = rkv_ring::plan::plan(&ring);
         let id = plan.as_ref().unwrap().id.clone();
-        let shown = json(&document(&healthy_report(ring, &[]), plan));
-        assert_eq!(shown["plan"], json!(id));
+        let plan_json = json(&document(&healthy_report(ring, &[]), plan));
+        assert_eq!(plan_json["plan"], json!(id));
         let changes =
             json!([{"action": "join", "node": "node2"}, {"action": "join", "node": "node3"}]);
-        assert_eq!(shown["changes"], changes);
-        assert_eq!(shown["members"][0]["ring_percent"], 100.0);
-        assert_eq!(shown["members"][0]["pending_percent"], 37.5);
-        assert_eq!(shown["members"][1]["status"], "valid");
-        assert_eq!(shown["members"][1]["pending_vnodes"], 16);
-        assert_eq!(shown["transfers"].as_array().unwrap().len(), 32);
-        let first = &shown["transfers"][0];
+        assert_eq!(plan_json["changes"], changes);
+        assert_eq!(plan_json["members"][0]["ring_percent"], 100.0);
+        assert_eq!(plan_json["members"][0]["pending_percent"], 37.5);
+        assert_eq!(plan_json["members"][1]["status"], "valid");
+        assert_eq!(plan_json["members"][1]["pending_vnodes"], 16);
+        assert_eq!(plan_json["transfers"].as_array().unwrap().len(), 32);
+        let first = &plan_json["transfers"][0];
         assert_eq!(first["kind"], "ownership");
         assert_eq!(first["from"], "node1");
         assert_eq!(
             (&first["keys"], &first["bytes"]),
             (&json!(10), &json!(1000))
         );
-        assert_eq!(shown["warnings"], json!([]));
+        assert_eq!(plan_json["warnings"], json!([]));
     }
 
     #[test]
     fn plan_id_is_null_when_nothing_is_staged() {
-        let shown = json(&document(&healthy_report(bootstrapped(), &[]), None));
-        assert_eq!(shown["plan"], json!(null));
+        let plan_json = json(&document(&healthy_report(bootstrapped(), &[]), None));
+        assert_eq!(plan_json["plan"], json!(null));
         assert_eq!(
-            (&shown["members"], &shown["transfers"]),
+            (&plan_json["members"], &plan_json["transfers"]),
             (&json!([]), &json!([]))
         );
     }

@@ -81,7 +81,7 @@ pub(crate) async fn begin(
     State(http): State<Arc<Http>>,
     Body(selection): Body<Selection>,
 ) -> Result<Json<RepairStarted>, ApiError> {
-    let (view, replies) = ask(&http, &selection, true).await?;
+    let (view, replies) = query_members(&http, &selection, true).await?;
     Ok(Json(begun(&view, &selection, replies)))
 }
 
@@ -90,25 +90,25 @@ pub(crate) async fn show(
     State(http): State<Arc<Http>>,
     Params(selection): Params<Selection>,
 ) -> Result<Json<Repairs>, ApiError> {
-    let (view, replies) = ask(&http, &selection, false).await?;
+    let (view, replies) = query_members(&http, &selection, false).await?;
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let now_ms = since.map_or(0, |since| since.as_millis() as u64);
     Ok(Json(repairs(&view, &selection, replies, now_ms)))
 }
 
-async fn ask(
+async fn query_members(
     http: &Http,
     selection: &Selection,
     begin: bool,
 ) -> Result<(Arc<View>, ByNode), ApiError> {
     let view = http.node_core.view();
     check(&view, selection)?;
-    let ask = RepairRequest {
+    let request = RepairRequest {
         partition: selection.partition.map(Partition),
         node: selection.node.clone(),
         begin,
     };
-    let replies = await_callback(|done| http.node_core.queries().repair(&ask, done)).await?;
+    let replies = await_callback(|done| http.node_core.queries().repair(&request, done)).await?;
     Ok((view, replies))
 }
 
@@ -157,8 +157,12 @@ fn unreachable(view: &View, selection: &Selection, replies: &ByNode) -> Vec<Node
             .partitions()
             .any(|p| view.ring().owns(node, p)),
     };
-    let is_selected =
-        |node: &&NodeName| selection.node.as_ref().is_none_or(|wanted| wanted == *node);
+    let is_selected = |node: &&NodeName| {
+        selection
+            .node
+            .as_ref()
+            .is_none_or(|selected| selected == *node)
+    };
     let members = view.ring().members.keys();
     members
         .filter(is_selected)
@@ -187,8 +191,8 @@ fn repairs(view: &View, selection: &Selection, replies: ByNode, now_ms: u64) -> 
     let mut repairs: Vec<Repair> = replies
         .into_iter()
         .flat_map(|(node, replies)| {
-            let of_copy = move |copy| repair(node.clone(), copy, now_ms);
-            replies.copies.into_iter().map(of_copy)
+            let of_replica = move |replica| repair(node.clone(), replica, now_ms);
+            replies.copies.into_iter().map(of_replica)
         })
         .collect();
     repairs.sort_by(|a, b| (a.partition, &a.node).cmp(&(b.partition, &b.node)));
@@ -198,29 +202,29 @@ fn repairs(view: &View, selection: &Selection, replies: ByNode, now_ms: u64) -> 
     }
 }
 
-fn repair(node: NodeName, of: RepairReport, now_ms: u64) -> Repair {
-    let waits_for = of.asked_for.first().cloned();
-    let state = match of.state {
+fn repair(node: NodeName, report: RepairReport, now_ms: u64) -> Repair {
+    let waits_for = report.asked_for.first().cloned();
+    let state = match report.state {
         ReplicaState::CatchingUp => "catching_up",
         ReplicaState::Forwarding => "forwarding",
         ReplicaState::Receiving => "receiving",
         ReplicaState::Draining => "draining",
-        _ if of.with.is_some() => "exchanging",
+        _ if report.with.is_some() => "exchanging",
         _ if waits_for.is_some() => "waiting",
         _ => "idle",
     };
     Repair {
         node,
-        partition: of.copy.partition,
+        partition: report.copy.partition,
         state,
-        with: of.with.or(waits_for),
-        last_full_exchange_ms: of.exchanged_ms,
-        last_full_exchange_s_ago: of
+        with: report.with.or(waits_for),
+        last_full_exchange_ms: report.exchanged_ms,
+        last_full_exchange_s_ago: report
             .exchanged_ms
             .map(|ended_ms| now_ms.saturating_sub(ended_ms) / 1_000),
-        keys_repaired: of.repaired,
-        divergence: of.divergence,
-        last_error: of.last_error,
+        keys_repaired: report.repaired,
+        divergence: report.divergence,
+        last_error: report.last_error,
     }
 }
 

@@ -70,26 +70,26 @@ fn preflist_entries(preflist: &Preflist) -> Vec<PreflistEntry> {
     let mut fallbacks = preflist.fallbacks.iter();
     let mut replaced: Vec<&NodeName> = Vec::new();
     let mut preflist_entries = Vec::new();
-    for place in &preflist.places {
+    for owner in &preflist.places {
         let mut next = || {
-            if place.up || replaced.contains(&&place.node) {
+            if owner.up || replaced.contains(&&owner.node) {
                 return None;
             }
-            replaced.push(&place.node);
+            replaced.push(&owner.node);
             fallbacks.next()
         };
         preflist_entries.push(match next() {
             Some(fallback) => PreflistEntry {
                 node: fallback.clone(),
-                replica: place.replica,
+                replica: owner.replica,
                 role: Role::Fallback,
                 up: true,
             },
             None => PreflistEntry {
-                node: place.node.clone(),
-                replica: place.replica,
+                node: owner.node.clone(),
+                replica: owner.replica,
                 role: Role::Owner,
-                up: place.up,
+                up: owner.up,
             },
         });
     }

@@ -31,7 +31,7 @@ pub(crate) async fn start(
     State(http): State<Arc<Http>>,
     Body(request): Body<ScrubRequest>,
 ) -> Result<Json<ScrubStarted>, ApiError> {
-    let Some(scrubber) = &http.watched.scrubber else {
+    let Some(scrubber) = &http.parts.scrubber else {
         let message = "this node runs without a scrubber".to_owned();
         return Err(ApiError::usage("no_scrubber", message));
     };
@@ -73,7 +73,7 @@ fn scrubs(
     cluster_report: &ClusterReport,
     select: fn(&ScrubReport) -> Option<&ScrubPass>,
 ) -> Vec<NodeScrub> {
-    let of = |node: &NodeName| {
+    let member_status = |node: &NodeName| {
         let report = cluster_report.reports.get(node);
         let scrub = report.and_then(|it| it.store.as_ref()?.scrub.as_ref());
         let pass = scrub.and_then(select);
@@ -98,7 +98,7 @@ fn scrubs(
     };
     let members = cluster_report.ring().members.iter();
     let members = members.filter(|(_, member)| member.status != Status::Joining);
-    members.map(|(node, _)| of(node)).collect()
+    members.map(|(node, _)| member_status(node)).collect()
 }
 
 /// Returns a warning for each member whose scrub has failed or is overdue.

@@ -112,29 +112,33 @@ fn of_strong(strong: &ShardStatus<'_>) -> Vec<Transfer> {
     targets.into_iter().map(transfer).collect()
 }
 
-fn reported(cluster_report: &ClusterReport, report: &Report, of: &TransferReport) -> Transfer {
-    let left = of.keys_total.saturating_sub(of.keys_done);
-    let flows = of.active && of.keys_per_s > 0;
+fn reported(
+    cluster_report: &ClusterReport,
+    report: &Report,
+    transfer: &TransferReport,
+) -> Transfer {
+    let left = transfer.keys_total.saturating_sub(transfer.keys_done);
+    let flows = transfer.active && transfer.keys_per_s > 0;
     Transfer {
-        kind: of.kind,
+        kind: transfer.kind,
         keyspace: None,
-        partition: of.copy.partition,
-        from: of.from.clone(),
-        to: of.to.clone(),
-        state: if of.active {
+        partition: transfer.copy.partition,
+        from: transfer.from.clone(),
+        to: transfer.to.clone(),
+        state: if transfer.active {
             Progress::Active
         } else {
             Progress::Waiting
         },
-        keys_done: of.keys_done,
-        keys_total: of.keys_total,
-        bytes_done: of.bytes_done,
-        bytes_total: of.bytes_total,
-        keys_per_s: of.keys_per_s,
-        eta_s: flows.then(|| left.div_ceil(of.keys_per_s)),
-        waiting_for: of.waiting_for.clone(),
-        last_error: of.last_error.clone(),
-        settled: is_transfer_settled(&cluster_report.view, report, of),
+        keys_done: transfer.keys_done,
+        keys_total: transfer.keys_total,
+        bytes_done: transfer.bytes_done,
+        bytes_total: transfer.bytes_total,
+        keys_per_s: transfer.keys_per_s,
+        eta_s: flows.then(|| left.div_ceil(transfer.keys_per_s)),
+        waiting_for: transfer.waiting_for.clone(),
+        last_error: transfer.last_error.clone(),
+        settled: is_transfer_settled(&cluster_report.view, report, transfer),
     }
 }
 
@@ -163,7 +167,7 @@ fn unreported(cluster_report: &ClusterReport, reported: &[Transfer]) -> Vec<Tran
             } else {
                 format!("{}, which is not reachable", planned.from)
             };
-            let held = cluster_report
+            let totals = cluster_report
                 .serving_totals(&planned.from, planned.partition)
                 .unwrap_or_default();
             Transfer {
@@ -174,9 +178,9 @@ fn unreported(cluster_report: &ClusterReport, reported: &[Transfer]) -> Vec<Tran
                 to: planned.to,
                 state: Progress::Waiting,
                 keys_done: 0,
-                keys_total: held.entries,
+                keys_total: totals.entries,
                 bytes_done: 0,
-                bytes_total: held.bytes,
+                bytes_total: totals.bytes,
                 keys_per_s: 0,
                 eta_s: None,
                 waiting_for: Some(waiting_for),
@@ -253,16 +257,17 @@ mod tests {
         let all = transfers(&cluster_report);
         assert_eq!(all.len(), planned);
         assert_eq!(all[0].state, Progress::Active);
-        let of = |partition| {
-            let of = all
+        let waits_of = |partition| {
+            let transfer = all
                 .iter()
                 .filter(move |t| t.partition == Partition(partition));
-            of.map(|t| t.waiting_for.clone().unwrap_or_default())
+            transfer
+                .map(|t| t.waiting_for.clone().unwrap_or_default())
                 .collect::<Vec<_>>()
         };
-        assert_eq!(of(0), ["", "an earlier handoff of this partition"]);
+        assert_eq!(waits_of(0), ["", "an earlier handoff of this partition"]);
         let begins = "node1 to begin".to_owned();
-        assert!(of(1).contains(&begins), "{:?}", of(1));
+        assert!(waits_of(1).contains(&begins), "{:?}", waits_of(1));
         assert_eq!(all.last().map(|t| t.keys_total), Some(10));
     }
 }

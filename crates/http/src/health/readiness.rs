@@ -37,12 +37,12 @@ pub(crate) struct ReadinessCache(Mutex<Option<(Instant, Option<NotReady>)>>);
 /// Returns why this node is not ready, or `None` if it is. Queries other members only if there is a
 /// local problem.
 pub(crate) async fn check(http: &Http) -> Option<NotReady> {
-    if http.watched.redis.is_cut_off() {
+    if http.parts.redis.is_cut_off() {
         let message = "this node cannot reach a majority, and rejects Redis clients: start the \
                        others, or fix the network to them";
         return Some(because(AlarmKind::NoMajority.as_str(), message.to_owned()));
     }
-    if http.watched.redis.awaits_users() {
+    if http.parts.redis.awaits_users() {
         let message = "this node has not loaded the stored users, and rejects Redis clients: \
                        start a majority of the replicas of the keyspace redis:users";
         return Some(because("loading_users", message.to_owned()));
@@ -114,11 +114,12 @@ fn why_not_ready(cluster_report: &ClusterReport) -> Option<NotReady> {
             .any(|t| fails_requests(t.cause))
     };
     let unaffected: Vec<&NodeName> = others.iter().filter(is_unaffected).copied().collect();
-    let own = AlarmKind::ALL
+    let local = AlarmKind::ALL
         .iter()
         .filter(|cause| fails_requests(**cause));
-    let mut own = own.filter_map(|cause| cluster_report.alarms_of(me).find(|t| t.cause == *cause));
-    if let Some(trouble) = own.next().filter(|_| !unaffected.is_empty()) {
+    let mut local =
+        local.filter_map(|cause| cluster_report.alarms_of(me).find(|t| t.cause == *cause));
+    if let Some(trouble) = local.next().filter(|_| !unaffected.is_empty()) {
         let message = format!("{}; {}", trouble.what, trouble.remedy);
         return Some(because(trouble.cause.as_str(), message));
     }
@@ -136,11 +137,11 @@ fn because(reason: &'static str, message: String) -> NotReady {
 
 fn lacks_quorum(cluster_report: &ClusterReport, mine: usize) -> NotReady {
     let links = [AlarmKind::NoMajority, AlarmKind::CutLinks];
-    let mut own = cluster_report.alarms_of(cluster_report.view.me());
-    let own = own.find(|trouble| links.contains(&trouble.cause));
+    let mut local = cluster_report.alarms_of(cluster_report.view.me());
+    let local = local.find(|trouble| links.contains(&trouble.cause));
     let all = cluster_report.ring().partitions.get();
     let served = format!("this node reaches a quorum of {mine} of {all} partitions");
-    match own {
+    match local {
         Some(trouble) => because(
             trouble.cause.as_str(),
             format!("{served}; {}; {}", trouble.what, trouble.remedy),
@@ -154,15 +155,15 @@ fn stands_in(cluster_report: &ClusterReport, node: &NodeName) -> bool {
     member.is_some_and(|member| member.status.stands_in())
 }
 
-/// Counts the partitions for which `asked` reaches a quorum. An owner that did not report in time
+/// Counts the partitions for which `coordinator` reaches a quorum. An owner that did not report in time
 /// may only be busy, so it is assumed to be serving.
-fn served_through(cluster_report: &ClusterReport, asked: &NodeName) -> usize {
+fn served_through(cluster_report: &ClusterReport, coordinator: &NodeName) -> usize {
     let answers = |owner: &NodeName, partition| {
         let is_silent = !cluster_report.reports.contains_key(owner);
         is_silent || cluster_report.serving_totals(owner, partition).is_some()
     };
     count(cluster_report, |owner, partition| {
-        cluster_report.reaches(asked, owner) && answers(owner, partition)
+        cluster_report.reaches(coordinator, owner) && answers(owner, partition)
     })
 }
 

@@ -70,36 +70,39 @@ pub(super) fn write(view: &View, report: &Report, text: &mut Text) {
 
 fn write_strong(view: &View, report: &Report, text: &mut Text) {
     let all = view.ring().keyspaces.all();
-    let strong = all.filter(|(_, listed)| listed.group.is_some());
+    let strong = all.filter(|(_, keyspace)| keyspace.group.is_some());
     let strong: Vec<_> = strong.collect();
     text.family(
         "rkv_strong_shards",
         Kind::Gauge,
         "Shards per strong keyspace or state machine.",
     );
-    for (_, listed) in &strong {
-        text.sample(&[("keyspace", &listed.name)], listed.shard_count().0 as f64);
+    for (_, keyspace) in &strong {
+        text.sample(
+            &[("keyspace", &keyspace.name)],
+            keyspace.shard_count().0 as f64,
+        );
     }
     text.family(
         "rkv_strong_shards_changing",
         Kind::Gauge,
         "Shard splits and merges in progress, by keyspace.",
     );
-    for (_, listed) in &strong {
-        let changing = listed.shards.wishes.len();
-        text.sample(&[("keyspace", &listed.name)], changing as f64);
+    for (_, keyspace) in &strong {
+        let changing = keyspace.shards.wishes.len();
+        text.sample(&[("keyspace", &keyspace.name)], changing as f64);
     }
     text.family(
         "rkv_strong_keys",
         Kind::Gauge,
         "Keys in the shards that this node leads, by keyspace.",
     );
-    for (number, listed) in &strong {
+    for (number, keyspace) in &strong {
         let first = group_number(*number);
         let led = report.groups.iter().filter(|it| it.led.is_some());
         let led = led.filter(|it| it.group.number >> 32 == first >> 32);
         let keys: u64 = led.map(|it| it.keys).sum();
-        text.sample(&[("keyspace", &listed.name)], keys as f64);
+        text.sample(&[("keyspace", &keyspace.name)], keys as f64);
     }
     let limited = strong
         .iter()
@@ -109,29 +112,29 @@ fn write_strong(view: &View, report: &Report, text: &mut Text) {
         Kind::Gauge,
         "The property maxmemory of each keyspace that has a limit.",
     );
-    for (_, listed) in limited.clone() {
-        let bytes = listed.policy.eviction.maxmemory;
-        text.sample(&[("keyspace", &listed.name)], bytes as f64);
+    for (_, keyspace) in limited.clone() {
+        let bytes = keyspace.policy.eviction.maxmemory;
+        text.sample(&[("keyspace", &keyspace.name)], bytes as f64);
     }
     text.family(
         "rkv_strong_maxmemory_policy",
         Kind::Gauge,
         "Always 1, labelled with the eviction policy of each keyspace that has a limit.",
     );
-    for (_, listed) in limited.clone() {
-        let policy = listed.policy.eviction.policy.as_str();
-        text.sample(&[("keyspace", &listed.name), ("policy", policy)], 1.0);
+    for (_, keyspace) in limited.clone() {
+        let policy = keyspace.policy.eviction.policy.as_str();
+        text.sample(&[("keyspace", &keyspace.name), ("policy", policy)], 1.0);
     }
     text.family(
         "rkv_strong_used_bytes",
         Kind::Gauge,
         "Bytes that count towards maxmemory in the shards that this node leads, by keyspace.",
     );
-    for (number, listed) in limited {
+    for (number, keyspace) in limited {
         let replicas = report.groups.iter();
         let replicas = replicas.filter(|it| it.group.number >> 32 == u64::from(*number));
         let bytes: u64 = replicas.map(|it| it.memory.used_bytes).sum();
-        text.sample(&[("keyspace", &listed.name)], bytes as f64);
+        text.sample(&[("keyspace", &keyspace.name)], bytes as f64);
     }
     text.family(
         "rkv_strong_replicas",
@@ -216,9 +219,9 @@ fn health(view: &View, report: &Report) -> [usize; 3] {
     };
     let copies = report.copies.iter();
     let stores = !report.troubles.iter().any(|it| it.cause.refuses_writes());
-    let own: BTreeSet<Partition> = copies
-        .filter(|copy| stores && copy.copy.service == KV && serves(copy.state))
-        .map(|copy| copy.copy.partition)
+    let local: BTreeSet<Partition> = copies
+        .filter(|replica| stores && replica.copy.service == KV && serves(replica.state))
+        .map(|replica| replica.copy.partition)
         .collect();
     let hints = report.hints.iter().filter(|hint| hint.keys > 0);
     let hinted: BTreeSet<Partition> = hints.map(|hint| hint.copy.partition).collect();
@@ -227,7 +230,7 @@ fn health(view: &View, report: &Report) -> [usize; 3] {
     for partition in ring.partitions.partitions() {
         let row = ring.row(partition);
         let served = row.iter().filter(|node| match *node == view.me() {
-            true => own.contains(&partition),
+            true => local.contains(&partition),
             false => view.is_up(node),
         });
         let served = served.count();
@@ -340,22 +343,22 @@ mod tests {
     fn partitions_are_counted_by_health() {
         let counted = |down: &[&str]| {
             let cluster_report = fixture::healthy_report(fixture::cluster(3), down);
-            let own = cluster_report.reports[&"node1".into()].clone();
-            (cluster_report.view, own)
+            let report = cluster_report.reports[&"node1".into()].clone();
+            (cluster_report.view, report)
         };
-        let (view, own) = counted(&[]);
-        assert_eq!(health(&view, &own), [16, 0, 0]);
-        let (view, own) = counted(&["node2"]);
-        assert_eq!(health(&view, &own), [0, 16, 0]);
-        let (view, own) = counted(&["node2", "node3"]);
-        assert_eq!(health(&view, &own), [0, 0, 16]);
-        let (view, mut own) = counted(&[]);
-        own.copies[4].state = ReplicaState::CatchingUp;
-        own.hints.push(HintReport {
+        let (view, report) = counted(&[]);
+        assert_eq!(health(&view, &report), [16, 0, 0]);
+        let (view, report) = counted(&["node2"]);
+        assert_eq!(health(&view, &report), [0, 16, 0]);
+        let (view, report) = counted(&["node2", "node3"]);
+        assert_eq!(health(&view, &report), [0, 0, 16]);
+        let (view, mut report) = counted(&[]);
+        report.copies[4].state = ReplicaState::CatchingUp;
+        report.hints.push(HintReport {
             copy: fixture::copy(9),
             keys: 1,
             waiting_for: Vec::new(),
         });
-        assert_eq!(health(&view, &own), [14, 2, 0]);
+        assert_eq!(health(&view, &report), [14, 2, 0]);
     }
 }

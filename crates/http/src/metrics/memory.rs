@@ -5,7 +5,7 @@ use crate::Http;
 
 /// Writes the budget, and the limit and use of its parts.
 pub(super) fn write(http: &Http, text: &mut Text) {
-    let (node_core, parts) = (&http.node_core, &http.watched);
+    let (node_core, parts) = (&http.node_core, &http.parts);
     let (budget, limits) = (&parts.memory, &parts.memory.storage);
     let store = node_core.host().store().memory_use();
     let strong = parts.strong.as_ref();

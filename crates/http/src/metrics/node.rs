@@ -124,10 +124,13 @@ fn write_copies(report: &Report, text: &mut Text) {
         "Replicas on this node, by state.",
     );
     for (state, word) in STATES {
-        let copies = report.copies.iter().filter(|copy| copy.state == state);
+        let copies = report
+            .copies
+            .iter()
+            .filter(|replica| replica.state == state);
         text.sample(&[("state", word)], copies.count() as f64);
     }
-    let all = || report.copies.iter().map(|copy| copy.totals);
+    let all = || report.copies.iter().map(|replica| replica.totals);
     text.one(
         "rkv_copies_entries",
         Kind::Gauge,
@@ -147,14 +150,14 @@ fn write_copies(report: &Report, text: &mut Text) {
 pub(super) fn write_keyspaces(node_core: &NodeCore, report: &Report, text: &mut Text) {
     let help = "Keys in this node's replicas, by keyspace.";
     text.family("rkv_copies_keys", Kind::Gauge, help);
-    let all: u64 = report.copies.iter().map(|copy| copy.live).sum();
-    let counts = || report.copies.iter().flat_map(|copy| &copy.elsewhere);
+    let all: u64 = report.copies.iter().map(|replica| replica.live).sum();
+    let counts = || report.copies.iter().flat_map(|replica| &replica.elsewhere);
     let elsewhere: u64 = counts().map(|keys| keys.live).sum();
     for keyspace in node_core.catalog().table().all() {
-        let own = counts().filter(|keys| keys.keyspace == keyspace.id);
+        let in_keyspace = counts().filter(|keys| keys.keyspace == keyspace.id);
         let keys = match keyspace.id {
             DEFAULT_KEYSPACE => all.saturating_sub(elsewhere),
-            _ => own.map(|keys| keys.live).sum(),
+            _ => in_keyspace.map(|keys| keys.live).sum(),
         };
         text.sample(&[("keyspace", &keyspace.name)], keys as f64);
     }

@@ -69,7 +69,7 @@ impl Snapshot {
             };
             let keyspace = Strong {
                 node_core: http.node_core.clone(),
-                groups: http.watched.strong.clone().ok_or(RecordError::Stopping)?,
+                groups: http.parts.strong.clone().ok_or(RecordError::Stopping)?,
                 name: name.to_owned(),
                 snapshot: None,
             };

@@ -89,7 +89,7 @@ pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<NodeAlarm> {
 const UNREACHABLE_RANK: usize = 3;
 
 fn severity_rank(cause: AlarmKind) -> usize {
-    let index = AlarmKind::ALL.iter().position(|known| *known == cause);
+    let index = AlarmKind::ALL.iter().position(|it| *it == cause);
     2 * index.unwrap_or(AlarmKind::ALL.len())
 }
 
@@ -115,7 +115,7 @@ fn halted_shard(cluster_report: &ClusterReport) -> Option<NodeAlarm> {
     Some(NodeAlarm {
         node: (*shard.stopped.first()?).clone(),
         cause: AlarmKind::NoLeader.as_str(),
-        what: format!("keyspace {} has no leader", shard.what),
+        what: format!("keyspace {} has no leader", shard.label),
         remedy: "recover its stopped replicas; see their alarms for instructions".to_owned(),
         since_ms: None,
     })

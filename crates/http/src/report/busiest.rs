@@ -34,7 +34,7 @@ pub(crate) struct Busiest(Mutex<Sample>);
 struct Sample {
     at_ms: u64,
     /// The command count of each replica.
-    asked: BTreeMap<(NodeName, Partition), u64>,
+    counts: BTreeMap<(NodeName, Partition), u64>,
     busiest: Vec<PartitionRate>,
 }
 
@@ -47,16 +47,16 @@ impl Busiest {
         if elapsed_ms < MIN_SAMPLE_INTERVAL_MS {
             return last.busiest.clone();
         }
-        let copies = cluster_report.reports.iter().flat_map(|(node, report)| {
-            let copies = report.copies.iter().filter(|it| it.copy.service == KV);
-            copies.map(move |it| ((node.clone(), it.copy.partition), it.asked))
+        let replicas = cluster_report.reports.iter().flat_map(|(node, report)| {
+            let replicas = report.copies.iter().filter(|it| it.copy.service == KV);
+            replicas.map(move |it| ((node.clone(), it.copy.partition), it.asked))
         });
-        let asked: BTreeMap<(NodeName, Partition), u64> = copies.collect();
+        let counts: BTreeMap<(NodeName, Partition), u64> = replicas.collect();
         let mut deltas: BTreeMap<Partition, u64> = BTreeMap::new();
-        for (copy, count) in &asked {
+        for (replica, count) in &counts {
             // A new replica has no previous count, and a restarted node counts from zero.
-            let before = last.asked.get(copy).copied().unwrap_or(*count);
-            *deltas.entry(copy.1).or_default() += count.saturating_sub(before);
+            let before = last.counts.get(replica).copied().unwrap_or(*count);
+            *deltas.entry(replica.1).or_default() += count.saturating_sub(before);
         }
         let mut busiest: Vec<(Partition, u64)> = deltas.into_iter().collect();
         busiest.retain(|(_, count)| *count > 0);
@@ -69,7 +69,7 @@ impl Busiest {
         });
         *last = Sample {
             at_ms: now_ms,
-            asked,
+            counts,
             busiest: busiest.collect(),
         };
         last.busiest.clone()

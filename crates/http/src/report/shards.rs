@@ -17,13 +17,13 @@ use super::ClusterReport;
 pub(crate) struct ShardStatus<'a> {
     pub(crate) name: &'a str,
     /// The shard's name in messages: the keyspace, plus the slots if it has several shards.
-    pub(crate) what: String,
+    pub(crate) label: String,
     /// The slot range, end exclusive.
     pub(crate) slots: (u16, u16),
     /// The number of the shard's Raft group.
     pub(crate) group: u64,
     /// The requested split or merge.
-    pub(crate) wish: Option<&'a ShardRequest>,
+    pub(crate) change: Option<&'a ShardRequest>,
     /// The partition whose owners host the shard's replicas.
     pub(crate) home: Partition,
     /// The slot that determines `home`.
@@ -59,7 +59,7 @@ impl ClusterReport {
         for shard in self.strong() {
             shards.all += 1;
             shards.without_leader += usize::from(shard.leader.is_none());
-            shards.changing += usize::from(shard.wish.is_some());
+            shards.changing += usize::from(shard.change.is_some());
         }
         shards
     }
@@ -67,44 +67,45 @@ impl ClusterReport {
     /// Returns all shards that the ring lists.
     pub(crate) fn strong(&self) -> impl Iterator<Item = ShardStatus<'_>> {
         let keyspaces = self.ring().keyspaces.all();
-        keyspaces.flat_map(|(number, listed)| self.shards_of(number, listed))
+        keyspaces.flat_map(|(number, keyspace)| self.shards_of(number, keyspace))
     }
 
     /// Returns the shards of one keyspace.
     pub(crate) fn shards_of<'a>(
         &'a self,
         number: u32,
-        listed: &'a Keyspace,
+        keyspace: &'a Keyspace,
     ) -> Vec<ShardStatus<'a>> {
-        let shards = listed.shards(number).into_iter();
+        let shards = keyspace.shards(number).into_iter();
         let there = shards.filter(|shard| !shard.is_expected);
-        let shown = there.map(|shard| {
+        let statuses = there.map(|shard| {
             let id = (shard.number, shard.generation);
             let reports = self.reports.iter();
-            let all = reports.flat_map(|(node, of)| of.groups.iter().map(move |it| (node, it)));
+            let all =
+                reports.flat_map(|(node, report)| report.groups.iter().map(move |it| (node, it)));
             let mut of_this = all.filter(|(_, it)| (it.group.number, it.group.generation) == id);
             let stopped = of_this.clone().filter(|(_, report)| report.is_stopped);
             let rebuilding = of_this.clone().filter(|(_, it)| it.has_lost_state);
             let (first, end) = (shard.first, shard.end);
             let counts = of_this.clone().map(|(_, it)| (it.led.is_some(), it.keys));
             ShardStatus {
-                name: &listed.name,
-                what: shard_name(&listed.name, (first, end)),
+                name: &keyspace.name,
+                label: shard_name(&keyspace.name, (first, end)),
                 slots: (first, end),
                 group: shard.number,
-                wish: shard.wish.map(|(_, wish)| wish),
+                change: shard.wish.map(|(_, change)| change),
                 home: self.ring().partition_of(shard.home),
                 home_slot: shard.home,
                 stopped: stopped.map(|(node, _)| node).collect(),
                 rebuilding: rebuilding.map(|(node, _)| node).collect(),
                 keys: counts.max().map_or(0, |(_, keys)| keys),
                 replicas: of_this.clone().count(),
-                keyspace: listed,
+                keyspace,
                 leader: of_this.find_map(|(node, it)| Some((node, it, it.led.as_ref()?))),
                 cluster_report: self,
             }
         });
-        shown.collect()
+        statuses.collect()
     }
 }
 
@@ -167,16 +168,16 @@ impl ShardStatus<'_> {
             .filter(|node| !self.cluster_report.view.is_up(node))
             .map(NodeName::as_str)
             .collect();
-        let what = &self.what;
+        let label = &self.label;
         let names = lost.join(", ");
         let remedy = "start them before the commit if possible: then nothing is lost";
         match lost.len() {
             all if all == voters.len() => Some(format!(
-                "ALL replicas of strong keyspace {what} are on {names}, which are unreachable: it \
+                "ALL replicas of strong keyspace {label} are on {names}, which are unreachable: it \
                  will restart empty; {remedy}"
             )),
-            most if most > voters.len() / 2 => Some(format!(
-                "{most} of {} replicas of strong keyspace {what} are on {names}, which are \
+            max_reached if max_reached > voters.len() / 2 => Some(format!(
+                "{max_reached} of {} replicas of strong keyspace {label} are on {names}, which are \
                  unreachable: it will continue from the remaining ones, and the latest \
                  acknowledged writes may be lost; {remedy}",
                 voters.len()
@@ -190,8 +191,8 @@ impl ShardStatus<'_> {
     pub(crate) fn waits_for(&self) -> Option<String> {
         let (view, stopped) = (&self.cluster_report.view, self.stopped.first().copied());
         let leader = self.leader.map(|(_, report, led)| (report, led));
-        shard_obstacle(view, &self.what, || self.placement(), stopped, leader)
-            .or_else(|| Some(rebuild_obstacle(&self.what, self.rebuilding.first()?)))
+        shard_obstacle(view, &self.label, || self.placement(), stopped, leader)
+            .or_else(|| Some(rebuild_obstacle(&self.label, self.rebuilding.first()?)))
     }
 }
 
@@ -257,9 +258,9 @@ mod tests {
                 is_placed,
                 ..LeaderReport::default()
             };
-            let shown = json(&settled::document(&used(down, Some(led))));
-            let is_settled = shown["settled"] == true;
-            assert_eq!(is_settled, shown["waits_for"] == serde_json::json!([]));
+            let document = json(&settled::document(&used(down, Some(led))));
+            let is_settled = document["settled"] == true;
+            assert_eq!(is_settled, document["waits_for"] == serde_json::json!([]));
             !is_settled
         };
         let all = ["node1", "node2", "node3"];
@@ -270,8 +271,8 @@ mod tests {
             !waits(&["node3"], &["node1", "node2"], false),
             "node3 is down"
         );
-        let shown = json(&settled::document(&used(&[], None)));
-        assert_eq!(shown["waits_for"][0], "keyspace strong has no leader");
+        let document = json(&settled::document(&used(&[], None)));
+        assert_eq!(document["waits_for"][0], "keyspace strong has no leader");
     }
 
     #[test]
@@ -319,8 +320,10 @@ mod tests {
             "reachable nodes hand off"
         );
         assert_eq!(loses(&["node3"], &["node2", "node3"]), "");
-        let most = loses(&["node2", "node3"], &["node2", "node3"]);
-        assert!(most.starts_with("2 of 3 replicas of strong keyspace strong are on node2, node3"));
+        let warning = loses(&["node2", "node3"], &["node2", "node3"]);
+        assert!(
+            warning.starts_with("2 of 3 replicas of strong keyspace strong are on node2, node3")
+        );
     }
 
     #[test]
@@ -370,10 +373,10 @@ mod tests {
             ..healthy.reports[&NodeName::from("node2")].groups[0].clone()
         };
         let cluster_report = with_report(healthy, "node3", |it| it.groups.push(lost));
-        let shown = json(&settled::document(&cluster_report));
-        assert_eq!(shown["settled"], false);
+        let document = json(&settled::document(&cluster_report));
+        assert_eq!(document["settled"], false);
         assert_eq!(
-            shown["waits_for"][0],
+            document["waits_for"][0],
             "keyspace strong is being rebuilt on node3"
         );
         assert!(cluster_report.strong().all(|it| it.needs(&"node1".into())));
@@ -384,8 +387,8 @@ mod tests {
 
     #[test]
     fn key_count_of_a_leaderless_keyspace_is_unknown() {
-        let shown = |led| json(&keyspaces::documents(&used(&[], led)))[1].clone();
-        let (led, leaderless) = (shown(Some(LeaderReport::default())), shown(None));
+        let document = |led| json(&keyspaces::documents(&used(&[], led)))[1].clone();
+        let (led, leaderless) = (document(Some(LeaderReport::default())), document(None));
         assert_eq!(
             (&led["keys"], &led["keys_known"]),
             (&5.into(), &true.into())
@@ -402,9 +405,9 @@ mod tests {
             ..LeaderReport::default()
         };
         let cluster_report = used(&[], Some(led));
-        let shown = |node: &str| json(&can_stop::document(&cluster_report, node.into()));
-        assert_eq!(shown("node3")["can_stop"], true);
-        let refused = shown("node1");
+        let document = |node: &str| json(&can_stop::document(&cluster_report, node.into()));
+        assert_eq!(document("node3")["can_stop"], true);
+        let refused = document("node1");
         assert_eq!(
             (&refused["can_stop"], &refused["keyspaces"][0]),
             (&false.into(), &"strong".into())

@@ -62,7 +62,7 @@ pub(crate) fn local_entries(http: &Http) -> Vec<Entry> {
         client: command.addr.to_string(),
         client_name: printable(&command.name),
     };
-    let commands = http.watched.redis.slow_commands(MAX_ENTRIES_PER_NODE);
+    let commands = http.parts.redis.slow_commands(MAX_ENTRIES_PER_NODE);
     commands.into_iter().map(entry).collect()
 }
 

@@ -122,21 +122,21 @@ impl NodeHandle {
     /// Returns the reasons why the cluster has not settled.
     async fn obstacles(&self) -> Result<Vec<String>, NodeError> {
         // A join can begin or complete while reports are collected, so check before and after.
-        let mut found = pending_joins(&*self.node_core()?);
+        let mut reasons = pending_joins(&*self.node_core()?);
         let (sender, reports) = oneshot::channel();
         let done = Box::new(move |reports| drop(sender.send(reports)));
         self.node_core()?.queries().reports(REPORT_TIMEOUT_MS, done);
         let reports = reports.await.map_err(|_| NodeError::NotRunning)?;
         let node_core = self.node_core()?;
-        found.extend(pending_joins(&node_core));
-        found.extend(obstacles(&node_core.view(), &reports));
+        reasons.extend(pending_joins(&node_core));
+        reasons.extend(obstacles(&node_core.view(), &reports));
         if !node_core.has_arrived() {
             let name = self.name();
-            found.push(format!("{name} is catching up or reaches no majority"));
+            reasons.push(format!("{name} is catching up or reaches no majority"));
         }
-        found.sort();
-        found.dedup();
-        Ok(found)
+        reasons.sort();
+        reasons.dedup();
+        Ok(reasons)
     }
 
     async fn admin(&self, request: AdminRequest) -> Result<AdminReply, NodeError> {

@@ -42,16 +42,16 @@ impl<S: Service> Service for Isolated<S> {
 
 /// Returns the decision that rejects a command, of which nothing was applied.
 pub(crate) fn reject(text: String) -> Decision {
-    let refusal = Answer::Failed {
+    let failure = Answer::Failed {
         text,
         maybe_applied: false,
     };
-    Decision::Answer(refusal, Bytes::new())
+    Decision::Answer(failure, Bytes::new())
 }
 
 /// Fails if the reply or the new entry of `decision` does not fit into a message.
 pub(crate) fn check_sizes(decision: &Decision) -> Result<(), String> {
-    let (answer, what, body) = match decision {
+    let (answer, description, body) = match decision {
         Decision::Answer(answer, body) => (answer, "the reply", body),
         Decision::Write { answer, value, .. } => (answer, "the new state", value),
         Decision::Held { .. } => return Ok(()),
@@ -59,7 +59,7 @@ pub(crate) fn check_sizes(decision: &Decision) -> Result<(), String> {
     if let Answer::Custom(reply) = answer {
         check_size("the reply", reply.len(), MAX_INLINE_BYTES)?;
     }
-    check_size(what, body.len(), MAX_BODY)
+    check_size(description, body.len(), MAX_BODY)
 }
 
 /// Like [`check_sizes`], for the outcome of a call.
@@ -91,8 +91,8 @@ impl Vnode for Defaults {
         reject("the service accepts no commands".to_owned())
     }
 
-    fn merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Merged {
-        match held {
+    fn merge(&self, stored: Option<&Bytes>, incoming: &Bytes) -> Merged {
+        match stored {
             Some(_) => Merged::Unchanged,
             None => Merged::Changed(incoming.clone()),
         }
@@ -141,12 +141,12 @@ impl Vnode for IsolatedVnode {
         self.or_default(|vnode| vnode.has_sorted_keys())
     }
 
-    fn merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Merged {
-        self.or_default(|vnode| vnode.merge(held, incoming))
+    fn merge(&self, stored: Option<&Bytes>, incoming: &Bytes) -> Merged {
+        self.or_default(|vnode| vnode.merge(stored, incoming))
     }
 
-    fn try_merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Result<Merged, String> {
-        guarded(|| self.0.try_merge(held, incoming))
+    fn try_merge(&self, stored: Option<&Bytes>, incoming: &Bytes) -> Result<Merged, String> {
+        guarded(|| self.0.try_merge(stored, incoming))
     }
 
     fn digest(&self, entry: &[u8]) -> u64 {
@@ -164,12 +164,12 @@ impl Vnode for IsolatedVnode {
         self.or_default(|vnode| vnode.parts(key, entry))
     }
 
-    fn holds(&self, whole: &[u8], part: &[u8], wall_ms: u64) -> bool {
-        self.or_default(|vnode| vnode.holds(whole, part, wall_ms))
+    fn holds(&self, collection: &[u8], part: &[u8], wall_ms: u64) -> bool {
+        self.or_default(|vnode| vnode.holds(collection, part, wall_ms))
     }
 
-    fn fate(&self, whole: &[u8], part: &Bytes, wall_ms: u64) -> ElementAction {
-        self.or_default(|vnode| vnode.fate(whole, part, wall_ms))
+    fn fate(&self, collection: &[u8], part: &Bytes, wall_ms: u64) -> ElementAction {
+        self.or_default(|vnode| vnode.fate(collection, part, wall_ms))
     }
 
     fn bared(&self, part: &Bytes) -> Option<Bytes> {

@@ -82,10 +82,10 @@ fn stored<M: Machine>(state: &M, gone_ms: Option<u64>) -> Result<Bytes, String> 
 }
 
 impl<M: Merging> MergingMachine<M> {
-    fn ask(&self, cx: &Context<'_>, request: &Bytes, key: &Bytes) -> Result<Decision, String> {
-        let (ask, needs_state) = match opaque(request) {
-            Some(ask) => (ask, false),
-            None => match KeysRequest::decode(request) {
+    fn execute(&self, cx: &Context<'_>, encoded: &Bytes, key: &Bytes) -> Result<Decision, String> {
+        let (request, needs_state) = match opaque(encoded) {
+            Some(request) => (request, false),
+            None => match KeysRequest::decode(encoded) {
                 Some(KeysRequest::ReadExisting {
                     query,
                     is_stale: false,
@@ -97,13 +97,13 @@ impl<M: Merging> MergingMachine<M> {
             },
         };
         let store_key = StoreKey::entry(Space::Data, self.id.0, Slot::of(key).0, 0, key);
-        let held = (cx.held)(&store_key).map_err(|error| error.to_string())?;
-        let state = held.as_ref().map(|held| decode::<M>(held, STATE));
+        let current = (cx.held)(&store_key).map_err(|error| error.to_string())?;
+        let state = current.as_ref().map(|current| decode::<M>(current, STATE));
         let mut state = state.unwrap_or_else(|| Ok(self.init.initial_state()))?;
         // A deletable state is kept only to be merged.
-        let exists = held.is_some() && !state.is_gone();
-        let is_stale = matches!(ask, MachineRequest::Stale(_));
-        let command = match ask {
+        let exists = current.is_some() && !state.is_gone();
+        let is_stale = matches!(request, MachineRequest::Stale(_));
+        let command = match request {
             MachineRequest::Write(command) => decode(&command, "the command")?,
             MachineRequest::Read(query) | MachineRequest::Stale(query) => {
                 let cx = QueryContext {
@@ -113,11 +113,11 @@ impl<M: Merging> MergingMachine<M> {
                     is_stale,
                 };
                 let query = || decode(&query, "the query");
-                let answer = match exists || !needs_state {
+                let result = match exists || !needs_state {
                     true => encode(&self.init.query(&state, cx, query)?.0)?,
                     false => Bytes::new(),
                 };
-                return Ok(Decision::Answer(Answer::Custom(answer), Bytes::new()));
+                return Ok(Decision::Answer(Answer::Custom(result), Bytes::new()));
             }
             MachineRequest::Leader(()) | MachineRequest::HandOver(_) => {
                 return Err(format!(
@@ -131,11 +131,11 @@ impl<M: Merging> MergingMachine<M> {
         let mut machine_cx = machine_cx.of_instance(self.name, exists, self.init.as_any());
         let reply = state.apply(&mut machine_cx, command);
         // A state that was already deletable keeps its original time.
-        let gone_ms = held.as_ref().and_then(|held| gone_ms::<M>(held));
+        let gone_ms = current.as_ref().and_then(|current| gone_ms::<M>(current));
         let gone_ms = gone_ms.unwrap_or(cx.wall_ms);
         let value = stored(&state, Some(gone_ms))?;
         let answer = Answer::Custom(encode(&reply)?);
-        let decision = match held.as_ref() == Some(&value) {
+        let decision = match current.as_ref() == Some(&value) {
             true => Decision::Answer(answer, Bytes::new()),
             false => Decision::Write {
                 key: store_key,
@@ -159,7 +159,7 @@ impl<M: Merging> MergingMachine<M> {
 impl<M: Merging> Vnode for MergingMachine<M> {
     fn handle_command(&mut self, cx: &Context<'_>, command: Command, key: Bytes) -> Decision {
         let decided = match command {
-            Command::Custom(request) => self.ask(cx, &request, &key),
+            Command::Custom(request) => self.execute(cx, &request, &key),
             _ => Err("a state machine accepts only its own commands and queries".to_owned()),
         };
         decided.unwrap_or_else(reject)
@@ -170,30 +170,31 @@ impl<M: Merging> Vnode for MergingMachine<M> {
         query: &Bytes,
         entries: Vec<(Bytes, Bytes)>,
     ) -> Result<Vec<Bytes>, String> {
-        let answer = |(key, state): (Bytes, Bytes)| {
+        let query_entry = |(key, state): (Bytes, Bytes)| {
             let state = decode::<M>(&state, STATE)?;
             encode(&(key, state.query(decode(query, "the query")?)))
         };
-        entries.into_iter().map(answer).collect()
+        entries.into_iter().map(query_entry).collect()
     }
 
-    fn merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Merged {
-        self.try_merge(held, incoming).unwrap_or(Merged::Unchanged)
+    fn merge(&self, current: Option<&Bytes>, incoming: &Bytes) -> Merged {
+        self.try_merge(current, incoming)
+            .unwrap_or(Merged::Unchanged)
     }
 
-    fn try_merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Result<Merged, String> {
-        let Some(held) = held else {
+    fn try_merge(&self, current: Option<&Bytes>, incoming: &Bytes) -> Result<Merged, String> {
+        let Some(current) = current else {
             // Kept even if this program cannot decode it: the sender may delete its replica next.
             return Ok(Merged::Changed(incoming.clone()));
         };
-        if held == incoming {
+        if current == incoming {
             // An import tests a state by merging it with itself.
-            return decode::<M>(held, STATE).map(|_| Merged::Unchanged);
+            return decode::<M>(current, STATE).map(|_| Merged::Unchanged);
         }
-        let mut state = decode::<M>(held, STATE)?;
+        let mut state = decode::<M>(current, STATE)?;
         state.merge(decode(incoming, STATE)?);
-        let merged = stored(&state, gone_ms::<M>(held).max(gone_ms::<M>(incoming)))?;
-        Ok(match merged == *held {
+        let merged = stored(&state, gone_ms::<M>(current).max(gone_ms::<M>(incoming)))?;
+        Ok(match merged == *current {
             true => Merged::Unchanged,
             false => Merged::Changed(merged),
         })

@@ -121,8 +121,8 @@ impl<M: Machine> State for Instance<M> {
     }
 
     fn query_in(&self, cx: QueryContext<'_>, query: &[u8]) -> Result<(Bytes, u32), String> {
-        let (answer, load) = self.1.query(&self.0, cx, || decode(query, "the query"))?;
-        Ok((encode(&answer)?, load))
+        let (result, load) = self.1.query(&self.0, cx, || decode(query, "the query"))?;
+        Ok((encode(&result)?, load))
     }
 
     fn reported_size(&self) -> Option<u64> {

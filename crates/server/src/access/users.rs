@@ -109,14 +109,14 @@ impl Users {
                 key,
                 command,
             } if service == SIBLINGS_SERVICE => {
-                let asked: SiblingsRequest =
+                let siblings: SiblingsRequest =
                     rmp_serde::from_slice(command).map_err(|_| undecodable())?;
-                let command = match asked.deed {
+                let command = match siblings.deed {
                     SiblingsOp::Get => Equivalent::Get(key),
                     SiblingsOp::Put => Equivalent::Set(key),
                     SiblingsOp::Delete => Equivalent::Del(key),
                 };
-                (asked.keyspace, command)
+                (siblings.keyspace, command)
             }
             Request::Custom {
                 service,
@@ -330,7 +330,7 @@ mod tests {
     }
 
     fn sibling(deed: SiblingsOp) -> (Request, Bytes) {
-        let asked = SiblingsRequest {
+        let siblings = SiblingsRequest {
             deed,
             keyspace: Some("orders".to_owned()),
             context: String::new(),
@@ -339,7 +339,7 @@ mod tests {
             answers: None,
             owners: None,
         };
-        let command = rmp_serde::to_vec_named(&asked).unwrap();
+        let command = rmp_serde::to_vec_named(&siblings).unwrap();
         custom(SIBLINGS_SERVICE, command, Vec::new())
     }
 

@@ -16,7 +16,7 @@ use rkv_ring::{AdminError, NodeName};
 use crate::access::internal_keyspaces;
 use crate::clients::keyspace_registry::{self as registry, creation_failed, respond};
 use crate::clients::raft_control;
-use crate::env::RealWorld;
+use crate::env::NodeEnv;
 use crate::reply::{self, Done};
 
 const REPORT_TIMEOUT_MS: u64 = 1_000;
@@ -24,7 +24,7 @@ const REPORT_TIMEOUT_MS: u64 = 1_000;
 /// Starts a keyspace command. `done` is called exactly once.
 pub(super) fn begin(
     node_core: &Arc<NodeCore>,
-    world: &Arc<RealWorld>,
+    env: &Arc<NodeEnv>,
     name: String,
     args: &[Bytes],
     done: Done,
@@ -37,13 +37,13 @@ pub(super) fn begin(
     }
     match verb {
         Some(verb) if raft_control::handles(verb) => {
-            raft_control::begin(node_core, world, (name, &args[1..]), done);
+            raft_control::begin(node_core, env, (name, &args[1..]), done);
         }
-        Some(b"create") => registry::create(node_core, world, name, &args[2..], done),
-        Some(b"shards") => shards(node_core, world, name, done),
-        Some(b"register") => registry::register(node_core, world, name, &args[2..], done),
-        Some(b"deregister") => registry::deregister(node_core, world, name, done),
-        Some(b"set-policy") => registry::set_policy(node_core, world, name, &args[2..], done),
+        Some(b"create") => registry::create(node_core, env, name, &args[2..], done),
+        Some(b"shards") => shards(node_core, env, name, done),
+        Some(b"register") => registry::register(node_core, env, name, &args[2..], done),
+        Some(b"deregister") => registry::deregister(node_core, env, name, done),
+        Some(b"set-policy") => registry::set_policy(node_core, env, name, &args[2..], done),
         Some(b"describe") => registry::describe(node_core, Some(name), done),
         Some(b"list") => registry::describe(node_core, None, done),
         _ => {
@@ -54,33 +54,35 @@ pub(super) fn begin(
 }
 
 /// Replies with the first slot, last slot, key count and leader of each shard.
-fn shards(node_core: &Arc<NodeCore>, world: &Arc<RealWorld>, name: String, done: Done) {
-    let asked = node_core.clone();
+fn shards(node_core: &Arc<NodeCore>, env: &Arc<NodeEnv>, name: String, done: Done) {
+    let responder = node_core.clone();
     // These keyspaces are created by their first request.
     let is_implicit =
-        is_created_on_first_use(&name) || world.strong().is_some_and(|it| it.has_machine(&name));
+        is_created_on_first_use(&name) || env.strong().is_some_and(|it| it.has_machine(&name));
     let then = move |reports: BTreeMap<NodeName, Report>| {
-        let ring = asked.view().ring().clone();
-        let listed = ring.keyspaces.named(&name);
-        if listed.is_none() && !is_implicit {
+        let ring = responder.view().ring().clone();
+        let keyspace = ring.keyspaces.named(&name);
+        if keyspace.is_none() && !is_implicit {
             let keyspace = u32::MAX;
             return creation_failed(&AdminError::NoSuchKeyspace { keyspace, name }, done);
         }
-        if listed.is_some_and(|(_, listed)| listed.rule.is_eventual()) {
-            return respond(&asked, &RespReply::Array(Vec::new()), done);
+        if keyspace.is_some_and(|(_, keyspace)| keyspace.rule.is_eventual()) {
+            return respond(&responder, &RespReply::Array(Vec::new()), done);
         }
-        let Some((number, listed)) = listed.filter(|(_, listed)| listed.group.is_some()) else {
-            let whole = [0, SLOTS - 1, 0].map(|number| RespReply::bulk(number.to_string()));
-            let whole = whole.into_iter().chain([RespReply::bulk("")]);
-            return respond(&asked, &RespReply::Array(whole.collect()), done);
+        let Some((number, keyspace)) = keyspace.filter(|(_, keyspace)| keyspace.group.is_some())
+        else {
+            let all_slots = [0, SLOTS - 1, 0].map(|number| RespReply::bulk(number.to_string()));
+            let all_slots = all_slots.into_iter().chain([RespReply::bulk("")]);
+            return respond(&responder, &RespReply::Array(all_slots.collect()), done);
         };
-        let shards = listed.shards(number).into_iter();
-        let there = shards.filter(|shard| !shard.is_expected);
-        let shown = there.flat_map(|shard| {
+        let shards = keyspace.shards(number).into_iter();
+        let existing = shards.filter(|shard| !shard.is_expected);
+        let rows = existing.flat_map(|shard| {
             let reported = reports.iter().find_map(|(node, report)| {
                 let mut groups = report.groups.iter();
-                let found = groups.find(|it| it.group.number == shard.number && it.led.is_some());
-                found.map(|it| (node.to_string(), it.keys))
+                let leader_report =
+                    groups.find(|it| it.group.number == shard.number && it.led.is_some());
+                leader_report.map(|it| (node.to_string(), it.keys))
             });
             let (leader, keys) = reported.unwrap_or_default();
             let numbers = [u64::from(shard.first), u64::from(shard.end - 1), keys];
@@ -90,7 +92,7 @@ fn shards(node_core: &Arc<NodeCore>, world: &Arc<RealWorld>, name: String, done:
                 .map(RespReply::bulk)
                 .collect::<Vec<_>>()
         });
-        respond(&asked, &RespReply::Array(shown.collect()), done);
+        respond(&responder, &RespReply::Array(rows.collect()), done);
     };
     node_core
         .queries()

@@ -12,7 +12,7 @@ use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::{Keyspace, Rule, Settings};
 use rkv_ring::{AdminError, KeyspaceChange, Keyspaces};
 
-use crate::env::RealWorld;
+use crate::env::NodeEnv;
 use crate::reply::{self, Done};
 use crate::services::custom_names;
 
@@ -91,7 +91,7 @@ fn settings_of(properties: &[Bytes]) -> Settings {
 /// exists with other settings.
 pub(super) fn create(
     node_core: &Arc<NodeCore>,
-    world: &Arc<RealWorld>,
+    env: &Arc<NodeEnv>,
     name: String,
     properties: &[Bytes],
     done: Done,
@@ -104,34 +104,35 @@ pub(super) fn create(
         settings,
     };
     let ring = node_core.view().ring().clone();
-    if let Some((_, here)) = ring.keyspaces.named(&name) {
-        let wanted = Keyspaces::default().after(&change, ring.replicas);
-        let is_same = wanted.is_ok_and(|all| {
-            let wanted = all.named(&name);
-            wanted.is_some_and(|(_, it)| (it.rule, it.policy) == (here.rule, here.policy))
+    if let Some((_, existing)) = ring.keyspaces.named(&name) {
+        let requested = Keyspaces::default().after(&change, ring.replicas);
+        let is_same = requested.is_ok_and(|all| {
+            let requested = all.named(&name);
+            requested
+                .is_some_and(|(_, it)| (it.rule, it.policy) == (existing.rule, existing.policy))
         });
         return match is_same {
             true => respond(node_core, &RespReply::Integer(0), done),
             false => creation_failed(&AdminError::KeyspaceExists { name }, done),
         };
     }
-    submit(node_core, world, change, creation_failed, done);
+    submit(node_core, env, change, creation_failed, done);
 }
 
 /// Submits a change to the ring, and replies with 1 once the members have it. Calls `on_error` if it
 /// fails.
 fn submit(
     node_core: &Arc<NodeCore>,
-    world: &Arc<RealWorld>,
+    env: &Arc<NodeEnv>,
     change: KeyspaceChange,
     on_error: fn(&AdminError, Done),
     done: Done,
 ) {
-    let (node_core, world) = (node_core.clone(), world.clone());
+    let (node_core, env) = (node_core.clone(), env.clone());
     let then = {
         let node_core = node_core.clone();
         move |result| match result {
-            Ok(_) => world.spawn(async move {
+            Ok(_) => env.spawn(async move {
                 // Wait for the other members, because the next request may go to any of them.
                 let follow = async {
                     while !node_core.view().all_reachable_agree() {
@@ -159,7 +160,7 @@ fn policy_of(properties: &[Bytes]) -> Settings {
 /// Creates a keyspace for a state machine. `args` are the machine's name and the policy.
 pub(super) fn register(
     node_core: &Arc<NodeCore>,
-    world: &Arc<RealWorld>,
+    env: &Arc<NodeEnv>,
     name: String,
     args: &[Bytes],
     done: Done,
@@ -170,7 +171,7 @@ pub(super) fn register(
     };
     let machine = String::from_utf8_lossy(machine).into_owned();
     let (machines, services) = custom_names(&node_core.view());
-    let Some(has_keys) = world.strong().and_then(|it| it.machine_has_keys(&machine)) else {
+    let Some(has_keys) = env.strong().and_then(|it| it.machine_has_keys(&machine)) else {
         if machines.contains(&machine) {
             return done(reply::machine_runs_elsewhere(&machine), Bytes::new());
         }
@@ -190,7 +191,7 @@ pub(super) fn register(
         has_keys,
         settings: policy_of(properties),
     };
-    submit(node_core, world, change, change_failed, done);
+    submit(node_core, env, change, change_failed, done);
 }
 
 /// Calls `then` with the Raft keyspace `name`. Fails if there is none.
@@ -202,29 +203,24 @@ fn with_raft_keyspace(
 ) {
     let view = node_core.view();
     match view.ring().keyspaces.named(name) {
-        Some((_, listed)) if listed.rule.is_eventual() => {
+        Some((_, keyspace)) if keyspace.rule.is_eventual() => {
             let text = format!(
                 "keyspace '{name}' is not replicated with Raft; manage it with `rkv keyspace`"
             );
             reject(Remedy::Yours, "not_strong", text, done);
         }
-        Some((_, listed)) => then(listed, done),
+        Some((_, keyspace)) => then(keyspace, done),
         None => no_such_keyspace(name.to_owned(), done),
     }
 }
 
 /// Drops a strong keyspace or that of a state machine, with all its data.
-pub(super) fn deregister(
-    node_core: &Arc<NodeCore>,
-    world: &Arc<RealWorld>,
-    name: String,
-    done: Done,
-) {
-    with_raft_keyspace(node_core, &name, done, |listed, done| {
-        let name = listed.name.clone();
+pub(super) fn deregister(node_core: &Arc<NodeCore>, env: &Arc<NodeEnv>, name: String, done: Done) {
+    with_raft_keyspace(node_core, &name, done, |keyspace, done| {
+        let name = keyspace.name.clone();
         submit(
             node_core,
-            world,
+            env,
             KeyspaceChange::Drop { name },
             change_failed,
             done,
@@ -235,21 +231,21 @@ pub(super) fn deregister(
 /// Replaces the policy of a strong keyspace or that of a state machine.
 pub(super) fn set_policy(
     node_core: &Arc<NodeCore>,
-    world: &Arc<RealWorld>,
+    env: &Arc<NodeEnv>,
     name: String,
     properties: &[Bytes],
     done: Done,
 ) {
-    with_raft_keyspace(node_core, &name, done, |listed, done| {
-        let (mut settings, current) = (policy_of(properties), listed.policy.set());
+    with_raft_keyspace(node_core, &name, done, |keyspace, done| {
+        let (mut settings, current) = (policy_of(properties), keyspace.policy.set());
         let tuned = TUNING.into_iter().filter(|it| current.0.contains_key(*it));
         for property in POLICY.into_iter().chain(tuned) {
             let value = settings.0.entry(property.to_owned());
             value.or_insert_with(|| UNSET.to_owned());
         }
-        let name = listed.name.clone();
+        let name = keyspace.name.clone();
         let change = KeyspaceChange::Set { name, settings };
-        submit(node_core, world, change, change_failed, done);
+        submit(node_core, env, change, change_failed, done);
     });
 }
 
@@ -257,9 +253,9 @@ pub(super) fn set_policy(
 /// keyspaces, in MessagePack.
 pub(super) fn describe(node_core: &NodeCore, name: Option<String>, done: Done) {
     let reply = |keyspaces: Vec<&Keyspace>, done| {
-        let described = keyspaces.into_iter().map(|listed| {
-            let policy = (!listed.rule.is_eventual()).then(|| listed.policy.set());
-            (&listed.name, listed.machine_name(), policy)
+        let described = keyspaces.into_iter().map(|keyspace| {
+            let policy = (!keyspace.rule.is_eventual()).then(|| keyspace.policy.set());
+            (&keyspace.name, keyspace.machine_name(), policy)
         });
         let encoded = rmp_serde::to_vec_named(&Vec::from_iter(described));
         let encoded = encoded.expect("a plain structure");
@@ -269,7 +265,7 @@ pub(super) fn describe(node_core: &NodeCore, name: Option<String>, done: Done) {
         Some(name) => with_raft_keyspace(node_core, &name, done, |it, done| reply(vec![it], done)),
         None => {
             let view = node_core.view();
-            let all = view.ring().keyspaces.all().map(|(_, listed)| listed);
+            let all = view.ring().keyspaces.all().map(|(_, keyspace)| keyspace);
             reply(all.collect(), done);
         }
     }

@@ -22,8 +22,8 @@ pub(super) fn is_raft_machine(node_core: &NodeCore, name: &str) -> bool {
 /// Returns whether the ring lists the machine, which it does from the first call on.
 fn is_listed(node_core: &NodeCore, name: &str) -> bool {
     let view = node_core.view();
-    let listed = view.ring().keyspaces.named(name);
-    listed.is_some_and(|(_, listed)| listed.rule == Rule::Machine)
+    let keyspace = view.ring().keyspaces.named(name);
+    keyspace.is_some_and(|(_, keyspace)| keyspace.rule == Rule::Machine)
 }
 
 /// Starts an encoded call of the machine `name`. `done` is called exactly once.

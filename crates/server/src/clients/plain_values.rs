@@ -32,7 +32,7 @@ pub(super) fn is_strong_value_request(node_core: &NodeCore, request: &Request) -
 /// creates it.
 pub fn is_strong(node_core: &NodeCore, name: &str) -> bool {
     match node_core.view().ring().keyspaces.named(name) {
-        Some((_, listed)) => listed.rule == Rule::Strong,
+        Some((_, keyspace)) => keyspace.rule == Rule::Strong,
         None => is_created_on_first_use(name),
     }
 }

@@ -8,7 +8,7 @@ use rkv_kv::NodeCore;
 use rkv_messages::raft_control::{CHANGE_VERB, ControlRequest, STATUS_VERB};
 use rkv_messages::request::{Remedy, Reply};
 
-use crate::env::RealWorld;
+use crate::env::NodeEnv;
 use crate::raft::control::RaftControl;
 use crate::reply::{self, Done};
 
@@ -20,7 +20,7 @@ pub(super) fn handles(verb: &[u8]) -> bool {
 /// Starts a request, given its verb and arguments. `done` is called exactly once.
 pub(super) fn begin(
     node_core: &Arc<NodeCore>,
-    world: &Arc<RealWorld>,
+    env: &Arc<NodeEnv>,
     (keyspace, args): (String, &[Bytes]),
     done: Done,
 ) {
@@ -33,12 +33,12 @@ pub(super) fn begin(
         let text = "this node does not support this Raft request";
         return done(reply::usage("bad_command", text), Bytes::new());
     };
-    let Some(strong) = world.strong() else {
+    let Some(strong) = env.strong() else {
         return done(reply::draining(), Bytes::new());
     };
     let reply = reply::executed_here(node_core);
     let control = RaftControl::new(node_core.clone(), strong, keyspace);
-    world.spawn(async move {
+    env.spawn(async move {
         let result = match request {
             Some(ControlRequest { change, timeout_ms }) => {
                 let timeout = Duration::from_millis(timeout_ms);

@@ -84,7 +84,7 @@ pub(super) fn call(
     let view = node_core.view();
     let n = scope.n.map_or(usize::MAX, usize::from);
     let mut places = preflist.places.iter().take(n);
-    let is_anyone_up = places.any(|place| place.up && view.offers_named(&place.node, id, service));
+    let is_anyone_up = places.any(|owner| owner.up && view.offers_named(&owner.node, id, service));
     let has_options = scope != CallScope::default();
     let callback = Box::new(move |result: Option<(Partition, coordinate::Reply)>| {
         let reply = match result {

@@ -81,9 +81,9 @@ fn unknown_name(node_core: &NodeCore, name: &str) -> String {
     let user_defined = offered.filter(|(id, _)| builtin.iter().all(|it| it.id() != **id));
     let mut names: Vec<&str> = user_defined.map(|(_, it)| registered_name(it)).collect();
     names.sort_unstable();
-    let known = match names.is_empty() {
+    let available = match names.is_empty() {
         true => "none".to_owned(),
         false => names.join(", "),
     };
-    format!("there is no service '{name}' and no machine of that name; this node has {known}")
+    format!("there is no service '{name}' and no machine of that name; this node has {available}")
 }

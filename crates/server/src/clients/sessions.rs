@@ -20,9 +20,9 @@ pub(super) fn offer(node_core: &NodeCore) -> Option<SessionOffer> {
     if !view.ring().format_2 {
         return None;
     }
-    let listed = view.ring().keyspaces.all();
-    let listed = listed.filter(|(_, keyspace)| !keyspace.rule.is_eventual());
-    let mut names: BTreeSet<String> = listed.map(|(_, it)| it.name.clone()).collect();
+    let keyspaces = view.ring().keyspaces.all();
+    let keyspaces = keyspaces.filter(|(_, keyspace)| !keyspace.rule.is_eventual());
+    let mut names: BTreeSet<String> = keyspaces.map(|(_, it)| it.name.clone()).collect();
     // These keyspaces are created by their first request.
     names.extend(custom_names(&view).0);
     let is_unlisted = |name: &&str| view.ring().keyspaces.named(name).is_none();

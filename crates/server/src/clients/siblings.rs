@@ -19,11 +19,11 @@ pub(super) fn begin(
     within_ms: u32,
     done: Done,
 ) {
-    let Ok(asked) = rmp_serde::from_slice::<SiblingsRequest>(&command) else {
+    let Ok(request) = rmp_serde::from_slice::<SiblingsRequest>(&command) else {
         let text = "failed to decode the siblings request";
         return done(reply::usage("bad_command", text), Bytes::new());
     };
-    let keyspace = match node_core.catalog().keyspace(asked.keyspace.as_deref()) {
+    let keyspace = match node_core.catalog().keyspace(request.keyspace.as_deref()) {
         Ok(keyspace) => keyspace,
         Err(error) => return done(reply::from_kv_error(&error), Bytes::new()),
     };
@@ -34,10 +34,10 @@ pub(super) fn begin(
         );
         return done(reply::usage("no_siblings", text), Bytes::new());
     }
-    let Ok(seen) = asked.context.parse::<CausalContext>() else {
+    let Ok(seen) = request.context.parse::<CausalContext>() else {
         let text = format!(
             "invalid context {:?}; pass the context that a get returned",
-            asked.context
+            request.context
         );
         return done(reply::usage("bad_context", text), Bytes::new());
     };
@@ -47,7 +47,7 @@ pub(super) fn begin(
         .ring()
         .partition_of(rkv_ring::Slot::of(&key));
     let reply = reply::executed_by(node_core.me().clone(), partition);
-    let answer = move |result: Result<SiblingsReply, KvError>| match result
+    let respond = move |result: Result<SiblingsReply, KvError>| match result
         .map(|it| rmp_serde::to_vec_named(&it))
     {
         Ok(Ok(body)) => done(reply, body.into()),
@@ -57,11 +57,11 @@ pub(super) fn begin(
         }
         Err(error) => done(reply::from_kv_error(&error), Bytes::new()),
     };
-    if asked.deed == SiblingsOp::Get {
+    if request.deed == SiblingsOp::Get {
         let options = GetOptions {
-            n: asked.n,
-            r: asked.answers,
-            pr: asked.owners,
+            n: request.n,
+            r: request.answers,
+            pr: request.owners,
             notfound_ok: None,
             timeout_ms,
         };
@@ -70,32 +70,32 @@ pub(super) fn begin(
             values: read.values,
             replicas: read.replicas,
         };
-        let done = Box::new(move |read: Result<Siblings, KvError>| answer(read.map(to_reply)));
+        let done = Box::new(move |read: Result<Siblings, KvError>| respond(read.map(to_reply)));
         return node_core.siblings().get(&keyspace, &key, &options, done);
     }
-    let at_ms = asked
+    let at_ms = request
         .ttl_ms
         .map(|ttl_ms| node_core.wall_ms().saturating_add(ttl_ms));
     let sibling = Sibling {
-        body: (asked.deed == SiblingsOp::Put).then_some(value),
+        body: (request.deed == SiblingsOp::Put).then_some(value),
         over: Replaces::These(seen),
         ends: at_ms.map(|at_ms| ending_of(Some(at_ms))),
     };
     let options = PutOptions {
-        n: asked.n,
-        w: asked.answers,
-        pw: asked.owners,
+        n: request.n,
+        w: request.answers,
+        pw: request.owners,
         timeout_ms,
     };
     let to_reply = move |put: PutOutcome| SiblingsReply {
-        context: match asked.deed {
+        context: match request.deed {
             SiblingsOp::Delete => String::new(),
             _ => put.stamp.to_string(),
         },
         values: Vec::new(),
         replicas: put.replicas,
     };
-    let done = Box::new(move |put: Result<PutOutcome, KvError>| answer(put.map(to_reply)));
+    let done = Box::new(move |put: Result<PutOutcome, KvError>| respond(put.map(to_reply)));
     node_core
         .siblings()
         .put(&keyspace, &key, sibling, &options, done);

@@ -274,8 +274,8 @@ impl Identity {
     }
 
     /// Chooses a new incarnation, with which the node will replace `listed` in the ring.
-    pub fn begin_anew(&mut self, listed: Incarnation) -> Result<(), IdentityError> {
-        self.record.former = Some(listed);
+    pub fn begin_anew(&mut self, former: Incarnation) -> Result<(), IdentityError> {
+        self.record.former = Some(former);
         self.record.incarnation = Incarnation(random()?);
         Ok(self.save()?)
     }

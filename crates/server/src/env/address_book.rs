@@ -13,7 +13,7 @@ use rkv_wire::transport::Peer;
 pub(crate) struct AddressBook {
     peers: BTreeMap<NodeName, Peer>,
     /// The addresses in the current ring. A member that has moved announces a newer one itself.
-    listed: BTreeMap<NodeName, String>,
+    ring_addresses: BTreeMap<NodeName, String>,
 }
 
 impl AddressBook {
@@ -43,7 +43,7 @@ impl AddressBook {
             return;
         }
         self.peers
-            .retain(|name, peer| peer.address != address || self.listed.contains_key(name));
+            .retain(|name, peer| peer.address != address || self.ring_addresses.contains_key(name));
         let peer = Peer {
             name: node.clone(),
             address: address.to_owned(),
@@ -51,15 +51,15 @@ impl AddressBook {
         self.peers.insert(node.clone(), peer);
     }
 
-    pub(crate) fn listed(&self) -> &BTreeMap<NodeName, String> {
-        &self.listed
+    pub(crate) fn ring_addresses(&self) -> &BTreeMap<NodeName, String> {
+        &self.ring_addresses
     }
 
     /// Replaces the ring's addresses. Only those that differ from the previous ring's override
     /// what the nodes announced themselves.
-    pub(crate) fn set_listed(&mut self, listed: BTreeMap<NodeName, String>) {
-        let before = std::mem::replace(&mut self.listed, listed.clone());
-        for (node, address) in &listed {
+    pub(crate) fn set_ring_addresses(&mut self, ring_addresses: BTreeMap<NodeName, String>) {
+        let before = std::mem::replace(&mut self.ring_addresses, ring_addresses.clone());
+        for (node, address) in &ring_addresses {
             if before.get(node) != Some(address) {
                 self.insert(node, address);
             }
@@ -73,7 +73,7 @@ mod tests {
 
     fn list(book: &mut AddressBook, members: &[(&str, &str)]) {
         let owned = |(name, address): &(&str, &str)| ((*name).into(), (*address).to_owned());
-        book.set_listed(members.iter().map(owned).collect());
+        book.set_ring_addresses(members.iter().map(owned).collect());
     }
 
     fn only_at<'a>(book: &'a AddressBook, address: &str) -> Option<&'a str> {

@@ -19,7 +19,7 @@ const LOG_TARGET: &str = "rkv_server::presence";
 /// The liveness of each node.
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
-    known: Mutex<BTreeMap<NodeName, Seen>>,
+    nodes: Mutex<BTreeMap<NodeName, Seen>>,
     /// The process that currently holds each incarnation.
     holders: Mutex<BTreeMap<Incarnation, Process>>,
 }
@@ -59,8 +59,8 @@ impl Liveness {
         };
         // Gossip's verdict also clears an earlier refused connection. The lock is held during the
         // notification, so that concurrent updates reach the node core in the order of the table.
-        let mut known = self.known.lock();
-        known.insert(node.clone(), seen);
+        let mut nodes = self.nodes.lock();
+        nodes.insert(node.clone(), seen);
         notify(up);
     }
 
@@ -75,8 +75,8 @@ impl Liveness {
     }
 
     fn change(&self, node: &NodeName, change: impl FnOnce(&mut Seen), notify: impl FnOnce(bool)) {
-        let mut known = self.known.lock();
-        let seen = known.entry(node.clone()).or_default();
+        let mut nodes = self.nodes.lock();
+        let seen = nodes.entry(node.clone()).or_default();
         let before = seen.is_up();
         change(seen);
         if let Some(up) = seen.is_up().filter(|_| seen.is_up() != before) {
@@ -123,22 +123,22 @@ impl Liveness {
     }
 
     fn is_up(&self, node: &NodeName) -> bool {
-        let known = self.known.lock();
-        known
+        let nodes = self.nodes.lock();
+        nodes
             .get(node)
             .is_some_and(|seen| seen.is_up() == Some(true))
     }
 
     /// Returns whether `node` is suspected or refuses connections; false if nothing is known.
     pub(crate) fn is_down(&self, node: &NodeName) -> bool {
-        let known = self.known.lock();
-        known.get(node).and_then(|seen| seen.is_up()) == Some(false)
+        let nodes = self.nodes.lock();
+        nodes.get(node).and_then(|seen| seen.is_up()) == Some(false)
     }
 
     /// Returns whether gossip considers `node` alive, in which case it is worth redialling.
     pub(crate) fn is_heard(&self, node: &NodeName) -> bool {
-        let known = self.known.lock();
-        known.get(node).is_some_and(|seen| seen.heard == Some(true))
+        let nodes = self.nodes.lock();
+        nodes.get(node).is_some_and(|seen| seen.heard == Some(true))
     }
 }
 
@@ -214,7 +214,7 @@ mod tests {
         let liveness = Liveness::default();
         let mut was_locked = false;
         liveness.heard(&"b".into(), true, |_| {
-            was_locked = liveness.known.is_locked()
+            was_locked = liveness.nodes.is_locked()
         });
         assert!(was_locked);
     }

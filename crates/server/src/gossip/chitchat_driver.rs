@@ -103,7 +103,7 @@ impl ChitchatDriver {
 
     /// Resolves when chitchat's task exits. The task may panic on a malformed message, which would
     /// silently end failure detection.
-    pub(super) async fn ended(&self) -> anyhow::Error {
+    pub(super) async fn failure(&self) -> anyhow::Error {
         match self.handle.termination_watcher().await {
             Ok(()) => anyhow::anyhow!("chitchat stopped unexpectedly"),
             Err(error) => error,

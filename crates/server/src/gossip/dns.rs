@@ -24,16 +24,16 @@ pub(super) async fn resolve(address: &str, listen: SocketAddr) -> Vec<SocketAddr
     if let Ok(address) = address.parse() {
         return vec![address];
     }
-    let found = timeout(LOOKUP_TIMEOUT, lookup_host(address)).await;
-    match found {
-        Ok(Ok(found)) => same_family_first(found.collect(), listen),
+    let resolved = timeout(LOOKUP_TIMEOUT, lookup_host(address)).await;
+    match resolved {
+        Ok(Ok(resolved)) => same_family_first(resolved.collect(), listen),
         _ => Vec::new(),
     }
 }
 
-fn same_family_first(mut found: Vec<SocketAddr>, listen: SocketAddr) -> Vec<SocketAddr> {
-    found.sort_by_key(|address| address.is_ipv4() != listen.is_ipv4());
-    found
+fn same_family_first(mut resolved: Vec<SocketAddr>, listen: SocketAddr) -> Vec<SocketAddr> {
+    resolved.sort_by_key(|address| address.is_ipv4() != listen.is_ipv4());
+    resolved
 }
 
 /// The names and addresses at which peers may be found.
@@ -92,21 +92,21 @@ impl Seeds {
         for (name, seed) in due.into_iter().take(MAX_LOOKUPS) {
             let (name, listen, tx) = (name.clone(), self.listen, self.tx.clone());
             seed.lookup = Some(tokio::spawn(async move {
-                let found = resolve(&name, listen).await;
-                let _ = tx.send((name, found));
+                let resolved = resolve(&name, listen).await;
+                let _ = tx.send((name, resolved));
             }));
         }
     }
 
     /// Waits for the next lookup to complete and returns its addresses.
-    pub(super) async fn found(&mut self) -> Vec<SocketAddr> {
-        let Some((name, found)) = self.rx.recv().await else {
+    pub(super) async fn next_resolved(&mut self) -> Vec<SocketAddr> {
+        let Some((name, resolved)) = self.rx.recv().await else {
             return Vec::new();
         };
         if let Some(seed) = self.names.get_mut(&name) {
-            seed.addresses.clone_from(&found);
+            seed.addresses.clone_from(&resolved);
         }
-        found
+        resolved
     }
 }
 
@@ -118,9 +118,12 @@ mod tests {
     #[test]
     fn addresses_of_the_listeners_family_come_first() {
         let address = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let found = vec![address("[::1]:1"), address("127.0.0.1:1")];
-        let four = same_family_first(found.clone(), address("10.0.0.1:1"));
+        let resolved = vec![address("[::1]:1"), address("127.0.0.1:1")];
+        let four = same_family_first(resolved.clone(), address("10.0.0.1:1"));
         assert_eq!(four[0], address("127.0.0.1:1"));
-        assert_eq!(same_family_first(found.clone(), address("[::]:1")), found);
+        assert_eq!(
+            same_family_first(resolved.clone(), address("[::]:1")),
+            resolved
+        );
     }
 }

@@ -19,7 +19,7 @@ pub(super) struct NodeState {
 /// The last reported generation, state and liveness of each node.
 #[derive(Default)]
 pub(super) struct Listener {
-    known: BTreeMap<NodeName, (u64, Arc<Published>, bool)>,
+    previous: BTreeMap<NodeName, (u64, Arc<Published>, bool)>,
     /// The gossip addresses of live nodes.
     pub(super) live: BTreeSet<SocketAddr>,
 }
@@ -55,16 +55,16 @@ impl Listener {
             }
             let up = is_there && !is_other_incarnation(&start.name, published);
             // If two processes share a name, prefer the live one, then the later generation.
-            let newest = seen
-                .get(&start.name)
-                .is_none_or(|(known, _, is_up)| (*is_up, *known) <= (up, start.generation));
+            let newest = seen.get(&start.name).is_none_or(|(generation, _, is_up)| {
+                (*is_up, *generation) <= (up, start.generation)
+            });
             if newest {
                 let latest = (start.generation, published.clone(), up);
                 seen.insert(start.name.clone(), latest);
             }
         }
         for (name, (generation, published, up)) in &seen {
-            let before = self.known.get(name);
+            let before = self.previous.get(name);
             if before.is_none_or(|(g, p, _)| (g, p) != (generation, published)) {
                 let restarted = before.is_some_and(|(g, _, up)| g != generation && *up);
                 if restarted {
@@ -86,11 +86,11 @@ impl Listener {
                 });
             }
         }
-        for (name, (.., up)) in &self.known {
+        for (name, (.., up)) in &self.previous {
             if *up && !seen.contains_key(name) {
                 hear(GossipEvent::Down(name.clone()));
             }
         }
-        self.known = seen;
+        self.previous = seen;
     }
 }

@@ -121,7 +121,7 @@ impl Gossip {
         let thread = std::thread::Builder::new()
             .name("gossip".to_owned())
             .spawn(move || {
-                let ended = runtime.block_on(run(
+                let result = runtime.block_on(run(
                     config,
                     socket,
                     counter,
@@ -131,7 +131,7 @@ impl Gossip {
                 ));
                 // Do not wait for DNS lookups that are still running.
                 runtime.shutdown_background();
-                if let Err(error) = ended {
+                if let Err(error) = result {
                     tracing::error!(target: LOG_TARGET, %error, "gossip failed");
                 }
             })
@@ -255,7 +255,7 @@ async fn run(
                     seeds.look_up(|address| gossip.is_live(address));
                 }
             }
-            addresses = seeds.found() => gossip.greet(&addresses).await,
+            addresses = seeds.next_resolved() => gossip.greet(&addresses).await,
             control = controls.recv() => match control {
                 None => return Ok(()),
                 Some(Control::Publish(facts)) => {
@@ -304,7 +304,7 @@ mod tests {
             weight: 1.0,
         };
         let partitions = PartitionCount::new(8).unwrap();
-        let stored = Stored::found(&me, ClusterId(1), "test", partitions, 3);
+        let stored = Stored::next_resolved(&me, ClusterId(1), "test", partitions, 3);
         Cluster::new(me, stored, Config::default(), 0).facts()
     }
 

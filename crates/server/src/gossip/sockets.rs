@@ -10,17 +10,17 @@ use tokio::net::UdpSocket;
 
 pub(super) struct Sockets {
     /// The socket at the node's listen address.
-    own: UdpSocket,
-    /// The socket for the other family. `None` if the host lacks that family or `own` is
+    primary: UdpSocket,
+    /// The socket for the other family. `None` if the host lacks that family or `primary` is
     /// dual-stack.
     other: Option<UdpSocket>,
 }
 
 impl Sockets {
-    /// Adds the second socket. It binds to loopback if `own` does, so that a loopback-only node
+    /// Adds the second socket. It binds to loopback if `primary` does, so that a loopback-only node
     /// stays local.
-    pub(super) async fn beside(own: UdpSocket) -> Sockets {
-        let ip = own.local_addr().map(|address| address.ip());
+    pub(super) async fn beside(primary: UdpSocket) -> Sockets {
+        let ip = primary.local_addr().map(|address| address.ip());
         let beside = match ip {
             Ok(IpAddr::V4(ip)) if ip.is_loopback() => Some(IpAddr::V6(Ipv6Addr::LOCALHOST)),
             Ok(IpAddr::V4(_)) => Some(IpAddr::V6(Ipv6Addr::UNSPECIFIED)),
@@ -32,27 +32,27 @@ impl Sockets {
             Some(ip) => UdpSocket::bind((ip, 0)).await.ok(),
             None => None,
         };
-        Sockets { own, other }
+        Sockets { primary, other }
     }
 
     pub(super) async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<usize> {
-        let is_ipv4 = self.own.local_addr()?.is_ipv4();
+        let is_ipv4 = self.primary.local_addr()?.is_ipv4();
         match (&self.other, to) {
             (Some(other), to) if to.is_ipv4() != is_ipv4 => other.send_to(datagram, to).await,
             (None, SocketAddr::V4(to)) if !is_ipv4 => {
                 let mapped = (to.ip().to_ipv6_mapped(), to.port());
-                self.own.send_to(datagram, mapped).await
+                self.primary.send_to(datagram, mapped).await
             }
-            _ => self.own.send_to(datagram, to).await,
+            _ => self.primary.send_to(datagram, to).await,
         }
     }
 
     pub(super) async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         loop {
             let ready = match &self.other {
-                None => self.own.readable().await.map(|()| &self.own),
+                None => self.primary.readable().await.map(|()| &self.primary),
                 Some(other) => tokio::select! {
-                    ready = self.own.readable() => ready.map(|()| &self.own),
+                    ready = self.primary.readable() => ready.map(|()| &self.primary),
                     ready = other.readable() => ready.map(|()| other),
                 },
             };

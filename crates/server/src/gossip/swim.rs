@@ -147,7 +147,7 @@ impl Swim {
                 self.spread(sends);
             }
             Event::Greet(address) => {
-                let me = self.table.get(self.table.me).map(Entry::whole);
+                let me = self.table.get(self.table.me).map(Entry::full_update);
                 self.send(address, Body::Ping(self.prefers_swim), me, sends);
             }
             Event::Packet(from, packet) => self.hear(now, from, packet, sends),
@@ -291,9 +291,9 @@ impl Swim {
 
     /// Returns the state of `key` as an update if the node is suspected or declared dead.
     fn suspicion(&self, key: Key) -> Option<Update> {
-        let known = self.table.get(key)?;
-        let is_suspected = known.state != State::Alive;
-        is_suspected.then(|| Update::State(key, known.version, known.state))
+        let entry = self.table.get(key)?;
+        let is_suspected = entry.state != State::Alive;
+        is_suspected.then(|| Update::State(key, entry.version, entry.state))
     }
 
     fn compare(&mut self, with: SocketAddr, range: Range, sends: &mut Vec<Outgoing>) {
@@ -342,11 +342,11 @@ impl Swim {
                 .get(*key)
                 .map(|entry| (entry.version, entry.state))
         };
-        let is_old = |key: &Key, version: u64| mine(key).is_none_or(|(known, _)| known < version);
-        let wanted = theirs
+        let is_old = |key: &Key, version: u64| mine(key).is_none_or(|(local, _)| local < version);
+        let outdated = theirs
             .iter()
             .filter(|(key, version)| is_old(key, **version));
-        let wanted: Vec<Key> = wanted
+        let outdated: Vec<Key> = outdated
             .map(|(key, _)| *key)
             .take(MAX_LISTED_ENTRIES)
             .collect();
@@ -354,13 +354,13 @@ impl Swim {
         let lacking =
             lacking.filter(|(key, version)| theirs.get(key).is_none_or(|it| it < version));
         let dead = theirs.iter().filter(|(key, version)| {
-            mine(key).is_some_and(|known| known >= (**version, State::Down))
+            mine(key).is_some_and(|local| local >= (**version, State::Down))
         });
         let outgoing = lacking.map(|(key, _)| key).chain(dead.map(|(key, _)| *key));
         let outgoing: Vec<Key> = outgoing.collect();
         self.send_entries(from, &outgoing, sends);
-        if !wanted.is_empty() {
-            self.send(from, Body::Want(wanted), None, sends);
+        if !outdated.is_empty() {
+            self.send(from, Body::Want(outdated), None, sends);
         }
     }
 
@@ -368,8 +368,8 @@ impl Swim {
     fn send_entries(&mut self, to: SocketAddr, keys: &[Key], sends: &mut Vec<Outgoing>) {
         let (mut news, mut room, mut packets) = (Vec::new(), MAX_UPDATE_BYTES, 0);
         for entry in keys.iter().filter_map(|key| self.table.get(*key)) {
-            let whole = entry.whole();
-            if whole.size() > room && !news.is_empty() {
+            let full_update = entry.full_update();
+            if full_update.size() > room && !news.is_empty() {
                 let packet = self.packet(Body::Update, std::mem::take(&mut news));
                 sends.push(Outgoing { to, packet });
                 packets += 1;
@@ -378,8 +378,8 @@ impl Swim {
                     return;
                 }
             }
-            room = room.saturating_sub(whole.size());
-            news.push(whole);
+            room = room.saturating_sub(full_update.size());
+            news.push(full_update);
         }
         if !news.is_empty() {
             let packet = self.packet(Body::Update, news);

@@ -95,10 +95,10 @@ impl SwimDriver {
         let mut heard = BTreeMap::new();
         let mut all = BTreeMap::new();
         for (key, start, state, version, value) in self.swim.others() {
-            let known = self.published.remove(&key);
-            let known = known.filter(|(known, _)| *known == version);
-            let known = known.map(|(_, published)| published);
-            let decoded = known.or_else(|| Published::decode(value).map(Arc::new));
+            let cached = self.published.remove(&key);
+            let cached = cached.filter(|(cached, _)| *cached == version);
+            let cached = cached.map(|(_, published)| published);
+            let decoded = cached.or_else(|| Published::decode(value).map(Arc::new));
             let Some(published) = decoded else {
                 continue;
             };

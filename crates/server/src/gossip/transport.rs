@@ -87,7 +87,7 @@ impl GossipTransport {
     /// Resolves when chitchat's task exits.
     pub(super) async fn chitchat_ended(&self) -> anyhow::Error {
         match &self.state.chitchat {
-            Some(chitchat) => chitchat.ended().await,
+            Some(chitchat) => chitchat.failure().await,
             None => std::future::pending().await,
         }
     }

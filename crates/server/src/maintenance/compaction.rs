@@ -11,28 +11,28 @@ use rkv_ring::NodeName;
 use rkv_storage::Compacted;
 use rkv_vnode::World as _;
 
-use crate::env::RealWorld;
+use crate::env::NodeEnv;
 
 /// Starts compactions on this node and on its peers.
 pub struct Compactor {
     node_core: Weak<NodeCore>,
-    world: Weak<RealWorld>,
+    env: Weak<NodeEnv>,
 }
 
 impl Compactor {
-    pub(crate) fn new(node_core: &Arc<NodeCore>, world: &Arc<RealWorld>) -> Compactor {
+    pub(crate) fn new(node_core: &Arc<NodeCore>, env: &Arc<NodeEnv>) -> Compactor {
         // Peers send requests only to a node that reports on its store.
         node_core.host().update_store_report(|_| ());
         Compactor {
             node_core: Arc::downgrade(node_core),
-            world: Arc::downgrade(world),
+            env: Arc::downgrade(env),
         }
     }
 
     /// Asks `node` to start compaction `number`. The request may be lost.
     pub fn request(&self, node: &NodeName, number: u64) {
-        match self.world.upgrade() {
-            Some(world) if world.me() != node => world.send(node, Message::Compact { number }),
+        match self.env.upgrade() {
+            Some(env) if env.me() != node => env.send(node, Message::Compact { number }),
             _ => self.start(number),
         }
     }

@@ -175,9 +175,9 @@ impl RepairWatch {
                 && view.peers().all(|node| view.is_up(node)),
         });
         match verdict.alarm {
-            Some((what, remedy)) => {
-                if host.troubled(AlarmKind::DataCorrupt, what.clone(), remedy) {
-                    tracing::error!("{what}; {remedy}");
+            Some((problem, remedy)) => {
+                if host.troubled(AlarmKind::DataCorrupt, problem.clone(), remedy) {
+                    tracing::error!("{problem}; {remedy}");
                 }
             }
             None => {

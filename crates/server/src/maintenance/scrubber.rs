@@ -27,7 +27,7 @@ use rkv_vnode::World as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::data_dir::files;
-use crate::env::RealWorld;
+use crate::env::NodeEnv;
 use crate::raft::Strong;
 use crate::settings::Settings;
 use schedule::{Action, Checkpoint, Now, Schedule};
@@ -45,7 +45,7 @@ struct Request {
 
 /// Runs this node's scrubber, and starts passes on its peers.
 pub struct Scrubber {
-    world: Weak<RealWorld>,
+    env: Weak<NodeEnv>,
     /// `None` once stopped. The thread exits when the sender is dropped.
     thread: Mutex<Option<(SyncSender<Request>, JoinHandle<()>)>>,
 }
@@ -56,7 +56,7 @@ impl Scrubber {
         settings: &Settings,
         node_core: &Arc<NodeCore>,
         strong: &Arc<Strong>,
-        world: &Arc<RealWorld>,
+        env: &Arc<NodeEnv>,
     ) -> anyhow::Result<Scrubber> {
         let checkpoint = files::read(&settings.data_dir.join(CHECKPOINT_FILE));
         let checkpoint = checkpoint.ok().flatten();
@@ -75,7 +75,7 @@ impl Scrubber {
         let thread = thread.spawn(move || worker.run(&requests));
         let thread = thread.context("failed to start the scrubber")?;
         Ok(Scrubber {
-            world: Arc::downgrade(world),
+            env: Arc::downgrade(env),
             thread: Mutex::new(Some((sender, thread))),
         })
     }
@@ -86,8 +86,8 @@ impl Scrubber {
             number,
             bytes_per_s,
         };
-        match self.world.upgrade() {
-            Some(world) if world.me() != node => world.send(node, message),
+        match self.env.upgrade() {
+            Some(env) if env.me() != node => env.send(node, message),
             _ => self.start(number, bytes_per_s),
         }
     }

@@ -19,7 +19,7 @@ use rkv_wire::handshake::PeerInfo;
 use rkv_wire::tcp::{ConnectError, TcpTransport};
 use tokio::net::TcpListener;
 
-use crate::env::RealWorld;
+use crate::env::NodeEnv;
 use crate::stop_reason::{CloneDetected, StopReason};
 
 /// Log filters refer to this target, so it does not follow the module name.
@@ -57,8 +57,8 @@ impl Start {
         peer.incarnation == self.incarnation && peer.boot != self.boot
     }
 
-    fn judge(self, answer: &Result<PeerInfo, ConnectError>) -> ProbeResult {
-        match answer {
+    fn judge(self, connected: &Result<PeerInfo, ConnectError>) -> ProbeResult {
+        match connected {
             Ok(peer) if self.is_twin(peer) => ProbeResult::Twin,
             Ok(_) => ProbeResult::Absent,
             // It uses another protocol or secret, so this node cannot disturb its cluster.
@@ -92,18 +92,18 @@ pub(crate) async fn await_exit(
         let mut remaining = Vec::new();
         for address in left {
             // The address may lead back here through a router, so keep answering handshakes.
-            let answer = tokio::select! {
-                answer = transport.connect(&address) => answer,
+            let connected = tokio::select! {
+                connected = transport.connect(&address) => connected,
                 never = transport.introduce(listener) => match never {},
             };
-            let found = start.judge(&answer);
+            let result = start.judge(&connected);
             tracing::debug!(
                 target: LOG_TARGET,
                 address,
-                ?found,
+                found = ?result,
                 "probed for an earlier process of this node"
             );
-            match found {
+            match result {
                 ProbeResult::Absent => continue,
                 ProbeResult::Twin => twin = Some(address.clone()),
                 ProbeResult::Silence => {}
@@ -124,18 +124,18 @@ pub(crate) async fn await_exit(
 
 /// Returns whether `address` refers to `listener`, whose port no other process can hold.
 async fn leads_to(address: &str, listener: &TcpListener) -> bool {
-    let (Ok(mine), Ok(found)) = (
+    let (Ok(mine), Ok(resolved)) = (
         listener.local_addr(),
         tokio::net::lookup_host(address).await,
     ) else {
         return false;
     };
-    let found: Vec<SocketAddr> = found.collect();
+    let resolved: Vec<SocketAddr> = resolved.collect();
     let is_mine = |it: &SocketAddr| {
         let is_heard = mine.ip().is_unspecified() && is_local(it.ip());
         it.port() == mine.port() && (it.ip() == mine.ip() || is_heard)
     };
-    !found.is_empty() && found.iter().all(is_mine)
+    !resolved.is_empty() && resolved.iter().all(is_mine)
 }
 
 /// Returns whether `ip` is an address of this host.
@@ -147,30 +147,33 @@ fn is_local(ip: IpAddr) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct CloneDetector {
     /// When a clone of this node was last heard from.
-    copy: Arc<Mutex<Option<Instant>>>,
+    clone_heard_at: Arc<Mutex<Option<Instant>>>,
     /// If this process is the clone, when the original was first and last heard from.
     original: Mutex<Option<(Instant, Instant)>>,
 }
 
 impl CloneDetector {
     /// Records a clone of this node at `address`. Raises an alarm until the clone goes silent.
-    pub(crate) fn is_heard(&self, world: &RealWorld, node_core: &Arc<NodeCore>, address: &str) {
-        *self.copy.lock() = Some(Instant::now());
-        let what =
+    pub(crate) fn record_clone(&self, env: &NodeEnv, node_core: &Arc<NodeCore>, address: &str) {
+        *self.clone_heard_at.lock() = Some(Instant::now());
+        let problem =
             format!("another process runs on a copy of this node's data directory, at {address}");
         let remedy = "stop that process; the cluster ignores it while this node runs";
         if node_core
             .host()
-            .troubled(AlarmKind::Cloned, what.clone(), remedy)
+            .troubled(AlarmKind::Cloned, problem.clone(), remedy)
         {
-            tracing::warn!(target: LOG_TARGET, "{what}; rejecting it");
-            world.spawn(forget(self.copy.clone(), Arc::downgrade(node_core)));
+            tracing::warn!(target: LOG_TARGET, "{problem}; rejecting it");
+            env.spawn(forget(
+                self.clone_heard_at.clone(),
+                Arc::downgrade(node_core),
+            ));
         }
     }
 
     /// Records that this process is a clone of the node at `address`. Stops the process if the
     /// original stays up.
-    pub(crate) fn record_original(&self, world: &RealWorld, address: &str) {
+    pub(crate) fn record_original(&self, env: &NodeEnv, address: &str) {
         let now = Instant::now();
         let mut original = self.original.lock();
         let since = match *original {
@@ -180,8 +183,8 @@ impl CloneDetector {
         *original = Some((since, now));
         // Stale gossip about a process that was just killed expires sooner than this.
         if now - since >= EXIT_TIMEOUT {
-            world.end(StopReason::IsCopy(CloneDetected {
-                name: world.me().to_string(),
+            env.end(StopReason::IsCopy(CloneDetected {
+                name: env.me().to_string(),
                 address: address.to_owned(),
             }));
         }
@@ -189,9 +192,11 @@ impl CloneDetector {
 }
 
 /// Clears the alarm once the clone has been silent for long enough.
-async fn forget(copy: Arc<Mutex<Option<Instant>>>, node_core: Weak<NodeCore>) {
+async fn forget(clone_heard_at: Arc<Mutex<Option<Instant>>>, node_core: Weak<NodeCore>) {
     loop {
-        let silent = copy.lock().map_or(CLONE_SILENCE_TIMEOUT, |at| at.elapsed());
+        let silent = clone_heard_at
+            .lock()
+            .map_or(CLONE_SILENCE_TIMEOUT, |at| at.elapsed());
         if silent >= CLONE_SILENCE_TIMEOUT {
             break;
         }

@@ -34,8 +34,8 @@ pub(crate) async fn confirm_membership(
         };
         let view = node_core.view();
         let own_incarnation = identity.lock().incarnation();
-        let listed = view.ring().members.get(view.me());
-        let is_listed = listed.is_some_and(|member| member.incarnation == own_incarnation);
+        let me = view.ring().members.get(view.me());
+        let is_listed = me.is_some_and(|member| member.incarnation == own_incarnation);
         let up: Vec<&NodeName> = view.peers_up().collect();
         let has_majority = up.len() + 1 > view.peers().count().div_ceil(2);
         if !is_listed || !has_majority {

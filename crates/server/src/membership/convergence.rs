@@ -28,30 +28,30 @@ pub type Reports = BTreeMap<NodeName, Report>;
 /// - the replicas of strong keyspaces are where the ring places them, and have their state
 pub fn obstacles(view: &View, reports: &Reports) -> Vec<String> {
     let ring = view.ring();
-    let mut found = Vec::new();
+    let mut reasons = Vec::new();
     if !rings_agree(view, reports) {
-        found.push("not every reachable member has reported this node's ring".to_owned());
+        reasons.push("not every reachable member has reported this node's ring".to_owned());
     }
     if !ring.next.is_empty() || !ring.moves.is_empty() || ring.shrinks_to.is_some() {
-        found.push("the ring has pending handoffs".to_owned());
+        reasons.push("the ring has pending handoffs".to_owned());
     }
     for (node, member) in &ring.members {
         if matches!(member.status, Status::Leaving | Status::Exiting) {
-            found.push(format!("{node} is leaving"));
+            reasons.push(format!("{node} is leaving"));
         }
     }
     for (node, report) in reports {
         let mut transfers = report.transfers.iter().filter(|it| it.copy.service != PING);
         if transfers.any(|transfer| !is_transfer_settled(view, report, transfer)) {
-            found.push(format!("{node} has pending transfers"));
+            reasons.push(format!("{node} has pending transfers"));
         }
         if report.hints.iter().any(|hint| can_drain(view, hint)) {
-            found.push(format!("{node} has hints to deliver"));
+            reasons.push(format!("{node} has hints to deliver"));
         }
     }
-    found.extend(replica_changes(view));
-    found.extend(shard_obstacles(view, reports));
-    found
+    reasons.extend(replica_changes(view));
+    reasons.extend(shard_obstacles(view, reports));
+    reasons
 }
 
 /// Returns one sentence for each keyspace whose n is changing.
@@ -120,7 +120,7 @@ fn shard_obstacles(view: &View, reports: &Reports) -> Vec<String> {
             by_group.entry(id).or_default().push((node, replica));
         }
     }
-    let mut found = Vec::new();
+    let mut reasons = Vec::new();
     for (number, keyspace) in ring.keyspaces.all() {
         for shard in keyspace.shards(number).iter().filter(|it| !it.is_expected) {
             let replicas = by_group.get(&(shard.number, shard.generation));
@@ -128,25 +128,25 @@ fn shard_obstacles(view: &View, reports: &Reports) -> Vec<String> {
             let stopped = replicas.clone().find(|(_, replica)| replica.is_stopped);
             let rebuilding = replicas.clone().find(|(_, replica)| replica.has_lost_state);
             let leader = replicas.find_map(|(_, replica)| Some((replica, replica.led.as_ref()?)));
-            let what = shard_name(&keyspace.name, (shard.first, shard.end));
+            let name = shard_name(&keyspace.name, (shard.first, shard.end));
             let placement = || placement(view, keyspace, shard.home);
             let learner = leader.and_then(|(_, led)| {
                 let receivers = led.snapshots.iter().map(|snapshot| &snapshot.to);
                 let mut receivers = receivers.filter(|node| view.is_up(node));
                 led.learners.first().or_else(|| receivers.next())
             });
-            let learns = || Some(format!("keyspace {what} is being copied to {}", learner?));
+            let learns = || Some(format!("keyspace {name} is being copied to {}", learner?));
             let stopped = stopped.map(|(node, _)| node);
-            found.extend(shard_obstacle(view, &what, placement, stopped, leader).or_else(learns));
-            found.extend(rebuilding.map(|(node, _)| rebuild_obstacle(&what, node)));
+            reasons.extend(shard_obstacle(view, &name, placement, stopped, leader).or_else(learns));
+            reasons.extend(rebuilding.map(|(node, _)| rebuild_obstacle(&name, node)));
         }
     }
-    found
+    reasons
 }
 
 /// Describes the wait for the replica of the shard `what` on `node`, which has lost its state.
-pub fn rebuild_obstacle(what: &str, node: &NodeName) -> String {
-    format!("keyspace {what} is being rebuilt on {node}")
+pub fn rebuild_obstacle(shard_name: &str, node: &NodeName) -> String {
+    format!("keyspace {shard_name} is being rebuilt on {node}")
 }
 
 /// Returns a shard's name in messages: the keyspace, plus the slots if it has several shards.
@@ -157,29 +157,31 @@ pub fn shard_name(keyspace: &str, slots: (u16, u16)) -> String {
     }
 }
 
-/// Returns why the shard `what` has not settled. `None` if its replicas are on the nodes of
+/// Returns why the shard `shard_name` has not settled. `None` if its replicas are on the nodes of
 /// `placement`, or only unreachable nodes lack one.
 pub fn shard_obstacle(
     view: &View,
-    what: &str,
+    shard_name: &str,
     placement: impl FnOnce() -> Vec<NodeName>,
     stopped: Option<&NodeName>,
     leader: Option<(&GroupReport, &LeaderReport)>,
 ) -> Option<String> {
     if let Some(node) = stopped {
-        return Some(format!("keyspace {what} has a stopped replica on {node}"));
+        return Some(format!(
+            "keyspace {shard_name} has a stopped replica on {node}"
+        ));
     }
     let Some((report, led)) = leader else {
-        return Some(format!("keyspace {what} has no leader"));
+        return Some(format!("keyspace {shard_name} has no leader"));
     };
     let ring = view.ring();
     if report.ring == (ring.lineage, ring.epoch) && led.is_placed {
         return None;
     }
     let placement = placement();
-    let wanted: BTreeSet<&NodeName> = placement.iter().collect();
+    let targets: BTreeSet<&NodeName> = placement.iter().collect();
     let voters: BTreeSet<&NodeName> = led.voters.iter().collect();
-    let mut missing = wanted.difference(&voters).peekable();
+    let mut missing = targets.difference(&voters).peekable();
     if missing.peek().is_some() && !missing.any(|node| view.is_up(node)) {
         return None;
     }
@@ -188,8 +190,8 @@ pub fn shard_obstacle(
         names.join(", ")
     };
     Some(format!(
-        "keyspace {what} is moving from {} to {}",
+        "keyspace {shard_name} is moving from {} to {}",
         list(&voters),
-        list(&wanted)
+        list(&targets)
     ))
 }

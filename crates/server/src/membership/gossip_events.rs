@@ -11,7 +11,7 @@ use rkv_ring::cluster::{Event, GossipState};
 use rkv_ring::{NodeName, boot};
 use rkv_wire::faults::FaultSwitch;
 
-use crate::env::RealWorld;
+use crate::env::NodeEnv;
 use crate::gossip::{Direction, Gossip, GossipConfig, GossipEvent, Published};
 use crate::membership::clone_detection::CloneDetector;
 use crate::services::{builtin_services, offered};
@@ -33,15 +33,15 @@ pub(crate) fn start(
     settings: &Settings,
     from: GossipOrigin,
     node_core: &Arc<NodeCore>,
-    world: &Arc<RealWorld>,
+    env: &Arc<NodeEnv>,
     clones: Arc<CloneDetector>,
     links: Arc<FaultSwitch>,
 ) -> anyhow::Result<Arc<Gossip>> {
     let blocked = {
-        let world = Arc::downgrade(world);
+        let env = Arc::downgrade(env);
         move |address: &SocketAddr, direction: Direction| {
-            let world = world.upgrade();
-            let node = world.and_then(|world| world.node_at(&address.to_string()));
+            let env = env.upgrade();
+            let node = env.and_then(|env| env.node_at(&address.to_string()));
             node.is_some_and(|node| match direction {
                 Direction::To => links.drops(&node),
                 Direction::From => links.is_deaf_to(&node),
@@ -63,36 +63,36 @@ pub(crate) fn start(
         services: offered(&settings.services.on_ring),
         blocked: Arc::new(blocked),
     };
-    let (weak_core, weak_env) = (Arc::downgrade(node_core), Arc::downgrade(world));
+    let (weak_core, weak_env) = (Arc::downgrade(node_core), Arc::downgrade(env));
     let is_other_incarnation = move |node: &NodeName, published: &Published| {
-        let (Some(node_core), Some(world)) = (weak_core.upgrade(), weak_env.upgrade()) else {
+        let (Some(node_core), Some(env)) = (weak_core.upgrade(), weak_env.upgrade()) else {
             return false;
         };
         let GossipState {
             incarnation, boot, ..
         } = published.facts;
-        let liveness = &world.liveness;
+        let liveness = &env.liveness;
         liveness.holds_back(node, (incarnation, boot), &published.peer)
             || !node_core.peers().verify_identity(node, incarnation, boot)
     };
     let me = from.facts;
-    let (weak_core, weak_env) = (Arc::downgrade(node_core), Arc::downgrade(world));
+    let (weak_core, weak_env) = (Arc::downgrade(node_core), Arc::downgrade(env));
     let gossip = Gossip::start(config, is_other_incarnation, move |event| {
-        let (Some(node_core), Some(world)) = (weak_core.upgrade(), weak_env.upgrade()) else {
+        let (Some(node_core), Some(env)) = (weak_core.upgrade(), weak_env.upgrade()) else {
             return;
         };
         match event {
             GossipEvent::Facts { node, published } => {
-                world.record_address(&node, &published.peer);
-                world.record_cluster(&node, published.facts, published.is_serving);
-                world.record_ring_version(&node, published.facts.reads);
+                env.record_address(&node, &published.peer);
+                env.record_cluster(&node, published.facts, published.is_serving);
+                env.record_ring_version(&node, published.facts.reads);
                 let mut services = offered(&builtin_services());
                 services.extend(published.services);
                 node_core.host().heard_services(&node, services);
                 node_core.facts(&node, published.facts);
                 if let Some(addresses) = published.addresses {
                     let start = (published.facts.incarnation, published.facts.boot);
-                    world.tell_keeper(Event::Addresses {
+                    env.tell_keeper(Event::Addresses {
                         node,
                         start,
                         addresses,
@@ -104,21 +104,19 @@ pub(crate) fn start(
                 if other.incarnation == me.incarnation {
                     let is_clone = !boot::is_outdated(me.boot, other.boot);
                     match is_clone {
-                        true => clones.record_original(&world, &published.peer),
-                        false => clones.is_heard(&world, &node_core, &published.peer),
+                        true => clones.record_original(&env, &published.peer),
+                        false => clones.record_clone(&env, &node_core, &published.peer),
                     }
                 }
             }
             GossipEvent::Up(node) => {
                 tracing::info!(target: LOG_TARGET, %node, "seems to be up");
-                world
-                    .liveness
+                env.liveness
                     .heard(&node, true, |up| node_core.suspect(&node, up));
             }
             GossipEvent::Down(node) => {
                 tracing::info!(target: LOG_TARGET, %node, "seems to be down");
-                world
-                    .liveness
+                env.liveness
                     .heard(&node, false, |up| node_core.suspect(&node, up));
             }
         }

@@ -11,7 +11,7 @@ use rkv_kv::NodeCore;
 use rkv_messages::alarm::AlarmKind;
 use rkv_ring::NodeName;
 
-use crate::env::RealWorld;
+use crate::env::NodeEnv;
 
 /// Log filters refer to this target, so it does not follow the module name.
 const LOG_TARGET: &str = "rkv_server::reached";
@@ -50,22 +50,22 @@ impl PathFault {
 
 /// Periodically probes the members that appear to be down, and raises an alarm if their addresses
 /// accept connections.
-pub(crate) async fn probe_members(node_core: Weak<NodeCore>, world: Weak<RealWorld>) {
+pub(crate) async fn probe_members(node_core: Weak<NodeCore>, env: Weak<NodeEnv>) {
     let (mut last, mut probes) = (None, 0);
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;
-        let found = probe(&node_core, &world).await;
-        probes = if found == last { probes + 1 } else { 1 };
-        last = found;
+        let fault = probe(&node_core, &env).await;
+        probes = if fault == last { probes + 1 } else { 1 };
+        last = fault;
         let Some(node_core) = node_core.upgrade() else {
             return;
         };
         let host = node_core.host();
         match &last {
             Some(fault) if probes >= PROBES_TO_CONFIRM => {
-                let (what, remedy) = fault.describe();
-                if host.troubled(AlarmKind::Address, what.clone(), remedy) {
-                    tracing::warn!(target: LOG_TARGET, "{what}: {remedy}");
+                let (problem, remedy) = fault.describe();
+                if host.troubled(AlarmKind::Address, problem.clone(), remedy) {
+                    tracing::warn!(target: LOG_TARGET, "{problem}: {remedy}");
                 }
             }
             Some(_) => {}
@@ -78,16 +78,16 @@ pub(crate) async fn probe_members(node_core: Weak<NodeCore>, world: Weak<RealWor
     }
 }
 
-async fn probe(node_core: &Weak<NodeCore>, world: &Weak<RealWorld>) -> Option<PathFault> {
+async fn probe(node_core: &Weak<NodeCore>, env: &Weak<NodeEnv>) -> Option<PathFault> {
     let (down, transport) = {
-        let (node_core, world) = (node_core.upgrade()?, world.upgrade()?);
+        let (node_core, env) = (node_core.upgrade()?, env.upgrade()?);
         let view = node_core.view();
         let members = view.ring().members.iter();
         let down = members.filter(|(name, _)| *name != view.me() && !view.is_up(name));
         let down = down.filter_map(|(name, member)| {
-            Some((name.clone(), member.incarnation, world.address_of(name)?))
+            Some((name.clone(), member.incarnation, env.address_of(name)?))
         });
-        (down.collect::<Vec<_>>(), world.transport())
+        (down.collect::<Vec<_>>(), env.transport())
     };
     for (name, expected, address) in down {
         let Ok(peer) = transport.connect(&address).await else {

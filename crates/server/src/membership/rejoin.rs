@@ -37,13 +37,13 @@ pub(crate) async fn await_earlier_process(
         incarnation: identity.incarnation(),
         boot: identity.boot(),
     };
-    let listed = ring.members.get(&settings.name);
-    let listed = listed.filter(|member| member.incarnation == start.incarnation);
+    let me = ring.members.get(&settings.name);
+    let me = me.filter(|member| member.incarnation == start.incarnation);
     let mut addresses = BTreeSet::from([
         identity.last_address().to_owned(),
         settings.addresses.peer.clone(),
     ]);
-    addresses.extend(listed.map(|member| member.addresses.peer.clone()));
+    addresses.extend(me.map(|member| member.addresses.peer.clone()));
     let name = settings.name.as_str();
     clone_detection::await_exit(start, name, addresses, transport, listener).await
 }
@@ -64,8 +64,8 @@ pub(crate) fn prepare_rejoin(
     ring: &Ring,
     storage_dir: &Path,
 ) -> anyhow::Result<Option<Rejoin>> {
-    let listed = ring.members.get(&settings.name);
-    let is_listed = |former: &Incarnation| listed.is_some_and(|it| it.incarnation == *former);
+    let me = ring.members.get(&settings.name);
+    let is_listed = |former: &Incarnation| me.is_some_and(|it| it.incarnation == *former);
     let Some(from) = identity.former().filter(is_listed) else {
         return Ok(None);
     };

@@ -11,7 +11,7 @@ use rkv_ring::discovery::{Action, Discovery, Fault, Seed};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use crate::env::RealWorld;
+use crate::env::NodeEnv;
 
 /// Interval between rounds of probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ pub(crate) struct SeedDriver {
     /// `cluster.expect`
     pub(crate) expect: Option<usize>,
     pub(crate) node_core: Weak<NodeCore>,
-    pub(crate) world: Weak<RealWorld>,
+    pub(crate) env: Weak<NodeEnv>,
 }
 
 /// The description and the remedy of an alarm.
@@ -77,9 +77,9 @@ impl SeedDriver {
             Action::Done | Action::Idle | Action::AwaitGossip => return Some(None),
             Action::AwaitSeeds(indexes) => return Some(is_late.then(|| self.awaiting(indexes))),
             Action::JoinDiscarded(index) => {
-                let what = "the cluster has discarded this node's join".to_owned();
+                let description = "the cluster has discarded this node's join".to_owned();
                 let remedy = format!("run `rkv cluster join {}` on this node", self.seeds[*index]);
-                return Some(Some((what, remedy)));
+                return Some(Some((description, remedy)));
             }
             Action::Bootstrap => {
                 tracing::info!("no seed belongs to a cluster; this node bootstraps a new one");
@@ -136,19 +136,19 @@ impl SeedDriver {
         };
         let remedy = "start those nodes with the same `cluster.seeds`; to create a new cluster \
                       without them, run `rkv cluster bootstrap` on one node";
-        let what =
+        let description =
             format!("this node has no data and rejects requests while it waits for {awaited}");
-        (what, remedy.to_owned())
+        (description, remedy.to_owned())
     }
 
     /// Raises or clears the alarm.
     fn report(&self, problem: Option<&Problem>) -> Option<()> {
         let node_core = self.node_core.upgrade()?;
         match problem {
-            Some((what, remedy)) => {
-                tracing::warn!("{what}: {remedy}");
+            Some((description, remedy)) => {
+                tracing::warn!("{description}: {remedy}");
                 let host = node_core.host();
-                host.troubled(AlarmKind::NotJoined, what.clone(), remedy)
+                host.troubled(AlarmKind::NotJoined, description.clone(), remedy)
             }
             None => node_core.host().recovered(AlarmKind::NotJoined),
         };
@@ -157,7 +157,7 @@ impl SeedDriver {
 
     /// Probes all seeds concurrently, so that silent ones cost one timeout in total.
     async fn probe_all(&self) -> Option<Vec<Seed>> {
-        let transport = self.world.upgrade()?.transport();
+        let transport = self.env.upgrade()?.transport();
         let mut probes = JoinSet::new();
         for (index, address) in self.seeds.iter().cloned().enumerate() {
             let transport = transport.clone();
@@ -173,7 +173,7 @@ impl SeedDriver {
             seeds[index] = match me.is_some_and(|me| me.incarnation == peer.incarnation) {
                 true => Seed::Itself,
                 false => Seed::Node {
-                    state: self.world.upgrade()?.seed_state(&peer),
+                    state: self.env.upgrade()?.seed_state(&peer),
                     name: peer.name,
                     incarnation: peer.incarnation,
                 },

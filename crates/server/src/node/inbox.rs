@@ -11,7 +11,7 @@ use rkv_wire::handshake::{PeerInfo, Role};
 use rkv_wire::transport::Handler;
 
 use crate::clients::Clients;
-use crate::env::RealWorld;
+use crate::env::NodeEnv;
 use crate::maintenance::compaction::Compactor;
 use crate::maintenance::scrubber::Scrubber;
 use crate::membership::clone_detection::CloneDetector;
@@ -45,7 +45,7 @@ pub(crate) struct Inbox {
     pub(crate) node_core: Weak<NodeCore>,
     pub(crate) strong: Weak<Strong>,
     pub(crate) redis: Arc<RedisPeers>,
-    pub(crate) world: Arc<RealWorld>,
+    pub(crate) env: Arc<NodeEnv>,
     pub(crate) clones: Arc<CloneDetector>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) compactor: Arc<Compactor>,
@@ -80,10 +80,10 @@ impl Inbox {
                 if !may_share_cluster(node_core, from) => {}
             Message::Raft { message, body } => {
                 if let Some(strong) = self.strong.upgrade() {
-                    strong.heard(from, *message, body);
+                    strong.receive(from, *message, body);
                 }
             }
-            Message::Redis { message, body } => self.redis.hear(from, message, body),
+            Message::Redis { message, body } => self.redis.receive(from, message, body),
             Message::Compact { number } => self.compactor.start(number),
             Message::Scrub {
                 number,
@@ -101,7 +101,7 @@ impl Inbox {
             .peers()
             .verify_identity(&from.name, start.0, start.1);
         if is_itself {
-            self.world.record_address(&from.name, &from.address);
+            self.env.record_address(&from.name, &from.address);
             let clocks = envelopes.iter().map(|envelope| envelope.clock);
             node_core
                 .clock()
@@ -171,10 +171,10 @@ impl Handler for Inbox {
         let node_core = self.node_core.upgrade();
         let is_member =
             |node_core: &Arc<NodeCore>| node_core.view().ring().members.contains_key(name);
-        if !node_core.as_ref().is_some_and(is_member) && !self.world.liveness.is_heard(name) {
+        if !node_core.as_ref().is_some_and(is_member) && !self.env.liveness.is_heard(name) {
             return;
         }
-        self.world.liveness.refused(name, |up| {
+        self.env.liveness.refused(name, |up| {
             tracing::info!(node = %name, "is gone: nobody listens at its address");
             if let Some(node_core) = node_core {
                 node_core.suspect(name, up);
@@ -195,7 +195,7 @@ impl Handler for Inbox {
         if let Some(node_core) = &node_core {
             node_core.connected(&peer.name);
         }
-        self.world.liveness.appeared(&peer.name, |up| {
+        self.env.liveness.appeared(&peer.name, |up| {
             tracing::info!(node = %peer.name, "is reachable again");
             if let Some(node_core) = node_core {
                 node_core.suspect(&peer.name, up);
@@ -211,26 +211,26 @@ impl Handler for Inbox {
 
     fn holds_back(&self, peer: &PeerInfo) -> bool {
         let start = (peer.incarnation, peer.boot);
-        let liveness = &self.world.liveness;
+        let liveness = &self.env.liveness;
         liveness.holds_back(&peer.name, start, &peer.address)
     }
 
     fn twin_called(&self, peer: &PeerInfo, from: SocketAddr) {
         if let Some(node_core) = self.node_core.upgrade() {
             let view = node_core.view();
-            let own = view.ring().members.get(view.me());
-            let at = match own.is_some_and(|own| own.addresses.peer == peer.address) {
+            let me = view.ring().members.get(view.me());
+            let at = match me.is_some_and(|me| me.addresses.peer == peer.address) {
                 // The clone has a copy of the configuration too, so it advertises this node's
                 // address.
                 true => format!("a port of {}", from.ip()),
                 false => peer.address.clone(),
             };
-            self.clones.is_heard(&self.world, &node_core, &at);
+            self.clones.record_clone(&self.env, &node_core, &at);
         }
     }
 
     fn is_missed(&self, name: &NodeName) -> bool {
-        self.world.liveness.is_heard(name)
+        self.env.liveness.is_heard(name)
     }
 
     fn overloaded(&self, name: &NodeName, undelivered: Vec<Envelope>) {
@@ -267,14 +267,10 @@ mod tests {
         let (bodies, mut received) = mpsc::unbounded_channel();
         let record = move |_: &NodeName, _, body| drop(bodies.send(body));
         receiver.redis_peers().listen(record);
-        sender.world().record_address(&"a".into(), &address);
+        sender.env().record_address(&"a".into(), &address);
         let send = |body: &'static str| {
             let (message, body) = (RedisMessage::Events, body.into());
-            rkv_vnode::World::send(
-                sender.world(),
-                &"a".into(),
-                Message::Redis { message, body },
-            );
+            rkv_vnode::World::send(sender.env(), &"a".into(), Message::Redis { message, body });
         };
 
         send("from another cluster");

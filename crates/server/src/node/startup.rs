@@ -29,7 +29,7 @@ use crate::data_dir::permissions::restrict_data_dir;
 use crate::data_dir::ring_disk::RingDisk;
 use crate::data_dir::ring_file::RingFile;
 use crate::data_dir::sync_store;
-use crate::env::RealWorld;
+use crate::env::NodeEnv;
 use crate::gossip::Gossip;
 use crate::membership::clone_detection::CloneDetector;
 use crate::membership::gossip_events::{self, GossipOrigin};
@@ -68,7 +68,7 @@ pub(crate) struct Components {
     pub(crate) clones: Arc<CloneDetector>,
     pub(crate) ring_driver: JoinHandle<()>,
     pub(crate) watchdog: DriverWatchdog,
-    pub(crate) world: Arc<RealWorld>,
+    pub(crate) env: Arc<NodeEnv>,
     /// Whether the store's contents are lost when the process exits.
     pub(crate) is_volatile: bool,
     /// Whether this node is waiting to reclaim its identity from a clone.
@@ -81,7 +81,7 @@ impl Components {
     /// Drops all components, the directory lock last. Blocks while their threads exit.
     pub(crate) fn end(self) {
         self.strong.close();
-        drop((self.strong, self.registry, self.node_core, self.world));
+        drop((self.strong, self.registry, self.node_core, self.env));
         drop(self.gossip);
         let until = Instant::now() + RING_DRIVER_EXIT_TIMEOUT;
         while !self.ring_driver.is_finished() {
@@ -102,7 +102,7 @@ pub(crate) async fn open(
     settings: &Settings,
     listener: &TcpListener,
     switches: FaultSwitches,
-    ending: watch::Sender<Option<StopReason>>,
+    stop_reason: watch::Sender<Option<StopReason>>,
 ) -> anyhow::Result<Components> {
     check(&all_services(&settings.services)).map_err(InvalidProgram)?;
     check_names(&settings.services).map_err(InvalidProgram)?;
@@ -112,7 +112,7 @@ pub(crate) async fn open(
     rkv_storage::ballast::make_room_to_start(&storage_dir);
     let mut identity = Identity::open(dir, me)?;
     let (mut ring_file, stored) = RingFile::open(dir)?;
-    let who = cluster::Identity {
+    let member = cluster::Identity {
         name: me.clone(),
         incarnation: identity.incarnation(),
         boot: identity.boot(),
@@ -125,7 +125,7 @@ pub(crate) async fn open(
         Some(stored) => stored,
         None => {
             identity.check_foundable(&storage_dir)?;
-            bootstrap(settings, &who, &mut ring_file)?
+            bootstrap(settings, &member, &mut ring_file)?
         }
     };
     let tcp = TcpConfig {
@@ -151,14 +151,14 @@ pub(crate) async fn open(
     let transport = Arc::new(TcpTransport::with_queue_limit(tcp, memory.peer_queue_bytes));
     await_earlier_process(settings, &identity, &stored.ring, &transport, listener).await?;
     identity.moves_to(&settings.addresses.peer)?;
-    let comeback = prepare_rejoin(settings, &mut identity, &stored.ring, &storage_dir)?;
+    let rejoin = prepare_rejoin(settings, &mut identity, &stored.ring, &storage_dir)?;
     let custom = settings.services.backend.as_ref();
     let is_replicated = rkv_vnode::is_replicated(&stored.ring, me, settings.defaults.n);
     let on_damage = match is_replicated {
         true => OnDamage::Rebuild,
         false => OnDamage::Refuse,
     };
-    let needs_store = !is_replicated && identity.has_had_store() && comeback.is_none();
+    let needs_store = !is_replicated && identity.has_had_store() && rejoin.is_none();
     let opened = match needs_store && is_missing(&storage_dir) {
         true => Err(OpenError::Damaged {
             dir: storage_dir.clone(),
@@ -200,13 +200,13 @@ pub(crate) async fn open(
     let beginning = match is_founded_now {
         true => BootKind::Founded,
         // This store lacks the writes that another process acknowledged under this identity.
-        false if comeback.is_some() => BootKind::Lossy,
+        false if rejoin.is_some() => BootKind::Lossy,
         false if is_lossy => BootKind::Lossy,
         false => BootKind::Intact,
     };
     // Such a store becomes a new voter in its Raft groups, so that no group relies on state that it
     // may have lost.
-    let may_lack = opened.lost.is_some() || comeback.is_some();
+    let may_lack = opened.lost.is_some() || rejoin.is_some();
     if let Some(losses) = opened.backend.losses() {
         losses.set_repairable(is_replicated);
         losses.restart_on_unsynced();
@@ -222,14 +222,14 @@ pub(crate) async fn open(
     let boot_id = identity.boot_id();
     let clock = Arc::new(Clock::new(boot_id, settings.max_drift_ms));
     let (events, inbox) = mpsc::channel();
-    let world = Arc::new(RealWorld::new(
+    let env = Arc::new(NodeEnv::new(
         me.clone(),
         clock.clone(),
         transport.clone(),
         events,
-        ending,
+        stop_reason,
     ));
-    world.listed_addresses(&stored.ring);
+    env.record_ring_addresses(&stored.ring);
     let void_after_ms = VOID_AFTER_MS + 2 * settings.max_drift_ms;
     let vnodes = rkv_vnode::Settings {
         boot: boot_id,
@@ -251,7 +251,7 @@ pub(crate) async fn open(
         stored.ring.clone(),
         all_services(&settings.services),
         store.clone(),
-        world.clone(),
+        env.clone(),
         vnodes,
         beginning,
     )?;
@@ -270,14 +270,14 @@ pub(crate) async fn open(
             aside.display()
         ));
     }
-    if comeback.is_some() {
-        let what = "a copy or later state of this data directory took this node's place; this node is waiting to rejoin";
+    if rejoin.is_some() {
+        let problem = "a copy or later state of this data directory took this node's place; this node is waiting to rejoin";
         let remedy = "stop the process that runs on the copy; if a member runs an older version, run `rkv cluster commit`";
-        host.troubled(AlarmKind::Cloned, what.to_owned(), remedy);
+        host.troubled(AlarmKind::Cloned, problem.to_owned(), remedy);
     }
     let node_core = NodeCore::start(
         host,
-        world.clone(),
+        env.clone(),
         clock,
         Drift::new(settings.max_drift_ms),
         Keyspace::default_with(settings.defaults),
@@ -298,26 +298,26 @@ pub(crate) async fn open(
         machines,
         (store.clone(), &settings.data_dir),
         &node_core,
-        (Arc::<RealWorld>::downgrade(&world), world.monotonic),
+        (Arc::<NodeEnv>::downgrade(&env), env.monotonic),
         &memory,
     )?;
-    world.attach_strong(&strong);
+    env.attach_strong(&strong);
     // The new Raft store ID must be durable too. Under the old ID, the node could vote again in a
     // term whose vote it has forgotten.
     sync_store(&*store)?;
     rkv_storage::loss_is_known(&storage_dir)?;
     let machine_config = cluster::Config {
         seed: boot_id,
-        wall_at_zero_ms: world.wall_ms().saturating_sub(world.now_ms()),
+        wall_at_zero_ms: env.wall_ms().saturating_sub(env.now_ms()),
         removed_grace_ms: merge_grace_ms(settings),
-        comeback,
+        comeback: rejoin,
         conflict_scope: match settings.seeds.is_empty() {
             true => ConflictScope::SameAddress,
             false => ConflictScope::AnyAddress,
         },
         ..cluster::Config::default()
     };
-    let machine = Cluster::new(who, stored, machine_config, world.now_ms());
+    let machine = Cluster::new(member, stored, machine_config, env.now_ms());
     let facts = machine.facts();
     // This must precede client writes, which the join could lose.
     node_core
@@ -336,7 +336,7 @@ pub(crate) async fn open(
     let ring_driver = spawn_ring_driver(ring_driver, inbox, driven, watchdog.clone())?;
     let from = GossipOrigin {
         listen: listener.local_addr()?,
-        generation: world.wall_ms(),
+        generation: env.wall_ms(),
         facts,
     };
     let clones = Arc::new(CloneDetector::default());
@@ -344,11 +344,11 @@ pub(crate) async fn open(
         settings,
         from,
         &node_core,
-        &world,
+        &env,
         clones.clone(),
         switches.links,
     )?;
-    world.attach_gossip(&gossip);
+    env.attach_gossip(&gossip);
     Ok(Components {
         identity: Arc::new(Mutex::new(identity)),
         store,
@@ -360,9 +360,9 @@ pub(crate) async fn open(
         clones,
         ring_driver,
         watchdog,
-        world,
+        env,
         is_volatile: volatile,
-        is_rejoining: comeback.is_some(),
+        is_rejoining: rejoin.is_some(),
         lost_at_open: opened.lost,
     })
 }
@@ -396,13 +396,13 @@ fn undo_start(
 /// Bootstraps a single-node cluster. Its ring is saved before any data can be written.
 fn bootstrap(
     settings: &Settings,
-    who: &cluster::Identity,
+    member: &cluster::Identity,
     ring_file: &mut RingFile,
 ) -> anyhow::Result<Stored> {
     let partitions = settings.partitions;
     let id = ClusterId(identity::random()?);
     let (name, replicas) = (&settings.cluster, settings.replicas);
-    let first = Stored::found(who, id, name, partitions, replicas);
+    let first = Stored::found(member, id, name, partitions, replicas);
     let stored = Stored::fresh(Ring {
         format_2: settings.format_2,
         ..Arc::unwrap_or_clone(first.ring)

@@ -16,36 +16,36 @@ use rkv_vnode::World;
 use crate::access::user_gate::UserGate;
 use crate::clients::Clients;
 use crate::clients::redis_tunnel::TunnelHandler;
-use crate::env::RealWorld;
+use crate::env::NodeEnv;
 
 /// The handler for messages from other nodes. It runs on a thread that reads sockets.
-type Heard = Box<dyn Fn(&NodeName, RedisMessage, Bytes) + Send + Sync>;
+type Handler = Box<dyn Fn(&NodeName, RedisMessage, Bytes) + Send + Sync>;
 
 /// A Redis listener's channel to those of the other nodes.
 pub struct RedisPeers {
-    world: Arc<RealWorld>,
+    env: Arc<NodeEnv>,
     node_core: Weak<NodeCore>,
-    heard: OnceLock<Heard>,
+    handler: OnceLock<Handler>,
     clients: Arc<Clients>,
 }
 
 impl RedisPeers {
     pub(crate) fn new(
-        world: Arc<RealWorld>,
+        env: Arc<NodeEnv>,
         node_core: Weak<NodeCore>,
         clients: Arc<Clients>,
     ) -> RedisPeers {
         RedisPeers {
-            world,
+            env,
             node_core,
-            heard: OnceLock::new(),
+            handler: OnceLock::new(),
             clients,
         }
     }
 
     /// Registers the handler for incoming messages. Only the first call has an effect.
-    pub fn listen(&self, heard: impl Fn(&NodeName, RedisMessage, Bytes) + Send + Sync + 'static) {
-        let _ = self.heard.set(Box::new(heard));
+    pub fn listen(&self, handler: impl Fn(&NodeName, RedisMessage, Bytes) + Send + Sync + 'static) {
+        let _ = self.handler.set(Box::new(handler));
     }
 
     /// Registers the handler for the Redis requests of Rust clients. Only the first call has an
@@ -67,9 +67,8 @@ impl RedisPeers {
 
     /// Returns whether a member is known to lack support for [`WITH_SERVER_STATE`].
     pub fn has_member_without_server_state(&self) -> bool {
-        let is_old = |node: &NodeName| {
-            self.world.reads(node, 1) && !self.world.reads(node, WITH_SERVER_STATE)
-        };
+        let is_old =
+            |node: &NodeName| self.env.reads(node, 1) && !self.env.reads(node, WITH_SERVER_STATE);
         let Some(view) = self.node_core.upgrade().map(|node_core| node_core.view()) else {
             return false;
         };
@@ -86,7 +85,7 @@ impl RedisPeers {
         let others = view.ring().members.keys();
         let others = others.filter(|node| *node != view.me() && view.known(node) != Some(false));
         others
-            .filter(|node| self.world.reads_new_messages(node))
+            .filter(|node| self.env.reads_new_messages(node))
             .cloned()
             .collect()
     }
@@ -94,7 +93,7 @@ impl RedisPeers {
     /// Returns those of [`RedisPeers::live`] that are known to support a ring version.
     pub fn live_supporting(&self, version: u16) -> Vec<NodeName> {
         let mut nodes = self.live();
-        nodes.retain(|node| self.world.reads(node, version));
+        nodes.retain(|node| self.env.reads(node, version));
         nodes
     }
 
@@ -103,14 +102,14 @@ impl RedisPeers {
         self.node_core.upgrade().is_some_and(|node_core| {
             let view = node_core.view();
             let mut others = view.ring().members.keys().filter(|it| *it != view.me());
-            view.ring().format_2 || others.all(|it| self.world.reads(it, WITH_CLIENT_CONTROL))
+            view.ring().format_2 || others.all(|it| self.env.reads(it, WITH_CLIENT_CONTROL))
         })
     }
 
     /// Returns whether `node` supports [`WITH_LISTENER_QUERIES`]; `None` if its version is unknown.
     pub fn supports_queries(&self, node: &NodeName) -> Option<bool> {
-        let is_known = self.world.reads(node, 0);
-        is_known.then(|| self.world.reads(node, WITH_LISTENER_QUERIES))
+        let is_known = self.env.reads(node, 0);
+        is_known.then(|| self.env.reads(node, WITH_LISTENER_QUERIES))
     }
 
     /// Sends a message. Delivery is at most once, and in order per destination. A message is not
@@ -123,14 +122,14 @@ impl RedisPeers {
             RedisMessage::Reload { .. } => Some(WITH_SERVER_STATE),
             _ => None,
         };
-        if min_version.is_none_or(|version| self.world.reads(to, version)) {
-            self.world.send(to, Message::Redis { message, body });
+        if min_version.is_none_or(|version| self.env.reads(to, version)) {
+            self.env.send(to, Message::Redis { message, body });
         }
     }
 
-    pub(crate) fn hear(&self, from: &NodeName, message: RedisMessage, body: Bytes) {
-        if let Some(heard) = self.heard.get() {
-            heard(from, message, body);
+    pub(crate) fn receive(&self, from: &NodeName, message: RedisMessage, body: Bytes) {
+        if let Some(handler) = self.handler.get() {
+            handler(from, message, body);
         } else if let RedisMessage::Query { number, .. } = message {
             // Without a front end, this node has no connections to report.
             self.send(

@@ -8,18 +8,18 @@ use rkv_ring::{NodeName, WITH_TELEMETRY};
 use rkv_vnode::World as _;
 use tokio::sync::mpsc;
 
-use crate::env::RealWorld;
+use crate::env::NodeEnv;
 
 /// An HTTP listener's channel to those of the other nodes. Delivery is at most once.
 pub struct TelemetryPeers {
-    world: Weak<RealWorld>,
+    env: Weak<NodeEnv>,
     inbox: OnceLock<mpsc::Sender<(NodeName, Bytes)>>,
 }
 
 impl TelemetryPeers {
-    pub(crate) fn new(world: &Arc<RealWorld>) -> TelemetryPeers {
+    pub(crate) fn new(env: &Arc<NodeEnv>) -> TelemetryPeers {
         TelemetryPeers {
-            world: Arc::downgrade(world),
+            env: Arc::downgrade(env),
             inbox: OnceLock::new(),
         }
     }
@@ -32,16 +32,16 @@ impl TelemetryPeers {
 
     /// Returns whether `node` is known to decode these messages.
     pub fn is_supported_by(&self, node: &NodeName) -> bool {
-        let world = self.world.upgrade();
-        world.is_some_and(|world| world.reads(node, WITH_TELEMETRY))
+        let env = self.env.upgrade();
+        env.is_some_and(|env| env.reads(node, WITH_TELEMETRY))
     }
 
     /// Sends a message, unless `to` could not decode it.
     pub fn send(&self, to: &NodeName, body: Bytes) {
-        if let Some(world) = self.world.upgrade()
-            && world.reads(to, WITH_TELEMETRY)
+        if let Some(env) = self.env.upgrade()
+            && env.reads(to, WITH_TELEMETRY)
         {
-            world.send(to, Message::Telemetry { body });
+            env.send(to, Message::Telemetry { body });
         }
     }
 

@@ -29,7 +29,7 @@ pub(super) fn report_leaderless(host: &Host, all: &[Leaderless]) {
         count => format!("keyspace {} (and {} more)", first.keyspace, count - 1),
     };
     let (missing, lost) = (nodes.join(", "), nodes.join(" "));
-    let (what, remedy) = if first.is_lost {
+    let (problem, remedy) = if first.is_lost {
         (
             format!("{which} lost most replicas: those on {missing}"),
             "continue from the remaining replicas: rkv cluster recover".to_owned(),
@@ -45,7 +45,7 @@ pub(super) fn report_leaderless(host: &Host, all: &[Leaderless]) {
             format!("start them, or if they are lost: rkv cluster recover --without {lost}"),
         )
     };
-    host.troubled(AlarmKind::NoLeader, what, &remedy);
+    host.troubled(AlarmKind::NoLeader, problem, &remedy);
 }
 
 const STOPPED_REMEDY: &str = "the data is unchanged: restart this node with the previous program, \
@@ -72,8 +72,8 @@ pub(super) fn report_stopped(host: &Host, stopped: &[(Option<String>, Stop)]) {
             0 => String::new(),
             count => format!(" (and {count} more replicas)"),
         };
-        let what = format!("a replica of {keyspace} has stopped{others}: {reason}");
-        host.troubled(cause, what, remedy);
+        let problem = format!("a replica of {keyspace} has stopped{others}: {reason}");
+        host.troubled(cause, problem, remedy);
     }
 }
 
@@ -93,7 +93,7 @@ pub(super) fn report_diverged(host: &Host, comparisons: &[Comparison]) {
         host.recovered(AlarmKind::StateDiverged);
         return;
     };
-    let what = match diverged.count() {
+    let problem = match diverged.count() {
         0 => first.clone(),
         count => format!("{first} (and {count} more shards)"),
     };
@@ -101,7 +101,7 @@ pub(super) fn report_diverged(host: &Host, comparisons: &[Comparison]) {
         true => DIVERGED_MACHINE_REMEDY,
         false => DIVERGED_KEYSPACE_REMEDY,
     };
-    host.troubled(AlarmKind::StateDiverged, what, remedy);
+    host.troubled(AlarmKind::StateDiverged, problem, remedy);
 }
 
 /// Raises or clears the alarm for a log time that is far ahead of the clocks, given the reports of
@@ -118,7 +118,7 @@ pub(super) fn report_log_time(node_core: &NodeCore, reports: &[GroupReport]) {
         return;
     };
     let ahead = apart(ahead_ms.cast_signed());
-    let what = format!("the log time of keyspace {name} is {ahead} the clocks");
+    let problem = format!("the log time of keyspace {name} is {ahead} the clocks");
     let view = node_core.view();
     let keyspace = view.ring().keyspaces.named(&name);
     let remedy = match keyspace.is_some_and(|(_, it)| it.machine_name().is_some()) {
@@ -131,8 +131,8 @@ pub(super) fn report_log_time(node_core: &NodeCore, reports: &[GroupReport]) {
     };
     if node_core
         .host()
-        .troubled(AlarmKind::LogTimeAhead, what.clone(), &remedy)
+        .troubled(AlarmKind::LogTimeAhead, problem.clone(), &remedy)
     {
-        tracing::warn!(target: LOG_TARGET, "{what}; {remedy}");
+        tracing::warn!(target: LOG_TARGET, "{problem}; {remedy}");
     }
 }

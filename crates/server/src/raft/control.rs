@@ -88,10 +88,13 @@ impl RaftControl {
     }
 
     /// Returns the keyspace's number and entry, or `None` if its first request will create it.
-    fn listed<'a>(&self, view: &'a View) -> Result<Option<(u32, &'a Keyspace)>, ControlError> {
+    fn find_keyspace<'a>(
+        &self,
+        view: &'a View,
+    ) -> Result<Option<(u32, &'a Keyspace)>, ControlError> {
         let name = &self.keyspace;
         match view.ring().keyspaces.named(name) {
-            Some((_, listed)) if listed.rule.is_eventual() => {
+            Some((_, keyspace)) if keyspace.rule.is_eventual() => {
                 let text = format!("keyspace '{name}' uses quorums, so it has no Raft groups");
                 Err(error(Remedy::Yours, "usage", "not_strong", text))
             }
@@ -99,20 +102,20 @@ impl RaftControl {
                 let (keyspace, name) = (u32::MAX, name.clone());
                 Err(ring_error(AdminError::NoSuchKeyspace { keyspace, name }))
             }
-            listed => Ok(listed),
+            keyspace => Ok(keyspace),
         }
     }
 
     /// Returns the state machine of the keyspace; `None` if it serves Redis commands.
     fn machine_name<'a>(&'a self, view: &'a View) -> Option<&'a str> {
         match view.ring().keyspaces.named(&self.keyspace) {
-            Some((_, listed)) => listed.machine_name(),
+            Some((_, keyspace)) => keyspace.machine_name(),
             None => Some(self.keyspace.as_str()).filter(|name| !is_created_on_first_use(name)),
         }
     }
 
     async fn status_since(&self, min_ring: RingVersion) -> ControlResult {
-        self.listed(&self.node_core.view())?;
+        self.find_keyspace(&self.node_core.view())?;
         // A stopped node completes no callback, and this request must not keep its store open.
 
         let draining = || error(Remedy::Elsewhere, "refused", "draining", reply::DRAINING);
@@ -124,23 +127,23 @@ impl RaftControl {
             return Err(draining());
         };
         let view = self.node_core.view();
-        let Some((number, listed)) = self.listed(&view)? else {
+        let Some((number, keyspace)) = self.find_keyspace(&view)? else {
             return Ok(RaftStatus::default());
         };
-        let shards = listed.shards(number);
+        let shards = keyspace.shards(number);
         let groups = shards.iter().filter(|it| !it.is_expected).map(|shard| {
-            let nodes = placement(&view, listed, shard.home).into_iter().collect();
+            let nodes = placement(&view, keyspace, shard.home).into_iter().collect();
             let reports = reports_on(group_id(&view, shard), &reports);
             GroupStatus::new(shard, nodes, &reports, min_ring)
         });
-        Ok(RaftStatus::new(listed, groups.collect()))
+        Ok(RaftStatus::new(keyspace, groups.collect()))
     }
 
     /// Bootstraps the groups as the keyspace's first request would, unless they exist.
     async fn bootstrap(&self, deadline: Instant) -> Result<(), ControlError> {
         let (view, name) = (self.node_core.view(), &self.keyspace);
         if self
-            .listed(&view)?
+            .find_keyspace(&view)?
             .is_some_and(|(_, it)| it.group.is_some())
         {
             return Ok(());
@@ -164,7 +167,7 @@ impl RaftControl {
     async fn set_options(&self, options: RaftOptions, deadline: Instant) -> ControlResult {
         let view = self.node_core.view();
         let (name, settings) = (self.keyspace.clone(), options.settings());
-        if self.listed(&view)?.is_none() {
+        if self.find_keyspace(&view)?.is_none() {
             // Invalid options must not create the keyspace, so try them on a scratch table.
             let (name, mut trial) = ("trial".to_owned(), settings.clone());
             trial.0.insert("rule".to_owned(), "strong".to_owned());
@@ -199,8 +202,8 @@ impl RaftControl {
     fn no_leader(&self) -> ControlError {
         let name = &self.keyspace;
         let view = self.node_core.view();
-        let listed = view.ring().keyspaces.named(name);
-        let text = match listed.is_some_and(|(_, it)| it.group.is_some()) {
+        let keyspace = view.ring().keyspaces.named(name);
+        let text = match keyspace.is_some_and(|(_, it)| it.group.is_some()) {
             true => format!(
                 "keyspace '{name}' has no leader: start a majority of the members that `rkv raft \
                  status {name}` lists"
@@ -224,11 +227,11 @@ fn reports_on(
     group: GroupId,
     reports: &BTreeMap<NodeName, Report>,
 ) -> BTreeMap<&NodeName, &rkv_messages::groups::GroupReport> {
-    let found = reports.iter().filter_map(|(node, report)| {
+    let replicas = reports.iter().filter_map(|(node, report)| {
         let replica = report.groups.iter().find(|it| it.group == group)?;
         Some((node, replica))
     });
-    found.collect()
+    replicas.collect()
 }
 
 /// Waits for the next poll. Returns `false` instead if that would be after the deadline.

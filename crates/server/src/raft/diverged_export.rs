@@ -76,8 +76,8 @@ fn write_atomically(
 
 /// Returns a status note for each complete export in `data_dir`.
 pub(crate) fn all(data_dir: &Path) -> Vec<String> {
-    let found = fs::read_dir(data_dir.join(DIRECTORY));
-    let files = found.into_iter().flatten().flatten();
+    let entries = fs::read_dir(data_dir.join(DIRECTORY));
+    let files = entries.into_iter().flatten().flatten();
     let paths = files.map(|file| file.path());
     let complete = paths.filter(|path| path.extension().is_none_or(|it| it != PARTIAL));
     complete.map(|path| status_note(&path)).collect()

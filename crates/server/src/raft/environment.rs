@@ -23,7 +23,7 @@ use crate::raft::Strong;
 
 /// The environment of the thread that drives the groups.
 pub(super) struct GroupsEnvironment {
-    pub(super) world: Weak<dyn World>,
+    pub(super) env: Weak<dyn World>,
     pub(super) runtime: Handle,
     pub(super) node_core: Weak<NodeCore>,
     /// The last time returned, so that the clock stays monotonic during shutdown.
@@ -57,7 +57,7 @@ impl GroupsEnvironment {
 
 impl Environment for GroupsEnvironment {
     fn now_ms(&self) -> u64 {
-        let now = self.world.upgrade().map(|world| world.now_ms());
+        let now = self.env.upgrade().map(|env| env.now_ms());
         let last = &self.last_ms;
         let now = now.unwrap_or(0).max(last.load(Ordering::Relaxed));
         last.store(now, Ordering::Relaxed);
@@ -65,9 +65,9 @@ impl Environment for GroupsEnvironment {
     }
 
     fn send(&self, to: &NodeName, message: GroupMessage, body: Bytes) {
-        if let Some(world) = self.world.upgrade() {
+        if let Some(env) = self.env.upgrade() {
             let message = Box::new(message);
-            world.send(to, Message::Raft { message, body });
+            env.send(to, Message::Raft { message, body });
         }
     }
 
@@ -80,7 +80,7 @@ impl Environment for GroupsEnvironment {
     }
 
     fn run(&self, effect: SideEffect) {
-        if self.world.strong_count() > 0 {
+        if self.env.strong_count() > 0 {
             self.runtime.spawn(effect);
         }
     }
@@ -103,12 +103,12 @@ impl Environment for GroupsEnvironment {
         let creation = creation.filter(|_| !is_listed);
         let done = move |result: Result<AdminReply, AdminError>| {
             let strong = strong.get().and_then(Weak::upgrade);
-            if let (Some(strong), Err(refusal)) = (strong, result)
-                && is_permanent(&refusal)
+            if let (Some(strong), Err(error)) = (strong, result)
+                && is_permanent(&error)
             {
                 let text = format!(
                     "ERR failed to create keyspace '{keyspace}': {}",
-                    refusal.message()
+                    error.message()
                 );
                 strong.driver.cannot_begin(keyspace, text);
             }
@@ -121,7 +121,7 @@ impl Environment for GroupsEnvironment {
             Ok(_) | Err(AdminError::KeyspaceExists { .. }) => {
                 requester.admin(AdminRequest::Keyspace(change), Box::new(done));
             }
-            Err(refusal) => done(Err(refusal)),
+            Err(error) => done(Err(error)),
         };
         node_core.admin(AdminRequest::Keyspace(creation), Box::new(then));
     }
@@ -138,9 +138,9 @@ impl Environment for GroupsEnvironment {
 
 /// Returns whether a retry would be rejected too. Other rejections stem from concurrent requests or
 /// from waiting for a member.
-fn is_permanent(refusal: &AdminError) -> bool {
+fn is_permanent(error: &AdminError) -> bool {
     matches!(
-        refusal,
+        error,
         AdminError::TooOld { .. }
             | AdminError::BadName { .. }
             | AdminError::BadProperty { .. }

@@ -23,17 +23,17 @@ impl Strong {
     pub fn local_roles(&self, node_core: &NodeCore) -> Vec<LocalRole> {
         let reports = self.reports().into_iter();
         let leads: BTreeMap<_, _> = reports.map(|it| (it.group, it.led.is_some())).collect();
-        let listed = seen_by_groups(&node_core.view()).groups.into_iter();
-        let roles = listed.filter_map(|listed| {
-            let leader = match leads.get(&listed.group)? {
+        let groups = seen_by_groups(&node_core.view()).groups.into_iter();
+        let roles = groups.filter_map(|group| {
+            let leader = match leads.get(&group.group)? {
                 true => Some(node_core.me().clone()),
                 false => self
-                    .presumed_leader(&listed.keyspace, listed.slots.0)
+                    .presumed_leader(&group.keyspace, group.slots.0)
                     .filter(|leader| leader != node_core.me()),
             };
             Some(LocalRole {
-                keyspace: listed.keyspace,
-                slots: listed.slots,
+                keyspace: group.keyspace,
+                slots: group.slots,
                 leader,
             })
         });

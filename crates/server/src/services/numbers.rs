@@ -48,10 +48,10 @@ pub(crate) struct Numbers {
 
 impl Numbers {
     /// Returns the number that was assigned to `name`.
-    pub(crate) fn of(&self, name: &str) -> Option<u8> {
+    pub(crate) fn number_of(&self, name: &str) -> Option<u8> {
         let mut owners = self.owners.iter();
-        let found = owners.find(|(_, owner)| !owner.is_fixed && owner.name == name);
-        found.map(|(number, _)| *number)
+        let assigned = owners.find(|(_, owner)| !owner.is_fixed && owner.name == name);
+        assigned.map(|(number, _)| *number)
     }
 
     /// Returns the owner of each number.
@@ -98,7 +98,7 @@ impl Numbers {
     /// whose home it is in. Fails if several names could own it, or if no number is left.
     pub(crate) fn assign(&mut self, names: &[&str], has_data: HasData<'_>) -> anyhow::Result<()> {
         let mut new = names.to_vec();
-        new.retain(|name| self.of(name).is_none());
+        new.retain(|name| self.number_of(name).is_none());
         new.sort_unstable();
         let mut displaced = Vec::new();
         for name in &new {
@@ -126,7 +126,7 @@ impl Numbers {
     /// Moves `name` to `number`, unless that would abandon or inherit data. Returns whether it
     /// has moved. The previous owner of `number` is left without one.
     pub(crate) fn adopt(&mut self, name: &str, number: u8, has_data: HasData<'_>) -> bool {
-        let current = self.of(name);
+        let current = self.number_of(name);
         let is_fixed = self.owners.get(&number).is_some_and(|owner| owner.is_fixed);
         let is_available = number >= FIRST && !is_fixed && current != Some(number);
         if !is_available || current.is_some_and(has_data) || has_data(number) {
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn data_of_a_released_version_keeps_its_number() {
         for name in ["tasks", "tokens"] {
-            assert_eq!(assigned(&[name], DATA_AT_HOME).of(name), Some(HOME));
+            assert_eq!(assigned(&[name], DATA_AT_HOME).number_of(name), Some(HOME));
         }
         let ambiguous = Numbers::default().assign(&["tasks", "tokens"], DATA_AT_HOME);
         let text = ambiguous.unwrap_err().to_string();
@@ -174,7 +174,7 @@ mod tests {
         let names: Vec<String> = (0..128).map(|number| format!("m{number}")).collect();
         let mut names: Vec<&str> = names.iter().map(String::as_str).collect();
         let mut numbers = assigned(&names, EMPTY);
-        assert!(names.iter().all(|name| numbers.of(name).is_some()));
+        assert!(names.iter().all(|name| numbers.number_of(name).is_some()));
         names.reverse();
         assert_eq!(assigned(&names, EMPTY), numbers);
         assert!(numbers.assign(&["one-more"], EMPTY).is_err());
@@ -186,7 +186,7 @@ mod tests {
         assert!(numbers.reserve(HOME, "raw", DATA_AT_HOME).is_err());
         numbers.reserve(HOME, "raw", EMPTY).unwrap();
         numbers.assign(&["tasks"], EMPTY).unwrap();
-        assert_eq!(numbers.of("tasks"), Some(HOME + 1));
+        assert_eq!(numbers.number_of("tasks"), Some(HOME + 1));
         assert!(!numbers.adopt("tasks", HOME, EMPTY));
     }
 
@@ -198,7 +198,7 @@ mod tests {
         assert!(numbers.adopt("tokens", HOME, EMPTY));
         assert!(!numbers.adopt("tokens", HOME, EMPTY));
         assert_eq!(
-            (numbers.of("tokens"), numbers.of("tasks")),
+            (numbers.number_of("tokens"), numbers.number_of("tasks")),
             (Some(HOME), None)
         );
     }

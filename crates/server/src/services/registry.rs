@@ -75,7 +75,7 @@ impl ServiceRegistry {
                 let mut numbered = services.on_ring.iter();
                 numbered.all(|it| it.id().0 != *number) && numbers.is_free(*number, &has_data)
             };
-            let number = numbers.of(service.name);
+            let number = numbers.number_of(service.name);
             let number = number.or_else(|| candidates(service.name).find(is_unused));
             let id = ServiceId(number.ok_or_else(|| exhausted(service.name))?);
             services.on_ring.push((service.build)(id));
@@ -95,7 +95,7 @@ impl ServiceRegistry {
         let view = host.view();
         let mut running = self.running.iter();
         match running.find_map(|(name, id)| conflict(&view, name, *id, view.peers())) {
-            Some(what) => host.troubled(AlarmKind::ServiceConflict, what, REMEDY),
+            Some(problem) => host.troubled(AlarmKind::ServiceConflict, problem, REMEDY),
             None => host.recovered(AlarmKind::ServiceConflict),
         };
 
@@ -115,7 +115,7 @@ impl ServiceRegistry {
             }
         }
         let mut running = self.running.iter();
-        running.any(|(name, id)| saved.of(name) != Some(id.0))
+        running.any(|(name, id)| saved.number_of(name) != Some(id.0))
     }
 }
 

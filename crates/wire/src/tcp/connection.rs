@@ -139,7 +139,7 @@ impl Connection<'_> {
             ending = self.read(read, decoder, buffer, peer, &activity) => ending,
             ending = self.write(write, outgoing, peer, &activity) => ending,
             ending = self.watch(peer, &activity) => ending,
-            why = replaced => CloseReason::Replaced(why),
+            reason = replaced => CloseReason::Replaced(reason),
         }
     }
 

@@ -19,9 +19,10 @@ pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
     if let Ok(address) = address.parse::<SocketAddr>() {
         return TcpStream::connect(address).await;
     }
-    let found = lookup_host(address).await;
-    let found = found.map_err(|error| io::Error::new(ErrorKind::NotFound, error.to_string()))?;
-    first_of(found.collect()).await
+    let resolved = lookup_host(address).await;
+    let resolved =
+        resolved.map_err(|error| io::Error::new(ErrorKind::NotFound, error.to_string()))?;
+    first_of(resolved.collect()).await
 }
 
 async fn first_of(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
@@ -34,13 +35,13 @@ async fn first_of(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
         } else if attempts.is_empty() {
             return Err(failure);
         }
-        let ended = match remaining.len() {
+        let completed = match remaining.len() {
             0 => attempts.join_next().await,
             _ => timeout(ATTEMPT_DELAY, attempts.join_next())
                 .await
                 .unwrap_or_default(),
         };
-        match ended {
+        match completed {
             Some(Ok(Ok(stream))) => return Ok(stream),
             // Keep "connection refused", which is more informative than an unreachable address.
             Some(Ok(Err(error))) if failure.kind() != ErrorKind::ConnectionRefused => {

@@ -105,10 +105,10 @@ impl Archive {
     }
 
     /// Returns the records of `node` that a copy with this coverage may lack.
-    pub(crate) fn records_outside(&self, node: &NodeName, copy: Coverage) -> Records {
+    pub(crate) fn records_outside(&self, node: &NodeName, covered: Coverage) -> Records {
         self.0.get(node).map_or_else(Records::default, |history| {
-            let has_samples = copy.oldest_sample_ms..=copy.newest_sample_ms;
-            let has_events = copy.oldest_event_ms..copy.newest_sample_ms;
+            let has_samples = covered.oldest_sample_ms..=covered.newest_sample_ms;
+            let has_events = covered.oldest_event_ms..covered.newest_sample_ms;
             let (samples, events) = (history.samples.iter(), history.events.iter());
             let samples = samples.filter(|it| !has_samples.contains(&it.at_ms));
             let events = events.filter(|it| !has_events.contains(&it.at_ms));

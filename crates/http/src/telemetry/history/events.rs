@@ -211,9 +211,13 @@ fn alarm_changes(
     now: &Observation,
     changes: &mut Vec<Change>,
 ) {
-    for (cause, what) in &now.alarms {
+    for (cause, problem) in &now.alarms {
         if !before.alarms.contains_key(cause) {
-            changes.push((EventKind::Alarm, Some(me.clone()), format!("{me}: {what}")));
+            changes.push((
+                EventKind::Alarm,
+                Some(me.clone()),
+                format!("{me}: {problem}"),
+            ));
         }
     }
     for cause in before.alarms.keys() {
@@ -358,7 +362,7 @@ mod tests {
     fn alarm_is_reported_when_raised_and_cleared_but_not_when_reworded() {
         let mut a = Watcher::started();
         let mut raise =
-            |what: &str| a.after(|it| it.alarms.insert(AlarmKind::DiskSlow, what.into()));
+            |problem: &str| a.after(|it| it.alarms.insert(AlarmKind::DiskSlow, problem.into()));
         assert_eq!(raise("a sync took 2 s"), "a: a sync took 2 s");
         assert_eq!(raise("a sync took 3 s"), "");
         assert_eq!(

@@ -43,7 +43,7 @@ impl Meter {
             requests: http.node_core.coordinator().counters().read(),
             cpu_seconds: process::cpu_seconds().map(|(user, system)| user + system),
             memory_bytes: process::resident_bytes(),
-            connections: http.watched.redis.read().open,
+            connections: http.parts.redis.read().open,
             data_bytes: self.data_bytes(http).await,
         }
     }
@@ -89,10 +89,10 @@ pub(crate) fn observation(http: &Http) -> Observation {
 /// version that records no events.
 fn leaders(http: &Http, view: &View) -> BTreeMap<(String, u16), Leadership> {
     let Some((strong, peers)) = http
-        .watched
+        .parts
         .strong
         .as_ref()
-        .zip(http.watched.telemetry.as_ref())
+        .zip(http.parts.telemetry.as_ref())
     else {
         return BTreeMap::new();
     };

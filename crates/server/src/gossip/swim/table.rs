@@ -26,11 +26,11 @@ pub(crate) struct Entry {
     /// version.
     kept: Option<(u16, u16)>,
     /// The entry's position in the update queue.
-    place: Option<Place>,
+    position: Option<Position>,
 }
 
 /// The order of the update queue: fewest transmissions first, then newest first.
-type Place = (u32, std::cmp::Reverse<u64>);
+type Position = (u32, std::cmp::Reverse<u64>);
 
 /// The source of an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub(crate) struct Table {
     pub(crate) me: Key,
     entries: BTreeMap<Key, Entry>,
     sum: u64,
-    news: BTreeMap<Place, Key>,
+    news: BTreeMap<Position, Key>,
     sequence: u64,
     /// Incremented by every change to a peer's entry.
     pub(crate) revision: u64,
@@ -74,7 +74,7 @@ impl Table {
             since: now,
             value,
             kept: None,
-            place: None,
+            position: None,
         };
         table.put(me, entry, Origin::Fresh);
         table
@@ -106,7 +106,7 @@ impl Table {
             since: now,
             kept: (version == mine.version + 1).then(|| kept(&mine.value, &value)),
             value,
-            place: None,
+            position: None,
         };
         self.put(self.me, entry, Origin::Fresh);
     }
@@ -128,13 +128,13 @@ impl Table {
             }
             return false;
         }
-        let known = self.entries.get(&key);
-        if known.is_some_and(|known| (version, state) <= (known.version, known.state)) {
+        let current = self.entries.get(&key);
+        if current.is_some_and(|current| (version, state) <= (current.version, current.state)) {
             return false;
         }
-        let entry = match (news, known) {
-            (Update::Full(start, _, _, value), known) => {
-                if known.is_none() {
+        let entry = match (news, current) {
+            (Update::Full(start, _, _, value), current) => {
+                if current.is_none() {
                     // Do not re-add dead nodes, or they would never be forgotten.
                     if state == State::Down {
                         return false;
@@ -144,7 +144,8 @@ impl Table {
                         return false;
                     }
                 }
-                let before = known.filter(|known| known.version.checked_add(1) == Some(version));
+                let before =
+                    current.filter(|current| current.version.checked_add(1) == Some(version));
                 Entry {
                     start,
                     version,
@@ -152,34 +153,34 @@ impl Table {
                     since: now,
                     kept: before.map(|before| kept(&before.value, &value)),
                     value,
-                    place: None,
+                    position: None,
                 }
             }
-            (Update::State(..), Some(known)) if known.version == version => Entry {
-                start: known.start.clone(),
+            (Update::State(..), Some(current)) if current.version == version => Entry {
+                start: current.start.clone(),
                 state,
                 since: now,
-                value: known.value.clone(),
-                place: None,
-                ..*known
+                value: current.value.clone(),
+                position: None,
+                ..*current
             },
-            (Update::Change(_, _, front, back, middle), Some(known))
-                if known.version.checked_add(1) == Some(version) =>
+            (Update::Change(_, _, front, back, middle), Some(current))
+                if current.version.checked_add(1) == Some(version) =>
             {
-                let (length, old) = (known.value.len(), &known.value);
+                let (length, old) = (current.value.len(), &current.value);
                 if usize::from(front) + usize::from(back) > length {
                     return false;
                 }
                 let front_part = &old[..usize::from(front)];
                 let back_part = &old[length - usize::from(back)..];
                 Entry {
-                    start: known.start.clone(),
+                    start: current.start.clone(),
                     version,
                     state,
                     since: now,
                     value: [front_part, &middle, back_part].concat().into(),
                     kept: Some((front, back)),
-                    place: None,
+                    position: None,
                 }
             }
             // The update does not apply to the known version. Anti-entropy will fetch the entry.
@@ -192,8 +193,8 @@ impl Table {
 
     /// Records this node's own verdict on `key`.
     pub(crate) fn judge(&mut self, now: u64, key: Key, state: State) {
-        if let Some(known) = self.entries.get(&key) {
-            let news = Update::State(key, known.version, state);
+        if let Some(current) = self.entries.get(&key) {
+            let news = Update::State(key, current.version, state);
             self.hear(now, news, Origin::Fresh);
         }
     }
@@ -212,9 +213,9 @@ impl Table {
         self.remove(key);
         if origin == Origin::Fresh {
             self.sequence += 1;
-            let place = (0, std::cmp::Reverse(self.sequence));
-            self.news.insert(place, key);
-            entry.place = Some(place);
+            let position = (0, std::cmp::Reverse(self.sequence));
+            self.news.insert(position, key);
+            entry.position = Some(position);
         }
         self.sum = self.sum.wrapping_add(weight(key, &entry));
         self.entries.insert(key, entry);
@@ -223,8 +224,8 @@ impl Table {
     fn remove(&mut self, key: Key) {
         if let Some(entry) = self.entries.remove(&key) {
             self.sum = self.sum.wrapping_sub(weight(key, &entry));
-            if let Some(place) = entry.place {
-                self.news.remove(&place);
+            if let Some(position) = entry.position {
+                self.news.remove(&position);
             }
         }
     }
@@ -238,8 +239,8 @@ impl Table {
     /// `times` times in total.
     pub(crate) fn take_updates(&mut self, mut room: usize, times: u32) -> Vec<Update> {
         let mut chosen = Vec::new();
-        let mut places = Vec::new();
-        for (place, key) in &self.news {
+        let mut positions = Vec::new();
+        for (position, key) in &self.news {
             let news = self.entries[key].as_update();
             let is_first = chosen.is_empty();
             match room.checked_sub(news.size()) {
@@ -249,17 +250,17 @@ impl Table {
                 None => break,
             }
             chosen.push(news);
-            places.push((*place, *key));
+            positions.push((*position, *key));
         }
-        for (place, key) in places {
-            self.news.remove(&place);
-            let next = (place.0 + 1, place.1);
+        for (position, key) in positions {
+            self.news.remove(&position);
+            let next = (position.0 + 1, position.1);
             let entry = self
                 .entries
                 .get_mut(&key)
                 .expect("a queued update must have an entry");
-            entry.place = (next.0 < times).then_some(next);
-            if entry.place.is_some() {
+            entry.position = (next.0 < times).then_some(next);
+            if entry.position.is_some() {
                 self.news.insert(next, key);
             }
         }
@@ -296,13 +297,13 @@ impl Entry {
                 let middle = self.value.slice(usize::from(front)..end);
                 Update::Change(key, self.version, front, back, middle)
             }
-            (State::Alive, None) => self.whole(),
+            (State::Alive, None) => self.full_update(),
             _ => Update::State(key, self.version, self.state),
         }
     }
 
     /// Returns the full entry as an update.
-    pub(crate) fn whole(&self) -> Update {
+    pub(crate) fn full_update(&self) -> Update {
         let start = self.start.clone();
         Update::Full(start, self.version, self.state, self.value.clone())
     }
@@ -310,11 +311,17 @@ impl Entry {
 
 /// Returns the lengths of the common prefix and suffix of `old` and `new`.
 fn kept(old: &[u8], new: &[u8]) -> (u16, u16) {
-    let most = old.len().min(new.len()).min(u16::MAX.into());
+    let max_common = old.len().min(new.len()).min(u16::MAX.into());
     let same =
         |pairs: &mut dyn Iterator<Item = (&u8, &u8)>| pairs.take_while(|(a, b)| a == b).count();
-    let front = same(&mut old.iter().zip(new).take(most));
-    let back = same(&mut old.iter().rev().zip(new.iter().rev()).take(most - front));
+    let front = same(&mut old.iter().zip(new).take(max_common));
+    let back = same(
+        &mut old
+            .iter()
+            .rev()
+            .zip(new.iter().rev())
+            .take(max_common - front),
+    );
     (front as u16, back as u16)
 }
 

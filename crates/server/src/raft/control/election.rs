@@ -96,8 +96,8 @@ impl RaftControl {
 
     fn send_elect(&self, to: &NodeName, slot: u16, candidate: &NodeName, term: u64) {
         let view = self.node_core.view();
-        let listed = view.ring().keyspaces.named(&self.keyspace);
-        let shards = listed.map_or(Vec::new(), |(number, it)| it.shards(number));
+        let keyspace = view.ring().keyspaces.named(&self.keyspace);
+        let shards = keyspace.map_or(Vec::new(), |(number, it)| it.shards(number));
         if let Some(shard) = shards.iter().find(|it| (it.first..it.end).contains(&slot)) {
             let group = group_id(&view, shard);
             self.strong.elect(to, group, candidate, term);

@@ -17,7 +17,7 @@ impl RaftControl {
     pub async fn correct_time(&self, timeout: Duration) -> ControlResult {
         let deadline = Instant::now() + timeout.min(MAX_TIMEOUT);
         let (view, name) = (self.node_core.view(), &self.keyspace);
-        self.listed(&view)?;
+        self.find_keyspace(&view)?;
         if self.machine_name(&view).is_some() {
             let text = format!("'{name}' is a state machine, whose time cannot go back");
             return Err(error(Remedy::Yours, "usage", "is_machine", text));
@@ -41,7 +41,8 @@ impl RaftControl {
         let reports = timeout(CALLBACK_TIMEOUT, reports).await;
         let reports = reports.map_err(|_| stopping())??;
         let view = self.node_core.view();
-        let shards = (self.listed(&view)?).map_or(Vec::new(), |(number, it)| it.shards(number));
+        let shards =
+            (self.find_keyspace(&view)?).map_or(Vec::new(), |(number, it)| it.shards(number));
         let mut is_done = true;
         for shard in shards.iter().filter(|it| !it.is_expected) {
             let group = group_id(&view, shard);
