@@ -19,3 +19,10 @@ pub(crate) mod scrub;
 pub(crate) mod settled;
 pub(crate) mod transfers;
 pub(crate) mod upgrade;
+
+use std::time::SystemTime;
+
+fn unix_ms() -> u64 {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    since.map_or(0, |since| since.as_millis() as u64)
+}

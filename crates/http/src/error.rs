@@ -82,6 +82,10 @@ impl ApiError {
         }
     }
 
+    fn with_status(self, status: StatusCode) -> ApiError {
+        ApiError { status, ..self }
+    }
+
     /// Attributes the error to a line of the request body.
     pub(crate) fn at_line(mut self, line: usize) -> ApiError {
         self.document.line = Some(line);
@@ -140,19 +144,13 @@ impl ApiError {
                  RKV_TOKEN"
             }
         };
-        ApiError {
-            status: StatusCode::UNAUTHORIZED,
-            ..ApiError::refused("token", message)
-        }
+        ApiError::refused("token", message).with_status(StatusCode::UNAUTHORIZED)
     }
 
     /// A browser sent a cross-origin request.
     pub(crate) fn foreign_origin() -> ApiError {
         let message = "cross-origin requests are not allowed";
-        ApiError {
-            status: StatusCode::FORBIDDEN,
-            ..ApiError::refused("foreign_origin", message)
-        }
+        ApiError::refused("foreign_origin", message).with_status(StatusCode::FORBIDDEN)
     }
 
     /// The `Host` header has a name that is not configured.
@@ -161,29 +159,20 @@ impl ApiError {
             "this node does not accept requests for the host name {host:?}: use localhost or an IP \
              address, or add the name to `http.allowed_hosts`"
         );
-        ApiError {
-            status: StatusCode::FORBIDDEN,
-            ..ApiError::refused("unknown_host", message)
-        }
+        ApiError::refused("unknown_host", message).with_status(StatusCode::FORBIDDEN)
     }
 
     /// No route matches the path.
     pub(crate) fn unknown_path() -> ApiError {
         let message = "there is no such path: /health/live, /health/ready, /health/cluster and \
             /v1 are served";
-        ApiError {
-            status: StatusCode::NOT_FOUND,
-            ..ApiError::usage("unknown_path", message)
-        }
+        ApiError::usage("unknown_path", message).with_status(StatusCode::NOT_FOUND)
     }
 
     /// The path exists, but not for this method.
     pub(crate) fn wrong_method() -> ApiError {
         let message = "method not allowed for this path: use GET for queries and POST for actions";
-        ApiError {
-            status: StatusCode::METHOD_NOT_ALLOWED,
-            ..ApiError::usage("wrong_method", message)
-        }
+        ApiError::usage("wrong_method", message).with_status(StatusCode::METHOD_NOT_ALLOWED)
     }
 }
 

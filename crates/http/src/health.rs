@@ -1,4 +1,6 @@
 //! The health checks for load balancers and supervisors. They need no token.
+//!
+//! `readiness` decides whether this node should receive requests.
 
 pub(crate) mod readiness;
 
@@ -13,9 +15,9 @@ use rkv_ring::ClusterId;
 use serde::Serialize;
 use tokio::sync::watch;
 
+use self::readiness::NotReady;
 use super::Http;
 use super::error::ApiError;
-use super::health::readiness::NotReady;
 use super::report::ClusterReport;
 use super::report::alarms::alarms;
 use super::status::{Health, Partitions, health, partitions};

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -18,6 +17,7 @@ use rkv_messages::groups::HotKey;
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::{Keyspace, Rule, Settings, ShardRequest};
 use rkv_ring::{AdminError, Epoch, KeyspaceChange, NodeName};
+use rkv_server::membership::await_ring_adoption;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -27,10 +27,6 @@ use super::error::ApiError;
 use super::input::Body;
 use super::report::ClusterReport;
 use super::report::shards::ShardStatus;
-
-/// Maximum wait for reachable members to adopt a change.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The description of one keyspace.
 #[derive(Debug, Serialize)]
@@ -343,13 +339,7 @@ pub(crate) async fn apply_change(
 ) -> Result<Epoch, ApiError> {
     node_core.join_gate().check_joined()?;
     let epoch = change(node_core, AdminRequest::Keyspace(request)).await?;
-    let propagated = async {
-        while !node_core.view().all_reachable_agree() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    // Slow members adopt the change later, so a timeout is not an error.
-    let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, propagated).await;
+    await_ring_adoption(node_core).await;
     Ok(epoch)
 }
 

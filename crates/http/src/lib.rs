@@ -44,6 +44,7 @@ mod tests;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::middleware::from_fn_with_state;
 use axum::routing::{get, post};
 use rkv_kv::NodeCore;
 use tokio::sync::Semaphore;
@@ -124,6 +125,7 @@ impl Http {
 
 /// Returns all routes, for requests whose `Host` is among `hosts`.
 pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
+    let authenticate = from_fn_with_state(http.clone(), auth::check);
     let v1 = Router::new()
         .route("/status", get(status::show))
         .route("/history", get(history::show))
@@ -194,17 +196,11 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         )
         .method_not_allowed_fallback(async || ApiError::wrong_method())
         .fallback(async || ApiError::unknown_path())
-        .layer(axum::middleware::from_fn_with_state(
-            http.clone(),
-            auth::check,
-        ))
+        .layer(authenticate.clone())
         .with_state(http.clone());
     let metrics = Router::new()
         .route("/metrics", get(metrics::show))
-        .layer(axum::middleware::from_fn_with_state(
-            http.clone(),
-            auth::check,
-        ))
+        .layer(authenticate)
         .with_state(http.clone());
     Router::new()
         .route("/", get(dashboard::show))
@@ -217,8 +213,5 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .with_state(http)
         .merge(metrics)
         .nest("/v1", v1)
-        .layer(axum::middleware::from_fn_with_state(
-            Arc::new(hosts),
-            hosts::check,
-        ))
+        .layer(from_fn_with_state(Arc::new(hosts), hosts::check))
 }

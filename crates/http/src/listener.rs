@@ -2,6 +2,8 @@
 //!
 //! The number of connections is limited; further clients wait in the accept backlog. A client that
 //! is too slow to send its request or read the response is disconnected, which frees its permit.
+//!
+//! `stream` times out writes. `hosts` and `auth` check the `Host` header and the token.
 
 pub(crate) mod auth;
 pub(crate) mod hosts;

@@ -8,6 +8,10 @@
 //!
 //! A member that does not reply in time is absent from the result. Each document decides how to
 //! treat that: `can_stop` assumes the worst, and `readiness` assumes that the member is only busy.
+//!
+//! - `shards`: the leader and the replicas of each shard
+//! - `alarms`, `redis_settings`, `settings_drift`: alarms and warnings
+//! - `busiest`, `hot_keys`: request rates by partition and by key
 
 pub(crate) mod alarms;
 pub(crate) mod busiest;
@@ -23,7 +27,7 @@ use std::time::Duration;
 use rkv_kv::replica::KV;
 use rkv_messages::alarm::Alarm;
 use rkv_messages::message::{NodeHealth, ReplicaState, Report, Totals};
-use rkv_ring::{NodeName, Partition, Ring};
+use rkv_ring::{NodeName, Partition, Ring, Status};
 use rkv_server::convergence;
 use rkv_vnode::View;
 
@@ -77,22 +81,10 @@ impl ClusterReport {
     }
 
     pub(crate) fn new(view: Arc<View>, reports: BTreeMap<NodeName, Report>) -> ClusterReport {
-        let serves = |state| {
-            use ReplicaState::*;
-            matches!(state, Serving | Sending | Forwarding)
-        };
-        let copies = |report: &Report| {
-            let copies = report.copies.iter();
-            let serving =
-                copies.filter(|replica| replica.copy.service == KV && serves(replica.state));
-            serving
-                .map(|replica| (replica.copy.partition, replica.totals))
-                .collect()
-        };
         let serving = reports
             .iter()
-            .map(|(node, report)| (node.clone(), copies(report)))
-            .collect();
+            .map(|(node, report)| (node.clone(), serving_replicas(report).collect()));
+        let serving = serving.collect();
         ClusterReport {
             view,
             reports,
@@ -103,6 +95,12 @@ impl ClusterReport {
 
     pub(crate) fn ring(&self) -> &Ring {
         self.view.ring()
+    }
+
+    /// Returns the members, except those whose join is only staged.
+    pub(crate) fn joined_members(&self) -> impl Iterator<Item = &NodeName> {
+        let members = self.ring().members.iter();
+        members.filter_map(|(node, member)| (member.status != Status::Joining).then_some(node))
     }
 
     /// Returns whether `node` is unreachable. A new member with unknown liveness gets a grace
@@ -197,6 +195,14 @@ impl ClusterReport {
     }
 }
 
+/// Returns the key-value replicas in `report` that count towards quorums, with their sizes.
+pub(crate) fn serving_replicas(report: &Report) -> impl Iterator<Item = (Partition, Totals)> {
+    use ReplicaState::{Forwarding, Sending, Serving};
+    let replicas = report.copies.iter().filter(|it| it.copy.service == KV);
+    let serving = replicas.filter(|it| matches!(it.state, Serving | Sending | Forwarding));
+    serving.map(|it| (it.copy.partition, it.totals))
+}
+
 /// Rings and reports for tests.
 #[cfg(test)]
 pub(crate) mod fixture {
@@ -204,7 +210,7 @@ pub(crate) mod fixture {
     use rkv_messages::message::{ReplicaReport, TransferKind, TransferReport, VnodeId};
     use rkv_ring::cluster::{Identity, Stored};
     use rkv_ring::plan::{commit, stage_join};
-    use rkv_ring::{Addresses, ClusterId, Incarnation, Member, PartitionCount, Status, moves};
+    use rkv_ring::{Addresses, ClusterId, Incarnation, Member, PartitionCount, moves};
 
     use super::*;
 

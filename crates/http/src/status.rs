@@ -17,13 +17,14 @@ use serde::Serialize;
 
 use super::Http;
 use super::cluster::members::{Member, members};
+use super::cluster::scrub;
 use super::cluster::transfers::{Transfer, transfers};
 use super::cluster::upgrade::format_status;
 use super::error::ApiError;
-use super::report::ClusterReport;
-use super::report::alarms::{NodeAlarm, alarms};
+use super::report::alarms::{self, NodeAlarm, alarms};
 use super::report::busiest::PartitionRate;
 use super::report::shards::Shards;
+use super::report::{ClusterReport, hot_keys, redis_settings, settings_drift};
 
 /// The health of a partition or of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -130,7 +131,7 @@ pub(crate) struct Overview {
     busiest: Vec<PartitionRate>,
     /// The keys of quorum keyspaces with the most Redis commands.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    hot_keys: Vec<super::report::hot_keys::QuorumHotKey>,
+    hot_keys: Vec<hot_keys::QuorumHotKey>,
     /// The peer through which this node has requested to join another cluster. An operator must
     /// commit the join there.
     joining: Option<String>,
@@ -144,7 +145,7 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
     let ring = cluster_report.ring();
     let (partitions, troubles) = (partitions(cluster_report), alarms(cluster_report));
     let (traces, reaping_waits_for) = cluster_report.traces();
-    let scrubs = super::cluster::scrub::latest(cluster_report);
+    let scrubs = scrub::latest(cluster_report);
     Overview {
         traces,
         reaping_waits_for,
@@ -166,7 +167,7 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
         members: members(cluster_report),
         transfers: transfers(cluster_report),
         busiest: Vec::new(),
-        hot_keys: super::report::hot_keys::hottest(cluster_report),
+        hot_keys: hot_keys::hottest(cluster_report),
         warnings: cluster_report
             .reports
             .iter()
@@ -174,13 +175,13 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
                 let alarm = report.warnings.iter();
                 alarm.map(move |warning| format!("{node}: {warning}"))
             })
-            .chain(super::report::alarms::warnings(cluster_report))
-            .chain(super::report::redis_settings::disagreement(cluster_report))
-            .chain(super::report::settings_drift::warnings(cluster_report))
-            .chain(super::cluster::scrub::warnings(&scrubs))
+            .chain(alarms::warnings(cluster_report))
+            .chain(redis_settings::disagreement(cluster_report))
+            .chain(settings_drift::warnings(cluster_report))
+            .chain(scrub::warnings(&scrubs))
             .collect(),
         scrubs,
-        rebuilding: super::cluster::scrub::rebuilding(cluster_report),
+        rebuilding: scrub::rebuilding(cluster_report),
     }
 }
 

@@ -3,6 +3,8 @@
 //!
 //! Messages are JSON in the body of `Message::Telemetry`. Any of them may be lost: the next round
 //! requests the same records again.
+//!
+//! `history` and `slow_log` serve the results.
 
 pub(crate) mod history;
 pub(crate) mod slow_log;
@@ -19,14 +21,14 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use self::history::archive::{Archive, Coverage, Records};
+use self::history::events::Detector;
+use self::history::fetch_plan::plan;
+use self::history::observe::{Meter, cluster_time_ms, observation};
+use self::history::sample::{INTERVAL_MS, Reading, Sample};
+use self::slow_log::Entry;
 use super::Http;
 use super::error::ApiError;
-use super::telemetry::history::archive::{Archive, Coverage, Records};
-use super::telemetry::history::events::Detector;
-use super::telemetry::history::fetch_plan::plan;
-use super::telemetry::history::observe::{Meter, cluster_time_ms, observation};
-use super::telemetry::history::sample::{INTERVAL_MS, Reading, Sample};
-use super::telemetry::slow_log::Entry;
 
 /// The time between observations.
 const TICK_MS: u64 = 1_000;

@@ -1,7 +1,9 @@
 //! The handle of an embedded node.
+//!
+//! `membership` changes its cluster; `status` and `events` observe it.
 
 pub(crate) mod events;
-pub(crate) mod membership;
+mod membership;
 pub(crate) mod status;
 
 use std::fmt;

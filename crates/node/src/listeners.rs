@@ -1,4 +1,6 @@
 //! Binds a node's sockets, and runs the optional Redis and HTTP listeners.
+//!
+//! `redis` and `http` start the front ends. `unix_socket` manages the Redis socket file.
 
 #[cfg_attr(not(feature = "http"), path = "features/http_listener.rs")]
 mod http;

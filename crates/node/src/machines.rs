@@ -4,7 +4,7 @@
 //! - `hooks`: their init argument; `codec`: the encoding of their types
 //! - `isolated`: contains the panics of user-defined services
 
-pub(crate) mod codec;
+mod codec;
 pub(crate) mod hooks;
 pub(crate) mod isolated;
 pub(crate) mod merging;

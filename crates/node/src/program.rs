@@ -1,7 +1,7 @@
 //! Runs a node as a program of its own, with the `rkv` command line.
 //!
 //! Everything that affects the whole process is here: arguments, logging, signals, the umask, the
-//! open file limit, the runtimes and stdout.
+//! open file limit, the runtimes and stdout. `log`, `log_queue` and `signals` support it.
 
 mod log;
 mod log_queue;

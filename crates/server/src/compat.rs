@@ -1,35 +1,24 @@
 //! Deprecated names of released items.
 
+use bytes::Bytes;
+use rkv_groups::{EncodedRequest, Failure, RequestId};
+
+use crate::raft::{Deadline, RaftCall};
+
 #[doc(hidden)]
 pub use crate::StopReason as Ending;
 #[doc(hidden)]
-pub use crate::access::internal_keyspaces;
+pub use crate::access::{internal_keyspaces, user_gate, users};
 #[doc(hidden)]
-pub use crate::access::user_gate;
+pub use crate::clients::{plain_values, redis_tunnel};
 #[doc(hidden)]
-pub use crate::access::users;
-#[doc(hidden)]
-pub use crate::clients::plain_values;
-#[doc(hidden)]
-pub use crate::clients::redis_tunnel;
-#[doc(hidden)]
-pub use crate::data_dir::files;
-#[doc(hidden)]
-pub use crate::data_dir::identity;
-#[doc(hidden)]
-pub use crate::data_dir::permissions;
-#[doc(hidden)]
-pub use crate::data_dir::ring_file;
+pub use crate::data_dir::{files, identity, permissions, ring_file};
 #[doc(hidden)]
 pub use crate::membership::convergence;
 #[doc(hidden)]
-pub use crate::raft::control as raft_control;
+pub use crate::raft::{control as raft_control, request_metrics};
 #[doc(hidden)]
-pub use crate::raft::request_metrics;
-#[doc(hidden)]
-pub use crate::settings::drift as settings_drift;
-#[doc(hidden)]
-pub use crate::settings::memory_budget;
+pub use crate::settings::{drift as settings_drift, memory_budget};
 
 #[doc(hidden)]
 #[deprecated(note = "use `FaultSwitches`")]
@@ -84,12 +73,11 @@ impl crate::Strong {
     pub fn ask(
         &self,
         keyspace: &str,
-        request: impl Into<rkv_groups::EncodedRequest>,
+        request: impl Into<EncodedRequest>,
         until_ms: u64,
-        done: impl FnOnce(Result<bytes::Bytes, rkv_groups::Failure>) + Send + 'static,
-    ) -> rkv_groups::RequestId {
-        let call =
-            crate::raft::RaftCall::new(keyspace, request, crate::raft::Deadline::AtMs(until_ms));
+        done: impl FnOnce(Result<Bytes, Failure>) + Send + 'static,
+    ) -> RequestId {
+        let call = RaftCall::new(keyspace, request, Deadline::AtMs(until_ms));
         self.gateway().submit(call, done)
     }
 }

@@ -1,10 +1,11 @@
 //! The production environment of a node's state machines.
 //!
 //! It provides sockets for messages, the system clocks, the channel to the ring driver, and gossip.
-//! It performs I/O and makes no decisions.
+//! It performs I/O and makes no decisions. `address_book` has the addresses of the other nodes,
+//! and `liveness` tracks which of them are up.
 
-pub(crate) mod address_book;
-pub(crate) mod liveness;
+mod address_book;
+mod liveness;
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::Sender;
@@ -130,11 +131,6 @@ impl NodeEnv {
     /// Records the highest ring version that `node` can read.
     pub(crate) fn record_ring_version(&self, node: &NodeName, version: u16) {
         self.ring_versions.lock().insert(node.clone(), version);
-    }
-
-    /// Returns whether `node` supports the messages that were introduced with strong keyspaces.
-    pub(crate) fn reads_new_messages(&self, node: &NodeName) -> bool {
-        self.reads(node, 2)
     }
 
     /// Returns whether `node` is known to read rings of `version`.

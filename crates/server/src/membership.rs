@@ -15,3 +15,22 @@ pub(crate) mod gossip_events;
 pub(crate) mod reachability;
 pub(crate) mod rejoin;
 pub(crate) mod seeds;
+
+use std::time::Duration;
+
+use rkv_kv::NodeCore;
+
+/// Maximum wait for the reachable members to adopt a ring.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Waits until all reachable members have this node's ring, so that the request after a change can
+/// go to any of them. Slow members adopt it later, so a timeout is not an error.
+pub async fn await_ring_adoption(node_core: &NodeCore) {
+    let adopted = async {
+        while !node_core.view().all_reachable_agree() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let _ = tokio::time::timeout(ADOPTION_TIMEOUT, adopted).await;
+}

@@ -2,10 +2,14 @@
 //!
 //! Startup order: data directory, ring, store, vnodes, ring driver, gossip and finally the peer
 //! listener. Shutdown runs in reverse, and each component completes the work that it has started.
+//!
+//! - `startup`: opens the data directory and builds the state machines.
+//! - `ticker`: periodic work and the ring driver's thread.
+//! - `inbox`: dispatches incoming messages.
 
-pub(crate) mod inbox;
+mod inbox;
 pub(crate) mod startup;
-pub(crate) mod ticker;
+mod ticker;
 
 use std::sync::Arc;
 use std::time::Duration;

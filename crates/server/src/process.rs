@@ -1,6 +1,6 @@
 //! Resource limits and usage of this process, mostly read from `/proc`.
 
-pub(crate) mod cgroup;
+mod cgroup;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};

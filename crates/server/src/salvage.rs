@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rkv_messages::message::{ServiceId, VnodeId};
-use rkv_ring::cluster::Stored;
 use rkv_ring::slot::SLOTS;
 use rkv_ring::{NodeName, Partition, Ring};
 use rkv_storage::salvage::{Damage, Fault, Recovered};
@@ -17,6 +16,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::data_dir::files::{self, FileError};
+use crate::data_dir::ring_file::Numbered;
 use crate::services::numbers::Numbers;
 
 const STORAGE: &str = "storage";
@@ -33,16 +33,6 @@ pub enum SalvageError {
     /// The directory has none of a node's files.
     #[error("{} is not the data directory of a node", .0.display())]
     NoDataDir(PathBuf),
-}
-
-/// The contents of a ring file.
-#[derive(Deserialize)]
-struct RingRecord {
-    number: u64,
-    stored: Stored,
-    /// Whether each state is written to both files.
-    #[serde(default)]
-    mirrored: bool,
 }
 
 #[derive(Deserialize)]
@@ -175,7 +165,7 @@ impl DataDir {
     }
 
     fn read_ring(&mut self, may_be_mirrored: bool) -> Result<(), FileError> {
-        let (mut records, mut faults) = (Vec::<RingRecord>::new(), Vec::new());
+        let (mut records, mut faults) = (Vec::<Numbered>::new(), Vec::new());
         for name in ["ring.a", "ring.b"] {
             match read(&self.root.join(name))? {
                 Ok(record) => records.push(record),

@@ -1,4 +1,6 @@
 //! The services on a node's ring: the built-in ones and the user-defined ones.
+//!
+//! `numbers` assigns a number to each user-defined service, and `registry` persists them.
 
 pub(crate) mod numbers;
 pub(crate) mod registry;

@@ -2,6 +2,9 @@
 //!
 //! These are plain values that the caller has already validated. Each is documented under the
 //! configuration key named here.
+//!
+//! - [`memory_budget`]: divides the node's memory among its parts.
+//! - [`drift`]: finds settings that differ from the ring or between members.
 
 pub mod drift;
 pub mod memory_budget;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use axum::Json;
 use axum::extract::State;
@@ -11,6 +10,7 @@ use rkv_ring::member::{MAX_WEIGHT, is_weight};
 use rkv_ring::{AdminError, Change, NodeName, PartitionCount};
 use rkv_server::GroupId;
 
+use super::unix_ms;
 use crate::Http;
 use crate::awaited::{change, staged};
 use crate::error::ApiError;
@@ -264,11 +264,6 @@ pub(crate) async fn cancel(State(http): State<Arc<Http>>) -> Result<Json<Cancell
         cancelled: pending as u64,
         epoch: change(&http.node_core, AdminRequest::Cancel).await?.0,
     }))
-}
-
-fn unix_ms() -> u64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    since.map_or(0, |since| since.as_millis() as u64)
 }
 
 /// `POST /v1/cluster/commit`

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use rkv_api::documents::NodeRequest;
 use rkv_api::maintenance::{Compaction, CompactionStarted, CompactionState, Compactions};
-use rkv_ring::{AdminError, NodeName, Status};
+use rkv_ring::{AdminError, NodeName};
 
 use crate::Http;
 use crate::error::ApiError;
@@ -58,9 +58,7 @@ fn compactions(cluster_report: &ClusterReport) -> Vec<Compaction> {
             error: last.error,
         }
     };
-    let members = cluster_report.ring().members.iter();
-    let members = members.filter(|(_, member)| member.status != Status::Joining);
-    members.map(|(node, _)| member_status(node)).collect()
+    cluster_report.joined_members().map(member_status).collect()
 }
 
 /// Returns the number under which `node` will report the requested compaction, which may be one

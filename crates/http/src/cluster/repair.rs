@@ -5,7 +5,6 @@
 //! already updates it.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::Json;
 use axum::extract::State;
@@ -15,6 +14,7 @@ use rkv_ring::{AdminError, NodeName, Partition};
 use rkv_vnode::View;
 use serde::{Deserialize, Serialize};
 
+use super::unix_ms;
 use crate::Http;
 use crate::awaited::await_callback;
 use crate::error::ApiError;
@@ -91,9 +91,7 @@ pub(crate) async fn show(
     Params(selection): Params<Selection>,
 ) -> Result<Json<Repairs>, ApiError> {
     let (view, replies) = query_members(&http, &selection, false).await?;
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now_ms = since.map_or(0, |since| since.as_millis() as u64);
-    Ok(Json(repairs(&view, &selection, replies, now_ms)))
+    Ok(Json(repairs(&view, &selection, replies, unix_ms())))
 }
 
 async fn query_members(

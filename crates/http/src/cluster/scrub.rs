@@ -12,7 +12,7 @@ use rkv_api::scrub::{
 use rkv_messages::message::{ReplicaState, Report};
 use rkv_messages::raft_status::ReplicaRole;
 use rkv_messages::scrub::ScrubReport;
-use rkv_ring::{NodeName, Status};
+use rkv_ring::NodeName;
 use rkv_vnode::ping::PING;
 
 use crate::Http;
@@ -96,9 +96,7 @@ fn scrubs(
             interval_s: scrub.map(|it| it.interval_s),
         }
     };
-    let members = cluster_report.ring().members.iter();
-    let members = members.filter(|(_, member)| member.status != Status::Joining);
-    members.map(|(node, _)| member_status(node)).collect()
+    cluster_report.joined_members().map(member_status).collect()
 }
 
 /// Returns a warning for each member whose scrub has failed or is overdue.

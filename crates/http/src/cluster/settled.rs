@@ -99,7 +99,9 @@ pub(crate) fn document(cluster_report: &ClusterReport) -> Settled {
     };
     let (transfers_pending, transfers_active) = (count(Progress::Waiting), count(Progress::Active));
     let ring_ready = cluster_report.agrees();
-    let members = ring.members.iter();
+    // A joining node is not a member yet, and still runs in its own cluster.
+    let members = cluster_report.joined_members();
+    let unreachable = members.filter(|node| cluster_report.is_unreachable(node));
     Settled {
         settled: obstacles(&cluster_report.view, &cluster_report.reports).is_empty(),
         ring_ready,
@@ -108,11 +110,7 @@ pub(crate) fn document(cluster_report: &ClusterReport) -> Settled {
         transfers_pending,
         transfers_active,
         hints: cluster_report.hints(),
-        // A joining node is not a member yet, and still runs in its own cluster.
-        unreachable: members
-            .filter(|(name, m)| m.status != Status::Joining && cluster_report.is_unreachable(name))
-            .map(|(name, _)| name.clone())
-            .collect(),
+        unreachable: unreachable.cloned().collect(),
         handoff_paused: ring.handoff.paused,
         waits_for: waits_for(cluster_report),
     }

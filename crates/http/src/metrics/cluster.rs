@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rkv_kv::NodeCore;
-use rkv_kv::replica::KV;
 use rkv_messages::alarm::AlarmKind;
-use rkv_messages::message::{ReplicaState, Report, TransferKind};
+use rkv_messages::message::{Report, TransferKind};
 use rkv_quorum::policy::majority;
 use rkv_ring::keyspace::group_number;
 use rkv_ring::{Partition, Status};
 use rkv_vnode::View;
 
-use super::text::{Kind, Text};
+use super::text::Text;
+use crate::report::serving_replicas;
 
 const STATES: [Status; 5] = [
     Status::Joining,
@@ -49,12 +49,11 @@ pub(super) fn write(view: &View, report: &Report, text: &mut Text) {
         ),
     ];
     for (name, help, value) in gauges {
-        text.one(name, Kind::Gauge, help, value as f64);
+        text.gauge(name, help, value as f64);
     }
     write_members(view, text);
-    text.family(
+    text.gauge_family(
         "rkv_partitions",
-        Kind::Gauge,
         "Partitions by health, based on this node's view of liveness and its local replicas and \
          hints.",
     );
@@ -72,9 +71,8 @@ fn write_strong(view: &View, report: &Report, text: &mut Text) {
     let all = view.ring().keyspaces.all();
     let strong = all.filter(|(_, keyspace)| keyspace.group.is_some());
     let strong: Vec<_> = strong.collect();
-    text.family(
+    text.gauge_family(
         "rkv_strong_shards",
-        Kind::Gauge,
         "Shards per strong keyspace or state machine.",
     );
     for (_, keyspace) in &strong {
@@ -83,18 +81,16 @@ fn write_strong(view: &View, report: &Report, text: &mut Text) {
             keyspace.shard_count().0 as f64,
         );
     }
-    text.family(
+    text.gauge_family(
         "rkv_strong_shards_changing",
-        Kind::Gauge,
         "Shard splits and merges in progress, by keyspace.",
     );
     for (_, keyspace) in &strong {
         let changing = keyspace.shards.wishes.len();
         text.sample(&[("keyspace", &keyspace.name)], changing as f64);
     }
-    text.family(
+    text.gauge_family(
         "rkv_strong_keys",
-        Kind::Gauge,
         "Keys in the shards that this node leads, by keyspace.",
     );
     for (number, keyspace) in &strong {
@@ -107,27 +103,24 @@ fn write_strong(view: &View, report: &Report, text: &mut Text) {
     let limited = strong
         .iter()
         .filter(|it| it.1.policy.eviction.maxmemory > 0);
-    text.family(
+    text.gauge_family(
         "rkv_strong_maxmemory_bytes",
-        Kind::Gauge,
         "The property maxmemory of each keyspace that has a limit.",
     );
     for (_, keyspace) in limited.clone() {
         let bytes = keyspace.policy.eviction.maxmemory;
         text.sample(&[("keyspace", &keyspace.name)], bytes as f64);
     }
-    text.family(
+    text.gauge_family(
         "rkv_strong_maxmemory_policy",
-        Kind::Gauge,
         "Always 1, labelled with the eviction policy of each keyspace that has a limit.",
     );
     for (_, keyspace) in limited.clone() {
         let policy = keyspace.policy.eviction.policy.as_str();
         text.sample(&[("keyspace", &keyspace.name), ("policy", policy)], 1.0);
     }
-    text.family(
+    text.gauge_family(
         "rkv_strong_used_bytes",
-        Kind::Gauge,
         "Bytes that count towards maxmemory in the shards that this node leads, by keyspace.",
     );
     for (number, keyspace) in limited {
@@ -136,9 +129,8 @@ fn write_strong(view: &View, report: &Report, text: &mut Text) {
         let bytes: u64 = replicas.map(|it| it.memory.used_bytes).sum();
         text.sample(&[("keyspace", &keyspace.name)], bytes as f64);
     }
-    text.family(
+    text.gauge_family(
         "rkv_strong_replicas",
-        Kind::Gauge,
         "Replicas of strong keyspaces on this node, by role.",
     );
     let leaders = report.groups.iter().filter(|it| it.led.is_some()).count();
@@ -149,9 +141,8 @@ fn write_strong(view: &View, report: &Report, text: &mut Text) {
 }
 
 fn write_alarms(report: &Report, text: &mut Text) {
-    text.family(
+    text.gauge_family(
         "rkv_trouble",
-        Kind::Gauge,
         "Whether this node has an alarm with this cause; `rkv status` shows the details and the \
          remedy.",
     );
@@ -173,16 +164,15 @@ fn write_alarms(report: &Report, text: &mut Text) {
             ),
         ];
         for (name, help, value) in figures {
-            text.one(name, Kind::Gauge, help, value as f64);
+            text.gauge(name, help, value as f64);
         }
     }
 }
 
 fn write_members(view: &View, text: &mut Text) {
     let ring = view.ring();
-    text.family(
+    text.gauge_family(
         "rkv_ring_ownership_ratio",
-        Kind::Gauge,
         "Fraction of the partitions whose first replica is on the node.",
     );
     let mut first: BTreeMap<&str, usize> =
@@ -194,15 +184,14 @@ fn write_members(view: &View, text: &mut Text) {
         let share = count as f64 / f64::from(ring.partitions.get());
         text.sample(&[("node", node)], share);
     }
-    text.family("rkv_members", Kind::Gauge, "Members by state.");
+    text.gauge_family("rkv_members", "Members by state.");
     for state in STATES {
         let members = ring.members.values();
         let count = members.filter(|member| member.status == state).count();
         text.sample(&[("state", &state.to_string())], count as f64);
     }
-    text.family(
+    text.gauge_family(
         "rkv_member_up",
-        Kind::Gauge,
         "Whether this node considers the member up.",
     );
     for node in ring.members.keys() {
@@ -213,16 +202,9 @@ fn write_members(view: &View, text: &mut Text) {
 
 /// Counts the partitions that are healthy, degraded and without quorum, in that order.
 fn health(view: &View, report: &Report) -> [usize; 3] {
-    let serves = |state| {
-        use ReplicaState::*;
-        matches!(state, Serving | Sending | Forwarding)
-    };
-    let copies = report.copies.iter();
     let stores = !report.troubles.iter().any(|it| it.cause.refuses_writes());
-    let local: BTreeSet<Partition> = copies
-        .filter(|replica| stores && replica.copy.service == KV && serves(replica.state))
-        .map(|replica| replica.copy.partition)
-        .collect();
+    let local = serving_replicas(report).filter(|_| stores);
+    let local: BTreeSet<Partition> = local.map(|(partition, _)| partition).collect();
     let hints = report.hints.iter().filter(|hint| hint.keys > 0);
     let hinted: BTreeSet<Partition> = hints.map(|hint| hint.copy.partition).collect();
     let mut counts = [0; 3];
@@ -250,33 +232,28 @@ fn health(view: &View, report: &Report) -> [usize; 3] {
 pub(super) fn write_transfers(node_core: &NodeCore, report: &Report, text: &mut Text) {
     let figures = node_core.host().figures();
     let hints: u64 = report.hints.iter().map(|hint| hint.keys).sum();
-    text.one(
+    text.gauge(
         "rkv_hints_pending",
-        Kind::Gauge,
         "Keys for which this node holds a hint.",
         hints as f64,
     );
-    text.one(
+    text.counter(
         "rkv_hints_drained_total",
-        Kind::Counter,
         "Hints delivered to all reachable owners.",
         figures.hints_drained as f64,
     );
-    text.one(
+    text.gauge(
         "rkv_tombstones",
-        Kind::Gauge,
         "Tombstones and expired-value markers on this node.",
         report.traces as f64,
     );
-    text.one(
+    text.counter(
         "rkv_tombstones_reaped_total",
-        Kind::Counter,
         "Tombstones and expired-value markers reaped.",
         figures.reaped as f64,
     );
-    text.family(
+    text.gauge_family(
         "rkv_handoff_active",
-        Kind::Gauge,
         "Active transfers on this node, by kind.",
     );
     let kinds = [
@@ -290,9 +267,8 @@ pub(super) fn write_transfers(node_core: &NodeCore, report: &Report, text: &mut 
         let active = transfers.filter(|transfer| transfer.kind == kind && transfer.active);
         text.sample(&[("kind", word)], active.count() as f64);
     }
-    text.family(
+    text.counter_family(
         "rkv_handoff_bytes_total",
-        Kind::Counter,
         "Bytes transferred, by kind and direction. Incoming hints and replica rebuilds both count \
          as fill.",
     );
@@ -306,27 +282,23 @@ pub(super) fn write_transfers(node_core: &NodeCore, report: &Report, text: &mut 
     ] {
         text.sample(&[("kind", kind), ("direction", direction)], bytes as f64);
     }
-    text.one(
+    text.counter(
         "rkv_anti_entropy_repairs_total",
-        Kind::Counter,
         "Entries in this node's replicas that anti-entropy repaired.",
         node_core.host().repairs() as f64,
     );
-    text.one(
+    text.counter(
         "rkv_overload_rejections_total",
-        Kind::Counter,
         "Commands rejected because a vnode's mailbox was full.",
         figures.busy as f64,
     );
-    text.one(
+    text.gauge(
         "rkv_vnode_mailbox_depth",
-        Kind::Gauge,
         "Events queued in all vnode mailboxes.",
         figures.mailboxes as f64,
     );
-    text.one(
+    text.gauge(
         "rkv_vnode_mailbox_depth_max",
-        Kind::Gauge,
         "Events queued in the fullest vnode mailbox.",
         figures.fullest_mailbox as f64,
     );
@@ -334,7 +306,7 @@ pub(super) fn write_transfers(node_core: &NodeCore, report: &Report, text: &mut 
 
 #[cfg(test)]
 mod tests {
-    use rkv_messages::message::HintReport;
+    use rkv_messages::message::{HintReport, ReplicaState};
 
     use super::super::super::report::fixture;
     use super::*;

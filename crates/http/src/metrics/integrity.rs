@@ -5,12 +5,12 @@ use rkv_messages::message::Report;
 use rkv_messages::scrub::{ScrubPhase, ScrubReport};
 use rkv_ring::NodeName;
 
-use super::text::{Kind, Text};
+use super::text::Text;
 use crate::cluster::scrub::rebuilding_on;
 
 pub(super) fn write(me: &NodeName, report: &Report, text: &mut Text) {
     let help = "Replicas on this node that lack data and are being rebuilt, by kind.";
-    text.family("rkv_replicas_rebuilding", Kind::Gauge, help);
+    text.gauge_family("rkv_replicas_rebuilding", help);
     let rebuilding = rebuilding_on(me, report);
     text.sample(&[("kind", "partition")], rebuilding.partitions as f64);
     text.sample(&[("kind", "raft")], rebuilding.raft_replicas as f64);
@@ -45,37 +45,33 @@ fn write_snapshots(report: &Report, text: &mut Text) {
             snapshots().filter_map(|it| it.eta_s()).max().unwrap_or(0),
         ),
     ] {
-        text.one(name, Kind::Gauge, help, value as f64);
+        text.gauge(name, help, value as f64);
     }
 }
 
 fn write_scrub(scrub: &ScrubReport, text: &mut Text) {
-    text.one(
+    text.counter(
         "rkv_scrub_read_bytes_total",
-        Kind::Counter,
         "Bytes of this node's store that scrubs have verified.",
         scrub.total_read_bytes as f64,
     );
-    text.one(
+    text.counter(
         "rkv_scrub_corruptions_total",
-        Kind::Counter,
         "Corruptions that scrubs have found on this node.",
         scrub.total_corruptions as f64,
     );
-    text.one(
+    text.gauge(
         "rkv_scrub_overdue",
-        Kind::Gauge,
         "1 if this node has completed no scrub for twice storage.scrub_interval_s.",
         u8::from(scrub.is_overdue).into(),
     );
-    text.one(
+    text.gauge(
         "rkv_scrub_completed_timestamp_seconds",
-        Kind::Gauge,
         "End of this node's last complete scrub in Unix seconds, or 0 if there was none.",
         (scrub.completed_ms.unwrap_or(0) / 1_000) as f64,
     );
     let help = "Progress of each phase of a scrub; 0 unless that phase is running.";
-    text.family("rkv_scrub_progress_ratio", Kind::Gauge, help);
+    text.gauge_family("rkv_scrub_progress_ratio", help);
     for (phase, label) in [
         (ScrubPhase::Verifying, "verifying"),
         (ScrubPhase::Comparing, "comparing"),

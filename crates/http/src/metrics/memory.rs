@@ -1,6 +1,6 @@
 //! Metrics of the memory budget.
 
-use super::text::{Kind, Text};
+use super::text::Text;
 use crate::Http;
 
 /// Writes the budget, and the limit and use of its parts.
@@ -42,19 +42,14 @@ pub(super) fn write(http: &Http, text: &mut Text) {
         ),
     ];
     let help = "The node's memory budget, limits.memory_budget_bytes.";
-    text.one(
-        "rkv_memory_budget_bytes",
-        Kind::Gauge,
-        help,
-        budget.total_bytes as f64,
-    );
+    text.gauge("rkv_memory_budget_bytes", help, budget.total_bytes as f64);
     let help = "Limit of each part of the memory budget in bytes.";
-    text.family("rkv_memory_limit_bytes", Kind::Gauge, help);
+    text.gauge_family("rkv_memory_limit_bytes", help);
     for (part, limit, _) in all {
         text.sample(&[("part", part)], limit);
     }
     let help = "Estimated use of each part of the memory budget in bytes.";
-    text.family("rkv_memory_used_bytes", Kind::Gauge, help);
+    text.gauge_family("rkv_memory_used_bytes", help);
     for (part, _, used) in all {
         text.sample(&[("part", part)], used);
     }

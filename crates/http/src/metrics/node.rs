@@ -14,9 +14,8 @@ use rkv_server::process;
 /// Writes the metrics of the Redis listener.
 pub(super) fn write_redis(redis: &RedisMetrics, text: &mut Text) {
     let read = redis.read();
-    text.one(
+    text.gauge(
         "rkv_resp_connections",
-        Kind::Gauge,
         "Open Redis connections.",
         read.open as f64,
     );
@@ -52,7 +51,7 @@ pub(super) fn write_redis(redis: &RedisMetrics, text: &mut Text) {
             read.output_bytes,
         ),
     ] {
-        text.one(name, Kind::Counter, help, value as f64);
+        text.counter(name, help, value as f64);
     }
 }
 
@@ -60,23 +59,20 @@ pub(super) fn write_redis(redis: &RedisMetrics, text: &mut Text) {
 pub(super) fn write_storage(node_core: &NodeCore, backend: &str, report: &Report, text: &mut Text) {
     let stats = node_core.host().store().stats();
     let labels = [("backend", backend)];
-    text.family(
+    text.gauge_family(
         "rkv_storage_bytes",
-        Kind::Gauge,
         "Approximate size of the storage engine's data in bytes.",
     );
     text.sample(&labels, stats.bytes as f64);
     if let Some(entries) = stats.entries {
-        text.family(
+        text.gauge_family(
             "rkv_storage_entries",
-            Kind::Gauge,
             "Approximate number of entries in the storage engine, including tombstones and hints.",
         );
         text.sample(&labels, entries as f64);
     }
-    text.one(
+    text.counter(
         "rkv_storage_damaged_total",
-        Kind::Counter,
         "Times that a read, a compaction or a scrub has met corrupt data.",
         stats.damaged as f64,
     );
@@ -87,21 +83,18 @@ pub(super) fn write_storage(node_core: &NodeCore, backend: &str, report: &Report
 }
 
 fn write_compaction(stats: CompactionStats, text: &mut Text) {
-    text.one(
+    text.counter(
         "rkv_storage_compactions_total",
-        Kind::Counter,
         "Compactions that the storage engine has completed.",
         stats.completed as f64,
     );
-    text.one(
+    text.counter(
         "rkv_storage_compaction_seconds_total",
-        Kind::Counter,
         "Total duration of the completed compactions.",
         stats.duration.as_secs_f64(),
     );
-    text.one(
+    text.gauge(
         "rkv_storage_level0_runs",
-        Kind::Gauge,
         "Runs in level 0 of the LSM tree that await compaction. A long backlog stalls writes.",
         stats.level0_runs as f64,
     );
@@ -118,11 +111,7 @@ const STATES: [(ReplicaState, &str); 7] = [
 ];
 
 fn write_copies(report: &Report, text: &mut Text) {
-    text.family(
-        "rkv_copies",
-        Kind::Gauge,
-        "Replicas on this node, by state.",
-    );
+    text.gauge_family("rkv_copies", "Replicas on this node, by state.");
     for (state, word) in STATES {
         let copies = report
             .copies
@@ -131,15 +120,13 @@ fn write_copies(report: &Report, text: &mut Text) {
         text.sample(&[("state", word)], copies.count() as f64);
     }
     let all = || report.copies.iter().map(|replica| replica.totals);
-    text.one(
+    text.gauge(
         "rkv_copies_entries",
-        Kind::Gauge,
         "Entries in this node's replicas, including tombstones.",
         all().map(|totals| totals.entries).sum::<u64>() as f64,
     );
-    text.one(
+    text.gauge(
         "rkv_copies_bytes",
-        Kind::Gauge,
         "Bytes of keys and values in this node's replicas.",
         all().map(|totals| totals.bytes).sum::<u64>() as f64,
     );
@@ -149,7 +136,7 @@ fn write_copies(report: &Report, text: &mut Text) {
 /// replica.
 pub(super) fn write_keyspaces(node_core: &NodeCore, report: &Report, text: &mut Text) {
     let help = "Keys in this node's replicas, by keyspace.";
-    text.family("rkv_copies_keys", Kind::Gauge, help);
+    text.gauge_family("rkv_copies_keys", help);
     let all: u64 = report.copies.iter().map(|replica| replica.live).sum();
     let counts = || report.copies.iter().flat_map(|replica| &replica.elsewhere);
     let elsewhere: u64 = counts().map(|keys| keys.live).sum();
@@ -171,16 +158,14 @@ pub(super) fn write_times(report: &Report, text: &mut Text) {
         return;
     };
     let started_s = || vitals.wall_ms.saturating_sub(vitals.up_ms) / 1_000;
-    text.one(
+    text.gauge(
         "process_start_time_seconds",
-        Kind::Gauge,
         "Start time of the process in Unix seconds.",
         *STARTED_S.get_or_init(started_s) as f64,
     );
     if let Some(expiry_s) = vitals.certificate_expiry_s {
-        text.one(
+        text.gauge(
             "rkv_tls_certificate_expiry_timestamp_seconds",
-            Kind::Gauge,
             "Expiry time of the TLS certificate in use, in Unix seconds.",
             expiry_s as f64,
         );
@@ -189,7 +174,7 @@ pub(super) fn write_times(report: &Report, text: &mut Text) {
 
 /// Writes the process metrics, omitting those that the operating system does not provide.
 pub(super) fn write_process(text: &mut Text) {
-    text.family("rkv_build_info", Kind::Gauge, "Always 1.");
+    text.gauge_family("rkv_build_info", "Always 1.");
     text.sample(&[("version", env!("CARGO_PKG_VERSION"))], 1.0);
     // Also export the names that Prometheus client libraries use, which existing dashboards expect.
     let figures = [
@@ -238,7 +223,8 @@ pub(super) fn write_process(text: &mut Text) {
             continue;
         };
         for name in names.into_iter().filter(|name| !name.is_empty()) {
-            text.one(name, kind, help, value);
+            text.family(name, kind, help);
+            text.sample(&[], value);
         }
     }
 }

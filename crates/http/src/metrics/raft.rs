@@ -46,9 +46,8 @@ const GAUGES: [Gauge; 5] = [
 /// Writes the totals over all replicas.
 pub(super) fn write_totals(node_core: &NodeCore, strong: &Strong, text: &mut Text) {
     let (counts, metrics) = (strong.figures(), strong.raft_metrics());
-    text.one(
+    text.gauge(
         "rkv_strong_longest_turn_seconds",
-        Kind::Gauge,
         "Longest turn of the thread that drives this node's Raft groups, over the last one to two \
          minutes. Heartbeats and all groups wait during a turn.",
         strong.longest_turn(node_core).as_secs_f64(),
@@ -75,7 +74,7 @@ pub(super) fn write_totals(node_core: &NodeCore, strong: &Strong, text: &mut Tex
             metrics.leader_changes,
         ),
     ] {
-        text.one(name, Kind::Counter, help, value as f64);
+        text.counter(name, help, value as f64);
     }
     text.family(
         "rkv_raft_commit_duration_seconds",
@@ -99,14 +98,14 @@ pub(super) fn write(view: &View, report: &Report, text: &mut Text) {
     let replicas = replicas.into_iter();
     let replicas = Vec::from_iter(replicas.map(|((name, slot), it)| (name, slot.to_string(), it)));
     for (name, help, value) in GAUGES {
-        text.family(name, Kind::Gauge, help);
+        text.gauge_family(name, help);
         for (keyspace, shard, state) in &replicas {
             let labels = [("keyspace", *keyspace), ("shard", shard)];
             text.sample(&labels, value(state) as f64);
         }
     }
     let help = "Always 1, labelled with the role of this node's replica.";
-    text.family("rkv_raft_role", Kind::Gauge, help);
+    text.gauge_family("rkv_raft_role", help);
     for (keyspace, shard, state) in &replicas {
         let role = state.role.as_str();
         text.sample(
@@ -116,7 +115,7 @@ pub(super) fn write(view: &View, report: &Report, text: &mut Text) {
     }
     let help = "Log entries that a follower has not acknowledged, reported by the leader. Absent \
                 until the follower has replied in the current term.";
-    text.family("rkv_raft_follower_lag_entries", Kind::Gauge, help);
+    text.gauge_family("rkv_raft_follower_lag_entries", help);
     let leaders = replicas
         .iter()
         .filter(|it| it.2.role == ReplicaRole::Leader);

@@ -10,35 +10,30 @@ pub(super) fn write(node_core: &NodeCore, text: &mut Text) {
     let figures = node_core.coordinator().counters().read();
     write_results(&figures, text);
     write_durations(&figures, text);
-    text.one(
+    text.gauge(
         "rkv_requests_in_flight",
-        Kind::Gauge,
         "Requests in flight at this coordinator.",
         node_core.coordinator().in_flight() as f64,
     );
-    text.one(
+    text.counter(
         "rkv_read_repairs_total",
-        Kind::Counter,
         "Stale replicas updated by read repair.",
         figures.read_repairs as f64,
     );
-    text.one(
+    text.counter(
         "rkv_gets_hedged_total",
-        Kind::Counter,
         "Gets that queried further owners because the first ones were slow or could not satisfy r.",
         figures.hedged_gets as f64,
     );
     write_peers(&figures, text);
     let (ahead_ms, may_coordinate) = node_core.clock().drift();
-    text.one(
+    text.gauge(
         "rkv_clock_skew_seconds",
-        Kind::Gauge,
         "Median offset of the peers' clocks from this node's; positive if they are ahead.",
         ahead_ms as f64 / 1_000.0,
     );
-    text.one(
+    text.gauge(
         "rkv_clock_ok",
-        Kind::Gauge,
         "Whether this node's clock is within clock.max_drift_ms of its peers', so that it can \
          timestamp writes.",
         f64::from(u8::from(may_coordinate)),
@@ -46,9 +41,8 @@ pub(super) fn write(node_core: &NodeCore, text: &mut Text) {
 }
 
 fn write_results(figures: &Metrics, text: &mut Text) {
-    text.family(
+    text.counter_family(
         "rkv_requests_total",
-        Kind::Counter,
         "Requests completed at this coordinator, by operation and result: ok, notfound, or the \
          error kind.",
     );
@@ -59,9 +53,8 @@ fn write_results(figures: &Metrics, text: &mut Text) {
     for ((op, result), count) in by_word {
         text.sample(&[("op", op.as_str()), ("result", result)], count as f64);
     }
-    text.family(
+    text.counter_family(
         "rkv_quorum_failures_total",
-        Kind::Counter,
         "Requests that failed to reach their quorum, by reason.",
     );
     for ((op, end), count) in &figures.requests {

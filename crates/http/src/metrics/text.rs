@@ -55,9 +55,25 @@ impl Text {
         self.suffixed("", labels, value);
     }
 
-    /// Writes a family with a single unlabelled sample.
-    pub(super) fn one(&mut self, name: &'static str, kind: Kind, help: &str, value: f64) {
-        self.family(name, kind, help);
+    /// Starts a family of gauges.
+    pub(super) fn gauge_family(&mut self, name: &'static str, help: &str) {
+        self.family(name, Kind::Gauge, help);
+    }
+
+    /// Starts a family of counters.
+    pub(super) fn counter_family(&mut self, name: &'static str, help: &str) {
+        self.family(name, Kind::Counter, help);
+    }
+
+    /// Writes a gauge without labels.
+    pub(super) fn gauge(&mut self, name: &'static str, help: &str, value: f64) {
+        self.gauge_family(name, help);
+        self.sample(&[], value);
+    }
+
+    /// Writes a counter without labels.
+    pub(super) fn counter(&mut self, name: &'static str, help: &str, value: f64) {
+        self.counter_family(name, help);
         self.sample(&[], value);
     }
 
@@ -116,8 +132,8 @@ mod tests {
     #[test]
     fn samples_are_formatted_and_labels_escaped() {
         let mut text = Text::default();
-        text.one("rkv_a", Kind::Gauge, "A.", 1.5);
-        text.family("rkv_b_total", Kind::Counter, "B.");
+        text.gauge("rkv_a", "A.", 1.5);
+        text.counter_family("rkv_b_total", "B.");
         text.sample(&[("node", "a\"\\\nb"), ("kind", "x")], 3.0);
         let expected = "# HELP rkv_a A.\n# TYPE rkv_a gauge\nrkv_a 1.5\n# HELP rkv_b_total B.\n\
                         # TYPE rkv_b_total counter\nrkv_b_total{node=\"a\\\"\\\\\\nb\",kind=\"x\"} 3\n";

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use rkv_client::machine::{Cx, Role};
 use rkv_client::{Machine, Policy};
-use rkv_groups::machine::{self, Applied, Context as ApplyContext, State};
-use rkv_groups::machine::{NewRole, QueryContext, ReplicaInfo, ReplicaStop, SideEffect};
+use rkv_groups::machine::{
+    self, Applied, Context as ApplyContext, NewRole, QueryContext, ReplicaInfo, ReplicaStop,
+    SideEffect, State,
+};
 use rkv_ring::keyspace::Settings;
 use rkv_server::{Unnumbered, led};
 

@@ -1,22 +1,23 @@
 //! Dispatches a Rust client's commands that operate on a keyspace rather than on its keys, and
 //! lists the shards of a keyspace.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use rkv_kv::NodeCore;
-use rkv_messages::message::Report;
 use rkv_messages::raft_control::STATUS_VERB;
-use rkv_resp::Reply as RespReply;
-use rkv_ring::keyspace::is_created_on_first_use;
+use rkv_resp::{Protocol, Reply as RespReply};
+use rkv_ring::cluster::AdminRequest;
+use rkv_ring::keyspace::{Keyspace, is_created_on_first_use};
 use rkv_ring::slot::SLOTS;
-use rkv_ring::{AdminError, NodeName};
+use rkv_ring::{AdminError, KeyspaceChange};
 
 use crate::access::internal_keyspaces;
-use crate::clients::keyspace_registry::{self as registry, creation_failed, respond};
+use crate::clients::keyspace_registry::{self as registry, Action, change_error, repeatable_error};
 use crate::clients::raft_control;
 use crate::env::NodeEnv;
+use crate::membership::await_ring_adoption;
+use crate::membership::convergence::Reports;
 use crate::reply::{self, Done};
 
 const REPORT_TIMEOUT_MS: u64 = 1_000;
@@ -35,22 +36,50 @@ pub(super) fn begin(
     if !only_inspects && let Err(denial) = internal_keyspaces::check(&name) {
         return done(*denial, Bytes::new());
     }
-    match verb {
+    let view = node_core.view();
+    let action = match verb {
         Some(verb) if raft_control::handles(verb) => {
-            raft_control::begin(node_core, env, (name, &args[1..]), done);
+            return raft_control::begin(node_core, env, (name, &args[1..]), done);
         }
-        Some(b"create") => registry::create(node_core, env, name, &args[2..], done),
-        Some(b"shards") => shards(node_core, env, name, done),
-        Some(b"register") => registry::register(node_core, env, name, &args[2..], done),
-        Some(b"deregister") => registry::deregister(node_core, env, name, done),
-        Some(b"set-policy") => registry::set_policy(node_core, env, name, &args[2..], done),
-        Some(b"describe") => registry::describe(node_core, Some(name), done),
-        Some(b"list") => registry::describe(node_core, None, done),
+        Some(b"shards") => return shards(node_core, env, name, done),
+        Some(b"create") => registry::create(view.ring(), name, &args[2..]),
+        Some(b"register") => {
+            registry::register(node_core, env.strong().as_deref(), name, &args[2..])
+        }
+        Some(b"deregister") => registry::deregister(view.ring(), &name),
+        Some(b"set-policy") => registry::set_policy(view.ring(), &name, &args[2..]),
+        Some(b"describe") => registry::describe(view.ring(), Some(&name)),
+        Some(b"list") => registry::describe(view.ring(), None),
         _ => {
             let text = "this node does not support this keyspace command";
-            done(reply::usage("bad_command", text), Bytes::new());
+            Err(reply::usage("bad_command", text).into())
         }
+    };
+    match action {
+        Ok(Action::Respond(value)) => respond(node_core, &value, done),
+        Ok(Action::Submit(change)) => submit(node_core, env.clone(), change, done),
+        Err(rejection) => done(*rejection, Bytes::new()),
     }
+}
+
+fn respond(node_core: &NodeCore, value: &RespReply, done: Done) {
+    let mut body = BytesMut::new();
+    value.write(Protocol::Resp2, &mut body);
+    done(reply::executed_here(node_core), body.freeze());
+}
+
+fn submit(node_core: &Arc<NodeCore>, env: Arc<NodeEnv>, change: KeyspaceChange, done: Done) {
+    let is_creation = matches!(change, KeyspaceChange::Create { .. });
+    let responder = node_core.clone();
+    let then = move |result| match result {
+        Ok(_) => env.spawn(async move {
+            await_ring_adoption(&responder).await;
+            respond(&responder, &RespReply::Integer(1), done);
+        }),
+        Err(error) if is_creation => done(repeatable_error(&error), Bytes::new()),
+        Err(error) => done(change_error(&error), Bytes::new()),
+    };
+    node_core.admin(AdminRequest::Keyspace(change), Box::new(then));
 }
 
 /// Replies with the first slot, last slot, key count and leader of each shard.
@@ -59,42 +88,49 @@ fn shards(node_core: &Arc<NodeCore>, env: &Arc<NodeEnv>, name: String, done: Don
     // These keyspaces are created by their first request.
     let is_implicit =
         is_created_on_first_use(&name) || env.strong().is_some_and(|it| it.has_machine(&name));
-    let then = move |reports: BTreeMap<NodeName, Report>| {
-        let ring = responder.view().ring().clone();
-        let keyspace = ring.keyspaces.named(&name);
-        if keyspace.is_none() && !is_implicit {
-            let keyspace = u32::MAX;
-            return creation_failed(&AdminError::NoSuchKeyspace { keyspace, name }, done);
+    let then = move |reports: Reports| {
+        let view = responder.view();
+        match view.ring().keyspaces.named(&name) {
+            None if !is_implicit => {
+                let keyspace = u32::MAX;
+                let error = AdminError::NoSuchKeyspace { keyspace, name };
+                done(repeatable_error(&error), Bytes::new());
+            }
+            keyspace => respond(&responder, &shard_table(keyspace, &reports), done),
         }
-        if keyspace.is_some_and(|(_, keyspace)| keyspace.rule.is_eventual()) {
-            return respond(&responder, &RespReply::Array(Vec::new()), done);
-        }
-        let Some((number, keyspace)) = keyspace.filter(|(_, keyspace)| keyspace.group.is_some())
-        else {
-            let all_slots = [0, SLOTS - 1, 0].map(|number| RespReply::bulk(number.to_string()));
-            let all_slots = all_slots.into_iter().chain([RespReply::bulk("")]);
-            return respond(&responder, &RespReply::Array(all_slots.collect()), done);
-        };
-        let shards = keyspace.shards(number).into_iter();
-        let existing = shards.filter(|shard| !shard.is_expected);
-        let rows = existing.flat_map(|shard| {
-            let reported = reports.iter().find_map(|(node, report)| {
-                let mut groups = report.groups.iter();
-                let leader_report =
-                    groups.find(|it| it.group.number == shard.number && it.led.is_some());
-                leader_report.map(|it| (node.to_string(), it.keys))
-            });
-            let (leader, keys) = reported.unwrap_or_default();
-            let numbers = [u64::from(shard.first), u64::from(shard.end - 1), keys];
-            let numbers = numbers.into_iter().map(|number| number.to_string());
-            numbers
-                .chain([leader])
-                .map(RespReply::bulk)
-                .collect::<Vec<_>>()
-        });
-        respond(&responder, &RespReply::Array(rows.collect()), done);
     };
     node_core
         .queries()
         .reports(REPORT_TIMEOUT_MS, Box::new(then));
+}
+
+/// Describes the shards of a keyspace. One without a group has a single, empty shard.
+fn shard_table(keyspace: Option<(u32, &Keyspace)>, reports: &Reports) -> RespReply {
+    let row = |first: u16, end: u16, (leader, keys): (String, u64)| {
+        [
+            first.to_string(),
+            (end - 1).to_string(),
+            keys.to_string(),
+            leader,
+        ]
+        .map(RespReply::bulk)
+    };
+    let leader_of = |group: u64| {
+        reports.iter().find_map(|(node, report)| {
+            let mut groups = report.groups.iter();
+            let led = groups.find(|it| it.group.number == group && it.led.is_some())?;
+            Some((node.to_string(), led.keys))
+        })
+    };
+    RespReply::Array(match keyspace {
+        Some((_, keyspace)) if keyspace.rule.is_eventual() => Vec::new(),
+        Some((number, keyspace)) if keyspace.group.is_some() => {
+            let shards = keyspace.shards(number).into_iter();
+            let existing = shards.filter(|shard| !shard.is_expected);
+            let rows =
+                existing.map(|it| row(it.first, it.end, leader_of(it.number).unwrap_or_default()));
+            rows.flatten().collect()
+        }
+        _ => row(0, SLOTS, Default::default()).into(),
+    })
 }

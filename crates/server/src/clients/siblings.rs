@@ -9,6 +9,7 @@ use rkv_messages::request::Remedy;
 use rkv_messages::siblings::{SiblingsOp, SiblingsReply, SiblingsRequest};
 use rkv_quorum::outcome::PutOutcome;
 use rkv_quorum::policy::{GetOptions, PutOptions};
+use rkv_ring::Slot;
 
 use crate::reply::{self, Done};
 
@@ -42,10 +43,7 @@ pub(super) fn begin(
         return done(reply::usage("bad_context", text), Bytes::new());
     };
     let timeout_ms = Some(u64::from(within_ms));
-    let partition = node_core
-        .view()
-        .ring()
-        .partition_of(rkv_ring::Slot::of(&key));
+    let partition = node_core.view().ring().partition_of(Slot::of(&key));
     let reply = reply::executed_by(node_core.me().clone(), partition);
     let respond = move |result: Result<SiblingsReply, KvError>| match result
         .map(|it| rmp_serde::to_vec_named(&it))

@@ -15,13 +15,14 @@ use serde::{Deserialize, Serialize};
 use crate::data_dir::files::{self, FileError};
 use crate::data_dir::identity;
 
+/// The contents of a ring file.
 #[derive(Serialize, Deserialize)]
-struct Numbered {
-    number: u64,
-    stored: Stored,
+pub(crate) struct Numbered {
+    pub(crate) number: u64,
+    pub(crate) stored: Stored,
     /// Whether the writer saves each state to both files. Earlier versions omit it.
     #[serde(default)]
-    mirrored: bool,
+    pub(crate) mirrored: bool,
 }
 
 /// The latest state in a directory.

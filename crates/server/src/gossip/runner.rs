@@ -304,7 +304,7 @@ mod tests {
             weight: 1.0,
         };
         let partitions = PartitionCount::new(8).unwrap();
-        let stored = Stored::next_resolved(&me, ClusterId(1), "test", partitions, 3);
+        let stored = Stored::found(&me, ClusterId(1), "test", partitions, 3);
         Cluster::new(me, stored, Config::default(), 0).facts()
     }
 

@@ -18,6 +18,9 @@ use crate::clients::Clients;
 use crate::clients::redis_tunnel::TunnelHandler;
 use crate::env::NodeEnv;
 
+/// The first ring version whose nodes decode these messages.
+const WITH_MESSAGES: u16 = 2;
+
 /// The handler for messages from other nodes. It runs on a thread that reads sockets.
 type Handler = Box<dyn Fn(&NodeName, RedisMessage, Bytes) + Send + Sync>;
 
@@ -85,7 +88,7 @@ impl RedisPeers {
         let others = view.ring().members.keys();
         let others = others.filter(|node| *node != view.me() && view.known(node) != Some(false));
         others
-            .filter(|node| self.env.reads_new_messages(node))
+            .filter(|node| self.env.reads(node, WITH_MESSAGES))
             .cloned()
             .collect()
     }

@@ -15,8 +15,7 @@ use rkv_storage::{Batch, Space, Store, StoreKey};
 use rkv_vnode::actor::phase_key;
 use rkv_vnode::{Host, View};
 
-use crate::data_dir::files;
-use crate::data_dir::sync_store;
+use crate::data_dir::{files, sync_store};
 use crate::services::Services;
 use crate::services::numbers::{Numbers, candidates, exhausted};
 
