@@ -126,7 +126,7 @@ fn latest_liveness_events_are_buffered_during_a_stall() {
         Event::Down(c.clone()),
         Event::Drained,
     ] {
-        buffered.note(event);
+        buffered.record(event);
     }
     let events: Vec<Event> = buffered.into_events().collect();
     assert_eq!(events, [Event::Up(b), Event::Down(c)]);
