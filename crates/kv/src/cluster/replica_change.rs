@@ -83,3 +83,32 @@ fn completed_stages(ring: &Ring, reports: &BTreeMap<NodeName, Report>) -> Vec<Ke
     };
     complete.filter_map(end).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use rkv_ring::keyspace::ChangeStage;
+
+    use super::*;
+    use crate::test_node::{Foundation, ring_of_three};
+
+    #[test]
+    fn copying_ends_only_when_every_member_has_finished_under_this_ring() {
+        let mut ring = ring_of_three();
+        let report = Foundation::new(&ring).node.host().report();
+        // Only the claimant can begin a change, so decode one: stage, epoch, old n, r and w.
+        let change = rmp_serde::to_vec(&(ChangeStage::Copying, ring.epoch, 1, 1, 1)).unwrap();
+        let default = ring.keyspaces.0.get_mut(&0).unwrap();
+        default.replica_change = Some(rmp_serde::from_slice(&change).unwrap());
+        let completed = |members: &[&str], reported_ring, is_backfilled| {
+            let mut report = report.clone();
+            (report.ring, report.is_backfilled) = (reported_ring, is_backfilled);
+            let reports = members.iter().map(|name| ((*name).into(), report.clone()));
+            completed_stages(&ring, &reports.collect()).len()
+        };
+        let (all, current) = (["a", "b", "c"], Some(ring.id()));
+        assert_eq!(completed(&all, current, true), 1);
+        assert_eq!(completed(&all, current, false), 0);
+        assert_eq!(completed(&all, None, true), 0);
+        assert_eq!(completed(&all[..2], current, true), 0);
+    }
+}
