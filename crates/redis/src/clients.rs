@@ -114,7 +114,7 @@ impl Clients {
     pub(crate) fn blocking_key_counts(&self) -> (usize, usize) {
         let (mut all, mut needed) = (BTreeSet::<u64>::new(), BTreeSet::<u64>::new());
         for client in self.all().iter().filter(|client| client.is_blocked()) {
-            let keys = &client.shown.lock().blocking_keys;
+            let keys = &client.info.lock().blocking_keys;
             all.extend(&keys.hashes);
             if keys.needs_key {
                 needed.extend(&keys.hashes);

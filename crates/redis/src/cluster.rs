@@ -50,9 +50,9 @@ impl ClusterAccess {
     /// first request creates it.
     pub(crate) fn strong(&self, name: &str) -> Option<Arc<str>> {
         let view = self.node_core.view();
-        let listed = view.ring().keyspaces.named(name);
-        let is_strong = match listed {
-            Some((_, listed)) => listed.rule == Rule::Strong,
+        let keyspace = view.ring().keyspaces.named(name);
+        let is_strong = match keyspace {
+            Some((_, keyspace)) => keyspace.rule == Rule::Strong,
             None => is_created_on_first_use(name),
         };
         (is_strong && self.config.strong.is_some()).then(|| name.into())
@@ -62,15 +62,15 @@ impl ClusterAccess {
     /// share a hash slot.
     pub(crate) fn has_shards(&self, name: &str) -> bool {
         let view = self.node_core.view();
-        let listed = view.ring().keyspaces.named(name);
-        listed.is_some_and(|(_, listed)| listed.policy.most() > 1)
+        let keyspace = view.ring().keyspaces.named(name);
+        keyspace.is_some_and(|(_, keyspace)| keyspace.policy.most() > 1)
     }
 
     /// Returns the first hash slot of each shard of a keyspace.
     pub(crate) fn shards_of(&self, name: &str) -> Vec<u16> {
         let view = self.node_core.view();
-        let listed = view.ring().keyspaces.named(name);
-        let beside = listed.map(|(_, listed)| listed.shards.beside.keys().copied());
+        let keyspace = view.ring().keyspaces.named(name);
+        let beside = keyspace.map(|(_, keyspace)| keyspace.shards.beside.keys().copied());
         [0].into_iter()
             .chain(beside.into_iter().flatten())
             .collect()
@@ -95,7 +95,7 @@ impl ClusterAccess {
         done: Done,
     ) {
         match &self.peers {
-            Some(peers) => peers.ask(message, texts, done),
+            Some(peers) => peers.query_all(message, texts, done),
             None => done(0, Vec::new()),
         }
     }

@@ -133,14 +133,14 @@ pub(crate) enum Work {
 }
 
 /// The result of a read.
-struct Found {
+struct StoredKey {
     object: Option<Object>,
     key_type: KeyType,
     /// The wall-clock time against which expiry is checked.
     wall_ms: u64,
 }
 
-impl Found {
+impl StoredKey {
     /// Returns the value, or `None` if the key does not exist.
     fn value(&self) -> Option<&Bytes> {
         self.object.as_ref()?.read(self.wall_ms)
@@ -148,15 +148,15 @@ impl Found {
 }
 
 /// Reads a string key and replies with the result of `to_reply`.
-fn read(key: Bytes, to_reply: impl FnOnce(Found) -> Reply + Send + Sync + 'static) -> Work {
-    read_any(key, |found| match found.key_type {
+fn read(key: Bytes, to_reply: impl FnOnce(StoredKey) -> Reply + Send + Sync + 'static) -> Work {
+    read_any(key, |stored| match stored.key_type {
         KeyType::Collection(_) => Reply::error(WRONG_TYPE),
-        KeyType::Nothing | KeyType::String => to_reply(found),
+        KeyType::Nothing | KeyType::String => to_reply(stored),
     })
 }
 
 /// Reads a key of any type and replies with the result of `to_reply`.
-fn read_any(key: Bytes, to_reply: impl FnOnce(Found) -> Reply + Send + Sync + 'static) -> Work {
+fn read_any(key: Bytes, to_reply: impl FnOnce(StoredKey) -> Reply + Send + Sync + 'static) -> Work {
     let op = KeyOp::run(Access::Read, move |server: &Arc<Scope>, key, handle| {
         let (scope, name) = (server.clone(), key.clone());
         let done = Box::new(move |got: Result<GetOutcome, KvError>| {
@@ -167,7 +167,7 @@ fn read_any(key: Bytes, to_reply: impl FnOnce(Found) -> Reply + Send + Sync + 's
             let (stored, wall_ms) = (object.clone(), scope.node_core.wall_ms());
             let on_type = Box::new(move |key_type: Result<KeyType, KvError>| {
                 handle.reply(match key_type {
-                    Ok(key_type) => to_reply(Found {
+                    Ok(key_type) => to_reply(StoredKey {
                         object,
                         key_type,
                         wall_ms,

@@ -83,8 +83,8 @@ impl RedisConfig {
     /// Returns the keyspace that database `index` maps to for `user`.
     pub(crate) fn database(&self, index: usize, user: &str) -> Option<&str> {
         let user = self.users.get(user).filter(|_| index == 0);
-        let own = user.and_then(|user| user.keyspace.as_ref());
-        own.or_else(|| self.databases.get(index))
+        let home = user.and_then(|user| user.keyspace.as_ref());
+        home.or_else(|| self.databases.get(index))
             .map(String::as_str)
     }
 

@@ -536,8 +536,8 @@ impl Connection {
             self.input = BytesMut::new();
         }
         let missing = self.parser.missing(&self.input);
-        let most = self.input.len().max(*READ_BYTES.end());
-        missing.clamp(self.read_bytes, most)
+        let max_bytes = self.input.len().max(*READ_BYTES.end());
+        missing.clamp(self.read_bytes, max_bytes)
     }
 
     fn read(&mut self, bytes: usize) {
@@ -596,12 +596,12 @@ impl Connection {
         if commands > 0 {
             let requests = usize::try_from(commands).unwrap_or(usize::MAX);
             rkv_yielding::client_has_a_turn(&mut self.last_turn, requests);
-            let mut shown = self.admitted.client.shown.lock();
-            shown.last = self.pipeline.now();
-            shown.command = self.command;
-            shown.transaction = transaction;
+            let mut info = self.admitted.client.info.lock();
+            info.last = self.pipeline.now();
+            info.command = self.command;
+            info.transaction = transaction;
             let watches = self.watches.as_ref();
-            shown.watched_keys = watches.map_or(0, |it| it.keys.load(Ordering::Relaxed));
+            info.watched_keys = watches.map_or(0, |it| it.keys.load(Ordering::Relaxed));
         }
         self.admitted.server.stats.add(&mut self.pipeline.counted);
         let input = self.input.len() + self.ahead.bytes();

@@ -38,7 +38,7 @@ use crate::raft::batch::{Batchable, Kind, PipelineBatch};
 use crate::raft::queue::{self, Next, Queue};
 use crate::raft::request::StrongRequest;
 use crate::raft::send;
-use crate::replies::inbox::{Access, Answer, Inbox, ReplyHandle, Ticket};
+use crate::replies::inbox::{Access, Inbox, OpResult, ReplyHandle, Ticket};
 use crate::replies::output::Output;
 use crate::replies::queue::{ReplyOptions, ReplyQueue};
 use crate::replies::{UNKNOWN_OUTCOME, is_unknown_outcome, text_of};
@@ -90,9 +90,9 @@ pub(crate) struct Pipeline {
     next: u64,
     multi_key: Option<MultiKeyRequest>,
     /// Statistics record of the request being dispatched.
-    noted: Option<Note>,
+    next_record: Option<RequestRecord>,
     /// Statistics records of the unanswered requests, in request order.
-    notes: VecDeque<Note>,
+    records: VecDeque<RequestRecord>,
     /// When the last reply became ready or the turn began.
     now: Instant,
     /// The most recently written key, for WAIT.
@@ -116,7 +116,7 @@ pub(crate) struct Pipeline {
     pub(crate) unblocking: Unblocking,
     flush_state: FlushState,
     // Empty between calls.
-    results: Vec<(Ticket, Answer)>,
+    results: Vec<(Ticket, OpResult)>,
     begin: Vec<Parked>,
 }
 
@@ -125,7 +125,7 @@ type Parked = (Ticket, Arc<Scope>, Operation);
 
 /// The data needed to count and log a request once its reply is ready.
 #[derive(Debug)]
-struct Note {
+struct RequestRecord {
     /// `None` if the request was not a valid command.
     name: Option<Name>,
     began: Instant,
@@ -137,10 +137,10 @@ struct Note {
     raft_commands: [u32; Op::ALL.len()],
 }
 
-impl Note {
+impl RequestRecord {
     /// Returns a record for a request that is counted elsewhere or is not a valid command.
-    fn nothing(began: Instant) -> Note {
-        Note {
+    fn nothing(began: Instant) -> RequestRecord {
+        RequestRecord {
             name: None,
             began,
             may_block: false,
@@ -171,8 +171,8 @@ impl Pipeline {
             written_in: scope.clone(),
             scope,
             client,
-            noted: None,
-            notes: VecDeque::new(),
+            next_record: None,
+            records: VecDeque::new(),
             now: Instant::now(),
             written: None,
             inbox: Arc::default(),
@@ -265,28 +265,28 @@ impl Pipeline {
     }
 
     /// Records the command of the next request, for statistics and the slow log.
-    pub(crate) fn note(&mut self, name: Name, args: &Args) {
+    pub(crate) fn record_command(&mut self, name: Name, args: &Args) {
         let is_secret = matches!(name, Name::AUTH | Name::HELLO);
         let first = || args.iter().take(slow_log::MAX_ARGS).cloned().collect();
         let is_logged = !is_secret && self.server.slow_log.is_on();
-        self.noted = Some(Note {
+        self.next_record = Some(RequestRecord {
             name: Some(name),
             args: is_logged.then(|| Box::new((first(), args.len()))),
-            ..Note::nothing(self.now)
+            ..RequestRecord::nothing(self.now)
         });
     }
 
-    /// Records that the request of the last [`Pipeline::note`] sends a command to a Raft keyspace.
-    pub(crate) fn note_raft_command(&mut self, name: Name) {
-        if let Some(note) = &mut self.noted {
-            note.raft_commands[op_of(name) as usize] += 1;
+    /// Records that the request of the last [`Pipeline::record_command`] sends a command to a Raft keyspace.
+    pub(crate) fn record_raft_command(&mut self, name: Name) {
+        if let Some(record) = &mut self.next_record {
+            record.raft_commands[op_of(name) as usize] += 1;
         }
     }
 
     fn open(&mut self) {
-        let note = self.noted.take();
-        let note = note.unwrap_or_else(|| Note::nothing(self.now));
-        self.notes.push_back(note);
+        let record = self.next_record.take();
+        let record = record.unwrap_or_else(|| RequestRecord::nothing(self.now));
+        self.records.push_back(record);
     }
 
     /// Adds a request with a ready reply.
@@ -319,9 +319,9 @@ impl Pipeline {
         key: Bytes,
         op: KeyOp,
     ) {
-        let own = std::mem::replace(&mut self.scope, scope);
+        let selected = std::mem::replace(&mut self.scope, scope);
         self.submit(reply_options, key, op);
-        self.scope = own;
+        self.scope = selected;
     }
 
     /// Submits a single-key request.
@@ -384,7 +384,7 @@ impl Pipeline {
                 }
                 let live = object.filter(|o| o.version().is_live_by(|| node_core.wall_ms()));
                 let value = live.map(Object::into_body);
-                note_value(value.as_ref(), &mut self.value_bytes, &mut self.counted);
+                count_value(value.as_ref(), &mut self.value_bytes, &mut self.counted);
                 value.map_or(Reply::Null, Reply::Bulk)
             }
             (Name::SET, [key, value]) => {
@@ -419,10 +419,10 @@ impl Pipeline {
     /// Queues a request for a strong keyspace. [`Pipeline::send_strong`] sends it together with its
     /// neighbours.
     pub(crate) fn submit_strong(&mut self, reply_options: ReplyOptions, request: StrongRequest) {
-        if let Some(note) = &mut self.noted
+        if let Some(record) = &mut self.next_record
             && request.waits_ms().is_some()
         {
-            (note.may_block, note.args) = (true, None);
+            (record.may_block, record.args) = (true, None);
         }
         self.open();
         let ticket = Ticket {
@@ -461,7 +461,7 @@ impl Pipeline {
         }
         match command.kind {
             Kind::Plain(_) => {}
-            Kind::Script => self.server.scripts.note(args[1]),
+            Kind::Script => self.server.scripts.remember(args[1]),
             Kind::Digest(name) => {
                 // An unknown script may be cached on another node, and queued calls of a long
                 // script should share its source.
@@ -496,41 +496,41 @@ impl Pipeline {
             return;
         }
         let slot = self.reply_queue.open(reply_options);
-        self.notes.push_back(Note::nothing(self.now));
+        self.records.push_back(RequestRecord::nothing(self.now));
         let mut batch = PipelineBatch::new(keyspace.clone(), slot, reply_options, self.now);
         batch.add(command, args);
         self.strong_queue.push_batch(batch);
     }
 
     /// Handles the result of a batch.
-    fn complete_batch(&mut self, answer: Answer) {
-        let Some(ended) = self.strong_queue.take_batch() else {
+    fn complete_batch(&mut self, result: OpResult) {
+        let Some(sent) = self.strong_queue.take_batch() else {
             return;
         };
-        if let Answer::Batch(result) = &answer {
-            (self.server.cluster.full_keyspaces).observe(&ended.batch.keyspace, result);
+        if let OpResult::Batch(result) = &result {
+            (self.server.cluster.full_keyspaces).observe(&sent.batch.keyspace, result);
         }
-        let answer = match answer {
-            Answer::Batch(Err(Failure::Refused(_))) if ended.batch.len() > 1 => {
-                return self.strong_queue.retry_in_halves(ended);
+        let result = match result {
+            OpResult::Batch(Err(Failure::Refused(_))) if sent.batch.len() > 1 => {
+                return self.strong_queue.retry_in_halves(sent);
             }
-            Answer::Batch(Ok(replies)) => Ok(replies),
-            Answer::Batch(Err(failure)) => Err(text_of(&failure)),
-            Answer::Reply(Reply::Error(text)) => Err(text.into_owned()),
+            OpResult::Batch(Ok(replies)) => Ok(replies),
+            OpResult::Batch(Err(failure)) => Err(text_of(&failure)),
+            OpResult::Reply(Reply::Error(text)) => Err(text.into_owned()),
             _ => Err(UNKNOWN_OUTCOME.to_owned()),
         };
-        self.in_flight -= ended.batch.len();
-        let us = micros(ended.batch.began.elapsed());
+        self.in_flight -= sent.batch.len();
+        let us = micros(sent.batch.began.elapsed());
         if self.server.slow_log.is_slow(us) {
-            for args in ended.original_commands() {
+            for args in sent.original_commands() {
                 let first = &args[..args.len().min(slow_log::MAX_ARGS)];
                 self.log_slow(us, first, args.len());
             }
         }
-        self.replies.0 = ended.batch.slot;
+        self.replies.0 = sent.batch.slot;
         let mut requests = RequestCounts::default();
-        let reply = ended.reply(
-            answer,
+        let reply = sent.reply(
+            result,
             us,
             &mut self.replies.1,
             &mut self.counted,
@@ -538,7 +538,7 @@ impl Pipeline {
         );
         requests.publish(&self.server.node_core, us);
         if let Some(reply) = reply {
-            self.reply_queue.reply(ended.batch.slot, reply);
+            self.reply_queue.reply(sent.batch.slot, reply);
         }
     }
 
@@ -590,7 +590,7 @@ impl Pipeline {
             .node_core
             .records()
             .persist(flush, move |flushed| {
-                handle.complete(Answer::Flushed(flushed.is_ok()));
+                handle.complete(OpResult::Flushed(flushed.is_ok()));
             });
         self.next += 1;
         self.in_flight += 1;
@@ -607,10 +607,10 @@ impl Pipeline {
         }
     }
 
-    fn fail_unflushed(&mut self, why: &'static str, output: &mut Output) {
-        let failed = output.fail_unflushed(&Reply::error(why));
+    fn fail_unflushed(&mut self, error: &'static str, output: &mut Output) {
+        let failed = output.fail_unflushed(&Reply::error(error));
         self.counted.errors += failed as u64;
-        (0..failed).for_each(|_| self.counted.called.failed(why));
+        (0..failed).for_each(|_| self.counted.called.failed(error));
     }
 
     /// Returns whether the output is waiting for a flush of inline writes.
@@ -653,7 +653,7 @@ impl Pipeline {
                     if !self.blocking.has_client() {
                         return handle(all[0].0).reply(cancellation());
                     }
-                    self.client.shown.lock().blocking_keys = keys;
+                    self.client.info.lock().blocking_keys = keys;
                 }
                 let all = all.into_iter();
                 let all = all.map(|(ticket, request)| (handle(ticket), request));
@@ -781,10 +781,10 @@ impl Pipeline {
             let now = *now.get_or_insert_with(Instant::now);
             self.now = now;
             if self.blocking.suppresses(&reply) {
-                self.ended(&Reply::NullArray, now);
+                self.count_completed(&Reply::NullArray, now);
                 continue;
             }
-            self.ended(&reply, now);
+            self.count_completed(&reply, now);
             if is_unknown_outcome(&reply) {
                 tracing::info!(target: "rkv_node::redis::pipeline", client = self.client.id,
                     "request timed out with an unknown outcome; closing the connection"
@@ -817,8 +817,8 @@ impl Pipeline {
     }
 
     /// Counts a completed request.
-    fn ended(&mut self, reply: &Reply, now: Instant) {
-        let Some(note) = self.notes.pop_front() else {
+    fn count_completed(&mut self, reply: &Reply, now: Instant) {
+        let Some(record) = self.records.pop_front() else {
             return;
         };
         let error = match reply {
@@ -829,19 +829,19 @@ impl Pipeline {
             self.counted.errors += 1;
             self.counted.called.failed(text);
         }
-        let Some(name) = note.name else {
+        let Some(name) = record.name else {
             return;
         };
-        let us = match note.may_block {
+        let us = match record.may_block {
             true => 0,
-            false => micros(now.saturating_duration_since(note.began)),
+            false => micros(now.saturating_duration_since(record.began)),
         };
         self.counted.called.called(name, us, error.is_some());
-        if note.raft_commands != [0; Op::ALL.len()] {
-            self.count_raft_commands(&note, reply, us);
+        if record.raft_commands != [0; Op::ALL.len()] {
+            self.count_raft_commands(&record, reply, us);
         }
         // WAIT and WAITAOF are slow by design.
-        if let Some((args, count)) = note.args.as_deref()
+        if let Some((args, count)) = record.args.as_deref()
             && name != Name::WAIT
             && name != const { Name::of("waitaof") }
             && self.server.slow_log.is_slow(us)
@@ -852,15 +852,15 @@ impl Pipeline {
 
     /// Adds the commands of a completed request to the request metrics. The commands of a
     /// transaction share its result and latency.
-    fn count_raft_commands(&mut self, note: &Note, reply: &Reply, us: u64) {
-        let counts = Op::ALL.into_iter().zip(note.raft_commands);
+    fn count_raft_commands(&mut self, record: &RequestRecord, reply: &Reply, us: u64) {
+        let counts = Op::ALL.into_iter().zip(record.raft_commands);
         for (op, count) in counts.filter(|(_, count)| *count > 0) {
             let result = match reply {
                 Reply::Error(text) => result_of_error(text.as_bytes()),
                 Reply::Written(reply) => result_of_reply(op, reply),
                 _ => RequestResult::Ok,
             };
-            let us = (!note.may_block).then_some(us);
+            let us = (!record.may_block).then_some(us);
             self.server
                 .node_core
                 .coordinator()
@@ -870,7 +870,7 @@ impl Pipeline {
     }
 
     fn log_slow(&self, us: u64, args: &[Bytes], count: usize) {
-        let client = self.client.shown.lock().name.clone();
+        let client = self.client.info.lock().name.clone();
         let log = &self.server.slow_log;
         log.add(us, args, count, self.client.addr, client);
     }
@@ -897,7 +897,7 @@ impl Pipeline {
         // An operation that completed inline, as on a single in-memory node, is never registered
         // for its key.
         let mut results = self.results.iter();
-        if results.any(|(of, _)| of.operation == ticket.operation) {
+        if results.any(|(other, _)| other.operation == ticket.operation) {
             self.process_results(Some(ticket.operation));
         } else {
             self.key_order.began(ticket.key, ticket.access);
@@ -928,9 +928,9 @@ impl Pipeline {
     fn process_results(&mut self, unordered: Option<u64>) {
         let mut batch_result = None;
         loop {
-            for (ticket, mut answer) in self.results.drain(..) {
+            for (ticket, mut result) in self.results.drain(..) {
                 if ticket.part == BATCH {
-                    batch_result = Some(answer);
+                    batch_result = Some(result);
                     continue;
                 }
                 if ticket.part == FLUSH {
@@ -938,8 +938,8 @@ impl Pipeline {
                     if matches!(self.flush_state, FlushState::InFlight { operation, .. } if operation == ticket.operation)
                     {
                         self.in_flight -= 1;
-                        self.flush_state = match answer {
-                            Answer::Flushed(true) => FlushState::None,
+                        self.flush_state = match result {
+                            OpResult::Flushed(true) => FlushState::None,
                             _ => FlushState::Lost,
                         };
                     }
@@ -951,35 +951,35 @@ impl Pipeline {
                     self.exclusive = Exclusive::None;
                 }
                 if ticket.part == STRONG {
-                    self.strong_queue.ended();
-                    self.unblocking.complete(&mut answer);
-                    self.blocking.complete(&mut answer);
+                    self.strong_queue.complete();
+                    self.unblocking.complete(&mut result);
+                    self.blocking.complete(&mut result);
                 } else if unordered != Some(ticket.operation) {
                     self.key_order
-                        .ended(ticket.key, ticket.access, &mut self.begin);
+                        .complete(ticket.key, ticket.access, &mut self.begin);
                 }
-                match answer {
-                    Answer::Value(value) => {
-                        note_value(value.as_ref(), &mut self.value_bytes, &mut self.counted);
+                match result {
+                    OpResult::Value(value) => {
+                        count_value(value.as_ref(), &mut self.value_bytes, &mut self.counted);
                         let reply = value.map_or(Reply::Null, Reply::Bulk);
                         self.reply_queue.reply(ticket.slot, reply);
                     }
-                    Answer::Part(value) => {
+                    OpResult::Part(value) => {
                         if let Ok(value) = &value {
-                            note_value(value.as_ref(), &mut self.value_bytes, &mut self.counted);
+                            count_value(value.as_ref(), &mut self.value_bytes, &mut self.counted);
                         }
                         let max_bytes = self.server.output_bytes();
                         self.reply_queue
                             .gather(ticket.slot, ticket.part, value, max_bytes);
                     }
-                    Answer::Counts(counts) => self.reply_queue.count(ticket.slot, counts),
+                    OpResult::Counts(counts) => self.reply_queue.count(ticket.slot, counts),
                     // Handled above, by their tickets.
-                    Answer::Batch(_) | Answer::Flushed(_) => {}
-                    Answer::Reply(reply) => self.reply_queue.reply(ticket.slot, reply),
+                    OpResult::Batch(_) | OpResult::Flushed(_) => {}
+                    OpResult::Reply(reply) => self.reply_queue.reply(ticket.slot, reply),
                 }
             }
-            if let Some(answer) = batch_result.take() {
-                self.complete_batch(answer);
+            if let Some(result) = batch_result.take() {
+                self.complete_batch(result);
             }
             let Some(parked) = self.begin.pop() else {
                 return;
@@ -1013,7 +1013,7 @@ fn micros(took: Duration) -> u64 {
 }
 
 /// Counts a hit or miss, and updates the estimate of the value size.
-fn note_value(value: Option<&Bytes>, value_bytes: &mut usize, counted: &mut TurnStats) {
+fn count_value(value: Option<&Bytes>, value_bytes: &mut usize, counted: &mut TurnStats) {
     let bytes = value.map_or(0, Bytes::len);
     *value_bytes = bytes.max(*value_bytes - *value_bytes / 8);
     counted.hits += u64::from(value.is_some());

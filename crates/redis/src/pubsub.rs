@@ -280,10 +280,10 @@ impl PubSub {
     /// Returns the channels that have subscribers and match `pattern`.
     pub(crate) fn channels(&self, kind: Kind, pattern: Option<&Bytes>) -> Vec<Bytes> {
         let all = self.all.lock();
-        let wanted = all[kind as usize]
+        let matching = all[kind as usize]
             .keys()
             .filter(|it| pattern.is_none_or(|p| glob::matches(p, it)));
-        wanted.cloned().collect()
+        matching.cloned().collect()
     }
 
     /// Returns the number of subscribers of a channel, excluding pattern subscriptions.

@@ -134,11 +134,11 @@ impl Session {
     /// SELECT
     pub(crate) fn select(&mut self, index: usize) -> Result<Reply, CommandError> {
         let server = self.server.clone();
-        let user = self.client.shown.lock().user.clone();
+        let user = self.client.info.lock().user.clone();
         let name = server.config.database(index, &user);
         let reply = self.switch_keyspace(name.ok_or(CommandError::DbIndex)?);
         if reply == Reply::OK {
-            self.client.shown.lock().database = index;
+            self.client.info.lock().database = index;
         }
         Ok(reply)
     }
@@ -196,7 +196,7 @@ impl Session {
     /// Records a denial in ACL LOG.
     pub(crate) fn log_denial(&self, denied: &Denied, is_in_multi: bool) {
         let (reason, object) = denied.logged();
-        let user = self.client.shown.lock().user.clone();
+        let user = self.client.info.lock().user.clone();
         self.log(reason, object, user, is_in_multi);
     }
 
@@ -316,7 +316,7 @@ impl Session {
     /// Switches the protocol, for HELLO.
     pub(crate) fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
-        self.client.shown.lock().protocol = protocol;
+        self.client.info.lock().protocol = protocol;
     }
 
     /// Closes the connection once its replies have been sent.
@@ -346,15 +346,15 @@ impl Session {
         self.is_authenticated = true;
         let user = identity.name.clone();
         let client = self.client.clone();
-        let mut shown = client.shown.lock();
+        let mut info = client.info.lock();
         // Changing users resets the keyspace only if their home keyspaces differ.
         let config = &self.server.config;
-        let [before, now] = [&shown.user, &user].map(|it| config.database(0, it));
+        let [before, now] = [&info.user, &user].map(|it| config.database(0, it));
         let new_keyspace = now.filter(|_| before != now).map(str::to_owned);
-        shown.user = user;
+        info.user = user;
         if let Some(keyspace) = new_keyspace {
-            shown.database = 0;
-            drop(shown);
+            info.database = 0;
+            drop(info);
             self.scope = Scope::new(&self.server, &keyspace);
         }
         self.set_identity(identity);
@@ -368,7 +368,7 @@ impl Session {
         let identity = user.map_or_else(Identity::of_rust_client, |it| {
             self.server.users.identity(it)
         });
-        self.client.shown.lock().user = identity.name.clone();
+        self.client.info.lock().user = identity.name.clone();
         self.scope = Scope::new(&self.server, keyspace);
         self.set_identity(identity);
         // The user may have changed since the peer listener checked it.
@@ -437,13 +437,13 @@ impl Session {
         self.is_silent = false;
         self.skips_next = false;
         self.is_no_touch = false;
-        let mut shown = self.client.shown.lock();
-        shown.name = Bytes::new();
-        shown.user = DEFAULT_USER.to_owned();
-        shown.database = 0;
-        shown.protocol = Protocol::Resp2;
-        shown.is_never_evicted = false;
-        shown.is_no_touch = false;
+        let mut info = self.client.info.lock();
+        info.name = Bytes::new();
+        info.user = DEFAULT_USER.to_owned();
+        info.database = 0;
+        info.protocol = Protocol::Resp2;
+        info.is_never_evicted = false;
+        info.is_no_touch = false;
     }
 
     /// Stores a client-supplied field for CLIENT LIST. Returns an error reply if it is too long.
@@ -457,7 +457,7 @@ impl Session {
                 "ERR the value must not exceed {MAX_SHOWN_BYTES} bytes"
             ));
         }
-        *field(&mut self.client.shown.lock()) = detach(text);
+        *field(&mut self.client.info.lock()) = detach(text);
         Reply::OK
     }
 
@@ -466,7 +466,7 @@ impl Session {
         let is_confined = self.rules().is_some_and(|rules| rules.has_keyspaces());
         VisibleClients {
             server: self.server.clone(),
-            user: is_confined.then(|| self.client.shown.lock().user.clone()),
+            user: is_confined.then(|| self.client.info.lock().user.clone()),
         }
     }
 }

@@ -75,7 +75,8 @@ impl RememberedValues {
 impl Parameter {
     /// Looks up a parameter by its name or alias, ignoring case, and returns the name that matched.
     fn find(name: &[u8]) -> Option<(&'static str, &'static Parameter)> {
-        Parameter::all_names().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()))
+        Parameter::all_names()
+            .find(|(candidate, _)| name.eq_ignore_ascii_case(candidate.as_bytes()))
     }
 
     /// Returns each parameter under its name and under its alias.
@@ -180,9 +181,9 @@ pub(crate) fn set(scope: &Arc<Scope>, settings: &[(Bytes, Bytes)], handle: Reply
     let scope = scope.clone();
     tokio::spawn(async move {
         if let Some((name, keyspace)) = eviction
-            && let Err(why) = scope.cluster.set_eviction(&keyspace, properties).await
+            && let Err(reason) = scope.cluster.set_eviction(&keyspace, properties).await
         {
-            return handle.reply(failed(name, &why));
+            return handle.reply(failed(name, &reason));
         }
         if let Some(change) = password
             && let Err(text) = scope.user_replication.change(&change).await
@@ -204,34 +205,34 @@ fn validate(
     scope: &Scope,
     settings: &[(Bytes, Bytes)],
 ) -> Result<Vec<(&'static Parameter, String)>, Reply> {
-    let mut found: Vec<(&str, &Parameter)> = Vec::new();
+    let mut parameters: Vec<(&str, &Parameter)> = Vec::new();
     for (given, _) in settings {
         let Some((name, parameter)) = Parameter::find(given) else {
             return Err(Reply::error(format!(
                 "ERR Unknown option or number of arguments for CONFIG SET - '{}'",
-                shown(given)
+                truncated(given)
             )));
         };
-        if found.iter().any(|(earlier, _)| *earlier == name) {
-            return Err(failed(&shown(given), "duplicate parameter"));
+        if parameters.iter().any(|(earlier, _)| *earlier == name) {
+            return Err(failed(&truncated(given), "duplicate parameter"));
         }
-        found.push((name, parameter));
+        parameters.push((name, parameter));
     }
-    let mut changes = Vec::with_capacity(found.len());
-    for ((name, parameter), (_, value)) in found.into_iter().zip(settings) {
+    let mut changes = Vec::with_capacity(parameters.len());
+    for ((name, parameter), (_, value)) in parameters.into_iter().zip(settings) {
         let value = parameter.check(scope, value);
-        changes.push((parameter, value.map_err(|why| failed(name, &why))?));
+        changes.push((parameter, value.map_err(|reason| failed(name, &reason))?));
     }
     Ok(changes)
 }
 
-fn failed(name: &str, why: &str) -> Reply {
+fn failed(name: &str, reason: &str) -> Reply {
     Reply::error(format!(
-        "ERR CONFIG SET failed (possibly related to argument '{name}') - {why}"
+        "ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"
     ))
 }
 
-fn shown(name: &[u8]) -> String {
+fn truncated(name: &[u8]) -> String {
     String::from_utf8_lossy(&name[..name.len().min(MAX_SHOWN_BYTES)]).into_owned()
 }
 

@@ -193,8 +193,8 @@ impl Tracking {
     fn strong_databases(&self) -> Vec<Arc<str>> {
         let view = self.cluster.node_core.view();
         let exists = |name: &&String| {
-            let listed = view.ring().keyspaces.named(name);
-            listed.is_some_and(|(_, listed)| listed.group.is_some())
+            let keyspace = view.ring().keyspaces.named(name);
+            keyspace.is_some_and(|(_, keyspace)| keyspace.group.is_some())
         };
         let existing = self.cluster.config.databases.iter().filter(exists);
         existing

@@ -137,13 +137,13 @@ impl Denied {
 
     /// Returns the reply of ACL DRYRUN.
     pub fn dry_run(&self) -> Reply {
-        let shown = |what: &Bytes| String::from_utf8_lossy(what).into_owned();
+        let text_of = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
         let text = match self {
             Denied::Unknown(error) => return error.clone().into(),
             Denied::Command(name) => format!("run the '{name}' command"),
             Denied::NotAdministrator(name) => format!("run the '{name}' command{ONLY_ADMINS}"),
-            Denied::Key(key) => format!("access the '{}' key", shown(key)),
-            Denied::Channel(channel) => format!("access the '{}' channel", shown(channel)),
+            Denied::Key(key) => format!("access the '{}' key", text_of(key)),
+            Denied::Channel(channel) => format!("access the '{}' channel", text_of(channel)),
             Denied::Keyspace(name) => format!("access the keyspace '{name}'"),
         };
         Reply::bulk(format!("This user has no permissions to {text}"))
@@ -207,9 +207,9 @@ impl User {
                 }
             };
             // Any other word may be a password.
-            result.map_err(|why| match rule.starts_with(['+', '-', '~', '%', '&']) {
-                true => format!("'{rule}': {why}"),
-                false => format!("word {position} of the rules: {why}"),
+            result.map_err(|reason| match rule.starts_with(['+', '-', '~', '%', '&']) {
+                true => format!("'{rule}': {reason}"),
+                false => format!("word {position} of the rules: {reason}"),
             })?;
         }
         match selector {
@@ -357,7 +357,7 @@ impl Selector {
         if named.is_empty() && !unserved::contains(&name) {
             let first_arg = with_first_arg(&name).filter(|_| sign == "+");
             let first_arg = first_arg.ok_or(UNKNOWN)?;
-            self.first_args.retain(|known| *known != first_arg);
+            self.first_args.retain(|existing| *existing != first_arg);
             self.first_args.push(first_arg);
         }
         self.first_args.retain(|(at, _)| !named.contains(at));
@@ -375,9 +375,9 @@ impl Selector {
 
     fn key(&mut self, pattern: &str, access: Access) -> Result<(), String> {
         match self.keys.iter_mut().find(|it| it.pattern == pattern) {
-            Some(known) => {
-                known.access.reads |= access.reads;
-                known.access.writes |= access.writes;
+            Some(existing) => {
+                existing.access.reads |= access.reads;
+                existing.access.writes |= access.writes;
             }
             None => {
                 let pattern = pattern.to_owned();
@@ -391,7 +391,7 @@ impl Selector {
     }
 
     fn channel(&mut self, pattern: &str) -> Result<(), String> {
-        if self.channels.iter().all(|known| known != pattern) {
+        if self.channels.iter().all(|existing| existing != pattern) {
             self.channels.push(pattern.to_owned());
         }
         if self.has_all_channels() {
@@ -414,10 +414,10 @@ impl Selector {
     }
 
     fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
-        self.channels.iter().any(|known| match is_pattern {
+        self.channels.iter().any(|existing| match is_pattern {
             // Like Redis, compare patterns literally instead of testing containment.
-            true => known == "*" || known.as_bytes() == name,
-            false => matches(known.as_bytes(), name),
+            true => existing == "*" || existing.as_bytes() == name,
+            false => matches(existing.as_bytes(), name),
         })
     }
 
@@ -569,8 +569,12 @@ impl Rules {
                     return Err(Denied::NotAdministrator(command.text));
                 }
                 Ok(()) => return Ok(()),
-                Err(why) if denied.as_ref().is_none_or(|it| it.weight() < why.weight()) => {
-                    denied = Some(why);
+                Err(denial)
+                    if denied
+                        .as_ref()
+                        .is_none_or(|it| it.weight() < denial.weight()) =>
+                {
+                    denied = Some(denial);
                 }
                 Err(_) => {}
             }
@@ -638,21 +642,21 @@ impl Rules {
 /// Returns all distinct ACL categories, including those of commands that only strong keyspaces
 /// serve.
 pub fn categories() -> Vec<&'static str> {
-    let mut found: Vec<&str> = Vec::new();
+    let mut distinct: Vec<&str> = Vec::new();
     for category in table::all().flat_map(|it| it.categories) {
         let category = &category[1..];
-        if !found.contains(&category) {
-            found.push(category);
+        if !distinct.contains(&category) {
+            distinct.push(category);
         }
     }
-    found
+    distinct
 }
 
 /// Returns the commands in a category, or `None` if the category does not exist.
 pub fn commands_of(category: &[u8]) -> Option<Vec<&'static str>> {
-    let found = table::all().filter(|spec| spec.is_in_category(category));
-    let found = Vec::from_iter(found.map(|spec| spec.text));
-    (!found.is_empty()).then_some(found)
+    let commands = table::all().filter(|spec| spec.is_in_category(category));
+    let commands = Vec::from_iter(commands.map(|spec| spec.text));
+    (!commands.is_empty()).then_some(commands)
 }
 
 #[cfg(test)]

@@ -94,7 +94,7 @@ impl<S: Read + Write> Client<S> {
             self.stream.consume(length);
             let parsed = self.parser.next(&mut self.input);
             if let Some(reply) =
-                parsed.map_err(|why| io::Error::new(ErrorKind::InvalidData, why))?
+                parsed.map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?
             {
                 return Ok(reply);
             }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 #[doc(hidden)]
 pub use crate::compat::command_names::*;
-use crate::error::{shown, shown_within};
+use crate::error::{printable, printable_within};
 use crate::keys::KeyLayout;
 use crate::table::{self, ROWS};
 use crate::{CommandError, Request};
@@ -202,7 +202,7 @@ impl Spec {
             Some(name) if self.subcommand_count > 0 => {
                 self.subcommand(name)
                     .ok_or_else(|| CommandError::UnknownSubcommand {
-                        subcommand: shown(name),
+                        subcommand: printable(name),
                         container: self.text.to_ascii_uppercase(),
                     })
             }
@@ -282,10 +282,10 @@ pub fn unknown(args: &[Bytes]) -> CommandError {
             break;
         }
         let room = 128 - shown_args.len();
-        shown_args = format!("{shown_args}'{}' ", shown_within(arg, room));
+        shown_args = format!("{shown_args}'{}' ", printable_within(arg, room));
     }
     CommandError::UnknownCommand {
-        name: shown(args.first().map_or(b"", |name| name)),
+        name: printable(args.first().map_or(b"", |name| name)),
         args: shown_args,
     }
 }

@@ -113,6 +113,12 @@ pub mod unsupported {
     }
 }
 
+/// Re-exported by `error`.
+pub(crate) mod error_names {
+    #[doc(hidden)]
+    pub use crate::error::printable as shown;
+}
+
 /// Re-exported by `frame`.
 pub(crate) mod frame_names {
     #[doc(hidden)]

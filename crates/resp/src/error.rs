@@ -6,6 +6,8 @@
 use thiserror::Error;
 
 use crate::Reply;
+#[doc(hidden)]
+pub use crate::compat::error_names::*;
 
 /// The reason that a request was rejected. The text starts with the Redis error code.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -306,12 +308,12 @@ impl From<CommandError> for Reply {
 
 /// Formats `argument` for an error message: at most 128 bytes, up to the first NUL, with line
 /// breaks replaced by spaces.
-pub fn shown(argument: &[u8]) -> String {
-    shown_within(argument, 128)
+pub fn printable(argument: &[u8]) -> String {
+    printable_within(argument, 128)
 }
 
-/// Like [`shown`], with a custom byte limit.
-pub(crate) fn shown_within(argument: &[u8], limit: usize) -> String {
+/// Like [`printable`], with a custom byte limit.
+pub(crate) fn printable_within(argument: &[u8], limit: usize) -> String {
     let end = argument
         .iter()
         .position(|&b| b == 0)

@@ -416,12 +416,12 @@ impl RequestParser {
     }
 
     fn inline(&mut self, buffer: &mut BytesMut) -> Result<Option<Request>, ProtocolError> {
-        let found = memchr(b'\n', &buffer[self.searched..]).map(|i| self.searched + i);
-        let length = found.unwrap_or(buffer.len());
+        let line_end = memchr(b'\n', &buffer[self.searched..]).map(|i| self.searched + i);
+        let length = line_end.unwrap_or(buffer.len());
         if length > self.limits.max_inline {
             return Err(ProtocolError::TooBigInline);
         }
-        let Some(end) = found else {
+        let Some(end) = line_end else {
             self.searched = buffer.len();
             return Ok(None);
         };
@@ -450,13 +450,13 @@ impl RequestParser {
             return Ok(Some(number));
         }
         let from = self.searched.max(self.at);
-        let found = memchr(b'\r', &buffer[from..]).map(|i| from + i);
-        let end = found.unwrap_or(buffer.len());
+        let line_end = memchr(b'\r', &buffer[from..]).map(|i| from + i);
+        let end = line_end.unwrap_or(buffer.len());
         if end - self.at > MAX_LENGTH_LINE {
             return Err(error);
         }
         self.searched = end;
-        match (found, buffer.get(end + 1)) {
+        match (line_end, buffer.get(end + 1)) {
             (Some(_), Some(b'\n')) => {}
             (Some(_), Some(_)) => return Err(error),
             _ => return Ok(None),

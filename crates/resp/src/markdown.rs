@@ -515,10 +515,10 @@ fn row(spec: &Spec, notes: &[&str], text: &mut String) {
     let usage = format!("{name} {}", spec.usage).trim_end().to_owned();
     let (usage, summary) = (cell(&usage), cell(spec.summary));
     let _ = write!(text, "| `{usage}` | {} | {summary} |", spec.arity);
-    for note in notes {
-        let _ = match note {
+    for remark in notes {
+        let _ = match remark {
             &"" => write!(text, "  |"),
-            note => write!(text, " {} |", cell(note)),
+            remark => write!(text, " {} |", cell(remark)),
         };
     }
     text.push('\n');

@@ -181,13 +181,13 @@ impl ReplyParser {
     }
 
     fn line(&mut self, buffer: &mut BytesMut) -> Result<Option<Part>, ReplyError> {
-        let found = memchr(b'\r', &buffer[self.searched..]).map(|i| self.searched + i);
-        let end = found.unwrap_or(buffer.len());
+        let line_end = memchr(b'\r', &buffer[self.searched..]).map(|i| self.searched + i);
+        let end = line_end.unwrap_or(buffer.len());
         if end > self.limits.max_line {
             return Err(ReplyError::TooLarge);
         }
         self.searched = end;
-        match (found, buffer.get(end + 1)) {
+        match (line_end, buffer.get(end + 1)) {
             (Some(_), Some(b'\n')) => {}
             (Some(_), Some(_)) => return Err(ReplyError::Malformed),
             _ => return Ok(None),

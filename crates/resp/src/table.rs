@@ -85,8 +85,8 @@ pub fn get(text: &[u8]) -> Option<&'static Spec> {
 /// Looks up the top-level command that `args` start with. Fails if it is unknown.
 #[inline]
 pub fn command_of(args: &[Bytes]) -> Result<&'static Spec, CommandError> {
-    let found = args.first().and_then(|name| command(name));
-    found.ok_or_else(|| unknown(args))
+    let spec = args.first().and_then(|name| command(name));
+    spec.ok_or_else(|| unknown(args))
 }
 
 /// Looks up the command or subcommand that `args` name, without checking the arity.

@@ -140,9 +140,9 @@ impl Interpreter {
         if result.as_ref().is_err_and(is_out_of_memory) {
             runtime.meter.out_of_memory();
         }
-        if let Some(why) = runtime.meter.abort_reason() {
+        if let Some(reason) = runtime.meter.abort_reason() {
             let timeout = timeout.filter(|_| runtime.meter.is_late());
-            return Err(Aborted(timeout.map_or(why, str::to_owned)));
+            return Err(Aborted(timeout.map_or(reason, str::to_owned)));
         }
         match result {
             Ok(value) => {
@@ -187,8 +187,8 @@ impl Runtime {
     /// Returns the compiled script or the library's callbacks, from the cache if possible.
     fn cached(&mut self, source: &Bytes, is_library: bool) -> OrReply<Value> {
         let key = (xxh3_64(source), is_library);
-        if let Some((known, value)) = self.compiled.get(&key)
-            && known == source
+        if let Some((cached_source, value)) = self.compiled.get(&key)
+            && cached_source == source
         {
             return Ok(Ok(value.clone()));
         }

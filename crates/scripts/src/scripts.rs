@@ -102,7 +102,7 @@ pub struct Scripts {
     interpreter: Interpreter,
     is_brief: bool,
     /// The source of the last script that was aborted.
-    ended: Option<Bytes>,
+    last_aborted: Option<Bytes>,
 }
 
 /// Checks that `source` compiles. Fails with the text of the Redis error reply.
@@ -118,7 +118,7 @@ impl Scripts {
             kill,
             interpreter: Interpreter::default(),
             is_brief: false,
-            ended: None,
+            last_aborted: None,
         }
     }
 
@@ -152,7 +152,7 @@ impl Scripts {
 
     /// Returns the source of the last script aborted since the previous call, if any.
     pub fn take_ended(&mut self) -> Option<Bytes> {
-        self.ended.take()
+        self.last_aborted.take()
     }
 
     /// Runs a script. An error that the script raises is returned as a reply, and its earlier
@@ -178,7 +178,7 @@ impl Scripts {
             self.kill.end();
         }
         if result.is_err() {
-            self.ended = Some(script.source.clone());
+            self.last_aborted = Some(script.source.clone());
         }
         result
     }

@@ -1,7 +1,7 @@
 //! Parses the first line of a script (`#!lua flags=no-writes`) or of a library (`#!lua name=x`).
 
 use bytes::Bytes;
-use rkv_resp::error::shown;
+use rkv_resp::error::printable;
 use rkv_resp::{Args, inline};
 
 /// The maximum number of words in a shebang line.
@@ -96,15 +96,15 @@ pub(crate) fn parse_script(source: &Bytes) -> Result<(Option<Flags>, &[u8]), Str
     }
     let (words, code) = split(source).ok_or("ERR Invalid script shebang")?;
     if words[0] != "#!lua" {
-        let engine = shown(&words[0]);
+        let engine = printable(&words[0]);
         return Err(format!("ERR Unexpected engine in script shebang: {engine}"));
     }
     let mut flags = Flags::default();
     for word in &words[1..] {
-        let unknown = || format!("ERR Unknown lua shebang option: {}", shown(word));
+        let unknown = || format!("ERR Unknown lua shebang option: {}", printable(word));
         let names = word.strip_prefix(b"flags=").ok_or_else(unknown)?;
         for name in names.split(|it| *it == b',').filter(|_| !names.is_empty()) {
-            let unknown = || format!("ERR Unexpected flag in script shebang: {}", shown(name));
+            let unknown = || format!("ERR Unexpected flag in script shebang: {}", printable(name));
             flags = flags.with(name).ok_or_else(unknown)?;
         }
     }
@@ -121,7 +121,10 @@ pub(crate) fn parse_library(source: &Bytes) -> Result<(String, &[u8]), String> {
     for word in &words[1..] {
         let value = word.split_at_checked(5);
         let Some((_, value)) = value.filter(|(key, _)| key.eq_ignore_ascii_case(b"name=")) else {
-            return Err(format!("ERR Invalid metadata value given: {}", shown(word)));
+            return Err(format!(
+                "ERR Invalid metadata value given: {}",
+                printable(word)
+            ));
         };
         if name.replace(value).is_some() {
             let text = "ERR Invalid metadata value, name argument was given multiple times";
@@ -132,7 +135,7 @@ pub(crate) fn parse_library(source: &Bytes) -> Result<(String, &[u8]), String> {
     let name = valid_name(name).ok_or(INVALID_NAME)?;
     match &words[0][2..] {
         engine if engine.eq_ignore_ascii_case(b"lua") => Ok((name, code)),
-        engine => Err(format!("ERR Engine '{}' not found", shown(engine))),
+        engine => Err(format!("ERR Engine '{}' not found", printable(engine))),
     }
 }
 

@@ -139,7 +139,7 @@ impl Spec {
     fn subcommand(&self, args: &[Bytes]) -> Result<&'static Spec, CommandError> {
         let spec = self.row(args).and_then(|row| of(row.name));
         let spec = spec.ok_or_else(|| CommandError::UnknownSubcommand {
-            subcommand: rkv_resp::error::shown(&args[1]),
+            subcommand: rkv_resp::error::printable(&args[1]),
             container: self.name.to_ascii_uppercase(),
         })?;
         match spec.takes(args.len()) {

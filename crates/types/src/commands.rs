@@ -143,13 +143,13 @@ fn first_of<'a>(args: &'a [Bytes], ends: [&str; 2]) -> Result<(&'a [Bytes], bool
 /// from the end. Returns `None` if the range is empty.
 fn index_range((first, last): (i64, i64), length: u64) -> Option<(u64, u64)> {
     let length = i64::try_from(length).unwrap_or(i64::MAX);
-    let place = |at: i64| {
+    let from_start = |at: i64| {
         if at < 0 {
             at.saturating_add(length)
         } else {
             at
         }
     };
-    let (first, last) = (place(first).max(0), place(last).min(length - 1));
+    let (first, last) = (from_start(first).max(0), from_start(last).min(length - 1));
     (first <= last).then_some((first.unsigned_abs(), last.unsigned_abs()))
 }

@@ -171,7 +171,7 @@ pub struct Evaluation<'t> {
 /// A write-back cache of the most recently used metadata record. Most commands access it several
 /// times, and the next command often uses the same key.
 struct CachedHead {
-    place: Bytes,
+    store_key: Bytes,
     exists: bool,
     /// The record's expiry time, which locates its entry in the expiry index.
     expires_at_ms: Option<u64>,
@@ -198,7 +198,7 @@ impl CachedHead {
             CachedValue::Bytes(bytes) => bytes.len(),
             CachedValue::Head(head) => head.bytes(),
         };
-        self.place.len() + contents
+        self.store_key.len() + contents
     }
 }
 
@@ -279,8 +279,8 @@ impl<'t> Evaluation<'t> {
 
     /// Passes in the store key ([`KeyPrefix::head`]) that the next command probably needs, to avoid
     /// computing it again.
-    pub fn expect(&mut self, place: Bytes) {
-        self.expected = Some(place);
+    pub fn expect(&mut self, store_key: Bytes) {
+        self.expected = Some(store_key);
     }
 
     /// Reserves capacity for about `writes` writes.
@@ -348,7 +348,7 @@ impl<'t> Evaluation<'t> {
     fn touch(&mut self, accesses: &AccessTable, key: &[u8]) {
         let hash = match self.cached.as_ref().filter(|_| self.is_cached(key)) {
             Some(cached) if !cached.exists => return,
-            Some(cached) => KeyHash::of_head(&cached.place),
+            Some(cached) => KeyHash::of_head(&cached.store_key),
             None => KeyHash::of(key),
         };
         accesses.touch(hash, self.context.now_ms, || self.random());
@@ -499,7 +499,7 @@ impl<'t> Evaluation<'t> {
                 }
             }
             CachedValue::Unknown => {
-                let contents = self.changes.get(&cached.place)?;
+                let contents = self.changes.get(&cached.store_key)?;
                 contents.map(Head::decode).transpose()?
             }
         };
@@ -540,8 +540,8 @@ impl<'t> Evaluation<'t> {
 
     /// Returns a key's metadata record, even if the key has expired.
     pub(crate) fn stored_head(&mut self, key: &[u8]) -> Result<Option<Head>, ReadError> {
-        let place = self.context.place.head(key);
-        self.table().get(&place)?.map(Head::decode).transpose()
+        let store_key = self.context.place.head(key);
+        self.table().get(&store_key)?.map(Head::decode).transpose()
     }
 
     /// Deletes a key if it has expired. Returns whether it had, and the size of its record.
@@ -564,12 +564,12 @@ impl<'t> Evaluation<'t> {
 
     fn is_cached(&self, key: &[u8]) -> bool {
         let cached = self.cached.as_ref();
-        cached.is_some_and(|cached| is_of(&cached.place, key))
+        cached.is_some_and(|cached| is_of(&cached.store_key, key))
     }
 
     /// Returns the store key of a key's metadata record.
     fn head_key(&mut self, key: &[u8]) -> Bytes {
-        let expected = self.expected.take_if(|place| is_of(place, key));
+        let expected = self.expected.take_if(|store_key| is_of(store_key, key));
         expected.unwrap_or_else(|| self.context.place.head(key))
     }
 
@@ -583,10 +583,10 @@ impl<'t> Evaluation<'t> {
 
     fn load_uncached(&mut self, key: &[u8]) -> Result<(), ReadError> {
         self.flush_cached();
-        let place = self.head_key(key);
-        let contents = self.changes.get(&place)?;
+        let store_key = self.head_key(key);
+        let contents = self.changes.get(&store_key)?;
         self.cached = Some(CachedHead {
-            place,
+            store_key,
             exists: contents.is_some(),
             expires_at_ms: contents.as_deref().and_then(Head::expiry_of),
             field_expiry_ms: contents.as_deref().and_then(Head::field_expiry_of),
@@ -599,7 +599,7 @@ impl<'t> Evaluation<'t> {
     /// Empties the cache, writing the record to `changes` if it is dirty.
     fn flush_cached(&mut self) {
         if let Some(CachedHead {
-            place,
+            store_key,
             contents,
             is_dirty: true,
             ..
@@ -608,10 +608,10 @@ impl<'t> Evaluation<'t> {
             match contents {
                 CachedValue::Head(head) => {
                     let bytes = self.changes.make(head.bytes(), |it| head.encode_into(it));
-                    self.changes.put(place, bytes);
+                    self.changes.put(store_key, bytes);
                 }
-                CachedValue::Bytes(bytes) => self.changes.put(place, bytes),
-                CachedValue::Unknown => self.changes.delete(place),
+                CachedValue::Bytes(bytes) => self.changes.put(store_key, bytes),
+                CachedValue::Unknown => self.changes.delete(store_key),
             }
         }
     }
@@ -633,16 +633,16 @@ impl<'t> Evaluation<'t> {
     /// Calls `see` on a key's encoded metadata record without copying it, and returns the result.
     fn seen<T>(&mut self, key: &[u8], see: impl Fn(Option<&[u8]>) -> T) -> Result<T, ReadError> {
         self.flush_cached();
-        let place = self.head_key(key);
+        let store_key = self.head_key(key);
         let (mut exists, mut seen, mut expires_at_ms) = (false, None, None);
         let mut field_expiry_ms = None;
-        self.changes.see(&place, &mut |contents| {
+        self.changes.see(&store_key, &mut |contents| {
             (exists, seen) = (contents.is_some(), Some(see(contents)));
             expires_at_ms = contents.and_then(Head::expiry_of);
             field_expiry_ms = contents.and_then(Head::field_expiry_of);
         })?;
         self.cached = Some(CachedHead {
-            place,
+            store_key,
             exists,
             expires_at_ms,
             field_expiry_ms,
@@ -674,8 +674,8 @@ impl<'t> Evaluation<'t> {
         let more = i64::from(exists) - i64::from(cached.exists);
         if more != 0 {
             self.keys += more;
-            self.moved.push((slot_of(&cached.place).0, more));
-            match (self.accesses, KeyHash::of_head(&cached.place)) {
+            self.moved.push((slot_of(&cached.store_key).0, more));
+            match (self.accesses, KeyHash::of_head(&cached.store_key)) {
                 (Some(table), key) if exists => {
                     table.create(key, self.context.now_ms, self.touches)
                 }
@@ -696,7 +696,7 @@ impl<'t> Evaluation<'t> {
         };
         let field_before = std::mem::replace(&mut cached.field_expiry_ms, field_ms);
         (cached.exists, cached.is_dirty, cached.contents) = (exists, true, contents);
-        let slot = slot_of(&cached.place).0;
+        let slot = slot_of(&cached.store_key).0;
         if before != expires_at_ms {
             self.reindex(slot, key, before, expires_at_ms);
         }

@@ -82,8 +82,8 @@ fn named_keyspace<'a>(spec: &Spec, args: &'a [Bytes]) -> Option<&'a Bytes> {
 impl Users {
     /// Returns whether the current user of `client` may receive the events of `keyspace`.
     pub(crate) fn may_receive_events(&self, client: &Client, keyspace: &str) -> bool {
-        let shown = client.shown.lock();
-        shown.user == RUST_CLIENT_USER || self.may_access(&shown.user, keyspace)
+        let info = client.info.lock();
+        info.user == RUST_CLIENT_USER || self.may_access(&info.user, keyspace)
     }
 }
 

@@ -81,8 +81,8 @@ impl AclLog {
     /// ACL LOG
     pub(crate) fn get(&self, count: usize, wall_ms: u64) -> Reply {
         let entries = self.entries.lock();
-        let listed = entries.iter().take(count).map(|it| it.reply(wall_ms));
-        Reply::Array(listed.collect())
+        let replies = entries.iter().take(count).map(|it| it.reply(wall_ms));
+        Reply::Array(replies.collect())
     }
 
     /// ACL LOG RESET
@@ -142,10 +142,10 @@ mod tests {
         }
         let counts = |log: &AclLog| {
             let entries = log.entries.lock();
-            let listed = entries
+            let replies = entries
                 .iter()
                 .map(|it| (it.denial.object.clone(), it.count));
-            listed.collect::<Vec<_>>()
+            replies.collect::<Vec<_>>()
         };
         assert_eq!(counts(&log), [("a".into(), 2), ("b".into(), 1)]);
         for number in 0..MAX_ENTRIES {

@@ -28,7 +28,7 @@ pub(crate) struct Client {
     pub(crate) id: u64,
     pub(crate) addr: SocketAddr,
     pub(crate) since: Instant,
-    pub(crate) shown: Mutex<ClientInfo>,
+    pub(crate) info: Mutex<ClientInfo>,
     /// The socket's file descriptor.
     fd: i32,
     /// Buffer sizes at the end of the last turn.
@@ -145,7 +145,7 @@ impl Client {
             id,
             addr,
             since: Instant::now(),
-            shown: Mutex::new(ClientInfo::default()),
+            info: Mutex::new(ClientInfo::default()),
             fd,
             buffers: Buffers::default(),
             is_killed: AtomicBool::new(false),
@@ -162,7 +162,7 @@ impl Client {
 
     /// Returns whether the client has any subscription.
     pub(crate) fn is_subscriber(&self) -> bool {
-        self.shown.lock().subscriptions != [0; 3]
+        self.info.lock().subscriptions != [0; 3]
     }
 
     /// Returns whether this is a client of a listener, rather than a Rust client's tunnel.
@@ -295,7 +295,7 @@ impl Client {
         let it = &self.buffers;
         let buffers = [&it.input, &it.input_room, &it.output, &it.replies];
         let buffers: usize = buffers.map(|it| it.load(Ordering::Relaxed)).iter().sum();
-        let queued = self.shown.lock().transaction.map_or(0, |(_, bytes)| bytes);
+        let queued = self.info.lock().transaction.map_or(0, |(_, bytes)| bytes);
         size_of::<crate::connection::Connection>() + buffers + queued
     }
 
@@ -303,19 +303,19 @@ impl Client {
     /// support have the value that Redis shows when they are unused.
     pub(crate) fn line(&self, local: SocketAddr) -> String {
         let memory_bytes = self.memory_bytes();
-        let shown = self.shown.lock();
+        let info = self.info.lock();
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-        let held = |bytes: &AtomicUsize| bytes.load(Ordering::Relaxed);
+        let load = |bytes: &AtomicUsize| bytes.load(Ordering::Relaxed);
         let [input, room, output, replies] = [
             &self.buffers.input,
             &self.buffers.input_room,
             &self.buffers.output,
             &self.buffers.replies,
         ]
-        .map(held);
-        let [channels, patterns, sharded] = shown.subscriptions;
-        let (watched, redirect) = (shown.watched_keys, shown.tracking.map_or(-1, |(_, id)| id));
-        let (multi, queued) = match shown.transaction {
+        .map(load);
+        let [channels, patterns, sharded] = info.subscriptions;
+        let (watched, redirect) = (info.watched_keys, info.tracking.map_or(-1, |(_, id)| id));
+        let (multi, queued) = match info.transaction {
             Some((commands, bytes)) => (i64::try_from(commands).unwrap_or(i64::MAX), bytes),
             None => (-1, 0),
         };
@@ -326,18 +326,18 @@ impl Client {
             self.id,
             self.addr,
             self.fd,
-            text(&shown.name),
+            text(&info.name),
             self.since.elapsed().as_secs(),
-            shown.last.elapsed().as_secs(),
-            shown.flags(self.is_blocked()),
-            shown.database,
+            info.last.elapsed().as_secs(),
+            info.flags(self.is_blocked()),
+            info.database,
             memory_bytes,
             if output > 0 { "rw" } else { "r" },
-            shown.command,
-            shown.user,
-            shown.protocol.number(),
-            text(&shown.library),
-            text(&shown.library_version),
+            info.command,
+            info.user,
+            info.protocol.number(),
+            text(&info.library),
+            text(&info.library_version),
         )
     }
 }

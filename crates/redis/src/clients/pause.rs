@@ -103,7 +103,7 @@ impl Pause {
         let runtime = self.cluster.runtime.clone();
         let timeout_ms = ms.min(DRAIN_TIMEOUT_MS) + PEER_TIMEOUT_MS;
         let message = move |number| RedisMessage::Pause { number, ms, is_all };
-        self.ask_all_peers(timeout_ms, message, move |are_others_quiet| {
+        self.confirm_on_peers(timeout_ms, message, move |are_others_quiet| {
             runtime.spawn(async move {
                 done(match remote.await == Ok(true) && are_others_quiet {
                     true => Reply::OK,
@@ -119,7 +119,7 @@ impl Pause {
     pub(crate) fn unpause_cluster(&self, done: impl FnOnce(Reply) + Send + 'static) {
         self.unpause_node();
         let message = |number| RedisMessage::Unpause { number };
-        self.ask_all_peers(PEER_TIMEOUT_MS, message, move |have_all_replied| {
+        self.confirm_on_peers(PEER_TIMEOUT_MS, message, move |have_all_replied| {
             done(match have_all_replied {
                 true => Reply::OK,
                 false => Reply::error("TRYAGAIN a node is unreachable and may still be paused"),
@@ -127,7 +127,7 @@ impl Pause {
         });
     }
 
-    fn ask_all_peers(
+    fn confirm_on_peers(
         &self,
         timeout_ms: u64,
         message: impl Fn(u64) -> RedisMessage,

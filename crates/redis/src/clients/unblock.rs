@@ -6,12 +6,12 @@
 
 use rkv_resp::Reply;
 
-use crate::replies::inbox::Answer;
+use crate::replies::inbox::OpResult;
 
 /// Returns whether the result of a blocking command says that it has timed out.
-pub(crate) fn is_timeout(answer: &Answer) -> bool {
+pub(crate) fn is_timeout(result: &OpResult) -> bool {
     let is_nil = |reply: &[u8]| matches!(reply, b"*-1\r\n" | b"_\r\n");
-    matches!(answer, Answer::Reply(Reply::Written(it)) if is_nil(it))
+    matches!(result, OpResult::Reply(Reply::Written(it)) if is_nil(it))
 }
 
 /// A pending CLIENT UNBLOCK. Dropping it sends its reply.
@@ -33,11 +33,11 @@ impl Unblock {
     }
 
     /// Takes note of the result of the blocking command, and replaces a timeout if requested.
-    pub(crate) fn complete(&mut self, answer: &mut Answer) {
-        self.has_unblocked = is_timeout(answer);
+    pub(crate) fn complete(&mut self, result: &mut OpResult) {
+        self.has_unblocked = is_timeout(result);
         if self.has_unblocked && self.is_error {
             let error = Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
-            *answer = Answer::Reply(error);
+            *result = OpResult::Reply(error);
         }
     }
 }
@@ -63,9 +63,9 @@ pub(crate) enum Unblocking {
 
 impl Unblocking {
     /// Handles the result of the blocking command.
-    pub(crate) fn complete(&mut self, answer: &mut Answer) {
+    pub(crate) fn complete(&mut self, result: &mut OpResult) {
         if let Unblocking::Waiting(mut unblock) = std::mem::take(self) {
-            unblock.complete(answer);
+            unblock.complete(result);
             *self = Unblocking::Done(unblock);
         }
     }

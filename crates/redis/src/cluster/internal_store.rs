@@ -38,8 +38,8 @@ impl<'a> InternalStore<'a> {
         cluster: &'a ClusterAccess,
         keyspace: &'static str,
     ) -> Result<Option<Self>, String> {
-        let listed = cluster.strong(keyspace);
-        listed.map(|_| Self::new(cluster, keyspace)).transpose()
+        let existing = cluster.strong(keyspace);
+        existing.map(|_| Self::new(cluster, keyspace)).transpose()
     }
 
     /// Creates the keyspace unless it exists.

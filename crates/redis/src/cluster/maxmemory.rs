@@ -70,8 +70,8 @@ fn is_full(shards: Option<&[MemoryStatus]>) -> bool {
 impl ClusterAccess {
     pub(crate) fn eviction_of(&self, keyspace: &str) -> Eviction {
         let view = self.node_core.view();
-        let listed = view.ring().keyspaces.named(keyspace);
-        listed.map_or_else(Eviction::default, |(_, it)| it.policy.eviction)
+        let entry = view.ring().keyspaces.named(keyspace);
+        entry.map_or_else(Eviction::default, |(_, it)| it.policy.eviction)
     }
 
     /// Returns the status of each shard; `None` unless all leaders reply within `timeout`.
@@ -119,10 +119,10 @@ impl ClusterAccess {
         let mut settled_by = None;
         loop {
             let view = self.node_core.view();
-            let (wanted, has_ring) = (self.eviction_of(keyspace), view.id().epoch >= epoch);
+            let (requested, has_ring) = (self.eviction_of(keyspace), view.id().epoch >= epoch);
             let shards = self.memory_status(keyspace, STATUS_TIMEOUT).await;
             let now = Instant::now();
-            match shards.filter(|all| has_ring && all.iter().all(|it| it.settings == wanted)) {
+            match shards.filter(|all| has_ring && all.iter().all(|it| it.settings == requested)) {
                 Some(shards) => {
                     let is_settled =
                         view.all_reachable_agree() && shards.iter().all(|it| !it.is_busy);
@@ -132,9 +132,9 @@ impl ClusterAccess {
                 }
                 None if settled_by.is_some() => return Ok(()),
                 None if now >= deadline => {
-                    let why =
+                    let reason =
                         "the setting is stored, but no leader of the database has confirmed it";
-                    return Err(why.to_owned());
+                    return Err(reason.to_owned());
                 }
                 None => {}
             }

@@ -135,13 +135,18 @@ impl Peers {
     }
 
     /// Sends a request to all live peers and calls `done` when all have replied or on timeout.
-    pub(crate) fn ask(&self, message: impl Fn(u64) -> RedisMessage, texts: &[Bytes], done: Done) {
-        self.ask_with_limits((REPLY_TIMEOUT, u64::MAX), message, texts, done);
+    pub(crate) fn query_all(
+        &self,
+        message: impl Fn(u64) -> RedisMessage,
+        texts: &[Bytes],
+        done: Done,
+    ) {
+        self.query_with_limits((REPLY_TIMEOUT, u64::MAX), message, texts, done);
     }
 
     /// Sends a request to `nodes`, and calls `done` when those that are not lagging have replied or
     /// on timeout. A peer that hangs therefore delays only the requests of its first moments.
-    pub(crate) fn ask_responsive(
+    pub(crate) fn query_responsive(
         &self,
         nodes: Vec<NodeName>,
         message: impl Fn(u64) -> RedisMessage,
@@ -155,7 +160,7 @@ impl Peers {
         for node in &skipped {
             self.send(node, message(Peers::NO_REPLY), texts);
         }
-        self.ask_nodes(awaited, (DELIVERY_TIMEOUT, u64::MAX), message, texts, done);
+        self.query_nodes(awaited, (DELIVERY_TIMEOUT, u64::MAX), message, texts, done);
     }
 
     /// Sends the lagging peers a request, so that their recovery is noticed.
@@ -179,7 +184,7 @@ impl Peers {
     ) {
         let peers = self.link.live().len() as u64;
         let done = Box::new(move |count, _| done(count >= peers));
-        self.ask_with_limits((within, u64::MAX), message, &[], done);
+        self.query_with_limits((within, u64::MAX), message, &[], done);
     }
 
     /// Announces a change of the named stored state to all live peers. Returns whether each has
@@ -192,7 +197,7 @@ impl Peers {
             // The front end may have stopped.
             let _ = sender.send(count);
         });
-        self.ask_with_limits((RELOAD_TIMEOUT, u64::MAX), message, &[name.into()], done);
+        self.query_with_limits((RELOAD_TIMEOUT, u64::MAX), message, &[name.into()], done);
         count.await.is_ok_and(|count| count >= peers)
     }
 
@@ -201,20 +206,20 @@ impl Peers {
         let message = |number| RedisMessage::FindScripts { number };
         // Several scripts may be spread over different nodes, so wait for every reply.
         let enough = if digests.len() == 1 { 1 } else { u64::MAX };
-        self.ask_with_limits((SCRIPTS_TIMEOUT, enough), message, digests, done);
+        self.query_with_limits((SCRIPTS_TIMEOUT, enough), message, digests, done);
     }
 
-    fn ask_with_limits(
+    fn query_with_limits(
         &self,
         limits: (Duration, u64),
         message: impl Fn(u64) -> RedisMessage,
         texts: &[Bytes],
         done: Done,
     ) {
-        self.ask_nodes(self.link.live(), limits, message, texts, done);
+        self.query_nodes(self.link.live(), limits, message, texts, done);
     }
 
-    fn ask_nodes(
+    fn query_nodes(
         &self,
         others: Vec<NodeName>,
         (within, enough): (Duration, u64),

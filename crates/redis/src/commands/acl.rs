@@ -1,7 +1,7 @@
 //! ACL.
 
 use rkv_resp::acl::{self, Denied, User, hex};
-use rkv_resp::error::shown;
+use rkv_resp::error::printable;
 use rkv_resp::node::unknown_category;
 use rkv_resp::{Arguments, CommandError, Reply, integer, table};
 
@@ -15,7 +15,7 @@ const PASSWORD_BITS: usize = 256;
 const MAX_PASSWORD_BITS: usize = 4096;
 
 pub(super) fn whoami(session: &mut Session, _: &mut Arguments) -> CommandResult {
-    Ok(Reply::bulk(session.client.shown.lock().user.clone()))
+    Ok(Reply::bulk(session.client.printable.lock().user.clone()))
 }
 
 pub(super) fn setuser(session: &mut Session, args: &mut Arguments) -> CommandResult {
@@ -44,8 +44,8 @@ fn defer_change(
     Ok(Reply::OK)
 }
 
-fn failed(why: String) -> Reply {
-    Reply::error(format!("ERR {why}"))
+fn failed(reason: String) -> Reply {
+    Reply::error(format!("ERR {reason}"))
 }
 
 pub(super) fn genpass(_: &mut Session, args: &mut Arguments) -> CommandResult {
@@ -142,7 +142,7 @@ pub(super) fn cat(_: &mut Session, args: &mut Arguments) -> CommandResult {
 pub(super) fn dryrun(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let name = args.take(2)?;
     let Some(user) = str::from_utf8(&name).ok().and_then(describer(session)) else {
-        return Ok(failed(format!("User '{}' not found", shown(&name))));
+        return Ok(failed(format!("User '{}' not found", printable(&name))));
     };
     let args = args.from(3);
     let keyspace = &session.scope().keyspace.name;

@@ -65,8 +65,8 @@ fn start_unblock(session: &mut Session, args: &Arguments) -> Result<(), Reply> {
         check_version(session)?;
         session.reply_later(move || async move {
             let op = ClientOp::Unblock { id, is_error };
-            let found = clients.on_other_nodes(op, &[], true).await?;
-            let has_unblocked = found.iter().any(|(_, it)| !it.texts.is_empty());
+            let replies = clients.on_other_nodes(op, &[], true).await?;
+            let has_unblocked = replies.iter().any(|(_, it)| !it.texts.is_empty());
             Ok(Reply::Integer(has_unblocked.into()))
         });
     }

@@ -100,14 +100,14 @@ pub(super) fn replicas(session: &mut Session, args: &mut Arguments) -> CommandRe
 }
 
 fn keys_in_slot(query: SlotKeys) -> Work {
-    let (slot, most) = match query {
+    let (slot, limit) = match query {
         SlotKeys::Count { slot } => (slot, None),
         SlotKeys::List { most: 0, .. } => return Work::Reply(Reply::EMPTY),
         SlotKeys::List { slot, most } => (slot, Some(most)),
     };
     Work::Exclusive(KeyOp::run(Access::Read, move |server, _, handle| {
-        let done = Box::new(move |found: Result<(u64, Vec<Bytes>), KvError>| {
-            handle.reply(match (found, most) {
+        let done = Box::new(move |result: Result<(u64, Vec<Bytes>), KvError>| {
+            handle.reply(match (result, limit) {
                 (Ok((live, _)), None) => count(live),
                 (Ok((_, keys)), Some(_)) => Reply::bulks(keys),
                 (Err(error), _) => failed(&error),
@@ -116,6 +116,6 @@ fn keys_in_slot(query: SlotKeys) -> Work {
         let (node_core, keyspace) = (&server.node_core, &server.keyspace);
         node_core
             .scanner()
-            .keys_in_slot(keyspace, Slot(slot), most.unwrap_or(0), done);
+            .keys_in_slot(keyspace, Slot(slot), limit.unwrap_or(0), done);
     }))
 }

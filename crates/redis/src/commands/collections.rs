@@ -20,11 +20,11 @@ use crate::replies::failed;
 use crate::replies::inbox::{Access, ReplyHandle};
 use crate::server::scope::Scope;
 
-pub(super) fn run(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    reject_if_siblings(server, args)?;
+pub(super) fn run(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    reject_if_siblings(scope, args)?;
     let command = Command::of(args);
     let operation = match args.name().spec().has_flag("write") {
-        true => KeyOp::Elements(ElementWrite::new(server, command)),
+        true => KeyOp::Elements(ElementWrite::new(scope, command)),
         false => KeyOp::run(Access::Read, |scope, key, handle| {
             read(scope, key, command, handle);
         }),
@@ -35,7 +35,7 @@ pub(super) fn run(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
 /// Executes a command that reads one key.
 fn read(scope: &Arc<Scope>, key: Bytes, command: Command, handle: ReplyHandle) {
     let (node, keyspace) = (&scope.node_core, &scope.keyspace);
-    let (reads, of) = (read_set(command.name, &command.args), type_of(command.name));
+    let (reads, collection) = (read_set(command.name, &command.args), type_of(command.name));
     let (is_streamed, seed) = (
         matches!(reads, ReadSet::Streamed(_)),
         node.clock().reading(),
@@ -58,7 +58,7 @@ fn read(scope: &Arc<Scope>, key: Bytes, command: Command, handle: ReplyHandle) {
     match reads {
         ReadSet::Named(names) | ReadSet::Streamed(names) => {
             node.collection_reader()
-                .read_named(keyspace, &key, (of, names), done);
+                .read_named(keyspace, &key, (collection, names), done);
         }
         ReadSet::Names => {
             node.collection_reader()
@@ -71,9 +71,9 @@ fn read(scope: &Arc<Scope>, key: Bytes, command: Command, handle: ReplyHandle) {
 }
 
 /// OBJECT ENCODING of a collection with these elements.
-pub(super) fn encoding(key: Bytes, of: Collection, held: KeyRead) -> Reply {
+pub(super) fn encoding(key: Bytes, collection: Collection, key_read: KeyRead) -> Reply {
     let args = ["OBJECT".into(), "ENCODING".into(), key.clone()];
-    evaluate(of.as_str(), &args, &[(key, held)], 0)
+    evaluate(collection.as_str(), &args, &[(key, key_read)], 0)
 }
 
 /// ZADD. Rejects the options, because their result requires consensus among the replicas.
@@ -98,8 +98,8 @@ pub(super) fn zadd(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
 }
 
 /// SINTER, SUNION and SDIFF. Each key is read separately.
-pub(super) fn run_on_several(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    reject_if_siblings(server, args)?;
+pub(super) fn run_on_several(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    reject_if_siblings(scope, args)?;
     let command = Command::of(args);
     let op = KeyOp::run(Access::Read, move |scope, _, handle| {
         let scope = scope.clone();
@@ -133,8 +133,8 @@ async fn read_each(scope: &Scope, keys: &[Bytes]) -> Result<Vec<(Bytes, KeyRead)
 }
 
 /// HSCAN, SSCAN and ZSCAN. The cursor is the hash of the next element's name.
-pub(super) fn scan(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    reject_if_siblings(server, args)?;
+pub(super) fn scan(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    reject_if_siblings(scope, args)?;
     let command = Command::of(args);
     let Some(from) = cursor(&command.args[2]) else {
         return Ok(Work::Reply(Reply::error("ERR invalid cursor")));
@@ -144,26 +144,31 @@ pub(super) fn scan(server: &Scope, args: &mut Arguments) -> CommandResult<Work> 
         Collection::SortedSet => Scanned::SortedSet,
         _ => Scanned::Set,
     };
-    let most = Options::parse_for(scanned, &command.args[3..])?.count;
-    let ask = KeyOp::run(Access::Read, move |scope, key, handle| {
-        let (of, name) = (scope.clone(), key.clone());
+    let limit = Options::parse_for(scanned, &command.args[3..])?.count;
+    let op = KeyOp::run(Access::Read, move |scope, key, handle| {
+        let (own_scope, name) = (scope.clone(), key.clone());
         let type_of = type_of(command.name);
-        let done = Box::new(move |held: Result<KeyRead, KvError>| {
-            let wanted = ElementSelection::Page {
+        let done = Box::new(move |key_read: Result<KeyRead, KvError>| {
+            let selection = ElementSelection::Page {
                 of: type_of,
                 from,
-                most: u32::try_from(most).unwrap_or(u32::MAX),
+                most: u32::try_from(limit).unwrap_or(u32::MAX),
             };
-            match held {
-                Ok(held) if held.what == KeyType::Collection(type_of) => {
-                    let scope = of.clone();
+            match key_read {
+                Ok(key_read) if key_read.what == KeyType::Collection(type_of) => {
+                    let scope = own_scope.clone();
                     let key = name.clone();
-                    let done = Box::new(move |held| handle.reply(page(&scope, key, command, held)));
-                    of.node_core
-                        .collection_reader()
-                        .read(&of.keyspace, &name, wanted, done);
+                    let done = Box::new(move |key_read| {
+                        handle.reply(page(&scope, key, command, key_read))
+                    });
+                    own_scope.node_core.collection_reader().read(
+                        &own_scope.keyspace,
+                        &name,
+                        selection,
+                        done,
+                    );
                 }
-                held => handle.reply(page(&of, name, command, held)),
+                key_read => handle.reply(page(&own_scope, name, command, key_read)),
             }
         });
         let (node_core, keyspace) = (&scope.node_core, &scope.keyspace);
@@ -171,21 +176,28 @@ pub(super) fn scan(server: &Scope, args: &mut Arguments) -> CommandResult<Work> 
             .collection_reader()
             .read_named(keyspace, &key, (type_of, Vec::new()), done);
     });
-    Ok(Work::Key(args.take(1)?, ask))
+    Ok(Work::Key(args.take(1)?, op))
 }
 
 /// Builds the reply for one page by running the command on a collection that holds only that page.
-fn page(scope: &Scope, key: Bytes, mut command: Command, held: Result<KeyRead, KvError>) -> Reply {
-    let mut held = match held {
-        Ok(held) => held,
+fn page(
+    scope: &Scope,
+    key: Bytes,
+    mut command: Command,
+    key_read: Result<KeyRead, KvError>,
+) -> Reply {
+    let mut key_read = match key_read {
+        Ok(key_read) => key_read,
         Err(error) => return failed(&error),
     };
-    let next = held.next.take().unwrap_or(0);
+    let next = key_read.next.take().unwrap_or(0);
     // Scan the whole page, keeping the other options.
     command.args[2] = Bytes::from_static(b"0");
     command.args.push(Bytes::from_static(b"COUNT"));
-    command.args.push((held.parts.len() + 1).to_string().into());
-    match command.evaluate(scope, &[(key, held)]) {
+    command
+        .args
+        .push((key_read.parts.len() + 1).to_string().into());
+    match command.evaluate(scope, &[(key, key_read)]) {
         Reply::Array(mut parts) if parts.len() == 2 => {
             parts[0] = Reply::bulk(next.to_string());
             Reply::Array(parts)

@@ -47,12 +47,12 @@ pub(super) fn client_capa(_: &mut Session, _: &mut Arguments) -> CommandResult {
 }
 
 pub(super) fn client_no_evict(session: &mut Session, args: &mut Arguments) -> CommandResult {
-    set_flag(session, args, |shown| &mut shown.is_never_evicted)
+    set_flag(session, args, |info| &mut info.is_never_evicted)
 }
 
 pub(super) fn client_no_touch(session: &mut Session, args: &mut Arguments) -> CommandResult {
-    let reply = set_flag(session, args, |shown| &mut shown.is_no_touch);
-    session.is_no_touch = session.client.shown.lock().is_no_touch;
+    let reply = set_flag(session, args, |info| &mut info.is_no_touch);
+    session.is_no_touch = session.client.info.lock().is_no_touch;
     reply
 }
 
@@ -79,7 +79,7 @@ pub(super) fn hello_command(session: &mut Session, args: &mut Arguments) -> Comm
         return Err(CommandError::HelloNoAuth);
     }
     if let Some(name) = &hello.name {
-        session.show(name, |shown| &mut shown.name);
+        session.show(name, |info| &mut info.name);
     }
     if let Some(protocol) = hello.protocol {
         session.set_protocol(protocol);
@@ -105,7 +105,7 @@ pub(super) fn reset(session: &mut Session, _: &mut Arguments) -> CommandResult {
 }
 
 pub(super) fn name(session: &mut Session, _: &mut Arguments) -> CommandResult {
-    let name = session.client.shown.lock().name.clone();
+    let name = session.client.info.lock().name.clone();
     Ok(match name.is_empty() {
         true => Reply::Null,
         false => Reply::Bulk(name),
@@ -116,15 +116,15 @@ pub(super) fn name(session: &mut Session, _: &mut Arguments) -> CommandResult {
 pub(super) fn set_name(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let name = args.take(2)?;
     client_name(&name)?;
-    Ok(session.show(&name, |shown| &mut shown.name))
+    Ok(session.show(&name, |info| &mut info.name))
 }
 
 pub(super) fn set_info(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let value = args.take(3)?;
     let attribute = client_info(&args.take(2)?, &value)?;
-    Ok(session.show(&value, |shown| match attribute {
-        Attribute::LibraryName => &mut shown.library,
-        Attribute::LibraryVersion => &mut shown.library_version,
+    Ok(session.show(&value, |info| match attribute {
+        Attribute::LibraryName => &mut info.library,
+        Attribute::LibraryVersion => &mut info.library_version,
     }))
 }
 
@@ -139,7 +139,7 @@ fn set_flag(
     flag: fn(&mut ClientInfo) -> &mut bool,
 ) -> CommandResult {
     let is_on = on_or_off(&args.take(2)?)?;
-    *flag(&mut session.client.shown.lock()) = is_on;
+    *flag(&mut session.client.info.lock()) = is_on;
     Ok(Reply::OK)
 }
 
@@ -185,13 +185,13 @@ pub(super) fn client_kill(session: &mut Session, args: &mut Arguments) -> Comman
 
 fn is_user(server: &Server, name: &[u8]) -> bool {
     let names = server.users.names();
-    name == DEFAULT_USER.as_bytes() || names.iter().any(|known| known.as_bytes() == name)
+    name == DEFAULT_USER.as_bytes() || names.iter().any(|existing| existing.as_bytes() == name)
 }
 
 /// Updates the caller's own line, which the connection otherwise does only after its turn.
 fn show_current_command(session: &Session, args: &Arguments) {
-    let mut shown = session.client.shown.lock();
-    (shown.command, shown.last) = (args.name().spec().text, Instant::now());
+    let mut info = session.client.info.lock();
+    (info.command, info.last) = (args.name().spec().text, Instant::now());
 }
 
 fn line(session: &Session, client: &Client) -> String {

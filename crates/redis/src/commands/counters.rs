@@ -11,20 +11,20 @@ use crate::replies::failed;
 use crate::replies::inbox::Access;
 use crate::server::scope::Scope;
 
-pub(super) fn incr(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    add(server, args, |_| Ok(1))
+pub(super) fn incr(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    add(scope, args, |_| Ok(1))
 }
 
-pub(super) fn decr(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    add(server, args, |_| Ok(-1))
+pub(super) fn decr(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    add(scope, args, |_| Ok(-1))
 }
 
-pub(super) fn incrby(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    add(server, args, |args| args.integer(2))
+pub(super) fn incrby(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    add(scope, args, |args| args.integer(2))
 }
 
-pub(super) fn decrby(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    add(server, args, negated)
+pub(super) fn decrby(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    add(scope, args, negated)
 }
 
 fn negated(args: &Arguments) -> Result<i64, CommandError> {
@@ -33,19 +33,19 @@ fn negated(args: &Arguments) -> Result<i64, CommandError> {
 }
 
 fn add(
-    server: &Scope,
+    scope: &Scope,
     args: &mut Arguments,
     by: fn(&Arguments) -> Result<i64, CommandError>,
 ) -> CommandResult<Work> {
-    reject_if_siblings(server, args)?;
-    if server.keyspace.strings != StringMode::Counted {
+    reject_if_siblings(scope, args)?;
+    if scope.keyspace.strings != StringMode::Counted {
         return Err(CommandError::NotCounted {
             what: args.name().spec().text.to_ascii_uppercase(),
-            keyspace: server.keyspace.name.clone(),
+            keyspace: scope.keyspace.name.clone(),
         });
     }
     let by = by(args)?;
-    let op = KeyOp::run(Access::Write, move |server, key, handle| {
+    let op = KeyOp::run(Access::Write, move |scope, key, handle| {
         let done = Box::new(move |added: Result<IncrementResult, KvError>| {
             handle.reply(match added {
                 Ok(IncrementResult::Number(number)) => Reply::Integer(number),
@@ -55,10 +55,10 @@ fn add(
                 Err(error) => failed(&error),
             });
         });
-        server
+        scope
             .node_core
             .counters()
-            .add(&server.keyspace, &key, by, done);
+            .add(&scope.keyspace, &key, by, done);
     });
     Ok(Work::Key(args.take(1)?, op))
 }

@@ -11,7 +11,7 @@ use rkv_resp::{Arguments, CommandError, Reply, node};
 use rkv_server::process::resident_bytes;
 
 use super::info::peak_bytes;
-use super::{CommandResult, Found, Work, collections, read_any};
+use super::{CommandResult, StoredKey, Work, collections, read_any};
 use crate::quorum::operation::KeyOp;
 use crate::replies::inbox::Access;
 use crate::replies::{count, failed};
@@ -64,8 +64,8 @@ pub(super) fn memory_stats(session: &mut Session, _: &mut Arguments) -> CommandR
             Some(count(server.config.memory.total_bytes)),
         ),
     ];
-    let known = fields.map(|(name, value)| Some((Reply::bulk(name), value?)));
-    Ok(Reply::Map(known.into_iter().flatten().collect()))
+    let available = fields.map(|(name, value)| Some((Reply::bulk(name), value?)));
+    Ok(Reply::Map(available.into_iter().flatten().collect()))
 }
 
 pub(super) fn memory_malloc_stats(_: &mut Session, _: &mut Arguments) -> CommandResult {
@@ -85,61 +85,63 @@ pub(super) fn latency_reset(_: &mut Session, _: &mut Arguments) -> CommandResult
     Ok(Reply::Integer(0))
 }
 
-/// Replies with `answer` if the key exists, whatever its type, and with null otherwise.
-fn about(args: &mut Arguments, answer: fn(&Found) -> Reply) -> CommandResult<Work> {
-    Ok(read_any(args.take(2)?, move |found| match found.key_type {
-        KeyType::Nothing => Reply::Null,
-        KeyType::String | KeyType::Collection(_) => answer(&found),
+/// Replies with `to_reply` if the key exists, whatever its type, and with null otherwise.
+fn about(args: &mut Arguments, to_reply: fn(&StoredKey) -> Reply) -> CommandResult<Work> {
+    Ok(read_any(args.take(2)?, move |stored| {
+        match stored.key_type {
+            KeyType::Nothing => Reply::Null,
+            KeyType::String | KeyType::Collection(_) => to_reply(&stored),
+        }
     }))
 }
 
-fn idle_seconds(found: &Found) -> Reply {
-    let stamp = found.object.as_ref().and_then(|it| it.version().stamp());
-    let written_ms = stamp.map_or(found.wall_ms, |stamp| stamp.wall_ms());
-    count(found.wall_ms.saturating_sub(written_ms) / 1_000)
+fn idle_seconds(stored: &StoredKey) -> Reply {
+    let stamp = stored.object.as_ref().and_then(|it| it.version().stamp());
+    let written_ms = stamp.map_or(stored.wall_ms, |stamp| stamp.wall_ms());
+    count(stored.wall_ms.saturating_sub(written_ms) / 1_000)
 }
 
 pub(super) fn encoding(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    Ok(sample(args.take(2)?, |key, held| match held.what {
-        KeyType::Collection(of) => collections::encoding(key, of, held),
+    Ok(sample(args.take(2)?, |key, key_read| match key_read.what {
+        KeyType::Collection(collection) => collections::encoding(key, collection, key_read),
         _ => Reply::bulk(node::encoding(
-            held.head.as_ref().map_or(&[], |it| &it.body()[..]),
+            key_read.head.as_ref().map_or(&[], |it| &it.body()[..]),
         )),
     }))
 }
 
 pub(super) fn memory_usage(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     node::samples(args.from(3))?;
-    Ok(sample(args.take(2)?, |key, held| {
-        let own = key.len() + held.head.as_ref().map_or(0, Object::encoded_len);
-        let parts = held
+    Ok(sample(args.take(2)?, |key, key_read| {
+        let head_bytes = key.len() + key_read.head.as_ref().map_or(0, Object::encoded_len);
+        let parts = key_read
             .parts
             .iter()
             .map(|(name, value)| name.len() + value.len());
         // Elements are ordered by hash, so the cursor tells which fraction has been read.
-        let sampled_hashes = held.next.unwrap_or(HASHES).max(1);
+        let sampled_hashes = key_read.next.unwrap_or(HASHES).max(1);
         let parts = parts.sum::<usize>() as u128 * u128::from(HASHES) / u128::from(sampled_hashes);
-        count(own as u128 + parts)
+        count(head_bytes as u128 + parts)
     }))
 }
 
 /// Reads a key and, if it is a collection, its first [`SAMPLED_ELEMENTS`] elements. Replies with
-/// `answer` if the key exists, and with null otherwise.
-fn sample(key: Bytes, answer: fn(Bytes, KeyRead) -> Reply) -> Work {
+/// `to_reply` if the key exists, and with null otherwise.
+fn sample(key: Bytes, to_reply: fn(Bytes, KeyRead) -> Reply) -> Work {
     let op = KeyOp::run(Access::Read, move |scope, key, handle| {
-        let (of_scope, name) = (scope.clone(), key.clone());
-        let reply = move |key, held: Result<KeyRead, KvError>| match held {
-            Ok(held) if held.what == KeyType::Nothing => Reply::Null,
-            Ok(held) => answer(key, held),
+        let (own_scope, name) = (scope.clone(), key.clone());
+        let reply = move |key, key_read: Result<KeyRead, KvError>| match key_read {
+            Ok(key_read) if key_read.what == KeyType::Nothing => Reply::Null,
+            Ok(key_read) => to_reply(key, key_read),
             Err(error) => failed(&error),
         };
-        let done = Box::new(move |held: Result<KeyRead, KvError>| {
+        let done = Box::new(move |key_read: Result<KeyRead, KvError>| {
             let Ok(KeyRead {
                 what: KeyType::Collection(of),
                 ..
-            }) = held
+            }) = key_read
             else {
-                return handle.reply(reply(name, held));
+                return handle.reply(reply(name, key_read));
             };
             let page = ElementSelection::Page {
                 of,
@@ -147,11 +149,11 @@ fn sample(key: Bytes, answer: fn(Bytes, KeyRead) -> Reply) -> Work {
                 most: SAMPLED_ELEMENTS,
             };
             let key = name.clone();
-            let done = Box::new(move |held| handle.reply(reply(key, held)));
-            of_scope
+            let done = Box::new(move |key_read| handle.reply(reply(key, key_read)));
+            own_scope
                 .node_core
                 .collection_reader()
-                .read(&of_scope.keyspace, &name, page, done);
+                .read(&own_scope.keyspace, &name, page, done);
         });
         scope.node_core.collection_reader().read(
             &scope.keyspace,

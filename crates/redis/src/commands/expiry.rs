@@ -14,11 +14,11 @@ use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_resp::expire::{At, ExpireIf, GetEx, Unit, condition};
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::{CommandResult, Found, Work, read_any};
+use super::{CommandResult, StoredKey, Work, read_any};
 use crate::quorum::collections::state::WRONG_TYPE;
 use crate::quorum::operation::{KeyOp, value_of};
 use crate::replies::failed;
-use crate::replies::inbox::{Access, Answer, ReplyHandle};
+use crate::replies::inbox::{Access, OpResult, ReplyHandle};
 use crate::server::scope::Scope;
 
 /// The replies of the TTL commands for a missing key and for a key without expiry.
@@ -30,20 +30,20 @@ const PERSIST: ExpiryChange = ExpiryChange {
     when: ExpiryCondition::Set,
 };
 
-pub(super) fn expire_command(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    expire(server, args, true, true)
+pub(super) fn expire_command(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    expire(scope, args, true, true)
 }
 
-pub(super) fn pexpire(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    expire(server, args, false, true)
+pub(super) fn pexpire(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    expire(scope, args, false, true)
 }
 
-pub(super) fn expireat(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    expire(server, args, true, false)
+pub(super) fn expireat(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    expire(scope, args, true, false)
 }
 
-pub(super) fn pexpireat(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    expire(server, args, false, false)
+pub(super) fn pexpireat(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    expire(scope, args, false, false)
 }
 
 pub(super) fn ttl(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
@@ -69,7 +69,7 @@ pub(super) fn persist(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
 }
 
 fn expire(
-    server: &Scope,
+    scope: &Scope,
     args: &mut Arguments,
     in_seconds: bool,
     from_now: bool,
@@ -81,11 +81,11 @@ fn expire(
         from_now,
     };
     let at = unit.at(&args.take(2)?)?;
-    let ending = ending(at, condition, server.node_core.wall_ms());
-    Ok(Work::Key(args.take(1)?, end(ending)))
+    let expiry = expiry(at, condition, scope.node_core.wall_ms());
+    Ok(Work::Key(args.take(1)?, end(expiry)))
 }
 
-fn ending(at: At, condition: ExpireIf, wall_ms: u64) -> ExpiryChange {
+fn expiry(at: At, condition: ExpireIf, wall_ms: u64) -> ExpiryChange {
     ExpiryChange {
         at_ms: Some(at.unix_ms(wall_ms)),
         when: match condition {
@@ -100,92 +100,92 @@ fn ending(at: At, condition: ExpireIf, wall_ms: u64) -> ExpiryChange {
 }
 
 /// EXPIRE and PERSIST. Replies whether the expiry time was changed.
-fn end(ending: ExpiryChange) -> KeyOp {
-    write(ending, |ended| {
-        Answer::Reply(Reply::Integer(ended.put.is_some().into()))
+fn end(expiry: ExpiryChange) -> KeyOp {
+    write(expiry, |outcome| {
+        OpResult::Reply(Reply::Integer(outcome.put.is_some().into()))
     })
 }
 
 /// GETEX at time `wall_ms`. An invalid expiry time is an error only if the key exists.
 pub(super) fn getex(change: GetEx, wall_ms: u64) -> KeyOp {
-    let ending = match change {
+    let expiry = match change {
         GetEx::Read => return KeyOp::Get,
         GetEx::Persist => PERSIST,
-        GetEx::Expire(Ok(at)) => ending(at, ExpireIf::Always, wall_ms),
+        GetEx::Expire(Ok(at)) => expiry(at, ExpireIf::Always, wall_ms),
         GetEx::Expire(Err(error)) => {
-            return KeyOp::run(Access::Read, |server, key, handle| {
-                fail_if_exists(server, &key, error, handle);
+            return KeyOp::run(Access::Read, |scope, key, handle| {
+                fail_if_exists(scope, &key, error, handle);
             });
         }
     };
-    KeyOp::run(Access::Write, move |server, key, handle| {
-        let done = done(handle, |ended| {
+    KeyOp::run(Access::Write, move |scope, key, handle| {
+        let done = done(handle, |outcome| {
             let is_other = |object: &Object| object.version().collection().is_some();
-            match ended.object {
-                Some(object) if is_other(&object) => Answer::Reply(Reply::error(WRONG_TYPE)),
-                object => Answer::Value(object.map(|object| object.body().clone())),
+            match outcome.object {
+                Some(object) if is_other(&object) => OpResult::Reply(Reply::error(WRONG_TYPE)),
+                object => OpResult::Value(object.map(|object| object.body().clone())),
             }
         });
-        let (keyspace, options) = (&server.keyspace, PutOptions::default());
-        let node_core = &server.node_core;
+        let (keyspace, options) = (&scope.keyspace, PutOptions::default());
+        let node_core = &scope.node_core;
         node_core
             .expiry()
-            .change_string(keyspace, &key, ending, &options, done);
+            .change_string(keyspace, &key, expiry, &options, done);
     })
 }
 
-fn write(ending: ExpiryChange, answer: fn(ExpiryOutcome) -> Answer) -> KeyOp {
-    KeyOp::run(Access::Write, move |server, key, handle| {
-        let done = done(handle, answer);
-        let keyspace = &server.keyspace;
+fn write(expiry: ExpiryChange, to_result: fn(ExpiryOutcome) -> OpResult) -> KeyOp {
+    KeyOp::run(Access::Write, move |scope, key, handle| {
+        let done = done(handle, to_result);
+        let keyspace = &scope.keyspace;
         let options = PutOptions::default();
-        server
+        scope
             .node_core
             .expiry()
-            .change(keyspace, &key, ending, &options, done);
+            .change(keyspace, &key, expiry, &options, done);
     })
 }
 
 fn done(
     handle: ReplyHandle,
-    answer: fn(ExpiryOutcome) -> Answer,
+    to_result: fn(ExpiryOutcome) -> OpResult,
 ) -> Box<dyn FnOnce(Result<ExpiryOutcome, KvError>) + Send> {
-    Box::new(move |ended| {
-        handle.complete(match ended {
-            Ok(ended) => answer(ended),
-            Err(error) => Answer::Reply(failed(&error)),
+    Box::new(move |outcome| {
+        handle.complete(match outcome {
+            Ok(outcome) => to_result(outcome),
+            Err(error) => OpResult::Reply(failed(&error)),
         });
     })
 }
 
-fn fail_if_exists(server: &Arc<Scope>, key: &[u8], error: CommandError, handle: ReplyHandle) {
-    let of = server.clone();
+fn fail_if_exists(scope: &Arc<Scope>, key: &[u8], error: CommandError, handle: ReplyHandle) {
+    let own_scope = scope.clone();
     let done = Box::new(move |got| {
-        handle.complete(match value_of(got, of.node_core.wall_ms()) {
-            Ok(None) => Answer::Value(None::<Bytes>),
-            Ok(Some(_)) => Answer::Reply(error.into()),
-            Err(error) => Answer::Reply(failed(&error)),
+        handle.complete(match value_of(got, own_scope.node_core.wall_ms()) {
+            Ok(None) => OpResult::Value(None::<Bytes>),
+            Ok(Some(_)) => OpResult::Reply(error.into()),
+            Err(error) => OpResult::Reply(failed(&error)),
         });
     });
-    let keyspace = &server.keyspace;
+    let keyspace = &scope.keyspace;
     let options = GetOptions::default();
-    server.node_core.keys().get(keyspace, key, &options, done);
+    scope.node_core.keys().get(keyspace, key, &options, done);
 }
 
 /// The TTL commands. `time` computes the reply from the expiry time and the current time.
 fn time(args: &mut Arguments, time: fn(u64, u64) -> u64) -> CommandResult<Work> {
-    Ok(read_any(args.take(1)?, move |found| {
-        Reply::Integer(time_of(&found, time))
+    Ok(read_any(args.take(1)?, move |stored| {
+        Reply::Integer(time_of(&stored, time))
     }))
 }
 
-fn time_of(found: &Found, time: fn(u64, u64) -> u64) -> i64 {
-    let object = found.object.as_ref();
-    let exists = found.key_type != KeyType::Nothing;
+fn time_of(stored: &StoredKey, time: fn(u64, u64) -> u64) -> i64 {
+    let object = stored.object.as_ref();
+    let exists = stored.key_type != KeyType::Nothing;
     match (exists, object.and_then(|it| it.version().ends_ms())) {
         (false, _) => NO_KEY,
         (true, None) => NO_EXPIRY,
-        (true, Some(ends_ms)) => i64::try_from(time(ends_ms, found.wall_ms)).unwrap_or(i64::MAX),
+        (true, Some(ends_ms)) => i64::try_from(time(ends_ms, stored.wall_ms)).unwrap_or(i64::MAX),
     }
 }
 
@@ -204,7 +204,7 @@ mod tests {
     fn ttl_and_expiry_time_are_rounded_as_in_redis() {
         let numbers = |object: Option<&Object>, wall_ms| {
             let is_live = object.is_some_and(|it| it.version().is_live(wall_ms));
-            let found = Found {
+            let stored = StoredKey {
                 object: object.cloned(),
                 key_type: if is_live {
                     KeyType::String
@@ -214,7 +214,7 @@ mod tests {
                 wall_ms,
             };
             let left: fn(u64, u64) -> u64 = |ends_ms, now_ms| seconds(ends_ms - now_ms);
-            [left, |ends_ms, _| seconds(ends_ms)].map(|time| time_of(&found, time))
+            [left, |ends_ms, _| seconds(ends_ms)].map(|time| time_of(&stored, time))
         };
         let ends = Object::value_until(Timestamp::default(), Bytes::from_static(b"v"), 10_500);
         let lasts = Object::value(Timestamp::default(), Bytes::from_static(b"v"));

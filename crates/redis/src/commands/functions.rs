@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_groups::OUT_OF_MEMORY;
 use rkv_rdb::payload::{dump_functions, restore_functions};
-use rkv_resp::error::shown;
+use rkv_resp::error::printable;
 use rkv_resp::glob::matches_ignoring_case;
 use rkv_resp::{Arguments, CommandError, Reply, node};
 use rkv_scripts::{Function, Library};
@@ -65,7 +65,7 @@ fn error(text: impl Into<String>) -> CommandResult<Work> {
 
 /// Redis echoes the subcommand as the client wrote it.
 fn too_many_arguments(args: &Arguments) -> CommandResult<Work> {
-    let name = shown(&args.all()[1]);
+    let name = printable(&args.all()[1]);
     error(format!(
         "ERR unknown subcommand or wrong number of arguments for '{name}'. Try FUNCTION HELP."
     ))
@@ -81,7 +81,7 @@ pub(super) fn load(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
         .iter()
         .find(|it| !it.eq_ignore_ascii_case(b"replace"))
     {
-        return error(format!("ERR Unknown option given: {}", shown(option)));
+        return error(format!("ERR Unknown option given: {}", printable(option)));
     }
     let (source, replace) = (Bytes::copy_from_slice(source), !options.is_empty());
     let limited = scope.limited_keyspace().cloned();
@@ -169,7 +169,7 @@ pub(super) fn list(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
                 return error("ERR library name argument was not given");
             }
         } else {
-            return error(format!("ERR Unknown argument {}", shown(option)));
+            return error(format!("ERR Unknown argument {}", printable(option)));
         }
     }
     Ok(inspect(move |mut libraries| {

@@ -41,8 +41,8 @@ pub(super) fn randomkey(_: &Scope, _: &mut Arguments) -> CommandResult<Work> {
 }
 
 pub(super) fn type_of(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    Ok(read_any(args.take(1)?, |found| {
-        Reply::simple(found.key_type.as_str())
+    Ok(read_any(args.take(1)?, |stored| {
+        Reply::simple(stored.key_type.as_str())
     }))
 }
 
@@ -51,11 +51,11 @@ pub(super) fn flush(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     node::flush(args.from(1), CommandError::Syntax)?;
     Ok(Work::Exclusive(KeyOp::run(
         Access::Write,
-        |server, _, handle| {
+        |scope, _, handle| {
             let done = Box::new(move |flushed: Result<u64, KvError>| {
                 handle.reply(flushed.map_or_else(|error| failed(&error), |_| Reply::OK));
             });
-            server.node_core.flusher().flush(&server.keyspace, done);
+            scope.node_core.flusher().flush(&scope.keyspace, done);
         },
     )))
 }
@@ -68,36 +68,33 @@ pub(super) fn flush_all(scope: &Scope, args: &mut Arguments) -> CommandResult<Wo
     }
     Ok(Work::Exclusive(KeyOp::run(
         Access::Write,
-        |server, _, handle| {
+        |scope, _, handle| {
             let done = Box::new(move |flushed: Result<(), KvError>| {
                 handle.reply(flushed.map_or_else(|error| failed(&error), |()| Reply::OK));
             });
-            server.node_core.flusher().flush_all(done);
+            scope.node_core.flusher().flush_all(done);
         },
     )))
 }
 
-fn size(server: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
-    if let Err(error) = server.node_core.join_gate().check_joined() {
+fn size(scope: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
+    if let Err(error) = scope.node_core.join_gate().check_joined() {
         return handle.reply(failed(&error));
     }
     let done = Box::new(move |keys: Result<u64, KvError>| {
         handle.reply(keys.map_or_else(|error| failed(&error), count));
     });
-    server.node_core.key_counter().count(&server.keyspace, done);
+    scope.node_core.key_counter().count(&scope.keyspace, done);
 }
 
-fn random_key(server: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
+fn random_key(scope: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
     let done = Box::new(move |key: Result<Option<Bytes>, KvError>| {
         handle.reply(match key {
             Ok(key) => key.map_or(Reply::Null, Reply::Bulk),
             Err(error) => failed(&error),
         });
     });
-    server
-        .node_core
-        .scanner()
-        .random_key(&server.keyspace, done);
+    scope.node_core.scanner().random_key(&scope.keyspace, done);
 }
 
 /// Limits on one SCAN call: the number of keys examined, regardless of COUNT, and the duration,
@@ -105,18 +102,18 @@ fn random_key(server: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
 const MAX_SCAN_KEYS: usize = 5_000;
 const MAX_SCAN_TIME: Duration = Duration::from_millis(100);
 
-/// Returns up to `most` keys starting at `position`.
-async fn page(server: &Arc<Scope>, position: u64, most: usize) -> Result<Page, KvError> {
+/// Returns up to `limit` keys starting at `position`.
+async fn page(scope: &Arc<Scope>, position: u64, limit: usize) -> Result<Page, KvError> {
     let (sender, receiver) = oneshot::channel();
     let done = Box::new(move |page| {
         // The client may have disconnected.
         let _ = sender.send(page);
     });
-    let most = u32::try_from(most).unwrap_or(u32::MAX);
-    server
+    let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+    scope
         .node_core
         .scanner()
-        .scan(&server.keyspace, position, most, done);
+        .scan(&scope.keyspace, position, limit, done);
     receiver.await.unwrap_or_else(|_| {
         let why = "the node is shutting down".to_owned();
         Err(KvError::NotListed { why })
@@ -124,17 +121,17 @@ async fn page(server: &Arc<Scope>, position: u64, most: usize) -> Result<Page, K
 }
 
 /// Returns the type of a scanned key.
-async fn what(server: &Arc<Scope>, key: &Bytes) -> Result<KeyType, KvError> {
+async fn key_type_of(scope: &Arc<Scope>, key: &Bytes) -> Result<KeyType, KvError> {
     let (sender, receiver) = oneshot::channel();
-    let (of, name) = (server.clone(), key.clone());
+    let (own_scope, name) = (scope.clone(), key.clone());
     let done = Box::new(move |got: Result<GetOutcome, KvError>| {
-        let done: Box<dyn FnOnce(Result<KeyType, KvError>) + Send> = Box::new(move |what| {
+        let done: Box<dyn FnOnce(Result<KeyType, KvError>) + Send> = Box::new(move |key_type| {
             // The client may have disconnected.
-            let _ = sender.send(what);
+            let _ = sender.send(key_type);
         });
         match got {
             Ok(got) => {
-                let (node_core, keyspace) = (&of.node_core, &of.keyspace);
+                let (node_core, keyspace) = (&own_scope.node_core, &own_scope.keyspace);
                 node_core
                     .collection_reader()
                     .key_type(keyspace, &name, got.object.as_ref(), done);
@@ -142,8 +139,8 @@ async fn what(server: &Arc<Scope>, key: &Bytes) -> Result<KeyType, KvError> {
             Err(error) => done(Err(error)),
         }
     });
-    let (node_core, options) = (&server.node_core, GetOptions::default());
-    node_core.keys().get(&server.keyspace, key, &options, done);
+    let (node_core, options) = (&scope.node_core, GetOptions::default());
+    node_core.keys().get(&scope.keyspace, key, &options, done);
     receiver.await.unwrap_or(Ok(KeyType::Nothing))
 }
 
@@ -152,13 +149,13 @@ pub(super) fn scan(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
         return Ok(Work::Reply(Reply::error("ERR invalid cursor")));
     };
     let options = Options::parse(args.from(2), true)?;
-    let most = options.count.min(MAX_SCAN_KEYS);
+    let limit = options.count.min(MAX_SCAN_KEYS);
     let pattern = options.pattern.map(|it| Bytes::copy_from_slice(it));
     let kind = options.kind.map(|it| it.to_ascii_lowercase());
-    let walk = async move |server: Arc<Scope>| -> Result<Reply, KvError> {
-        let (until, mut examined, mut found) = (Instant::now() + MAX_SCAN_TIME, 0, Vec::new());
+    let walk = async move |scope: Arc<Scope>| -> Result<Reply, KvError> {
+        let (until, mut examined, mut matching) = (Instant::now() + MAX_SCAN_TIME, 0, Vec::new());
         loop {
-            let page = page(&server, position, most - examined).await?;
+            let page = page(&scope, position, limit - examined).await?;
             examined += page.keys.len();
             position = page.next;
             let is_wanted = |key: &Bytes| {
@@ -168,15 +165,15 @@ pub(super) fn scan(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
             for key in page.keys.into_iter().filter(is_wanted) {
                 let is_of_kind = match &kind {
                     None => true,
-                    Some(kind) => what(&server, &key).await?.as_str().as_bytes() == kind,
+                    Some(kind) => key_type_of(&scope, &key).await?.as_str().as_bytes() == kind,
                 };
                 if is_of_kind {
-                    found.push(key);
+                    matching.push(key);
                 }
             }
-            if position == 0 || examined >= most || Instant::now() >= until {
+            if position == 0 || examined >= limit || Instant::now() >= until {
                 let cursor = Reply::bulk(position.to_string());
-                return Ok(Reply::Array(vec![cursor, Reply::bulks(found)]));
+                return Ok(Reply::Array(vec![cursor, Reply::bulks(matching)]));
             }
         }
     };
@@ -185,23 +182,23 @@ pub(super) fn scan(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
 
 pub(super) fn keys(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let pattern = Bytes::copy_from_slice(&args.all()[1]);
-    let walk = async move |server: Arc<Scope>| -> Result<Reply, KvError> {
-        let (mut position, mut bytes, mut found) = (0, 0, Vec::new());
-        let most = server.node_core.bounds().value_bytes;
+    let walk = async move |scope: Arc<Scope>| -> Result<Reply, KvError> {
+        let (mut position, mut bytes, mut matching) = (0, 0, Vec::new());
+        let max_bytes = scope.node_core.bounds().value_bytes;
         loop {
-            let page = page(&server, position, MAX_SCAN_KEYS).await?;
-            let wanted = page.keys.into_iter();
-            for key in wanted.filter(|key| glob::matches(&pattern, key)) {
+            let page = page(&scope, position, MAX_SCAN_KEYS).await?;
+            let keys = page.keys.into_iter();
+            for key in keys.filter(|key| glob::matches(&pattern, key)) {
                 bytes += key.len() + 16;
-                found.push(key);
+                matching.push(key);
             }
             position = page.next;
-            if bytes > most {
+            if bytes > max_bytes {
                 return Ok(Reply::error(format!(
-                    "ERR these keys take more than {most} bytes: SCAN returns them in pages"
+                    "ERR these keys take more than {max_bytes} bytes: SCAN returns them in pages"
                 )));
             } else if position == 0 {
-                return Ok(Reply::bulks(found));
+                return Ok(Reply::bulks(matching));
             }
         }
     };
@@ -213,8 +210,8 @@ fn spawn_scan<F>(walk: impl FnOnce(Arc<Scope>) -> F + Send + Sync + 'static) -> 
 where
     F: Future<Output = Result<Reply, KvError>> + Send + 'static,
 {
-    Work::Exclusive(KeyOp::run(Access::Read, |server, _, handle| {
-        let walk = walk(server.clone());
+    Work::Exclusive(KeyOp::run(Access::Read, |scope, _, handle| {
+        let walk = walk(scope.clone());
         tokio::spawn(async move {
             handle.reply(walk.await.unwrap_or_else(|error| failed(&error)));
         });

@@ -12,8 +12,8 @@ use crate::stats::latency::Histogram;
 /// Replies with the histograms of the named commands and their subcommands, or of all commands.
 pub(super) fn histogram(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let names = args.from(2);
-    let known = names.iter().filter_map(|name| table::get(name));
-    let named = BTreeSet::from_iter(known.map(|spec| spec.text));
+    let specs = names.iter().filter_map(|name| table::get(name));
+    let named = BTreeSet::from_iter(specs.map(|spec| spec.text));
     let is_requested = |text: &str| {
         let container = text.split_once('|').map_or(text, |it| it.0);
         names.is_empty() || named.contains(text) || named.contains(container)

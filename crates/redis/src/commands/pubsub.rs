@@ -83,18 +83,18 @@ fn query(
     texts: Vec<Bytes>,
     message: impl Fn(u64) -> RedisMessage + Send + Sync + 'static,
     here: impl FnOnce(&Scope, &[Bytes]) -> (u64, Vec<Bytes>) + Send + Sync + 'static,
-    answer: impl FnOnce(u64, Vec<Bytes>, Vec<Bytes>) -> Reply + Send + Sync + 'static,
+    to_reply: impl FnOnce(u64, Vec<Bytes>, Vec<Bytes>) -> Reply + Send + Sync + 'static,
 ) -> Work {
     let is_cluster_wide = scope.strong.is_some();
     let run = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
-        let (count, mut found) = here(scope, &texts);
+        let (count, mut results) = here(scope, &texts);
         let arguments = texts.clone();
         let done: Done = Box::new(move |more, others| {
-            found.extend(others);
-            handle.reply(answer(count + more, arguments, found));
+            results.extend(others);
+            handle.reply(to_reply(count + more, arguments, results));
         });
         match scope.cluster.peers.as_ref().filter(|_| is_cluster_wide) {
-            Some(peers) => peers.ask_responsive(peers.live(), message, &texts, done),
+            Some(peers) => peers.query_responsive(peers.live(), message, &texts, done),
             None => done(0, Vec::new()),
         }
     };
@@ -116,9 +116,9 @@ fn channels(scope: &Scope, args: &mut Arguments, is_sharded: bool) -> CommandRes
         copied(args.from(2)),
         move |number| RedisMessage::Channels { number, is_sharded },
         move |scope, texts| (0, scope.pubsub.local.channels(kind, texts.first())),
-        move |_, _, mut found| {
-            found.retain(|channel| !is_hidden(channel));
-            Reply::bulks(BTreeSet::from_iter(found))
+        move |_, _, mut results| {
+            results.retain(|channel| !is_hidden(channel));
+            Reply::bulks(BTreeSet::from_iter(results))
         },
     ))
 }
@@ -135,10 +135,10 @@ fn listeners(scope: &Scope, args: &mut Arguments, is_sharded: bool) -> Work {
             (0, texts.iter().map(|name| count(name).into()).collect())
         },
         // Each node has replied with one count per channel.
-        move |_, channels, found| {
+        move |_, channels, results| {
             let length = channels.len();
             let all = channels.into_iter().enumerate().flat_map(|(at, name)| {
-                let counts = found.iter().skip(at).step_by(length);
+                let counts = results.iter().skip(at).step_by(length);
                 let counts = counts.filter_map(|text| integer::parse(text));
                 let count = if is_hidden(&name) { 0 } else { counts.sum() };
                 [Reply::Bulk(name), Reply::Integer(count)]

@@ -25,32 +25,32 @@ pub(super) fn use_keyspace(session: &mut Session, args: &mut Arguments) -> Comma
     Ok(session.switch_keyspace(&String::from_utf8_lossy(&args.take(1)?)))
 }
 
-pub(super) fn put(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+pub(super) fn put(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let options = Options::parse(args.name(), args.from(3))?;
     let write = Write::Value {
         body: args.take(2)?,
         at_ms: None,
     };
     let op = write_with(write, options.context.clone(), put_options(&options));
-    Ok(in_keyspace(server, &options, args.take(1)?, op))
+    Ok(in_keyspace(scope, &options, args.take(1)?, op))
 }
 
-pub(super) fn delete(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+pub(super) fn delete(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let options = Options::parse(args.name(), args.from(2))?;
     let op = write_with(
         Write::Delete,
         options.context.clone(),
         put_options(&options),
     );
-    Ok(in_keyspace(server, &options, args.take(1)?, op))
+    Ok(in_keyspace(scope, &options, args.take(1)?, op))
 }
 
 /// Returns an operation on a key in the keyspace that the options name.
-fn in_keyspace(server: &Scope, options: &Options, key: Bytes, op: KeyOp) -> Work {
+fn in_keyspace(scope: &Scope, options: &Options, key: Bytes, op: KeyOp) -> Work {
     let Some(name) = &options.keyspace else {
         return Work::Key(key, op);
     };
-    match server.elsewhere(&String::from_utf8_lossy(name)) {
+    match scope.elsewhere(&String::from_utf8_lossy(name)) {
         Ok(scope) => Work::KeyIn(scope, key, op),
         Err(reply) => Work::Reply(reply),
     }
@@ -67,8 +67,8 @@ fn put_options(options: &Options) -> PutOptions {
 
 /// RKV.PUT and RKV.DELETE. The reply lists the result of each replica.
 fn write_with(write: Write, context: Option<Bytes>, options: PutOptions) -> KeyOp {
-    KeyOp::run(Access::Write, move |server, key, handle| {
-        let has_siblings = server.keyspace.strings == StringMode::Siblings;
+    KeyOp::run(Access::Write, move |scope, key, handle| {
+        let has_siblings = scope.keyspace.strings == StringMode::Siblings;
         let seen = match context.filter(|_| has_siblings).map(|it| seen_of(&it)) {
             Some(Err(error)) => return handle.reply(error),
             seen => seen.and_then(Result::ok),
@@ -79,7 +79,7 @@ fn write_with(write: Write, context: Option<Bytes>, options: PutOptions) -> KeyO
                 Err(error) => failed(&error),
             });
         });
-        let (node_core, keyspace) = (&server.node_core, &server.keyspace);
+        let (node_core, keyspace) = (&scope.node_core, &scope.keyspace);
         if has_siblings {
             let sibling = Sibling::of(write, seen);
             return node_core
@@ -98,7 +98,7 @@ fn seen_of(context: &[u8]) -> Result<CausalContext, Reply> {
 
 /// RKV.GET. Replies with the values (possibly several under rule `siblings`), the context, and the
 /// result of each replica.
-pub(super) fn get(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+pub(super) fn get(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let options = Options::parse(args.name(), args.from(2))?;
     let quorum = GetOptions {
         n: options.n,
@@ -107,8 +107,8 @@ pub(super) fn get(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
         notfound_ok: None,
         timeout_ms: options.timeout_ms,
     };
-    let op = KeyOp::run(Access::Read, move |server, key, handle| {
-        if server.keyspace.strings == StringMode::Siblings {
+    let op = KeyOp::run(Access::Read, move |scope, key, handle| {
+        if scope.keyspace.strings == StringMode::Siblings {
             let done = Box::new(move |read: Result<Siblings, KvError>| {
                 handle.reply(match read {
                     Ok(read) => Reply::Array(vec![
@@ -119,22 +119,22 @@ pub(super) fn get(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
                     Err(error) => failed(&error),
                 });
             });
-            let node_core = &server.node_core;
+            let node_core = &scope.node_core;
             return node_core
                 .siblings()
-                .get(&server.keyspace, &key, &quorum, done);
+                .get(&scope.keyspace, &key, &quorum, done);
         }
-        let of = server.clone();
+        let own_scope = scope.clone();
         let done = Box::new(move |got: Result<GetOutcome, KvError>| {
             handle.reply(match got {
-                Ok(got) => got_reply(&got, of.node_core.wall_ms()),
+                Ok(got) => got_reply(&got, own_scope.node_core.wall_ms()),
                 Err(error) => failed(&error),
             });
         });
-        let keyspace = &server.keyspace;
-        server.node_core.keys().get(keyspace, &key, &quorum, done);
+        let keyspace = &scope.keyspace;
+        scope.node_core.keys().get(keyspace, &key, &quorum, done);
     });
-    Ok(in_keyspace(server, &options, args.take(1)?, op))
+    Ok(in_keyspace(scope, &options, args.take(1)?, op))
 }
 
 fn got_reply(got: &GetOutcome, wall_ms: u64) -> Reply {
@@ -160,23 +160,23 @@ fn replicas_reply(replicas: &Replicas) -> Reply {
     Reply::Array(rows.collect())
 }
 
-pub(super) fn replicas(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+pub(super) fn replicas(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let options = Options::parse(args.name(), args.from(2))?;
-    let op = KeyOp::run(Access::Read, |server, key, handle| {
+    let op = KeyOp::run(Access::Read, |scope, key, handle| {
         let done = Box::new(move |views: Result<Vec<ReplicaView>, KvError>| {
             handle.reply(match views {
                 Ok(views) => Reply::Array(views.into_iter().map(view_reply).collect()),
                 Err(error) => failed(&error),
             });
         });
-        let keyspace = &server.keyspace;
+        let keyspace = &scope.keyspace;
         let timeout_ms = keyspace.defaults.timeout_ms;
-        server
+        scope
             .node_core
             .records()
             .inspect(keyspace, &key, timeout_ms, done);
     });
-    Ok(in_keyspace(server, &options, args.take(1)?, op))
+    Ok(in_keyspace(scope, &options, args.take(1)?, op))
 }
 
 /// The store queries only the partition's owners, so the role is never that of a fallback.
@@ -192,23 +192,23 @@ fn view_reply(view: ReplicaView) -> Reply {
     ])
 }
 
-pub(super) fn preflist(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    let (slot, preflist) = server.node_core.preflist(&args.take(1)?);
+pub(super) fn preflist(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    let (slot, preflist) = scope.node_core.preflist(&args.take(1)?);
     Ok(Work::Reply(preflist_reply(slot, &preflist)))
 }
 
 /// An owner that is down is replaced by the next fallback, or omitted if there is none.
 fn preflist_reply(slot: Slot, preflist: &Preflist) -> Reply {
     let mut fallbacks = preflist.fallbacks.iter();
-    let place = |place: &rkv_ring::preflist::ReplicaPosition| {
-        let (name, role) = if place.up {
-            (&place.node, Role::Owner)
+    let to_reply = |position: &rkv_ring::preflist::ReplicaPosition| {
+        let (name, role) = if position.up {
+            (&position.node, Role::Owner)
         } else {
             (fallbacks.next()?, Role::Fallback)
         };
         Some(Reply::Array(vec![
             node(name),
-            Reply::Integer(i64::from(place.replica)),
+            Reply::Integer(i64::from(position.replica)),
             Reply::bulk(role.to_string()),
         ]))
     };
@@ -216,7 +216,7 @@ fn preflist_reply(slot: Slot, preflist: &Preflist) -> Reply {
         Reply::Integer(i64::from(slot.0)),
         Reply::Integer(i64::from(preflist.partition.0)),
     ];
-    let places = preflist.places.iter().filter_map(place);
+    let places = preflist.places.iter().filter_map(to_reply);
     Reply::Array(head.into_iter().chain(places).collect())
 }
 

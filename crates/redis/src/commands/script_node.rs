@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 
 use super::{Handler, Work};
 use crate::quorum::operation::{KeyOp, Run};
-use crate::replies::inbox::{Access, Answer, Inbox, ReplyHandle, Ticket};
+use crate::replies::inbox::{Access, Inbox, OpResult, ReplyHandle, Ticket};
 use crate::server::Server;
 use crate::server::scope::Scope;
 use crate::session::Session;
@@ -41,8 +41,8 @@ impl Node {
     fn find(&self, keyspace: u32) -> Option<(Arc<Server>, String)> {
         let server = self.server.upgrade()?;
         let view = server.node_core.view();
-        let (_, listed) = view.ring().keyspaces.all().find(|it| it.0 == keyspace)?;
-        Some((server, listed.name.clone()))
+        let (_, entry) = view.ring().keyspaces.all().find(|it| it.0 == keyspace)?;
+        Some((server, entry.name.clone()))
     }
 }
 
@@ -118,7 +118,7 @@ fn wait_for(run: Run, scope: &Arc<Scope>, key: Bytes) -> Reply {
     let mut answers = Vec::new();
     inbox.take(&mut answers);
     match answers.pop() {
-        Some((_, Answer::Reply(reply))) => reply,
+        Some((_, OpResult::Reply(reply))) => reply,
         _ => Reply::error("TRYAGAIN the other nodes did not reply in time"),
     }
 }

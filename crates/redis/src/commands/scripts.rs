@@ -45,13 +45,13 @@ pub(super) fn exists(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
         .collect();
     let run = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let server = scope.server().clone();
-        let wanted = digests.clone();
+        let requested = digests.clone();
         let then = move |result: Result<(), String>| {
             let is_known = |digest: &Bytes| server.scripts.find(digest).is_some();
-            let known = digests.iter().map(|it| Reply::Integer(is_known(it).into()));
-            handle.reply(result.map_or_else(Reply::error, |()| Reply::Array(known.collect())));
+            let replies = digests.iter().map(|it| Reply::Integer(is_known(it).into()));
+            handle.reply(result.map_or_else(Reply::error, |()| Reply::Array(replies.collect())));
         };
-        scope.loaded_scripts.find(&wanted, then);
+        scope.loaded_scripts.find(&requested, then);
     };
     Ok(Work::Key(Bytes::new(), KeyOp::run(Access::Read, run)))
 }
@@ -60,7 +60,7 @@ pub(super) fn show(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let digest = Bytes::from(args.take(2)?.to_ascii_lowercase());
     let run = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let server = scope.server().clone();
-        let wanted = [digest.clone()];
+        let requested = [digest.clone()];
         let then = move |result: Result<(), String>| {
             handle.reply(match (server.scripts.find(&digest), result) {
                 (Some(source), _) => Reply::Bulk(source),
@@ -68,7 +68,7 @@ pub(super) fn show(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
                 (None, Err(text)) => Reply::error(text),
             });
         };
-        scope.loaded_scripts.find(&wanted, then);
+        scope.loaded_scripts.find(&requested, then);
     };
     Ok(Work::Key(Bytes::new(), KeyOp::run(Access::Read, run)))
 }

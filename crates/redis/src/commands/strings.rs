@@ -21,18 +21,18 @@ pub(super) fn mget(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(Work::Each(Each::Get, args.rest(1)))
 }
 
-pub(super) fn setex(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    set_until(server, args, true)
+pub(super) fn setex(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    set_until(scope, args, true)
 }
 
-pub(super) fn psetex(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    set_until(server, args, false)
+pub(super) fn psetex(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    set_until(scope, args, false)
 }
 
-pub(super) fn set(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    let node_core = &server.node_core;
+pub(super) fn set(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    let node_core = &scope.node_core;
     let options = SetOptions::parse(args.from(3))?;
-    options.check_eventual(&server.keyspace.name)?;
+    options.check_eventual(&scope.keyspace.name)?;
     let write = write_of(args.take(2)?, options.expire, node_core.wall_ms());
     Ok(Work::Key(args.take(1)?, KeyOp::Set(write)))
 }
@@ -57,7 +57,7 @@ pub(super) fn mset(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
 }
 
 /// SETEX, PSETEX
-fn set_until(server: &Scope, args: &mut Arguments, in_seconds: bool) -> CommandResult<Work> {
+fn set_until(scope: &Scope, args: &mut Arguments, in_seconds: bool) -> CommandResult<Work> {
     let unit = Unit {
         command: args.name().spec().text,
         in_seconds,
@@ -66,21 +66,21 @@ fn set_until(server: &Scope, args: &mut Arguments, in_seconds: bool) -> CommandR
     let expire = match unit.positive(&args.take(2)?)? {
         At::In(ms) | At::Unix(ms) => Expire::In(ms.unsigned_abs()),
     };
-    let write = write_of(args.take(3)?, expire, server.node_core.wall_ms());
+    let write = write_of(args.take(3)?, expire, scope.node_core.wall_ms());
     Ok(Work::Key(args.take(1)?, KeyOp::Set(write)))
 }
 
-pub(super) fn getex(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+pub(super) fn getex(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let change = GetEx::parse(args.from(2))?;
-    let op = expiry::getex(change, server.node_core.wall_ms());
+    let op = expiry::getex(change, scope.node_core.wall_ms());
     Ok(Work::Key(args.take(1)?, op))
 }
 
 /// GETRANGE, SUBSTR
 pub(super) fn getrange(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let range = Range::parse(&args.take(2)?, &args.take(3)?)?;
-    Ok(read(args.take(1)?, move |found| {
-        Reply::Bulk(found.value().map_or(Bytes::new(), |value| range.of(value)))
+    Ok(read(args.take(1)?, move |stored| {
+        Reply::Bulk(stored.value().map_or(Bytes::new(), |value| range.of(value)))
     }))
 }
 
@@ -91,8 +91,8 @@ pub(super) fn getbit(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
         let text = "ERR bit offset is not an integer or out of range";
         return Ok(Work::Reply(Reply::error(text)));
     };
-    Ok(read(args.take(1)?, move |found| {
-        let byte = found
+    Ok(read(args.take(1)?, move |stored| {
+        let byte = stored
             .value()
             .and_then(|value| value.get(offset as usize / 8));
         let bit = byte.map_or(0, |byte| byte >> (7 - offset % 8) & 1);
@@ -101,8 +101,8 @@ pub(super) fn getbit(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
 }
 
 pub(super) fn strlen(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    Ok(read(args.take(1)?, |found| {
-        count(found.value().map_or(0, Bytes::len))
+    Ok(read(args.take(1)?, |stored| {
+        count(stored.value().map_or(0, Bytes::len))
     }))
 }
 

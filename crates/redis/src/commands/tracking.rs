@@ -40,9 +40,9 @@ fn find_target(session: &mut Session, options: Options) -> Result<(), Reply> {
                 .on_other_nodes(ClientOp::Redirect { id }, &[], true)
                 .await
         },
-        move |session, found| {
-            let result = found.and_then(|mut found| {
-                let (node, _) = found.pop().ok_or_else(missing)?;
+        move |session, replies| {
+            let result = replies.and_then(|mut replies| {
+                let (node, _) = replies.pop().ok_or_else(missing)?;
                 let target =
                     RemoteTarget::start(&session.server.tracking, &session.client, node, id);
                 enable(session, options, Some(Target::Remote(target)))
@@ -94,14 +94,14 @@ pub(super) fn caching(session: &mut Session, args: &mut Arguments) -> CommandRes
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
         ));
     };
-    let (mode, answer, option) = match &args.take(2)?.to_ascii_lowercase()[..] {
+    let (mode, argument, option) = match &args.take(2)?.to_ascii_lowercase()[..] {
         b"yes" => (Mode::OptIn, "YES", "OPTIN"),
         b"no" => (Mode::OptOut, "NO", "OPTOUT"),
         _ => return Err(CommandError::Syntax),
     };
     if tracking.options.mode != mode {
         return Ok(Reply::error(format!(
-            "ERR CLIENT CACHING {answer} is only valid when tracking is enabled in {option} mode."
+            "ERR CLIENT CACHING {argument} is only valid when tracking is enabled in {option} mode."
         )));
     }
     tracking.has_caching_flag = true;

@@ -29,35 +29,35 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// An owner that does not reply within this time counts as lacking the write for that poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 
-pub(super) fn wait(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+pub(super) fn wait(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let (nodes, timeout_ms) = node::wait(&args.take(1)?, &args.take(2)?)?;
-    if server.strong.is_some() && server.cluster.measures_replicas() {
+    if scope.strong.is_some() && scope.cluster.measures_replicas() {
         return Ok(Work::Wait(Wait {
             nodes: usize::try_from(nodes).map_or(0, |others| others.saturating_add(1)),
             needs_disk: false,
             timeout_ms,
             reply: |nodes| count(nodes.saturating_sub(1)),
         }));
-    } else if server.strong.is_some() {
+    } else if scope.strong.is_some() {
         return Ok(after_earlier_writes(|scope| {
             count(majority_size(scope) - 1)
         }));
     }
-    let op = KeyOp::run(Access::Read, move |server, key, handle| {
-        begin(server.clone(), key, nodes, timeout_ms, handle);
+    let op = KeyOp::run(Access::Read, move |scope, key, handle| {
+        begin(scope.clone(), key, nodes, timeout_ms, handle);
     });
-    Ok(Work::LastWritten(op, without_a_write(server)))
+    Ok(Work::LastWritten(op, without_a_write(scope)))
 }
 
-pub(super) fn wait_aof(server: &Scope, args: &mut Arguments) -> CommandResult<Work> {
-    if server.strong.is_none() {
+pub(super) fn wait_aof(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
+    if scope.strong.is_none() {
         return Err(CommandError::Refused {
             name: "WAITAOF".to_owned(),
             text: "counts synced logs, which requires a strong keyspace: use SELECT 1",
         });
     }
     let (local, nodes) = (args.integer(1)?, args.integer(2));
-    let is_volatile = server.node_core.host().store().is_volatile();
+    let is_volatile = scope.node_core.host().store().is_volatile();
     let error = |text: &'static str| Ok(Work::Reply(Reply::error(text)));
     if !(0..=1).contains(&local) {
         return error("ERR value is out of range, value must between 0 and 1");
@@ -73,7 +73,7 @@ pub(super) fn wait_aof(server: &Scope, args: &mut Arguments) -> CommandResult<Wo
     let reply =
         |synced: usize| Reply::Array(vec![count(synced.min(1)), count(synced.saturating_sub(1))]);
     // Without a disk, a request for no node would otherwise wait for the first one.
-    if server.cluster.measures_replicas() && !(is_volatile && others == 0) {
+    if scope.cluster.measures_replicas() && !(is_volatile && others == 0) {
         return Ok(Work::Wait(Wait {
             nodes: usize::try_from(others).map_or(0, |others| others.saturating_add(1)),
             needs_disk: true,
@@ -88,47 +88,51 @@ pub(super) fn wait_aof(server: &Scope, args: &mut Arguments) -> CommandResult<Wo
 
 /// Replies once the connection's earlier writes to a strong keyspace are on a majority.
 fn after_earlier_writes(reply: impl FnOnce(&Scope) -> Reply + Send + Sync + 'static) -> Work {
-    let answer = move |scope: &Arc<Scope>, _, handle: ReplyHandle| handle.reply(reply(scope));
-    Work::Exclusive(KeyOp::run(Access::Read, answer))
+    let run = move |scope: &Arc<Scope>, _, handle: ReplyHandle| handle.reply(reply(scope));
+    Work::Exclusive(KeyOp::run(Access::Read, run))
 }
 
 /// Returns the number of nodes that have each acknowledged write of a strong keyspace.
 fn majority_size(scope: &Scope) -> usize {
     let view = scope.node_core.view();
     let ring = view.ring();
-    let listed = ring.keyspaces.named(&scope.keyspace.name);
-    let wanted = match listed.map_or(0, |(_, it)| it.members.len()) {
+    let keyspace = ring.keyspaces.named(&scope.keyspace.name);
+    let replicas = match keyspace.map_or(0, |(_, it)| it.members.len()) {
         0 => usize::from(ring.replicas),
         chosen => chosen,
     };
     let members = ring.members.values();
     let members = members.filter(|it| it.status != Status::Joining);
-    wanted.min(members.count()) / 2 + 1
+    replicas.min(members.count()) / 2 + 1
 }
 
 /// Waits until `nodes` + 1 owners have the newest version of `key`. A `timeout_ms` of 0 selects the
 /// keyspace's request timeout.
-fn begin(server: Arc<Scope>, key: Bytes, nodes: i64, timeout_ms: u64, handle: ReplyHandle) {
+fn begin(scope: Arc<Scope>, key: Bytes, nodes: i64, timeout_ms: u64, handle: ReplyHandle) {
     let timeout_ms = match timeout_ms {
-        0 => server.keyspace.defaults.timeout_ms,
+        0 => scope.keyspace.defaults.timeout_ms,
         given => given,
     };
     let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(MAX_TIMEOUT);
     tokio::spawn(async move {
         loop {
-            let holding = match ask(&server, &key, deadline).await {
+            let up_to_date = match read_replicas(&scope, &key, deadline).await {
                 Ok(views) => others_holding_the_newest(&views),
                 Err(error) => return handle.reply(failed(&error)),
             };
-            if holding >= nodes || Instant::now() + POLL_INTERVAL >= deadline {
-                return handle.reply(Reply::Integer(holding));
+            if up_to_date >= nodes || Instant::now() + POLL_INTERVAL >= deadline {
+                return handle.reply(Reply::Integer(up_to_date));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     });
 }
 
-async fn ask(server: &Scope, key: &[u8], deadline: Instant) -> Result<Vec<ReplicaView>, KvError> {
+async fn read_replicas(
+    scope: &Scope,
+    key: &[u8],
+    deadline: Instant,
+) -> Result<Vec<ReplicaView>, KvError> {
     let (sender, receiver) = oneshot::channel();
     let done = Box::new(move |views| {
         // The receiver is dropped when the node shuts down.
@@ -136,8 +140,8 @@ async fn ask(server: &Scope, key: &[u8], deadline: Instant) -> Result<Vec<Replic
     });
     let left = deadline.duration_since(Instant::now()).min(POLL_TIMEOUT);
     let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
-    let keyspace = &server.keyspace;
-    server
+    let keyspace = &scope.keyspace;
+    scope
         .node_core
         .records()
         .inspect(keyspace, key, timeout_ms, done);
@@ -157,10 +161,10 @@ fn others_holding_the_newest(views: &[ReplicaView]) -> i64 {
 
 /// Returns the reply for a connection that has written nothing. Every live owner counts as up to
 /// date.
-fn without_a_write(server: &Scope) -> Reply {
-    let view = server.node_core.view();
-    let most = usize::from(view.ring().replicas).saturating_sub(1);
-    let others = view.peers_up().count().min(most);
+fn without_a_write(scope: &Scope) -> Reply {
+    let view = scope.node_core.view();
+    let max_others = usize::from(view.ring().replicas).saturating_sub(1);
+    let others = view.peers_up().count().min(max_others);
     Reply::Integer(i64::try_from(others).unwrap_or(i64::MAX))
 }
 

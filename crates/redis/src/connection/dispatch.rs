@@ -244,7 +244,7 @@ impl Connection {
         {
             return;
         }
-        self.pipeline.note(spec.name, &request.args);
+        self.pipeline.record_command(spec.name, &request.args);
         let commands = [(spec.name, request.args.into_vec())];
         self.submit_to_raft(reply_options, keyspace, commands, RequestKind::Command);
     }
@@ -258,7 +258,7 @@ impl Connection {
         kind: RequestKind,
     ) {
         let commands = Vec::from_iter(commands.into_iter().map(|(name, args)| {
-            self.pipeline.note_raft_command(name);
+            self.pipeline.record_raft_command(name);
             args
         }));
         let is_about_all = matches!(&commands[..], [only] if rkv_groups::is_about_all(only));
@@ -292,7 +292,7 @@ impl Connection {
         if pipeline.try_inline(reply_options, name, args, located, output) {
             return;
         }
-        self.pipeline.note(name, args);
+        self.pipeline.record_command(name, args);
         if let Err(reply) = self.call_handler(reply_options, Arguments::new(name, request)) {
             self.pipeline.answered(reply_options, reply);
         }

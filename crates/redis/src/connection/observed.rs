@@ -104,8 +104,8 @@ impl Connection {
             let executed = transaction.filter(|_| spec.name == Name::EXEC);
             let commands = executed.into_iter().flat_map(|it| it.commands());
             let commands = commands.chain([(spec.name, args.to_vec())]);
-            let shown = commands.filter(|(name, _)| !name.spec().has_flag("admin"));
-            monitors.show(&self.admitted.client, shown.map(|(_, args)| args));
+            let visible = commands.filter(|(name, _)| !name.spec().has_flag("admin"));
+            monitors.show(&self.admitted.client, visible.map(|(_, args)| args));
         }
         Ok(())
     }
@@ -123,7 +123,7 @@ impl Connection {
         let is_traced = server.monitors.is_on() && server.cluster.all_support_client_control();
         Observers {
             tracking: tracking.map(|it| (it.id, it.tracks_reads())),
-            monitored_database: is_traced.then(|| self.admitted.client.shown.lock().database),
+            monitored_database: is_traced.then(|| self.admitted.client.info.lock().database),
         }
     }
 

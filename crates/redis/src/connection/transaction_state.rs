@@ -115,11 +115,11 @@ impl Transaction {
             return Err(CommandError::LargeTransaction(max_bytes));
         }
         self.bytes += bytes;
-        let mut copy = BytesMut::with_capacity(length);
-        args.iter().for_each(|arg| copy.extend_from_slice(arg));
-        let mut copy = copy.freeze();
+        let mut buffer = BytesMut::with_capacity(length);
+        args.iter().for_each(|arg| buffer.extend_from_slice(arg));
+        let mut buffer = buffer.freeze();
         self.args
-            .extend(args.iter().map(|arg| copy.split_to(arg.len())));
+            .extend(args.iter().map(|arg| buffer.split_to(arg.len())));
         self.queue.push_back((name, args.len()));
         Ok(())
     }

@@ -73,7 +73,7 @@ impl Connection {
 
     /// Passes on the reply to a queued command that the Raft keyspace has executed.
     fn relay(&mut self, reply_options: ReplyOptions, name: Name, request: &Request, reply: Reply) {
-        self.pipeline.note(name, &request.args);
+        self.pipeline.record_command(name, &request.args);
         if self.flushes_all_databases(name) && !matches!(reply, Reply::Error(_)) {
             let others = flush_all::operation(self.session.scope().strong.clone());
             return self.pipeline.submit_exclusive(reply_options, others);
@@ -182,7 +182,7 @@ impl Connection {
             )));
         }
         let config = &self.admitted.server.config;
-        let user = || self.session.client.shown.lock().user.clone();
+        let user = || self.session.client.info.lock().user.clone();
         if may_select(config, user, spec.name, &request.args, |it| it != keyspace) {
             return Err(Reply::error(format!(
                 "ERR {} inside MULTI must not switch databases, because each is replicated separately; send it before MULTI",
@@ -210,7 +210,7 @@ impl Connection {
             return Err(error.into());
         }
         let server = &self.admitted.server;
-        let user = || self.session.client.shown.lock().user.clone();
+        let user = || self.session.client.info.lock().user.clone();
         let is_strong = |keyspace: &str| server.cluster.strong(keyspace).is_some();
         if may_select(&server.config, user, name, &request.args, is_strong) {
             return Err(Reply::error(format!(
@@ -343,7 +343,7 @@ impl Connection {
                 (spec, _) if spec.is_on_raft => commands.push((name, args)),
                 // An EVALSHA of the same transaction runs before SCRIPT LOAD does.
                 (spec, [_, _, source]) if spec.text == "script|load" => {
-                    self.admitted.server.scripts.note(source);
+                    self.admitted.server.scripts.remember(source);
                 }
                 _ => {}
             }

@@ -60,7 +60,7 @@ pub async fn serve(
             // Drop the returned guard so that it is not held across an await.
             () = async { drop(shutdown.wait_for(|stop| *stop).await) } => break,
             () = &mut sentinel => {}
-            Some(ended) = connections.join_next() => handle_exit(ended, &threads, &mut connections),
+            Some(exit) = connections.join_next() => handle_exit(exit, &threads, &mut connections),
             accepted = after_loading(server, listener.accept()) => match accepted {
                 Ok((stream, addr)) => {
                     let Some(connection) = admit(server, &stream, addr) else {
@@ -89,8 +89,8 @@ pub async fn serve(
     }
     drop((listener, unix, sentinel));
     server.clients.stop();
-    while let Some(ended) = connections.join_next().await {
-        handle_exit(ended, &threads, &mut connections);
+    while let Some(exit) = connections.join_next().await {
+        handle_exit(exit, &threads, &mut connections);
     }
     front_end.tunnels_closed().await;
 }
@@ -121,7 +121,7 @@ fn admit_unix(server: &Arc<Server>, stream: UnixStream) -> Option<(Connection, U
         let _ = stream.into_std().ok()?.write(server.rejection());
         return None;
     };
-    admitted.client.shown.lock().is_on_unix_socket = true;
+    admitted.client.info.lock().is_on_unix_socket = true;
     Some((Connection::new(admitted), stream))
 }
 
@@ -135,11 +135,11 @@ fn admit(server: &Arc<Server>, stream: &TcpStream, addr: SocketAddr) -> Option<C
 
 /// Handles a finished connection task, and respawns the connection if it is migrating.
 fn handle_exit(
-    ended: Result<Option<Box<Migration>>, JoinError>,
+    exit: Result<Option<Box<Migration>>, JoinError>,
     threads: &Runtimes,
     connections: &mut JoinSet<Option<Box<Migration>>>,
 ) {
-    match ended {
+    match exit {
         Ok(None) => {}
         Ok(Some(migration)) => threads.resume(migration, connections),
         Err(error) => {

@@ -86,11 +86,11 @@ fn receive(
             reply(number, patterns.len() as u64, &patterns);
         }
         RedisMessage::FindScripts { number } => {
-            let known = texts
+            let sources = texts
                 .iter()
                 .filter_map(|digest| server.scripts.find(digest));
-            let known: Vec<Bytes> = known.collect();
-            reply(number, known.len() as u64, &known);
+            let sources: Vec<Bytes> = sources.collect();
+            reply(number, sources.len() as u64, &sources);
         }
         RedisMessage::Query { number, query } => {
             let (respond, server, from) =

@@ -236,8 +236,13 @@ impl TunnelHandler for Tunnels {
     }
 
     fn disconnected(&self, client: &NodeName) {
-        let own = (client.clone(), 0)..=(client.clone(), u64::MAX);
-        let keys = Vec::from_iter(self.pipes.lock().range(own).map(|(key, _)| key.clone()));
+        let of_client = (client.clone(), 0)..=(client.clone(), u64::MAX);
+        let keys = Vec::from_iter(
+            self.pipes
+                .lock()
+                .range(of_client)
+                .map(|(key, _)| key.clone()),
+        );
         keys.iter().for_each(|key| self.close(key));
     }
 

@@ -13,7 +13,7 @@ use rkv_groups::{CLIENT_DISCONNECTED, RequestId};
 use rkv_resp::Reply;
 
 use crate::clients::unblock::is_timeout;
-use crate::replies::inbox::Answer;
+use crate::replies::inbox::OpResult;
 
 /// Whether a connection may block.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,12 +81,12 @@ impl BlockingCommand {
     }
 
     /// Handles the result of any request to a Raft keyspace.
-    pub(crate) fn complete(&mut self, answer: &mut Answer) {
+    pub(crate) fn complete(&mut self, result: &mut OpResult) {
         let is_interrupted = self.in_flight.take().is_some() && self.phase == Phase::Interrupted;
-        if is_interrupted && is_timeout(answer) {
-            *answer = Answer::Reply(cancellation());
+        if is_interrupted && is_timeout(result) {
+            *result = OpResult::Reply(cancellation());
         }
-        if !self.is_open() && matches!(answer, Answer::Reply(reply) if is_cancellation(reply)) {
+        if !self.is_open() && matches!(result, OpResult::Reply(reply) if is_cancellation(reply)) {
             self.phase = self.phase.max(Phase::Cancelled);
         }
     }
@@ -117,9 +117,9 @@ mod tests {
 
     /// Completes the request in flight, and returns whether the client gets the reply.
     fn is_delivered(command: &mut BlockingCommand, reply: &'static str) -> bool {
-        let mut answer = Answer::Reply(Reply::Written(reply.into()));
-        command.complete(&mut answer);
-        matches!(&answer, Answer::Reply(reply) if !command.suppresses(reply))
+        let mut result = OpResult::Reply(Reply::Written(reply.into()));
+        command.complete(&mut result);
+        matches!(&result, OpResult::Reply(reply) if !command.suppresses(reply))
     }
 
     #[test]
@@ -142,7 +142,7 @@ mod tests {
         let mut command = BlockingCommand::default();
         command.sent(ID);
         assert_eq!(command.disconnect(), ID);
-        command.complete(&mut Answer::Reply(cancellation()));
+        command.complete(&mut OpResult::Reply(cancellation()));
         assert!(command.is_cancelled() && !command.suppresses(&Reply::OK));
         assert!(command.suppresses(&cancellation()));
     }

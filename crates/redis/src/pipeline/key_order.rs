@@ -62,7 +62,7 @@ impl<T> KeyOrder<T> {
 
     /// Records that an operation on `key` has completed. Appends the operations that this unblocks
     /// to `begin` and counts them as started.
-    pub(crate) fn ended(&mut self, key: u64, access: Access, begin: &mut Vec<T>) {
+    pub(crate) fn complete(&mut self, key: u64, access: Access, begin: &mut Vec<T>) {
         let Some(queue) = self.keys.get_mut(&key) else {
             return;
         };
@@ -134,7 +134,7 @@ mod tests {
             let (access, key) = parse(end);
             let at = running.iter().position(|word| word.starts_with(end));
             running.remove(at.unwrap());
-            order.ended(key, access, &mut running);
+            order.complete(key, access, &mut running);
             seen.push(running.join(" "));
         }
         if running.is_empty() {

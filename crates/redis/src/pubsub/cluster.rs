@@ -75,7 +75,7 @@ impl ClusterPubSub {
         };
         let publish = |number| RedisMessage::Publish { number, is_sharded };
         let done = Box::new(move |there, _| then(here + there));
-        peers.ask_responsive(peers.live(), publish, message, done);
+        peers.query_responsive(peers.live(), publish, message, done);
     }
 
     /// Calls `done` once the responsive peers have handled all that this node has sent them.
@@ -85,7 +85,7 @@ impl ClusterPubSub {
         };
         let barrier = |number| RedisMessage::Barrier { number };
         let nodes = peers.supporting(WITH_ORDERED_PUBSUB);
-        peers.ask_responsive(nodes, barrier, &[], Box::new(|_, _| done()));
+        peers.query_responsive(nodes, barrier, &[], Box::new(|_, _| done()));
     }
 
     /// Sends the peers the subscriber counts that have changed. Returns whether there are peers.

@@ -134,14 +134,14 @@ impl KeyspaceEvents {
 
     /// Lets a Rust client subscribe to the events of keyspaces by their names.
     pub(crate) fn deliver_named_events_to(&self, client: &Client) {
-        client.shown.lock().has_named_events = true;
+        client.info.lock().has_named_events = true;
         self.has_named_events.store(true, Ordering::Release);
     }
 
     fn publish_named_events(&self, keyspace: &str, events: &[Bytes]) {
         let prefix = event_prefix(keyspace);
         let is_allowed = |client: &Client| {
-            let has_named_events = client.shown.lock().has_named_events;
+            let has_named_events = client.info.lock().has_named_events;
             has_named_events && self.users.may_receive_events(client, keyspace)
         };
         for [name, key] in events.as_chunks().0 {

@@ -98,7 +98,7 @@ impl Subscription {
         protocol: Protocol,
         out: &mut BytesMut,
     ) {
-        let what: &[u8] = match (kind, is_over) {
+        let action: &[u8] = match (kind, is_over) {
             (Kind::Channel, false) => b"subscribe",
             (Kind::Channel, true) => b"unsubscribe",
             (Kind::Pattern, false) => b"psubscribe",
@@ -107,7 +107,7 @@ impl Subscription {
             (Kind::Sharded, true) => b"sunsubscribe",
         };
         write_push(protocol, 3, out);
-        write_bulk(what, out);
+        write_bulk(action, out);
         match name {
             Some(name) => write_bulk(name, out),
             None => Reply::Null.write(protocol, out),
@@ -116,7 +116,7 @@ impl Subscription {
     }
 
     fn show(&self) {
-        self.client.shown.lock().subscriptions = self.names.each_ref().map(BTreeSet::len);
+        self.client.info.lock().subscriptions = self.names.each_ref().map(BTreeSet::len);
     }
 }
 
@@ -127,7 +127,7 @@ impl Drop for Subscription {
                 self.pubsub.local.unsubscribe(kind, name, &self.subscriber);
             }
         }
-        self.client.shown.lock().subscriptions = [0; 3];
+        self.client.info.lock().subscriptions = [0; 3];
         if !self.is_over() {
             self.pubsub.announce_subscribers();
         }

@@ -19,7 +19,7 @@ use rkv_resp::Reply;
 
 use super::collections::batch::{ElementWrite, WriteBatch};
 use super::collections::state::WRONG_TYPE;
-use crate::replies::inbox::{Access, Answer, ReplyHandle};
+use crate::replies::inbox::{Access, OpResult, ReplyHandle};
 use crate::server::scope::Scope;
 
 /// The part of a request that concerns one key. Key and value are slices of the receive buffer; the
@@ -72,17 +72,17 @@ impl Operation {
     }
 
     /// Starts the operation. The handle is completed once, possibly before this returns.
-    pub(crate) fn begin(self, server: &Arc<Scope>, handle: ReplyHandle) {
+    pub(crate) fn begin(self, scope: &Arc<Scope>, handle: ReplyHandle) {
         let key = self.key;
         match self.op {
-            KeyOp::Get => get(server.clone(), &key, handle),
-            KeyOp::Set(write) => set(server, &key, write, handle),
-            KeyOp::GetPart => get_part(server.clone(), &key, handle),
-            KeyOp::SetPart(write) => set_part(server, &key, write, handle),
-            KeyOp::Delete => delete(server.clone(), key, handle),
-            KeyOp::Exists => exists(server.clone(), &key, handle),
-            KeyOp::Elements(write) => WriteBatch::new(key, write, handle).start(server),
-            KeyOp::Run(_, run) => run(server, key, handle),
+            KeyOp::Get => get(scope.clone(), &key, handle),
+            KeyOp::Set(write) => set(scope, &key, write, handle),
+            KeyOp::GetPart => get_part(scope.clone(), &key, handle),
+            KeyOp::SetPart(write) => set_part(scope, &key, write, handle),
+            KeyOp::Delete => delete(scope.clone(), key, handle),
+            KeyOp::Exists => exists(scope.clone(), &key, handle),
+            KeyOp::Elements(write) => WriteBatch::new(key, write, handle).start(scope),
+            KeyOp::Run(_, run) => run(scope, key, handle),
         }
     }
 }
@@ -96,41 +96,42 @@ fn collection_metadata(got: &Result<GetOutcome, KvError>) -> Option<Object> {
 
 /// Calls `then` with whether `key` exists, given the object that was read for it.
 fn is_there(
-    server: &Scope,
+    scope: &Scope,
     key: &[u8],
     object: &Object,
     then: impl FnOnce(Result<bool, KvError>) + Send + 'static,
 ) {
-    let done =
-        move |what: Result<KeyType, KvError>| then(what.map(|what| what != KeyType::Nothing));
-    let keyspace = &server.keyspace;
-    let node_core = &server.node_core;
+    let done = move |key_type: Result<KeyType, KvError>| {
+        then(key_type.map(|key_type| key_type != KeyType::Nothing))
+    };
+    let keyspace = &scope.keyspace;
+    let node_core = &scope.node_core;
     node_core
         .collection_reader()
         .key_type(keyspace, key, Some(object), Box::new(done));
 }
 
 /// GET
-fn get(server: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
-    let (of, name) = (server.clone(), Bytes::copy_from_slice(key));
+fn get(scope: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
+    let (own_scope, name) = (scope.clone(), Bytes::copy_from_slice(key));
     let done = Box::new(move |got: Result<GetOutcome, KvError>| {
         if let Some(head) = collection_metadata(&got) {
-            return is_there(&of, &name, &head, |is_there| {
+            return is_there(&own_scope, &name, &head, |is_there| {
                 handle.complete(match is_there {
-                    Ok(true) => Answer::Reply(Reply::error(WRONG_TYPE)),
-                    Ok(false) => Answer::Value(None),
-                    Err(error) => Answer::Reply(Reply::error(error.redis_text())),
+                    Ok(true) => OpResult::Reply(Reply::error(WRONG_TYPE)),
+                    Ok(false) => OpResult::Value(None),
+                    Err(error) => OpResult::Reply(Reply::error(error.redis_text())),
                 });
             });
         }
-        handle.complete(match value_of(got, of.node_core.wall_ms()) {
-            Ok(value) => Answer::Value(value),
-            Err(error) => Answer::Reply(Reply::error(error.redis_text())),
+        handle.complete(match value_of(got, own_scope.node_core.wall_ms()) {
+            Ok(value) => OpResult::Value(value),
+            Err(error) => OpResult::Reply(Reply::error(error.redis_text())),
         });
     });
-    let keyspace = &server.keyspace;
+    let keyspace = &scope.keyspace;
     let options = GetOptions::default();
-    server.node_core.keys().get(keyspace, key, &options, done);
+    scope.node_core.keys().get(keyspace, key, &options, done);
 }
 
 /// Returns the value that is live at time `wall_ms`.
@@ -143,90 +144,90 @@ pub(crate) fn value_of(
 }
 
 /// One key of MGET.
-fn get_part(server: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
-    let of = server.clone();
+fn get_part(scope: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
+    let own_scope = scope.clone();
     let done = Box::new(move |got: Result<GetOutcome, KvError>| {
-        handle.complete(Answer::Part(value_of(got, of.node_core.wall_ms())));
+        handle.complete(OpResult::Part(value_of(got, own_scope.node_core.wall_ms())));
     });
-    let keyspace = &server.keyspace;
+    let keyspace = &scope.keyspace;
     let options = GetOptions::default();
-    server.node_core.keys().get(keyspace, key, &options, done);
+    scope.node_core.keys().get(keyspace, key, &options, done);
 }
 
 /// One key of MSET.
-fn set_part(server: &Scope, key: &[u8], write: Write, handle: ReplyHandle) {
+fn set_part(scope: &Scope, key: &[u8], write: Write, handle: ReplyHandle) {
     let done = Box::new(move |put: Result<_, KvError>| {
-        handle.complete(Answer::Counts(put.map(|_| true)));
+        handle.complete(OpResult::Counts(put.map(|_| true)));
     });
-    let keyspace = &server.keyspace;
+    let keyspace = &scope.keyspace;
     let options = PutOptions::default();
-    server
+    scope
         .node_core
         .keys()
         .put(keyspace, key, write, &options, done);
 }
 
 /// SET
-fn set(server: &Scope, key: &[u8], write: Write, handle: ReplyHandle) {
+fn set(scope: &Scope, key: &[u8], write: Write, handle: ReplyHandle) {
     let done = Box::new(move |put: Result<_, KvError>| {
         handle.reply(match put {
             Ok(_) => Reply::OK,
             Err(error) => Reply::error(error.redis_text()),
         });
     });
-    let keyspace = &server.keyspace;
+    let keyspace = &scope.keyspace;
     let options = PutOptions::default();
-    server
+    scope
         .node_core
         .keys()
         .put(keyspace, key, write, &options, done);
 }
 
 /// One key of EXISTS.
-fn exists(server: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
-    let (of, name) = (server.clone(), Bytes::copy_from_slice(key));
+fn exists(scope: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
+    let (own_scope, name) = (scope.clone(), Bytes::copy_from_slice(key));
     let done = Box::new(move |got: Result<GetOutcome, KvError>| {
         if let Some(head) = collection_metadata(&got) {
-            return is_there(&of, &name, &head, |is_there| {
-                handle.complete(Answer::Counts(is_there));
+            return is_there(&own_scope, &name, &head, |is_there| {
+                handle.complete(OpResult::Counts(is_there));
             });
         }
-        let wall_ms = of.node_core.wall_ms();
-        handle.complete(Answer::Counts(got.map(|got| is_live(&got, wall_ms))));
+        let wall_ms = own_scope.node_core.wall_ms();
+        handle.complete(OpResult::Counts(got.map(|got| is_live(&got, wall_ms))));
     });
-    let keyspace = &server.keyspace;
+    let keyspace = &scope.keyspace;
     let options = GetOptions::default();
-    server.node_core.keys().get(keyspace, key, &options, done);
+    scope.node_core.keys().get(keyspace, key, &options, done);
 }
 
 /// One key of DEL.
-fn delete(server: Arc<Scope>, key: Bytes, handle: ReplyHandle) {
-    let (of, name) = (server.clone(), key.clone());
+fn delete(scope: Arc<Scope>, key: Bytes, handle: ReplyHandle) {
+    let (own_scope, name) = (scope.clone(), key.clone());
     let and_write = Box::new(move |got: Result<GetOutcome, KvError>| {
         if let Some(head) = collection_metadata(&got) {
-            let (server, key) = (of.clone(), name.clone());
-            return is_there(&of, &name, &head, move |was_there| {
-                write_tombstone(&server, &key, was_there.unwrap_or(true), handle);
+            let (scope, key) = (own_scope.clone(), name.clone());
+            return is_there(&own_scope, &name, &head, move |was_there| {
+                write_tombstone(&scope, &key, was_there.unwrap_or(true), handle);
             });
         }
-        let wall_ms = of.node_core.wall_ms();
+        let wall_ms = own_scope.node_core.wall_ms();
         let was_live = got.map_or(true, |got| is_live(&got, wall_ms));
-        write_tombstone(&of, &name, was_live, handle);
+        write_tombstone(&own_scope, &name, was_live, handle);
     });
-    let keyspace = &server.keyspace;
+    let keyspace = &scope.keyspace;
     let options = GetOptions::default();
-    server
+    scope
         .node_core
         .keys()
         .get(keyspace, &key, &options, and_write);
 }
 
-fn write_tombstone(server: &Scope, key: &[u8], was_there: bool, handle: ReplyHandle) {
+fn write_tombstone(scope: &Scope, key: &[u8], was_there: bool, handle: ReplyHandle) {
     let done = Box::new(move |put: Result<_, KvError>| {
-        handle.complete(Answer::Counts(put.map(|_| was_there)));
+        handle.complete(OpResult::Counts(put.map(|_| was_there)));
     });
-    let (keyspace, options) = (&server.keyspace, PutOptions::default());
-    let node_core = &server.node_core;
+    let (keyspace, options) = (&scope.keyspace, PutOptions::default());
+    let node_core = &scope.node_core;
     node_core
         .keys()
         .put(keyspace, key, Write::Delete, &options, done);

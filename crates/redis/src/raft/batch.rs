@@ -43,7 +43,7 @@ pub(crate) enum Kind {
 
 /// Indexed by [`Name`].
 static BATCHABLE: LazyLock<Vec<Option<Batchable>>> = LazyLock::new(|| {
-    let of = |name: Name| {
+    let batchable = |name: Name| {
         let kind = match name.spec().text {
             "eval" | "eval_ro" => Kind::Script,
             "evalsha" => Kind::Digest("eval"),
@@ -54,7 +54,7 @@ static BATCHABLE: LazyLock<Vec<Option<Batchable>>> = LazyLock::new(|| {
         let label = (name, op_of(name));
         Some(Batchable { kind, label })
     };
-    table::all().map(|spec| of(spec.name)).collect()
+    table::all().map(|spec| batchable(spec.name)).collect()
 });
 
 impl Batchable {

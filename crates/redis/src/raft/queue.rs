@@ -110,13 +110,13 @@ impl Queue {
         self.unsent
     }
 
-    pub(crate) fn ended(&mut self) {
+    pub(crate) fn complete(&mut self) {
         self.in_flight -= 1;
     }
 
     /// Completes and returns the batch in flight.
     pub(crate) fn take_batch(&mut self) -> Option<InFlight> {
-        self.ended();
+        self.complete();
         self.batch_in_flight.take()
     }
 

@@ -132,11 +132,11 @@ impl StrongRequest {
 
     /// Consumes this request's share of `replies` and builds the client's reply.
     pub(super) fn reply(&self, replies: &mut impl Iterator<Item = Bytes>) -> Reply {
-        let mut own = replies.take(self.commands.len());
+        let mut share = replies.take(self.commands.len());
         let (conditions, partial) = match &self.kind {
-            RequestKind::Command => return command_reply(own.next().unwrap_or_default()),
+            RequestKind::Command => return command_reply(share.next().unwrap_or_default()),
             RequestKind::Watch(watches) => {
-                let reply = own.next().unwrap_or_default();
+                let reply = share.next().unwrap_or_default();
                 return watches.record(&reply, &self.commands[0][1..]);
             }
             RequestKind::Transaction {
@@ -145,17 +145,17 @@ impl StrongRequest {
                 ..
             } => (*conditions, partial),
         };
-        let satisfied = own.by_ref().take(conditions).filter(|it| it == "+OK\r\n");
+        let satisfied = share.by_ref().take(conditions).filter(|it| it == "+OK\r\n");
         if satisfied.count() < conditions {
-            own.for_each(drop);
+            share.for_each(drop);
             return Reply::NullArray;
         }
         if let Some(partial) = partial {
-            return partial.commit(own);
+            return partial.commit(share);
         }
         let mut all = BytesMut::new();
         write_length(b'*', self.commands.len() - conditions, &mut all);
-        own.for_each(|reply| all.extend_from_slice(&reply));
+        share.for_each(|reply| all.extend_from_slice(&reply));
         Reply::Written(all.freeze())
     }
 

@@ -17,7 +17,7 @@ use rkv_resp::{Reply, table};
 
 use super::observer::Observation;
 use super::request::{RequestKind, StrongRequest};
-use crate::replies::inbox::{Answer, ReplyHandle};
+use crate::replies::inbox::{OpResult, ReplyHandle};
 use crate::replies::text_of;
 use crate::scripting::functions;
 use crate::server::Server;
@@ -49,7 +49,7 @@ pub(crate) fn send_batch(
                     );
                 }
             }
-            handle.complete(Answer::Batch(result));
+            handle.complete(OpResult::Batch(result));
         },
     );
 }
@@ -171,7 +171,7 @@ fn resolve_scripts(server: &Server, all: &mut [(ReplyHandle, StrongRequest)]) ->
         };
         let with_source: &[u8] = match name.as_slice() {
             b"eval" | b"eval_ro" => {
-                server.scripts.note(&args[1]);
+                server.scripts.remember(&args[1]);
                 continue;
             }
             b"evalsha" => b"eval",

@@ -74,8 +74,9 @@ impl RdbTransfer {
             "ERR this node exports no data, because listen.http is off",
         ))?;
         let mut mark = [0; 20];
-        getrandom::fill(&mut mark)
-            .map_err(|why| Reply::error(format!("ERR failed to generate the end mark: {why}")))?;
+        getrandom::fill(&mut mark).map_err(|error| {
+            Reply::error(format!("ERR failed to generate the end mark: {error}"))
+        })?;
         let ((sender, chunks), mut export) = (mpsc::channel(MAX_BUFFERED_CHUNKS), JoinSet::new());
         export.spawn_on((exporter.0)(contents, sender), &cluster.runtime);
         Ok(RdbTransfer {
@@ -96,7 +97,7 @@ impl RdbTransfer {
             return Some(Reply::Written([header.as_bytes(), &chunk].concat().into()));
         }
         let result = self.export.join_next().await?;
-        match result.unwrap_or_else(|why| Err(format!("ERR the export was aborted: {why}"))) {
+        match result.unwrap_or_else(|error| Err(format!("ERR the export was aborted: {error}"))) {
             Ok(()) => Some(Reply::Written(self.mark.clone().into())),
             Err(error) => {
                 tracing::warn!(%error, "failed to send an RDB file; closing the connection");

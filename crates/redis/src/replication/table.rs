@@ -112,13 +112,13 @@ impl ReplicaTable {
         );
         let mut nodes = self.announcements.lock().clone();
         nodes.retain(|node, it| now_ms < it.at_ms + EXPIRY_MS && !self.cluster.is_down(node));
-        let own = Announced {
+        let local = Announced {
             at_ms: now_ms,
             address: self.cluster.config.announced.clone(),
             run_id: self.run_id.clone(),
             progress: Progress::reported(&self.cluster),
         };
-        nodes.insert(view.me().clone(), own);
+        nodes.insert(view.me().clone(), local);
 
         let databases = BTreeSet::from_iter(&self.cluster.config.databases);
         let shards = databases
@@ -145,14 +145,18 @@ impl ReplicaTable {
             }
             None => view.ring().replicas.into(),
         };
-        let listed = |(node, it): (NodeName, Announced)| ListedReplica {
+        let to_replica = |(node, it): (NodeName, Announced)| ListedReplica {
             offset: offset - missing_entries.get(&node).unwrap_or(&0),
             lag_s: now_ms.saturating_sub(it.at_ms) / 1_000,
             address: it.address,
             run_id: it.run_id,
             node,
         };
-        let replicas = nodes.into_iter().take(max_replicas).map(listed).collect();
+        let replicas = nodes
+            .into_iter()
+            .take(max_replicas)
+            .map(to_replica)
+            .collect();
         ReplicationStatus { offset, replicas }
     }
 }

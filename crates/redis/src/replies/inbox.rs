@@ -37,7 +37,7 @@ pub(crate) struct Ticket {
 
 /// The result of an operation.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum OpResult {
     /// GET: the value, if there is one.
     Value(Option<Bytes>),
     /// For one key of DEL or EXISTS, whether it counts. For one key of MSET, whether it was
@@ -61,15 +61,15 @@ pub(crate) struct Inbox {
 
 #[derive(Debug, Default)]
 struct InboxState {
-    answers: Vec<(Ticket, Answer)>,
+    results: Vec<(Ticket, OpResult)>,
     /// The connection's waker, while it is waiting.
     waker: Option<Waker>,
 }
 
 impl Inbox {
-    fn put(&self, ticket: Ticket, answer: Answer) {
+    fn put(&self, ticket: Ticket, result: OpResult) {
         let mut state = self.state.lock();
-        state.answers.push((ticket, answer));
+        state.results.push((ticket, result));
         if let Some(waker) = state.waker.take() {
             drop(state);
             waker.wake();
@@ -77,15 +77,15 @@ impl Inbox {
     }
 
     /// Moves all results to `into`, which must be empty.
-    pub(crate) fn take(&self, into: &mut Vec<(Ticket, Answer)>) {
+    pub(crate) fn take(&self, into: &mut Vec<(Ticket, OpResult)>) {
         debug_assert!(into.is_empty(), "earlier results must be processed first");
-        std::mem::swap(&mut self.state.lock().answers, into);
+        std::mem::swap(&mut self.state.lock().results, into);
     }
 
     /// Returns `Ready` if there are results. Otherwise the next result wakes the task.
     pub(crate) fn poll(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.state.lock();
-        if !state.answers.is_empty() {
+        if !state.results.is_empty() {
             return Poll::Ready(());
         }
         match &mut state.waker {
@@ -120,14 +120,14 @@ impl ReplyHandle {
     }
 
     /// Completes the operation with a result.
-    pub(crate) fn complete(mut self, answer: Answer) {
+    pub(crate) fn complete(mut self, result: OpResult) {
         self.is_completed = true;
-        self.inbox.put(self.ticket, answer);
+        self.inbox.put(self.ticket, result);
     }
 
     /// Completes the operation with a reply.
     pub(crate) fn reply(self, reply: Reply) {
-        self.complete(Answer::Reply(reply));
+        self.complete(OpResult::Reply(reply));
     }
 }
 
@@ -141,7 +141,7 @@ impl Drop for ReplyHandle {
                 }
             };
             self.inbox
-                .put(self.ticket, Answer::Reply(Reply::error(text)));
+                .put(self.ticket, OpResult::Reply(Reply::error(text)));
         }
     }
 }

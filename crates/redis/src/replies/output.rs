@@ -80,19 +80,19 @@ impl Output {
 
     /// Replaces the OK of each unflushed write with `error`, and returns their number.
     pub(crate) fn fail_unflushed(&mut self, error: &Reply) -> usize {
-        let mut held = BytesMut::with_capacity(self.len);
-        self.parts.drain(..).for_each(|part| held.put(part));
-        held.put(self.tail.split());
+        let mut unsent = BytesMut::with_capacity(self.len);
+        self.parts.drain(..).for_each(|part| unsent.put(part));
+        unsent.put(self.tail.split());
         let (mut ok, mut text) = (BytesMut::new(), BytesMut::new());
         Reply::OK.write(Protocol::Resp2, &mut ok);
         error.write(Protocol::Resp2, &mut text);
         let mut from = 0;
         for at in &self.unflushed {
-            self.tail.put_slice(&held[from..*at]);
+            self.tail.put_slice(&unsent[from..*at]);
             self.tail.put_slice(&text);
             from = at + ok.len();
         }
-        self.tail.put_slice(&held[from..]);
+        self.tail.put_slice(&unsent[from..]);
         self.len = self.tail.len();
         let count = self.unflushed.len();
         self.mark_flushed();

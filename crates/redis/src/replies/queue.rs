@@ -165,7 +165,7 @@ impl ReplyQueue {
         count.left -= 1;
         match counts {
             Ok(counts) => count.counted += i64::from(counts),
-            Err(error) => count.failures.note(error),
+            Err(error) => count.failures.record(error),
         }
         if count.left == 0 {
             let reply = count.reply();
@@ -250,7 +250,7 @@ impl Gather {
         self.left -= 1;
         let reply = match value {
             Ok(value) => value.map_or(Reply::Null, Reply::Bulk),
-            Err(error) => return self.failures.note(error),
+            Err(error) => return self.failures.record(error),
         };
         if self.is_over_limit {
             return;
@@ -289,7 +289,7 @@ impl Failures {
         }
     }
 
-    fn note(&mut self, error: KvError) {
+    fn record(&mut self, error: KvError) {
         self.failed += 1;
         if self.error.is_none() || error.was_maybe_applied() {
             self.error = Some(error);

@@ -87,7 +87,7 @@ impl Cache {
 
 impl ScriptCache {
     /// Caches an evictable script, or marks it as used.
-    pub(crate) fn note(&self, source: &[u8]) {
+    pub(crate) fn remember(&self, source: &[u8]) {
         let hash = xxh3_64(source);
         {
             let cache = &mut *self.0.lock();
@@ -129,7 +129,7 @@ impl ScriptCache {
     /// Pins a script, or caches it as evictable if the pinned scripts are at their limit.
     pub(crate) fn keep(&self, source: &[u8]) {
         if self.load(source).is_none() {
-            self.note(source);
+            self.remember(source);
         }
     }
 
@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(library.find_short(short.as_bytes()), Some(script(1)));
         let long = library.load(&script(SHORT_BYTES)).unwrap();
         assert_eq!(library.find_short(long.as_bytes()), None);
-        library.note(&script(2));
+        library.remember(&script(2));
         assert!(find(&library, SHORT_BYTES) && find(&library, 2));
         library.flush();
         assert!(!find(&library, 1) && !find(&library, 2));
@@ -187,12 +187,12 @@ mod tests {
     fn only_unpinned_scripts_are_evicted_least_recently_used_first() {
         let library = ScriptCache::default();
         library.load(&script(1));
-        (2..=5).for_each(|size| library.note(&script(size)));
+        (2..=5).for_each(|size| library.remember(&script(size)));
         library.load(&script(2));
         for more in 0..5 {
             assert!(find(&library, 3));
-            library.note(&script(4));
-            library.note(&script(LARGE + more));
+            library.remember(&script(4));
+            library.remember(&script(LARGE + more));
         }
         let found = [1, 2, 3, 4, 5].map(|size| find(&library, size));
         assert_eq!(found, [true, true, true, true, false]);
@@ -204,7 +204,7 @@ mod tests {
         let library = ScriptCache::default();
         let loaded = [0, 1, 2, 3, 4, 0].map(|more| library.load(&script(LARGE + more)).is_some());
         assert_eq!(loaded, [true, true, true, true, false, true]);
-        library.note(&script(LARGE + 4));
+        library.remember(&script(LARGE + 4));
         assert!(find(&library, LARGE + 4));
     }
 }

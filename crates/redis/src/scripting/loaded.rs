@@ -106,7 +106,7 @@ impl LoadedScripts {
             let (done, replies) = await_peers();
             peers.find_scripts(digests, done);
             for source in replies.await.unwrap_or_default() {
-                self.cache.note(&source);
+                self.cache.remember(&source);
             }
         }
         let missing = self.uncached(digests);

@@ -42,7 +42,7 @@ pub(super) struct Announcement {
 pub(super) struct Observation {
     /// This node's announcement; `None` if it is not a member yet, is stopping, or cannot serve
     /// database 0.
-    pub(super) own: Option<Announcement>,
+    pub(super) local: Option<Announcement>,
     /// The other members, and whether each is reachable.
     pub(super) peers: BTreeMap<NodeName, bool>,
     /// Whether this node reaches enough nodes to serve requests.
@@ -121,8 +121,8 @@ impl MasterSelector {
                 self.announcements.retain(|node, (at, _)| {
                     observation.peers.contains_key(node) && now < *at + EXPIRY_MS
                 });
-                if let Some(own) = observation.own.clone() {
-                    self.announcements.insert(self.me.clone(), (now, own));
+                if let Some(local) = observation.local.clone() {
+                    self.announcements.insert(self.me.clone(), (now, local));
                 }
                 self.choose_master(now, &observation, effects);
                 self.list_sentinels(&observation, effects);
@@ -180,11 +180,11 @@ impl MasterSelector {
     }
 
     fn list_sentinels(&mut self, observation: &Observation, effects: &mut Vec<Effect>) {
-        let listed = self.live(observation).take(MAX_SENTINELS);
-        let others = listed.filter(|(node, it)| **node != self.me && !it.sentinel.is_empty());
+        let candidates = self.live(observation).take(MAX_SENTINELS);
+        let others = candidates.filter(|(node, it)| **node != self.me && !it.sentinel.is_empty());
         let sentinels: Vec<Announcement> = others.map(|(_, it)| it.clone()).collect();
-        let known = &self.topology.sentinels;
-        let is_new = |it: &&Announcement| known.iter().all(|old| old.sentinel != it.sentinel);
+        let previous = &self.topology.sentinels;
+        let is_new = |it: &&Announcement| previous.iter().all(|old| old.sentinel != it.sentinel);
         let added = sentinels.iter().filter(is_new).cloned();
         effects.extend(added.map(Effect::SentinelAdded));
         self.topology.sentinels = sentinels;
@@ -195,19 +195,19 @@ impl MasterSelector {
     fn announce(&mut self, now: u64, observation: Observation, effects: &mut Vec<Effect>) {
         let predecessors = self.live(&observation);
         let predecessors = predecessors.filter(|(node, _)| **node < self.me).count();
-        let Some(own) = observation.own else {
+        let Some(local) = observation.local else {
             return;
         };
-        let is_needed = own.leadership.is_some()
+        let is_needed = local.leadership.is_some()
             || predecessors < MAX_SENTINELS
             || self.master.as_ref() == Some(&self.me);
         let is_due = match &self.sent {
-            Some((at, sent)) => *sent != own || is_needed && now >= at + ANNOUNCE_INTERVAL_MS,
+            Some((at, sent)) => *sent != local || is_needed && now >= at + ANNOUNCE_INTERVAL_MS,
             None => is_needed,
         };
         if is_due {
-            self.sent = Some((now, own.clone()));
-            effects.push(Effect::Announce(own));
+            self.sent = Some((now, local.clone()));
+            effects.push(Effect::Announce(local));
         }
     }
 }
@@ -228,7 +228,7 @@ pub(super) mod tests {
     /// One node's selector, with the inputs of its next observation.
     struct Node {
         selector: MasterSelector,
-        own: Option<Announcement>,
+        local: Option<Announcement>,
         peers: BTreeMap<NodeName, bool>,
         has_majority: bool,
         has_group: bool,
@@ -239,7 +239,7 @@ pub(super) mod tests {
         fn new(me: &str, peers: &[&str]) -> Node {
             let mut node = Node {
                 selector: MasterSelector::new(me.into()),
-                own: Some(announcement(me, None)),
+                local: Some(announcement(me, None)),
                 peers: peers.iter().map(|peer| ((*peer).into(), true)).collect(),
                 has_majority: true,
                 has_group: true,
@@ -255,7 +255,7 @@ pub(super) mod tests {
 
         fn observe(&mut self, now: u64) -> Vec<Effect> {
             let observation = Observation {
-                own: self.own.clone(),
+                local: self.local.clone(),
                 peers: self.peers.clone(),
                 has_majority: self.has_majority,
                 has_group: self.has_group,
@@ -286,7 +286,7 @@ pub(super) mod tests {
         b.hear(0, "c", Some((1, 7)));
         b.hear(0, "a", Some((1, 6)));
         assert_eq!(b.master(0), "c");
-        b.own = Some(announcement("b", Some((2, 1))));
+        b.local = Some(announcement("b", Some((2, 1))));
         assert_eq!(b.master(1), "b");
     }
 
@@ -337,11 +337,11 @@ pub(super) mod tests {
     #[test]
     fn deposed_leader_without_a_majority_names_no_master() {
         let mut b = Node::new("b", &["a", "c"]);
-        b.own = Some(announcement("b", Some((1, 1))));
+        b.local = Some(announcement("b", Some((1, 1))));
         assert_eq!(b.master(0), "b");
         b.has_majority = false;
         assert_eq!(b.master(100), "");
-        (b.own, b.has_majority) = (Some(announcement("b", None)), true);
+        (b.local, b.has_majority) = (Some(announcement("b", None)), true);
         b.hear(60_000, "a", None);
         assert_eq!(b.master(60_000), "b", "the election timeout starts anew");
     }
@@ -351,7 +351,7 @@ pub(super) mod tests {
         let mut a = Node::new("a", &["b"]);
         a.has_group = false;
         assert_eq!(a.master(0), "a");
-        a.own = None;
+        a.local = None;
         assert!(!a.announces(ANNOUNCE_INTERVAL_MS));
         assert_eq!(a.master(ANNOUNCE_INTERVAL_MS), "b");
     }
@@ -360,7 +360,7 @@ pub(super) mod tests {
     fn changes_are_announced_at_once_and_repeated_each_interval() {
         let mut b = Node::new("b", &["a", "c"]);
         assert!(b.announces(0) && !b.announces(100));
-        b.own = Some(announcement("b", Some((1, 1))));
+        b.local = Some(announcement("b", Some((1, 1))));
         assert!(b.announces(200) && !b.announces(199 + ANNOUNCE_INTERVAL_MS));
         assert!(b.announces(200 + ANNOUNCE_INTERVAL_MS));
     }
@@ -368,13 +368,13 @@ pub(super) mod tests {
     #[test]
     fn large_cluster_lists_five_sentinels_and_the_others_stay_silent() {
         let mut g = Node::new("g", &["a", "b", "c", "d", "e", "f"]);
-        let listed = ["a", "b", "c", "d", "e"].map(|node| announcement(node, None));
-        assert_eq!(g.observe(0), listed.clone().map(Effect::SentinelAdded));
-        assert_eq!(g.selector.topology().sentinels, listed);
+        let candidates = ["a", "b", "c", "d", "e"].map(|node| announcement(node, None));
+        assert_eq!(g.observe(0), candidates.clone().map(Effect::SentinelAdded));
+        assert_eq!(g.selector.topology().sentinels, candidates);
         g.peers.insert("a".into(), false);
         let replacement = Effect::SentinelAdded(announcement("f", None));
         assert_eq!(g.observe(1), [replacement]);
-        g.own = Some(announcement("g", Some((1, 1))));
+        g.local = Some(announcement("g", Some((1, 1))));
         assert!(g.announces(2));
     }
 }

@@ -109,14 +109,14 @@ impl Monitor<'_> {
             && !server.database_agreement.is_outvoted()
             && !self.sentinel.is_stopping.load(Ordering::Relaxed);
         let leadership = shard.as_ref().and_then(|it| self.leadership(now, it.group));
-        let own = serves.then(|| Announcement {
+        let local = serves.then(|| Announcement {
             redis: server.config.announced.clone(),
             sentinel: self.sentinel.config.advertised.clone(),
             run_id: server.run_id.clone(),
             leadership,
         });
         Observation {
-            own,
+            local,
             peers,
             has_majority,
             has_group: shard.is_some(),
@@ -162,13 +162,13 @@ impl Monitor<'_> {
     fn execute(&self, effect: Effect) {
         let names = &self.sentinel.config.names;
         let messages = match effect {
-            Effect::Announce(own) => {
-                let leadership = own.leadership;
+            Effect::Announce(local) => {
+                let leadership = local.leadership;
                 let progress = Progress::reported(&self.server.cluster).encode();
                 let texts = [
-                    own.redis.into(),
-                    own.sentinel.into(),
-                    own.run_id.into(),
+                    local.redis.into(),
+                    local.sentinel.into(),
+                    local.run_id.into(),
                     progress,
                 ];
                 if let Some(peers) = &self.server.cluster.peers {

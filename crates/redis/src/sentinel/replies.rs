@@ -27,10 +27,15 @@ pub(super) fn master_address(topology: &Topology) -> Reply {
 }
 
 /// The record of SENTINEL MASTER and MASTERS. Without a live master it is flagged as down, since
-/// redis-py does not handle an error here. `own` stands in if there has never been a master.
-pub(super) fn master(name: &str, topology: &Topology, own: &str, replicas: usize) -> Reply {
+/// redis-py does not handle an error here. `local_address` stands in if there has never been a master.
+pub(super) fn master(
+    name: &str,
+    topology: &Topology,
+    local_address: &str,
+    replicas: usize,
+) -> Reply {
     let master = topology.master.as_ref();
-    let (address, run_id) = master.map_or((own, ""), |it| (&it.redis, &it.run_id));
+    let (address, run_id) = master.map_or((local_address, ""), |it| (&it.redis, &it.run_id));
     let flags = match topology.is_master_up {
         true => "master",
         false => "master,s_down",

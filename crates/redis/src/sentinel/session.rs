@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use rkv_resp::connection::{Credentials, auth, client_info, client_name, hello};
-use rkv_resp::error::shown;
+use rkv_resp::error::printable;
 use rkv_resp::frame::detach;
 use rkv_resp::{CommandError, Protocol, REDIS_VERSION, Reply, command, glob};
 use tokio::sync::watch;
@@ -74,18 +74,18 @@ fn resolve(request: &[Bytes]) -> Result<(&'static str, &[Bytes]), CommandError> 
     let find = |name: &str| COMMANDS.iter().find(|it| it.0.eq_ignore_ascii_case(name));
     let unknown = || command::unknown(request);
     let (first, mut args) = request.split_first().ok_or_else(unknown)?;
-    let found = find(&String::from_utf8_lossy(first)).filter(|it| !it.0.contains('|'));
-    let mut found = found.ok_or_else(unknown)?;
-    if let ("client" | "sentinel", [subcommand, rest @ ..]) = (found.0, args) {
-        let name = format!("{}|{}", found.0, String::from_utf8_lossy(subcommand));
-        found = find(&name).ok_or_else(|| CommandError::UnknownSubcommand {
-            subcommand: shown(subcommand),
-            container: found.0.to_ascii_uppercase(),
+    let row = find(&String::from_utf8_lossy(first)).filter(|it| !it.0.contains('|'));
+    let mut row = row.ok_or_else(unknown)?;
+    if let ("client" | "sentinel", [subcommand, rest @ ..]) = (row.0, args) {
+        let name = format!("{}|{}", row.0, String::from_utf8_lossy(subcommand));
+        row = find(&name).ok_or_else(|| CommandError::UnknownSubcommand {
+            subcommand: printable(subcommand),
+            container: row.0.to_ascii_uppercase(),
         })?;
         args = rest;
     }
-    let &(name, least, most) = found;
-    match (least..=most).contains(&args.len()) {
+    let &(name, min, max) = row;
+    match (min..=max).contains(&args.len()) {
         true => Ok((name, args)),
         false => Err(CommandError::WrongArity(name)),
     }
@@ -177,7 +177,7 @@ impl Session {
 
     /// Executes a subcommand of SENTINEL.
     async fn sentinel_command(&self, command: &str, args: &[Bytes]) -> Reply {
-        let (names, own) = (&self.sentinel.config.names, &self.server.config.announced);
+        let (names, local_address) = (&self.sentinel.config.names, &self.server.config.announced);
         let name = args.first();
         let name = name.and_then(|name| names.iter().find(|it| it.as_bytes() == name));
         match (command.trim_start_matches("sentinel|"), name) {
@@ -193,7 +193,8 @@ impl Session {
             ("masters", _) => {
                 let topology = self.topology().await;
                 let replicas = self.replicas(&topology).len();
-                let record = |name: &String| replies::master(name, &topology, own, replicas);
+                let record =
+                    |name: &String| replies::master(name, &topology, local_address, replicas);
                 Reply::Array(names.iter().map(record).collect())
             }
             ("get-master-addr-by-name", None) => Reply::NullArray,
@@ -201,7 +202,12 @@ impl Session {
             ("get-master-addr-by-name", _) => replies::master_address(&self.topology().await),
             ("master", Some(name)) => {
                 let topology = self.topology().await;
-                replies::master(name, &topology, own, self.replicas(&topology).len())
+                replies::master(
+                    name,
+                    &topology,
+                    local_address,
+                    self.replicas(&topology).len(),
+                )
             }
             ("ckquorum", _) => replies::check_quorum(&self.topology().await),
             ("sentinels", _) => replies::sentinels(&self.sentinel.topology.borrow()),
@@ -218,8 +224,11 @@ impl Session {
     }
 
     fn replicas(&self, topology: &Topology) -> Vec<ListedReplica> {
-        let own = &self.server.config.announced;
-        let master = topology.master.as_ref().map_or(own, |it| &it.redis);
+        let local_address = &self.server.config.announced;
+        let master = topology
+            .master
+            .as_ref()
+            .map_or(local_address, |it| &it.redis);
         self.server.replicas.status_of_master(master).replicas
     }
 
@@ -317,9 +326,9 @@ impl Session {
 
 /// SENTINEL HELP
 fn help() -> Reply {
-    let subcommands = COMMANDS.iter().filter_map(|(name, least, _)| {
+    let subcommands = COMMANDS.iter().filter_map(|(name, min, _)| {
         let name = name.strip_prefix("sentinel|")?.to_ascii_uppercase();
-        Some(Reply::simple(name + &" <master-name>".repeat(*least)))
+        Some(Reply::simple(name + &" <master-name>".repeat(*min)))
     });
     let title = Reply::simple("SENTINEL <subcommand> [<arg>]. Subcommands are:");
     Reply::Array([title].into_iter().chain(subcommands).collect())

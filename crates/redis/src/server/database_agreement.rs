@@ -36,8 +36,11 @@ impl DatabaseAgreement {
 }
 
 /// Returns the first database number that names different keyspaces. One list may be longer.
-fn first_conflict(own: &[String], other: &[Bytes]) -> Option<usize> {
-    own.iter().zip(other).position(|(own, other)| other != own)
+fn first_conflict(local: &[String], other: &[Bytes]) -> Option<usize> {
+    local
+        .iter()
+        .zip(other)
+        .position(|(local, other)| other != local)
 }
 
 impl Server {
@@ -53,11 +56,11 @@ impl Server {
     }
 
     fn review_databases(&self) {
-        let (own, view) = (&self.config.databases, self.node_core.view());
+        let (local, view) = (&self.config.databases, self.node_core.view());
         let peers = self.database_agreement.peers.lock();
         let conflict = |node| {
             let theirs = peers.get(node)?;
-            first_conflict(own, theirs).map(|number| (number, theirs[number].clone()))
+            first_conflict(local, theirs).map(|number| (number, theirs[number].clone()))
         };
         let conflicts = Vec::from_iter(view.ring().electorate().map(conflict));
         let is_outvoted = has_majority(conflicts.iter().map(Option::is_some));
@@ -67,15 +70,15 @@ impl Server {
             host.recovered(cause);
             return;
         };
-        let what = format!(
+        let description = format!(
             "its database {number} is keyspace {}, but other members use {}; it rejects Redis \
              clients",
-            own[number],
+            local[number],
             String::from_utf8_lossy(&theirs)
         );
         let remedy = "set redis.mode and redis.databases as on the other members, and restart it";
-        if host.troubled(cause, what.clone(), remedy) {
-            tracing::error!("{what}; {remedy}");
+        if host.troubled(cause, description.clone(), remedy) {
+            tracing::error!("{description}; {remedy}");
             self.clients.kill_sockets();
         }
     }
@@ -104,10 +107,10 @@ mod tests {
 
     #[test]
     fn additional_databases_are_no_conflict() {
-        let own = ["a", "b"].map(String::from);
-        assert_eq!(first_conflict(&own, &["a".into()]), None);
+        let local = ["a", "b"].map(String::from);
+        assert_eq!(first_conflict(&local, &["a".into()]), None);
         let longer = ["a".into(), "b".into(), "c".into()];
-        assert_eq!(first_conflict(&own, &longer), None);
-        assert_eq!(first_conflict(&own, &["a".into(), "c".into()]), Some(1));
+        assert_eq!(first_conflict(&local, &longer), None);
+        assert_eq!(first_conflict(&local, &["a".into(), "c".into()]), Some(1));
     }
 }

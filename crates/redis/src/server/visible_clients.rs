@@ -39,7 +39,7 @@ pub(crate) struct VisibleClients {
 
 impl VisibleClients {
     fn includes(&self, client: &Client) -> bool {
-        let is_own = |user: &String| *user == client.shown.lock().user;
+        let is_own = |user: &String| *user == client.info.lock().user;
         !client.is_killed() && self.user.as_ref().is_none_or(is_own)
     }
 
@@ -69,7 +69,7 @@ impl VisibleClients {
         let matches = move |client: &Client| match filter {
             ClientFilter::All => true,
             ClientFilter::Ids(ids) => ids.contains(&client.id),
-            ClientFilter::Subscribed(wanted) => client.is_subscriber() == *wanted,
+            ClientFilter::Subscribed(expected) => client.is_subscriber() == *expected,
             ClientFilter::None => false,
         };
         let clients = self.local().filter(move |it| it.id > after && matches(it));
@@ -113,16 +113,16 @@ impl VisibleClients {
         let query = |node| async move { Ok((self.query(&node, op, args).await?, node)) };
         let nodes = self.server.cluster.standalone_peers().into_iter();
         let mut replies: FuturesUnordered<_> = nodes.map(query).collect();
-        let (mut found, mut failure) = (Vec::new(), None);
+        let (mut matches, mut failure) = (Vec::new(), None);
         while let Some(result) = replies.next().await {
             match result {
                 Ok((reply, _)) if reply.count == 0 => {}
                 Ok((reply, node)) if is_single => return Ok(vec![(node, reply)]),
-                Ok((reply, node)) => found.push((node, reply)),
+                Ok((reply, node)) => matches.push((node, reply)),
                 Err(error) => failure = Some(error),
             }
         }
-        failure.map_or(Ok(found), Err)
+        failure.map_or(Ok(matches), Err)
     }
 
     async fn query(
@@ -140,21 +140,21 @@ impl VisibleClients {
 
 /// Returns whether `client` matches the filters of CLIENT KILL.
 fn matches_kill(kill: &Kill, client: &Client, local: SocketAddr) -> bool {
-    let is = |wanted: &Option<Bytes>, has: &str| {
-        let wanted = wanted.as_ref();
-        wanted.is_none_or(|wanted| wanted == has.as_bytes())
+    let is = |expected: &Option<Bytes>, has: &str| {
+        let expected = expected.as_ref();
+        expected.is_none_or(|expected| expected == has.as_bytes())
     };
     !kill.is_of_absent_kind
         && kill
             .is_subscriber
-            .is_none_or(|wanted| client.is_subscriber() == wanted)
+            .is_none_or(|expected| client.is_subscriber() == expected)
         && kill.id.is_none_or(|id| id == client.id)
         && kill
             .min_age_s
             .is_none_or(|age| client.since.elapsed().as_secs() >= age)
         && is(&kill.address, &client.addr.to_string())
         && is(&kill.local_address, &local.to_string())
-        && is(&kill.user, &client.shown.lock().user)
+        && is(&kill.user, &client.info.lock().user)
 }
 
 /// Executes the command of the node `from`. Returns `None` if its arguments are invalid.

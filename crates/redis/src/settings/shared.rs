@@ -56,8 +56,8 @@ impl Server {
         loop {
             let result = self.reload_settings().await;
             match &result {
-                Err(why) if !is_failing => tracing::warn!(
-                    "failed to read the stored settings: {why}; keeping the current ones until a \
+                Err(reason) if !is_failing => tracing::warn!(
+                    "failed to read the stored settings: {reason}; keeping the current ones until a \
                      retry succeeds"
                 ),
                 Ok(()) if is_failing => tracing::info!("the stored settings are readable again"),
@@ -135,8 +135,8 @@ impl Server {
             let mut overridden = self.shared_settings.overridden.lock();
             let value = match value {
                 Some(value) => {
-                    let own = overridden.entry(parameter.name);
-                    own.or_insert_with(|| current.clone());
+                    let local = overridden.entry(parameter.name);
+                    local.or_insert_with(|| current.clone());
                     Some(value)
                 }
                 None => overridden.remove(parameter.name),

@@ -28,8 +28,8 @@ impl Syntax {
     pub(super) fn normalize(self, value: &[u8]) -> Result<String, String> {
         let text = String::from_utf8_lossy(value);
         let word = |words: &[&str]| {
-            let found = words.iter().find(|word| text.eq_ignore_ascii_case(word));
-            found.map(|word| (*word).to_owned())
+            let matching = words.iter().find(|word| text.eq_ignore_ascii_case(word));
+            matching.map(|word| (*word).to_owned())
         };
         match self {
             Syntax::Integer(min, max) => match integer::parse(value) {

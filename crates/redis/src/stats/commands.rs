@@ -65,7 +65,7 @@ struct Calls {
 impl TurnCommandStats {
     /// Counts an executed command.
     pub(crate) fn called(&mut self, name: Name, us: u64, failed: bool) {
-        let calls = self.of(name);
+        let calls = self.calls_of(name);
         calls.calls += 1;
         calls.us += us;
         calls.failed += u64::from(failed);
@@ -74,18 +74,18 @@ impl TurnCommandStats {
 
     /// Counts the failure of a command whose call has been counted.
     pub(crate) fn call_failed(&mut self, name: Name) {
-        self.of(name).failed += 1;
+        self.calls_of(name).failed += 1;
     }
 
     /// Counts a command that was rejected before execution.
     pub(crate) fn rejected(&mut self, name: Name) {
-        self.of(name).rejected += 1;
+        self.calls_of(name).rejected += 1;
     }
 
     /// Counts the commands of scripts, whose latency is part of their script's.
     pub(crate) fn add_script_calls(&mut self, more: rkv_groups::ScriptCalls) {
         for command in more.commands {
-            let calls = self.of(command.name);
+            let calls = self.calls_of(command.name);
             calls.calls += command.executed;
             calls.failed += command.failed;
             calls.rejected += command.rejected;
@@ -99,13 +99,17 @@ impl TurnCommandStats {
         let code = code
             .get(..MAX_CODE_BYTES.min(code.len()))
             .unwrap_or_default();
-        match self.errors.iter_mut().find(|(known, _)| known == code) {
+        match self
+            .errors
+            .iter_mut()
+            .find(|(existing, _)| existing == code)
+        {
             Some((_, count)) => *count += 1,
             None => self.errors.push((code.to_owned(), 1)),
         }
     }
 
-    fn of(&mut self, name: Name) -> &mut Calls {
+    fn calls_of(&mut self, name: Name) -> &mut Calls {
         let is = |calls: &Calls| calls.name == name;
         let at = match self.commands.iter().rposition(is) {
             Some(at) => at,

@@ -32,7 +32,7 @@ pub(crate) struct Monitor {
 
 impl Monitor {
     pub(crate) fn new(monitors: Arc<Monitors>, client: Arc<Client>) -> Monitor {
-        client.shown.lock().is_monitor = true;
+        client.info.lock().is_monitor = true;
         let mut clients = monitors.clients.lock();
         clients.insert(client.id, client.clone());
         monitors.is_on.store(true, Ordering::Release);
@@ -43,7 +43,7 @@ impl Monitor {
 
 impl Drop for Monitor {
     fn drop(&mut self) {
-        self.client.shown.lock().is_monitor = false;
+        self.client.info.lock().is_monitor = false;
         let monitors = &self.monitors;
         let mut clients = monitors.clients.lock();
         clients.remove(&self.client.id);
@@ -60,7 +60,7 @@ impl Monitors {
 
     /// Shows the commands that one client starts together.
     pub(crate) fn show(&self, client: &Client, commands: impl IntoIterator<Item = Vec<Bytes>>) {
-        let database = client.shown.lock().database;
+        let database = client.info.lock().database;
         let mut lines = Vec::new();
         for args in commands {
             write_line(&mut lines, database, client.addr, args);

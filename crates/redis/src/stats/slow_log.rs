@@ -156,12 +156,12 @@ impl SlowCommand {
 /// Truncates the arguments as Redis does. Copies them so that they do not retain the receive
 /// buffer.
 fn bounded(args: &[Bytes], count: usize) -> Vec<Bytes> {
-    let shown = if count > MAX_ARGS {
+    let prefix = if count > MAX_ARGS {
         MAX_ARGS - 1
     } else {
         count
     };
-    let mut kept: Vec<Bytes> = args.iter().take(shown).map(bounded_arg).collect();
+    let mut kept: Vec<Bytes> = args.iter().take(prefix).map(bounded_arg).collect();
     redact(&mut kept);
     if count > kept.len() {
         let more = count - kept.len();
@@ -174,9 +174,9 @@ fn bounded_arg(arg: &Bytes) -> Bytes {
     match arg.len().checked_sub(MAX_ARG_BYTES) {
         None | Some(0) => detach(arg),
         Some(more) => {
-            let mut shown = arg[..MAX_ARG_BYTES].to_vec();
-            shown.extend_from_slice(format!("... ({more} more bytes)").as_bytes());
-            shown.into()
+            let mut prefix = arg[..MAX_ARG_BYTES].to_vec();
+            prefix.extend_from_slice(format!("... ({more} more bytes)").as_bytes());
+            prefix.into()
         }
     }
 }

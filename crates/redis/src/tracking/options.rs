@@ -97,9 +97,9 @@ fn mode(
     opts_out: bool,
     current: Option<Mode>,
 ) -> Result<Mode, Reply> {
-    let cannot_switch = |what: &str| {
+    let cannot_switch = |setting: &str| {
         error(&format!(
-            "You can't switch {what} before disabling tracking for this client, and then re-enabling it with a different mode."
+            "You can't switch {setting} before disabling tracking for this client, and then re-enabling it with a different mode."
         ))
     };
     if current.is_some_and(|mode| (mode == Mode::Broadcast) != is_broadcast) {
@@ -129,7 +129,7 @@ fn merge_prefixes(existing: &[Bytes], mut new: Vec<Bytes>) -> Result<Vec<Bytes>,
             "a client can track at most {MAX_PREFIXES} prefixes, of {MAX_PREFIX_BYTES} bytes in total"
         )));
     }
-    let shown =
+    let quoted =
         |it: &[u8]| String::from_utf8_lossy(&it[..it.len().min(MAX_SHOWN_BYTES)]).into_owned();
     for (at, prefix) in new.iter().enumerate() {
         let overlaps = |it: &&Bytes| it.starts_with(prefix) || prefix.starts_with(it);
@@ -140,8 +140,8 @@ fn merge_prefixes(existing: &[Bytes], mut new: Vec<Bytes>) -> Result<Vec<Bytes>,
             if let Some(other) = others.iter().find(overlaps) {
                 return Err(error(&format!(
                     "Prefix '{}' overlaps with {kind} prefix '{}'. Prefixes for a single client must not overlap.",
-                    shown(prefix),
-                    shown(other)
+                    quoted(prefix),
+                    quoted(other)
                 )));
             }
         }

@@ -12,7 +12,7 @@ const CHANNEL: &[u8] = b"__redis__:invalidate";
 
 /// Sends an invalidation to another client. In RESP2, only a subscriber can receive it.
 pub(super) fn redirect(target: &Client, keys: Option<Vec<Bytes>>) {
-    let protocol = target.shown.lock().protocol;
+    let protocol = target.info.lock().protocol;
     if protocol == Protocol::Resp3 || target.is_subscriber() {
         target.push(&invalidation(keys, protocol));
     }

@@ -189,14 +189,14 @@ impl ClientTracking {
             (false, _) => "t",
             (true, _) => "tR",
         };
-        self.client.shown.lock().tracking = Some((flags, self.redirect_id()));
+        self.client.info.lock().tracking = Some((flags, self.redirect_id()));
     }
 }
 
 impl Drop for ClientTracking {
     fn drop(&mut self) {
         self.tracking.remove_recipient(self.id);
-        self.client.shown.lock().tracking = None;
+        self.client.info.lock().tracking = None;
     }
 }
 

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 
 use super::{PasswordHash, Selector, User, hex};
-use crate::error::shown;
+use crate::error::printable;
 
 /// Maximum total size of the modifiers of one request, and of a user's rules as text.
 const MAX_RULES_BYTES: usize = 32 << 10;
@@ -42,9 +42,9 @@ impl User {
         }
         let mut user = self.clone();
         for modifier in join_selectors(modifiers)? {
-            user.modify(&modifier, hash).map_err(|why| {
-                let modifier = shown(&modifier);
-                format!("Error in ACL SETUSER modifier '{modifier}': {why}")
+            user.modify(&modifier, hash).map_err(|reason| {
+                let modifier = printable(&modifier);
+                format!("Error in ACL SETUSER modifier '{modifier}': {reason}")
             })?;
         }
         if user.password_hashes.len() > MAX_PASSWORDS {
@@ -92,7 +92,7 @@ fn join_selectors(modifiers: &[Bytes]) -> Result<Vec<Vec<u8>>, String> {
         let mut modifier = first.to_vec();
         while modifier.starts_with(b"(") && !modifier.ends_with(b")") {
             let next = rest.next().ok_or_else(|| {
-                let first = shown(first);
+                let first = printable(first);
                 format!("Unmatched parenthesis in acl selector starting at '{first}'.")
             })?;
             modifier.push(b' ');

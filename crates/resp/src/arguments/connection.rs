@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::arguments::kill::is_subscriber_type;
-use crate::error::shown;
+use crate::error::printable;
 use crate::{CommandError, Protocol, integer};
 
 /// The options of HELLO.
@@ -90,7 +90,7 @@ pub fn hello(args: &[Bytes]) -> Result<Hello, CommandError> {
                 hello.name = Some(client_name(name)?);
                 rest
             }
-            _ => return Err(CommandError::HelloOption(shown(option))),
+            _ => return Err(CommandError::HelloOption(printable(option))),
         };
     }
     Ok(hello)
@@ -139,7 +139,7 @@ pub fn client_info(attribute: &[u8], value: &[u8]) -> Result<Attribute, CommandE
     } else if is("LIB-VER") {
         ("lib-ver", Attribute::LibraryVersion)
     } else {
-        return Err(CommandError::ClientOption(shown(attribute)));
+        return Err(CommandError::ClientOption(printable(attribute)));
     };
     if is_printable(value) {
         Ok(attribute)
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn debug_output_redacts_passwords() {
-        let shown = format!("{:?}", hello(&request("3 auth me hunter2").args));
-        assert!(!shown.contains("hunter2"));
+        let printable = format!("{:?}", hello(&request("3 auth me hunter2").args));
+        assert!(!printable.contains("hunter2"));
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::error::shown;
+use crate::error::printable;
 use crate::{CommandError, integer};
 
 /// A point in time, in milliseconds.
@@ -96,7 +96,7 @@ pub fn condition(options: &[Bytes]) -> Result<ExpireIf, CommandError> {
         let mut named = flags.into_iter();
         match named.find(|(text, _)| option.eq_ignore_ascii_case(text.as_bytes())) {
             Some((_, flag)) => *flag = true,
-            None => return Err(CommandError::ExpireOption(shown(option))),
+            None => return Err(CommandError::ExpireOption(printable(option))),
         }
     }
     match (nx, xx, gt, lt) {

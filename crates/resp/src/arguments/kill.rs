@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::error::shown;
+use crate::error::printable;
 use crate::{CommandError, integer};
 
 /// The filters of CLIENT KILL. A connection is closed if it matches all of them.
@@ -95,7 +95,7 @@ pub(crate) fn is_subscriber_type(kind: &[u8]) -> Result<Option<bool>, CommandErr
     } else if ["master", "replica", "slave"].iter().any(is) {
         Ok(None)
     } else {
-        Err(CommandError::ClientKind(shown(kind)))
+        Err(CommandError::ClientKind(printable(kind)))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::error::shown;
+use crate::error::printable;
 use crate::{CommandError, Name, integer};
 
 /// The default number of entries for SLOWLOG GET.
@@ -115,17 +115,17 @@ pub fn changed_by_plan(name: Name) -> CommandError {
 
 /// Returns CLUSTER's error for an unknown node ID.
 pub fn unknown_node(id: &[u8]) -> CommandError {
-    CommandError::UnknownNode(shown(id))
+    CommandError::UnknownNode(printable(id))
 }
 
 /// Returns ACL CAT's error for an unknown category.
 pub fn unknown_category(category: &[u8]) -> CommandError {
-    CommandError::UnknownCategory(shown(category))
+    CommandError::UnknownCategory(printable(category))
 }
 
 /// Returns CLIENT KILL's error for an unknown user.
 pub fn unknown_user(user: &[u8]) -> CommandError {
-    CommandError::UnknownUser(shown(user))
+    CommandError::UnknownUser(printable(user))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::error::shown;
+use crate::error::printable;
 use crate::{CommandError, Name, integer};
 
 const GET: Name = Name::of("rkv.get");
@@ -40,7 +40,7 @@ impl Options {
         let mut parsed = Options::default();
         for pair in options.chunks(2) {
             let wrong = || CommandError::Usage {
-                option: shown(&pair[0]),
+                option: printable(&pair[0]),
                 usage: format!(
                     "{} {}",
                     name.spec().text.to_ascii_uppercase(),
@@ -50,12 +50,12 @@ impl Options {
             let [option, value] = pair else {
                 return Err(wrong());
             };
-            let known = ALL
+            let recognized = ALL
                 .into_iter()
-                .find(|known| option.eq_ignore_ascii_case(known.text().as_bytes()));
-            match known {
-                Some(known) if known.is_for(name) && !known.is_in(&parsed) => {
-                    known.read(value, &mut parsed)?
+                .find(|recognized| option.eq_ignore_ascii_case(recognized.text().as_bytes()));
+            match recognized {
+                Some(recognized) if recognized.is_for(name) && !recognized.is_in(&parsed) => {
+                    recognized.read(value, &mut parsed)?
                 }
                 _ => return Err(wrong()),
             }

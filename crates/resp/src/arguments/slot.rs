@@ -33,8 +33,8 @@ impl SlotKeys {
 
     /// Parses the arguments of GETKEYSINSLOT.
     pub fn list(args: &[Bytes]) -> Result<SlotKeys, CommandError> {
-        let (of, most) = (number(args, 0)?, number(args, 1)?);
-        let slot = slot(of).filter(|_| most >= 0);
+        let (slot_number, most) = (number(args, 0)?, number(args, 1)?);
+        let slot = slot(slot_number).filter(|_| most >= 0);
         let slot = slot.ok_or(CommandError::SlotOrNumber)?;
         let most = u32::try_from(most).unwrap_or(u32::MAX);
         Ok(SlotKeys::List { slot, most })

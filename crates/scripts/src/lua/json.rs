@@ -185,7 +185,7 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn unexpected<T>(&self, expected: &str) -> Result<T> {
-        let found = match self.text.get(self.at) {
+        let token = match self.text.get(self.at) {
             None => "T_END",
             Some(b'{') => "T_OBJ_BEGIN",
             Some(b'}') => "T_OBJ_END",

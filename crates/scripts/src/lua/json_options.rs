@@ -112,8 +112,8 @@ impl Kind {
         match (self, value) {
             (Kind::Choice(_), Value::Boolean(is_on)) => Ok(usize::from(*is_on)),
             (Kind::Choice(names), Value::String(name)) => {
-                let found = names.iter().position(|it| name == it);
-                found.ok_or_else(|| format!("invalid option '{}'", name.to_string_lossy()))
+                let position = names.iter().position(|it| name == it);
+                position.ok_or_else(|| format!("invalid option '{}'", name.to_string_lossy()))
             }
             (Kind::Choice(_), _) => Err(expected("string")),
             (Kind::Integer(min, max), _) => {
@@ -138,12 +138,14 @@ impl Kind {
 /// Creates a `cjson` table that uses `options`.
 pub(crate) fn library(lua: &Lua, meter: &Rc<Meter>, options: &Rc<Cell<Options>>) -> Result<Table> {
     let library = lua.create_table()?;
-    let (of, shared) = (meter.clone(), options.clone());
-    let encode =
-        move |lua: &Lua, value: Value| lua.create_string(json::encode(&value, &shared.get(), &of)?);
+    let (shared_meter, shared) = (meter.clone(), options.clone());
+    let encode = move |lua: &Lua, value: Value| {
+        lua.create_string(json::encode(&value, &shared.get(), &shared_meter)?)
+    };
     library.raw_set("encode", function(lua, "encode", encode)?)?;
-    let (of, shared) = (meter.clone(), options.clone());
-    let decode = move |lua: &Lua, text: BString| json::decode(lua, &text, &shared.get(), &of);
+    let (shared_meter, shared) = (meter.clone(), options.clone());
+    let decode =
+        move |lua: &Lua, text: BString| json::decode(lua, &text, &shared.get(), &shared_meter);
     library.raw_set("decode", function(lua, "decode", decode)?)?;
     for (name, parameters) in SETTERS {
         let shared = options.clone();
@@ -152,10 +154,10 @@ pub(crate) fn library(lua: &Lua, meter: &Rc<Meter>, options: &Rc<Cell<Options>>)
         library.raw_set(name, function(lua, name, setter)?)?;
     }
     // The memory is released when Lua collects this function.
-    let (of, reservation) = (meter.clone(), meter.reserve(INSTANCE_BYTES)?);
+    let (shared_meter, reservation) = (meter.clone(), meter.reserve(INSTANCE_BYTES)?);
     let new = move |lua: &Lua, ()| {
         let _ = &reservation;
-        self::library(lua, &of, &Rc::default())
+        self::library(lua, &shared_meter, &Rc::default())
     };
     library.raw_set("new", function(lua, "new", new)?)?;
     library.raw_set("null", Value::NULL)?;
@@ -170,8 +172,8 @@ fn set(
     args: &[Value],
     shared: &Cell<Options>,
 ) -> Result<Variadic<Value>> {
-    let bad = |at: usize, why: &str| {
-        Error::runtime(format!("bad argument #{} to '{name}' ({why})", at + 1))
+    let bad = |at: usize, reason: &str| {
+        Error::runtime(format!("bad argument #{} to '{name}' ({reason})", at + 1))
     };
     if args.len() > parameters.len() {
         return Err(bad(parameters.len(), "found too many arguments"));
@@ -180,7 +182,7 @@ fn set(
     for (at, (kind, field)) in parameters.iter().enumerate() {
         let field = field(&mut options);
         if let Some(value) = args.get(at).filter(|it| !it.is_nil()) {
-            *field = kind.parse(lua, value).map_err(|why| bad(at, &why))?;
+            *field = kind.parse(lua, value).map_err(|reason| bad(at, &reason))?;
         }
         results.push(kind.to_lua(lua, *field)?);
     }

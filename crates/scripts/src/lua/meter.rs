@@ -82,13 +82,13 @@ impl Meter {
         self.abort_reason.borrow().clone()
     }
 
-    /// Aborts the script with the message `why`, unless it is already aborted.
-    pub(crate) fn abort(&self, why: impl Into<String>) {
+    /// Aborts the script with the message `reason`, unless it is already aborted.
+    pub(crate) fn abort(&self, reason: impl Into<String>) {
         let mut abort_reason = self.abort_reason.borrow_mut();
         if abort_reason.is_some() {
             return;
         }
-        *abort_reason = Some(why.into());
+        *abort_reason = Some(reason.into());
         if let Some((lua, max_bytes)) = self.heap() {
             // Unwinding allocates too. This call fails only for states with a foreign allocator.
             let _ = lua.set_memory_limit(allocator_limit(lua.used_memory().max(max_bytes)));

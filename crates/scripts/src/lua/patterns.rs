@@ -43,7 +43,7 @@ enum CaptureState {
 
 /// A match of a pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct Match {
     pub(crate) start: usize,
     pub(crate) end: usize,
     pub(crate) captures: Vec<Capture>,
@@ -55,7 +55,7 @@ pub(crate) fn find(
     pattern: &[u8],
     from: usize,
     spend: Spend<'_>,
-) -> Result<Option<Found>> {
+) -> Result<Option<Match>> {
     let end = pattern.iter().position(|byte| *byte == 0);
     let pattern = &pattern[..end.unwrap_or(pattern.len())];
     let (is_anchored, pattern) = match pattern.strip_prefix(b"^") {
@@ -76,7 +76,7 @@ pub(crate) fn find(
         if let Some(end) = search.run(start, 0)? {
             let captures = search.captures()?;
             search.charge_steps()?;
-            return Ok(Some(Found {
+            return Ok(Some(Match {
                 start,
                 end,
                 captures,
@@ -188,8 +188,8 @@ impl Search<'_> {
                     let matches_class = self.matches_class(s, p, end);
                     match self.at(end) {
                         Some(b'?') => {
-                            if matches_class && let Some(found) = self.run(s + 1, end + 1)? {
-                                return Ok(Some(found));
+                            if matches_class && let Some(match_end) = self.run(s + 1, end + 1)? {
+                                return Ok(Some(match_end));
                             }
                             p = end + 1;
                         }
@@ -213,8 +213,8 @@ impl Search<'_> {
             count += 1;
         }
         loop {
-            if let Some(found) = self.run(s + count, end + 1)? {
-                return Ok(Some(found));
+            if let Some(match_end) = self.run(s + count, end + 1)? {
+                return Ok(Some(match_end));
             }
             match count {
                 0 => return Ok(None),
@@ -226,8 +226,8 @@ impl Search<'_> {
     /// Matches a lazy repetition (`-`), then the rest of the pattern.
     fn match_lazy(&mut self, mut s: usize, p: usize, end: usize) -> Result<Option<usize>> {
         loop {
-            if let Some(found) = self.run(s, end + 1)? {
-                return Ok(Some(found));
+            if let Some(match_end) = self.run(s, end + 1)? {
+                return Ok(Some(match_end));
             } else if !self.matches_class(s, p, end) {
                 return Ok(None);
             }

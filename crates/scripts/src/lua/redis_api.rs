@@ -74,10 +74,10 @@ pub(crate) fn library(lua: &Lua, meter: &Rc<Meter>, is_resp3: &Rc<Cell<bool>>) -
     let library = common(lua)?;
     library.raw_set("call", command(lua, true, meter, is_resp3)?)?;
     library.raw_set("pcall", command(lua, false, meter, is_resp3)?)?;
-    let of = meter.clone();
+    let shared_meter = meter.clone();
     let check = move |_: &Lua, args: MultiValue| {
-        of.check(CALL_STEPS)?;
-        let args = arguments(args, &of)?.map_err(raise)?;
+        shared_meter.check(CALL_STEPS)?;
+        let args = arguments(args, &shared_meter)?.map_err(raise)?;
         let is_permitted = HOST.with(|host| host.0.permits(&args));
         is_permitted.ok_or_else(|| raise("ERR Invalid command passed to redis.acl_check_cmd()"))
     };
@@ -89,11 +89,11 @@ pub(crate) fn library(lua: &Lua, meter: &Rc<Meter>, is_resp3: &Rc<Cell<bool>>) -
         Ok(text.map_or_else(|| sha1_hex(b""), |text| sha1_hex(&text.as_bytes())))
     };
     library.raw_set("sha1hex", function(lua, "sha1hex", digest)?)?;
-    let of = is_resp3.clone();
+    let shared_flag = is_resp3.clone();
     let setresp = move |lua: &Lua, args: Variadic<Value>| {
         let version = only(args, "ERR redis.setresp() requires one argument.")?;
         match integer(lua, version)? {
-            Some(version @ (2 | 3)) => of.set(version == 3),
+            Some(version @ (2 | 3)) => shared_flag.set(version == 3),
             _ => return Err(raise("ERR RESP version must be 2 or 3.")),
         }
         Ok(())
@@ -194,8 +194,8 @@ fn command(
     lua.create_function(move |lua, args: MultiValue| {
         meter.check(CALL_STEPS)?;
         let reply = match arguments(args, &meter)? {
-            Ok(args) => HOST.with(|host| host.0.call(args)).map_err(|why| {
-                meter.abort(why);
+            Ok(args) => HOST.with(|host| host.0.call(args)).map_err(|reason| {
+                meter.abort(reason);
                 aborted()
             })?,
             Err(text) => Reply::error(text),

@@ -37,7 +37,8 @@ impl Registration {
     }
 
     fn add(&mut self, args: Arguments, meter: &Meter) -> Result<()> {
-        let missing = |what| raise(format!("ERR redis.register_function must get a {what}"));
+        let missing =
+            |argument| raise(format!("ERR redis.register_function must get a {argument}"));
         let name = args.name.ok_or_else(|| missing("function name argument"))?;
         let callback = args.callback.ok_or_else(|| missing("callback argument"))?;
         let name = valid_name(&name.as_bytes()).ok_or_else(|| raise(INVALID_NAME))?;
@@ -152,11 +153,11 @@ fn flags(value: &Value, meter: &Meter) -> Result<Flags> {
     let mut flags = Flags::default();
     for name in names.sequence_values::<Value>() {
         meter.check(1)?;
-        let known = match name? {
+        let combined = match name? {
             Value::String(name) => flags.with(&name.as_bytes().to_ascii_lowercase()),
             _ => None,
         };
-        flags = known.ok_or_else(|| raise("ERR unknown flag given"))?;
+        flags = combined.ok_or_else(|| raise("ERR unknown flag given"))?;
     }
     Ok(flags)
 }

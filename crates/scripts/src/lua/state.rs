@@ -109,15 +109,15 @@ pub(crate) fn push_result(results: &mut Vec<Value>, value: Value) -> Result<()> 
 }
 
 /// Formats an argument error as Lua does.
-fn bad_argument(name: &str, place: usize, count: usize, cause: &Error) -> String {
+fn bad_argument(name: &str, position: usize, count: usize, cause: &Error) -> String {
     let Error::FromLuaConversionError { from, to, .. } = cause else {
-        return format!("bad argument #{place} to '{name}' ({cause})");
+        return format!("bad argument #{position} to '{name}' ({cause})");
     };
     let expected = match to.as_str() {
         "f64" | "usize" => "number",
         _ => "string",
     };
-    let got = if place > count { "no value" } else { from };
+    let got = if position > count { "no value" } else { from };
     format!("bad argument #{place} to '{name}' ({expected} expected, got {got})")
 }
 
@@ -135,21 +135,21 @@ impl State {
         strings::replace(&lua, &string, meter)?;
         let is_resp3 = Rc::new(Cell::new(false));
         let random = Rc::new(Cell::new(Random::new(0)));
-        let found = lua.create_table()?;
-        found.raw_set("bit", bits::library(&lua)?)?;
+        let extensions = lua.create_table()?;
+        extensions.raw_set("bit", bits::library(&lua)?)?;
         let json_options = Rc::default();
-        found.raw_set("cjson", json_options::library(&lua, meter, &json_options)?)?;
-        found.raw_set("os", os_library(&lua)?)?;
-        found.raw_set("cmsgpack", pack_library(&lua, meter)?)?;
-        found.raw_set("struct", structure_library(&lua, meter)?)?;
-        found.raw_set("redis", redis_api::library(&lua, meter, &is_resp3)?)?;
+        extensions.raw_set("cjson", json_options::library(&lua, meter, &json_options)?)?;
+        extensions.raw_set("os", os_library(&lua)?)?;
+        extensions.raw_set("cmsgpack", pack_library(&lua, meter)?)?;
+        extensions.raw_set("struct", structure_library(&lua, meter)?)?;
+        extensions.raw_set("redis", redis_api::library(&lua, meter, &is_resp3)?)?;
         let (loading, for_libraries) = (Loading::default(), redis_api::common(&lua)?);
         let register = register_function(&lua, &loading, meter)?;
         for_libraries.raw_set("register_function", register)?;
         let host = host(&lua, &random, meter)?;
         let prelude = compile(&lua, include_bytes!("prelude.lua"), "=redis")?;
         let (run_script, call_function, load_library) =
-            prelude.call((host, found, for_libraries))?;
+            prelude.call((host, extensions, for_libraries))?;
         meter.limit_memory(&lua)?;
         Ok(State {
             lua,
@@ -232,14 +232,14 @@ fn host(lua: &Lua, random: &Rc<Cell<Random>>, meter: &Rc<Meter>) -> Result<Table
     let host = lua.create_table()?;
     host.raw_set("max_list_length", meter.memory() / VALUE_BYTES)?;
     // Raises an error if the script has been aborted, or if `caught` is an allocation failure.
-    let of = meter.clone();
+    let shared_meter = meter.clone();
     let check = move |_: &Lua, caught: Value| match caught {
-        Value::String(text) if text == OUT_OF_MEMORY => Err(of.out_of_memory()),
+        Value::String(text) if text == OUT_OF_MEMORY => Err(shared_meter.out_of_memory()),
         _ => Ok(()),
     };
     host.raw_set("check", function(lua, "check", check)?)?;
-    let of = meter.clone();
-    let spend = move |_: &Lua, steps: u64| of.check(steps);
+    let shared_meter = meter.clone();
+    let spend = move |_: &Lua, steps: u64| shared_meter.check(steps);
     host.raw_set("spend", function(lua, "spend", spend)?)?;
     host.raw_set("loadstring", function(lua, "loadstring", load_string)?)?;
     let text = |lua: &Lua, value: Value| match value {
@@ -250,7 +250,7 @@ fn host(lua: &Lua, random: &Rc<Cell<Random>>, meter: &Rc<Meter>) -> Result<Table
         other => Ok((other, false)),
     };
     host.raw_set("text", lua.create_function(text)?)?;
-    let place = |lua: &Lua, ()| {
+    let location = |lua: &Lua, ()| {
         for level in 0..200 {
             let frame = lua.inspect_stack(level, |frame| {
                 let source = frame.source().source.map(|source| source.into_owned());
@@ -266,7 +266,7 @@ fn host(lua: &Lua, random: &Rc<Cell<Random>>, meter: &Rc<Meter>) -> Result<Table
         }
         Ok((None, None))
     };
-    host.raw_set("place", lua.create_function(place)?)?;
+    host.raw_set("place", lua.create_function(location)?)?;
     let from = random.clone();
     let next_random = move |_: &Lua, ()| {
         let mut random = from.get();
@@ -312,7 +312,7 @@ fn os_library(lua: &Lua) -> Result<Table> {
 
 fn pack_library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let library = lua.create_table()?;
-    let of = meter.clone();
+    let shared_meter = meter.clone();
     let encode = move |lua: &Lua, values: Variadic<Value>| {
         if values.is_empty() {
             return Err(Error::runtime(
@@ -321,21 +321,21 @@ fn pack_library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
         }
         let mut out = Vec::new();
         for value in values.iter() {
-            pack::encode(value, &of, &mut out)?;
+            pack::encode(value, &shared_meter, &mut out)?;
         }
         lua.create_string(out)
     };
     library.raw_set("pack", function(lua, "pack", encode)?)?;
-    let of = meter.clone();
+    let shared_meter = meter.clone();
     let decode = move |lua: &Lua, bytes: BString| {
         let (mut rest, mut values) = (&bytes[..], Vec::new());
         while !rest.is_empty() {
-            push_result(&mut values, pack::decode(lua, &mut rest, &of)?)?;
+            push_result(&mut values, pack::decode(lua, &mut rest, &shared_meter)?)?;
         }
         Ok(MultiValue::from_vec(values))
     };
     library.raw_set("unpack", function(lua, "unpack", decode)?)?;
-    let of = meter.clone();
+    let shared_meter = meter.clone();
     let unpack_some = move |lua: &Lua, bytes: &[u8], limit: usize, from: usize| {
         let Some(mut rest) = bytes.get(from..) else {
             return Err(Error::runtime(format!(
@@ -345,7 +345,7 @@ fn pack_library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
         };
         let mut values = vec![Value::Nil];
         while !rest.is_empty() && values.len() <= limit {
-            push_result(&mut values, pack::decode(lua, &mut rest, &of)?)?;
+            push_result(&mut values, pack::decode(lua, &mut rest, &shared_meter)?)?;
         }
         values[0] = Value::Number(match rest.is_empty() {
             true => -1.0,
@@ -368,9 +368,9 @@ fn pack_library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
 
 fn structure_library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let library = lua.create_table()?;
-    let of = meter.clone();
+    let shared_meter = meter.clone();
     let pack = move |lua: &Lua, (format, values): (BString, Variadic<Value>)| {
-        lua.create_string(structure::pack(lua, &format, &values, &of)?)
+        lua.create_string(structure::pack(lua, &format, &values, &shared_meter)?)
     };
     library.raw_set("pack", function(lua, "pack", pack)?)?;
     let unpack = |lua: &Lua, (format, data, from): (BString, BString, Option<usize>)| {

@@ -6,36 +6,36 @@ use std::rc::Rc;
 use mlua::{BString, Error, Function, Lua, MultiValue, Result, String as Text, Table, Value};
 
 use super::meter::{Meter, aborted};
-use super::patterns::{self, Capture, Found, MatchError};
+use super::patterns::{self, Capture, Match, MatchError};
 use super::state::function;
 
 /// Installs the replacements in the `string` table.
 pub(crate) fn replace(lua: &Lua, string: &Table, meter: &Rc<Meter>) -> Result<()> {
-    let of = meter.clone();
-    let run = move |lua: &Lua, args| find_or_match(lua, args, &of, true);
+    let shared_meter = meter.clone();
+    let run = move |lua: &Lua, args| find_or_match(lua, args, &shared_meter, true);
     string.raw_set("find", function(lua, "find", run)?)?;
-    let of = meter.clone();
-    let run = move |lua: &Lua, args| find_or_match(lua, args, &of, false);
+    let shared_meter = meter.clone();
+    let run = move |lua: &Lua, args| find_or_match(lua, args, &shared_meter, false);
     string.raw_set("match", function(lua, "match", run)?)?;
-    let of = meter.clone();
-    let run = move |lua: &Lua, (text, pattern)| gmatch(lua, text, pattern, &of);
+    let shared_meter = meter.clone();
+    let run = move |lua: &Lua, (text, pattern)| gmatch(lua, text, pattern, &shared_meter);
     let gmatch = function(lua, "gmatch", run)?;
     string.raw_set("gmatch", &gmatch)?;
     string.raw_set("gfind", gmatch)?;
-    let of = meter.clone();
-    let run = move |lua: &Lua, args| replace_all(lua, args, &of);
+    let shared_meter = meter.clone();
+    let run = move |lua: &Lua, args| replace_all(lua, args, &shared_meter);
     string.raw_set("gsub", function(lua, "gsub", run)?)?;
-    let of = meter.clone();
+    let shared_meter = meter.clone();
     let run = move |lua: &Lua, (text, count): (Text, f64)| {
         let text = text.as_bytes();
         let count = if text.is_empty() { 0 } else { count as usize };
-        of.check_buffer(text.len().saturating_mul(count))?;
+        shared_meter.check_buffer(text.len().saturating_mul(count))?;
         lua.create_string(text.repeat(count))
     };
     string.raw_set("rep", function(lua, "rep", run)?)
 }
 
-fn found(text: &[u8], pattern: &[u8], from: usize, meter: &Meter) -> Result<Option<Found>> {
+fn next_match(text: &[u8], pattern: &[u8], from: usize, meter: &Meter) -> Result<Option<Match>> {
     let spend = |steps| meter.spend(steps);
     patterns::find(text, pattern, from, &spend).map_err(|fault| match fault {
         MatchError::Malformed(text) => Error::runtime(text),
@@ -51,12 +51,12 @@ fn value(lua: &Lua, text: &[u8], capture: Capture) -> Result<Value> {
 }
 
 /// Returns the captures of a match, or the whole match if the pattern has none.
-fn values(lua: &Lua, text: &[u8], found: &Found) -> Result<Vec<Value>> {
-    if found.captures.is_empty() {
-        let whole = Capture::Substring(found.start, found.end);
-        return Ok(vec![value(lua, text, whole)?]);
+fn values(lua: &Lua, text: &[u8], matched: &Match) -> Result<Vec<Value>> {
+    if matched.captures.is_empty() {
+        let entire_match = Capture::Substring(matched.start, matched.end);
+        return Ok(vec![value(lua, text, entire_match)?]);
     }
-    let captures = found.captures.iter();
+    let captures = matched.captures.iter();
     captures.map(|it| value(lua, text, *it)).collect()
 }
 
@@ -86,17 +86,17 @@ fn find_or_match(
             None => MultiValue::from_vec(vec![Value::Nil]),
         });
     }
-    let Some(found) = found(&text, &pattern, from, meter)? else {
+    let Some(matched) = next_match(&text, &pattern, from, meter)? else {
         return Ok(MultiValue::from_vec(vec![Value::Nil]));
     };
     if !is_find {
-        return Ok(MultiValue::from_vec(values(lua, &text, &found)?));
+        return Ok(MultiValue::from_vec(values(lua, &text, &matched)?));
     }
     let mut all = vec![
-        Value::Integer(found.start as i64 + 1),
-        Value::Integer(found.end as i64),
+        Value::Integer(matched.start as i64 + 1),
+        Value::Integer(matched.end as i64),
     ];
-    for capture in &found.captures {
+    for capture in &matched.captures {
         all.push(value(lua, &text, *capture)?);
     }
     Ok(MultiValue::from_vec(all))
@@ -114,20 +114,20 @@ fn gmatch(lua: &Lua, text: BString, pattern: BString, meter: &Rc<Meter>) -> Resu
         let _ = &reservation;
         let from = position.get();
         // `^` is not an anchor in `gmatch` and matches itself.
-        let found = match from > text.len() {
+        let matched = match from > text.len() {
             true => None,
             false if pattern.first() == Some(&b'^') => {
                 let escaped = [b"%", &pattern[..]].concat();
-                found(&text, &escaped, from, &meter)?
+                next_match(&text, &escaped, from, &meter)?
             }
-            false => found(&text, &pattern, from, &meter)?,
+            false => next_match(&text, &pattern, from, &meter)?,
         };
-        let Some(found) = found else {
+        let Some(matched) = matched else {
             position.set(text.len() + 1);
             return Ok(MultiValue::from_vec(vec![Value::Nil]));
         };
-        position.set(found.end + usize::from(found.end == found.start));
-        Ok(MultiValue::from_vec(values(lua, &text, &found)?))
+        position.set(matched.end + usize::from(matched.end == matched.start));
+        Ok(MultiValue::from_vec(values(lua, &text, &matched)?))
     })
 }
 
@@ -154,19 +154,19 @@ fn replace_all(
     let is_anchored = pattern.first() == Some(&b'^');
     let (mut out, mut copied, mut from, mut count) = (Vec::new(), 0, 0, 0);
     while count < limit && from <= text.len() {
-        let Some(found) = found(&text, &pattern, from, meter)? else {
+        let Some(matched) = next_match(&text, &pattern, from, meter)? else {
             break;
         };
         count += 1;
-        out.extend_from_slice(&text[copied..found.start]);
+        out.extend_from_slice(&text[copied..matched.start]);
         // A function or a metamethod may call `gsub` again while this buffer is held.
         let calls_lua = !matches!(by, Value::String(_));
         let reservation = calls_lua.then(|| meter.reserve(out.len())).transpose()?;
-        replacement(lua, &text, &found, &by, meter, &mut out)?;
+        replacement(lua, &text, &matched, &by, meter, &mut out)?;
         drop(reservation);
-        copied = found.end;
-        from = found.end;
-        if found.end == found.start {
+        copied = matched.end;
+        from = matched.end;
+        if matched.end == matched.start {
             // After an empty match, copy the next character unchanged.
             let end = text.len().min(from + 1);
             out.extend_from_slice(&text[from..end]);
@@ -186,26 +186,26 @@ fn replace_all(
 fn replacement(
     lua: &Lua,
     text: &[u8],
-    found: &Found,
+    matched: &Match,
     by: &Value,
     meter: &Meter,
     out: &mut Vec<u8>,
 ) -> Result<()> {
-    let whole = &text[found.start..found.end];
+    let entire_match = &text[matched.start..matched.end];
     let new = match by {
-        Value::String(by) => return expand_template(text, found, &by.as_bytes(), meter, out),
+        Value::String(by) => return expand_template(text, matched, &by.as_bytes(), meter, out),
         Value::Table(table) => {
-            let key = values(lua, text, found)?.into_iter().next();
+            let key = values(lua, text, matched)?.into_iter().next();
             table.get::<Value>(key.unwrap_or(Value::Nil))?
         }
         Value::Function(function) => {
-            let args = MultiValue::from_vec(values(lua, text, found)?);
+            let args = MultiValue::from_vec(values(lua, text, matched)?);
             function.call::<Value>(args)?
         }
         _ => Value::Nil,
     };
     match new {
-        Value::Nil | Value::Boolean(false) => out.extend_from_slice(whole),
+        Value::Nil | Value::Boolean(false) => out.extend_from_slice(entire_match),
         Value::String(new) => out.extend_from_slice(&new.as_bytes()),
         Value::Integer(_) | Value::Number(_) => {
             let new = lua.coerce_string(new)?;
@@ -224,7 +224,7 @@ fn replacement(
 /// Appends the template `by` to `out`, with references such as `%1` replaced by their captures.
 fn expand_template(
     text: &[u8],
-    found: &Found,
+    matched: &Match,
     by: &[u8],
     meter: &Meter,
     out: &mut Vec<u8>,
@@ -239,10 +239,12 @@ fn expand_template(
             }
         };
         let capture = match escaped {
-            Some(b'0') => Capture::Substring(found.start, found.end),
-            Some(b'1') if found.captures.is_empty() => Capture::Substring(found.start, found.end),
+            Some(b'0') => Capture::Substring(matched.start, matched.end),
+            Some(b'1') if matched.captures.is_empty() => {
+                Capture::Substring(matched.start, matched.end)
+            }
             Some(digit @ b'1'..=b'9') => {
-                let capture = found.captures.get(usize::from(digit - b'1'));
+                let capture = matched.captures.get(usize::from(digit - b'1'));
                 *capture.ok_or_else(|| Error::runtime("invalid capture index"))?
             }
             other => {

@@ -192,8 +192,8 @@ pub(crate) fn unpack(lua: &Lua, format: &[u8], data: &[u8], from: usize) -> Resu
                 let all = format.order(take(bytes)?.to_vec());
                 let is_negative = is_signed && all.last().is_some_and(|last| last & 0x80 != 0);
                 let mut bits = [if is_negative { 0xff } else { 0 }; 8];
-                let known = bytes.min(8);
-                bits[..known].copy_from_slice(&all[..known]);
+                let significant = bytes.min(8);
+                bits[..significant].copy_from_slice(&all[..significant]);
                 let number = match is_signed {
                     true => i64::from_le_bytes(bits) as f64,
                     false => u64::from_le_bytes(bits) as f64,

@@ -144,9 +144,9 @@ fn count_ones(value: &[u8], range: std::ops::Range<usize>) -> usize {
     if begin >= end {
         return range.filter(|at| is_set(value, *at)).count();
     }
-    let whole = value[begin..end].iter().map(|b| b.count_ones() as usize);
+    let in_full_bytes = value[begin..end].iter().map(|b| b.count_ones() as usize);
     let edges = (range.start..begin * 8).chain(end * 8..range.end);
-    whole.sum::<usize>() + edges.filter(|at| is_set(value, *at)).count()
+    in_full_bytes.sum::<usize>() + edges.filter(|at| is_set(value, *at)).count()
 }
 
 /// Returns the first position of `bit` in a bit range of `value`.
@@ -189,7 +189,7 @@ pub(super) fn bitpos(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         return Ok(Reply::Integer(-1));
     }
     // `next` is the first bit that has not been examined. Bits between the pieces are zero.
-    let (mut next, mut found) = (range.start, None);
+    let (mut next, mut first_match) = (range.start, None);
     string.visit(
         on,
         range.start / 8..range.end.div_ceil(8),
@@ -198,14 +198,15 @@ pub(super) fn bitpos(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
             if !bit && next < offset * 8 {
                 return false;
             }
-            found = find_bit(piece, within(&range, offset, piece), bit).map(|at| offset * 8 + at);
+            first_match =
+                find_bit(piece, within(&range, offset, piece), bit).map(|at| offset * 8 + at);
             next = (offset + piece.len()) * 8;
-            found.is_none()
+            first_match.is_none()
         },
     )?;
     // Without an explicit end, the string is treated as padded with zeros.
     let zero = (!bit && (next < range.end || is_open)).then_some(next);
-    Ok(found.or(zero).map_or(Reply::Integer(-1), count))
+    Ok(first_match.or(zero).map_or(Reply::Integer(-1), count))
 }
 
 pub(super) fn bitop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {

@@ -80,7 +80,7 @@ impl Evaluation<'_> {
     /// Returns the [awaited keys](Spec::awaited_keys) that have the type from which the command
     /// reads. A change to any other key does not unblock it, not even with an error.
     pub fn ready_keys(&mut self, spec: &Spec, args: &[Bytes]) -> Result<Vec<Bytes>, ReadError> {
-        let wanted = match spec.row(args).map(|row| row.group) {
+        let expected_type = match spec.row(args).map(|row| row.group) {
             Some("list") => Type::List,
             Some("sorted-set") => Type::SortedSet,
             _ => Type::Stream,
@@ -89,7 +89,7 @@ impl Evaluation<'_> {
         for key in spec.awaited_keys(args) {
             if self
                 .stored_head(key)?
-                .is_some_and(|head| head.kind == wanted)
+                .is_some_and(|head| head.kind == expected_type)
             {
                 ready.push(key.clone());
             }

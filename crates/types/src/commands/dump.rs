@@ -22,7 +22,8 @@ pub(super) fn dump(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let items = serialization::read(on, &args[1], head)?;
     on.spend(0, items.iter().map(Item::bytes).sum())?;
     let payload = payload::dump(&items);
-    let payload = payload.map_err(|why| ReadError(format!("failed to serialize a key: {why}")))?;
+    let payload =
+        payload.map_err(|reason| ReadError(format!("failed to serialize a key: {reason}")))?;
     Ok(Reply::Bulk(payload))
 }
 
@@ -128,13 +129,13 @@ fn decode(on: &Evaluation<'_>, payload: &[u8]) -> Result<Vec<Item>> {
     match payload::restore_metered(payload, limits, |item| on.hold(item.bytes())) {
         Ok(items) => items,
         Err(Error::Checksum) => reject("ERR DUMP payload version or checksum are wrong"),
-        Err(Error::Unsupported(why @ Unsupported::LargeElement { .. })) => {
-            reject(format!("{BAD_FORMAT}: {why} (limits.value_bytes)"))
+        Err(Error::Unsupported(reason @ Unsupported::LargeElement { .. })) => {
+            reject(format!("{BAD_FORMAT}: {reason} (limits.value_bytes)"))
         }
-        Err(why @ (Error::TooLarge(_) | Error::Unsupported(Unsupported::LargeEntry(_)))) => {
-            reject(format!("{BAD_FORMAT}: {why} (limits.request_bytes)"))
+        Err(reason @ (Error::TooLarge(_) | Error::Unsupported(Unsupported::LargeEntry(_)))) => {
+            reject(format!("{BAD_FORMAT}: {reason} (limits.request_bytes)"))
         }
-        Err(Error::Unsupported(why)) => reject(format!("{BAD_FORMAT}: {why}")),
+        Err(Error::Unsupported(reason)) => reject(format!("{BAD_FORMAT}: {reason}")),
         Err(_) => reject(BAD_FORMAT),
     }
 }

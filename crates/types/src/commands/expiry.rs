@@ -93,7 +93,7 @@ fn set_expiry(on: &mut Evaluation<'_>, key: &Bytes, head: Head, expires_at_ms: O
 }
 
 /// Replies with the result of `of` for the key's expiry time and remaining TTL.
-fn time(on: &mut Evaluation<'_>, args: &[Bytes], of: fn(u64, u64) -> u64) -> Result<Reply> {
+fn time(on: &mut Evaluation<'_>, args: &[Bytes], to_number: fn(u64, u64) -> u64) -> Result<Reply> {
     let time = match on.head(&args[1])? {
         None => -2,
         Some(Head {
@@ -105,7 +105,7 @@ fn time(on: &mut Evaluation<'_>, args: &[Bytes], of: fn(u64, u64) -> u64) -> Res
             ..
         }) => {
             let unix_ms = on.context.clock_offset.to_unix(expires_at);
-            i64::try_from(of(unix_ms, on.context.ttl_ms(expires_at))).unwrap_or(i64::MAX)
+            i64::try_from(to_number(unix_ms, on.context.ttl_ms(expires_at))).unwrap_or(i64::MAX)
         }
     };
     Ok(Reply::Integer(time))

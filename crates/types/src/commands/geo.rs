@@ -28,13 +28,13 @@ pub(super) fn geohash(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> 
 
 pub(super) fn geosearch(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let search = Search::parse(on, &args[1], args, 2, Form::Search)?;
-    search.answer(on)
+    search.execute(on)
 }
 
 pub(super) fn geosearchstore(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let mut search = Search::parse(on, &args[2], args, 3, Form::Store)?;
     search.target = Some((args[1].clone(), search.stores_distances));
-    search.answer(on)
+    search.execute(on)
 }
 
 pub(super) fn georadius(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -108,13 +108,17 @@ pub(super) fn geoadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 }
 
 /// Replies with each member's formatted location, or null for a missing member.
-fn each(on: &mut Evaluation<'_>, args: &[Bytes], shown: impl Fn(Point) -> Reply) -> Result<Reply> {
+fn each(
+    on: &mut Evaluation<'_>,
+    args: &[Bytes],
+    to_reply: impl Fn(Point) -> Reply,
+) -> Result<Reply> {
     let is_array = args[0].eq_ignore_ascii_case(b"geopos");
     let set = SortedSet::open(on, &args[1])?;
     let mut all = Vec::with_capacity(args.len() - 2);
     for member in &args[2..] {
         all.push(match set.score(on, member)? {
-            Some(score) => shown(Point::of(score)),
+            Some(score) => to_reply(Point::of(score)),
             None if is_array => Reply::NullArray,
             None => Reply::Null,
         });
@@ -184,7 +188,7 @@ fn around(on: &mut Evaluation<'_>, args: &[Bytes], form: Form) -> Result<Reply> 
     if let Some((area, unit)) = radius {
         (search.from, search.area, search.unit) = (from, Some(area), unit);
     }
-    search.answer(on)
+    search.execute(on)
 }
 
 fn member(on: &mut Evaluation<'_>, key: &Bytes, member: &[u8]) -> Result<Option<Point>> {
@@ -317,12 +321,12 @@ impl Search {
         let shows_more = search.with_distances || search.with_scores || search.with_coordinates;
         let name = String::from_utf8_lossy(&args[0]);
         if shows_more && (form == Form::Store || search.target.is_some()) {
-            let what = match form {
+            let command = match form {
                 Form::Store => "GEOSEARCHSTORE",
                 _ => "STORE option in GEORADIUS",
             };
             return reject(format!(
-                "ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+                "ERR {command} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             ));
         } else if searches && !from_member && search.from.is_none() {
             return reject(format!(
@@ -344,9 +348,9 @@ impl Search {
         let (Some(middle), Some(area)) = (self.from, &self.area) else {
             return Ok(Vec::new());
         };
-        let mut found = Vec::new();
+        let mut matches = Vec::new();
         if set.len() == 0 {
-            return Ok(found);
+            return Ok(matches);
         }
         let enough = self.max_count.filter(|_| self.is_any).unwrap_or(usize::MAX);
         for (from, to) in area.scores(middle) {
@@ -357,12 +361,12 @@ impl Search {
                     on.spend((polygon.vertices.len() / EDGES_PER_STEP) as u64, 0)?;
                 }
                 let distance = area.distance(middle, Point::of(score));
-                found.extend(distance.map(|distance| ((member, score), distance)));
-                if found.len() == enough {
+                matches.extend(distance.map(|distance| ((member, score), distance)));
+                if matches.len() == enough {
                     break;
                 }
             }
-            if found.len() == enough {
+            if matches.len() == enough {
                 break;
             }
         }
@@ -370,22 +374,22 @@ impl Search {
             .is_ascending
             .or(self.max_count.filter(|_| !self.is_any).map(|_| true));
         if let Some(is_ascending) = sorts {
-            found.sort_by(|(_, one), (_, other)| match is_ascending {
+            matches.sort_by(|(_, one), (_, other)| match is_ascending {
                 true => one.total_cmp(other),
                 false => other.total_cmp(one),
             });
         } else {
             let order = area.order(middle);
-            found.sort_by_cached_key(|((_, score), _)| order(*score));
+            matches.sort_by_cached_key(|((_, score), _)| order(*score));
         }
-        found.truncate(self.max_count.unwrap_or(usize::MAX));
-        Ok(found)
+        matches.truncate(self.max_count.unwrap_or(usize::MAX));
+        Ok(matches)
     }
 
-    fn answer(self, on: &mut Evaluation<'_>) -> Result<Reply> {
-        let found = self.find(on)?;
+    fn execute(self, on: &mut Evaluation<'_>) -> Result<Reply> {
+        let matches = self.find(on)?;
         if let Some((target, has_distances)) = &self.target {
-            let scored = found.into_iter().map(|((member, score), distance)| {
+            let scored = matches.into_iter().map(|((member, score), distance)| {
                 (
                     member,
                     if *has_distances {
@@ -397,7 +401,7 @@ impl Search {
             });
             return store(on, target, scored.collect());
         }
-        let shown = found.into_iter().map(|((member, score), distance)| {
+        let replies = matches.into_iter().map(|((member, score), distance)| {
             let member = Reply::Bulk(member);
             let mut parts = Vec::new();
             if self.with_distances {
@@ -416,6 +420,6 @@ impl Search {
                 false => Reply::Array([member].into_iter().chain(parts).collect()),
             }
         });
-        Ok(Reply::Array(shown.collect()))
+        Ok(Reply::Array(replies.collect()))
     }
 }

@@ -143,14 +143,14 @@ pub(super) fn hincrbyfloat(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Re
 }
 
 pub(super) fn hrandfield(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let Some(wanted) = args.get(2) else {
+    let Some(requested) = args.get(2) else {
         let picked = open(on, args)?.count_expired(on)?.pick(on)?;
         return Ok(picked.map_or(Reply::Null, |(name, _)| Reply::Bulk(name)));
     };
-    let wanted = Count::parse(wanted)?;
-    let with_values = random::with(&args[3..], "WITHVALUES", wanted)?;
+    let requested = Count::parse(requested)?;
+    let with_values = random::with(&args[3..], "WITHVALUES", requested)?;
     let hash = open(on, args)?.count_expired(on)?;
-    let picked = wanted.pick(&hash, on)?.into_iter();
+    let picked = requested.pick(&hash, on)?.into_iter();
     Ok(match with_values {
         true => Reply::Pairs(picked.map(pair).collect()),
         false => Reply::bulks(picked.map(|(name, _)| name)),

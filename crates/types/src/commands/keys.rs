@@ -136,11 +136,11 @@ fn copy_elements(
         };
         next = after(last);
         for (key, value) in page {
-            let copy = moved_to(&prefix, &key);
-            if let Some((key, score)) = hidden::score_entry(&copy) {
+            let target_key = moved_to(&prefix, &key);
+            if let Some((key, score)) = hidden::score_entry(&target_key) {
                 on.changes.put(key, score);
             }
-            on.changes.put(copy, value);
+            on.changes.put(target_key, value);
         }
     }
 }

@@ -175,30 +175,34 @@ pub(super) fn ltrim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 }
 
 pub(super) fn lrem(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let wanted = number(&args[2])?;
-    if wanted == i64::MIN {
+    let signed_count = number(&args[2])?;
+    if signed_count == i64::MIN {
         return reject(NOT_NEGATABLE);
     }
     let mut list = List::open(on, &args[1])?;
-    let from = if wanted < 0 { End::Right } else { End::Left };
-    let max_count = match wanted {
-        0 => u64::MAX,
-        _ => wanted.unsigned_abs(),
+    let from = if signed_count < 0 {
+        End::Right
+    } else {
+        End::Left
     };
-    let mut found = Vec::new();
+    let max_count = match signed_count {
+        0 => u64::MAX,
+        _ => signed_count.unsigned_abs(),
+    };
+    let mut positions = Vec::new();
     list.walk(on, from, &mut |position, element| {
         if *element == args[3] {
-            found.push(position);
+            positions.push(position);
         }
-        (found.len() as u64) < max_count
+        (positions.len() as u64) < max_count
     })?;
     // Delete from the back, because a deletion shifts the later elements of a packed list.
-    found.sort();
-    for position in found.iter().rev() {
+    positions.sort();
+    for position in positions.iter().rev() {
         list.delete(on, *position)?;
     }
     list.save(on);
-    Ok(count(found.len()))
+    Ok(count(positions.len()))
 }
 
 pub(super) fn linsert(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -326,25 +330,25 @@ pub(super) fn lpos(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     } else {
         End::Left
     };
-    let (mut index, mut matches, mut found) = (0, 0, Vec::new());
+    let (mut index, mut matches, mut indexes) = (0, 0, Vec::new());
     let max_count = search.count.unwrap_or(1);
     list.walk(on, from, &mut |_, element| {
         if *element == args[2] {
             matches += 1;
             if matches >= search.rank.unsigned_abs() {
-                found.push(index);
+                indexes.push(index);
             }
         }
         index += 1;
-        index < search.length && (found.len() as u64) < max_count
+        index < search.length && (indexes.len() as u64) < max_count
     })?;
     let from_left = |index: u64| match from {
         End::Left => count(index),
         End::Right => count(list.len() - 1 - index),
     };
-    let mut found = found.into_iter().map(from_left);
+    let mut indexes = indexes.into_iter().map(from_left);
     Ok(match search.count {
-        Some(_) => Reply::Array(found.collect()),
-        None => found.next().unwrap_or(Reply::Null),
+        Some(_) => Reply::Array(indexes.collect()),
+        None => indexes.next().unwrap_or(Reply::Null),
     })
 }

@@ -77,8 +77,8 @@ fn lock(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         .unwrap_or(0)
         .max(1);
     let token = match Record::read(on, &args[1])? {
-        Some(held) if held.end_ms > now_ms && held.owner == owner => held.token,
-        Some(held) if held.end_ms > now_ms => return Ok(Reply::Integer(0)),
+        Some(current) if current.end_ms > now_ms && current.owner == owner => current.token,
+        Some(current) if current.end_ms > now_ms => return Ok(Reply::Integer(0)),
         // A delayed duplicate of a request whose owner has already released the lock.
         Some(last) if last.end_ms == RELEASED && last.owner == owner => {
             return Ok(Reply::Integer(0));

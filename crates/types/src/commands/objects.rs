@@ -78,14 +78,14 @@ pub(super) fn memory_help(_: &mut Evaluation<'_>, _: &[Bytes]) -> Result<Reply> 
     help("MEMORY", MEMORY_HELP)
 }
 
-/// Replies with the result of `answer` for the key, or null if the key does not exist.
+/// Replies with the result of `to_reply` for the key, or null if the key does not exist.
 fn about(
     on: &mut Evaluation<'_>,
     args: &[Bytes],
-    answer: impl FnOnce(&mut Evaluation<'_>, &Head) -> Result<Reply>,
+    to_reply: impl FnOnce(&mut Evaluation<'_>, &Head) -> Result<Reply>,
 ) -> Result<Reply> {
     match on.head(&args[2])? {
-        Some(head) => answer(on, &head),
+        Some(head) => to_reply(on, &head),
         None => Ok(Reply::Null),
     }
 }
@@ -131,9 +131,9 @@ pub(super) fn usage(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let Some(head) = on.head(&args[2])? else {
         return Ok(Reply::Null);
     };
-    let own = on.context.place.head(&args[2]).len() + head.bytes();
+    let head_bytes = on.context.place.head(&args[2]).len() + head.bytes();
     let Body::Split(split) = &head.body else {
-        return Ok(count(own));
+        return Ok(count(head_bytes));
     };
     let elements = Elements::of(&args[2], split);
     let (from, end) = elements.bounds(on);
@@ -159,5 +159,5 @@ pub(super) fn usage(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         None => split.count * (1 + u64::from(head.kind == Type::SortedSet)),
     };
     let all = u128::from(bytes) * u128::from(entries.max(seen)) / u128::from(seen.max(1));
-    Ok(count(own as u64 + all as u64))
+    Ok(count(head_bytes as u64 + all as u64))
 }

@@ -39,9 +39,9 @@ fn list(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         false => Some(number(&args[2])?),
     };
     let max_count = usize::try_from(positive(&args[3])?).unwrap_or(usize::MAX);
-    let found = List::open(on, &args[1])?.read_after(on, after_position, max_count)?;
-    let last = found.last().map(|(position, _)| position.to_string());
-    let elements = found.into_iter().map(|(_, element)| element);
+    let entries = List::open(on, &args[1])?.read_after(on, after_position, max_count)?;
+    let last = entries.last().map(|(position, _)| position.to_string());
+    let elements = entries.into_iter().map(|(_, element)| element);
     Ok(Reply::Array(vec![
         Reply::bulk(last.unwrap_or_default()),
         Reply::bulks(elements),

@@ -18,7 +18,7 @@ pub(super) fn scan<const N: usize>(
     on: &mut Evaluation<'_>,
     args: &[Bytes],
     kind: Type,
-    shown: fn(Entry) -> [Bytes; N],
+    to_strings: fn(Entry) -> [Bytes; N],
 ) -> Result<Reply> {
     let Some(cursor) = cursor(&args[2]) else {
         return reject("ERR invalid cursor");
@@ -35,10 +35,10 @@ pub(super) fn scan<const N: usize>(
     let options = Options::parse_for(scanned, &args[3..])?;
     let (parts, next) = members.scan(on, cursor, options.count)?;
     let is_wanted = |name: &[u8]| options.pattern.is_none_or(|p| on.matches(p, name));
-    let wanted = parts.into_iter().filter(|(name, _)| is_wanted(name));
+    let matching = parts.into_iter().filter(|(name, _)| is_wanted(name));
     let parts = match options.only_names {
-        true => wanted.map(|(name, _)| name).collect(),
-        false => wanted.flat_map(shown).collect(),
+        true => matching.map(|(name, _)| name).collect(),
+        false => matching.flat_map(to_strings).collect(),
     };
     Ok(page(next, parts))
 }

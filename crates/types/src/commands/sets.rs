@@ -97,26 +97,26 @@ pub(super) fn srem(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 
 pub(super) fn smismember(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let set = open(on, &args[1])?;
-    let mut found = Vec::with_capacity(args.len() - 2);
+    let mut replies = Vec::with_capacity(args.len() - 2);
     for member in &args[2..] {
-        found.push(Reply::Integer(set.get(on, member)?.is_some().into()));
+        replies.push(Reply::Integer(set.get(on, member)?.is_some().into()));
     }
-    Ok(Reply::Array(found))
+    Ok(Reply::Array(replies))
 }
 
 pub(super) fn spop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let wanted = match &args[2..] {
+    let requested = match &args[2..] {
         [] => None,
-        [wanted] => Some(positive(wanted)?),
+        [requested] => Some(positive(requested)?),
         _ => return Err(CommandError::Syntax.into()),
     };
     let mut set = open(on, &args[1])?;
-    let picked = set.pick_different(on, wanted.unwrap_or(1))?;
+    let picked = set.pick_different(on, requested.unwrap_or(1))?;
     for (member, _) in &picked {
         set.delete(on, member)?;
     }
     set.save(on);
-    Ok(match wanted {
+    Ok(match requested {
         Some(_) => self::set(picked),
         None => picked
             .into_iter()
@@ -131,9 +131,9 @@ pub(super) fn srandmember(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Rep
             let picked = open(on, &args[1])?.pick(on)?;
             Ok(picked.map_or(Reply::Null, |(member, _)| Reply::Bulk(member)))
         }
-        [wanted] => {
-            let wanted = Count::parse(wanted)?;
-            let picked = wanted.pick(&open(on, &args[1])?, on)?;
+        [requested] => {
+            let requested = Count::parse(requested)?;
+            let picked = requested.pick(&open(on, &args[1])?, on)?;
             Ok(Reply::bulks(picked.into_iter().map(|(member, _)| member)))
         }
         _ => Err(CommandError::Syntax.into()),
@@ -162,7 +162,7 @@ pub(super) fn smove(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 
 /// Opens every set, so that a wrong type is reported regardless of the other keys' contents.
 fn open_all(on: &mut Evaluation<'_>, keys: &[Bytes]) -> Result<Vec<Members>> {
-    let open_one = |key| open(on, key).and_then(|set| set.held(on));
+    let open_one = |key| open(on, key).and_then(|set| set.charged(on));
     keys.iter().map(open_one).collect()
 }
 

@@ -17,16 +17,20 @@ use crate::values::sorted_set::SortedSet;
 
 pub(super) fn sort(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let query = Query::parse(&args[2..], true)?;
-    let found = query.run(on, &args[1])?;
+    let results = query.run(on, &args[1])?;
     match &query.store {
-        Some(key) => store(on, key, found),
-        None => Ok(Reply::Array(found.into_iter().map(shown).collect())),
+        Some(key) => store(on, key, results),
+        None => Ok(Reply::Array(
+            results.into_iter().map(result_reply).collect(),
+        )),
     }
 }
 
 pub(super) fn sort_ro(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let found = Query::parse(&args[2..], false)?.run(on, &args[1])?;
-    Ok(Reply::Array(found.into_iter().map(shown).collect()))
+    let results = Query::parse(&args[2..], false)?.run(on, &args[1])?;
+    Ok(Reply::Array(
+        results.into_iter().map(result_reply).collect(),
+    ))
 }
 
 /// The options of SORT.
@@ -112,14 +116,14 @@ impl Query {
         if self.get.is_empty() {
             return Ok(elements.map(Some).collect());
         }
-        let mut found = Vec::new();
+        let mut results = Vec::new();
         for element in elements {
             on.hold(self.get.len() * ELEMENT_BYTES)?;
             for pattern in &self.get {
-                found.push(pattern.read(on, &element)?);
+                results.push(pattern.read(on, &element)?);
             }
         }
-        Ok(found)
+        Ok(results)
     }
 
     fn sorted(
@@ -241,18 +245,18 @@ fn order(a: &(Weight, Bytes), b: &(Weight, Bytes)) -> Ordering {
     }
 }
 
-fn shown(found: Option<Bytes>) -> Reply {
-    found.map_or(Reply::Null, Reply::Bulk)
+fn result_reply(result: Option<Bytes>) -> Reply {
+    result.map_or(Reply::Null, Reply::Bulk)
 }
 
 /// Replaces `key` with a list of the results and replies with its length. Missing values become
 /// empty strings.
-fn store(on: &mut Evaluation<'_>, key: &Bytes, found: Vec<Option<Bytes>>) -> Result<Reply> {
+fn store(on: &mut Evaluation<'_>, key: &Bytes, results: Vec<Option<Bytes>>) -> Result<Reply> {
     if let Some(head) = on.head(key)? {
         on.remove(key, &head);
     }
     let mut list = List::open(on, key)?;
-    for element in found {
+    for element in results {
         on.spend(1, 0)?;
         list.push(on, End::Right, &element.unwrap_or_default());
     }

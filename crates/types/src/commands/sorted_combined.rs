@@ -16,15 +16,15 @@ use crate::values::members::Members;
 use crate::values::sorted_set::{Scored, score_of};
 
 pub(super) fn zunion(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    shown(on, args, "zunion", How::Union)
+    reply_combined(on, args, "zunion", How::Union)
 }
 
 pub(super) fn zinter(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    shown(on, args, "zinter", How::Intersection)
+    reply_combined(on, args, "zinter", How::Intersection)
 }
 
 pub(super) fn zdiff(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    shown(on, args, "zdiff", How::Difference)
+    reply_combined(on, args, "zdiff", How::Difference)
 }
 
 pub(super) fn zunionstore(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -73,7 +73,12 @@ struct Query {
     max_count: usize,
 }
 
-fn shown(on: &mut Evaluation<'_>, args: &[Bytes], command: &str, how: How) -> Result<Reply> {
+fn reply_combined(
+    on: &mut Evaluation<'_>,
+    args: &[Bytes],
+    command: &str,
+    how: How,
+) -> Result<Reply> {
     let query = Query::parse(on, &args[1..], command, how, Form::Shown)?;
     let mut members = query.members(on)?;
     members.sort_by_cached_key(|(member, score)| (encode(*score), member.clone()));
@@ -189,10 +194,10 @@ impl Query {
         } else {
             sources.len()
         };
-        let wanted = combined
+        let selected = combined
             .into_iter()
             .filter(|(_, (_, times))| *times >= min_count);
-        Ok(wanted
+        Ok(selected
             .map(|(member, (score, _))| (member.clone(), score))
             .collect())
     }
@@ -216,7 +221,7 @@ fn a_number(score: f64) -> f64 {
 fn source(on: &mut Evaluation<'_>, key: &Bytes) -> Result<Source> {
     let kind = on.head(key)?.map_or(Type::SortedSet, |head| head.kind);
     let members = match kind {
-        Type::SortedSet | Type::Set => Members::open(on, key, kind)?.held(on)?.all(on)?,
+        Type::SortedSet | Type::Set => Members::open(on, key, kind)?.charged(on)?.all(on)?,
         _ => return reject(WRONG_TYPE),
     };
     let score = |value: Bytes| {

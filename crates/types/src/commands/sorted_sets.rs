@@ -220,14 +220,14 @@ pub(super) fn zmpop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 }
 
 pub(super) fn zrandmember(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let Some(wanted) = args.get(2) else {
+    let Some(requested) = args.get(2) else {
         let picked = SortedSet::open(on, &args[1])?.members.pick(on)?;
         return Ok(picked.map_or(Reply::Null, |(member, _)| Reply::Bulk(member)));
     };
-    let wanted = Count::parse(wanted)?;
-    let with_scores = random::with(&args[3..], "WITHSCORES", wanted)?;
+    let requested = Count::parse(requested)?;
+    let with_scores = random::with(&args[3..], "WITHSCORES", requested)?;
     let set = SortedSet::open(on, &args[1])?;
-    let picked = wanted.pick(&set.members, on)?.into_iter();
+    let picked = requested.pick(&set.members, on)?.into_iter();
     Ok(match with_scores {
         true => scored(
             picked

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rkv_resp::{CommandError, Reply, integer};
 
 use super::stream_reads::{no_group, open};
-use super::streams::{bound, entry, id_of, shown};
+use super::streams::{bound, entry, id_of, id_reply};
 use super::{count, help, number, subcommand_syntax_error};
 use crate::Evaluation;
 use crate::error::{Result, reject};
@@ -200,7 +200,7 @@ pub(super) fn xpending(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply>
         let is_wanted = consumer.is_none_or(|name| *name == pending.consumer);
         if is_wanted && pending.idle_ms(now_ms) >= idle_ms {
             all.push(Reply::Array(vec![
-                shown(id),
+                id_reply(id),
                 Reply::Bulk(pending.consumer.clone()),
                 count(pending.idle_ms(now_ms)),
                 count(pending.count),
@@ -236,8 +236,8 @@ fn summary(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     });
     Ok(Reply::Array(vec![
         count(group.pending),
-        shown(*first),
-        shown(last),
+        id_reply(*first),
+        id_reply(last),
         Reply::Array(consumers.collect()),
     ]))
 }
@@ -347,7 +347,7 @@ pub(super) fn xclaim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         };
         group.deliver(on, &stream, id, before.as_ref(), &now)?;
         claimed.push(match claim.only_ids {
-            true => shown(id),
+            true => id_reply(id),
             false => entry((id, fields))?,
         });
     }
@@ -396,7 +396,7 @@ pub(super) fn xautoclaim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
         }
         let Some(fields) = stream.get(on, id)? else {
             group.acknowledge(on, &stream, id)?;
-            deleted.push(shown(id));
+            deleted.push(id_reply(id));
             continue;
         };
         if before.idle_ms(now_ms) < idle_ms {
@@ -410,11 +410,11 @@ pub(super) fn xautoclaim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
         };
         group.deliver(on, &stream, id, Some(&before), &now)?;
         claimed.push(match only_ids {
-            true => shown(id),
+            true => id_reply(id),
             false => entry((id, fields))?,
         });
     }
     group.save(on, &stream);
-    let parts = [shown(next), Reply::Array(claimed), Reply::Array(deleted)];
+    let parts = [id_reply(next), Reply::Array(claimed), Reply::Array(deleted)];
     Ok(Reply::Array(parts.into()))
 }

@@ -5,7 +5,7 @@ use rkv_resp::Reply;
 
 use super::stream_groups::no_such_group;
 use super::stream_reads::{entries_before, has_gaps};
-use super::streams::{entries, entry, shown};
+use super::streams::{entries, entry, id_reply};
 use super::{count, help, number, subcommand_syntax_error};
 use crate::Evaluation;
 use crate::error::{NO_SUCH_KEY, Result, reject};
@@ -47,7 +47,7 @@ fn map(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
     )
 }
 
-fn known(number: Option<u64>) -> Reply {
+fn number_or_null(number: Option<u64>) -> Reply {
     number.map_or(Reply::Null, count)
 }
 
@@ -88,30 +88,30 @@ pub(super) fn stream(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         ("length", count(stream.count)),
         ("radix-tree-keys", count(nodes)),
         ("radix-tree-nodes", count(nodes + 1)),
-        ("last-generated-id", shown(stream.last)),
-        ("max-deleted-entry-id", shown(stream.deleted)),
+        ("last-generated-id", id_reply(stream.last)),
+        ("max-deleted-entry-id", id_reply(stream.deleted)),
         ("entries-added", count(stream.added)),
-        ("recorded-first-entry-id", shown(stream.first())),
+        ("recorded-first-entry-id", id_reply(stream.first())),
     ];
     let groups = Group::all(on, &stream)?;
     let more = match max_count {
         None => {
             let first = stream.read(on, 0, Id::MAX, 1)?.pop();
             let last = stream.read_back(on, 0, Id::MAX, 1)?.pop();
-            let shown = |found: Option<(Id, Bytes)>| found.map_or(Ok(Reply::Null), entry);
+            let entry_or_null = |stored: Option<(Id, Bytes)>| stored.map_or(Ok(Reply::Null), entry);
             vec![
                 ("groups", count(groups.len())),
-                ("first-entry", shown(first)?),
-                ("last-entry", shown(last)?),
+                ("first-entry", entry_or_null(first)?),
+                ("last-entry", entry_or_null(last)?),
             ]
         }
         Some(max_count) => {
-            let found = stream.read(on, 0, Id::MAX, max_count)?;
+            let stored = stream.read(on, 0, Id::MAX, max_count)?;
             let groups = groups
                 .iter()
                 .map(|group| full(on, &stream, group, max_count));
             vec![
-                ("entries", entries(found)?),
+                ("entries", entries(stored)?),
                 ("groups", Reply::Array(groups.collect::<Result<_>>()?)),
             ]
         }
@@ -128,32 +128,35 @@ fn full(on: &Evaluation<'_>, stream: &Stream, group: &Group, max_count: usize) -
         .into_iter();
     let shown_pending = |(id, pending): (Id, Pending)| {
         let times = [time(pending.delivered_ms), count(pending.count)];
-        let parts = [shown(id), Reply::Bulk(pending.consumer)].into_iter();
+        let parts = [id_reply(id), Reply::Bulk(pending.consumer)].into_iter();
         Reply::Array(parts.chain(times).collect())
     };
-    let own = |(name, consumer): (Bytes, Consumer)| {
+    let describe_consumer = |(name, consumer): (Bytes, Consumer)| {
         let max_count = max_count.min(consumer.pending.try_into().unwrap_or(usize::MAX));
-        let own = match max_count {
+        let consumer_pending = match max_count {
             0 => Vec::new(),
             max_count => group.pending_of(on, stream, all, max_count, Some(&name))?,
         };
-        let own = own.into_iter().map(|(id, pending)| {
+        let consumer_pending = consumer_pending.into_iter().map(|(id, pending)| {
             let times = [time(pending.delivered_ms), count(pending.count)];
-            Reply::Array([shown(id)].into_iter().chain(times).collect())
+            Reply::Array([id_reply(id)].into_iter().chain(times).collect())
         });
         Ok(map([
             ("name", Reply::Bulk(name.clone())),
             ("seen-time", time(consumer.seen_ms)),
             ("active-time", consumer.active_ms.map_or(NEVER, time)),
             ("pel-count", count(consumer.pending)),
-            ("pending", Reply::Array(own.collect())),
+            ("pending", Reply::Array(consumer_pending.collect())),
         ]))
     };
-    let consumers = group.consumers(on, stream)?.into_iter().map(own);
+    let consumers = group
+        .consumers(on, stream)?
+        .into_iter()
+        .map(describe_consumer);
     Ok(map([
         ("name", Reply::Bulk(group.name.clone())),
-        ("last-delivered-id", shown(group.last)),
-        ("entries-read", known(group.read)),
+        ("last-delivered-id", id_reply(group.last)),
+        ("entries-read", number_or_null(group.read)),
         ("lag", lag(stream, group)),
         ("pel-count", count(group.pending)),
         (
@@ -172,8 +175,8 @@ pub(super) fn groups(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
             ("name", Reply::Bulk(group.name.clone())),
             ("consumers", count(group.consumers(on, &stream)?.len())),
             ("pending", count(group.pending)),
-            ("last-delivered-id", shown(group.last)),
-            ("entries-read", known(group.read)),
+            ("last-delivered-id", id_reply(group.last)),
+            ("entries-read", number_or_null(group.read)),
             ("lag", lag(&stream, &group)),
         ]));
     }

@@ -5,7 +5,7 @@ use rkv_resp::node::MAX_TIMEOUT_MS;
 use rkv_resp::{CommandError, Reply, integer};
 
 use super::number;
-use super::streams::{entries, entry, id_of, shown};
+use super::streams::{entries, entry, id_of, id_reply};
 use crate::Evaluation;
 use crate::error::{Result, reject};
 use crate::values::consumers::{Group, Pending};
@@ -106,7 +106,7 @@ pub(super) fn waits_ms(args: &[Bytes]) -> Option<u64> {
 
 pub(super) fn xread(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let read = Read::parse(args)?;
-    let (mut found, mut next) = (Vec::new(), args.to_vec());
+    let (mut per_stream, mut next) = (Vec::new(), args.to_vec());
     let first_id = args.len() - read.ids.len();
     for (at, (key, id)) in read.keys.iter().zip(read.ids).enumerate() {
         let stream = Stream::open(on, key)?;
@@ -130,14 +130,14 @@ pub(super) fn xread(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
             },
         };
         if !new.is_empty() {
-            found.push((Reply::Bulk(key.clone()), entries(new)?));
+            per_stream.push((Reply::Bulk(key.clone()), entries(new)?));
         }
     }
-    if found.is_empty() {
+    if per_stream.is_empty() {
         on.next_args = Some(next);
         return Ok(Reply::NullArray);
     }
-    Ok(Reply::Keyed(found))
+    Ok(Reply::Keyed(per_stream))
 }
 
 pub(super) fn xreadgroup(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -163,7 +163,7 @@ pub(super) fn xreadgroup(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
             id => Some(id_of(id, 0)?).filter(|id| *id < Id::MAX),
         });
     }
-    let mut found = Vec::new();
+    let mut per_stream = Vec::new();
     on.is_bookkeeping = true;
     for (key, from) in read.keys.iter().zip(from) {
         let Some((stream, mut group)) = open(on, key, group)? else {
@@ -188,11 +188,11 @@ pub(super) fn xreadgroup(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
             }
         };
         group.save(on, &stream);
-        found.push((Reply::Bulk(key.clone()), all));
+        per_stream.push((Reply::Bulk(key.clone()), all));
     }
-    Ok(match found.is_empty() {
+    Ok(match per_stream.is_empty() {
         true => Reply::NullArray,
-        false => Reply::Keyed(found),
+        false => Reply::Keyed(per_stream),
     })
 }
 
@@ -264,8 +264,9 @@ fn history(
     tail: Id,
     max_count: usize,
 ) -> Result<Reply> {
-    let own = group.consumer(on, stream, consumer)?;
-    let max_count = max_count.min(own.map_or(0, |it| it.pending.try_into().unwrap_or(usize::MAX)));
+    let stored_consumer = group.consumer(on, stream, consumer)?;
+    let max_count =
+        max_count.min(stored_consumer.map_or(0, |it| it.pending.try_into().unwrap_or(usize::MAX)));
     let Some(from) = tail.checked_add(1).filter(|_| max_count > 0) else {
         return Ok(Reply::EMPTY);
     };
@@ -274,7 +275,7 @@ fn history(
     for (id, before) in pending {
         let Some(fields) = stream.get(on, id)? else {
             // The entry was deleted after its delivery.
-            all.push(Reply::Array(vec![shown(id), Reply::NullArray]));
+            all.push(Reply::Array(vec![id_reply(id), Reply::NullArray]));
             continue;
         };
         all.push(entry((id, fields))?);

@@ -37,18 +37,18 @@ pub(super) fn id_of(text: &[u8], counter: u64) -> Result<Id> {
     Ok(Id::from(ms) << 64 | Id::from(counter))
 }
 
-pub(super) fn shown(id: Id) -> Reply {
+pub(super) fn id_reply(id: Id) -> Reply {
     Reply::bulk(format!("{}-{}", id >> 64, id as u64))
 }
 
 pub(super) fn entry((id, entry): (Id, Bytes)) -> Result<Reply> {
     let parts = fields(entry)?.into_iter();
     let parts = parts.flat_map(|(name, value)| [name, value]);
-    Ok(Reply::Array(vec![shown(id), Reply::bulks(parts)]))
+    Ok(Reply::Array(vec![id_reply(id), Reply::bulks(parts)]))
 }
 
-pub(super) fn entries(found: Vec<(Id, Bytes)>) -> Result<Reply> {
-    let all = found.into_iter().map(entry);
+pub(super) fn entries(stored: Vec<(Id, Bytes)>) -> Result<Reply> {
+    let all = stored.into_iter().map(entry);
     all.collect::<Result<_>>().map(Reply::Array)
 }
 
@@ -160,7 +160,7 @@ impl Options {
 
 pub(super) fn xadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let (options, rest) = Options::parse(&args[2..], true)?;
-    let [wanted, pairs @ ..] = rest else {
+    let [requested_id, pairs @ ..] = rest else {
         options.check(true)?;
         return Err(CommandError::WrongArity("xadd").into());
     };
@@ -169,21 +169,21 @@ pub(super) fn xadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         true => last.checked_add(1).filter(|next| next >> 64 == last >> 64),
         false => Some(Id::from(ms) << 64),
     };
-    enum Wanted {
+    enum RequestedId {
         Next,
         In(u64),
         This(Id),
     }
-    let wanted = match wanted.strip_suffix(b"-*") {
-        _ if wanted == "*" => Wanted::Next,
-        Some(ms) if !ms.contains(&b'-') => Wanted::In((id_of(ms, 0)? >> 64) as u64),
-        _ => Wanted::This(id_of(wanted, 0)?),
+    let requested_id = match requested_id.strip_suffix(b"-*") {
+        _ if requested_id == "*" => RequestedId::Next,
+        Some(ms) if !ms.contains(&b'-') => RequestedId::In((id_of(ms, 0)? >> 64) as u64),
+        _ => RequestedId::This(id_of(requested_id, 0)?),
     };
     options.check(true)?;
     if pairs.is_empty() || !odd.is_empty() {
         return Err(CommandError::WrongArity("xadd").into());
     }
-    if matches!(wanted, Wanted::This(0)) {
+    if matches!(requested_id, RequestedId::This(0)) {
         return reject("ERR The ID specified in XADD must be greater than 0-0");
     }
     let mut stream = match Stream::open(on, &args[1])? {
@@ -197,14 +197,14 @@ pub(super) fn xadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
             "ERR The stream has exhausted the last possible ID, unable to add more items",
         );
     }
-    let id = match wanted {
-        Wanted::Next => {
+    let id = match requested_id {
+        RequestedId::Next => {
             let ms = on.context.unix_ms().max((last >> 64) as u64);
             next_of(ms, last).or(last.checked_add(1))
         }
-        Wanted::In(ms) if Id::from(ms) << 64 == 0 && last == 0 => Some(1),
-        Wanted::In(ms) => next_of(ms, last),
-        Wanted::This(id) => Some(id),
+        RequestedId::In(ms) if Id::from(ms) << 64 == 0 && last == 0 => Some(1),
+        RequestedId::In(ms) => next_of(ms, last),
+        RequestedId::This(id) => Some(id),
     };
     let Some(id) = id.filter(|id| *id > last) else {
         return reject(
@@ -218,7 +218,7 @@ pub(super) fn xadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     stream.add(on, id, &fields);
     options.trim(on, &mut stream)?;
     stream.save(on);
-    Ok(shown(id))
+    Ok(id_reply(id))
 }
 
 pub(super) fn xdel(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {

@@ -51,10 +51,14 @@ pub struct ExpiryScan {
     pub ending: u64,
 }
 
-pub(crate) fn ended(on: &mut Evaluation<'_>, position: u64, limit: usize) -> Result<ExpiryScan> {
-    let (found, next) = read_all(on, position, limit)?;
+pub(crate) fn scan_expired(
+    on: &mut Evaluation<'_>,
+    position: u64,
+    limit: usize,
+) -> Result<ExpiryScan> {
+    let (records, next) = read_all(on, position, limit)?;
     let (mut keys, mut then_ms, mut ending) = (Vec::new(), u64::MAX, 0);
-    for (key, head) in found {
+    for (key, head) in records {
         match on.has_expired(&head) {
             true => keys.push(key),
             false => {
@@ -73,9 +77,9 @@ pub(crate) fn ended(on: &mut Evaluation<'_>, position: u64, limit: usize) -> Res
 
 /// Like [`read_all`], but omits expired keys.
 fn read(on: &mut Evaluation<'_>, position: u64, limit: usize) -> Result<(Vec<(Bytes, Head)>, u64)> {
-    let (mut found, next) = read_all(on, position, limit)?;
-    found.retain(|(_, head)| !on.has_expired(head));
-    Ok((found, next))
+    let (mut records, next) = read_all(on, position, limit)?;
+    records.retain(|(_, head)| !on.has_expired(head));
+    Ok((records, next))
 }
 
 /// Reads at least the requested number of keys from `position`, unless fewer remain. Includes
@@ -93,37 +97,37 @@ pub(crate) fn read_within(
     limit: usize,
     max_empty: usize,
 ) -> Result<(Vec<(Bytes, Head)>, u64)> {
-    let place = on.context.place;
-    let (mut found, mut position, mut empty) = (Vec::new(), position, 0);
+    let key_prefix = on.context.place;
+    let (mut records, mut position, mut empty) = (Vec::new(), position, 0);
     loop {
         let slot = u16::try_from(position >> HASH_BITS).unwrap_or(SLOTS);
         let next = match slot < SLOTS {
-            true => on.changes.next_slot(place, slot)?,
+            true => on.changes.next_slot(key_prefix, slot)?,
             false => None,
         };
         let Some(next) = next else {
-            return Ok((found, 0));
+            return Ok((records, 0));
         };
         if next > slot {
             position = u64::from(next) << HASH_BITS;
         }
-        let of = |hash: u64| u64::from(next) << HASH_BITS | hash >> REST_BITS;
+        let position_of = |hash: u64| u64::from(next) << HASH_BITS | hash >> REST_BITS;
         let hash = (position & ((1 << HASH_BITS) - 1)) << REST_BITS;
-        let (from, end) = place.heads(next, hash);
-        let remaining = limit.saturating_sub(found.len()).max(1);
+        let (from, end) = key_prefix.heads(next, hash);
+        let remaining = limit.saturating_sub(records.len()).max(1);
         let mut heads = on.changes.range(&from, &end, remaining + 1)?;
         position = match heads.get(remaining) {
             None => u64::from(next + 1) << HASH_BITS,
             Some((last, _)) => {
-                let last = of(key_of(last).1);
-                heads.retain(|(head, _)| of(key_of(head).1) < last);
+                let last = position_of(key_of(last).1);
+                heads.retain(|(head, _)| position_of(key_of(head).1) < last);
                 match heads.is_empty() {
                     false => last,
                     // One position has more keys than requested, so read all of them.
                     true => {
                         let following = (last & ((1 << HASH_BITS) - 1)) + 1;
                         let to = match following >> HASH_BITS {
-                            0 => place.heads(next, following << REST_BITS).0,
+                            0 => key_prefix.heads(next, following << REST_BITS).0,
                             _ => end,
                         };
                         heads = on.changes.range(&from, &to, usize::MAX)?;
@@ -136,7 +140,7 @@ pub(crate) fn read_within(
         for (head, value) in heads {
             // Keep no value, which may be large.
             let body = Body::Inline(Bytes::new());
-            found.push((
+            records.push((
                 key_of(&head).0,
                 Head {
                     body,
@@ -144,9 +148,9 @@ pub(crate) fn read_within(
                 },
             ));
         }
-        if found.len() >= limit || empty >= max_empty {
+        if records.len() >= limit || empty >= max_empty {
             let is_over = position >> HASH_BITS >= u64::from(SLOTS);
-            return Ok((found, if is_over { 0 } else { position }));
+            return Ok((records, if is_over { 0 } else { position }));
         }
     }
 }
@@ -156,21 +160,21 @@ pub(super) fn scan(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         return reject("ERR invalid cursor");
     };
     let options = Options::parse(&args[2..], true)?;
-    let (found, next) = read(on, position, options.count.min(MAX_SCAN_KEYS))?;
+    let (records, next) = read(on, position, options.count.min(MAX_SCAN_KEYS))?;
     let is_wanted = |(key, head): &(Bytes, Head)| {
         let is_of_kind = |kind: &Bytes| kind.eq_ignore_ascii_case(head.kind.name().as_bytes());
         options.kind.is_none_or(is_of_kind) && options.pattern.is_none_or(|p| on.matches(p, key))
     };
-    let wanted = found.into_iter().filter(is_wanted);
-    Ok(page(next, wanted.map(|(key, _)| key).collect()))
+    let matching = records.into_iter().filter(is_wanted);
+    Ok(page(next, matching.map(|(key, _)| key).collect()))
 }
 
 pub(super) fn keys(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let (mut all, mut position) = (Vec::new(), 0);
     loop {
-        let (found, next) = read(on, position, MAX_SCAN_KEYS)?;
-        let wanted = found.into_iter().map(|(key, _)| key);
-        for key in wanted.filter(|key| on.matches(&args[1], key)) {
+        let (records, next) = read(on, position, MAX_SCAN_KEYS)?;
+        let names = records.into_iter().map(|(key, _)| key);
+        for key in names.filter(|key| on.matches(&args[1], key)) {
             on.hold(key.len() + ELEMENT_BYTES)?;
             // The key may share its buffer with keys that do not match.
             all.push(Bytes::copy_from_slice(&key));
@@ -184,23 +188,23 @@ pub(super) fn keys(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 
 pub(super) fn random(on: &mut Evaluation<'_>, _: &[Bytes]) -> Result<Reply> {
     let begin = on.random() >> (64 - 14 - HASH_BITS);
-    let (mut found, mut next) = read(on, begin, NEIGHBOURS)?;
+    let (mut records, mut next) = read(on, begin, NEIGHBOURS)?;
     if next == 0 {
         // Wrap around to the first keys.
         let (first, following) = read(on, 0, NEIGHBOURS)?;
-        let is_new = |(key, _): &(Bytes, Head)| !found.iter().any(|(other, _)| key == other);
+        let is_new = |(key, _): &(Bytes, Head)| !records.iter().any(|(other, _)| key == other);
         let first: Vec<_> = first.into_iter().filter(is_new).collect();
-        found.extend(first);
+        records.extend(first);
         next = following;
     }
-    while found.is_empty() && next != 0 {
-        (found, next) = read(on, next, NEIGHBOURS)?;
+    while records.is_empty() && next != 0 {
+        (records, next) = read(on, next, NEIGHBOURS)?;
     }
-    match found.len() {
+    match records.len() {
         0 => Ok(Reply::Null),
         count => {
             let chosen = on.random_below(count);
-            Ok(Reply::Bulk(found.swap_remove(chosen).0))
+            Ok(Reply::Bulk(records.swap_remove(chosen).0))
         }
     }
 }

@@ -76,9 +76,9 @@ impl Record {
     }
 
     /// Returns the store key prefix of the partial copy.
-    fn copy(&self, place: KeyPrefix) -> Option<Bytes> {
+    fn copy_prefix(&self, key_prefix: KeyPrefix) -> Option<Bytes> {
         let slot = Slot::of(&self.key).0;
-        Some(place.collection(slot, self.copy_id?).freeze())
+        Some(key_prefix.collection(slot, self.copy_id?).freeze())
     }
 }
 
@@ -94,27 +94,29 @@ pub(crate) fn moved_to(collection: &[u8], key: &[u8]) -> Bytes {
 /// A displaced collection, and the partial copy that must receive its writes, if there is one.
 pub(crate) struct Mirror {
     original: Bytes,
-    copy: Option<Bytes>,
+    copy_prefix: Option<Bytes>,
 }
 
 impl Mirror {
     pub(crate) fn of(table: &dyn Table, collection: Bytes) -> Result<Mirror> {
         let record = Record::read(table, &collection)?;
         Ok(Mirror {
-            copy: record.and_then(|record| record.copy(KeyPrefix::of(&collection))),
+            copy_prefix: record.and_then(|record| record.copy_prefix(KeyPrefix::of(&collection))),
             original: collection,
         })
     }
 
     /// Repeats the writes to the original for the copy.
     pub(crate) fn extend(&self, writes: &mut Vec<Write>) {
-        let Some(copy) = &self.copy else {
+        let Some(copy_prefix) = &self.copy_prefix else {
             return;
         };
         // A nested evaluation has already mirrored its writes, which may be outdated by now.
-        writes.retain(|(key, _)| !key.starts_with(copy));
-        let own = writes.iter().filter(|it| it.0.starts_with(&self.original));
-        let mirrored = Vec::from_iter(own.map(|(key, value)| (moved_to(copy, key), value.clone())));
+        writes.retain(|(key, _)| !key.starts_with(copy_prefix));
+        let original_writes = writes.iter().filter(|it| it.0.starts_with(&self.original));
+        let mirrored = Vec::from_iter(
+            original_writes.map(|(key, value)| (moved_to(copy_prefix, key), value.clone())),
+        );
         writes.extend(mirrored);
     }
 }
@@ -155,16 +157,17 @@ impl Evaluation<'_> {
     pub(crate) fn forget_displaced(&mut self, collection: &[u8]) -> Result<()> {
         let record = Record::read(&self.changes, collection)?;
         self.changes.delete(Record::store_key(collection));
-        if let Some(copy) = record.and_then(|record| record.copy(self.context.place)) {
-            self.drop_elements(&copy, false);
+        if let Some(copy_prefix) = record.and_then(|record| record.copy_prefix(self.context.place))
+        {
+            self.drop_elements(&copy_prefix, false);
         }
         Ok(())
     }
 
     /// Copies the next page of a displaced collection. After the last, switches the key to the copy.
     fn relocate(&mut self, original: &[u8], mut record: Record, max_count: usize) -> Result<()> {
-        let (place, (home, _)) = (self.context.place, slot_of(original));
-        let head_key = place.head(&record.key);
+        let (key_prefix, (home, _)) = (self.context.place, slot_of(original));
+        let head_key = key_prefix.head(&record.key);
         let head = self.changes.get(&head_key)?.ok_or_else(corrupt)?;
         let mut head = Head::decode(head)?;
         let split = match &mut head.body {
@@ -172,19 +175,20 @@ impl Evaluation<'_> {
             _ => return Err(corrupt()),
         };
         let id = *record.copy_id.get_or_insert_with(|| self.new_id());
-        let copy = place.collection(Slot::of(&record.key).0, id);
+        let copy_prefix = key_prefix.collection(Slot::of(&record.key).0, id);
         let mut from = Bytes::from([original, &record.cursor].concat());
-        let end = place.collection(home, split.id + 1);
+        let end = key_prefix.collection(home, split.id + 1);
         let mut copied = 0;
         while copied < max_count.max(1) {
-            let wanted = copied.clamp(1, MAX_READ_ENTRIES);
-            let page = self.changes.range(&from, &end, wanted)?;
+            let read_size = copied.clamp(1, MAX_READ_ENTRIES);
+            let page = self.changes.range(&from, &end, read_size)?;
             if page.is_empty() {
                 let marker = self.changes.get(&sweep::trim_marker(original))?;
                 self.drop_elements(original, marker.is_some());
                 if let Some(lower_bound) = marker {
-                    self.changes.put(sweep::trim_marker(&copy), lower_bound);
-                    self.dropped.push(sweep::trim_marker(&copy));
+                    self.changes
+                        .put(sweep::trim_marker(&copy_prefix), lower_bound);
+                    self.dropped.push(sweep::trim_marker(&copy_prefix));
                 }
                 self.changes.delete(Record::store_key(original));
                 (split.id, split.home) = (id, None);
@@ -193,7 +197,7 @@ impl Evaluation<'_> {
                 return Ok(());
             }
             for (key, value) in page {
-                self.changes.put(moved_to(&copy, &key), value);
+                self.changes.put(moved_to(&copy_prefix, &key), value);
                 (from, copied) = (after(&key), copied + 1);
                 if self.changes.bytes() >= PAGE_BYTES {
                     copied = usize::MAX;
@@ -208,8 +212,8 @@ impl Evaluation<'_> {
 }
 
 /// Returns the store key prefix and the record of the first displaced collection.
-fn first(table: &dyn Table, place: KeyPrefix) -> Result<Option<(Bytes, Record)>> {
-    let from = place.stem(0, 0, Tag::Displaced);
+fn first(table: &dyn Table, key_prefix: KeyPrefix) -> Result<Option<(Bytes, Record)>> {
+    let from = key_prefix.stem(0, 0, Tag::Displaced);
     let mut to = from;
     to[ID.end] += 1;
     let Some((key, value)) = table.range(&from, &to, 1)?.pop() else {
@@ -218,14 +222,14 @@ fn first(table: &dyn Table, place: KeyPrefix) -> Result<Option<(Bytes, Record)>>
     let mut name = &key[from.len()..];
     let home = name.try_get_u16().map_err(|_| corrupt())?;
     let id = name.try_get_u64().map_err(|_| corrupt())?;
-    let collection = place.collection(home, id).freeze();
+    let collection = key_prefix.collection(home, id).freeze();
     Ok(Some((collection, Record::decode(value)?)))
 }
 
 /// Returns whether some key's elements are stored in another slot than the key. If so, the shard
 /// must not split; call [`relocate`] first.
-pub fn has_displaced(table: &dyn Table, place: KeyPrefix) -> Result<bool> {
-    Ok(first(table, place)?.is_some())
+pub fn has_displaced(table: &dyn Table, key_prefix: KeyPrefix) -> Result<bool> {
+    Ok(first(table, key_prefix)?.is_some())
 }
 
 /// Returns the outcome of one step towards storing all elements in their key's slot, or `None` if

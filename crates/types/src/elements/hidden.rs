@@ -60,19 +60,19 @@ pub(crate) fn range(
     to: &[u8],
     max_count: usize,
 ) -> Result<Vec<Entry>> {
-    let (mut found, mut from) = (Vec::new(), Bytes::copy_from_slice(from));
-    while found.len() < max_count && from[..] < *to {
+    let (mut entries, mut from) = (Vec::new(), Bytes::copy_from_slice(from));
+    while entries.len() < max_count && from[..] < *to {
         let hidden = first_from(table, &after(&from))?;
         let stop = hidden.as_ref().map_or(to, |it| to.min(&it.start));
         if from[..] < *stop {
-            found.extend(table.range(&from, stop, max_count - found.len())?);
+            entries.extend(table.range(&from, stop, max_count - entries.len())?);
         }
         match hidden {
             Some(hidden) => from = hidden.end,
             None => break,
         }
     }
-    Ok(found)
+    Ok(entries)
 }
 
 /// Like [`Table::range_back`] within one collection, without hidden entries.
@@ -82,8 +82,8 @@ pub(crate) fn range_back(
     to: &[u8],
     max_count: usize,
 ) -> Result<Vec<Entry>> {
-    let (mut found, mut to) = (Vec::new(), Bytes::copy_from_slice(to));
-    while found.len() < max_count && *from < to[..] {
+    let (mut entries, mut to) = (Vec::new(), Bytes::copy_from_slice(to));
+    while entries.len() < max_count && *from < to[..] {
         let mut hidden = first_from(table, &to)?.filter(|hidden| hidden.start < to);
         if hidden.is_none() {
             let before = table.range_back(&entry_key(from), &entry_key(&to), 1)?;
@@ -91,14 +91,14 @@ pub(crate) fn range_back(
         }
         let stop = hidden.as_ref().map_or(from, |it| from.max(&it.end));
         if *stop < to[..] {
-            found.extend(table.range_back(stop, &to, max_count - found.len())?);
+            entries.extend(table.range_back(stop, &to, max_count - entries.len())?);
         }
         match hidden {
             Some(hidden) => to = hidden.start,
             None => break,
         }
     }
-    Ok(found)
+    Ok(entries)
 }
 
 /// Hides `from..to`, which must not be empty. Returns the collection's trim marker if it is new.

@@ -180,7 +180,7 @@ impl Head {
             field_expiry.encode(bytes);
         }
         match &self.body {
-            Body::Inline(whole) => bytes.put_slice(whole),
+            Body::Inline(contents) => bytes.put_slice(contents),
             Body::Split(split) => split.encode(bytes),
         }
     }
@@ -224,7 +224,10 @@ impl Head {
     #[inline]
     pub(crate) fn ends_ms(&self) -> Option<u64> {
         match self.field_expiry.and_then(FieldExpiry::last_ms) {
-            Some(last_ms) => Some(self.expires_at_ms.map_or(last_ms, |own| own.min(last_ms))),
+            Some(last_ms) => Some(
+                self.expires_at_ms
+                    .map_or(last_ms, |key_ms| key_ms.min(last_ms)),
+            ),
             None => self.expires_at_ms,
         }
     }

@@ -56,10 +56,10 @@ fn hexadecimal(text: &str) -> Option<f64> {
     let text = text.strip_prefix(['-', '+']).unwrap_or(text);
     let text = text.strip_prefix('0')?.strip_prefix(['x', 'X'])?;
     let (digits, exponent) = text.split_once(['p', 'P']).unwrap_or((text, "0"));
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    let (integral, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     let mut exponent = i64::from(exponent.parse::<i32>().ok()?) - 4 * fraction.len() as i64;
     let mut mantissa = 0_u64;
-    for digit in whole.chars().chain(fraction.chars()) {
+    for digit in integral.chars().chain(fraction.chars()) {
         let digit = u64::from(digit.to_digit(16)?);
         match mantissa >> 60 {
             0 => mantissa = mantissa << 4 | digit,
@@ -70,7 +70,7 @@ fn hexadecimal(text: &str) -> Option<f64> {
     // Two factors, because the power of two alone may be out of range.
     let exponent = exponent.clamp(-2_000, 2_000) as i32;
     let [first, second] = [exponent / 2, exponent - exponent / 2].map(|it| 2_f64.powi(it));
-    (whole.len() + fraction.len() > 0).then_some(sign * mantissa as f64 * first * second)
+    (integral.len() + fraction.len() > 0).then_some(sign * mantissa as f64 * first * second)
 }
 
 #[cfg(test)]

@@ -192,8 +192,8 @@ impl Evaluation<'_> {
         self.table();
         let from = cursor.0.max(scan_from(slots.start));
         let page = read_within(self, from, max_count, MAX_EMPTY_SEARCHES);
-        let (found, next) = page.map_err(unreadable)?;
-        for (key, head) in found {
+        let (records, next) = page.map_err(unreadable)?;
+        for (key, head) in records {
             let slot = Slot::of(&key).0;
             if slots.contains(&slot) {
                 self.reindex(slot, &key, None, head.expires_at_ms);

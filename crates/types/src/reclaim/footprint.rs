@@ -104,11 +104,11 @@ pub fn expiry_of(head: &[u8]) -> Option<u64> {
 /// Returns about how many bytes the deletion of a key would free, and its expiry time. `None` if
 /// it has no metadata record.
 pub fn key_size(table: &dyn Table, key: &[u8]) -> Result<Option<(u64, Option<u64>)>, ReadError> {
-    let (entry, mut found) = (KeyPrefix::default().head(key), None);
+    let (entry, mut summary) = (KeyPrefix::default().head(key), None);
     table.see(&entry, &mut |head| {
-        found = head.map(|it| (it.len(), Head::expiry_of(it), Collection::of(&entry, it)));
+        summary = head.map(|it| (it.len(), Head::expiry_of(it), Collection::of(&entry, it)));
     })?;
-    let Some((head_bytes, expires_at_ms, collection)) = found else {
+    let Some((head_bytes, expires_at_ms, collection)) = summary else {
         return Ok(None);
     };
     let index_bytes = expires_at_ms.map_or(0, |_| ID.end + 9 + key.len());
@@ -155,14 +155,14 @@ impl Collection {
         let Some(first) = table.range(&from, &to, 1)?.pop() else {
             return Ok(0);
         };
-        let wanted = (SAMPLED_BYTES / size(&first)).min(SAMPLED_ELEMENTS - 1);
-        let more = match wanted {
+        let sample_size = (SAMPLED_BYTES / size(&first)).min(SAMPLED_ELEMENTS - 1);
+        let more = match sample_size {
             0 => Vec::new(),
-            _ => table.range(&after(&first.0), &to, wanted)?,
+            _ => table.range(&after(&first.0), &to, sample_size)?,
         };
         let bytes = (size(&first) + more.iter().map(size).sum::<usize>()) as u64;
         let sampled = 1 + more.len() as u64;
-        Ok(match more.len() < wanted {
+        Ok(match more.len() < sample_size {
             true => bytes,
             false => bytes.saturating_mul(self.entries.max(sampled)) / sampled,
         })

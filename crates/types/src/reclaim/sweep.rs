@@ -80,10 +80,10 @@ impl Evaluation<'_> {
 
 /// Returns the half-open store key range of a slot's drop markers. A new leader scans it for work
 /// that its predecessor left unfinished.
-pub fn notes(place: KeyPrefix, slot: u16) -> (Bytes, Bytes) {
-    let from = place.parts(slot, 0, Tag::Dropped).freeze();
+pub fn notes(key_prefix: KeyPrefix, slot: u16) -> (Bytes, Bytes) {
+    let from = key_prefix.parts(slot, 0, Tag::Dropped).freeze();
     // The next tag: collection ID 0 also holds the expiry index.
-    let to = place.parts(slot, 0, Tag::Field).freeze();
+    let to = key_prefix.parts(slot, 0, Tag::Field).freeze();
     (from, to)
 }
 
@@ -100,25 +100,25 @@ pub fn ended(
         ..Context::default()
     };
     let mut evaluation = Evaluation::new(table, context);
-    walk::ended(&mut evaluation, position, max_count).map_err(|stop| match stop {
+    walk::scan_expired(&mut evaluation, position, max_count).map_err(|stop| match stop {
         Stop::Unreadable(error) => error,
         Stop::Rejected(text) => ReadError(text.into_owned()),
     })
 }
 
 /// Returns the writes that delete the next `max_count` elements of the collection with the drop
-/// or trim marker `note`. They also update the marker, or delete it after the last page. Returns no writes
+/// or trim marker `marker`. They also update the marker, or delete it after the last page. Returns no writes
 /// if the marker no longer exists.
-pub fn sweep(table: &dyn Table, note: &Bytes, max_count: usize) -> Result<Vec<Write>, ReadError> {
-    let Some(reached) = table.get(note)? else {
+pub fn sweep(table: &dyn Table, marker: &Bytes, max_count: usize) -> Result<Vec<Write>, ReadError> {
+    let Some(reached) = table.get(marker)? else {
         return Ok(Vec::new());
     };
-    let id = u64::from_be_bytes(note[MARKED_ID].try_into().expect("8 bytes"));
-    let under = |id: u64| Bytes::from([&note[..ID.start], &id.to_be_bytes()].concat());
-    if note.len() > MARKED_ID.end {
+    let id = u64::from_be_bytes(marker[MARKED_ID].try_into().expect("8 bytes"));
+    let under = |id: u64| Bytes::from([&marker[..ID.start], &id.to_be_bytes()].concat());
+    if marker.len() > MARKED_ID.end {
         let (mut writes, progress) = hidden::sweep_page(table, &under(id), &reached, max_count)?;
         Mirror::of(table, under(id))?.extend(&mut writes);
-        writes.push((note.clone(), progress));
+        writes.push((marker.clone(), progress));
         return Ok(writes);
     }
     let from = if reached.is_empty() {
@@ -136,5 +136,5 @@ pub fn sweep(table: &dyn Table, note: &Bytes, max_count: usize) -> Result<Vec<Wr
         _ => None,
     };
     let deletes = page.into_iter().map(|(key, _)| (key, None));
-    Ok(deletes.chain([(note.clone(), progress)]).collect())
+    Ok(deletes.chain([(marker.clone(), progress)]).collect())
 }

@@ -154,8 +154,8 @@ impl<'t> Changes<'t> {
         sorted: &'a Sorted,
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
     ) -> impl DoubleEndedIterator<Item = (&'a Bytes, &'a Option<Bytes>)> + use<'a, 't> {
-        let found = sorted.range::<[u8], _>(bounds);
-        found.map(|(key, at)| (key, &self.writes[*at].1))
+        let in_range = sorted.range::<[u8], _>(bounds);
+        in_range.map(|(key, at)| (key, &self.writes[*at].1))
     }
 
     /// Returns all writes, one per key. They no longer count against the budget.
@@ -245,18 +245,22 @@ impl Table for Changes<'_> {
         })
     }
 
-    fn next_slot(&self, place: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
-        let read = || self.table.next_slot(place, slot);
+    fn next_slot(&self, key_prefix: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
+        let read = || self.table.next_slot(key_prefix, slot);
         let below = match self.meter() {
             Some(budget) => budget.seek(read)?,
             None => read()?,
         };
-        let (from, _) = place.heads(slot, 0);
+        let (from, _) = key_prefix.heads(slot, 0);
         let sorted = self.sorted();
         let written = self.within(&sorted, (Bound::Included(&from), Bound::Unbounded));
         let mut written = written.filter(|(_, value)| value.is_some());
-        let own = written.find_map(|(key, _)| Some(slot_of(key)).filter(|(_, is_head)| *is_head));
-        Ok(below.into_iter().chain(own.map(|(slot, _)| slot)).min())
+        let first_written =
+            written.find_map(|(key, _)| Some(slot_of(key)).filter(|(_, is_head)| *is_head));
+        Ok(below
+            .into_iter()
+            .chain(first_written.map(|(slot, _)| slot))
+            .min())
     }
 }
 
@@ -267,17 +271,17 @@ fn read_in_pages(
     max_count: usize,
     read: impl Fn(Option<&[u8]>, usize) -> Result<Vec<Entry>, ReadError>,
 ) -> Result<Vec<Entry>, ReadError> {
-    let mut wanted = max_count.min(METERED_PAGE);
-    let mut found = budget.range(|| read(None, wanted))?;
-    while found.len() == wanted
-        && wanted < max_count
-        && let Some((last, _)) = found.last()
+    let mut requested = max_count.min(METERED_PAGE);
+    let mut entries = budget.range(|| read(None, requested))?;
+    while entries.len() == requested
+        && requested < max_count
+        && let Some((last, _)) = entries.last()
     {
-        let more = METERED_PAGE.min(max_count - wanted);
-        wanted += more;
-        found.extend(budget.range(|| read(Some(last), more))?);
+        let more = METERED_PAGE.min(max_count - requested);
+        requested += more;
+        entries.extend(budget.range(|| read(Some(last), more))?);
     }
-    Ok(found)
+    Ok(entries)
 }
 
 /// Implements [`Table::range`] for `table` overlaid with writes. `written` returns the writes in a
@@ -288,14 +292,14 @@ pub fn range_over<'a, I: Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>>(
     (from, to): (&[u8], &[u8]),
     max_count: usize,
 ) -> Result<Vec<Entry>, ReadError> {
-    let (mut found, mut from) = (Vec::new(), Bytes::copy_from_slice(from));
+    let (mut entries, mut from) = (Vec::new(), Bytes::copy_from_slice(from));
     let mut read = 0;
-    while found.len() < max_count && from[..] < *to {
-        let wanted = page_size(max_count, found.len(), read);
-        let below = table.range(&from, to, wanted)?;
+    while entries.len() < max_count && from[..] < *to {
+        let requested = page_size(max_count, entries.len(), read);
+        let below = table.range(&from, to, requested)?;
         // After a full page, the table may have entries that have not been read yet.
         let end = match below.last() {
-            Some((last, _)) if below.len() == wanted => after(last),
+            Some((last, _)) if below.len() == requested => after(last),
             _ => Bytes::copy_from_slice(to),
         };
         let mut over = written(&from, &end).peekable();
@@ -303,10 +307,10 @@ pub fn range_over<'a, I: Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>>(
             return Ok(below);
         }
         read += below.len();
-        merge(below, over, |a, b| a < b, max_count, &mut found);
+        merge(below, over, |a, b| a < b, max_count, &mut entries);
         from = end;
     }
-    Ok(found)
+    Ok(entries)
 }
 
 /// Like [`range_over`], for [`Table::range_back`].
@@ -316,52 +320,52 @@ pub fn range_back_over<'a, I: DoubleEndedIterator<Item = (&'a Bytes, &'a Option<
     (from, to): (&[u8], &[u8]),
     max_count: usize,
 ) -> Result<Vec<Entry>, ReadError> {
-    let (mut found, mut to) = (Vec::new(), Bytes::copy_from_slice(to));
+    let (mut entries, mut to) = (Vec::new(), Bytes::copy_from_slice(to));
     let mut read = 0;
-    while found.len() < max_count && *from < to[..] {
-        let wanted = page_size(max_count, found.len(), read);
-        let below = table.range_back(from, &to, wanted)?;
+    while entries.len() < max_count && *from < to[..] {
+        let requested = page_size(max_count, entries.len(), read);
+        let below = table.range_back(from, &to, requested)?;
         let start = match below.last() {
-            Some((last, _)) if below.len() == wanted => last.clone(),
+            Some((last, _)) if below.len() == requested => last.clone(),
             _ => Bytes::copy_from_slice(from),
         };
         let over = written(&start, &to).rev();
         read += below.len();
-        merge(below, over, |a, b| a > b, max_count, &mut found);
+        merge(below, over, |a, b| a > b, max_count, &mut entries);
         to = start;
     }
-    Ok(found)
+    Ok(entries)
 }
 
-/// Returns how many entries to read next, after `read` entries of the table have yielded `found`.
+/// Returns how many entries to read next, after `read` entries of the table have yielded `entries`.
 /// The pages double while the writes delete them, so a run of deletes takes few reads.
-fn page_size(max_count: usize, found: usize, read: usize) -> usize {
-    (max_count - found).saturating_add(read.saturating_sub(found))
+fn page_size(max_count: usize, collected: usize, read: usize) -> usize {
+    (max_count - collected).saturating_add(read.saturating_sub(collected))
 }
 
-/// Merges table entries and writes into `found`, up to the limit. Writes take precedence.
+/// Merges table entries and writes into `entries`, up to the limit. Writes take precedence.
 fn merge<'a>(
     below: Vec<Entry>,
     over: impl Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>,
     is_before: fn(&Bytes, &Bytes) -> bool,
     max_count: usize,
-    found: &mut Vec<Entry>,
+    entries: &mut Vec<Entry>,
 ) {
     let mut below = below.into_iter().peekable();
     for (key, written) in over {
         while let Some(entry) = below.next_if(|(other, _)| is_before(other, key)) {
-            if found.len() == max_count {
+            if entries.len() == max_count {
                 return;
             }
-            found.push(entry);
+            entries.push(entry);
         }
         below.next_if(|(other, _)| other == key);
-        if found.len() == max_count {
+        if entries.len() == max_count {
             return;
         }
-        found.extend(written.clone().map(|value| (key.clone(), value)));
+        entries.extend(written.clone().map(|value| (key.clone(), value)));
     }
-    found.extend(below.take(max_count - found.len()));
+    entries.extend(below.take(max_count - entries.len()));
 }
 
 /// Returns the smallest key that is greater than `key`.

@@ -42,19 +42,19 @@ pub trait Table {
 
     /// Returns the first slot at or after `slot` that may have keys, or `None` if there is none.
     /// Key scans use it to skip empty slots.
-    fn next_slot(&self, place: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
+    fn next_slot(&self, key_prefix: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
         let mut slot = slot;
         while slot < SLOTS {
-            let (from, _) = place.heads(slot, 0);
-            let (_, end) = place.heads(SLOTS - 1, 0);
+            let (from, _) = key_prefix.heads(slot, 0);
+            let (_, end) = key_prefix.heads(SLOTS - 1, 0);
             let Some((first, _)) = self.range(&from, &end, 1)?.pop() else {
                 return Ok(None);
             };
-            let (found, is_head) = key_layout::slot_of(&first);
+            let (first_slot, is_head) = key_layout::slot_of(&first);
             if is_head {
-                return Ok(Some(found));
+                return Ok(Some(first_slot));
             }
-            slot = found + 1;
+            slot = first_slot + 1;
         }
         Ok(None)
     }

@@ -28,8 +28,8 @@ impl WriteIndex {
         if self.0.is_empty() {
             return None;
         }
-        let found = self.0.find(xxh3_64(key), |(_, at)| writes[*at].0 == key);
-        found.map(|(_, at)| *at)
+        let entry = self.0.find(xxh3_64(key), |(_, at)| writes[*at].0 == key);
+        entry.map(|(_, at)| *at)
     }
 
     /// Returns the stored index for `key`, inserting `new` if there is none.
@@ -38,7 +38,7 @@ impl WriteIndex {
         let hash = xxh3_64(key);
         let is_key = |(_, at): &(u64, usize)| writes[*at].0 == key;
         match self.0.entry(hash, is_key, |(hash, _)| *hash) {
-            Entry::Occupied(known) => &mut known.into_mut().1,
+            Entry::Occupied(existing) => &mut existing.into_mut().1,
             Entry::Vacant(free) => &mut free.insert((hash, new)).into_mut().1,
         }
     }

@@ -100,12 +100,12 @@ impl Group {
     /// Returns all groups of a stream, ordered by name.
     pub(crate) fn all(on: &Evaluation<'_>, stream: &Stream) -> Result<Vec<Group>> {
         let from = stream.parts(on, Tag::Group);
-        let found = on.changes.range(&from, &prefix_end(&from), usize::MAX)?;
+        let entries = on.changes.range(&from, &prefix_end(&from), usize::MAX)?;
         let group = |(store_key, state): (Bytes, Bytes)| {
             let name = store_key.slice(from.len()..);
             Ok(Group::decode(&name, state).ok_or_else(corrupt)?)
         };
-        found.into_iter().map(group).collect()
+        entries.into_iter().map(group).collect()
     }
 
     /// Creates a group whose last delivered ID is `last`.
@@ -197,14 +197,14 @@ impl Group {
     ) -> Result<Vec<(Bytes, Consumer)>> {
         let from = under(on, stream, Tag::Consumer, &self.name);
         let bounds = (&from[..], &prefix_end(&from)[..]);
-        let found = stream
+        let entries = stream
             .elements
             .range(on, bounds, Order::Ascending, usize::MAX)?;
         let consumer = |(store_key, state)| {
             let consumer = Consumer::decode(state).ok_or_else(corrupt)?;
             Ok((Bytes::slice(&store_key, from.len()..), consumer))
         };
-        found.into_iter().map(consumer).collect()
+        entries.into_iter().map(consumer).collect()
     }
 
     /// Loads a consumer, which [`Group::save`] later writes back. Returns `None` if it does not
@@ -266,8 +266,8 @@ impl Group {
         let Some(consumer) = self.consumer(on, stream, name)?.copied() else {
             return Ok(None);
         };
-        let own = self.pending_of(on, stream, (0, Id::MAX), usize::MAX, Some(name))?;
-        for (id, _) in own {
+        let consumer_pending = self.pending_of(on, stream, (0, Id::MAX), usize::MAX, Some(name))?;
+        for (id, _) in consumer_pending {
             self.acknowledge(on, stream, id)?;
         }
         self.consumers.remove(name);
@@ -365,15 +365,15 @@ impl Group {
         max_count: usize,
         consumer: Option<&Bytes>,
     ) -> Result<Vec<(Id, Pending)>> {
-        let mut found = Vec::new();
+        let mut entries = Vec::new();
         self.walk(on, stream, (from, to), max_count as u64, |id, pending| {
             if consumer.is_none_or(|name| *name == pending.consumer) {
-                found.push((id, pending));
+                entries.push((id, pending));
             }
-            found.len() < max_count
+            entries.len() < max_count
         })?;
-        found.truncate(max_count);
-        Ok(found)
+        entries.truncate(max_count);
+        Ok(entries)
     }
 
     /// Returns the last pending ID.

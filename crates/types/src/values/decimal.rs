@@ -92,7 +92,7 @@ fn combined(a: &[u8], b: &[u8], sign: i8) -> Vec<u8> {
     let mut digits = Vec::with_capacity(a.len().max(b.len()) + 1);
     let mut carry = 0;
     for at in 0..a.len().max(b.len()) {
-        let digit = |of: &[u8]| of.get(at).map_or(0, |digit| *digit as i8);
+        let digit = |digits: &[u8]| digits.get(at).map_or(0, |digit| *digit as i8);
         let sum = digit(a) + sign * digit(b) + carry;
         carry = sum.div_euclid(10);
         digits.push(sum.rem_euclid(10) as u8);

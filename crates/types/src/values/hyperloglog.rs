@@ -122,15 +122,17 @@ impl Registers {
 
     /// Estimates the cardinality with Ertl's method, as Redis does.
     pub(crate) fn count(&self) -> u64 {
-        let mut of = [0_u32; 64];
-        self.0.iter().for_each(|it| of[usize::from(*it)] += 1);
+        let mut histogram = [0_u32; 64];
+        self.0
+            .iter()
+            .for_each(|it| histogram[usize::from(*it)] += 1);
         let all = REGISTERS as f64;
-        let highest = of[COUNTED_BITS as usize + 1];
+        let highest = histogram[COUNTED_BITS as usize + 1];
         let mut sum = all * tau((all - f64::from(highest)) / all);
         for current in (1..=COUNTED_BITS as usize).rev() {
-            sum = (sum + f64::from(of[current])) * 0.5;
+            sum = (sum + f64::from(histogram[current])) * 0.5;
         }
-        sum += all * sigma(f64::from(of[0]) / all);
+        sum += all * sigma(f64::from(histogram[0]) / all);
         (std::f64::consts::LN_2.recip() * 0.5 * all * all / sum).round() as u64
     }
 }

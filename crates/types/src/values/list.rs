@@ -236,8 +236,8 @@ impl List {
         let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         let entries = match &self.elements {
             Elements::Packed(elements) => {
-                let wanted = elements.iter().skip(size(index)).take(size(max_count));
-                wanted.cloned().collect()
+                let selected = elements.iter().skip(size(index)).take(size(max_count));
+                selected.cloned().collect()
             }
             Elements::Split(list) => {
                 let first = self.position(on, index)?;
@@ -389,13 +389,13 @@ impl List {
             true => (End::Left, index),
             false => (End::Right, list.count - 1 - index),
         };
-        let mut found = list.first;
+        let mut reached = list.first;
         self.walk(on, from, &mut |position, _| {
-            found = position;
+            reached = position;
             steps = steps.wrapping_sub(1);
             steps != u64::MAX
         })?;
-        Ok(found)
+        Ok(reached)
     }
 
     /// Converts a packed list to separate entries.
@@ -487,11 +487,13 @@ impl SplitList {
 
     /// Returns the position of the neighbouring element on `side`, which must exist.
     fn next(&self, on: &Evaluation<'_>, position: i64, side: End) -> Result<i64> {
-        let found = match side {
+        let neighbours = match side {
             End::Left => self.page(on, (self.first, position - 1), Order::Descending, 1)?,
             End::Right => self.page(on, (position + 1, self.last), Order::Ascending, 1)?,
         };
-        Ok(found.first().map_or(position, |(key, _)| position_in(key)))
+        Ok(neighbours
+            .first()
+            .map_or(position, |(key, _)| position_in(key)))
     }
 }
 

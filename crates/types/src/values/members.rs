@@ -125,7 +125,7 @@ impl Members {
     }
 
     /// Charges the memory of the unpacked elements, for a command that keeps many collections open.
-    pub(crate) fn held(self, on: &Evaluation<'_>) -> Result<Members> {
+    pub(crate) fn charged(self, on: &Evaluation<'_>) -> Result<Members> {
         if let Parts::Packed(parts) = &self.parts {
             on.hold(size_of_val(&parts[..]))?;
         }
@@ -318,10 +318,10 @@ impl Members {
         let Some(start) = self.start_at(on, split, from) else {
             return Ok((Vec::new(), 0));
         };
-        let mut wanted = max_count.saturating_add(1);
+        let mut read_size = max_count.saturating_add(1);
         loop {
-            let page = self.entries(on, split, &start, wanted)?;
-            let is_last = page.len() < wanted;
+            let page = self.entries(on, split, &start, read_size)?;
+            let is_last = page.len() < read_size;
             let mut parts: Vec<_> = page.into_iter().map(named).collect();
             if is_last {
                 self.retain_live(on, &mut parts)?;
@@ -335,7 +335,7 @@ impl Members {
                 let [a, b, c, d, e, f] = next;
                 return Ok((parts, u64::from_be_bytes([0, 0, a, b, c, d, e, f])));
             }
-            wanted = wanted.saturating_mul(2);
+            read_size = read_size.saturating_mul(2);
         }
     }
 
@@ -421,12 +421,12 @@ impl Members {
             }
             return Ok(picked);
         }
-        let (len, wanted) = (self.len() as usize, count as usize);
-        if wanted * PICK_COST >= len || self.is_mostly_expired() {
-            on.hold(wanted * size_of::<Entry>())?;
+        let (len, requested) = (self.len() as usize, count as usize);
+        if requested * PICK_COST >= len || self.is_mostly_expired() {
+            on.hold(requested * size_of::<Entry>())?;
             on.spend(count, 0)?;
             let mut draws = BTreeMap::new();
-            while draws.len() < wanted {
+            while draws.len() < requested {
                 let at = draws.len();
                 draws.entry(on.random_below(len)).or_insert(at);
             }
@@ -526,16 +526,16 @@ impl Members {
         if !split.has_hidden {
             return Ok(on.changes.range(from, &end, max_count)?);
         }
-        let (elements, mut found) = (Elements::of(&self.key, split), Vec::new());
+        let (elements, mut scores) = (Elements::of(&self.key, split), Vec::new());
         if split.count <= UNIFORM {
             // Nearly all entries may be those of hidden members, which the score index skips.
             let (first, end) = (elements.stem(on, Tag::Rank), elements.stem(on, Tag::Block));
             let ranks = elements.range(on, (&first, &end), Order::Ascending, usize::MAX)?;
-            found.extend(ranks.iter().filter_map(|(key, _)| hidden::score_entry(key)));
-            found.retain(|(key, _)| key[..] >= *from);
-            found.sort();
-            found.truncate(max_count);
-            return Ok(found);
+            scores.extend(ranks.iter().filter_map(|(key, _)| hidden::score_entry(key)));
+            scores.retain(|(key, _)| key[..] >= *from);
+            scores.sort();
+            scores.truncate(max_count);
+            return Ok(scores);
         }
         elements.walk(
             on,
@@ -544,12 +544,12 @@ impl Members {
             max_count as u64,
             |(key, score)| {
                 if !is_hidden(on, elements, name_of(&key), &score)? {
-                    found.push((key, score));
+                    scores.push((key, score));
                 }
-                Ok(found.len() < max_count)
+                Ok(scores.len() < max_count)
             },
         )?;
-        Ok(found)
+        Ok(scores)
     }
 }
 
@@ -628,8 +628,8 @@ fn position(kind: Type, parts: &[Entry], name: &[u8]) -> Option<usize> {
 
 /// Binary-searches elements in hash order. Returns the index of `name`, or where to insert it.
 fn position_by_hash(parts: &[Entry], name: &[u8]) -> Result<usize, usize> {
-    let wanted = (hash(name), name);
-    parts.binary_search_by(|(other, _)| (hash(other), &other[..]).cmp(&wanted))
+    let target = (hash(name), name);
+    parts.binary_search_by(|(other, _)| (hash(other), &other[..]).cmp(&target))
 }
 
 /// Adds a new element to a packed collection.

@@ -217,12 +217,12 @@ impl Stream {
             true => (Order::Ascending, index + 1),
             false => (Order::Descending, self.count - index),
         };
-        let mut found = None;
+        let mut reached = None;
         self.each_id(on, order, steps, |id| {
-            (found, steps) = (Some(id), steps - 1);
+            (reached, steps) = (Some(id), steps - 1);
             steps > 0
         })?;
-        Ok(found)
+        Ok(reached)
     }
 
     /// Returns the first entries in `from..=to`.

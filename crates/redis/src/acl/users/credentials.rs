@@ -35,8 +35,8 @@ impl Users {
         let name = given.user.as_deref().unwrap_or(DEFAULT_USER.as_bytes());
         let is_known =
             |name: &&str| *name == DEFAULT_USER || self.entries.read().contains_key(*name);
-        let known = str::from_utf8(name).ok().filter(is_known);
-        known.unwrap_or(REDACTED).to_owned()
+        let existing = str::from_utf8(name).ok().filter(is_known);
+        existing.unwrap_or(REDACTED).to_owned()
     }
 
     /// Verifies the credentials and returns their user.
@@ -63,11 +63,11 @@ impl Users {
     }
 }
 
-/// Compares two byte strings in a time that depends only on the length of `known`, so that a client
+/// Compares two byte strings in a time that depends only on the length of `expected`, so that a client
 /// cannot make a login expensive.
-fn same(given: &[u8], known: &[u8]) -> Choice {
-    let mut same = (given.len() as u64).ct_eq(&(known.len() as u64));
-    for (at, byte) in known.iter().enumerate() {
+fn same(given: &[u8], expected: &[u8]) -> Choice {
+    let mut same = (given.len() as u64).ct_eq(&(expected.len() as u64));
+    for (at, byte) in expected.iter().enumerate() {
         same &= byte.ct_eq(given.get(at).unwrap_or(&0));
     }
     same

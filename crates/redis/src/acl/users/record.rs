@@ -78,15 +78,15 @@ impl StoredUser {
             }
         }
         text.push_str(&user.rules.text());
-        User::parse(&text).map_err(|why| format!("The rules cannot be stored: {why}"))?;
+        User::parse(&text).map_err(|reason| format!("The rules cannot be stored: {reason}"))?;
         Ok(StoredUser { id, origin, text })
     }
 
     /// Returns the user, given the local one with the same name. It is disabled if its rules do not
     /// parse, for example because they name a command of a later release.
     pub(super) fn user(&self, name: &str, local: Option<&User>) -> User {
-        let mut user = User::parse(&self.text).unwrap_or_else(|why| {
-            tracing::error!(user = %name, "failed to parse a stored user: {why}; disabling it");
+        let mut user = User::parse(&self.text).unwrap_or_else(|reason| {
+            tracing::error!(user = %name, "failed to parse a stored user: {reason}; disabling it");
             User::disabled()
         });
         if let Some(local) = local.filter(|_| self.origin == Origin::Amended) {

@@ -84,8 +84,8 @@ impl UserReplication {
             self.has_users();
             let result = self.reload().await;
             match &result {
-                Err(why) if !is_failing => tracing::warn!(
-                    "failed to read the stored users: {why}; {} until a retry succeeds",
+                Err(reason) if !is_failing => tracing::warn!(
+                    "failed to read the stored users: {reason}; {} until a retry succeeds",
                     match self.has_users() {
                         true => "keeping the current ones",
                         false => "admitting no user",
@@ -281,6 +281,6 @@ impl UserReplication {
     }
 }
 
-fn with_code(why: String) -> String {
-    format!("ERR {why}")
+fn with_code(reason: String) -> String {
+    format!("ERR {reason}")
 }

@@ -84,7 +84,7 @@ impl Range {
     ) -> Range {
         let members = &view.ring().members;
         let mut distinct: Vec<usize> = Vec::new();
-        for number in owners.filter_map(|name| members.keys().position(|known| known == name)) {
+        for number in owners.filter_map(|name| members.keys().position(|member| member == name)) {
             if !distinct.contains(&number) {
                 distinct.push(number);
             }
@@ -102,12 +102,20 @@ impl Range {
 
 impl Snapshot {
     /// Builds the snapshot of a view. `lost` lists the nodes with recently broken connections, and
-    /// `own` is this node's client address.
-    pub(crate) fn of(view: Arc<View>, lost: Vec<NodeName>, own: &str) -> Snapshot {
+    /// `local_address` is this node's client address.
+    pub(crate) fn of(view: Arc<View>, lost: Vec<NodeName>, local_address: &str) -> Snapshot {
         let ring = view.ring().clone();
         let members = ring.members.iter();
         let mut nodes: Vec<Node> = members
-            .map(|(name, member)| node(&view, name, member.incarnation.0, &member.addresses, own))
+            .map(|(name, member)| {
+                node(
+                    &view,
+                    name,
+                    member.incarnation.0,
+                    &member.addresses,
+                    local_address,
+                )
+            })
             .collect();
         for (node, (name, member)) in nodes.iter_mut().zip(&ring.members) {
             node.is_joining = member.status == Status::Joining;
@@ -115,7 +123,13 @@ impl Snapshot {
         }
         if !nodes.iter().any(|node| node.is_me) {
             // This node has been removed from the cluster.
-            nodes.push(node(&view, view.me(), 0, &Addresses::default(), own));
+            nodes.push(node(
+                &view,
+                view.me(),
+                0,
+                &Addresses::default(),
+                local_address,
+            ));
         }
         let majority = usize::from(majority(ring.replicas));
         let ranges = ring.partitions.partitions().map(|partition| {
@@ -214,9 +228,19 @@ impl Snapshot {
     }
 }
 
-fn node(view: &View, name: &NodeName, incarnation: u128, addresses: &Addresses, own: &str) -> Node {
+fn node(
+    view: &View,
+    name: &NodeName,
+    incarnation: u128,
+    addresses: &Addresses,
+    local_address: &str,
+) -> Node {
     let is_me = name == view.me();
-    let (host, port) = split(if is_me { own } else { &addresses.redis });
+    let (host, port) = split(if is_me {
+        local_address
+    } else {
+        &addresses.redis
+    });
     let short = (xxh3_64(name.as_str().as_bytes()) >> 32) as u32;
     Node {
         id: format!("{incarnation:032x}{short:08x}"),

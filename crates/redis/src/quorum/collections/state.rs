@@ -101,18 +101,18 @@ fn list_large(name: &str, keys: &[(Bytes, KeyRead)]) -> Option<Reply> {
 }
 
 /// Returns the commands that recreate a key in an empty keyspace.
-fn load_commands(key: &Bytes, held: &KeyRead, wanted: Collection) -> Vec<Vec<Bytes>> {
-    let of = match held.what {
+fn load_commands(key: &Bytes, read: &KeyRead, expected: Collection) -> Vec<Vec<Bytes>> {
+    let collection = match read.what {
         KeyType::Nothing => return Vec::new(),
         KeyType::String => return vec![vec!["SET".into(), key.clone(), Bytes::new()]],
-        KeyType::Collection(of) => of,
+        KeyType::Collection(collection) => collection,
     };
     let empty = (Bytes::new(), score_bytes(0.0));
-    let is_other = of != wanted;
+    let is_other = collection != expected;
     // For a collection of another type, one placeholder element is enough.
-    let parts = held.parts.iter().filter(|_| !is_other);
+    let parts = read.parts.iter().filter(|_| !is_other);
     let parts = parts.chain(is_other.then_some(&empty));
-    let command = |(name, value): &(Bytes, Bytes)| match of {
+    let command = |(name, value): &(Bytes, Bytes)| match collection {
         Collection::Text => vec!["SET".into(), key.clone(), value.clone()],
         Collection::Hash => vec!["HSET".into(), key.clone(), name.clone(), value.clone()],
         Collection::Set => vec!["SADD".into(), key.clone(), name.clone()],
@@ -140,13 +140,13 @@ mod tests {
         let parts = parts.iter();
         let parts =
             parts.map(|(name, value)| (Bytes::copy_from_slice(name.as_bytes()), value.clone()));
-        let held = KeyRead {
+        let read = KeyRead {
             what,
             parts: parts.collect(),
             ..KeyRead::default()
         };
         let name = line.split(' ').next().unwrap().to_ascii_lowercase();
-        evaluate(&name, &args, &[(args[1].clone(), held)], 1)
+        evaluate(&name, &args, &[(args[1].clone(), read)], 1)
     }
 
     #[test]

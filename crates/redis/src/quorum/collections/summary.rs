@@ -92,14 +92,14 @@ impl Summary {
 
     /// Streams the collection `key` through this summary and replies.
     pub(crate) fn run(self, scope: &Arc<Scope>, key: Bytes, command: Command, handle: ReplyHandle) {
-        let (own_scope, own_key, of) = (scope.clone(), key.clone(), type_of(command.name));
+        let (own_scope, own_key, collection) = (scope.clone(), key.clone(), type_of(command.name));
         let done = Box::new(move |folded: Result<Folded<Summary>, KvError>| {
-            let (what, summary) = match folded {
+            let (key_type, summary) = match folded {
                 Ok(folded) => folded,
                 Err(error) => return handle.reply(failed(&error)),
             };
             let parts = match summary {
-                _ if what != KeyType::Collection(of) => Vec::new(),
+                _ if key_type != KeyType::Collection(collection) => Vec::new(),
                 Summary::Rank {
                     rank,
                     score,
@@ -119,7 +119,7 @@ impl Summary {
                 }
             };
             let read = KeyRead {
-                what,
+                what: key_type,
                 parts,
                 ..KeyRead::default()
             };
@@ -127,7 +127,7 @@ impl Summary {
         });
         let node = &scope.node_core;
         node.collection_reader()
-            .fold(&scope.keyspace, &key, (of, self), done);
+            .fold(&scope.keyspace, &key, (collection, self), done);
     }
 }
 

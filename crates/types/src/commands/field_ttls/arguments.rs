@@ -176,7 +176,7 @@ impl<'a> Options<'a> {
                     None => return reject("ERR missing expire time"),
                 },
                 _ => {
-                    let word = rkv_resp::error::shown(word);
+                    let word = rkv_resp::error::printable(word);
                     return reject(format!("ERR unknown argument: {word}"));
                 }
             }

@@ -20,8 +20,8 @@ fn neighbour(cell: u64, step: i64, bits: u32) -> u64 {
 /// Returns whether the cell of a coordinate and its two neighbours span `min` to `max`.
 fn spans(degrees: f64, [min, max]: [f64; 2], max_degrees: f64, bits: u32) -> bool {
     let size = 2.0 * max_degrees / (1_u64 << bits) as f64;
-    let own = cell(degrees, max_degrees, bits);
-    let start = |step| neighbour(own, step, bits) as f64 * size - max_degrees;
+    let centre_cell = cell(degrees, max_degrees, bits);
+    let start = |step| neighbour(centre_cell, step, bits) as f64 * size - max_degrees;
     start(-1) <= min && max <= start(1) + size
 }
 
@@ -34,8 +34,8 @@ impl Area {
         let cells = NEIGHBOURS
             .map(|(east, north)| [neighbour(column, east, bits), neighbour(row, north, bits)]);
         move |score| {
-            let own = [1, 0].map(|shift| gathered(score as u64 >> shift) >> (BITS - bits));
-            let position = cells.iter().position(|cell| *cell == own);
+            let member_cell = [1, 0].map(|shift| gathered(score as u64 >> shift) >> (BITS - bits));
+            let position = cells.iter().position(|cell| *cell == member_cell);
             position.unwrap_or(cells.len())
         }
     }

@@ -65,7 +65,9 @@ impl BlockCache {
     /// Returns the cached block that contains `rank`.
     pub(crate) fn of(&mut self, stem: &Stem, rank: &[u8]) -> Option<&mut Block> {
         let set = self.sets.get_mut(stem)?;
-        let at = set.find(rank).map_or_else(|later| later, |ended| ended + 1);
+        let at = set
+            .find(rank)
+            .map_or_else(|later| later, |ending_here| ending_here + 1);
         let (_, block) = set.0.get_mut(at)?;
         (block.start[..] <= *rank).then_some(block)
     }

@@ -83,21 +83,21 @@ impl Blocks {
     /// The last block is checked first, because after many pops from the high end a range read
     /// would have to skip the tombstones of deleted blocks.
     pub(crate) fn ending_at(&self, on: &Evaluation<'_>, end: &[u8]) -> Result<Option<Block>> {
-        if let Some(known) = on.blocks.borrow().ending_at(&self.stem, end) {
-            return Ok(Some(known.clone()));
+        if let Some(cached) = on.blocks.borrow().ending_at(&self.stem, end) {
+            return Ok(Some(cached.clone()));
         }
         let last = under(&self.stem, END);
-        let found = match on.changes.get(&last)? {
+        let stored = match on.changes.get(&last)? {
             None => None,
             Some(value) => match Block::decode((last, value)) {
                 last if &last.start[..] < end => Some(last),
                 _ => self.read(on, end, END, 1)?.pop(),
             },
         };
-        if let Some(block) = &found {
+        if let Some(block) = &stored {
             on.blocks.borrow_mut().put(&self.stem, block);
         }
-        Ok(found)
+        Ok(stored)
     }
 
     /// Adjusts the count of the block that contains `rank`, if the block is cached and would need
@@ -243,9 +243,9 @@ impl Blocks {
         loop {
             // Read about as many blocks as are needed; most have at least half the maximum size.
             let needed = (index - before) / on.context.limits.block_members.div_ceil(2) + 1;
-            let wanted = needed.min(PAGE as u64) as usize;
-            let page = self.read(on, &from, END, wanted)?;
-            let is_last = page.len() < wanted;
+            let read_size = needed.min(PAGE as u64) as usize;
+            let page = self.read(on, &from, END, read_size)?;
+            let is_last = page.len() < read_size;
             for block in page {
                 if before + block.count > index {
                     return Ok((block.start, before));

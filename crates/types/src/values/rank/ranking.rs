@@ -289,8 +289,8 @@ impl Ranking {
         let (lowest, highest) = ends(split);
         let end = after(highest);
         let (from, to) = (from.max(lowest), to.min(&end));
-        let wanted = usize::try_from(window.skip.saturating_add(window.max_count));
-        let wanted = wanted.unwrap_or(usize::MAX);
+        let read_size = usize::try_from(window.skip.saturating_add(window.max_count));
+        let read_size = read_size.unwrap_or(usize::MAX);
         if from >= to {
             return Ok(Vec::new());
         }
@@ -299,7 +299,7 @@ impl Ranking {
             true => Order::Descending,
         };
         let (from, to) = (under(&self.members, from), under(&self.members, to));
-        let entries = self.elements.range(on, (&from, &to), order, wanted)?;
+        let entries = self.elements.range(on, (&from, &to), order, read_size)?;
         let skip = usize::try_from(window.skip).unwrap_or(usize::MAX);
         let ranks = entries.into_iter().skip(skip);
         Ok(ranks
