@@ -10,6 +10,7 @@
 //! # Modules in reading order
 //!
 //! - [`scripts`]: runs a script or a function. `kill` lets other threads inspect and abort it.
+//! - `invocation`: the inputs and limits of one run.
 //! - `shebang`: the flags of a script and the name of a library. `library` describes its functions.
 //! - `lua`: the interpreter. Without the Cargo feature `lua`, `no_lua` replaces it, and every script
 //!   fails with an error reply.
@@ -18,6 +19,7 @@
 #![cfg_attr(not(feature = "lua"), allow(dead_code))]
 
 mod compat;
+mod invocation;
 mod kill;
 mod library;
 #[cfg_attr(not(feature = "lua"), path = "no_lua.rs")]

@@ -2,6 +2,7 @@
 //!
 //! - `compile`: parses source text.
 //! - `state`: builds the environment that scripts see, together with `prelude.lua`.
+//! - `binding`: wraps the Rust functions in that environment.
 //! - `redis_api`, `registration`: the `redis` table of scripts, and that of loading libraries.
 //! - `meter`: measures and limits resource use.
 //! - `convert`: converts between replies and Lua values.
@@ -10,6 +11,7 @@
 //! - `json_options`: the settings of `cjson`.
 //! - `random`: the generator behind `math.random`.
 
+mod binding;
 mod bits;
 mod compile;
 mod convert;
@@ -34,14 +36,15 @@ use mlua::{Error, Lua, Table, Value};
 use rkv_resp::Reply;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::binding::{LIBRARY_NAME, NAME, text_of, without_memory_limit};
 use self::compile::compile;
 use self::convert::to_reply;
 use self::meter::{Meter, is_out_of_memory};
 use self::redis_api::with_host;
 use self::registration::Registration;
-use self::state::{LIBRARY_NAME, NAME, State, text_of, without_memory_limit};
+use self::state::State;
+use crate::invocation::{Aborted, Call, Host, Limits, RunOptions, Runner, Script};
 use crate::library::Library;
-use crate::scripts::{Aborted, Call, Host, Limits, RunOptions, Runner, Script};
 use crate::{sha1_hex, shebang};
 
 /// The maximum number of cached scripts and libraries.

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use rkv_resp::Reply;
 
+use crate::invocation::{Aborted, Host, RunOptions, Runner, Script};
 use crate::library::Library;
-use crate::scripts::{Aborted, Host, RunOptions, Runner, Script};
 
 const NOT_BUILT: &str =
     "ERR scripts are not available: this node was built without the feature `lua` of rkv-node";

@@ -31,7 +31,7 @@ mod stream_state;
 mod streams;
 mod strings;
 mod swap;
-pub(crate) mod walk;
+mod walk;
 
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply, integer};

@@ -2,9 +2,14 @@
 //!
 //! All reads and writes of elements go through [`Elements`], which knows the slot that holds them
 //! (see [`crate::elements::displaced`]) and skips the ranges that are [hidden](crate::elements::hidden).
+//!
+//! - `hidden`: ranges of elements that are deleted lazily.
+//! - `displaced`: the location of the elements after RENAME.
+//! - `markers`: the records that tell the sweeper about deleted elements.
 
 pub(crate) mod displaced;
 pub(crate) mod hidden;
+pub(crate) mod markers;
 
 use bytes::{Bytes, BytesMut};
 use rkv_ring::Slot;

@@ -34,6 +34,16 @@ pub(crate) fn reject<T>(text: impl Into<Cow<'static, str>>) -> Result<T> {
     Err(Stop::Rejected(text.into()))
 }
 
+impl Stop {
+    /// Converts the failure of background work, which has no client to reply to.
+    pub(crate) fn into_read_error(self) -> ReadError {
+        match self {
+            Stop::Unreadable(error) => error,
+            Stop::Rejected(text) => ReadError(text.into_owned()),
+        }
+    }
+}
+
 impl From<ReadError> for Stop {
     fn from(error: ReadError) -> Stop {
         Stop::Unreadable(error)

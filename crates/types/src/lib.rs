@@ -29,6 +29,7 @@
 //! - [`command`], `error`: command lookup, and the ways in which a command can fail.
 //! - `elements`: the separately stored entries of a large collection.
 //! - [`values`]: strings, lists, hashes, sets, sorted sets and streams.
+//! - `key_scan`: iteration over all keys.
 //! - `commands`: the handlers, with one file per command family.
 //! - `events`: keyspace events.
 //! - [`reclaim`]: expiry, eviction and the deletion of dropped collections.
@@ -43,13 +44,13 @@ mod error;
 pub mod evaluation;
 mod events;
 mod import_position;
+mod key_scan;
 pub mod reclaim;
 pub mod store;
 pub mod values;
 
 pub use command::Spec;
 pub use commands::sorted_ranges::shortlist::Shortlist;
-pub use commands::walk::{ExpiryScan, scan_from, scan_slot};
 #[doc(hidden)]
 pub use compat::*;
 pub use elements::displaced::{has_displaced, relocate};
@@ -60,7 +61,8 @@ pub use evaluation::counts::Counts;
 pub use evaluation::{Context, Evaluation, Limits, Outcome};
 pub use events::{EventClasses, KeyEvent};
 pub use import_position::import_position;
-pub use reclaim::sweep::{ended, notes, sweep};
+pub use key_scan::{scan_from, scan_slot};
+pub use reclaim::sweep::{ExpiryScan, ended, notes, sweep};
 pub use store::budget::{Allowance, Budget, Exceeded};
 pub use store::changes::{Changes, Write, apply, range_back_over, range_over};
 pub use store::key_layout::KeyPrefix;

@@ -15,7 +15,7 @@ const PASSWORD_BITS: usize = 256;
 const MAX_PASSWORD_BITS: usize = 4096;
 
 pub(super) fn whoami(session: &mut Session, _: &mut Arguments) -> CommandResult {
-    Ok(Reply::bulk(session.client.printable.lock().user.clone()))
+    Ok(Reply::bulk(session.client.info.lock().user.clone()))
 }
 
 pub(super) fn setuser(session: &mut Session, args: &mut Arguments) -> CommandResult {

@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn debug_output_redacts_passwords() {
-        let printable = format!("{:?}", hello(&request("3 auth me hunter2").args));
-        assert!(!printable.contains("hunter2"));
+        let text = format!("{:?}", hello(&request("3 auth me hunter2").args));
+        assert!(!text.contains("hunter2"));
     }
 }

@@ -2,7 +2,7 @@
 
 use mlua::{Lua, Result, Table, Variadic};
 
-use super::state::function;
+use super::binding::function;
 
 /// Converts a number to its lowest 32 bits, as LuaBitOp does.
 fn bits(number: f64) -> u32 {

@@ -4,8 +4,8 @@ use mlua::{Lua, Result, Table, Value};
 use rkv_resp::reply::double;
 use rkv_resp::{Protocol, Reply};
 
+use super::binding::VALUE_BYTES;
 use super::meter::Meter;
-use super::state::VALUE_BYTES;
 
 /// The maximum nesting depth of tables in a script's result.
 const MAX_DEPTH: usize = 100;

@@ -1,13 +1,51 @@
 //! The `cjson` library: JSON encoding and decoding compatible with lua-cjson.
 
-use mlua::{Error, Lua, Result, Table, Value};
+use std::cell::Cell;
+use std::rc::Rc;
+
+use mlua::{BString, Error, Lua, Result, Table, Value, Variadic};
 use rkv_resp::reply::significant;
 
-use super::json_options::{AS_NULL, MAX_DEPTH, Options};
+use super::binding::function;
+use super::json_options::{AS_NULL, MAX_DEPTH, Options, SETTERS, set};
 use super::meter::Meter;
 
+/// The memory of an instance outside Lua, roughly.
+const INSTANCE_BYTES: usize = 2 << 10;
+
+/// Creates a `cjson` table that uses `options`.
+pub(crate) fn library(lua: &Lua, meter: &Rc<Meter>, options: &Rc<Cell<Options>>) -> Result<Table> {
+    let library = lua.create_table()?;
+    let (shared_meter, shared) = (meter.clone(), options.clone());
+    let encode = move |lua: &Lua, value: Value| {
+        lua.create_string(self::encode(&value, &shared.get(), &shared_meter)?)
+    };
+    library.raw_set("encode", function(lua, "encode", encode)?)?;
+    let (shared_meter, shared) = (meter.clone(), options.clone());
+    let decode =
+        move |lua: &Lua, text: BString| self::decode(lua, &text, &shared.get(), &shared_meter);
+    library.raw_set("decode", function(lua, "decode", decode)?)?;
+    for (name, parameters) in SETTERS {
+        let shared = options.clone();
+        let setter =
+            move |lua: &Lua, args: Variadic<Value>| set(lua, (name, parameters), &args, &shared);
+        library.raw_set(name, function(lua, name, setter)?)?;
+    }
+    // The memory is released when Lua collects this function.
+    let (shared_meter, reservation) = (meter.clone(), meter.reserve(INSTANCE_BYTES)?);
+    let new = move |lua: &Lua, ()| {
+        let _ = &reservation;
+        self::library(lua, &shared_meter, &Rc::default())
+    };
+    library.raw_set("new", function(lua, "new", new)?)?;
+    library.raw_set("null", Value::NULL)?;
+    library.raw_set("_NAME", "cjson")?;
+    library.raw_set("_VERSION", "2.1.0")?;
+    Ok(library)
+}
+
 /// Encodes a value as JSON.
-pub(crate) fn encode(value: &Value, options: &Options, meter: &Meter) -> Result<Vec<u8>> {
+fn encode(value: &Value, options: &Options, meter: &Meter) -> Result<Vec<u8>> {
     let out = Vec::new();
     let mut writer = Writer {
         out,
@@ -139,7 +177,7 @@ fn write_text(text: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Decodes a JSON text. Fails if it is malformed or too deeply nested.
-pub(crate) fn decode(lua: &Lua, text: &[u8], options: &Options, meter: &Meter) -> Result<Value> {
+fn decode(lua: &Lua, text: &[u8], options: &Options, meter: &Meter) -> Result<Value> {
     let mut reader = Reader {
         lua,
         text,
@@ -199,7 +237,7 @@ impl Reader<'_> {
         };
         let at = self.at + 1;
         fail(format!(
-            "Expected {expected} but found {found} at character {at}"
+            "Expected {expected} but found {token} at character {at}"
         ))
     }
 

@@ -1,20 +1,12 @@
-//! The `cjson` table and its options.
+//! The options of `cjson`.
 
 use std::cell::Cell;
-use std::rc::Rc;
 
-use mlua::{BString, Error, IntoLua, Lua, Result, Table, Value, Variadic};
-
-use super::json;
-use super::meter::Meter;
-use super::state::function;
+use mlua::{Error, IntoLua, Lua, Result, Value, Variadic};
 
 /// The default nesting limit. Higher settings are accepted, but this one still applies, because it
 /// bounds the recursion.
 pub(crate) const MAX_DEPTH: usize = 1_000;
-
-/// The memory of an instance outside Lua, roughly.
-const INSTANCE_BYTES: usize = 2 << 10;
 
 /// The values of a switch, by their number.
 const SWITCH: &[&str] = &["off", "on"];
@@ -54,7 +46,7 @@ impl Default for Options {
 }
 
 #[derive(Clone, Copy)]
-enum Kind {
+pub(super) enum Kind {
     /// An integer in this inclusive range.
     Integer(usize, usize),
     /// A boolean, or one of these names.
@@ -65,10 +57,10 @@ const MAX_INTEGER: usize = i32::MAX as usize;
 const COUNT: Kind = Kind::Integer(0, MAX_INTEGER);
 const DEPTH: Kind = Kind::Integer(1, MAX_INTEGER);
 
-type Parameter = (Kind, fn(&mut Options) -> &mut usize);
+pub(super) type Parameter = (Kind, fn(&mut Options) -> &mut usize);
 
 /// The functions that set options, with their parameters. Each returns the resulting values.
-const SETTERS: [(&str, &[Parameter]); 7] = [
+pub(super) const SETTERS: [(&str, &[Parameter]); 7] = [
     (
         "encode_max_depth",
         &[(DEPTH, |it| &mut it.encode_max_depth)],
@@ -135,38 +127,7 @@ impl Kind {
     }
 }
 
-/// Creates a `cjson` table that uses `options`.
-pub(crate) fn library(lua: &Lua, meter: &Rc<Meter>, options: &Rc<Cell<Options>>) -> Result<Table> {
-    let library = lua.create_table()?;
-    let (shared_meter, shared) = (meter.clone(), options.clone());
-    let encode = move |lua: &Lua, value: Value| {
-        lua.create_string(json::encode(&value, &shared.get(), &shared_meter)?)
-    };
-    library.raw_set("encode", function(lua, "encode", encode)?)?;
-    let (shared_meter, shared) = (meter.clone(), options.clone());
-    let decode =
-        move |lua: &Lua, text: BString| json::decode(lua, &text, &shared.get(), &shared_meter);
-    library.raw_set("decode", function(lua, "decode", decode)?)?;
-    for (name, parameters) in SETTERS {
-        let shared = options.clone();
-        let setter =
-            move |lua: &Lua, args: Variadic<Value>| set(lua, (name, parameters), &args, &shared);
-        library.raw_set(name, function(lua, name, setter)?)?;
-    }
-    // The memory is released when Lua collects this function.
-    let (shared_meter, reservation) = (meter.clone(), meter.reserve(INSTANCE_BYTES)?);
-    let new = move |lua: &Lua, ()| {
-        let _ = &reservation;
-        self::library(lua, &shared_meter, &Rc::default())
-    };
-    library.raw_set("new", function(lua, "new", new)?)?;
-    library.raw_set("null", Value::NULL)?;
-    library.raw_set("_NAME", "cjson")?;
-    library.raw_set("_VERSION", "2.1.0")?;
-    Ok(library)
-}
-
-fn set(
+pub(super) fn set(
     lua: &Lua,
     (name, parameters): (&str, &[Parameter]),
     args: &[Value],

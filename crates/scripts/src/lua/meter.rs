@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 
 use mlua::{Error, Lua, WeakLua};
 
-use crate::scripts::{Kill, Limits};
+use crate::invocation::Limits;
+use crate::kill::Kill;
 
 /// What the allocator grants beyond twice the memory in use, for error messages and small stacks.
 const SPARE_BYTES: usize = 1 << 20;

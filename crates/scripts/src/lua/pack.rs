@@ -1,7 +1,10 @@
 //! The `cmsgpack` library: MessagePack encoding and decoding.
 
-use mlua::{Error, Lua, Result, Table, Value};
+use std::rc::Rc;
 
+use mlua::{BString, Error, Lua, MultiValue, Result, Table, Value, Variadic};
+
+use super::binding::{function, push_result};
 use super::meter::Meter;
 
 /// The maximum nesting depth when encoding. Deeper tables become nil, as in lua-cmsgpack.
@@ -10,7 +13,7 @@ const MAX_ENCODE_DEPTH: usize = 16;
 const MAX_DECODE_DEPTH: usize = 1_000;
 
 /// Appends the encoding of `value` to `out`.
-pub(crate) fn encode(value: &Value, meter: &Meter, out: &mut Vec<u8>) -> Result<()> {
+fn encode(value: &Value, meter: &Meter, out: &mut Vec<u8>) -> Result<()> {
     write(value, 0, meter, out)
 }
 
@@ -102,7 +105,7 @@ fn write_table(table: &Table, depth: usize, meter: &Meter, out: &mut Vec<u8>) ->
 }
 
 /// Decodes the first value in `bytes` and advances `bytes` past it.
-pub(crate) fn decode(lua: &Lua, bytes: &mut &[u8], meter: &Meter) -> Result<Value> {
+fn decode(lua: &Lua, bytes: &mut &[u8], meter: &Meter) -> Result<Value> {
     read(lua, bytes, 0, meter)
 }
 
@@ -182,4 +185,61 @@ fn read(lua: &Lua, bytes: &mut &[u8], depth: usize, meter: &Meter) -> Result<Val
         }
         _ => Ok(Value::String(lua.create_string(take(bytes, length)?)?)),
     }
+}
+
+/// Creates `cmsgpack`.
+pub(crate) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
+    let library = lua.create_table()?;
+    let shared_meter = meter.clone();
+    let encode = move |lua: &Lua, values: Variadic<Value>| {
+        if values.is_empty() {
+            return Err(Error::runtime(
+                "bad argument #0 to 'pack' (MessagePack pack needs input.)",
+            ));
+        }
+        let mut out = Vec::new();
+        for value in values.iter() {
+            self::encode(value, &shared_meter, &mut out)?;
+        }
+        lua.create_string(out)
+    };
+    library.raw_set("pack", function(lua, "pack", encode)?)?;
+    let shared_meter = meter.clone();
+    let decode = move |lua: &Lua, bytes: BString| {
+        let (mut rest, mut values) = (&bytes[..], Vec::new());
+        while !rest.is_empty() {
+            push_result(&mut values, self::decode(lua, &mut rest, &shared_meter)?)?;
+        }
+        Ok(MultiValue::from_vec(values))
+    };
+    library.raw_set("unpack", function(lua, "unpack", decode)?)?;
+    let shared_meter = meter.clone();
+    let unpack_some = move |lua: &Lua, bytes: &[u8], limit: usize, from: usize| {
+        let Some(mut rest) = bytes.get(from..) else {
+            return Err(Error::runtime(format!(
+                "Start offset {from} greater than input length {}.",
+                bytes.len()
+            )));
+        };
+        let mut values = vec![Value::Nil];
+        while !rest.is_empty() && values.len() <= limit {
+            push_result(&mut values, self::decode(lua, &mut rest, &shared_meter)?)?;
+        }
+        values[0] = Value::Number(match rest.is_empty() {
+            true => -1.0,
+            false => (bytes.len() - rest.len()) as f64,
+        });
+        Ok(MultiValue::from_vec(values))
+    };
+    let unpack_some = Rc::new(unpack_some);
+    let run = unpack_some.clone();
+    let one = move |lua: &Lua, (bytes, from): (BString, Option<usize>)| {
+        run(lua, &bytes, 1, from.unwrap_or(0))
+    };
+    library.raw_set("unpack_one", function(lua, "unpack_one", one)?)?;
+    let limited = move |lua: &Lua, (bytes, limit, from): (BString, usize, Option<usize>)| {
+        unpack_some(lua, &bytes, limit, from.unwrap_or(0))
+    };
+    library.raw_set("unpack_limit", function(lua, "unpack_limit", limited)?)?;
+    Ok(library)
 }

@@ -9,10 +9,10 @@ use rkv_resp::reply::double;
 use rkv_resp::{REDIS_VERSION, REDIS_VERSION_NUMBER, Reply};
 use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
 
+use super::binding::{Raised, function, without_memory_limit};
 use super::convert::{lua_bytes, to_lua};
 use super::meter::{Meter, aborted};
-use super::state::{Raised, function, without_memory_limit};
-use crate::scripts::Host;
+use crate::invocation::Host;
 use crate::sha1_hex;
 
 /// The steps charged per command, which takes longer than an instruction.

@@ -7,9 +7,9 @@ use std::rc::Rc;
 use bytes::Bytes;
 use mlua::{Lua, Result, Table, Value, Variadic};
 
+use super::binding::function;
 use super::meter::Meter;
 use super::redis_api::raise;
-use super::state::function;
 use crate::library::Function;
 use crate::shebang::{Flags, INVALID_NAME, valid_name};
 

@@ -5,9 +5,9 @@ use std::rc::Rc;
 
 use mlua::{BString, Error, Function, Lua, MultiValue, Result, String as Text, Table, Value};
 
+use super::binding::function;
 use super::meter::{Meter, aborted};
 use super::patterns::{self, Capture, Match, MatchError};
-use super::state::function;
 
 /// Installs the replacements in the `string` table.
 pub(crate) fn replace(lua: &Lua, string: &Table, meter: &Rc<Meter>) -> Result<()> {

@@ -1,9 +1,11 @@
 //! The `struct` library: packs and unpacks values in the layout of a C structure.
 
-use mlua::{Error, Lua, MultiValue, Result, Value};
+use std::rc::Rc;
 
+use mlua::{BString, Error, Lua, MultiValue, Result, Table, Value, Variadic};
+
+use super::binding::{function, push_result};
 use super::meter::Meter;
-use super::state::push_result;
 
 /// The maximum size of an integer in bytes.
 const MAX_INTEGER_BYTES: usize = 32;
@@ -120,7 +122,7 @@ impl<'a> Format<'a> {
 }
 
 /// Implements `struct.pack`.
-pub(crate) fn pack(lua: &Lua, format: &[u8], values: &[Value], meter: &Meter) -> Result<Vec<u8>> {
+fn pack(lua: &Lua, format: &[u8], values: &[Value], meter: &Meter) -> Result<Vec<u8>> {
     let mut format = Format::new(format);
     let mut values = values.iter();
     let mut out = Vec::new();
@@ -174,7 +176,7 @@ pub(crate) fn pack(lua: &Lua, format: &[u8], values: &[Value], meter: &Meter) ->
 }
 
 /// Implements `struct.unpack`: returns the values and the position after them.
-pub(crate) fn unpack(lua: &Lua, format: &[u8], data: &[u8], from: usize) -> Result<MultiValue> {
+fn unpack(lua: &Lua, format: &[u8], data: &[u8], from: usize) -> Result<MultiValue> {
     let mut format = Format::new(format);
     let mut offset = from;
     let mut values: Vec<Value> = Vec::new();
@@ -240,7 +242,7 @@ pub(crate) fn unpack(lua: &Lua, format: &[u8], data: &[u8], from: usize) -> Resu
 }
 
 /// Implements `struct.size`.
-pub(crate) fn size(format: &[u8]) -> Result<usize> {
+fn size(format: &[u8]) -> Result<usize> {
     let mut format = Format::new(format);
     let mut size = 0_usize;
     while let Some(item) = format.next()? {
@@ -257,4 +259,22 @@ pub(crate) fn size(format: &[u8]) -> Result<usize> {
         });
     }
     Ok(size)
+}
+
+/// Creates `struct`.
+pub(crate) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
+    let library = lua.create_table()?;
+    let shared_meter = meter.clone();
+    let pack = move |lua: &Lua, (format, values): (BString, Variadic<Value>)| {
+        lua.create_string(self::pack(lua, &format, &values, &shared_meter)?)
+    };
+    library.raw_set("pack", function(lua, "pack", pack)?)?;
+    let unpack = |lua: &Lua, (format, data, from): (BString, BString, Option<usize>)| {
+        let from = from.unwrap_or(1).saturating_sub(1);
+        self::unpack(lua, &format, &data, from)
+    };
+    library.raw_set("unpack", function(lua, "unpack", unpack)?)?;
+    let size = |_: &Lua, format: BString| self::size(&format);
+    library.raw_set("size", function(lua, "size", size)?)?;
+    Ok(library)
 }

@@ -11,7 +11,8 @@ use crate::Evaluation;
 use crate::encoding::score::{self, encode};
 use crate::error::{Result, reject};
 use crate::store::changes::after;
-use crate::values::rank::ranking::{END, Window};
+use crate::values::rank::blocks::END;
+use crate::values::rank::ranking::Window;
 use crate::values::sorted_set::{Scored, SortedSet, rank_key};
 
 pub(super) fn zrange_command(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {

@@ -12,7 +12,8 @@ use crate::Evaluation;
 use crate::encoding::head::Type;
 use crate::encoding::score;
 use crate::error::{Result, reject};
-use crate::values::rank::ranking::{END, Window};
+use crate::values::rank::blocks::END;
+use crate::values::rank::ranking::Window;
 use crate::values::sorted_set::{Scored, SortedSet, score_of};
 
 pub(super) fn zadd_command(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {

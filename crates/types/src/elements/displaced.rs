@@ -17,8 +17,8 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkv_ring::Slot;
 
+use super::markers::trim_marker;
 use crate::encoding::head::{Body, Head, Split};
-use crate::reclaim::sweep;
 use crate::store::changes::after;
 use crate::store::key_layout::{ID, Tag, slot_of};
 use crate::{Changes, Context, Evaluation, KeyPrefix, Outcome, ReadError, Table, Write};
@@ -183,12 +183,11 @@ impl Evaluation<'_> {
             let read_size = copied.clamp(1, MAX_READ_ENTRIES);
             let page = self.changes.range(&from, &end, read_size)?;
             if page.is_empty() {
-                let marker = self.changes.get(&sweep::trim_marker(original))?;
+                let marker = self.changes.get(&trim_marker(original))?;
                 self.drop_elements(original, marker.is_some());
                 if let Some(lower_bound) = marker {
-                    self.changes
-                        .put(sweep::trim_marker(&copy_prefix), lower_bound);
-                    self.dropped.push(sweep::trim_marker(&copy_prefix));
+                    self.changes.put(trim_marker(&copy_prefix), lower_bound);
+                    self.dropped.push(trim_marker(&copy_prefix));
                 }
                 self.changes.delete(Record::store_key(original));
                 (split.id, split.home) = (id, None);

@@ -19,7 +19,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::reclaim::sweep;
+use super::markers::trim_marker;
 use crate::store::changes::after;
 use crate::store::key_layout::{ID, Tag, hash, is_part};
 use crate::{Changes, Entry, ReadError, Table, Write};
@@ -112,7 +112,7 @@ pub(crate) fn hide(changes: &mut Changes<'_>, from: &[u8], to: &[u8]) -> Result<
     }
     let (key, start) = entry(&merged);
     changes.put(key, start.clone());
-    let marker = sweep::trim_marker(from);
+    let marker = trim_marker(from);
     let lower_bound = changes.get(&marker)?;
     if lower_bound.as_ref().is_none_or(|bound| start < *bound) {
         changes.put(marker.clone(), start);
@@ -188,6 +188,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::reclaim::sweep;
     use crate::{KeyPrefix, apply};
 
     fn key(number: u8) -> Bytes {
@@ -201,7 +202,7 @@ mod tests {
         ) {
             let mut table: BTreeMap<_, _> = (0..24).map(|it| (key(it), Bytes::new())).collect();
             let mut expected = table.clone();
-            let marker = sweep::trim_marker(&key(0));
+            let marker = trim_marker(&key(0));
             for (kind, one, other, max_count) in steps {
                 let (from, to) = (key(one.min(other)), key(one.max(other) + 1));
                 let mut changes = Changes::new(&table);

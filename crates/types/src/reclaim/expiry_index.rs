@@ -18,8 +18,8 @@ use bytes::Bytes;
 use rkv_ring::Slot;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::commands::walk::{read_within, scan_from};
 use crate::error::Stop;
+use crate::key_scan::{read_within, scan_from};
 use crate::store::key_layout::{ID, Tag, slot_of};
 use crate::{Entry, Evaluation, EventClasses, Format, KeyEvent, KeyPrefix, ReadError};
 
@@ -102,13 +102,6 @@ impl TtlChange {
     }
 }
 
-fn unreadable(stop: Stop) -> ReadError {
-    match stop {
-        Stop::Unreadable(error) => error,
-        Stop::Rejected(text) => ReadError(text.into_owned()),
-    }
-}
-
 impl Evaluation<'_> {
     /// Moves a key's entry after its expiry time has changed.
     pub(crate) fn reindex(&mut self, slot: u16, key: &[u8], from: Option<u64>, to: Option<u64>) {
@@ -165,7 +158,7 @@ impl Evaluation<'_> {
             true => entry.slice(TIME.end.min(entry.len())..),
             false => value.clone(),
         };
-        let (has_expired, bytes) = self.expire(&key).map_err(unreadable)?;
+        let (has_expired, bytes) = self.expire(&key).map_err(Stop::into_read_error)?;
         if self.changes.written(entry).is_none() {
             self.changes.delete(entry.clone());
         }
@@ -192,7 +185,7 @@ impl Evaluation<'_> {
         self.table();
         let from = cursor.0.max(scan_from(slots.start));
         let page = read_within(self, from, max_count, MAX_EMPTY_SEARCHES);
-        let (records, next) = page.map_err(unreadable)?;
+        let (records, next) = page.map_err(Stop::into_read_error)?;
         for (key, head) in records {
             let slot = Slot::of(&key).0;
             if slots.contains(&slot) {

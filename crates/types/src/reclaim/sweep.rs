@@ -1,20 +1,14 @@
-//! Background deletion of dropped collections.
+//! Background deletion of dropped collections and of hidden ranges.
 //!
-//! Dropping a large collection deletes its metadata record immediately and writes a *drop marker*
-//! (a "note") with the collection's ID. The leader then deletes the elements in pages. The marker's
-//! value records the progress, so that no page has to skip the tombstones of earlier pages.
-//!
-//! A *trim marker* is a drop marker with one more byte in its key. It stands for the
-//! [hidden ranges](crate::elements::hidden) of a collection that still exists.
+//! The leader finds their markers (see `elements::markers`), and deletes the elements in pages. A
+//! marker's value records the progress, so that no page has to skip the tombstones of earlier pages.
 
 use bytes::Bytes;
 
-use crate::commands::walk::{self, ExpiryScan};
-use crate::elements::Elements;
 use crate::elements::displaced::Mirror;
 use crate::elements::hidden;
-use crate::encoding::head::Split;
-use crate::error::Stop;
+use crate::error::{Result, Stop};
+use crate::key_scan::read_all;
 use crate::store::changes::after;
 use crate::store::key_layout::{ID, Tag};
 use crate::{Context, Evaluation, KeyPrefix, ReadError, Table, Write};
@@ -25,59 +19,6 @@ const SWEEP_PAGE_BYTES: usize = 2 << 20;
 /// The byte range of the collection ID in a marker's store key.
 const MARKED_ID: std::ops::Range<usize> = ID.end + 1..ID.end + 9;
 
-/// Returns the drop marker of the collection to which the store key `key` belongs.
-fn drop_marker(key: &[u8]) -> Bytes {
-    let marker = [&key[..ID.start], &[0; 8], &[Tag::Dropped as u8], &key[ID]];
-    marker.concat().into()
-}
-
-/// Returns the trim marker of the collection to which the store key `key` belongs.
-pub(crate) fn trim_marker(key: &[u8]) -> Bytes {
-    after(&drop_marker(key))
-}
-
-impl Evaluation<'_> {
-    /// Leaves all entries under the store key prefix `collection` to the sweeper.
-    pub(crate) fn drop_elements(&mut self, collection: &[u8], has_hidden: bool) {
-        if has_hidden {
-            self.changes.delete(trim_marker(collection));
-        }
-        let marker = drop_marker(collection);
-        self.changes.put(marker.clone(), Bytes::new());
-        self.dropped.push(marker);
-    }
-
-    /// Drops the elements of the collection at `key`, and all records about them.
-    pub(crate) fn drop_collection(&mut self, key: &[u8], split: &Split) {
-        let slot = Elements::of(key, split).slot;
-        let collection = self.context.place.collection(slot, split.id);
-        self.drop_elements(&collection, split.has_hidden);
-        if split.home.is_some()
-            && let Err(error) = self.forget_displaced(&collection)
-        {
-            self.fail_later(error);
-        }
-    }
-
-    /// Prepares a command's access to a collection that is displaced or has hidden ranges.
-    pub(crate) fn open_extended(
-        &mut self,
-        key: &[u8],
-        split: &mut Split,
-        is_write: bool,
-    ) -> Result<(), ReadError> {
-        let slot = Elements::of(key, split).slot;
-        let collection = self.context.place.collection(slot, split.id).freeze();
-        // The sweeper does not update metadata records, so the flag may be outdated.
-        split.has_hidden =
-            split.has_hidden && self.changes.get(&trim_marker(&collection))?.is_some();
-        match is_write && split.home.is_some() {
-            true => self.mirror(collection),
-            false => Ok(()),
-        }
-    }
-}
-
 /// Returns the half-open store key range of a slot's drop markers. A new leader scans it for work
 /// that its predecessor left unfinished.
 pub fn notes(key_prefix: KeyPrefix, slot: u16) -> (Bytes, Bytes) {
@@ -85,6 +26,20 @@ pub fn notes(key_prefix: KeyPrefix, slot: u16) -> (Bytes, Bytes) {
     // The next tag: collection ID 0 also holds the expiry index.
     let to = key_prefix.parts(slot, 0, Tag::Field).freeze();
     (from, to)
+}
+
+/// The result of scanning one page of keys for expired ones.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExpiryScan {
+    /// The expired keys. Any write command that accesses them, such as DEL, removes them.
+    pub keys: Vec<Bytes>,
+    /// The position at which to resume, or 0 if the scan is complete.
+    pub next: u64,
+    /// The earliest expiry time among the page's unexpired keys, in Unix milliseconds. `u64::MAX`
+    /// if none has a TTL.
+    pub then_ms: u64,
+    /// The number of unexpired keys in the page that have a TTL.
+    pub ending: u64,
 }
 
 /// Scans a page of about `max_count` keys from `position` for expired ones. The first position is
@@ -99,10 +54,23 @@ pub fn ended(
         now_ms,
         ..Context::default()
     };
-    let mut evaluation = Evaluation::new(table, context);
-    walk::scan_expired(&mut evaluation, position, max_count).map_err(|stop| match stop {
-        Stop::Unreadable(error) => error,
-        Stop::Rejected(text) => ReadError(text.into_owned()),
+    let on = Evaluation::new(table, context);
+    let (records, next) = read_all(&on, position, max_count).map_err(Stop::into_read_error)?;
+    let (mut keys, mut then_ms, mut ending) = (Vec::new(), u64::MAX, 0);
+    for (key, head) in records {
+        match on.has_expired(&head) {
+            true => keys.push(key),
+            false => {
+                then_ms = then_ms.min(head.expires_at_ms.unwrap_or(u64::MAX));
+                ending += u64::from(head.expires_at_ms.is_some());
+            }
+        }
+    }
+    Ok(ExpiryScan {
+        keys,
+        next,
+        then_ms,
+        ending,
     })
 }
 

@@ -12,8 +12,9 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{ExpiredEntry, TtlChange, TtlChangeKind, position, unreadable};
+use super::{ExpiredEntry, TtlChange, TtlChangeKind, position};
 use crate::encoding::head::Type;
+use crate::error::Stop;
 use crate::store::key_layout::Tag;
 use crate::values::members::Members;
 use crate::{Entry, Evaluation, EventClasses, KeyEvent, ReadError};
@@ -101,8 +102,10 @@ impl Evaluation<'_> {
         } else if head.field_expiry.is_some_and(|it| it.first_ms() <= now_ms) {
             self.writes = true;
             let written = self.bytes();
-            let mut hash = Members::open(self, key, Type::Hash).map_err(unreadable)?;
-            expired.fields = hash.delete_expired(self, max_fields).map_err(unreadable)?;
+            let mut hash = Members::open(self, key, Type::Hash).map_err(Stop::into_read_error)?;
+            expired.fields = hash
+                .delete_expired(self, max_fields)
+                .map_err(Stop::into_read_error)?;
             hash.save(self);
             self.take_failure()?;
             expired.bytes += self.bytes().saturating_sub(written);
@@ -122,11 +125,11 @@ impl Evaluation<'_> {
     /// such a field.
     pub fn next_field_expiry_ms(&mut self, key: &Bytes) -> Result<Option<u64>, ReadError> {
         self.writes = false;
-        let head = self.head(key).map_err(unreadable)?;
+        let head = self.head(key).map_err(Stop::into_read_error)?;
         if head.is_none_or(|head| head.field_expiry.is_none()) {
             return Ok(None);
         }
-        let hash = Members::open(self, key, Type::Hash).map_err(unreadable)?;
-        hash.next_expiry_ms(self).map_err(unreadable)
+        let hash = Members::open(self, key, Type::Hash).map_err(Stop::into_read_error)?;
+        hash.next_expiry_ms(self).map_err(Stop::into_read_error)
     }
 }

@@ -12,13 +12,15 @@
 //! of `start`. A set that has never exceeded the
 //! block size has no blocks.
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 
 use crate::error::Result;
 use crate::store::changes::after;
 use crate::store::key_layout::{Stem, joined};
-use crate::values::rank::ranking::{END, under};
 use crate::{Changes, Entry, Evaluation, Table};
+
+/// An upper bound on all rank keys.
+pub(crate) const END: &[u8] = &[0xff; 8];
 
 /// The number of blocks per range read.
 const PAGE: usize = 64;
@@ -288,4 +290,12 @@ impl Blocks {
 /// Returns whether a block of `count` members should be merged with a neighbour that has capacity.
 fn is_small(count: u64, max_count: u64) -> bool {
     count == 0 || count < max_count / 4
+}
+
+/// Returns the store key made of `stem` and `rank`.
+pub(crate) fn under(stem: &Stem, rank: &[u8]) -> Bytes {
+    let mut key = Vec::with_capacity(stem.len() + rank.len());
+    key.put_slice(stem);
+    key.put_slice(rank);
+    key.into()
 }

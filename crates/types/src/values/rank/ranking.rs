@@ -4,8 +4,10 @@
 //! to the lowest and highest rank keys, which the metadata record stores, because storage engines
 //! are slow to skip tombstones.
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 
+use super::block_cache::score_of;
+use super::blocks::{Block, Blocks, END, under};
 use crate::Evaluation;
 use crate::elements::{Elements, Order};
 use crate::encoding::head::{Ends, Split};
@@ -13,11 +15,6 @@ use crate::encoding::score;
 use crate::error::Result;
 use crate::store::changes::after;
 use crate::store::key_layout::{Stem, Tag};
-use crate::values::rank::block_cache::score_of;
-use crate::values::rank::blocks::{Block, Blocks};
-
-/// An upper bound on all rank keys.
-pub(crate) const END: &[u8] = &[0xff; 8];
 
 /// The offset, limit and direction of a range read.
 #[derive(Debug, Clone, Copy)]
@@ -327,12 +324,4 @@ fn is_in_upper_half(rank: &[u8], first: &[u8], last: &[u8]) -> bool {
 pub(crate) fn is_at_an_end(split: &Split, rank: &[u8]) -> bool {
     let (lowest, highest) = ends(split);
     lowest == rank || highest == rank
-}
-
-/// Returns the store key made of `stem` and `rank`.
-pub(crate) fn under(stem: &Stem, rank: &[u8]) -> Bytes {
-    let mut key = Vec::with_capacity(stem.len() + rank.len());
-    key.put_slice(stem);
-    key.put_slice(rank);
-    key.into()
 }
