@@ -31,11 +31,11 @@ use rkv_ring::NodeName;
 use crate::event::{Effect, Failure, RequestId, View};
 use crate::outbox::Outbox;
 use crate::request::EncodedRequest;
-use crate::request::client_writes::{ClientWrites, no_session};
+use crate::request::client_writes::{ClientWrites, no_session, take_replies};
 use crate::request::slots::{CROSSES_SLOTS, SlotSpan};
 use blocking::Waits;
 use outage::Outage;
-use request_batch::{PendingRequest, RequestBatch, take_replies};
+use request_batch::{PendingRequest, RequestBatch};
 use routes::Routes;
 use routing::Destination;
 

@@ -45,7 +45,7 @@ use rkv_raft::{
     ReplicaTombstone, StoreAddress, StoreId,
 };
 use rkv_ring::NodeName;
-use rkv_storage::{Error, Scan, Store};
+use rkv_storage::{Error, Store};
 use rkv_types::{EventClasses, Limits};
 
 use crate::coordinator::Coordinator;
@@ -54,12 +54,16 @@ use crate::event::{Effect, Event, View, Writer};
 use crate::export::diverged::ExportSink;
 use crate::machine::Machines;
 use crate::outbox::Outbox;
-use crate::replica::{
-    DiskLoad, NodeEviction, NodeExpiry, Opening, Replica, ReplicaContext, ReplicaStatus,
-};
+use crate::replica::context::{DiskLoad, NodeReclaim, ReplicaContext};
+use crate::replica::leader::Leader;
+use crate::replica::pending::Arrival;
+use crate::replica::request_context::RequestContext;
+use crate::replica::timeline::Timeline;
+use crate::replica::{Opening, Replica, ReplicaStatus};
 use crate::state::frozen::FrozenStates;
 use crate::state::places;
 use crate::stats::raft::RaftRecorder;
+use crate::store::entry_chunks::EntryChunks;
 use crate::store::layout;
 use crate::store::opening::{self, ReplicaRecord};
 use crate::store::prefixes::Prefixes;
@@ -176,8 +180,8 @@ pub struct Groups {
     limits: Limits,
     classes: EventClasses,
     subscribers: Option<Arc<dyn crate::Subscribers>>,
-    expiry: NodeExpiry,
-    eviction: NodeEviction,
+    expiry: NodeReclaim,
+    eviction: NodeReclaim,
     pub(crate) stats: Arc<crate::LeaderStats>,
     pub(crate) recorder: RaftRecorder,
     machines: Machines,
@@ -263,8 +267,8 @@ impl Groups {
             limits,
             classes: EventClasses::default(),
             subscribers: None,
-            expiry: NodeExpiry::default(),
-            eviction: NodeEviction::default(),
+            expiry: NodeReclaim::default(),
+            eviction: NodeReclaim::default(),
             stats: Arc::default(),
             recorder: RaftRecorder::default(),
             machines,
@@ -289,11 +293,13 @@ impl Groups {
             }
             return Ok(());
         };
-        let opening = self.opening(of, which, found.saved);
+        let opening = Opening {
+            chunks: found.chunks,
+            ..self.opening(of, which, found.saved)
+        };
         let mut replica = Replica::open(self.store.clone(), opening, now)?;
-        replica.set_chunks(found.chunks);
         if let Some(first) = found.first_archived {
-            replica.delete_archive_from(first);
+            replica.raft.delete_archive_from(first);
         }
         self.add(replica, now);
         Ok(())
@@ -303,10 +309,12 @@ impl Groups {
         self.lives += 1;
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005) + 1;
         Opening {
-            of,
-            which,
+            group_id: of,
+            record: which,
             saved,
-            life: self.lives,
+            chunks: EntryChunks::default(),
+            timeline: Timeline::default(),
+            incarnation: self.lives,
             seed: self.seed ^ of.number,
             options: self.options.clone(),
             machines: self.machines.clone(),
@@ -330,8 +338,9 @@ impl Groups {
                 replica.take(now, Happens::Peer { node, is_up });
             }
         }
-        self.touched.insert(replica.of);
-        self.replicas.insert(replica.of, replica);
+        let of = replica.raft.group_id();
+        self.touched.insert(of);
+        self.replicas.insert(of, replica);
     }
 
     /// Creates an empty replica. Returns whether that succeeded.
@@ -372,7 +381,10 @@ impl Groups {
 
     /// Returns the number of keys in the local replicas.
     pub fn keys(&self) -> i64 {
-        self.replicas.values().map(Replica::keys).sum()
+        self.replicas
+            .values()
+            .map(|it| it.state().applied.keys)
+            .sum()
     }
 
     /// Returns the keyspaces in which this node has keys, counting all writes that its leaders have
@@ -380,8 +392,11 @@ impl Groups {
     pub fn keyspaces_with_keys(&self) -> Option<Vec<String>> {
         let view = self.view.as_ref()?;
         let mut with_keys = Vec::new();
-        for (of, replica) in self.replicas.iter().filter(|(_, it)| it.holds()) {
-            if replica.accepted_keys()? > 0 {
+        for (of, replica) in self.replicas.iter().filter(|(_, it)| it.raft.has_data()) {
+            let leader = replica
+                .leader()
+                .filter(|_| !replica.pending.has_unlogged_write())?;
+            if leader.keys() > 0 {
                 let listed = view.groups.iter().find(|listed| listed.group == *of);
                 let name = listed.map(|listed| listed.keyspace.clone());
                 with_keys.push(name.unwrap_or_else(|| format!("group {}", of.number)));
@@ -398,13 +413,13 @@ impl Groups {
 
     /// Returns the status of each running local replica.
     pub fn glances(&self) -> impl Iterator<Item = ReplicaStatus> {
-        self.replicas.values().filter_map(Replica::glance)
+        self.replicas.values().filter_map(Replica::status)
     }
 
     /// Returns an applied log entry of the local replica, as stored.
     pub fn entry(&self, of: GroupId, index: u64) -> Result<Option<Bytes>, Error> {
         let replica = self.replicas.get(&of);
-        replica.map_or(Ok(None), |replica| replica.entry(index))
+        replica.map_or(Ok(None), |replica| replica.raft.stored_entry(index))
     }
 
     /// Returns the applied index and the stored state of the local replica. Keys are normalized, so
@@ -414,6 +429,15 @@ impl Groups {
         replica.map_or(Ok((0, Vec::new())), Replica::content)
     }
 
+    /// Returns the local replica of a group, unless it is empty or has been removed.
+    fn replica_with_data(&self, of: GroupId) -> Option<&Replica> {
+        self.replicas.get(&of).filter(|it| it.raft.has_data())
+    }
+
+    fn local_leaders(&self) -> impl Iterator<Item = &Leader> {
+        self.replicas.values().filter_map(Replica::leader)
+    }
+
     /// Returns the replica counts.
     pub fn figures(&self) -> ReplicaCounts {
         let count = |is: fn(&Replica) -> bool| {
@@ -421,12 +445,12 @@ impl Groups {
             found.count()
         };
         ReplicaCounts {
-            replicas: count(Replica::holds),
-            voters: count(Replica::votes),
+            replicas: count(|it| it.raft.has_data()),
+            voters: count(|it| it.raft.votes()),
             leaders: count(Replica::leads),
-            expired_keys: self.expiry.expired_keys,
-            evicted_keys: self.eviction.evicted_keys,
-            pending_purges: self.replicas.values().map(Replica::pending_purges).sum(),
+            expired_keys: self.expiry.deleted_keys,
+            evicted_keys: self.eviction.deleted_keys,
+            pending_purges: self.local_leaders().map(Leader::pending_purges).sum(),
             log_bytes: self.log_memory.used(),
         }
     }
@@ -473,8 +497,16 @@ impl Groups {
                 message,
                 body,
             } => self.receive(now, from, message, body),
-            Event::Written { by, result } => self.written(now, by, &result),
-            Event::Opened { by, to, entries } => self.opened(now, by, &to, entries),
+            Event::Written {
+                by: Writer::Plots,
+                result,
+            } => self.prefixes.ended(now, &result),
+            Event::Written { by, result } => {
+                self.with_writer(now, by, |replica, env| replica.batch_written(&result, env))
+            }
+            Event::Opened { by, to, entries } => self.with_writer(now, by, |replica, env| {
+                replica.scan_opened(&to, entries, env)
+            }),
             Event::View(view) => self.set_view(now, view),
             Event::SilentPeers(nodes) => self.suspect_groups_on(now, &nodes),
             Event::Clock(unix_ms) => {
@@ -507,25 +539,11 @@ impl Groups {
             Event::Forget(ask) => self.coordinator.forget(now, ask, &mut self.out),
             Event::Unblock(ask) => self.coordinator.unblock(now, ask),
             Event::Worked { by, worked } => {
-                if let Writer::Replica(of, life) = by {
-                    self.with(now, of, |replica, env| {
-                        if replica.life == life {
-                            replica.check_reads(env);
-                            replica.worked(*worked, env);
-                        }
-                    });
-                }
+                self.with_writer(now, by, |replica, env| replica.job_done(*worked, env))
             }
-            Event::TaskDone(result) => {
-                if let Writer::Replica(of, life) = result.by {
-                    self.with(now, of, |replica, env| {
-                        if replica.life == life {
-                            replica.check_reads(env);
-                            (result.completion)(replica, env);
-                        }
-                    });
-                }
-            }
+            Event::TaskDone(result) => self.with_writer(now, result.by, |replica, env| {
+                replica.task_done(result, env)
+            }),
             Event::Leave => {
                 self.leaves = true;
                 self.remove_empty_replicas(now);
@@ -579,6 +597,7 @@ impl Groups {
         self.touched.insert(of);
         let mut env = ReplicaContext {
             now,
+            writer: replica.writer,
             prefixes: &mut self.prefixes,
             frozen: &mut self.frozen,
             tombstones: &mut self.tombstones,
@@ -593,36 +612,39 @@ impl Groups {
             eviction: &mut self.eviction,
             stats: &self.stats,
             recorder: &mut self.recorder,
-            listed: self.view.as_ref().map_or(&[], |view| &view.groups),
+            ring_groups: self.view.as_ref().map_or(&[], |view| &view.groups),
             hellos: &self.hellos,
             coordinator: &self.coordinator,
-            guard: replica.guard(),
+            guard: replica.state().guard.clone(),
             fault: self.options.fault,
         };
         Some(run(replica, &mut env))
     }
 
-    fn written(&mut self, now: u64, by: Writer, result: &Result<(), Error>) {
-        match by {
-            Writer::Plots => self.prefixes.ended(now, result),
-            Writer::Replica(of, life) => {
-                self.with(now, of, |replica, env| {
-                    if replica.life == life {
-                        replica.ended(result, env);
-                    }
-                });
-            }
-        }
-    }
-
-    fn opened(&mut self, now: u64, by: Writer, to: &ReplicaId, entries: Result<Scan, Error>) {
-        if let Writer::Replica(of, life) = by {
+    /// Like [`Groups::with`], but only if the group's replica is still the one that issued some work.
+    fn with_writer(
+        &mut self,
+        now: u64,
+        writer: Writer,
+        run: impl FnOnce(&mut Replica, &mut ReplicaContext<'_>),
+    ) {
+        if let Writer::Replica(of, _) = writer {
             self.with(now, of, |replica, env| {
-                if replica.life == life {
-                    replica.opened(to, entries, env);
+                if replica.writer == writer {
+                    run(replica, env);
                 }
             });
         }
+    }
+
+    /// Like [`Groups::with`], but only if the replica is the leader.
+    fn with_leader(
+        &mut self,
+        now: u64,
+        of: GroupId,
+        run: impl FnOnce(&mut Leader, &mut RequestContext<'_, '_>),
+    ) {
+        self.with(now, of, |replica, env| replica.with_leader(env, run));
     }
 
     fn receive(&mut self, now: u64, from: NodeName, message: GroupMessage, body: Bytes) {
@@ -660,7 +682,17 @@ impl Groups {
                 let to = from.clone();
                 let asked = (id.boot, id.number);
                 let taken = self.with(now, group, |replica, env| {
-                    replica.ask(from, (id, attempt), part, (body, client_writes), env);
+                    replica.receive_request(
+                        Arrival {
+                            from,
+                            id,
+                            attempt,
+                            part,
+                            body,
+                            client_writes,
+                        },
+                        env,
+                    );
                 });
                 if taken.is_none() {
                     let answer = match self.shards.heir(group) {
@@ -670,26 +702,12 @@ impl Groups {
                         },
                         None => GroupReply::NotLeader { leader: None },
                     };
-                    let message = GroupMessage::Answer {
-                        asked,
-                        attempt,
-                        answer,
-                    };
-                    self.out.send(to, message, Bytes::new());
+                    self.out.reply(to, asked, attempt, answer, Bytes::new());
                 }
-            }
-            GroupMessage::Forget { group, id } => {
-                self.with(now, group, |replica, env| {
-                    replica.forget(&id);
-                    replica.release_reply(id, env);
-                });
             }
             GroupMessage::Wake { group, id, token } => {
                 let reply = self.coordinator.answer_wake(now, group, id, token);
                 self.out.send(from, reply, Bytes::new());
-            }
-            GroupMessage::Claim { group, id, token } => {
-                self.with(now, group, |replica, _| replica.claim(&id, token));
             }
             GroupMessage::LossProbe { group, id, attempt } => {
                 self.answer_loss_probe(from, group, (id, attempt));
@@ -708,55 +726,20 @@ impl Groups {
             GroupMessage::Relayed { from: origin, to } => {
                 self.receive_relayed(now, from, (origin, to), body);
             }
-            GroupMessage::Elect {
-                group,
-                candidate,
-                term,
-            } => {
-                self.with(now, group, |replica, env| {
-                    replica.elect(&candidate, term, env)
-                });
-            }
-            GroupMessage::CorrectTime { group } => {
-                self.with(now, group, |replica, _| replica.correct_time());
-            }
-            GroupMessage::Digest {
-                group,
-                index,
-                digest,
-            } => {
-                self.with(now, group, |replica, env| {
-                    replica.receive_digest(from, index, digest, env);
-                });
-            }
             GroupMessage::Shard(message) => self.receive_shard_message(now, from, message, body),
-            GroupMessage::Page {
-                group,
-                from,
-                to,
-                base,
-                number,
-                is_last,
-                is_expendable,
-            } => {
-                if self.loss_watch.accepts_snapshots() && self.is_here(now, group, Some(&to)) {
-                    self.with(now, group, |replica, env| {
-                        replica.page(from, base, (number, is_last, is_expendable), body, env);
-                    });
+            GroupMessage::Page { .. } if !self.loss_watch.accepts_snapshots() => {}
+            GroupMessage::Page { group, ref to, .. }
+            | GroupMessage::Paged { group, ref to, .. } => {
+                if self.is_here(now, group, Some(to)) {
+                    self.with(now, group, |it, env| it.receive(from, message, body, env));
                 }
             }
-            GroupMessage::Paged {
-                group,
-                from,
-                to,
-                index,
-                number,
-            } => {
-                if self.is_here(now, group, Some(&to)) {
-                    self.with(now, group, |replica, env| {
-                        replica.paged(&from, index, number, env);
-                    });
-                }
+            GroupMessage::Forget { group, .. }
+            | GroupMessage::Claim { group, .. }
+            | GroupMessage::Elect { group, .. }
+            | GroupMessage::CorrectTime { group }
+            | GroupMessage::Digest { group, .. } => {
+                self.with(now, group, |it, env| it.receive(from, message, body, env));
             }
         }
     }
@@ -792,11 +775,14 @@ impl Groups {
             self.out.letter(group, &nobody, from, Message::Dismissed);
         } else if message == Message::Dismissed && !self.replicas.contains_key(&group) {
             // There is no replica to remove.
-        } else if message == Message::Dismissed && self.is_here(now, group, to.as_ref()) {
-            self.with(now, group, |replica, env| replica.is_dismissed(from, env));
         } else if self.is_here(now, group, to.as_ref()) {
             self.with(now, group, |replica, env| {
-                replica.take(env.now, Happens::Heard { from, message });
+                // A stopped replica takes no events, but must still learn of its removal.
+                let has_stopped = replica.raft.has_ended() && !replica.raft.has_left();
+                match message {
+                    Message::Dismissed if has_stopped => replica.leave(env),
+                    message => replica.take(now, Happens::Heard { from, message }),
+                }
             });
         }
     }
@@ -808,7 +794,7 @@ impl Groups {
         if view.is_none_or(|view| view.cluster != of.cluster) || self.shards.is_founded(of) {
             return false;
         }
-        let here = self.replicas.get(&of).map(|replica| &replica.id);
+        let here = self.replicas.get(&of).map(|replica| replica.raft.id());
         let Some(to) = to else {
             return here.is_some();
         };
@@ -842,7 +828,7 @@ impl Groups {
             self.run_maintenance(now, effects);
             self.step_shards(now, effects);
             // Maintenance expires keys, and clients may be waiting for those events.
-            let no_key_ends = || self.replicas.values().all(|it| it.ending() == 0);
+            let no_key_ends = || self.local_leaders().all(|it| it.keys_with_ttl() == 0);
             let is_calm = !had_activity && self.rest() && self.policy.rests() && no_key_ends();
             self.maintenance_at = now
                 + if is_calm {
@@ -899,12 +885,13 @@ impl Groups {
             self.with(now, of, |replica, _| replica.set_space(space));
         }
         if let Some(replica) = self.replicas.get_mut(&of) {
-            replica.set_log_limit(self.log_memory.limit_for(replica.log_bytes()));
-            replica.set_archive_limit(self.log_archives.limit_for(replica.archive_bytes()));
+            let (format, raft) = (replica.state().shard.format(), &mut replica.raft);
+            raft.set_log_limit(self.log_memory.limit_for(raft.log_bytes()));
+            raft.set_archive_limit(self.log_archives.limit_for(raft.archive_bytes()), format);
         }
         let new_leader = self.with(now, of, |replica, env| {
             replica.settle(env);
-            replica.take_new_leader()
+            replica.raft.take_new_leader()
         });
         if let Some(leader) = new_leader.flatten() {
             self.coordinator.leader_changed(now, of, &leader);
@@ -914,8 +901,8 @@ impl Groups {
         let Some(replica) = self.replicas.get(&of) else {
             return;
         };
-        self.log_memory.record(of, replica.log_bytes());
-        self.log_archives.record(of, replica.archive_bytes());
+        self.log_memory.record(of, replica.raft.log_bytes());
+        self.log_archives.record(of, replica.raft.archive_bytes());
         let due = replica.due();
         if let Some(&next) = self.successions.get(&of).filter(|_| replica.is_written()) {
             self.successions.remove(&of);
@@ -927,7 +914,7 @@ impl Groups {
             }
             return;
         }
-        if replica.is_gone() {
+        if replica.raft.has_left() && replica.is_written() {
             self.replicas.remove(&of);
             self.forget_log(of);
             let (from, to) = layout::entries(of);
@@ -963,7 +950,7 @@ impl Groups {
         let before = std::mem::replace(&mut self.maintained_at, now);
         let is_due = |(of, replica): &(&GroupId, &Replica)| {
             let turn = |at: u64| (of.number + at / 1_000) / IDLE_REPLICA_MAINTENANCE_S;
-            !replica.rests(now) || turn(now) > turn(before)
+            !replica.is_idle(now) || turn(now) > turn(before)
         };
         let due = self.replicas.iter().filter(is_due).map(|(of, _)| *of);
         for of in due.collect::<Vec<GroupId>>() {

@@ -67,6 +67,23 @@ impl Outbox {
         self.messages.push((to, message, body));
     }
 
+    /// Replies to an attempt of the request with this boot ID and number.
+    pub(crate) fn reply(
+        &mut self,
+        to: NodeName,
+        request: (u64, u64),
+        attempt: u64,
+        reply: GroupReply,
+        body: Bytes,
+    ) {
+        let message = GroupMessage::Answer {
+            asked: request,
+            attempt,
+            answer: reply,
+        };
+        self.send(to, message, body);
+    }
+
     /// Removes and returns the selected messages to other nodes than `me`, in order.
     pub(crate) fn take_remote(
         &mut self,
@@ -80,17 +97,17 @@ impl Outbox {
     }
 
     /// Requests a snapshot of the state before any further write.
-    pub(crate) fn snapshot(&mut self, of: GroupId, life: u64, to: ReplicaId) {
-        self.snapshots.push((Writer::Replica(of, life), to));
+    pub(crate) fn snapshot(&mut self, by: Writer, to: ReplicaId) {
+        self.snapshots.push((by, to));
     }
 
-    pub(crate) fn write(&mut self, of: GroupId, life: u64, batch: Arc<Batch>, sync: bool) {
-        self.writes.push((Writer::Replica(of, life), batch, sync));
+    pub(crate) fn write(&mut self, by: Writer, batch: Arc<Batch>, sync: bool) {
+        self.writes.push((by, batch, sync));
     }
 
     /// Queues a job for a worker thread.
-    pub(crate) fn evaluate(&mut self, of: GroupId, life: u64, job: Job) {
-        self.jobs.push((Writer::Replica(of, life), job));
+    pub(crate) fn evaluate(&mut self, by: Writer, job: Job) {
+        self.jobs.push((by, job));
     }
 
     pub(crate) fn task(&mut self, task: Task) {

@@ -91,6 +91,11 @@ impl Shard {
         self.first..self.end
     }
 
+    /// Returns the first slot and the exclusive end.
+    pub(crate) fn bounds(&self) -> (u16, u16) {
+        (self.first, self.end)
+    }
+
     /// Returns the format in which the group writes.
     pub(crate) fn format(&self) -> Format {
         match self.indexed_to {

@@ -12,20 +12,23 @@ pub(crate) mod scan;
 
 use std::sync::Arc;
 
-use rkv_raft::{Change, Sessions};
-use rkv_storage::{Batch, Error, Store};
-use rkv_types::Format;
+use bytes::Bytes;
+use rkv_raft::{Change, CommandId, Sessions};
+use rkv_storage::{Batch, Error, Op, Store};
+use rkv_types::{ClockOffset, Format};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::Machines;
-use crate::machine::running::{Found, Running};
+use crate::machine::running::{Found, Running, SingleState};
 use crate::machine::stop::Stop;
+use crate::request::client_writes::{ClientWrites, take_replies};
 use crate::shard::Shard;
 use crate::store::layout::{self, METADATA_KEY_BYTES, Note};
 use crate::store::overlay::{Layer, Layered, StoredTable};
 use crate::store::prefix_map::PrefixMap;
 use crate::store::read_guard::ReadGuard;
+use crate::store::write_queue::{After, WriteQueue};
 use crate::store::{corrupt, to_msgpack};
 
 /// Number of records read at a time.
@@ -43,6 +46,9 @@ pub(crate) struct Applied {
     /// See [`rkv_types::Outcome::last_id`].
     pub(crate) last_id: u64,
 }
+
+/// The cause of a loss that is no sign of corruption.
+pub(crate) const DROPPED_FOR_SPACE: &str = "the state was deleted to make space for a snapshot";
 
 /// Whether a state can be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -149,6 +155,21 @@ impl State {
         StoredTable::new(&*self.store, &self.prefix_map)
     }
 
+    /// Calls `read` with the table as it will be once the `unapplied` writes are applied.
+    pub(crate) fn read_under<T>(
+        &self,
+        unapplied: &Layer,
+        read: impl FnOnce(&Layered<'_>) -> T,
+    ) -> T {
+        let (layers, stored) = (&[unapplied, &self.fresh], self.table());
+        read(&Layered { layers, stored })
+    }
+
+    /// Returns the Unix time of the last applied entry, which all replicas agree on.
+    pub(crate) fn applied_unix_ms(&self) -> u64 {
+        ClockOffset(self.shard.clock.offset_ms).to_unix(self.applied.time_ms)
+    }
+
     /// Returns whether an import is in progress, or that cannot be ruled out because a read fails.
     pub(crate) fn may_be_importing(&self) -> bool {
         let (layers, stored) = (&[&self.fresh], self.table());
@@ -161,6 +182,40 @@ impl State {
     /// Returns whether the state is in memory, and stored only as of the last checkpoint.
     pub(crate) fn is_in_memory(&self) -> bool {
         self.running.as_ref().is_some_and(|it| it.one.is_some())
+    }
+
+    /// Returns whether the state is in memory and a command has been applied to it.
+    pub(crate) fn has_single_state(&self) -> bool {
+        self.is_in_memory() && self.applied.keys > 0
+    }
+
+    /// Returns the state of a single-state machine.
+    pub(crate) fn single_state(&self) -> Option<SingleState> {
+        Some(self.running.as_ref()?.one.as_ref()?.state.clone())
+    }
+
+    /// Records the applied entry's `replies` for the coordinator's request `id`, which keeps `kept`,
+    /// and for each of the clients' `writes`. Evicts old sessions.
+    pub(crate) fn record_reply(
+        &mut self,
+        id: &CommandId,
+        kept: Bytes,
+        writes: &ClientWrites,
+        replies: &Bytes,
+        batch: &mut Batch,
+    ) {
+        let changes = self.sessions.note(id, kept);
+        self.write_sessions(changes, batch);
+        let (unix_ms, mut replies) = (self.applied_unix_ms(), replies.clone());
+        let mut changes = Vec::with_capacity(writes.len());
+        for (id, commands) in writes {
+            changes.push(
+                self.sessions
+                    .note_client(id, &take_replies(&mut replies, *commands)),
+            );
+        }
+        changes.extend(self.sessions.evict_clients(unix_ms));
+        self.write_sessions(changes, batch);
     }
 
     /// Writes the sessions, the applied index and the format under a prefix.
@@ -218,5 +273,33 @@ impl State {
             layout::note(self.prefix_map.notes, Note::PrefixMap, &[]),
             self.prefix_map.encode(),
         );
+    }
+
+    /// Queues `ops`, after whose sync the state counts as durably lost.
+    pub(crate) fn mark_lost(&mut self, ops: impl IntoIterator<Item = Op>, queue: &mut WriteQueue) {
+        self.condition = Condition::Marking;
+        queue.write(ops, false);
+        queue.then(After::MarkedLost(self.prefix_map.notes));
+        queue.sync();
+    }
+
+    /// Returns the corruption because of which the state is lost, if it is.
+    pub(crate) fn corruption(&self) -> Option<&str> {
+        let cause = self
+            .guard
+            .cause()
+            .filter(|_| self.condition != Condition::Intact);
+        cause.filter(|cause| *cause != DROPPED_FOR_SPACE)
+    }
+
+    /// Queues the deletion of the whole state, including the marker of its loss.
+    pub(crate) fn release(&self, queue: &mut WriteQueue) {
+        if self.condition != Condition::Intact {
+            queue.write(
+                [Op::Delete(layout::lost_state(self.prefix_map.notes))],
+                false,
+            );
+        }
+        queue.abandon(self.prefix_map.all());
     }
 }

@@ -3,17 +3,14 @@
 //! A task owns its inputs and does not touch the replica. Its result returns as an event, so the
 //! groups stay deterministic, and heartbeats and other groups continue however long it takes.
 
+use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use crate::event::{Event, Writer};
-use crate::replica::{Replica, ReplicaContext};
 
 /// Returns whether a task has used its time slice. A task that consists of several steps then
 /// returns early.
 pub type ShouldYield<'a> = &'a dyn Fn() -> bool;
-
-/// Passes the result of a task to its replica.
-pub(crate) type Completion = Box<dyn FnOnce(&mut Replica, &mut ReplicaContext<'_>) + Send>;
 
 /// The expected duration of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,13 +25,14 @@ pub enum TaskLength {
 pub struct Task {
     pub(crate) by: Writer,
     pub(crate) length: TaskLength,
-    pub(crate) work: Box<dyn FnOnce(ShouldYield<'_>) -> Completion + Send>,
+    pub(crate) work: Box<dyn FnOnce(ShouldYield<'_>) -> Box<dyn Any + Send> + Send>,
 }
 
 /// The result of a [`Task`].
 pub struct TaskResult {
     pub(crate) by: Writer,
-    pub(crate) completion: Completion,
+    /// The output, whose type only the replica knows, or the panic.
+    output: std::thread::Result<Box<dyn Any + Send>>,
 }
 
 impl Task {
@@ -47,8 +45,17 @@ impl Task {
     /// when that event is processed.
     pub fn run(self, should_yield: ShouldYield<'_>) -> Event {
         let Task { by, work, .. } = self;
-        let completion = catch_unwind(AssertUnwindSafe(|| work(should_yield)))
-            .unwrap_or_else(|panic| Box::new(|_, _| resume_unwind(panic)));
-        Event::TaskDone(TaskResult { by, completion })
+        let output = catch_unwind(AssertUnwindSafe(|| work(should_yield)));
+        Event::TaskDone(TaskResult { by, output })
+    }
+}
+
+impl TaskResult {
+    /// Returns the output, or resumes the task's panic.
+    pub(crate) fn into_output<T: 'static>(self) -> T {
+        let output = self.output.unwrap_or_else(|panic| resume_unwind(panic));
+        *output
+            .downcast()
+            .expect("all tasks have one type of output")
     }
 }

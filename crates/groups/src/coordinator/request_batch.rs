@@ -4,7 +4,7 @@
 //! receives the replies to its own commands. If the leader rejects the batch, none of it was
 //! applied, and each request is retried individually.
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::BytesMut;
 
 use crate::event::RequestId;
 use crate::request::EncodedRequest;
@@ -92,17 +92,6 @@ impl RequestBatch {
         };
         request.into_batch()
     }
-}
-
-/// Splits the first `commands` replies off encoded [`crate::Replies`].
-pub(crate) fn take_replies(replies: &mut Bytes, commands: usize) -> Bytes {
-    let mut rest = &replies[..];
-    for _ in 0..commands {
-        let length = rest.try_get_u32().unwrap_or(0) as usize;
-        rest.advance(length.min(rest.len()));
-    }
-    let length = replies.len() - rest.len();
-    replies.split_to(length)
 }
 
 #[cfg(test)]

@@ -106,16 +106,14 @@ impl Groups {
     /// Transfers leadership of the groups that exceed this node's share.
     pub(super) fn balance_leaders(&mut self, now: u64, view: &View) {
         self.balance.look(now, view);
-        let is_movable = |replica: &Replica| replica.leads() && !replica.is_pinned(now);
+        let is_movable = |replica: &Replica| replica.leads() && !replica.raft.is_pinned(now);
         let leads = |of| self.replicas.get(&of).is_some_and(is_movable);
         let excess = self.balance.excess(now, view, &self.me.node, leads);
         for (of, to) in excess {
             if self.is_node_full(&to) {
                 continue;
             }
-            self.with(now, of, |replica, env| {
-                replica.transfer_leadership(&to, env)
-            });
+            self.with(now, of, |it, _| it.raft.transfer_leadership(now, &to));
         }
     }
 }

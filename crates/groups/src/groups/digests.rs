@@ -1,19 +1,22 @@
 //! Starts and reports the comparisons of replicas. See `replica/digests`.
 
 use super::Groups;
-use crate::replica::{Comparison, Replica, ScrubRequest, ShardScrub};
+use crate::replica::{Comparison, ScrubRequest, ShardScrub};
 
 impl Groups {
     /// Returns the latest comparison of each local replica.
     pub fn comparisons(&self) -> Vec<Comparison> {
-        self.replicas.values().map(Replica::comparison).collect()
+        let replicas = self.replicas.values();
+        replicas
+            .map(|it| it.digests.comparison(&it.raft, it.state()))
+            .collect()
     }
 
     /// Returns the part of each local replica in the last [`Event::Scrub`](crate::Event::Scrub).
     pub fn scrubs(&self, now: u64) -> Vec<ShardScrub> {
         let listed = self.view.iter().flat_map(|view| &view.groups);
         let statuses = listed.filter_map(|listed| {
-            let replica = self.replicas.get(&listed.group).filter(|it| it.holds())?;
+            let replica = self.replica_with_data(listed.group)?;
             Some(replica.scrub_status(now, &listed.keyspace, &self.hellos))
         });
         statuses.collect()
@@ -21,8 +24,10 @@ impl Groups {
 
     /// Passes the request to all replicas, dividing its rate among the unfinished comparisons.
     pub(super) fn scrub(&mut self, now: u64, mut request: ScrubRequest) {
-        let replicas = self.replicas.values();
-        let count = replicas.filter(|it| it.is_scrubbing(request.id)).count();
+        let leaders = self.replicas.values().filter(|it| it.leads());
+        let count = leaders
+            .filter(|it| it.digests.awaits_scrub(request.id, &it.raft, it.state()))
+            .count();
         request.bytes_per_s = request.bytes_per_s.div_ceil(count.max(1) as u64);
         for of in Vec::from_iter(self.replicas.keys().copied()) {
             self.with(now, of, |replica, env| replica.scrub(request, env));

@@ -20,6 +20,7 @@ use super::Groups;
 use crate::event::{Effect, ListedGroup, View};
 use crate::placement::number_of;
 use crate::replica::Replica;
+use crate::replica::log_writer::Predecessor;
 use crate::store::corrupt;
 use crate::store::opening::{self, ReplicaRecord};
 
@@ -51,7 +52,7 @@ impl Groups {
             };
             is_removed(id) || store.is_some_and(|store| store != id.site.store)
         };
-        let members = replica.members();
+        let members = replica.raft.members();
         let halves = [&members.voters, &members.incoming];
         let mut result = Majority::Possible;
         for voters in halves.into_iter().filter(|half| !half.is_empty()) {
@@ -108,7 +109,7 @@ impl Groups {
             }
             // Fast path: nearly all groups are healthy.
             let is_well = match self.replicas.get(&of) {
-                Some(replica) => !replica.is_leaderless(),
+                Some(replica) => !replica.raft.is_leaderless(),
                 None => there.contains(&of),
             };
             if is_well {
@@ -117,7 +118,7 @@ impl Groups {
             }
             let (founder, is_lost) = match self.recovery_source(now, listed) {
                 Some((held, node)) if held.group == of => {
-                    let replica = self.replicas.get(&of).filter(|it| it.is_leaderless());
+                    let replica = self.replicas.get(&of).filter(|it| it.raft.is_leaderless());
                     let majority = replica.map(|it| self.majority_of(of, it, view));
                     (Some(node), majority == Some(Majority::Recoverable))
                 }
@@ -175,8 +176,13 @@ impl Groups {
         let mut replica = Replica::open(self.store.clone(), opening, now)?;
         let tombstone = self.tombstones.entry(old).or_default();
         tombstone.is_over = true;
-        let old_log = (first..first + entries as u64, found.chunks);
-        replica.takes_over(&saved, old, tombstone, old_log);
+        let predecessor = Predecessor {
+            group_id: old,
+            tombstone,
+            entries: first..first + entries as u64,
+            chunks: found.chunks,
+        };
+        replica.take_over(&saved, predecessor);
         self.replicas.remove(&old);
         self.forget_log(old);
         self.is_due(old, None);

@@ -31,12 +31,18 @@ impl Groups {
                 }
                 GroupMessage::Ask { id, attempt, .. } if is_too_large => {
                     let error = too_large_for(&to, "request", body.len());
-                    self.answer(self.me.node.clone(), (id.boot, id.number), attempt, error);
+                    self.out.reply(
+                        self.me.node.clone(),
+                        (id.boot, id.number),
+                        attempt,
+                        error,
+                        Bytes::new(),
+                    );
                     continue;
                 }
                 GroupMessage::Answer { asked, attempt, .. } if is_too_large => {
                     let error = too_large_for(&to, "reply", body.len());
-                    self.answer(to, asked, attempt, error);
+                    self.out.reply(to, asked, attempt, error, Bytes::new());
                     continue;
                 }
                 GroupMessage::Answer {
@@ -45,7 +51,13 @@ impl Groups {
                     answer: GroupReply::Done,
                 } if is_supported == Some(true) => {
                     let bytes = body.len();
-                    self.answer(to.clone(), asked, attempt, GroupReply::Sending { bytes });
+                    self.out.reply(
+                        to.clone(),
+                        asked,
+                        attempt,
+                        GroupReply::Sending { bytes },
+                        Bytes::new(),
+                    );
                 }
                 _ => {}
             }
@@ -61,18 +73,10 @@ impl Groups {
         (id, attempt): (CommandId, u64),
     ) {
         let answer = match self.replicas.get(&group) {
-            Some(replica) if replica.is_pending(&id) => GroupReply::Waits,
+            Some(replica) if replica.pending.contains(&id) => GroupReply::Waits,
             _ => GroupReply::Lost,
         };
-        self.answer(from, (id.boot, id.number), attempt, answer);
-    }
-
-    fn answer(&mut self, to: NodeName, asked: (u64, u64), attempt: u64, answer: GroupReply) {
-        let message = GroupMessage::Answer {
-            asked,
-            attempt,
-            answer,
-        };
-        self.out.send(to, message, Bytes::new());
+        self.out
+            .reply(from, (id.boot, id.number), attempt, answer, Bytes::new());
     }
 }

@@ -58,20 +58,7 @@ impl Groups {
         for loss in losses.pending(Owner::Groups) {
             let mut is_recorded = true;
             for of in self.replicas.keys().copied().collect::<Vec<GroupId>>() {
-                let is_done = self.with(now, of, |replica, env| {
-                    if replica.is_installing() {
-                        return false;
-                    }
-                    replica.discard_incoming();
-                    if !replica.is_affected_by(&loss) {
-                        return true;
-                    }
-                    // A sole copy keeps serving its other keys, and the range stays unreadable.
-                    if replica.has_other_voter() {
-                        replica.lose_state(loss.cause.clone(), env);
-                    }
-                    replica.is_loss_durable()
-                });
+                let is_done = self.with(now, of, |replica, env| replica.handle_loss(&loss, env));
                 is_recorded &= is_done != Some(false);
             }
             if is_recorded {
@@ -87,13 +74,14 @@ impl Groups {
 
     /// Returns the progress of rebuilding this node's replicas.
     pub fn rebuild_status(&self) -> RebuildStatus {
-        let is_complete = |replica: &Replica| replica.votes() && !replica.has_lost_state();
+        let is_complete = |replica: &Replica| replica.raft.votes() && !replica.has_lost_state();
         let is_whole = self.view.as_ref().is_some_and(|view| {
             let listed = view.groups.iter().filter(|listed| !listed.is_expected);
             let mut here = listed.filter(|listed| listed.row.contains(&self.me.node));
             here.all(|listed| self.replicas.get(&listed.group).is_some_and(is_complete))
         });
-        let corrupt = self.replicas.values().filter_map(Replica::corruption);
+        let lost = self.replicas.values().filter(|it| it.has_lost_state());
+        let corrupt = lost.filter_map(|it| it.state().corruption());
         let is_intact = |node| self.hellos.get(node).is_some_and(|it| !it.awaits_rebuild);
         let are_peers_intact = (self.view.as_ref()).is_some_and(|view| {
             let mut others = view.others.iter();

@@ -88,28 +88,17 @@ impl Groups {
         self.policy.is_busy = false;
         for listed in &view.groups {
             let may_change = listed.policy.most() > 1 || listed.shards.0 > 1;
-            let leads = self
-                .replicas
-                .get(&listed.group)
-                .is_some_and(|it| it.leads());
-            if !may_change || !leads || listed.is_expected {
+            let replica = self.replicas.get_mut(&listed.group);
+            let replica = replica.filter(|_| may_change && !listed.is_expected);
+            let interval = interval_ms(listed.policy.stats_interval_s);
+            let Some(measured) = replica.and_then(|it| it.measure_shard(now, interval)) else {
                 continue;
+            };
+            if measured.is_counting {
+                self.touched.insert(listed.group);
             }
-            if let Some(replica) = self.replicas.get_mut(&listed.group) {
-                replica.measure_load();
-                // A key's elements count towards the shard's size only in the key's slot.
-                self.policy.is_busy |= !replica.prepare_split();
-                let interval = interval_ms(listed.policy.stats_interval_s);
-                let is_due = replica.counted_at().is_none_or(|at| now >= at + interval);
-                if !replica.is_counted() && is_due {
-                    replica.count();
-                    self.touched.insert(listed.group);
-                }
-                let usage = replica.usage().filter(|_| replica.is_counted());
-                let is_well =
-                    |usage: &Usage| usage.load == 0 && need(listed, *usage) == Need::Nothing;
-                self.policy.is_busy |= !usage.as_ref().is_some_and(is_well);
-            }
+            let is_well = |usage: Usage| usage.load == 0 && need(listed, usage) == Need::Nothing;
+            self.policy.is_busy |= measured.is_relocating || !measured.usage.is_some_and(is_well);
             let interval = interval_ms(listed.policy.check_interval_s);
             let check_at = checks_at.get(&listed.group).copied();
             let check_at = check_at.unwrap_or(u64::MAX).min(now + interval);
@@ -151,7 +140,7 @@ impl Groups {
     fn is_unchanged_for(&self, now: u64, of: GroupId, ms: u64) -> bool {
         let replica = self.replicas.get(&of);
         replica.is_some_and(|it| {
-            let changed_ms = it.shard().changed_ms;
+            let changed_ms = it.state().shard.changed_ms;
             changed_ms == 0 || it.log_time_ms(now) >= changed_ms + ms
         })
     }
@@ -165,8 +154,8 @@ impl Groups {
         view: &View,
     ) -> Option<Result<ShardChange, String>> {
         let (of, policy) = (listed.group, &listed.policy);
-        let replica = self.replicas.get(&of)?;
-        let usage = replica.usage()?;
+        let leader = self.replicas.get(&of)?.leader()?;
+        let usage = leader.usage()?;
         let need = need(listed, usage);
         let wait = |text: &str| Some(Err(text.to_owned()));
         if need == Need::Nothing || listed.wish.is_some() {
@@ -184,7 +173,7 @@ impl Groups {
         if need == Need::Split {
             return if listed.shards.1 >= policy.most() {
                 wait("it is too large, and there are as many shards as `shards` allows")
-            } else if let Some(at) = replica.middle() {
+            } else if let Some(at) = leader.middle() {
                 Some(Ok(ShardChange::Split { group, at }))
             } else {
                 wait("it is too large, and all its keys share one slot")
@@ -228,7 +217,7 @@ impl Groups {
         of: GroupId,
         by: GroupId,
     ) -> Option<(ShardMessage, Bytes)> {
-        let usage = self.replicas.get(&of)?.usage()?;
+        let usage = self.replicas.get(&of)?.leader()?.usage()?;
         let has_rested = self.has_rested(now, of);
         let message = ShardMessage::Measured {
             of,

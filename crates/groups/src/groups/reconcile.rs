@@ -57,9 +57,6 @@ impl Groups {
             self.coordinator.retry_outages(now);
         }
         for (of, replica) in &mut self.replicas {
-            if !is_up {
-                replica.forget_all_of(node);
-            }
             let node = node.clone();
             replica.take(now, Happens::Peer { node, is_up });
             self.touched.insert(*of);
@@ -88,7 +85,7 @@ impl Groups {
                 || view.retired.contains(&of.number)
                 || !self.successions.contains_key(of) && listed.any(is_later)
         };
-        let over = self.replicas.iter().filter(|(_, it)| !it.has_left());
+        let over = self.replicas.iter().filter(|(_, it)| !it.raft.has_left());
         let over = over.filter(|(of, _)| !self.shards.is_founded(**of));
         let over = over.map(|(of, _)| of).filter(is_over);
         let over: Vec<GroupId> = over.copied().collect();
@@ -99,7 +96,7 @@ impl Groups {
             self.tombstones.entry(of).or_default().is_over = true;
             self.successions.remove(&of);
             self.with(now, of, |replica, env| {
-                if !replica.has_left() {
+                if !replica.raft.has_left() {
                     replica.leave(env);
                 }
             });
@@ -111,7 +108,7 @@ impl Groups {
         if !self.leaves && !self.view.as_ref().is_some_and(|view| view.lets_go) {
             return;
         }
-        let is_empty = |replica: &Replica| !replica.holds() && !replica.has_left();
+        let is_empty = |replica: &Replica| !replica.raft.has_data() && !replica.raft.has_left();
         let empty = self.replicas.iter().filter(|(_, it)| is_empty(it));
         let empty = empty.filter(|(of, _)| !self.shards.is_founded(**of));
         for of in empty.map(|(of, _)| *of).collect::<Vec<GroupId>>() {
@@ -147,7 +144,7 @@ impl Groups {
                 self.with(now, of, |replica, env| {
                     replica.take(env.now, Happens::Clock { unix_ms });
                     let (first, end) = listed.slots;
-                    replica.found(env.now, first..end, listed.row.iter().any(is_up));
+                    replica.bootstrap(env.now, first..end, listed.row.iter().any(is_up));
                 });
             }
         }
@@ -158,7 +155,7 @@ impl Groups {
         for listed in self.view.iter().flat_map(|view| &view.groups) {
             if let Some(replica) = self.replicas.get_mut(&listed.group) {
                 let options = raft_options::for_keyspace(&self.options, &listed.policy.raft);
-                replica.set_raft_options(now, options);
+                replica.raft.set_options(now, options);
                 replica.set_eviction(now, listed.policy.eviction);
                 self.touched.insert(listed.group);
             }
@@ -187,7 +184,7 @@ impl Groups {
                     node: node.clone(),
                     store,
                 });
-                known.or_else(|| replica.site_of(&node))
+                known.or_else(|| replica.raft.address_of(&node))
             };
             let leaves = |node: &NodeName| match *node == self.me.node {
                 true => self.leaves,
@@ -198,7 +195,7 @@ impl Groups {
             let mut sites = stay.map(site).collect::<Option<Vec<StoreAddress>>>();
             if sites.is_none() && listed.row.iter().any(leaves) {
                 // A target store is still unknown, and the departing node cannot wait for it.
-                let voters = replica.members().voters.iter().map(|id| &id.site);
+                let voters = replica.raft.members().voters.iter().map(|id| &id.site);
                 let voters = voters.filter(|site| !leaves(&site.node));
                 sites = Some(voters.cloned().collect());
             }

@@ -15,7 +15,7 @@ use super::Groups;
 use crate::event::{Effect, ListedGroup, ShardPlan, View};
 use crate::placement::{number_of, same_keyspace};
 use crate::replica::timeline::Timeline;
-use crate::replica::{Replica, SealedState};
+use crate::replica::{Opening, Replica, SealedState};
 use crate::store::{corrupt, opening};
 
 /// Interval between steps of a pending split or merge.
@@ -79,7 +79,10 @@ impl Groups {
     /// Writes the groups created by splits, in the batch that applies the split.
     pub(super) fn write_children(&mut self, now: u64, of: GroupId) {
         loop {
-            let split_children = self.replicas.get_mut(&of).map(Replica::split_children);
+            let split_children = self
+                .replicas
+                .get_mut(&of)
+                .map(|it| it.shard_changes.take_children());
             let split_children = split_children.filter(|split_children| !split_children.is_empty());
             let Some(split_children) = split_children else {
                 return;
@@ -102,7 +105,7 @@ impl Groups {
             return false;
         }
         if let Some(here) = self.replicas.get(&group) {
-            if here.holds() || here.has_left() || here.id != *id {
+            if here.raft.has_data() || here.raft.has_left() || here.raft.id() != id {
                 return false;
             }
             self.with(now, group, Replica::end_for_founder);
@@ -139,10 +142,12 @@ impl Groups {
         let which = found
             .which
             .ok_or_else(|| corrupt("missing replica record of a new shard"))?;
-        let opening = self.opening(of, which, found.saved);
-        let mut replica = Replica::open(self.store.clone(), opening, now)?;
-        replica.set_chunks(found.chunks);
-        replica.inherit_timeline(timeline);
+        let opening = Opening {
+            chunks: found.chunks,
+            timeline,
+            ..self.opening(of, which, found.saved)
+        };
+        let replica = Replica::open(self.store.clone(), opening, now)?;
         self.replicas.remove(&of);
         self.forget_log(of);
         self.is_due(of, None);
@@ -166,8 +171,8 @@ impl Groups {
             let listed = listed.get(of);
             // Fast path: nearly all groups match the ring.
             let is_as_listed =
-                listed.is_some_and(|it| !wants(it) && replica.shard().end <= it.slots.1);
-            replica.holds() && !(is_as_listed && replica.shard().sealed.is_none())
+                listed.is_some_and(|it| !wants(it) && replica.state().shard.end <= it.slots.1);
+            replica.raft.has_data() && !(is_as_listed && replica.state().shard.sealed.is_none())
         };
         let held = self.replicas.iter().filter(may_want);
         for of in held.map(|(of, _)| *of).collect::<Vec<GroupId>>() {
@@ -182,7 +187,7 @@ impl Groups {
                 _ if view.retired.contains(&of.number) => None,
                 _ => self.replicas.get(&of).map(|replica| ShardChange::IsSplit {
                     group: number_of(of),
-                    at: replica.shard().first,
+                    at: replica.state().shard.first,
                 }),
             };
             if let Some(change) = change {
@@ -216,7 +221,7 @@ impl Groups {
     /// Advances a leader's pending change. Returns the result to report to the ring, if any.
     fn step_shard(&mut self, now: u64, listed: &ListedGroup, view: &View) -> Option<ShardChange> {
         let of = listed.group;
-        let shard = self.replicas.get(&of)?.shard().clone();
+        let shard = self.replicas.get(&of)?.state().shard.clone();
         let (left, end) = (number_of(of), shard.end);
         match listed.wish {
             Some((wish, ShardPlan::Split { at, into })) => {
@@ -247,7 +252,7 @@ impl Groups {
             },
             Some((wish, ShardPlan::Yield { left })) => {
                 if shard.sealed.is_none() && shard.declined != Some(wish) {
-                    self.with(now, of, |it, env| it.seal(left.number, wish, env));
+                    self.with_leader(now, of, |it, cx| it.seal(left.number, wish, cx));
                 }
                 None
             }
@@ -279,7 +284,7 @@ impl Groups {
         *tries += 1;
         let (since, tries) = (*since, *tries);
         if now >= since + PULL_MS {
-            self.with(now, left, |it, env| it.decline(wish, env));
+            self.with_leader(now, left, |it, cx| it.decline(wish, cx));
             return;
         }
         let row = view.groups.iter().filter(|listed| listed.group == right);
@@ -295,7 +300,8 @@ impl Groups {
     fn poll_merge_outcome(&mut self, now: u64, of: GroupId, view: &View) -> bool {
         let fault = self.options.fault;
         let replica = self.replicas.get(&of);
-        let sealed = replica.and_then(|it| Some((it.shard().sealed?, it.sealed_for(now))));
+        let sealed = replica
+            .and_then(|it| Some((it.state().shard.sealed?, it.shard_changes.sealed_for(now))));
         let Some((seal, for_ms)) = sealed else {
             return false;
         };
@@ -305,7 +311,7 @@ impl Groups {
         });
         let gives_up = for_ms > GIVE_UP_MS || !is_wished;
         if fault == Fault::SealForgotten && for_ms > STEP_MS {
-            self.with(now, of, |it, env| it.unseal(seal.wish, env));
+            self.with_leader(now, of, |it, cx| it.unseal(seal.wish, cx));
         }
         let message = GroupMessage::Shard(ShardMessage::Fate {
             right: of,
@@ -339,16 +345,15 @@ impl Groups {
                 self.policy.heard(now, of, usage, has_rested);
                 None
             }
-            ShardMessage::Pull { right, left, wish } => {
-                self.with(now, right, |it, env| {
-                    it.send_sealed_state(from.clone(), (left, wish), env);
-                });
-                None
+            ShardMessage::Pull { right, .. } => {
+                let message = GroupMessage::Shard(message);
+                self.with(now, right, |it, env| it.receive(from, message, body, env));
+                return;
             }
             ShardMessage::Content { right, left, wish } => {
                 if let Some(content) = SealedState::decode(body) {
-                    self.with(now, left, |it, env| {
-                        it.absorb(wish, right.number, content, env);
+                    self.with_leader(now, left, |it, cx| {
+                        it.absorb(wish, right.number, content, cx)
                     });
                 }
                 None
@@ -378,10 +383,11 @@ impl Groups {
         gives_up: bool,
     ) -> Option<(ShardMessage, Bytes)> {
         let kin = self.replicas.iter();
-        let kin = kin.filter(|(of, it)| same_keyspace(**of, right) && **of != right && it.holds());
+        let kin = kin
+            .filter(|(of, it)| same_keyspace(**of, right) && **of != right && it.raft.has_data());
         let mut decides = None;
         for (of, replica) in kin {
-            let shard = replica.shard();
+            let shard = &replica.state().shard;
             if let Some(is_absorbed) = shard.fates.get(&wish) {
                 let heir = is_absorbed.then(|| SlotOwner {
                     slots: (shard.first, shard.end),
@@ -396,19 +402,19 @@ impl Groups {
             }
         }
         if let Some(of) = decides.filter(|_| gives_up) {
-            self.with(now, of, |it, env| it.decline(wish, env));
+            self.with_leader(now, of, |it, cx| it.decline(wish, cx));
         }
         None
     }
 
     fn handle_merge_outcome(&mut self, now: u64, of: GroupId, wish: u32, heir: Option<SlotOwner>) {
-        let replica = self.replicas.get(&of).filter(|it| !it.has_left());
-        let seal = replica.and_then(|it| it.shard().sealed);
+        let replica = self.replicas.get(&of).filter(|it| !it.raft.has_left());
+        let seal = replica.and_then(|it| it.state().shard.sealed);
         if seal.is_none_or(|seal| seal.wish != wish) {
             return;
         }
         let Some(heir) = heir else {
-            self.with(now, of, |it, env| it.unseal(wish, env));
+            self.with_leader(now, of, |it, cx| it.unseal(wish, cx));
             return;
         };
         self.shards.heirs.insert(of, heir);

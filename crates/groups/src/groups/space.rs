@@ -53,7 +53,7 @@ impl Groups {
     }
 
     pub(super) fn space_of(&self, of: GroupId) -> Space {
-        let members = self.replicas[&of].members();
+        let members = self.replicas[&of].raft.members();
         let nodes = members.voters.iter().map(|id| &id.site.node);
         let full: Vec<NodeName> = nodes.filter(|it| self.is_node_full(it)).cloned().collect();
         let is_exhausted = !full.is_empty() && !members.has_majority(|id| self.has_space(id));
@@ -74,15 +74,13 @@ impl Groups {
         }
         let led = self.replicas.iter().filter(|(_, it)| it.leads());
         let transfers = led.filter_map(|(of, replica)| {
-            let mut voters = replica.members().voters.iter();
-            let to = voters.find(|id| self.has_space(id) && replica.has_caught_up(id))?;
+            let mut voters = replica.raft.members().voters.iter();
+            let to = voters.find(|id| self.has_space(id) && replica.raft.has_caught_up(id))?;
             let is_needed = !replica.space().is_exhausted();
             is_needed.then(|| (*of, to.site.node.clone()))
         });
         for (of, to) in transfers.collect::<Vec<_>>() {
-            self.with(now, of, |replica, env| {
-                replica.transfer_leadership(&to, env)
-            });
+            self.with(now, of, |it, _| it.raft.transfer_leadership(now, &to));
         }
     }
 }

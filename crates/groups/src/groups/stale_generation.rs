@@ -38,7 +38,9 @@ impl Groups {
         };
         match self.asides.get(&of) {
             // Without a leader, the stale generation has acknowledged no further writes.
-            None if replica.is_leaderless() || replica.keys() == 0 => return true,
+            None if replica.raft.is_leaderless() || replica.state().applied.keys == 0 => {
+                return true;
+            }
             None if replica.has_lost_state() => return true,
             None => {
                 self.asides.insert(of, ExportState::Draining);
@@ -57,7 +59,7 @@ impl Groups {
                 let aside = DivergedExport {
                     keyspace: later.keyspace.clone(),
                     group: of,
-                    held: replica.held(self.limits),
+                    held: replica.export_data(self.limits),
                     is_done: is_done.clone(),
                 };
                 self.out.run(vec![Box::pin(async move { keep(aside) })]);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rkv_messages::groups::{GroupReport, LeaderReport};
+use rkv_messages::groups::GroupReport;
 use rkv_ring::NodeName;
 
 use super::Groups;
@@ -36,8 +36,8 @@ impl Groups {
     pub fn leaders(&self) -> Leaders {
         let mut leaders = Leaders::new();
         for listed in self.view.iter().flat_map(|view| &view.groups) {
-            let replica = self.replicas.get(&listed.group).filter(|it| it.holds());
-            let known = replica.and_then(Replica::leader_node);
+            let replica = self.replica_with_data(listed.group);
+            let known = replica.and_then(|it| it.raft.leader_node());
             if let Some(node) = known.or_else(|| self.coordinator.leader(listed.group)) {
                 let of_keyspace = leaders.entry(listed.keyspace.clone()).or_default();
                 of_keyspace.insert(listed.slots.0, node.clone());
@@ -51,37 +51,22 @@ impl Groups {
         let view = self.view.iter();
         let listed = view.flat_map(|view| view.groups.iter().map(move |listed| (view, listed)));
         let here = listed.filter_map(|(view, listed)| {
-            let replica = self.replicas.get(&listed.group)?;
-            replica.holds().then(|| self.report(view, listed, replica))
+            let replica = self.replica_with_data(listed.group)?;
+            let is_lost = replica.raft.is_leaderless()
+                && self.majority_of(listed.group, replica, view) == Majority::Lost;
+            let waits_for = self.policy.waits_for(listed.group);
+            Some(replica.report(self.maintained_at, view.ring, is_lost, waits_for))
         });
         here.collect()
-    }
-
-    fn report(&self, view: &View, listed: &ListedGroup, replica: &Replica) -> GroupReport {
-        let is_lost = || self.majority_of(listed.group, replica, view) == Majority::Lost;
-        GroupReport {
-            group: listed.group,
-            ring: view.ring,
-            keys: u64::try_from(replica.keys()).unwrap_or(0),
-            slots: (replica.shard().first, replica.shard().end),
-            is_lost: replica.is_leaderless() && is_lost(),
-            is_stopped: replica.stop_reason().is_some(),
-            has_lost_state: replica.has_lost_state(),
-            raft: Some(replica.raft_report()),
-            memory: replica.memory_report(),
-            led: replica.leads().then(|| LeaderReport {
-                waits_for: self.policy.waits_for(listed.group),
-                hot_keys: replica.hot_keys(self.maintained_at),
-                snapshots: replica.snapshot_reports(self.maintained_at),
-                ..replica.led()
-            }),
-        }
     }
 
     /// Returns the replicas here that have stopped, each with its keyspace if the ring is known.
     pub fn stopped(&self) -> Vec<(Option<String>, Stop)> {
         let stopped = self.replicas.iter().filter_map(|(of, replica)| {
-            let stop = replica.stop_reason()?.clone();
+            let stop = replica
+                .raft
+                .stop_reason(replica.state().applied.index)?
+                .clone();
             let mut listed = self.view.iter().flat_map(|view| &view.groups);
             let listed = listed.find(|listed| listed.group == *of);
             Some((listed.map(|listed| listed.keyspace.clone()), stop))
@@ -96,10 +81,12 @@ impl Groups {
         let leaves = |node: &NodeName| self.hellos.get(node).is_some_and(|hello| hello.leaves);
         let mut staying = others.filter(|(node, is_up)| **is_up && !leaves(node));
         let decides = |replica: &Replica| {
-            let since = replica.leaderless_since();
-            since.is_none_or(|since| now < since + LEADERLESS_MS + replica.election_allowance_ms())
+            let since = replica.raft.leaderless_since();
+            since.is_none_or(|since| {
+                now < since + LEADERLESS_MS + replica.raft.election_allowance_ms()
+            })
         };
-        let mut held = self.replicas.values().filter(|it| it.holds());
+        let mut held = self.replicas.values().filter(|it| it.raft.has_data());
         staying.next().is_none() || !held.any(decides)
     }
 
@@ -124,10 +111,10 @@ impl Groups {
     pub(super) fn probe_leaders(&mut self, now: u64, view: &View) {
         let is_down = |node: &&NodeName| view.others.get(*node) == Some(&false);
         for listed in view.groups.iter().filter(|listed| !listed.is_expected) {
-            let replica = self.replicas.get(&listed.group).filter(|it| it.holds());
+            let replica = self.replica_with_data(listed.group);
             let lacks_majority =
                 || 2 * listed.row.iter().filter(is_down).count() >= listed.row.len();
-            if replica.map_or_else(lacks_majority, Replica::is_leaderless) {
+            if replica.map_or_else(lacks_majority, |it| it.raft.is_leaderless()) {
                 self.coordinator.suspect(now, listed.group);
             }
         }
@@ -143,8 +130,8 @@ impl Groups {
         let is_lost =
             |node: &&NodeName| silent.contains(*node) || view.others.get(*node) == Some(&false);
         for listed in view.groups.iter().filter(|listed| !listed.is_expected) {
-            let replica = self.replicas.get(&listed.group).filter(|it| it.holds());
-            let leader = replica.and_then(Replica::leader_node);
+            let replica = self.replica_with_data(listed.group);
+            let leader = replica.and_then(|it| it.raft.leader_node());
             let leader = leader.or_else(|| self.coordinator.leader(listed.group));
             if leader.is_some_and(|node| silent.contains(node))
                 || 2 * listed.row.iter().filter(is_lost).count() >= listed.row.len()
@@ -156,7 +143,7 @@ impl Groups {
 
     fn leaderless_one(&self, view: &View, listed: &ListedGroup) -> Leaderless {
         let keyspace = listed.keyspace.clone();
-        let replica = self.replicas.get(&listed.group).filter(|it| it.holds());
+        let replica = self.replica_with_data(listed.group);
         let Some(replica) = replica else {
             let is_down = |node: &&NodeName| view.others.get(*node) == Some(&false);
             return Leaderless {
@@ -166,7 +153,7 @@ impl Groups {
                 is_lost: false,
             };
         };
-        let members = replica.members();
+        let members = replica.raft.members();
         let is_missing = |site: &rkv_raft::StoreAddress| {
             let hello = self.hellos.get(&site.node);
             let is_there = hello.is_some_and(|hello| hello.store == site.store);
@@ -179,34 +166,6 @@ impl Groups {
             replicas: voters.count(),
             missing: missing.map(|id| id.site.node.clone()).collect(),
             is_lost: self.majority_of(listed.group, replica, view) == Majority::Lost,
-        }
-    }
-}
-
-impl Replica {
-    /// Returns the leader's report on its group.
-    fn led(&self) -> LeaderReport {
-        let members = self.members();
-        let nodes = |ids: &mut dyn Iterator<Item = &rkv_raft::ReplicaId>| -> BTreeSet<NodeName> {
-            ids.map(|id| id.site.node.clone()).collect()
-        };
-        let voters = nodes(&mut members.voters.union(&members.incoming));
-        let is_needed = |node: &&NodeName| {
-            !members.has_majority(|id| id.site.node != **node && self.has_caught_up(id))
-        };
-        LeaderReport {
-            needs: voters.iter().filter(is_needed).cloned().collect(),
-            learners: nodes(&mut members.learners.iter()),
-            is_placed: self.is_placed(),
-            ending: self.ending(),
-            mean_expiry_ms: self.mean_expiry_ms(),
-            indexed_percent: self.indexed_percent(),
-            voters,
-            usage: self.usage(),
-            waits_for: None,
-            hot_keys: Vec::new(),
-            snapshots: Vec::new(),
-            log_ahead_ms: self.log_ahead_ms(),
         }
     }
 }

@@ -12,11 +12,14 @@ use crate::event::View;
 impl Groups {
     /// Returns the non-empty local replicas.
     pub(super) fn held(&self) -> impl Iterator<Item = HostedReplica> {
-        let holds = self.replicas.iter().filter(|(_, replica)| replica.holds());
+        let holds = self
+            .replicas
+            .iter()
+            .filter(|(_, replica)| replica.raft.has_data());
         holds.map(|(of, replica)| HostedReplica {
             group: *of,
-            last: replica.last(),
-            is_led: !replica.is_leaderless(),
+            last: replica.raft.last_position(),
+            is_led: !replica.raft.is_leaderless(),
         })
     }
 

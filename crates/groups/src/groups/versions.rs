@@ -21,11 +21,11 @@ impl Groups {
 
     /// Returns whether a node's program is too old for the commands in this group's log.
     pub(super) fn is_too_old(&self, replica: &Replica, node: &NodeName) -> bool {
-        let Some((machine, version)) = replica.machine() else {
+        let Some(running) = &replica.state().running else {
             return false;
         };
-        let latest = self.understands(node, machine);
-        latest.is_some_and(|latest| latest < version)
+        let latest = self.understands(node, &running.name);
+        latest.is_some_and(|latest| latest < running.version)
     }
 
     /// Informs each state machine replica of the version that all members support.
@@ -34,9 +34,12 @@ impl Groups {
             let machine = listed.machine.as_ref().unwrap_or(&listed.keyspace);
             self.machines.get(machine)?;
             let replica = self.replicas.get(&listed.group)?;
-            let members = replica.members().all().map(|id| &id.site.node);
+            let members = replica.raft.members().all().map(|id| &id.site.node);
             // A group starts with one replica, so the nodes that are about to get one count too.
-            let joining = listed.row.iter().filter(|_| replica.machine().is_none());
+            let joining = listed
+                .row
+                .iter()
+                .filter(|_| replica.state().running.is_none());
             let all = members.chain(joining);
             let all = all.map(|node| self.understands(node, machine));
             all.collect::<Option<Vec<u32>>>()?.into_iter().min()
@@ -45,7 +48,7 @@ impl Groups {
         let all = all.filter_map(|listed| Some((listed.group, lowest(listed)?)));
         for (of, version) in all.collect::<Vec<_>>() {
             if let Some(replica) = self.replicas.get_mut(&of) {
-                replica.all_understand(version);
+                replica.machine.set_common_version(version);
             }
         }
     }

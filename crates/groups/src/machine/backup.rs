@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use rkv_messages::items::{ItemsWriter, read_items};
+use rkv_records::MAX_STATE_BYTES;
 use rkv_resp::Protocol;
 use rkv_types::key_layout::slot_of;
 
@@ -48,6 +49,17 @@ impl Page {
         }
         items.push(b"", self.next.as_ref().map_or(&[], |next| &next.0));
         items.finish()
+    }
+
+    /// Encodes the page. Fails if a state is too large for a backup.
+    pub(crate) fn encode_checked(&self) -> Result<Bytes, String> {
+        match self.states.iter().find(|it| it.1.len() > MAX_STATE_BYTES) {
+            Some((_, state)) => Err(format!(
+                "a state has {} bytes; the maximum is {MAX_STATE_BYTES}",
+                state.len()
+            )),
+            None => Ok(self.encode()),
+        }
     }
 
     /// Decodes a reply; `None` if it is corrupt.

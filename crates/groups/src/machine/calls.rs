@@ -162,12 +162,13 @@ impl MachineTask {
             Call::Check(_, machine, request) => {
                 CallResult::Checked(self.check(&**machine, request))
             }
-            Call::Query(_, machine, request) if request.op.has_range() => {
-                CallResult::Reply(request::answer(self.list(&**machine, request)), Some(1))
-            }
+            Call::Query(_, machine, request) if request.op.has_range() => CallResult::Reply(
+                request::encode_reply(self.list(&**machine, request)),
+                Some(1),
+            ),
             Call::Query(_, machine, request) => match self.query(&**machine, request) {
-                Ok((reply, load)) => CallResult::Reply(request::answer(Ok(reply)), load),
-                Err(error) => CallResult::Reply(request::answer(Err(error)), Some(1)),
+                Ok((reply, load)) => CallResult::Reply(request::encode_reply(Ok(reply)), load),
+                Err(error) => CallResult::Reply(request::encode_reply(Err(error)), Some(1)),
             },
             Call::Role(role) => self.notify(|state| state.on_role(role)),
             Call::Members(nodes) => self.notify(|state| state.on_members(nodes)),
@@ -289,7 +290,7 @@ impl MachineTask {
         if reply.is_err() {
             check_command(machine, command, index)?;
         }
-        execution.reply = detached(&request::answer(reply));
+        execution.reply = detached(&request::encode_reply(reply));
         Ok(execution)
     }
 
@@ -349,7 +350,7 @@ impl MachineTask {
             let write = (KeyPrefix::default().head(&command.key), after);
             execution.writes.push((write, keys));
         }
-        execution.reply = request::answer(Ok(Bytes::new()));
+        execution.reply = request::encode_reply(Ok(Bytes::new()));
         Ok(execution)
     }
 }

@@ -99,7 +99,7 @@ impl Request {
 }
 
 /// Encodes a reply for the log and the network.
-pub(crate) fn answer(result: Result<Bytes, String>) -> Bytes {
+pub(crate) fn encode_reply(result: Result<Bytes, String>) -> Bytes {
     let result = result.and_then(|reply| {
         check_size("the machine's reply", reply.len(), MAX_REPLY_BYTES).map(|()| reply)
     });
@@ -159,8 +159,8 @@ mod tests {
                 "not for Redis clients"
             );
         }
-        assert_eq!(answered(&answer(Ok(body.clone()))), Ok(body));
+        assert_eq!(answered(&encode_reply(Ok(body.clone()))), Ok(body));
         let text = "no".to_owned();
-        assert_eq!(answered(&answer(Err(text.clone()))), Err(text));
+        assert_eq!(answered(&encode_reply(Err(text.clone()))), Err(text));
     }
 }

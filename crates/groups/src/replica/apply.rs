@@ -1,53 +1,73 @@
-//! Applies committed entries to the state.
+//! Applies committed entries to the state, in the order of the apply queue.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::groups::LARGE_BODY_BYTES;
-use rkv_raft::{Content, Entry, GroupId, Proposal, RequestId};
-use rkv_storage::{Batch, Op};
+use rkv_raft::{CommandId, Content, Effect, Entry, LoggedClock, Proposal, RequestId};
+use rkv_storage::Batch;
 use rkv_types::Write;
-use rkv_types::key_layout::{put_replotted, slot_of};
 
+use super::Replica;
+use super::apply_queue::large_entries::Prepared;
+use super::apply_queue::machine_tasks::{machine_command, voter_change};
+use super::context::ReplicaContext;
 use super::digests::Window;
-use super::{Replica, ReplicaContext};
+use super::shard_changes::merge::{Head, SealedState};
 use crate::evaluate::notifications;
 use crate::evaluate::outcome::Outcome;
-use crate::machine::stop::Stop;
 use crate::request::client_writes;
 use crate::shard::entry::ShardEntry;
 use crate::store::detached;
-use crate::store::prefix_map::PrefixMap;
-use crate::store::write_queue::{After, has_shareable_value};
-
-/// Returns the store operations for an entry's writes. Removes any writes to other groups' slots.
-pub(super) fn store_ops<'a>(
-    group: GroupId,
-    prefix_map: &PrefixMap,
-    writes: &'a mut Vec<Write>,
-) -> impl Iterator<Item = Op> + use<'a> {
-    let bytes = writes.iter().map(|(key, _)| key.len()).sum();
-    let mut keys = Vec::with_capacity(bytes);
-    writes.retain(|(key, _)| {
-        let Some(prefix) = prefix_map.prefix_at(slot_of(key).0) else {
-            tracing::error!(
-                group = group.number,
-                "ignored a write to another group's slots"
-            );
-            return false;
-        };
-        put_replotted(&mut keys, key, prefix);
-        true
-    });
-    let mut keys = Bytes::from(keys);
-    writes.iter().map(move |(key, value)| {
-        let key = keys.split_to(key.len());
-        match value {
-            Some(value) => Op::Put(key, value.clone()),
-            None => Op::Delete(key),
-        }
-    })
-}
+use crate::store::write_queue::{has_shareable_value, store_ops};
 
 impl Replica {
+    /// Executes queued effects until one has to wait.
+    pub(super) fn drain_apply_queue(&mut self, env: &mut ReplicaContext<'_>) {
+        self.apply_queue.end_delay(env.now);
+        while let Some(effect) = self.apply_queue.pop_front() {
+            if let Some(waiting) = self.try_execute(effect, env) {
+                return self.apply_queue.push_front(waiting);
+            }
+        }
+    }
+
+    /// Executes an effect, or returns it if it needs a task or has to wait for one.
+    pub(super) fn try_execute(
+        &mut self,
+        effect: Effect,
+        env: &mut ReplicaContext<'_>,
+    ) -> Option<Effect> {
+        match effect {
+            // The replica has stopped at an earlier entry, or has been removed.
+            _ if self.raft.has_ended() => {}
+            Effect::Apply { .. } if self.apply_queue.is_busy() => return Some(effect),
+            Effect::Apply {
+                index,
+                entry,
+                request,
+            } => match machine_command(&entry) {
+                None if !self.apply_queue.needs_preparing(&entry, env)
+                    && voter_change(index, &entry, &self.state, &self.raft).is_none() =>
+                {
+                    self.apply(index, entry, request, env);
+                }
+                Some(it) if self.skip_machine_entry((index, entry.time_ms), it, request, env) => {}
+                _ => {
+                    return Some(Effect::Apply {
+                        index,
+                        entry,
+                        request,
+                    });
+                }
+            },
+            Effect::ReadAt { request, .. } => self.may_serve(request, env),
+            Effect::Role(role) => self.change_role(&role, env),
+            _ => unreachable!("other effects do not depend on the applied state"),
+        }
+        None
+    }
+
     /// Applies any entry but a state machine command.
     pub(super) fn apply(
         &mut self,
@@ -59,50 +79,39 @@ impl Replica {
         self.state.applied.index = index;
         self.state.applied.time_ms = entry.time_ms;
         let mut batch = Batch::default();
-        let (mut replies, mut delays_reply) = (None, false);
+        let (mut replies, mut delays_reply) = (Bytes::new(), false);
         match entry.content {
             Content::Proposal(Proposal::Command { body, .. }) if ShardEntry::is_one(&body) => {
-                let Some((step, entries)) = ShardEntry::decode(body) else {
-                    return self.cannot_read(index);
+                let Some((change, entries)) = ShardEntry::decode(body) else {
+                    return self.raft.stop_at(index);
                 };
-                self.note_change();
-                self.reject_calls(env);
-                self.take_step(step, entries, &mut batch, env);
+                self.frozen_reads.record_change(index);
+                self.apply_queue.reject_calls(&mut self.pending, env);
+                self.apply_shard_entry(change, entries, &mut batch, env);
             }
             Content::Proposal(Proposal::Command { body, .. }) if Window::is_in(&body) => {
-                self.start_digest(body, env);
+                let time_ms = self.log_time_ms(env.now);
+                let (state, progress, queue) = (&self.state, &self.progress, &mut self.apply_queue);
+                match Window::decode(body) {
+                    Some(window) => self
+                        .digests
+                        .start_hash(window, state, progress, time_ms, queue, env),
+                    None => self.raft.stop_at(index),
+                }
             }
             Content::Proposal(Proposal::Command { id, body }) => {
-                let bytes = body.len();
-                let Some((client_writes, body)) = client_writes::decode(body) else {
-                    return self.cannot_read(index);
+                let Some(logged_replies) = self.apply_commands(id, body, &mut batch, env) else {
+                    return self.raft.stop_at(index);
                 };
-                let outcome = self.apply_prepared_writes(env).or_else(|| {
-                    // The leader still has the writes from its evaluation.
-                    let leader_state = self.leader_state.as_mut();
-                    let writes = leader_state.and_then(|it| it.above.layer.take(index));
-                    Outcome::decode(body, writes.filter(|it| !has_shareable_value(it)))
-                });
-                let Some(outcome) = outcome else {
-                    return self.cannot_read(index);
-                };
-                if let Some(id) = &id {
-                    // A slice would retain the whole entry.
-                    let kept = match outcome.replies.len() > LARGE_BODY_BYTES.max(bytes / 2) {
-                        true => outcome.replies.clone(),
-                        false => detached(&outcome.replies),
-                    };
-                    let changes = self.state.sessions.note(id, kept);
-                    self.state.write_sessions(changes, &mut batch);
-                    self.note_client_writes(&client_writes, &outcome.replies, &mut batch);
-                }
-                replies = Some(outcome.replies.clone());
-                self.make(index, outcome, &mut batch, env);
-                let leader_state = self.leader_state.as_mut();
-                if let Some(all) = leader_state.and_then(|it| it.notifications.remove(&index)) {
+                replies = logged_replies;
+                if let Some(all) = self
+                    .leader
+                    .as_mut()
+                    .and_then(|it| it.take_notifications(index))
+                {
                     delays_reply = (env.subscribers)
                         .is_some_and(|it| notifications::delays_reply(&all, &**it));
-                    env.out.notify(self.of, all);
+                    env.out.notify(self.raft.group_id(), all);
                 }
             }
             Content::Proposal(Proposal::EndLife { node, boot }) => {
@@ -112,71 +121,212 @@ impl Replica {
             Content::Proposal(Proposal::Clock(clock)) => {
                 self.apply_clock(env.now, clock, &mut batch)
             }
-            Content::Members(members) => self.notify_members(&members),
+            Content::Members(members) => self.apply_queue.notify_members(&members, &self.state),
             Content::Begin | Content::Proposal(Proposal::Time) => {}
         }
-        self.update_machine_keys(index);
-        match self.state.is_in_memory() {
-            true => self.has_logged(0),
-            false => self.write_queue.write_all(batch.ops.into_vec(), true),
+        self.update_machine(index, 0);
+        if !self.state.is_in_memory() {
+            self.write_queue.write_all(batch.ops.into_vec(), true);
         }
-        let asked = request.and_then(|request| self.asked.remove(&request));
-        if let Some(asked) = asked {
-            asked.done(replies.unwrap_or_default(), env);
+        if let Some(request) = request.and_then(|id| self.pending.remove(id)) {
+            request.done(replies, env);
             if delays_reply {
                 env.out.delay_last_message();
             }
         }
     }
 
-    pub(super) fn make(
+    /// Applies the outcome of Redis commands, and returns their replies; `None` if it is corrupt.
+    fn apply_commands(
         &mut self,
-        index: u64,
+        id: Option<CommandId>,
+        body: Bytes,
+        batch: &mut Batch,
+        env: &mut ReplicaContext<'_>,
+    ) -> Option<Bytes> {
+        let (index, bytes) = (self.state.applied.index, body.len());
+        let (client_writes, body) = client_writes::decode(body)?;
+        let outcome = match self.apply_queue.take_prepared() {
+            Some(Prepared::Writes(outcome, writes, mut batches)) => {
+                self.before_writing(writes.writes(), env);
+                self.state.fresh.write_indexed(writes);
+                let last = batches.pop().unwrap_or_default();
+                self.write_queue.write_ahead(batches);
+                self.write_queue.write_all(last, true);
+                *outcome
+            }
+            Some(Prepared::Nothing) | None => {
+                let writes = self.leader.as_mut().and_then(|it| it.take_writes(index));
+                Outcome::decode(body, writes.filter(|it| !has_shareable_value(it)))?
+            }
+        };
+        let replies = outcome.replies.clone();
+        if let Some(id) = &id {
+            // A slice would retain the whole entry.
+            let kept = match replies.len() > LARGE_BODY_BYTES.max(bytes / 2) {
+                true => replies.clone(),
+                false => detached(&replies),
+            };
+            self.state
+                .record_reply(id, kept, &client_writes, &replies, batch);
+        }
+        self.apply_outcome(outcome, batch, env);
+        Some(replies)
+    }
+
+    /// Applies the writes of the current entry.
+    pub(super) fn apply_outcome(
+        &mut self,
         outcome: Outcome,
         batch: &mut Batch,
         env: &mut ReplicaContext<'_>,
     ) {
         if outcome.empties {
-            self.empty(batch, env);
+            self.flush(batch, env);
         }
         let applied = &mut self.state.applied;
         applied.keys += outcome.keys;
         applied.last_id = applied.last_id.max(outcome.last_id);
-        if let Some(leader_state) = &mut self.leader_state {
-            let dropped = leader_state.above.layer.drop_through(index);
-            self.free(dropped, env);
+        let index = applied.index;
+        if let Some(leader) = &mut self.leader {
+            env.free_runs(leader.drop_writes_through(index));
         }
-        self.before_writing(&outcome.writes, env);
-        let state = &mut self.state;
         let mut writes = outcome.writes;
-        let ops = store_ops(self.of, &state.prefix_map, &mut writes);
+        self.before_writing(&writes, env);
+        let ops = store_ops(self.raft.group_id(), &self.state.prefix_map, &mut writes);
         batch.ops.extend(ops);
-        state.fresh.write(index, writes);
+        self.state.fresh.write(index, writes);
+    }
+
+    /// Records writes that are about to be submitted to the store, for all reads in progress.
+    fn before_writing(&mut self, writes: &[Write], env: &ReplicaContext<'_>) {
+        if !writes.is_empty() {
+            self.frozen_reads.record_change(self.state.applied.index);
+            self.reads.record_writes(writes);
+            env.frozen.before_writing(&self.state.prefix_map, writes);
+        }
     }
 
     /// Deletes all keys by switching to a new prefix.
-    pub(super) fn empty(&mut self, batch: &mut Batch, env: &mut ReplicaContext<'_>) {
-        self.abandon(self.state.prefix_map.keys());
+    pub(super) fn flush(&mut self, batch: &mut Batch, env: &mut ReplicaContext<'_>) {
+        self.write_queue.abandon(self.state.prefix_map.keys());
         self.state.move_to(env.prefixes.allocate(), batch);
         self.state.applied.keys = 0;
-        self.note_change();
+        self.frozen_reads.record_change(self.state.applied.index);
     }
 
-    pub(super) fn cannot_read(&mut self, index: u64) {
-        self.stop(Stop::bad_entry(index, "it cannot be decoded"));
+    /// Applies a committed offset of the log time.
+    fn apply_clock(&mut self, now: u64, clock: LoggedClock, batch: &mut Batch) {
+        let before = std::mem::replace(&mut self.state.shard.clock, clock);
+        if before.offset_ms != clock.offset_ms {
+            tracing::info!(
+                group = self.raft.group_id().number,
+                offset_ms = clock.offset_ms,
+                "the wall clocks have moved against the log time; TTLs are unaffected"
+            );
+        }
+        let unix_ms = self.state.applied_unix_ms();
+        let changes = self.state.sessions.rewind_clients(unix_ms);
+        self.state.write_sessions(changes, batch);
+        self.state.note_places(batch);
+        self.step_timeline(now);
+    }
+
+    fn apply_shard_entry(
+        &mut self,
+        change: ShardEntry,
+        entries: Bytes,
+        batch: &mut Batch,
+        env: &mut ReplicaContext<'_>,
+    ) {
+        tracing::info!(
+            group = self.raft.group_id().number,
+            step = ?change,
+            "applying a shard change of a strong keyspace"
+        );
+        let state = &mut self.state;
+        match change {
+            ShardEntry::Split {
+                at,
+                group,
+                founders,
+                keys,
+            } => {
+                self.shard_changes
+                    .split_off((at, group), founders, keys, state, &self.raft, env);
+            }
+            ShardEntry::Seal { left, wish } => {
+                state.shard.seal(left, wish, state.applied.index);
+                self.shard_changes.record_seal(env.now);
+            }
+            ShardEntry::Unseal { wish } => state.shard.unseal(wish, state.applied.time_ms),
+            ShardEntry::Decline { wish } => state.shard.decide(wish, false),
+            ShardEntry::Upgrade { indexed_to } => state.shard.upgrade(indexed_to),
+            ShardEntry::Absorb {
+                wish,
+                right,
+                shard,
+                keys,
+                last_id,
+                machine,
+            } => {
+                let head = Head {
+                    shard,
+                    keys,
+                    last_id,
+                    time_ms: 0,
+                    machine,
+                };
+                self.absorb(wish, right, &SealedState { head, entries }, batch, env);
+            }
+        }
+        self.state.note_places(batch);
+        if self.leads() {
+            // Let the followers learn of the commit now, and not with the next heartbeat.
+            self.raft.contact_followers(env.now);
+        }
+    }
+
+    /// Applies a committed merge.
+    fn absorb(
+        &mut self,
+        plan_id: u32,
+        right: u64,
+        sealed: &SealedState,
+        batch: &mut Batch,
+        env: &mut ReplicaContext<'_>,
+    ) {
+        let (index, shard) = (self.state.applied.index, &sealed.head.shard);
+        let Some((outcome, sessions)) = sealed.contents() else {
+            return self.raft.stop_at(index);
+        };
+        if !self.state.shard.can_absorb(plan_id, shard.first) {
+            return self.state.shard.decide(plan_id, false);
+        }
+        if let Some((machine, version)) = &sealed.head.machine
+            && let Err(stop) = self.run_machine(machine, *version)
+        {
+            // A program that has the state machine must apply this entry again.
+            self.state.applied.index = index - 1;
+            return self.record_and_stop(stop);
+        }
+        let state = &mut self.state;
+        state
+            .shard
+            .absorb(plan_id, state.applied.time_ms, right, shard);
+        let mut prefix_map = (*state.prefix_map).clone();
+        prefix_map.extend(shard.end, env.prefixes.allocate());
+        state.prefix_map = Arc::new(prefix_map);
+        let changes = state.sessions.take_in(sessions);
+        state.write_sessions(changes, batch);
+        self.apply_outcome(outcome, batch, env);
     }
 
     /// Records the applied index in the same batch as the applied writes.
-    pub(super) fn note_applied(&mut self) {
-        let index = self.state.applied.index;
-        if self.has_ended || index == self.noted || self.state.is_in_memory() {
-            return;
+    pub(super) fn record_applied(&mut self) {
+        if !self.raft.has_ended() {
+            self.progress
+                .queue_applied(&self.state, &mut self.write_queue);
         }
-        self.noted = index;
-        let mut batch = Batch::default();
-        self.state.note_applied(&mut batch);
-        self.write_queue.write(batch.ops, true);
-        let prefix_map = self.state.prefix_map.clone();
-        self.write_queue.then(After::Applied { index, prefix_map });
     }
 }

@@ -22,19 +22,27 @@ use std::ops::{ControlFlow, Range};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkv_messages::groups::{GroupMessage, StateDigest};
-use rkv_raft::{Event, Proposal, RequestId};
+use rkv_raft::{Members, Proposal};
 use rkv_ring::NodeName;
 use rkv_types::Format;
 
-use super::{Replica, ReplicaContext};
+use super::ExclusiveOutput;
+use super::apply_queue::ApplyQueue;
+use super::context::ReplicaContext;
+use super::raft_node::{NO_REQUEST, RaftNode};
+use super::store_progress::StoreProgress;
 use crate::machine::digest::{self, Schema};
 use crate::machine::running::SingleState;
 use crate::machine::{Machine, guarded};
 use crate::state::scan::StateScan;
-use crate::task::{ShouldYield, TaskLength};
+use crate::state::{Applied, Condition, State};
+use crate::store::space::Space;
+use crate::task::TaskLength;
+use scrub::{is_comparable, scrub_obstacle};
+use scrub_sweep::ScrubSweep;
+
 pub use scrub::{ShardScrub, ShardScrubState};
 pub use scrub_sweep::ScrubRequest;
-use scrub_sweep::ScrubSweep;
 
 /// The first byte of the log entry. No other entry starts with it.
 const TAG: u8 = 25;
@@ -80,7 +88,7 @@ impl Window {
         body.first() == Some(&TAG)
     }
 
-    fn decode(mut body: Bytes) -> Option<Window> {
+    pub(super) fn decode(mut body: Bytes) -> Option<Window> {
         body.try_get_u8().ok()?;
         Some(Window {
             keys: body.try_get_u32().ok()?,
@@ -121,7 +129,7 @@ struct Round {
 
 /// A replica's part in the comparisons. It is not stored.
 #[derive(Default)]
-pub(super) struct Digests {
+pub(crate) struct Digests {
     round: Round,
     divergence: Option<Divergence>,
     /// Where the sweep continues, and the request that it serves.
@@ -137,6 +145,8 @@ pub(super) struct Digests {
     requested: u64,
     completed_request: u64,
     scrub: ScrubSweep,
+    /// See [`Digests::take_rebuild_cause`].
+    rebuild_cause: Option<String>,
 }
 
 /// The local digest of a window.
@@ -172,9 +182,9 @@ fn hash_window(
                     false => ControlFlow::Break(()),
                 }
             });
-            let is_whole = visited.is_ok() && (keys == window.keys || bytes <= MAX_BYTES);
+            let is_complete = visited.is_ok() && (keys == window.keys || bytes <= MAX_BYTES);
             next = visited.ok().flatten();
-            sum.filter(|_| is_whole)
+            sum.filter(|_| is_complete)
         }
     };
     let fitting = (TARGET_BYTES * keys as usize).checked_div(bytes);
@@ -207,6 +217,14 @@ impl Round {
         (agreeing.len(), disagreeing.len())
     }
 
+    /// Returns whether a majority of the voters agree on a state that `node` does not have.
+    fn outvotes(&self, node: &NodeName, members: &Members) -> bool {
+        self.digests.keys().any(|other| {
+            self.agree(node, other) == Some(false)
+                && members.has_majority(|id| self.agree(&id.site.node, other) == Some(true))
+        })
+    }
+
     /// Returns the nodes whose state a majority of the comparable replicas does not share.
     fn differing(&self) -> BTreeSet<NodeName> {
         let differs = |node: &&NodeName| {
@@ -217,59 +235,90 @@ impl Round {
     }
 }
 
-impl Replica {
+/// The output of the task that hashes the window at `index`.
+pub(crate) struct HashedWindow {
+    index: u64,
+    window: Window,
+    started_at: u64,
+    hashed: Hashed,
+}
+
+/// Returns the nodes of the other voters that are up.
+fn peers(raft: &RaftNode, env: &ReplicaContext<'_>) -> BTreeSet<NodeName> {
+    let nodes = raft.members().voters.iter().map(|id| &id.site.node);
+    let up = nodes.filter(|node| *node != raft.node() && env.hellos.contains_key(*node));
+    up.cloned().collect()
+}
+
+/// Names a replica's shard of `keyspace` in messages.
+fn describe_shard(state: &State, keyspace: &str) -> String {
+    let Range { start, end } = state.shard.slots();
+    match &state.running {
+        Some(running) => format!("machine {}, shard {start}-{}", running.name, end - 1),
+        None => format!("keyspace {keyspace}, shard {start}-{}", end - 1),
+    }
+}
+
+impl Digests {
     /// Requests a sweep of the whole shard without pauses.
-    pub(crate) fn compare_states(&mut self, request: u64, env: &mut ReplicaContext<'_>) {
-        self.digests.requested = self.digests.requested.max(request);
-        self.log_window(env);
+    pub(super) fn request_sweep(&mut self, request: u64) {
+        self.requested = self.requested.max(request);
     }
 
-    /// Logs the next window if this replica is the leader and one is due.
-    pub(super) fn log_window(&mut self, env: &mut ReplicaContext<'_>) {
-        let slots = self.state.shard.slots();
-        self.digests.divergence.take_if(|it| it.slots != slots);
-        let Some(leader) = self.leader_state.as_ref().filter(|it| it.may_write()) else {
+    /// Logs the next window if one is due. `format` is that of the log if this replica is the leader
+    /// and may write.
+    pub(super) fn log_window(
+        &mut self,
+        format: Option<Format>,
+        space: &Space,
+        raft: &mut RaftNode,
+        state: &State,
+        env: &ReplicaContext<'_>,
+    ) {
+        let slots = state.shard.slots();
+        self.divergence.take_if(|it| it.slots != slots);
+        let Some(format) = format else {
             return;
         };
-        let running = self.state.running.as_ref();
-        let is_swept = running.is_some_and(|it| it.machine.has_digests());
+        let is_swept = state
+            .running
+            .as_ref()
+            .is_some_and(|it| it.machine.has_digests());
         if !is_swept {
-            self.digests.completed_request = self.digests.requested;
+            self.completed_request = self.requested;
         }
-        if leader.shard.format() < Format::V2 || self.is_out_of_space() {
+        if format < Format::V2 || space.rejection().is_some() {
             return;
         }
-        let has_diverged = self.digests.divergence.is_some();
-        let is_watched = is_swept || has_diverged && self.scrub_obstacle(env.hellos).is_none();
-        let window = self.due_scrub_window(env);
-        let Some(window) = window.or_else(|| is_watched.then(|| self.due_window(env.now))?) else {
+        let is_clear = || scrub_obstacle(raft, space, env.hellos).is_none();
+        let is_watched = is_swept || self.divergence.is_some() && is_clear();
+        let is_scrubbed =
+            self.scrub.next_window().is_some() && is_comparable(raft, state) && is_clear();
+        let window = is_scrubbed.then(|| self.due_scrub_window(env.now, state));
+        let periodic = || is_watched.then(|| self.due_window(env.now, raft, state))?;
+        let Some(window) = window.flatten().or_else(periodic) else {
             return;
         };
-        self.digests.periodic_at = Some(env.now + INTERVAL_MS);
-        self.digests.retry_at = env.now + RETRY_MS;
-        let (id, body) = (None, window.encode());
-        let proposal = Proposal::Command { id, body };
-        // No client waits for this proposal.
-        let request = RequestId(0);
-        self.take(env.now, Event::Propose { request, proposal });
+        self.periodic_at = Some(env.now + INTERVAL_MS);
+        self.retry_at = env.now + RETRY_MS;
+        raft.propose_internal(env.now, window.encode());
     }
 
-    fn due_window(&mut self, now: u64) -> Option<Window> {
-        let has_peers = self.members().voters.len() > 1;
-        let digests = &mut self.digests;
-        let request = match digests.requested > digests.completed_request {
-            true if now >= digests.retry_at => digests.requested,
-            false if now >= *digests.periodic_at.get_or_insert(now + INTERVAL_MS) => 0,
+    fn due_window(&mut self, now: u64, raft: &RaftNode, state: &State) -> Option<Window> {
+        let request = match self.requested > self.completed_request {
+            true if now >= self.retry_at => self.requested,
+            false if now >= *self.periodic_at.get_or_insert(now + INTERVAL_MS) => 0,
             _ => return None,
         };
-        let cursor = digests.cursor.clone().filter(|(_, of)| *of == request);
-        let has_changed = digests.is_dirty || self.state.applied.index > digests.index;
-        let (from, keys) = match &digests.divergence {
+        let cursor = self.cursor.clone().filter(|(_, served)| *served == request);
+        let has_peers = raft.members().voters.len() > 1;
+        let has_changed = self.is_dirty || state.applied.index > self.index;
+        let (from, keys) = match &self.divergence {
             Some(Divergence { window, .. }) if request == 0 => (window.from.clone(), window.keys),
             _ if request == 0 && !(has_peers && (has_changed || cursor.is_some())) => return None,
             _ => (
                 cursor.unwrap_or_default().0,
-                digests.keys.unwrap_or(FIRST_KEYS),
+                self.keys.unwrap_or(FIRST_KEYS),
             ),
         };
         Some(Window {
@@ -280,193 +329,217 @@ impl Replica {
     }
 
     /// Starts hashing the window of the entry that is being applied.
-    pub(super) fn start_digest(&mut self, body: Bytes, env: &mut ReplicaContext<'_>) {
-        let (index, time_ms) = (self.state.applied.index, self.state.applied.time_ms);
-        let Some(window) = Window::decode(body) else {
-            return self.cannot_read(index);
-        };
-        let digests = &mut self.digests;
-        let has_changed = digests.is_dirty || index != digests.index + 1;
-        (digests.is_dirty, digests.index) = (has_changed && !window.from.is_empty(), index);
-        let is_recent = self.log_time_ms(env.now) < time_ms + MAX_ENTRY_AGE_MS;
-        // After a crash, the store may hold a part of a later entry.
-        if !is_recent || index < self.partly_applied {
+    pub(super) fn start_hash(
+        &mut self,
+        window: Window,
+        state: &State,
+        progress: &StoreProgress,
+        log_time_ms: u64,
+        apply_queue: &mut ApplyQueue,
+        env: &mut ReplicaContext<'_>,
+    ) {
+        let Applied {
+            index,
+            time_ms,
+            keys,
+            ..
+        } = state.applied;
+        let has_changed = self.is_dirty || index != self.index + 1;
+        (self.is_dirty, self.index) = (has_changed && !window.from.is_empty(), index);
+        if log_time_ms >= time_ms + MAX_ENTRY_AGE_MS || !progress.is_consistent_at(index) {
             return;
         }
         if let Some(id) = window.scrub_id() {
-            self.digests.scrub.follow(id, window.from.clone());
+            self.scrub.follow(id, window.from.clone());
         }
-        let running = self.state.running.as_ref();
-        let single = running.and_then(|it| Some(it.one.as_ref()?.state.clone()));
-        let machine = running.map(|it| it.machine.clone());
-        let (states, key_count) = (StateScan::of(&self.state), self.state.applied.keys);
-        let (started_at, to_hash) = (env.now, window.clone());
-        let hash = move |_: ShouldYield<'_>| match machine {
-            Some(machine) => hash_window(&*machine, single, &states, &to_hash),
-            None => keyspace::hash_window(&states, key_count, &to_hash),
-        };
-        self.spawn_exclusive(TaskLength::Long, env, hash, move |replica, hashed, env| {
-            let pause_ms = INTERVAL_MS.max(PAUSE_FACTOR * env.now.saturating_sub(started_at));
-            replica.digests.periodic_at = Some(env.now + pause_ms);
-            replica.share_digest(index, window, hashed, env);
+        let machine = state.running.as_ref().map(|it| it.machine.clone());
+        let (single, states, started_at) = (state.single_state(), StateScan::of(state), env.now);
+        apply_queue.spawn(TaskLength::Long, env, move |_| {
+            let hashed = match machine {
+                Some(machine) => hash_window(&*machine, single, &states, &window),
+                None => keyspace::hash_window(&states, keys, &window),
+            };
+            ExclusiveOutput::Digest(HashedWindow {
+                index,
+                window,
+                started_at,
+                hashed,
+            })
         });
     }
 
-    fn share_digest(
+    /// Sends the local digest to the other voters. Returns whether that completes its round.
+    pub(super) fn share(
         &mut self,
-        index: u64,
-        window: Window,
-        hashed: Hashed,
+        local: HashedWindow,
+        may_write: bool,
+        raft: &mut RaftNode,
+        state: &State,
         env: &mut ReplicaContext<'_>,
-    ) {
+    ) -> bool {
+        let HashedWindow {
+            index,
+            window,
+            started_at,
+            hashed,
+        } = local;
+        let pause_ms = INTERVAL_MS.max(PAUSE_FACTOR * env.now.saturating_sub(started_at));
+        self.periodic_at = Some(env.now + pause_ms);
         // A removed or damaged replica may have lost its keys during the task.
-        if self.has_ended || self.has_lost_state() {
-            return;
+        if raft.has_ended() || state.condition != Condition::Intact {
+            return false;
         }
-        let (group, me) = (self.of, self.id.site.node.clone());
-        for peer in self.digest_peers(env) {
-            let digest = hashed.digest.clone();
-            let message = GroupMessage::Digest {
-                group,
-                index,
-                digest,
-            };
-            env.out.send(peer, message, Bytes::new());
+        for peer in peers(raft, env) {
+            let (group, digest) = (raft.group_id(), hashed.digest.clone());
+            env.out.send(
+                peer,
+                GroupMessage::Digest {
+                    group,
+                    index,
+                    digest,
+                },
+                Bytes::new(),
+            );
         }
-        self.digests.keys = hashed.fitting_keys.or(self.digests.keys);
+        self.keys = hashed.fitting_keys.or(self.keys);
         if window.scrub_id().is_some() {
-            self.digests.scrub.charge(env.now, hashed.cost_bytes);
-            self.announce_commit(index, env.now);
+            self.scrub.charge(env.now, hashed.cost_bytes);
+            // The followers of an idle shard would otherwise apply the window only after the next
+            // heartbeat.
+            if may_write && raft.last() == index {
+                raft.propose(env.now, NO_REQUEST, Proposal::Time);
+            }
         }
-        if window.request == 0 && self.state.running.is_some() {
+        if window.request == 0 && state.running.is_some() {
             // A periodic sweep does not wait for a replica that has stopped or fallen behind.
-            self.digests.cursor = hashed.next.clone().map(|next| (next, 0));
+            self.cursor = hashed.next.clone().map(|next| (next, 0));
         }
-        if self.enter_round(index, env) {
-            self.digests.round.local = Some((window, hashed.next));
-            self.receive_digest(me, index, hashed.digest, env);
+        if !self.enter_round(index, raft, state, env) {
+            return false;
         }
-    }
-
-    /// Returns the nodes of the other voters that are up.
-    fn digest_peers(&self, env: &ReplicaContext<'_>) -> BTreeSet<NodeName> {
-        let nodes = self.members().voters.iter().map(|id| &id.site.node);
-        let is_peer = |node: &&NodeName| **node != self.id.site.node;
-        let nodes = nodes.filter(is_peer);
-        let up = nodes.filter(|node| env.hellos.contains_key(*node));
-        up.cloned().collect()
-    }
-
-    fn has_voter_on(&self, node: &NodeName) -> bool {
-        self.members().voters.iter().any(|id| id.site.node == *node)
+        self.round.local = Some((window, hashed.next));
+        self.receive(raft.node().clone(), index, hashed.digest, raft, state, env)
     }
 
     /// Makes `index` the current round, after judging an earlier one by the digests that it has.
     /// Returns `false` if a later round has begun.
-    fn enter_round(&mut self, index: u64, env: &mut ReplicaContext<'_>) -> bool {
-        if index > self.digests.round.index {
-            self.judge_round(false, env);
-            self.digests.round = Round {
+    fn enter_round(
+        &mut self,
+        index: u64,
+        raft: &RaftNode,
+        state: &State,
+        env: &ReplicaContext<'_>,
+    ) -> bool {
+        if index > self.round.index {
+            self.judge_round(false, raft, state, env);
+            self.round = Round {
                 index,
                 ..Round::default()
             };
         }
-        index == self.digests.round.index
+        index == self.round.index
     }
 
-    /// Records the digest of the replica on `node` for the window at `index`.
-    pub(crate) fn receive_digest(
+    /// Records the digest of the replica on `node` for the window at `index`. Returns whether that
+    /// completes the round.
+    pub(super) fn receive(
         &mut self,
         node: NodeName,
         index: u64,
         digest: StateDigest,
-        env: &mut ReplicaContext<'_>,
-    ) {
-        if !self.has_voter_on(&node) || !self.enter_round(index, env) {
-            return;
+        raft: &RaftNode,
+        state: &State,
+        env: &ReplicaContext<'_>,
+    ) -> bool {
+        if !raft.has_voter_on(&node) || !self.enter_round(index, raft, state, env) {
+            return false;
         }
-        self.digests.round.digests.insert(node, digest);
-        let has_reported = |peer| self.digests.round.digests.contains_key(peer);
-        if self.digest_peers(env).iter().all(has_reported) {
-            self.judge_round(true, env);
-            self.log_window(env);
+        self.round.digests.insert(node, digest);
+        let has_reported = |peer| self.round.digests.contains_key(peer);
+        let is_complete = peers(raft, env).iter().all(has_reported);
+        if is_complete {
+            self.judge_round(true, raft, state, env);
         }
+        is_complete
     }
 
     /// Raises or clears the divergence, and advances a requested sweep if no digest is missing.
-    fn judge_round(&mut self, is_complete: bool, env: &mut ReplicaContext<'_>) {
-        let Some((window, next)) = self.digests.round.local.take() else {
+    fn judge_round(
+        &mut self,
+        is_complete: bool,
+        raft: &RaftNode,
+        state: &State,
+        env: &ReplicaContext<'_>,
+    ) {
+        let Some((window, next)) = self.round.local.take() else {
             return;
         };
-        let round = &self.digests.round;
+        let round = &self.round;
         let (nodes, request, scrub_id) = (round.differing(), window.request, window.scrub_id());
         let is_readable = round.digests.values().all(|it| it.hash.is_some());
         let advances = is_complete && request > 0 && (scrub_id.is_none() || is_readable);
         let ends_request = advances && (next.is_none() || !nodes.is_empty());
         let is_repaired = |it: &Divergence| {
-            let agrees = |node| round.votes(node).0 > 0 || !self.has_voter_on(node);
+            let agrees = |node| round.votes(node).0 > 0 || !raft.has_voter_on(node);
             (ends_request || it.window.from == window.from) && it.nodes.iter().all(agrees)
         };
-        let description = (!nodes.is_empty()).then(|| self.describe_divergence(&nodes, env));
+        let description = (!nodes.is_empty()).then(|| {
+            let group = env.ring_group(raft.group_id());
+            format!(
+                "the replicas of {}, have diverged: the state on {} differs from the others at \
+                 log index {}",
+                describe_shard(state, group.map_or("(unlisted)", |it| &it.keyspace)),
+                Vec::from_iter(nodes.iter().map(NodeName::as_str)).join(", "),
+                round.index
+            )
+        });
         if let Some(description) = description.clone() {
-            if self.digests.divergence.is_none() {
+            if self.divergence.is_none() {
                 tracing::error!("{description}");
             }
-            self.digests.divergence = Some(Divergence {
+            self.divergence = Some(Divergence {
                 window,
-                slots: self.state.shard.slots(),
+                slots: state.shard.slots(),
                 nodes,
                 description,
             });
-            self.rebuild_if_outvoted(env);
-        } else if self.digests.divergence.as_ref().is_some_and(is_repaired) {
-            self.digests.divergence = None;
-        }
-        let digests = &mut self.digests;
-        match (scrub_id, next.filter(|_| !ends_request)) {
-            (Some(id), _) if description.is_some() => {
-                digests.scrub.finish(env.now, id, description);
+            // A state machine's replicas differ because of its program, which a rebuild would only
+            // hide.
+            if state.running.is_none() && round.outvotes(raft.node(), raft.members()) {
+                let index = round.index;
+                let cause = format!("its state differs from the majority's at log index {index}");
+                self.rebuild_cause.get_or_insert(cause);
             }
+        } else if self.divergence.as_ref().is_some_and(is_repaired) {
+            self.divergence = None;
+        }
+        match (scrub_id, next.filter(|_| !ends_request)) {
+            (Some(id), _) if description.is_some() => self.scrub.finish(env.now, id, description),
             _ if !advances => {}
-            (Some(id), Some(next)) => digests.scrub.advance(env.now, id, next),
-            (Some(id), None) => digests.scrub.finish(env.now, id, None),
+            (Some(id), Some(next)) => self.scrub.advance(env.now, id, next),
+            (Some(id), None) => self.scrub.finish(env.now, id, None),
             (None, next) => {
-                digests.retry_at = 0;
-                digests.cursor = next.map(|next| (next, request));
+                self.retry_at = 0;
+                self.cursor = next.map(|next| (next, request));
                 if ends_request {
-                    digests.completed_request = digests.completed_request.max(request);
+                    self.completed_request = self.completed_request.max(request);
                 }
             }
         }
     }
 
-    /// Names this replica's shard of `keyspace` in messages.
-    fn describe_shard(&self, keyspace: &str) -> String {
-        let Range { start, end } = self.state.shard.slots();
-        match self.machine() {
-            Some((machine, _)) => format!("machine {machine}, shard {start}-{}", end - 1),
-            None => format!("keyspace {keyspace}, shard {start}-{}", end - 1),
-        }
+    /// Returns why this replica must be rebuilt, if a round has just shown that it is outvoted.
+    pub(super) fn take_rebuild_cause(&mut self) -> Option<String> {
+        self.rebuild_cause.take()
     }
 
-    fn describe_divergence(&self, nodes: &BTreeSet<NodeName>, env: &ReplicaContext<'_>) -> String {
-        let listed = env.listed.iter().find(|it| it.group == self.of);
-        format!(
-            "the replicas of {}, have diverged: the state on {} differs from the others at log \
-             index {}",
-            self.describe_shard(listed.map_or("(unlisted)", |it| &it.keyspace)),
-            Vec::from_iter(nodes.iter().map(NodeName::as_str)).join(", "),
-            self.digests.round.index
-        )
-    }
-
-    pub(crate) fn comparison(&self) -> Comparison {
-        let divergence = self.digests.divergence.as_ref().filter(|_| !self.has_left);
+    pub(crate) fn comparison(&self, raft: &RaftNode, state: &State) -> Comparison {
+        let divergence = self.divergence.as_ref().filter(|_| !raft.has_left());
         Comparison {
-            group: self.of,
-            completed_request: self.digests.completed_request,
+            group: raft.group_id(),
+            completed_request: self.completed_request,
             divergence: divergence.map(|it| it.description.clone()),
-            is_machine: self.state.running.is_some(),
+            is_machine: state.running.is_some(),
         }
     }
 }

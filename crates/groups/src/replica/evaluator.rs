@@ -9,12 +9,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use bytes::Bytes;
+use rkv_ring::keyspace::Eviction;
 use rkv_scripts::{Kill, Limits, Scripts};
 use rkv_types::Budget;
 
-use super::{Replica, ReplicaContext};
-use crate::evaluate::Evaluated;
-use crate::evaluate::budget;
+use super::context::ReplicaContext;
+use crate::evaluate::{Evaluated, budget};
 use crate::request::Request;
 
 /// The interpreter's limits. One of its steps is about 10 ns of computation. Their number also
@@ -45,29 +45,55 @@ fn new_interpreter() -> Scripts {
     Scripts::brief(SCRIPT_LIMITS, Kill::default())
 }
 
-/// The result of an inline attempt.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "the large variant is the common one"
-)]
-pub(super) enum Attempt {
-    /// The outcome, or the error for the client.
-    Done(Result<Evaluated, String>),
-    /// The request must be evaluated on a worker.
-    TooLong,
-}
+/// The outcome of a request, or the error for the client.
+pub(super) type EvalResult = Result<Evaluated, String>;
 
-/// What a replica has learned from its inline attempts.
+/// A replica's inputs to evaluations, and what it has learned from its inline attempts.
 #[derive(Default)]
-pub(super) struct InlineEval {
+pub(super) struct Evaluator {
+    seed: u64,
+    /// The keyspace's `maxmemory` and its policy.
+    eviction: Eviction,
+    /// The number of jobs so far.
+    jobs: u64,
     /// The sources of scripts that exceeded the interpreter's limits.
     long_scripts: BTreeSet<Bytes>,
     /// The time of the current turn, and the steps that expensive requests have taken in it.
     spent: (u64, u64),
 }
 
-impl InlineEval {
-    fn note_long_script(&mut self, source: &Bytes) {
+impl Evaluator {
+    pub(super) fn new(seed: u64) -> Evaluator {
+        Evaluator {
+            seed,
+            ..Evaluator::default()
+        }
+    }
+
+    /// Returns the seed of the latest evaluation.
+    pub(super) fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    pub(super) fn next_seed(&mut self) -> u64 {
+        self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005) + 1;
+        self.seed
+    }
+
+    pub(super) fn next_job_number(&mut self) -> u64 {
+        self.jobs += 1;
+        self.jobs
+    }
+
+    pub(super) fn eviction(&self) -> Eviction {
+        self.eviction
+    }
+
+    pub(super) fn set_eviction(&mut self, settings: Eviction) {
+        self.eviction = settings;
+    }
+
+    fn record_long_script(&mut self, source: &Bytes) {
         if self.long_scripts.len() >= MAX_LONG_SCRIPTS {
             self.long_scripts.clear();
         }
@@ -75,22 +101,23 @@ impl InlineEval {
         self.long_scripts.insert(Bytes::copy_from_slice(source));
     }
 
-    fn has_long_scripts(&self, request: &Request) -> bool {
+    /// Returns whether a request with scripts must go to a worker without an inline attempt.
+    pub(super) fn has_long_scripts(&self, request: &Request) -> bool {
         let is_long =
             |text: &Bytes| text.len() > MAX_SOURCE_BYTES || self.long_scripts.contains(text);
         request.commands.len() > MAX_SCRIPT_COMMANDS || request.scripts().any(is_long)
     }
-}
 
-impl Replica {
-    /// Calls `evaluate` with the inline budget for `request`.
+    /// Calls `evaluate` with the inline budget for `request`, and with an interpreter if it
+    /// `has_scripts`. Returns `None` if the request must be evaluated on a worker.
     pub(super) fn attempt(
         &mut self,
         request: &Request,
+        has_scripts: bool,
         env: &ReplicaContext<'_>,
-        evaluate: impl FnOnce(&mut Replica, &Budget) -> Attempt,
-    ) -> Attempt {
-        let (turn, spent) = self.inline.spent;
+        evaluate: impl FnOnce(Option<&mut Scripts>, &Budget) -> EvalResult,
+    ) -> Option<EvalResult> {
+        let (turn, spent) = self.spent;
         let spent = if turn == env.now { spent } else { 0 };
         let mut steps = env.limits.inline_steps;
         if spent > steps.saturating_mul(BUDGETS_PER_TURN) {
@@ -98,61 +125,43 @@ impl Replica {
         }
         let ordinary = budget::ordinary_steps(&env.limits, request);
         let budget = budget::inline(&env.limits, steps.saturating_add(ordinary));
-        let attempt = evaluate(self, &budget);
-        let (attempt, steps) = match (attempt, budget.exceeded()) {
-            (Attempt::Done(result), None) => (Attempt::Done(result), budget.steps()),
-            _ => (Attempt::TooLong, budget.allowance().steps),
+        let mut result = match has_scripts {
+            true => SCRIPTS.with_borrow_mut(|scripts| {
+                scripts.set_time_limit(env.limits.inline_time);
+                self.run_scripts(scripts, &budget, evaluate)
+            }),
+            false => Some(evaluate(None, &budget)),
         };
-        self.inline.spent = (
-            env.now,
-            spent.saturating_add(steps.saturating_sub(ordinary)),
-        );
-        attempt
-    }
-
-    /// Evaluates a request inline, as of the last appended entry. Only for the leader.
-    pub(super) fn evaluate_inline(
-        &mut self,
-        request: &mut Request,
-        has_scripts: bool,
-        env: &ReplicaContext<'_>,
-    ) -> Attempt {
-        if has_scripts && self.inline.has_long_scripts(request) {
-            return Attempt::TooLong;
+        if budget.exceeded().is_some() {
+            result = None;
         }
-        self.resolve_watches(request, self.group.log_time_ms(env.now));
-        self.attempt(request, env, |replica, budget| match has_scripts {
-            true => SCRIPTS.with_borrow_mut(|it| replica.run_scripts(request, it, budget, env)),
-            false => {
-                let evaluated = replica.evaluate_within(request, None, budget, env);
-                evaluated.map_or(Attempt::TooLong, Attempt::Done)
-            }
-        })
+        let steps = match result {
+            Some(_) => budget.steps(),
+            None => budget.allowance().steps,
+        };
+        let excess = steps.saturating_sub(ordinary);
+        self.spent = (env.now, spent.saturating_add(excess));
+        result
     }
 
     fn run_scripts(
         &mut self,
-        request: &Request,
         scripts: &mut Scripts,
         budget: &Budget,
-        env: &ReplicaContext<'_>,
-    ) -> Attempt {
-        scripts.set_time_limit(env.limits.inline_time);
-        let run = AssertUnwindSafe(|| self.evaluate_within(request, Some(scripts), budget, env));
-        let Ok(evaluated) = catch_unwind(run) else {
+        evaluate: impl FnOnce(Option<&mut Scripts>, &Budget) -> EvalResult,
+    ) -> Option<EvalResult> {
+        let Ok(result) = catch_unwind(AssertUnwindSafe(|| evaluate(Some(scripts), budget))) else {
             // The panic has been reported. Discard the interpreter's state.
             *scripts = new_interpreter();
-            return Attempt::TooLong;
+            return None;
         };
-        match scripts.take_ended() {
-            None => evaluated.map_or(Attempt::TooLong, Attempt::Done),
-            Some(source) => {
-                // An exceeded budget may be due to the data or to other requests.
-                if budget.exceeded().is_none() {
-                    self.inline.note_long_script(&source);
-                }
-                Attempt::TooLong
-            }
+        let Some(source) = scripts.take_ended() else {
+            return Some(result);
+        };
+        // An exceeded budget may be due to the data or to other requests.
+        if budget.exceeded().is_none() {
+            self.record_long_script(&source);
         }
+        None
     }
 }

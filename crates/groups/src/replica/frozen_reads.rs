@@ -1,29 +1,34 @@
-//! Serves the requests of [`crate::export::frozen`]: holds writes, freezes the applied state, and reads it.
+//! Serves the requests of [`crate::export::frozen`]: holds writes, freezes the applied state, and
+//! reads it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::groups::GroupReply;
-use rkv_raft::RequestId;
-use rkv_records::MAX_STATE_BYTES;
-use rkv_types::{BlockCache, Write};
+use rkv_raft::{GroupId, RequestId};
+use rkv_types::BlockCache;
 
-use super::leader::LeaderRequest;
-use super::{Replica, ReplicaContext};
+use super::apply_queue::ApplyQueue;
+use super::context::ReplicaContext;
+use super::leader::Leader;
+use super::pending::LeaderRequest;
+use super::reads::read_context;
+use super::request_context::RequestContext;
+use super::{ExclusiveOutput, TaskOutput};
 use crate::evaluate::{EvalContext, Source, budget, evaluate_within};
-use crate::export::frozen::{Holder, LEASE_MS, MAX_AGE_MS, MAX_HOLD_MS, Position, lost};
+use crate::export::frozen::{LEASE_MS, MAX_AGE_MS, MAX_HOLD_MS, Position, lost};
 use crate::machine::backup::Page;
+use crate::request::Holder;
 use crate::request::keyspace_commands::SnapshotOp;
 use crate::state::frozen::FrozenState;
 use crate::store::to_msgpack;
-use crate::task::{ShouldYield, TaskLength};
+use crate::task::TaskLength;
 
 /// Maximum number of open snapshots of a replica.
 const MAX_SNAPSHOTS: usize = 16;
 
 /// A replica's snapshots.
-pub(super) struct Snapshots {
+pub(super) struct FrozenReads {
     open: BTreeMap<u64, Snapshot>,
     /// No later entry that has been applied has changed the data or the slots.
     last_change: u64,
@@ -41,7 +46,7 @@ struct Snapshot {
 }
 
 #[derive(Clone)]
-enum Contents {
+pub(super) enum Contents {
     Keys(Arc<FrozenState>, EvalContext),
     /// A task is serializing a single state.
     Serializing,
@@ -51,10 +56,10 @@ enum Contents {
     Lost(String),
 }
 
-impl Snapshots {
+impl FrozenReads {
     /// Returns no snapshots for a state that was applied up to `index`.
-    pub(super) fn at(index: u64) -> Snapshots {
-        Snapshots {
+    pub(super) fn at(index: u64) -> FrozenReads {
+        FrozenReads {
             open: BTreeMap::new(),
             last_change: index,
         }
@@ -65,167 +70,129 @@ impl Snapshots {
         let ends = self.open.values();
         ends.map(|it| it.holds_until.unwrap_or(it.expires_at)).min()
     }
-}
 
-impl Replica {
-    /// Records that the entry which is being applied changes the data or the slots.
-    pub(super) fn note_change(&mut self) {
-        self.snapshots.last_change = self.state.applied.index;
+    /// Records that the entry at `index` changes the data or the slots.
+    pub(super) fn record_change(&mut self, index: u64) {
+        self.last_change = index;
     }
 
-    /// Records writes that are about to be submitted to the store, for all reads in progress.
-    pub(super) fn before_writing(&mut self, writes: &[Write], env: &ReplicaContext<'_>) {
-        if !writes.is_empty() {
-            self.note_change();
-            self.long_reads.note(writes);
-            env.frozen.before_writing(&self.state.prefix_map, writes);
-        }
-    }
-
-    /// Returns whether this leader defers writes for a snapshot.
-    pub(super) fn is_held(&self) -> bool {
-        self.leader_state.as_ref().is_some_and(|it| it.is_held)
-    }
-
-    fn update_hold(&mut self) {
-        if let Some(leader_state) = &mut self.leader_state {
-            let mut all = self.snapshots.open.values();
-            leader_state.is_held = all.any(|it| it.holds_until.is_some());
+    fn update_hold(&self, leader: Option<&mut Leader>) {
+        if let Some(leader) = leader {
+            leader.hold_writes(self.open.values().any(|it| it.holds_until.is_some()));
         }
     }
 
     /// Serves a request about a snapshot. One for the leader has passed the read barrier.
-    pub(super) fn serve_snapshot(
+    pub(super) fn serve(
         &mut self,
         request: LeaderRequest,
         (op, id, value): (SnapshotOp, u64, Bytes),
-        env: &mut ReplicaContext<'_>,
+        leader: Option<&mut Leader>,
+        cx: &mut RequestContext<'_, '_>,
     ) {
         let result = match op {
-            SnapshotOp::Locate => Ok(to_msgpack(&self.position(id, env.now))),
-            SnapshotOp::Open => return self.open_snapshot(request, id, false, env),
-            SnapshotOp::HoldAndOpen => return self.open_snapshot(request, id, true, env),
-            SnapshotOp::Confirm => self.confirm_snapshot(id, &value),
-            SnapshotOp::Page => return self.read_snapshot(request, id, Some(value), env),
-            SnapshotOp::Read => return self.read_snapshot(request, id, None, env),
-            SnapshotOp::Renew => self.renew_snapshot(id, env.now).map(|_| Bytes::new()),
+            SnapshotOp::Locate => Ok(to_msgpack(&position(id, cx))),
+            SnapshotOp::Open => return self.open(request, id, false, leader, cx),
+            SnapshotOp::HoldAndOpen => return self.open(request, id, true, leader, cx),
+            SnapshotOp::Confirm => self.confirm(cx.raft.group_id(), id, &value),
+            SnapshotOp::Page => return self.read(request, id, Some(value), cx),
+            SnapshotOp::Read => return self.read(request, id, None, cx),
+            SnapshotOp::Renew => self.renew(id, cx.env.now).map(|_| Bytes::new()),
             SnapshotOp::Close => {
-                self.close_snapshot(id, env);
+                self.close(id, cx);
                 Ok(Bytes::new())
             }
         };
-        self.update_hold();
-        reply(request, result, env);
+        self.update_hold(leader);
+        request.finish(result, cx.env);
     }
 
-    fn position(&self, id: u64, now: u64) -> Position {
-        let (group, node) = (self.of, self.id.site.node.clone());
-        Position {
-            id,
-            holder: Holder { group, node },
-            slots: (self.state.shard.first, self.state.shard.end),
-            index: self.state.applied.index,
-            time_ms: self.group.log_time_ms(now),
-            clock_offset_ms: self.clock_offset().0,
-        }
-    }
-
-    /// Starts the hold. The reply follows in [`Replica::step_snapshots`].
-    fn open_snapshot(
+    /// Starts the hold. The reply follows in [`FrozenReads::step`].
+    fn open(
         &mut self,
         request: LeaderRequest,
         id: u64,
         holds: bool,
-        env: &mut ReplicaContext<'_>,
+        leader: Option<&mut Leader>,
+        cx: &mut RequestContext<'_, '_>,
     ) {
         // A duplicate must neither extend the hold nor replace the state.
-        match self.snapshots.open.get(&id).map(|it| &it.frozen) {
-            Some(Some((position, _))) => return reply(request, Ok(to_msgpack(position)), env),
-            Some(None) => return request.answer(GroupReply::Busy, Bytes::new(), env),
-            None if self.snapshots.open.len() >= MAX_SNAPSHOTS => {
+        match self.open.get(&id).map(|it| &it.frozen) {
+            Some(Some((position, _))) => return request.done(to_msgpack(position), cx.env),
+            Some(None) => return request.retry_later(cx.env),
+            None if self.open.len() >= MAX_SNAPSHOTS => {
                 let reason = format!("the shard already has {MAX_SNAPSHOTS} open snapshots");
-                return reply(request, Err(lost(&reason)), env);
+                return request.fail(lost(&reason), cx.env);
             }
             None => {}
         }
+        let now = cx.env.now;
         let snapshot = Snapshot {
-            opened_at: env.now,
-            expires_at: env.now + LEASE_MS,
-            holds_until: holds.then_some(env.now + MAX_HOLD_MS),
+            opened_at: now,
+            expires_at: now + LEASE_MS,
+            holds_until: holds.then_some(now + MAX_HOLD_MS),
             is_confirmed: false,
-            opening: Some(self.note(request)),
+            opening: Some(cx.pending.add(request)),
             frozen: None,
         };
-        self.snapshots.open.insert(id, snapshot);
-        self.update_hold();
+        self.open.insert(id, snapshot);
+        self.update_hold(leader);
     }
 
-    fn close_snapshot(&mut self, id: u64, env: &mut ReplicaContext<'_>) {
-        let opening = self.snapshots.open.remove(&id).and_then(|it| it.opening);
-        if let Some(request) = opening.and_then(|request| self.asked.remove(&request)) {
-            reply(request, Err(lost("it could not be opened in time")), env);
+    fn close(&mut self, id: u64, cx: &mut RequestContext<'_, '_>) {
+        let opening = self.open.remove(&id).and_then(|it| it.opening);
+        if let Some(request) = opening.and_then(|it| cx.pending.remove(it)) {
+            request.fail(lost("it could not be opened in time"), cx.env);
         }
     }
 
     /// Ends holds and leases that have run out, and freezes the state for the snapshots that wait.
-    pub(super) fn step_snapshots(&mut self, env: &mut ReplicaContext<'_>) {
-        if self.snapshots.open.is_empty() {
+    pub(super) fn step(
+        &mut self,
+        leader: Option<&mut Leader>,
+        apply_queue: &mut ApplyQueue,
+        cx: &mut RequestContext<'_, '_>,
+    ) {
+        if self.open.is_empty() {
             return;
         }
-        let is_evaluating = (self.leader_state.as_ref()).is_some_and(|it| it.background.is_busy());
-        let is_drained = !is_evaluating && self.group.last() == self.state.applied.index;
-        for id in Vec::from_iter(self.snapshots.open.keys().copied()) {
-            let Some(snapshot) = self.snapshots.open.get_mut(&id) else {
+        let is_evaluating = leader.as_ref().is_some_and(|it| it.has_job());
+        let is_drained = !is_evaluating && cx.raft.last() == cx.state.applied.index;
+        for id in Vec::from_iter(self.open.keys().copied()) {
+            let Some(snapshot) = self.open.get_mut(&id) else {
                 continue;
             };
-            snapshot.holds_until.take_if(|until| *until <= env.now);
+            snapshot.holds_until.take_if(|until| *until <= cx.env.now);
             // Any applied state is valid, but it cannot be confirmed while writes are in flight.
             let is_ready = is_drained || snapshot.holds_until.is_none();
-            if self.has_ended || env.now >= snapshot.expires_at {
-                self.close_snapshot(id, env);
-            } else if snapshot.frozen.is_none() && is_ready && !self.apply_queue.is_busy() {
-                self.freeze(id, env);
+            if cx.raft.has_ended() || cx.env.now >= snapshot.expires_at {
+                self.close(id, cx);
+            } else if snapshot.frozen.is_none() && is_ready && !apply_queue.is_busy() {
+                let position = position(id, cx);
+                let contents = freeze(id, leader.as_deref(), apply_queue, cx);
+                if let Some(request) = snapshot.opening.take().and_then(|it| cx.pending.remove(it))
+                {
+                    request.done(to_msgpack(&position), cx.env);
+                }
+                snapshot.frozen = Some((position, contents));
             }
         }
-        self.update_hold();
+        self.update_hold(leader);
     }
 
-    /// Freezes the applied state and replies to the request that opens it. No task may be running.
-    fn freeze(&mut self, id: u64, env: &mut ReplicaContext<'_>) {
-        let position = self.position(id, env.now);
-        let running = self.state.running.as_ref();
-        let contents = match running.and_then(|it| Some(it.one.as_ref()?.state.clone())) {
-            Some(single) => {
-                let work = move |_: ShouldYield<'_>| single_page(single.serialize());
-                self.spawn_exclusive(TaskLength::Long, env, work, move |replica, page, _| {
-                    let snapshot = replica.snapshots.open.get_mut(&id);
-                    if let Some((_, contents)) = snapshot.and_then(|it| it.frozen.as_mut()) {
-                        *contents = page;
-                    }
-                });
-                Contents::Serializing
-            }
-            None => match env.frozen.freeze(&self.state) {
-                Ok(state) => Contents::Keys(state, self.read_context(false, env)),
-                Err(error) => Contents::Lost(error.to_string()),
-            },
-        };
-        let Some(snapshot) = self.snapshots.open.get_mut(&id) else {
-            return;
-        };
-        if let Some(request) = (snapshot.opening.take()).and_then(|it| self.asked.remove(&it)) {
-            reply(request, Ok(to_msgpack(&position)), env);
+    /// Sets the contents of a snapshot once a task has serialized its single state.
+    pub(super) fn set_contents(&mut self, id: u64, serialized: Contents) {
+        if let Some((_, contents)) = self.open.get_mut(&id).and_then(|it| it.frozen.as_mut()) {
+            *contents = serialized;
         }
-        snapshot.frozen = Some((position, contents));
     }
 
     /// Ends the hold, and verifies that the shard is still at the position in `value`.
-    fn confirm_snapshot(&mut self, id: u64, value: &[u8]) -> Result<Bytes, String> {
+    fn confirm(&mut self, group_id: GroupId, id: u64, value: &[u8]) -> Result<Bytes, String> {
         let position = value.get(2..).and_then(Position::decode);
         let position = position.ok_or("ERR malformed request")?;
-        let mut is_valid =
-            position.holder.group == self.of && self.snapshots.last_change <= position.index;
-        if let Some(snapshot) = self.snapshots.open.get_mut(&id) {
+        let mut is_valid = position.holder.group == group_id && self.last_change <= position.index;
+        if let Some(snapshot) = self.open.get_mut(&id) {
             snapshot.holds_until = None;
             // A duplicate may arrive after writes have resumed.
             if snapshot.frozen.as_ref().is_some_and(|it| it.0 == position) {
@@ -238,9 +205,9 @@ impl Replica {
     }
 
     /// Extends the lease of a snapshot that can still be read, and returns its contents.
-    fn renew_snapshot(&mut self, id: u64, now: u64) -> Result<Contents, String> {
+    fn renew(&mut self, id: u64, now: u64) -> Result<Contents, String> {
         let gone = || lost("its node has restarted, or it was open or unused for too long");
-        let snapshot = self.snapshots.open.get_mut(&id).ok_or_else(gone)?;
+        let snapshot = self.open.get_mut(&id).ok_or_else(gone)?;
         let (_, contents) = snapshot.frozen.as_mut().ok_or_else(gone)?;
         if let Contents::Keys(state, _) = contents
             && let Some(reason) = state.loss()
@@ -255,24 +222,24 @@ impl Replica {
     }
 
     /// Reads the page at `cursor`, or else evaluates the request's commands, in a task.
-    fn read_snapshot(
+    fn read(
         &mut self,
         mut request: LeaderRequest,
         id: u64,
         cursor: Option<Bytes>,
-        env: &mut ReplicaContext<'_>,
+        cx: &mut RequestContext<'_, '_>,
     ) {
-        let (state, context) = match self.renew_snapshot(id, env.now) {
+        let (state, context) = match self.renew(id, cx.env.now) {
             Ok(Contents::Keys(state, context)) => (state, context),
-            Ok(Contents::Single(page)) => return reply(request, Ok(page), env),
-            Ok(_) => return request.answer(GroupReply::Busy, Bytes::new(), env),
-            Err(text) => return reply(request, Err(text), env),
+            Ok(Contents::Single(page)) => return request.done(page, cx.env),
+            Ok(_) => return request.retry_later(cx.env),
+            Err(text) => return request.fail(text, cx.env),
         };
-        let Some(mut reads) = request.request.take() else {
+        let Some(mut reads) = request.body.take() else {
             return;
         };
         reads.commands.remove(0);
-        let work = move |_: ShouldYield<'_>| {
+        let read = move || {
             if let Some(cursor) = cursor {
                 return state.page(cursor).map_err(|error| format!("ERR {error}"));
             }
@@ -287,37 +254,60 @@ impl Replica {
             };
             evaluate_within(&reads, source, context, None, &budget).map(|it| it.outcome.replies)
         };
-        let request = self.note(request);
-        self.spawn(TaskLength::Long, env, work, move |replica, result, env| {
-            if let Some(request) = replica.asked.remove(&request) {
-                // The snapshot may have been lost during the read.
-                reply(
-                    request,
-                    replica.renew_snapshot(id, env.now).and(result),
-                    env,
-                );
-            }
+        let request_id = cx.pending.add(request);
+        cx.env.spawn(TaskLength::Long, move |_| {
+            TaskOutput::FrozenRead(id, request_id, read())
         });
+    }
+
+    /// Replies to a read of the snapshot `id`, which may have been lost meanwhile.
+    pub(super) fn finish_read(
+        &mut self,
+        id: u64,
+        request: LeaderRequest,
+        result: Result<Bytes, String>,
+        env: &mut ReplicaContext<'_>,
+    ) {
+        request.finish(self.renew(id, env.now).and(result), env);
+    }
+}
+
+fn position(id: u64, cx: &RequestContext<'_, '_>) -> Position {
+    let (group, node) = (cx.raft.group_id(), cx.raft.node().clone());
+    Position {
+        id,
+        holder: Holder { group, node },
+        slots: cx.state.shard.bounds(),
+        index: cx.state.applied.index,
+        time_ms: cx.log_time_ms(),
+        clock_offset_ms: cx.clock_offset().0,
+    }
+}
+
+/// Freezes the applied state for the snapshot `id`. No task may be running.
+fn freeze(
+    id: u64,
+    leader: Option<&Leader>,
+    apply_queue: &mut ApplyQueue,
+    cx: &mut RequestContext<'_, '_>,
+) -> Contents {
+    if let Some(single) = cx.state.single_state() {
+        apply_queue.spawn(TaskLength::Long, cx.env, move |_| {
+            ExclusiveOutput::Frozen(id, single_page(single.serialize()))
+        });
+        return Contents::Serializing;
+    }
+    match cx.env.frozen.freeze(cx.state) {
+        Ok(state) => Contents::Keys(state, read_context(false, leader, cx)),
+        Err(error) => Contents::Lost(error.to_string()),
     }
 }
 
 fn single_page(state: Result<Bytes, String>) -> Contents {
-    match state {
-        Ok(state) if state.len() <= MAX_STATE_BYTES => {
-            let states = vec![(Bytes::new(), state)];
-            Contents::Single(Page { states, next: None }.encode())
-        }
-        Ok(state) => Contents::Lost(format!(
-            "a state has {} bytes; the maximum is {MAX_STATE_BYTES}",
-            state.len()
-        )),
-        Err(why) => Contents::Lost(format!("failed to serialize the machine: {why}")),
-    }
-}
-
-fn reply(request: LeaderRequest, result: Result<Bytes, String>, env: &mut ReplicaContext<'_>) {
-    match result {
-        Ok(body) => request.answer(GroupReply::Done, body, env),
-        Err(text) => request.refuse(&text, env),
-    }
+    let state = state.map_err(|reason| format!("failed to serialize the machine: {reason}"));
+    let page = state.and_then(|state| {
+        let states = vec![(Bytes::new(), state)];
+        Page { states, next: None }.encode_checked()
+    });
+    page.map_or_else(Contents::Lost, Contents::Single)
 }

@@ -1,25 +1,26 @@
 //! Serves reads from the applied state: inline if they are short, otherwise on a worker.
 //!
 //! Writes continue during a long read, which sees the state through a
-//! [`ReadView`](crate::store::read_view::ReadView). If one of them changes a slot that the read still
-//! needs, the leader evaluates the read again like a write, and other writes wait for it. A stale
-//! read is retried by its coordinator instead.
+//! [`ReadView`](crate::store::read_view::ReadView). If one of them changes a slot that the read
+//! still needs, the leader evaluates the read again like a write, and other writes wait for it. A
+//! stale read is retried by its coordinator instead.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rkv_messages::groups::GroupReply;
 use rkv_raft::RequestId;
+use rkv_types::Write;
 use rkv_types::key_layout::slot_of;
-use rkv_types::{BlockCache, Write};
 
-use super::evaluator::Attempt;
-use super::leader::LeaderRequest;
-use super::{Replica, ReplicaContext};
+use super::evaluator::EvalResult;
+use super::leader::Leader;
+use super::pending::LeaderRequest;
+use super::request_context::RequestContext;
 use crate::evaluate::notifications::Notification;
-use crate::evaluate::{EvalContext, Evaluated, Source, evaluate_within};
+use crate::evaluate::{EvalContext, Source, evaluate_within};
 use crate::job::{JobRequest, JobResult, Visibility};
+use crate::state::State;
 use crate::store::overlay::Layered;
 use crate::store::prefix_map::PrefixMap;
 use crate::store::read_view::WrittenSlots;
@@ -29,12 +30,12 @@ const MAX_QUEUED_READS: usize = 1_024;
 
 /// The long read in progress and those queued behind it.
 #[derive(Default)]
-pub(super) struct LongReads {
+pub(super) struct ReadPath {
     queue: VecDeque<RequestId>,
-    running: Option<Running>,
+    running: Option<LongRead>,
 }
 
-struct Running {
+struct LongRead {
     job: u64,
     request: RequestId,
     written: Arc<WrittenSlots>,
@@ -45,197 +46,195 @@ struct Running {
     has_moved: bool,
 }
 
-impl LongReads {
+/// Returns the context for one read of the applied state.
+pub(super) fn read_context(
+    is_stale: bool,
+    leader: Option<&Leader>,
+    cx: &mut RequestContext<'_, '_>,
+) -> EvalContext {
+    let mut context = cx.next_eval_context();
+    if let Some(leader) = leader {
+        leader.complete_context(&mut context);
+    }
+    if is_stale {
+        // Keys count as expired by the time of this state.
+        context.now_ms = cx.state.applied.time_ms;
+    }
+    context
+}
+
+impl ReadPath {
+    /// Returns whether a long read is running.
     pub(super) fn is_busy(&self) -> bool {
         self.running.is_some()
     }
 
+    /// Serves a read-only request whose keys are in this shard. Returns it if it must be logged.
+    #[must_use]
+    pub(super) fn read(
+        &mut self,
+        request: LeaderRequest,
+        mut leader: Option<&mut Leader>,
+        cx: &mut RequestContext<'_, '_>,
+    ) -> Option<LeaderRequest> {
+        let (body, traits) = (request.body.as_ref()?, request.traits);
+        let mut context = read_context(traits.is_stale, leader.as_deref(), cx);
+        context.is_no_touch = traits.is_no_touch;
+        // WATCH conditions must be resolved again if the request is evaluated again.
+        let resolved = traits.is_conditional.then(|| {
+            let mut body = body.clone();
+            match &leader {
+                Some(leader) => {
+                    leader.resolve_watches(&mut body, cx.raft.group_id(), context.now_ms)
+                }
+                None => body.resolve_watches(|_, _| true),
+            }
+            body
+        });
+        let (body, state) = (resolved.as_ref().unwrap_or(body), cx.state);
+        // The leader's cache of sorted set blocks is usable only if it reflects the applied state.
+        let is_applied = cx.raft.last() == state.applied.index;
+        let cached = leader.as_mut().filter(|_| is_applied);
+        let blocks = cached.map(|it| std::mem::take(it.blocks()));
+        let accesses = leader.as_ref().and_then(|it| it.accesses());
+        let mut result = cx.evaluator.attempt(body, false, cx.env, |_, budget| {
+            let (layers, stored) = (&[&state.fresh], state.table().metered(budget));
+            let table = Layered { layers, stored };
+            let source = Source::of(&table, blocks.unwrap_or_default());
+            let source = source.recording(accesses.map(|it| &**it));
+            evaluate_within(body, source, context, None, budget)
+        });
+        if let (Some(Ok(read)), Some(leader)) = (&mut result, &mut leader)
+            && is_applied
+            && !read.outcome.changes()
+        {
+            *leader.blocks() = std::mem::take(&mut read.blocks);
+        }
+        match result {
+            Some(result) => return complete(request, result, cx),
+            None if traits.is_conditional => return Some(request),
+            None if self.queue.len() >= MAX_QUEUED_READS => request.retry_later(cx.env),
+            None => {
+                self.queue.push_back(cx.pending.add(request));
+                self.start_next(leader.as_deref(), cx);
+            }
+        }
+        None
+    }
+
+    /// Starts the next queued read, unless one is running.
+    pub(super) fn start_next(&mut self, leader: Option<&Leader>, cx: &mut RequestContext<'_, '_>) {
+        while self.running.is_none()
+            && let Some(id) = self.queue.pop_front()
+        {
+            let Some(request) = cx.pending.get(id) else {
+                continue;
+            };
+            let (traits, body) = (request.traits, request.body.clone());
+            // The shard may have changed while the read was queued.
+            let rejection = match traits.is_stale {
+                _ if cx.raft.has_ended() => Some(GroupReply::NotLeader { leader: None }),
+                true => request.outside(&cx.state.shard, None),
+                false => request.unserved_by(&cx.state.shard, request.part),
+            };
+            if let Some(rejection) = rejection {
+                cx.pending.reject(id, rejection, cx.env);
+            } else if let Some(body) = body {
+                let context = read_context(traits.is_stale, leader, cx);
+                let written = Arc::new(WrittenSlots::new());
+                let requests = vec![JobRequest::new(body, traits)];
+                let visibility = Visibility::Applied(written.clone());
+                let accesses = leader.and_then(Leader::accesses).cloned();
+                self.running = Some(LongRead {
+                    job: cx.start_job(requests, visibility, context, accesses),
+                    request: id,
+                    written,
+                    prefix_map: cx.state.prefix_map.clone(),
+                    slots: context.slots,
+                    has_moved: false,
+                });
+            }
+        }
+    }
+
     /// Records writes that are about to be submitted to the store.
-    pub(super) fn note(&self, writes: &[Write]) {
+    pub(super) fn record_writes(&self, writes: &[Write]) {
         if let Some(running) = &self.running {
             let slots = writes.iter().map(|(key, _)| slot_of(key).0);
             slots.for_each(|slot| running.written.mark(slot));
         }
     }
-}
-
-impl Replica {
-    /// Serves a read-only request whose keys are in this shard.
-    pub(super) fn read(&mut self, asked: LeaderRequest, env: &mut ReplicaContext<'_>) {
-        let Some(request) = &asked.request else {
-            return;
-        };
-        let mut setting = self.read_context(asked.traits.is_stale, env);
-        setting.is_no_touch = asked.traits.is_no_touch;
-        // WATCH conditions must be resolved again if the request is evaluated again.
-        let resolved = asked.traits.is_conditional.then(|| {
-            let mut request = request.clone();
-            self.resolve_watches(&mut request, setting.now_ms);
-            request
-        });
-        let request = resolved.as_ref().unwrap_or(request);
-        let blocks = self.applied_blocks().map(std::mem::take);
-        let mut attempt = self.attempt(request, env, |replica, budget| {
-            let (layers, stored) = (
-                &[&replica.state.fresh],
-                replica.state.table().metered(budget),
-            );
-            let table = Layered { layers, stored };
-            let source = Source::of(&table, blocks.unwrap_or_default());
-            let source = source.recording(replica.accesses().map(|it| &**it));
-            Attempt::Done(evaluate_within(request, source, setting, None, budget))
-        });
-        if let (Attempt::Done(Ok(read)), Some(blocks)) = (&mut attempt, self.applied_blocks())
-            && !read.outcome.changes()
-        {
-            *blocks = std::mem::take(&mut read.blocks);
-        }
-        match attempt {
-            Attempt::Done(result) => self.finish_read(asked, result, env),
-            Attempt::TooLong if asked.traits.is_conditional => self.log(asked, env),
-            Attempt::TooLong if self.long_reads.queue.len() >= MAX_QUEUED_READS => {
-                asked.answer(GroupReply::Busy, Bytes::new(), env);
-            }
-            Attempt::TooLong => {
-                let request = self.note(asked);
-                self.long_reads.queue.push_back(request);
-                self.start_long_read(env);
-            }
-        }
-    }
-
-    /// Returns the leader's cache of sorted set blocks, if it reflects the applied state.
-    fn applied_blocks(&mut self) -> Option<&mut BlockCache> {
-        let is_applied = self.group.last() == self.state.applied.index;
-        let leader_state = self.leader_state.as_mut().filter(|_| is_applied)?;
-        Some(&mut leader_state.blocks)
-    }
-
-    pub(super) fn read_context(&mut self, is_stale: bool, env: &ReplicaContext<'_>) -> EvalContext {
-        let applied = self.state.applied;
-        let mut setting = self.setting((applied.index, applied.keys, applied.last_id), env);
-        setting.slots = (self.state.shard.first, self.state.shard.end);
-        if is_stale {
-            // Keys count as expired by the time of this state.
-            setting.now_ms = applied.time_ms;
-        }
-        setting
-    }
-
-    fn finish_read(
-        &mut self,
-        mut asked: LeaderRequest,
-        result: Result<Evaluated, String>,
-        env: &mut ReplicaContext<'_>,
-    ) {
-        let blocking = asked.request.as_mut().filter(|it| it.waits_ms.is_some());
-        match (result, blocking) {
-            (Err(text), _) => asked.refuse(&text, env),
-            (Ok(read), _) if asked.traits.is_stale => {
-                self.memory.count(&read, env);
-                asked.answer(GroupReply::Done, read.outcome.replies, env);
-            }
-            // `$` of XREAD is resolved here: after the read barrier and on committed state.
-            (Ok(read), Some(request)) if read.is_nothing => {
-                if let Some(args) = read.next_args {
-                    request.commands = vec![args];
-                }
-                asked.acknowledge_resolved(env);
-                self.log(asked, env);
-            }
-            // The read saw a key as expired. Log the time first, or another leader's clock could
-            // revive it.
-            (Ok(read), _) if read.ended_ms > Some(self.state.applied.time_ms) => {
-                self.log(asked, env)
-            }
-            (Ok(read), _) => {
-                self.memory.count(&read, env);
-                if !read.events.is_empty() {
-                    env.out.notify(self.of, [Notification::Events(read.events)]);
-                }
-                asked.answer(GroupReply::Done, read.outcome.replies, env);
-            }
-        }
-    }
-
-    /// Starts the next queued read, unless one is running.
-    fn start_long_read(&mut self, env: &mut ReplicaContext<'_>) {
-        while self.long_reads.running.is_none()
-            && let Some(id) = self.long_reads.queue.pop_front()
-        {
-            let Some(asked) = self.asked.get(&id) else {
-                continue;
-            };
-            let (traits, request) = (asked.traits, asked.request.clone());
-            // The shard may have changed while the read was queued.
-            let miss = match traits.is_stale {
-                _ if self.has_ended => Some(GroupReply::NotLeader { leader: None }),
-                true => Replica::lacks(&self.state.shard, request.as_ref(), None),
-                false => Replica::misses(&self.state.shard, request.as_ref(), asked.part),
-            };
-            if let Some(answer) = miss {
-                if let Some(asked) = self.asked.remove(&id) {
-                    asked.answer(answer, Bytes::new(), env);
-                }
-            } else if let Some(request) = request {
-                let setting = self.read_context(traits.is_stale, env);
-                self.submit_read(id, JobRequest::new(request, traits), setting, env);
-            }
-        }
-    }
-
-    fn submit_read(
-        &mut self,
-        id: RequestId,
-        request: JobRequest,
-        setting: EvalContext,
-        env: &mut ReplicaContext<'_>,
-    ) {
-        let written = Arc::new(WrittenSlots::new());
-        let job = self.job(vec![request], Visibility::Applied(written.clone()), setting);
-        self.long_reads.running = Some(Running {
-            job: job.number,
-            request: id,
-            written,
-            prefix_map: self.state.prefix_map.clone(),
-            slots: setting.slots,
-            has_moved: false,
-        });
-        env.out.evaluate(self.of, self.life, job);
-    }
 
     /// Invalidates the running read if a flush, a snapshot or a shard change has moved the state.
     /// Must be called before writes are submitted to the store.
-    pub(super) fn check_long_read(&mut self) {
-        if let Some(running) = &mut self.long_reads.running
-            && (self.has_ended
-                || !Arc::ptr_eq(&running.prefix_map, &self.state.prefix_map)
-                || running.slots != (self.state.shard.first, self.state.shard.end))
+    pub(super) fn check_location(&mut self, state: &State, has_ended: bool) {
+        if let Some(running) = &mut self.running
+            && (has_ended
+                || !Arc::ptr_eq(&running.prefix_map, &state.prefix_map)
+                || running.slots != state.shard.bounds())
         {
             running.has_moved = true;
             running.written.mark_all();
         }
     }
 
-    /// Handles the result of the running read. Returns the result of any other job.
-    pub(super) fn long_read_ended(
-        &mut self,
-        mut worked: JobResult,
-        env: &mut ReplicaContext<'_>,
-    ) -> Option<JobResult> {
-        self.check_long_read();
-        let running = &mut self.long_reads.running;
-        let Some(running) = running.take_if(|it| it.job == worked.number) else {
-            return Some(worked);
-        };
-        if let Some(asked) = self.asked.remove(&running.request) {
-            match worked.results.pop().filter(|_| !running.has_moved) {
-                Some(result) => self.finish_read(asked, result, env),
-                None if asked.traits.is_stale => asked.answer(GroupReply::Busy, Bytes::new(), env),
-                None => self.log(asked, env),
-            }
-        }
-        self.start_long_read(env);
-        None
+    /// Returns whether the job with this number is the running read.
+    pub(super) fn runs(&self, job: u64) -> bool {
+        self.running.as_ref().is_some_and(|it| it.job == job)
     }
+
+    /// Handles the result of the running read. Returns its request if that must be logged.
+    #[must_use]
+    pub(super) fn finish(
+        &mut self,
+        mut result: JobResult,
+        cx: &mut RequestContext<'_, '_>,
+    ) -> Option<LeaderRequest> {
+        let running = self.running.take()?;
+        let request = cx.pending.remove(running.request)?;
+        match result.results.pop().filter(|_| !running.has_moved) {
+            Some(result) => complete(request, result, cx),
+            None if request.traits.is_stale => {
+                request.retry_later(cx.env);
+                None
+            }
+            None => Some(request),
+        }
+    }
+}
+
+/// Replies to an evaluated read, or returns it if it must be logged.
+fn complete(
+    mut request: LeaderRequest,
+    result: EvalResult,
+    cx: &mut RequestContext<'_, '_>,
+) -> Option<LeaderRequest> {
+    let blocking = request.body.as_mut().filter(|it| it.waits_ms.is_some());
+    match (result, blocking) {
+        (Err(text), _) => request.fail(text, cx.env),
+        (Ok(read), _) if request.traits.is_stale => {
+            cx.count(&read);
+            request.done(read.outcome.replies, cx.env);
+        }
+        // `$` of XREAD is resolved here: after the read barrier and on committed state.
+        (Ok(read), Some(body)) if read.is_nothing => {
+            if let Some(args) = read.next_args {
+                body.commands = vec![args];
+            }
+            request.acknowledge_resolved(cx.env);
+            return Some(request);
+        }
+        // The read saw a key as expired. Log the time first, or another leader's clock could
+        // revive it.
+        (Ok(read), _) if read.ended_ms > Some(cx.state.applied.time_ms) => return Some(request),
+        (Ok(read), _) => {
+            cx.count(&read);
+            if !read.events.is_empty() {
+                let events = Notification::Events(read.events);
+                cx.env.out.notify(cx.raft.group_id(), [events]);
+            }
+            request.done(read.outcome.replies, cx.env);
+        }
+    }
+    None
 }

@@ -1,15 +1,20 @@
 //! Exposes a replica's status and contents to reports, metrics and checks.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
-use rkv_raft::{GroupId, ReplicaId, Role, Status};
+use rkv_messages::groups::{GroupReport, Hello, LeaderReport};
+use rkv_raft::{GroupId, ReplicaId, Status};
+use rkv_ring::{Epoch, NodeName};
 use rkv_storage::Error;
 use rkv_types::Limits;
 use rkv_types::key_layout::replot;
 
-use super::{Replica, ReplicaContext};
+use super::Replica;
+use super::digests::ShardScrub;
 use crate::evaluate::EvalContext;
 use crate::export::diverged::ReplicaData;
-use crate::state::{Applied, State};
+use crate::state::State;
 use crate::store::layout;
 
 /// The status of one replica.
@@ -29,108 +34,109 @@ pub struct ReplicaStatus {
 
 impl Replica {
     /// Returns the status; `None` if the replica has stopped.
-    pub(crate) fn glance(&self) -> Option<ReplicaStatus> {
-        (!self.has_ended).then(|| ReplicaStatus {
-            group: self.of,
-            id: self.id.clone(),
-            status: self.group.status(),
-            shown: self.shown.0,
+    pub(crate) fn status(&self) -> Option<ReplicaStatus> {
+        (!self.raft.has_ended()).then(|| ReplicaStatus {
+            group: self.raft.group_id(),
+            id: self.raft.id().clone(),
+            status: self.raft.status(),
+            shown: self.progress.stored_index(),
             has_lost_state: self.has_lost_state(),
         })
     }
 
-    /// Updates the metrics after a change of role.
-    pub(super) fn observe_role(&mut self, role: &Role, env: &mut ReplicaContext<'_>) {
-        let Status { term, last, .. } = self.group.status();
-        let group = self.of.number;
-        if let Some(reason) = self.group.take_step_down() {
-            tracing::info!(group, %reason, "stepped down as the leader of a Raft group");
-        }
-        if *role == Role::Leader {
-            tracing::info!(group, "became the leader of a Raft group");
-        }
-        match role {
-            Role::Leader => self.observer.lead(term, last, env.recorder),
-            Role::Follower { leader } => self.observer.follow(term, leader.is_some(), env.recorder),
+    /// Returns the report for operators. The arguments are its fields that only the node knows.
+    pub(crate) fn report(
+        &self,
+        now: u64,
+        ring: (u64, Epoch),
+        is_lost: bool,
+        waits_for: Option<String>,
+    ) -> GroupReport {
+        let (raft, applied) = (&self.raft, self.state.applied);
+        let mut memory = self.stats.report();
+        let led = self.leader.as_ref().map(|leader| {
+            leader.complete_report(&mut memory);
+            let (members, node) = (raft.members(), |id: &ReplicaId| id.site.node.clone());
+            let voters = BTreeSet::from_iter(members.voters.union(&members.incoming).map(node));
+            let is_needed = |node: &&NodeName| {
+                !members.has_majority(|id| id.site.node != **node && raft.has_caught_up(id))
+            };
+            let offset = self.timeline.clock_offset(self.state.shard.clock);
+            LeaderReport {
+                needs: voters.iter().filter(is_needed).cloned().collect(),
+                learners: members.learners.iter().map(node).collect(),
+                voters,
+                is_placed: raft.is_placed(),
+                ending: leader.keys_with_ttl(),
+                mean_expiry_ms: leader.mean_expiry_ms().map(|ms| offset.to_unix(ms)),
+                indexed_percent: leader.indexed_percent(),
+                usage: leader.usage(),
+                waits_for,
+                hot_keys: leader.hot_keys(now),
+                snapshots: self.snapshot_sender.reports(now),
+                log_ahead_ms: self.timeline.ahead_ms(),
+            }
+        });
+        GroupReport {
+            group: raft.group_id(),
+            ring,
+            keys: u64::try_from(applied.keys).unwrap_or(0),
+            slots: self.state.shard.bounds(),
+            is_lost,
+            is_stopped: raft.stop_reason(applied.index).is_some(),
+            has_lost_state: self.has_lost_state(),
+            raft: Some(raft.report(applied.index)),
+            memory,
+            led,
         }
     }
 
-    /// Updates the metrics after entries were appended or committed.
-    pub(super) fn observe_log(&mut self, env: &mut ReplicaContext<'_>) {
-        let (last, commit) = (self.group.last(), self.group.commit());
-        self.observer.advance(last, commit, env.recorder);
+    /// Returns the state of the node's scrub for the shard of `keyspace`.
+    pub(crate) fn scrub_status(
+        &self,
+        now: u64,
+        keyspace: &str,
+        hellos: &BTreeMap<NodeName, Hello>,
+    ) -> ShardScrub {
+        let (obstacles, raft, state) = ((&self.space, hellos), &self.raft, &self.state);
+        self.digests
+            .scrub_status(now, keyspace, self.leads(), obstacles, raft, state)
     }
 
     /// Returns the log's current time, or a follower's estimate of it.
     pub(crate) fn log_time_ms(&self, now: u64) -> u64 {
         let estimate_ms = self.timeline.estimate_ms(now).unwrap_or(0);
-        self.group.log_time_ms(now).max(estimate_ms)
+        self.raft.log_time_ms(now).max(estimate_ms)
     }
 
     /// Returns the replica's data for export. The replica must have stopped.
-    pub(crate) fn held(&self, limits: Limits) -> ReplicaData {
-        let running = self.state.running.as_ref();
-        let one = running.and_then(|it| {
-            let one = it.one.as_ref()?;
-            Some((it.name.clone().into(), one.state.clone()))
-        });
-        let Applied {
-            index,
-            time_ms,
-            keys,
-            last_id,
-        } = self.state.applied;
+    pub(crate) fn export_data(&self, limits: Limits) -> ReplicaData {
+        let (state, running) = (&self.state, self.state.running.as_ref());
+        let offset = self.timeline.clock_offset(state.shard.clock);
+        let single = running.zip(state.single_state());
         ReplicaData {
-            store: self.state.store.clone(),
-            prefix_map: self.state.prefix_map.clone(),
+            store: state.store.clone(),
+            prefix_map: state.prefix_map.clone(),
             setting: EvalContext {
-                now_ms: time_ms,
-                clock_offset: self.clock_offset(),
-                seed: self.seed,
-                last_id,
-                keys,
-                limits,
-                format: self.state.shard.format(),
-                classes: Default::default(),
-                group: (self.of.number, self.of.generation),
-                index,
-                slots: (self.state.shard.first, self.state.shard.end),
-                may_split: false,
-                memory: Default::default(),
-                is_no_touch: false,
-                import: crate::evaluate::import::ImportRole::None,
+                seed: self.evaluator.seed(),
+                ..EvalContext::at(state, self.raft.group_id(), offset, limits)
             },
             is_machine: running.is_some(),
-            one,
+            one: single.map(|(running, single)| (running.name.clone().into(), single)),
         }
-    }
-
-    /// Returns an applied entry as stored; `None` if it has been compacted away.
-    pub(crate) fn entry(&self, index: u64) -> Result<Option<Bytes>, Error> {
-        let store = self.state.guard.unguarded();
-        let record = match self.group.head(index - 1) {
-            Some(_) => store.get(&layout::entry(self.of, index))?,
-            None => None,
-        };
-        let chunk = |number| store.get(&layout::chunk(self.of, number));
-        let entry = record.map(|record| crate::store::entry_chunks::assemble(record, chunk));
-        entry.transpose()
     }
 
     /// Returns the applied index and the stored state, with keys normalized to prefix 0.
     pub(crate) fn content(&self) -> Result<(u64, Vec<(Bytes, Bytes)>), Error> {
-        let (prefix_map, store) = (&self.shown.1, self.state.guard.unguarded());
+        let (prefix_map, store) = (
+            self.progress.stored_location(),
+            self.state.guard.unguarded(),
+        );
         let (from, to) = layout::states();
-        let all = store.page(&from, &to, usize::MAX, usize::MAX)?;
-        let mine = all.into_iter();
-        let mine = mine.filter(|(key, _)| prefix_map.holds(key));
-        let rows = mine.map(|(key, value)| (replot(&key, 0), value)).collect();
-        let machines = self.state.machines.clone();
-        Ok((
-            State::open(store, prefix_map.notes, machines)?
-                .applied
-                .index,
-            rows,
-        ))
+        let all = store.page(&from, &to, usize::MAX, usize::MAX)?.into_iter();
+        let local = all.filter(|(key, _)| prefix_map.holds(key));
+        let rows = local.map(|(key, value)| (replot(&key, 0), value)).collect();
+        let stored = State::open(store, prefix_map.notes, self.state.machines.clone())?;
+        Ok((stored.applied.index, rows))
     }
 }

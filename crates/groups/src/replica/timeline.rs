@@ -17,6 +17,7 @@ mod tests;
 
 use rkv_messages::clock::{ClockReading, ClockSource};
 use rkv_raft::LoggedClock;
+use rkv_types::ClockOffset;
 
 /// The log time follows smaller changes of the wall clock, such as the skew between two leaders.
 pub(crate) const MAX_SKEW_MS: u64 = 500;
@@ -242,6 +243,16 @@ impl Timeline {
         if let Role::Leader(leader) = &mut self.role {
             leader.is_corrected = true;
         }
+    }
+
+    /// Returns whether this leader does not know the log time yet, and must serve no request.
+    pub(crate) fn awaits_clock(&self) -> bool {
+        self.defers_until().is_some()
+    }
+
+    /// Returns the offset with which commands are evaluated, given the last applied one.
+    pub(crate) fn clock_offset(&self, logged: LoggedClock) -> ClockOffset {
+        ClockOffset(self.offset_ms().unwrap_or(logged.offset_ms))
     }
 }
 

@@ -57,3 +57,14 @@ pub(crate) fn decode(mut body: Bytes) -> Option<(ClientWrites, Bytes)> {
     let writes = (0..count).map(write).collect::<Option<_>>()?;
     Some((writes, body))
 }
+
+/// Splits the first `commands` replies off encoded [`crate::Replies`].
+pub(crate) fn take_replies(replies: &mut Bytes, commands: usize) -> Bytes {
+    let mut rest = &replies[..];
+    for _ in 0..commands {
+        let length = rest.try_get_u32().unwrap_or(0) as usize;
+        rest.advance(length.min(rest.len()));
+    }
+    let length = replies.len() - rest.len();
+    replies.split_to(length)
+}

@@ -17,7 +17,7 @@ use super::replicas::{FreshPrefixes, Replica};
 use crate::evaluate::outcome::Outcome;
 use crate::machine::Machines;
 use crate::machine::command::Command;
-use crate::replica::Window;
+use crate::replica::digests::Window;
 use crate::request::client_writes;
 use crate::shard::entry::ShardEntry;
 use crate::state::Applied;

@@ -14,12 +14,15 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rkv_raft::GroupId;
 use rkv_storage::wal::MIN_SHARED_VALUE_BYTES;
 use rkv_storage::{Batch, Error, Op};
 use rkv_types::Write;
+use rkv_types::key_layout::{put_replotted, slot_of};
 
-use crate::store::prefix_map::{PrefixMap, PrefixRange};
+use super::prefix_map::{PrefixMap, PrefixRange};
+use super::prefixes::Prefixes;
 
 /// Delay before a failed batch is retried.
 const RETRY_MS: u64 = 200;
@@ -166,6 +169,21 @@ impl WriteQueue {
         self.next.parts.extend(parts);
     }
 
+    /// Allocates a prefix for a new state. It is marked as unused until that state is complete.
+    pub(crate) fn reserve_prefix(&mut self, prefixes: &mut Prefixes) -> u32 {
+        let prefix = prefixes.allocate();
+        self.write([Prefixes::unused(PrefixRange::whole(prefix))], false);
+        prefix
+    }
+
+    /// Marks ranges as unreferenced and schedules their deletion.
+    pub(crate) fn abandon(&mut self, ranges: impl IntoIterator<Item = PrefixRange>) {
+        for range in ranges {
+            self.write([Prefixes::unused(range)], false);
+            self.then(After::Abandoned(range));
+        }
+    }
+
     /// Schedules an action for when all queued operations have been written.
     pub(crate) fn then(&mut self, after: After) {
         self.next.after.push(after);
@@ -256,6 +274,35 @@ impl WriteQueue {
         let is_synced = sync;
         Some(Written { after, is_synced })
     }
+}
+
+/// Returns the store operations for an entry's writes. Removes any writes to other groups' slots.
+pub(crate) fn store_ops<'a>(
+    group: GroupId,
+    prefix_map: &PrefixMap,
+    writes: &'a mut Vec<Write>,
+) -> impl Iterator<Item = Op> + use<'a> {
+    let bytes = writes.iter().map(|(key, _)| key.len()).sum();
+    let mut keys = Vec::with_capacity(bytes);
+    writes.retain(|(key, _)| {
+        let Some(prefix) = prefix_map.prefix_at(slot_of(key).0) else {
+            tracing::error!(
+                group = group.number,
+                "ignored a write to another group's slots"
+            );
+            return false;
+        };
+        put_replotted(&mut keys, key, prefix);
+        true
+    });
+    let mut keys = Bytes::from(keys);
+    writes.iter().map(move |(key, value)| {
+        let key = keys.split_to(key.len());
+        match value {
+            Some(value) => Op::Put(key, value.clone()),
+            None => Op::Delete(key),
+        }
+    })
 }
 
 #[cfg(test)]

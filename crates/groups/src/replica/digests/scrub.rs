@@ -5,21 +5,24 @@
 //! support data format 2 but no scrubs apply such an entry without any effect. Earlier releases
 //! cannot decode it, so format 1 is never compared.
 
+use std::collections::BTreeMap;
+
 use rkv_messages::groups::Hello;
-use rkv_raft::{Event, Proposal, RequestId};
 use rkv_ring::NodeName;
 use rkv_types::Format;
 use rkv_types::key_layout::slot_of;
 
 use super::scrub_sweep::ScrubRequest;
-use super::{FIRST_KEYS, Window, keyspace};
-use crate::replica::{Replica, ReplicaContext};
+use super::{Digests, FIRST_KEYS, Window, describe_shard, keyspace};
+use crate::replica::raft_node::RaftNode;
+use crate::state::State;
+use crate::store::space::Space;
 
 /// Set in [`Window::request`] if the rest is the ID of a scrub.
 const SCRUB_FLAG: u64 = 1 << 63;
 
 /// The latest hello from each node that is up.
-type Hellos = std::collections::BTreeMap<NodeName, Hello>;
+pub(crate) type Hellos = BTreeMap<NodeName, Hello>;
 
 /// One local replica's part in a scrub.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,50 +64,46 @@ impl Window {
     }
 }
 
-impl Replica {
-    /// Records the node's request, with this shard's share of the rate.
-    pub(crate) fn scrub(&mut self, request: ScrubRequest, env: &mut ReplicaContext<'_>) {
-        let is_responsible = self.leads() || self.is_leaderless();
-        self.digests.scrub.request(env.now, request, is_responsible);
-        self.log_window(env);
+/// Returns whether a shard has several replicas whose states can be hashed.
+pub(super) fn is_comparable(raft: &RaftNode, state: &State) -> bool {
+    let running = state.running.as_ref();
+    raft.members().voters.len() > 1 && running.is_none_or(|it| it.machine.has_digests())
+}
+
+/// Returns why the leader must not log a window for a scrub.
+pub(super) fn scrub_obstacle(raft: &RaftNode, space: &Space, hellos: &Hellos) -> Option<String> {
+    let nodes = raft.members().all().map(|id| &id.site.node);
+    let mut peers = nodes.filter(|node| *node != raft.node());
+    let member = peers.find_map(|node| match hellos.get(node) {
+        None => Some(format!("{node} is unreachable")),
+        Some(hello) if !hello.scrubs => Some(format!("{node} runs an older version")),
+        Some(_) => None,
+    });
+    member.or_else(|| space.rejection().map(|_| "its disks are full".to_owned()))
+}
+
+impl Digests {
+    /// Records the node's request, with this shard's share of the rate. The node reports the result
+    /// if the replica `is_responsible`.
+    pub(in crate::replica) fn request_scrub(
+        &mut self,
+        now: u64,
+        request: ScrubRequest,
+        is_responsible: bool,
+    ) {
+        self.scrub.request(now, request, is_responsible);
     }
 
-    /// Returns whether this replica leads a comparison that has not ended.
-    pub(crate) fn is_scrubbing(&self, id: u64) -> bool {
-        let sweep = &self.digests.scrub;
-        self.leads() && self.is_comparable() && (sweep.id() != id || sweep.result().is_none())
-    }
-
-    fn is_comparable(&self) -> bool {
-        let running = self.state.running.as_ref();
-        self.members().voters.len() > 1 && running.is_none_or(|it| it.machine.has_digests())
-    }
-
-    /// Returns why the leader must not log a window for a scrub.
-    pub(super) fn scrub_obstacle(&self, hellos: &Hellos) -> Option<String> {
-        let nodes = self.members().all().map(|id| &id.site.node);
-        let mut peers = nodes.filter(|node| **node != self.id.site.node);
-        let member = peers.find_map(|node| match hellos.get(node) {
-            None => Some(format!("{node} is unreachable")),
-            Some(hello) if !hello.scrubs => Some(format!("{node} runs an older version")),
-            Some(_) => None,
-        });
-        member.or_else(|| Some("its disks are full".to_owned()).filter(|_| self.is_out_of_space()))
-    }
-
-    pub(super) fn is_out_of_space(&self) -> bool {
-        self.space.rejection().is_some()
+    /// Returns whether the scrub `id` has yet to compare this shard.
+    pub(crate) fn awaits_scrub(&self, id: u64, raft: &RaftNode, state: &State) -> bool {
+        is_comparable(raft, state) && (self.scrub.id() != id || self.scrub.result().is_none())
     }
 
     /// Returns the next window of a scrub, if one is due.
-    pub(super) fn due_scrub_window(&mut self, env: &ReplicaContext<'_>) -> Option<Window> {
-        self.digests.scrub.next_window()?;
-        if !self.is_comparable() || self.scrub_obstacle(env.hellos).is_some() {
-            return None;
-        }
-        let (id, from) = self.digests.scrub.take_due_window(env.now)?;
-        let keys = match self.state.running {
-            Some(_) => self.digests.keys.unwrap_or(FIRST_KEYS),
+    pub(super) fn due_scrub_window(&mut self, now: u64, state: &State) -> Option<Window> {
+        let (id, from) = self.scrub.take_due_window(now)?;
+        let keys = match state.running {
+            Some(_) => self.keys.unwrap_or(FIRST_KEYS),
             None => keyspace::WINDOW_ENTRIES,
         };
         Some(Window {
@@ -114,49 +113,33 @@ impl Replica {
         })
     }
 
-    /// Appends an empty entry after the committed window at `index`. The followers of an idle shard
-    /// would otherwise apply the window only after the next heartbeat.
-    pub(super) fn announce_commit(&mut self, index: u64, now: u64) {
-        let may_write = self.leader_state.as_ref().is_some_and(|it| it.may_write());
-        if may_write && self.group.last() == index {
-            let (request, proposal) = (RequestId(0), Proposal::Time);
-            self.take(now, Event::Propose { request, proposal });
-        }
-    }
-
-    /// Has this replica rebuilt if a majority of the voters agree on a state that it does not have.
-    ///
-    /// A state machine's replicas are left alone: they differ because of its program, which a
-    /// rebuild would only hide.
-    pub(super) fn rebuild_if_outvoted(&mut self, env: &mut ReplicaContext<'_>) {
-        let (round, me) = (&self.digests.round, &self.id.site.node);
-        let members = self.members();
-        let is_outvoted_by = |other: &NodeName| {
-            round.agree(me, other) == Some(false)
-                && members.has_majority(|id| round.agree(&id.site.node, other) == Some(true))
-        };
-        if self.state.running.is_none() && round.digests.keys().any(is_outvoted_by) {
-            let index = round.index;
-            let cause = format!("its state differs from the majority's at log index {index}");
-            self.lose_state(cause, env);
-        }
-    }
-
     /// Returns the state of the node's request for the shard of `keyspace`.
-    pub(crate) fn scrub_status(&self, now: u64, keyspace: &str, hellos: &Hellos) -> ShardScrub {
-        let sweep = &self.digests.scrub;
-        let stall = || sweep.is_stalled(now).then(|| self.stall_reason());
-        let state = if !sweep.is_responsible() || !self.is_comparable() {
+    pub(in crate::replica) fn scrub_status(
+        &self,
+        now: u64,
+        keyspace: &str,
+        leads: bool,
+        (space, hellos): (&Space, &Hellos),
+        raft: &RaftNode,
+        state: &State,
+    ) -> ShardScrub {
+        let sweep = &self.scrub;
+        let stall = || {
+            sweep
+                .is_stalled(now)
+                .then(|| self.stall_reason(leads, raft))
+        };
+        let state = if !sweep.is_responsible() || !is_comparable(raft, state) {
             ShardScrubState::NotLed
         } else if let Some(divergence) = sweep.result().cloned() {
             ShardScrubState::Compared { divergence }
-        } else if self.state.shard.format() < Format::V2 {
+        } else if state.shard.format() < Format::V2 {
             ShardScrubState::OldFormat
-        } else if let Some(obstacle) = self.scrub_obstacle(hellos).or_else(stall) {
-            let reason = format!("{}: {obstacle}", self.describe_shard(keyspace));
+        } else if let Some(obstacle) = scrub_obstacle(raft, space, hellos).or_else(stall) {
+            let reason = format!("{}: {obstacle}", describe_shard(state, keyspace));
             ShardScrubState::Blocked { reason }
         } else {
-            let slots = self.state.shard.slots();
+            let slots = state.shard.slots();
             let slot = sweep.next_window().map_or(0, |(_, from)| slot_of(&from).0);
             let done = usize::from(slot.min(slots.end).saturating_sub(slots.start));
             let percent = (100 * done / slots.len().max(1)) as u8;
@@ -166,13 +149,13 @@ impl Replica {
         ShardScrub { id, state }
     }
 
-    fn stall_reason(&self) -> String {
-        let digests = &self.digests.round.digests;
-        let voters = self.members().voters.iter().map(|id| &id.site.node);
+    fn stall_reason(&self, leads: bool, raft: &RaftNode) -> String {
+        let digests = &self.round.digests;
+        let voters = raft.members().voters.iter().map(|id| &id.site.node);
         let mut silent = voters.filter(|it| digests.get(*it).is_none_or(|it| it.hash.is_none()));
-        match (self.leader_node(), silent.next()) {
+        match (raft.leader_node(), silent.next()) {
             (None, _) => "it has no leader".to_owned(),
-            (Some(leader), _) if !self.leads() => format!("its leadership has moved to {leader}"),
+            (Some(leader), _) if !leads => format!("its leadership has moved to {leader}"),
             (_, Some(node)) => format!("the replica on {node} sends no digest"),
             (_, None) => "its leader cannot write".to_owned(),
         }

@@ -3,12 +3,10 @@
 //! A poll passes the read barrier like any read, so its reply covers every write that was
 //! acknowledged before the poll was sent. If there is nothing to report, it waits for a change.
 
-use bytes::Bytes;
-use rkv_messages::groups::GroupReply;
 use rkv_raft::RequestId;
 
-use super::LeaderRequest;
-use crate::replica::{Replica, ReplicaContext};
+use crate::replica::context::ReplicaContext;
+use crate::replica::pending::PendingRequests;
 use crate::request::change_log::{ChangeLog, Cursor, Poll};
 
 /// How long a poll waits for a change. Less than the coordinator's timeout for one attempt.
@@ -19,7 +17,7 @@ const RETENTION_MS: u64 = 5_000;
 
 /// The polls that wait at a leader.
 #[derive(Default)]
-pub(crate) struct ChangePolls {
+pub(super) struct ChangePolls {
     waiting: Vec<(RequestId, Poll, u64)>,
     polled_at: u64,
     /// A time and the applied index then. Older changes are discarded [`RETENTION_MS`] later.
@@ -27,51 +25,30 @@ pub(crate) struct ChangePolls {
 }
 
 impl ChangePolls {
-    pub(crate) fn due(&self) -> Option<u64> {
+    pub(super) fn due(&self) -> Option<u64> {
         self.waiting.iter().map(|(_, _, until)| *until).min()
     }
 
-    pub(crate) fn into_all(self) -> impl Iterator<Item = RequestId> {
+    pub(super) fn into_all(self) -> impl Iterator<Item = RequestId> {
         self.waiting.into_iter().map(|(request, ..)| request)
     }
-}
 
-impl Replica {
-    /// Accepts a poll that has passed the read barrier. [`Replica::answer_polls`] answers it.
-    pub(crate) fn accept_poll(
-        &mut self,
-        asked: LeaderRequest,
-        poll: Poll,
-        env: &mut ReplicaContext<'_>,
-    ) {
-        if !self.leads() {
-            return asked.redirect(env);
-        }
-        let (request, last) = (self.note(asked), self.group.last());
-        if let Some(leader_state) = &mut self.leader_state {
-            let log = &mut leader_state.changed.log;
-            log.get_or_insert_with(|| ChangeLog::new(last));
-            let polls = &mut leader_state.change_polls;
-            polls.polled_at = env.now;
-            polls.waiting.push((request, poll, env.now + WAIT_MS));
-        }
+    pub(super) fn add(&mut self, now: u64, id: RequestId, poll: Poll) {
+        self.polled_at = now;
+        self.waiting.push((id, poll, now + WAIT_MS));
     }
 
-    /// Answers the polls that need not wait any longer.
-    pub(crate) fn answer_polls(&mut self, env: &mut ReplicaContext<'_>) {
-        let Some(leader_state) = &mut self.leader_state else {
+    /// Replies to the polls that need not wait any longer, and discards old changes.
+    pub(super) fn reply(
+        &mut self,
+        change_log: &mut Option<ChangeLog>,
+        slots: (u16, u16),
+        applied: Cursor,
+        pending: &mut PendingRequests,
+        env: &mut ReplicaContext<'_>,
+    ) {
+        let Some(log) = change_log else {
             return;
-        };
-        let (Some(log), polls) = (
-            &mut leader_state.changed.log,
-            &mut leader_state.change_polls,
-        ) else {
-            return;
-        };
-        let slots = (self.state.shard.first, self.state.shard.end);
-        let applied = Cursor {
-            group: (self.of.number, self.of.generation),
-            index: self.state.applied.index,
         };
         // Entries that were appended before the log began must be applied first.
         let is_covered = applied.index >= log.since();
@@ -79,19 +56,17 @@ impl Replica {
         let is_due = |(_, poll, until): &mut (RequestId, Poll, u64)| {
             now >= *until || is_covered && (!poll.waits || log.has_news(poll, slots, applied))
         };
-        for (request, poll, _) in polls.waiting.extract_if(.., is_due) {
-            match self.asked.remove(&request) {
-                Some(asked) if is_covered => {
-                    asked.answer(GroupReply::Done, log.page(&poll, slots, applied), env);
-                }
-                Some(asked) => asked.answer(GroupReply::Busy, Bytes::new(), env),
+        for (id, poll, _) in self.waiting.extract_if(.., is_due) {
+            match pending.remove(id) {
+                Some(request) if is_covered => request.done(log.page(&poll, slots, applied), env),
+                Some(request) => request.retry_later(env),
                 None => {}
             }
         }
-        if now >= polls.polled_at + RETENTION_MS {
-            leader_state.changed.log = None;
-        } else if now >= polls.checkpoint.0 + RETENTION_MS {
-            let (_, index) = std::mem::replace(&mut polls.checkpoint, (now, applied.index));
+        if now >= self.polled_at + RETENTION_MS {
+            *change_log = None;
+        } else if now >= self.checkpoint.0 + RETENTION_MS {
+            let (_, index) = std::mem::replace(&mut self.checkpoint, (now, applied.index));
             log.discard_through(index);
         }
     }

@@ -51,12 +51,12 @@ impl ProposalBatch {
     }
 
     /// Records the start of a synced write.
-    pub(crate) fn leaves(&mut self, now: u64) {
+    pub(crate) fn sync_started(&mut self, now: u64) {
         self.synced_since.get_or_insert(now);
     }
 
     /// Records the end of a sync. `in_flight` counts all pending commands, including this batch.
-    pub(crate) fn is_written(&mut self, now: u64, in_flight: usize) {
+    pub(crate) fn sync_finished(&mut self, now: u64, in_flight: usize) {
         let Some(since) = self.synced_since.take() else {
             return;
         };
@@ -65,17 +65,17 @@ impl ProposalBatch {
         if self.backoff.rests() {
             self.backoff.skip();
         } else if in_flight > 1 && self.sync_ms >= MIN_SYNC_MS {
-            let most_late = in_flight / LATE_DIVISOR;
-            self.awaits = Some((in_flight - most_late, now + MAX_DELAY_MS));
+            let max_late = in_flight / LATE_DIVISOR;
+            self.awaits = Some((in_flight - max_late, now + MAX_DELAY_MS));
         }
     }
 
-    pub(crate) fn into_all(self) -> impl Iterator<Item = RequestId> {
+    pub(super) fn into_all(self) -> impl Iterator<Item = RequestId> {
         self.requests.into_iter()
     }
 
     /// Returns the deadline of the batch.
-    pub(crate) fn due(&self) -> Option<u64> {
+    pub(super) fn due(&self) -> Option<u64> {
         self.awaits.map(|(_, until)| until)
     }
 
@@ -86,12 +86,12 @@ impl ProposalBatch {
     /// Removes and returns the requests to propose now.
     pub(crate) fn take(&mut self, now: u64) -> Vec<RequestId> {
         if let Some((awaited, until)) = self.awaits {
-            let is_whole = self.commands >= awaited || self.is_full();
-            if !is_whole && now < until {
+            let is_complete = self.commands >= awaited || self.is_full();
+            if !is_complete && now < until {
                 return Vec::new();
             }
             self.awaits = None;
-            self.backoff.tried(!is_whole);
+            self.backoff.tried(!is_complete);
         } else if self.waits() && !self.is_full() {
             return Vec::new();
         }
@@ -108,8 +108,8 @@ mod tests {
     fn proposal_batch() -> ProposalBatch {
         let mut proposal_batch = ProposalBatch::default();
         for now in 0..32 {
-            proposal_batch.leaves(4 * now);
-            proposal_batch.is_written(4 * now + 2, 1);
+            proposal_batch.sync_started(4 * now);
+            proposal_batch.sync_finished(4 * now + 2, 1);
         }
         proposal_batch
     }
@@ -122,7 +122,7 @@ mod tests {
     fn batch_waits_for_clients_that_just_got_replies() {
         let mut proposal_batch = proposal_batch();
         assert!(!proposal_batch.waits(), "no sync is in progress");
-        proposal_batch.leaves(1_000);
+        proposal_batch.sync_started(1_000);
         assert!(proposal_batch.waits());
         add(&mut proposal_batch, 0..16);
         assert_eq!(
@@ -130,7 +130,7 @@ mod tests {
             [],
             "they would wait for the disk anyway"
         );
-        proposal_batch.is_written(1_002, 64);
+        proposal_batch.sync_finished(1_002, 64);
         assert_eq!(proposal_batch.take(1_002), []);
         add(&mut proposal_batch, 16..56);
         assert_eq!(proposal_batch.take(1_003).len(), 56, "a few may be late");
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn full_batch_is_proposed_immediately() {
         let mut proposal_batch = proposal_batch();
-        proposal_batch.leaves(1_000);
+        proposal_batch.sync_started(1_000);
         add(&mut proposal_batch, 0..100);
         assert_eq!(
             proposal_batch.take(1_001),
@@ -149,7 +149,7 @@ mod tests {
         );
         add(&mut proposal_batch, 100..128);
         assert_eq!(proposal_batch.take(1_001).len(), 128);
-        proposal_batch.is_written(1_002, 512);
+        proposal_batch.sync_finished(1_002, 512);
         add(&mut proposal_batch, 128..256);
         assert_eq!(proposal_batch.take(1_002).len(), 128);
     }
@@ -157,13 +157,13 @@ mod tests {
     #[test]
     fn single_client_or_fast_store_never_waits() {
         let mut proposal_batch = proposal_batch();
-        proposal_batch.leaves(1_000);
-        proposal_batch.is_written(1_002, 1);
+        proposal_batch.sync_started(1_000);
+        proposal_batch.sync_finished(1_002, 1);
         assert!(!proposal_batch.waits());
         let mut quick = ProposalBatch::default();
-        quick.leaves(1_000);
+        quick.sync_started(1_000);
         assert!(!quick.waits());
-        quick.is_written(1_000, 64);
+        quick.sync_finished(1_000, 64);
         assert!(!quick.waits());
     }
 
@@ -171,8 +171,8 @@ mod tests {
     fn unsuccessful_waiting_backs_off() {
         let (mut proposal_batch, mut now, mut late) = (proposal_batch(), 1_000, 0);
         for _ in 0..10_000 {
-            proposal_batch.leaves(now);
-            proposal_batch.is_written(now + 2, 64);
+            proposal_batch.sync_started(now);
+            proposal_batch.sync_finished(now + 2, 64);
             now = proposal_batch.due().unwrap_or(now + 2);
             late += u32::from(proposal_batch.waits());
             add(&mut proposal_batch, 0..3);

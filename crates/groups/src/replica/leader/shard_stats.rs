@@ -4,21 +4,20 @@
 //! Key counts are updated on append and are therefore exact. Byte counts are as of the last scan.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::groups::HotKey;
-use rkv_ring::keyspace::Usage;
 use rkv_storage::Store;
 use rkv_storage::backend::covered;
 use rkv_storage::key_encoding::after;
 use rkv_types::{KeyPrefix, ReadError, Table as _};
 
 use crate::machine::{Machine, guarded};
-use crate::replica::{Replica, ReplicaContext};
+use crate::state::State;
 use crate::store::layout;
-use crate::store::overlay::{Layered, StoredTable};
-use crate::task::{ShouldYield, TaskLength};
+use crate::store::overlay::{Layer, Layered, StoredTable};
+use crate::store::prefix_map::PrefixMap;
 
 /// Maximum number of entries scanned in one step.
 const PAGE: usize = 20_000;
@@ -44,7 +43,7 @@ pub(crate) struct ShardStats {
     /// The store key at which to resume within that slot's elements, and the bytes counted so far.
     begun: Option<(Bytes, u64)>,
     /// Whether a full scan has completed.
-    is_whole: bool,
+    is_complete: bool,
     /// The last log index when the scan started.
     index: u64,
     /// The changes to the key counts since the running step began. `None` if no step is running or
@@ -54,12 +53,12 @@ pub(crate) struct ShardStats {
 
 impl ShardStats {
     /// Records an entry's changes to the key counts.
-    pub(crate) fn note(&mut self, moved: &[(u16, i64)]) {
+    pub(super) fn record(&mut self, moved: &[(u16, i64)]) {
         for (slot, keys) in moved {
             if let Some(changes) = &mut self.changes {
                 *changes.entry(*slot).or_default() += keys;
             }
-            let is_counted = self.is_whole || self.next.is_some_and(|next| *slot < next);
+            let is_counted = self.is_complete || self.next.is_some_and(|next| *slot < next);
             if is_counted {
                 self.slots.entry(*slot).or_default().0 += keys;
             }
@@ -67,13 +66,13 @@ impl ShardStats {
     }
 
     /// Records a flush.
-    pub(crate) fn empty(&mut self) {
+    pub(super) fn empty(&mut self) {
         self.slots.clear();
         self.changes = None;
     }
 
     /// Drops the slots from `at` onwards after a split.
-    pub(crate) fn cut(&mut self, at: u16) {
+    pub(super) fn cut(&mut self, at: u16) {
         self.slots.split_off(&at);
         if let Some(reported) = &mut self.reported {
             reported.split_off(&at);
@@ -82,18 +81,52 @@ impl ShardStats {
     }
 
     /// Discards the statistics after a merge.
-    pub(crate) fn reset(&mut self) {
+    pub(super) fn reset(&mut self) {
         *self = ShardStats::default();
     }
 
     /// Returns the number of keys from this slot onwards; `None` before the first full scan.
     pub(crate) fn keys_from(&self, at: u16) -> Option<i64> {
         let keys = self.slots.range(at..).map(|(_, (keys, _))| keys);
-        self.is_whole.then(|| keys.sum())
+        self.is_complete.then(|| keys.sum())
+    }
+
+    /// Returns whether the statistics are complete and reflect the entry at `last_index`.
+    pub(crate) fn is_current(&self, last_index: u64) -> bool {
+        self.counted_at().is_some() && self.index == last_index
+    }
+
+    /// Returns when the latest scan started, if it is complete.
+    pub(crate) fn counted_at(&self) -> Option<u64> {
+        (self.is_complete && self.next.is_none()).then_some(self.started_at)
+    }
+
+    /// Returns whether the statistics are out of date and no step is running.
+    pub(crate) fn needs_step(&self, last_index: u64) -> bool {
+        self.changes.is_none() && !self.is_current(last_index)
+    }
+
+    /// Returns the next step, which continues the scan or starts one.
+    pub(super) fn begin_step(&mut self, now: u64, last_index: u64, slots: Range<u16>) -> CountStep {
+        let first = self.next.unwrap_or_else(|| {
+            (self.index, self.started_at) = (last_index, now);
+            slots.start
+        });
+        // A split may have moved the end below the scan.
+        let first = first.min(slots.end);
+        (self.next, self.changes) = (Some(first), Some(BTreeMap::new()));
+        CountStep {
+            counts_seeks: self.is_complete,
+            first,
+            next: first,
+            end: slots.end,
+            begun: self.begun.take(),
+            ..CountStep::default()
+        }
     }
 
     /// Replaces the statistics of the slots that a step has covered.
-    fn finish_step(&mut self, step: Step) {
+    pub(crate) fn finish_step(&mut self, step: CountStep) {
         let Some(changes) = self.changes.take() else {
             return;
         };
@@ -111,23 +144,23 @@ impl ShardStats {
             self.slots.entry(*slot).or_default().0 += keys;
         }
         self.next = (step.next < step.end).then_some(step.next);
-        self.is_whole |= self.next.is_none();
+        self.is_complete |= self.next.is_none();
         self.begun = step.begun;
     }
 
-    fn bytes(&self) -> Option<u64> {
+    pub(super) fn bytes(&self) -> Option<u64> {
         let bytes = self.slots.values().map(|(_, bytes)| bytes);
-        self.is_whole.then(|| bytes.sum())
+        self.is_complete.then(|| bytes.sum())
     }
 
-    fn reported_bytes(&self) -> Option<u64> {
+    pub(super) fn reported_bytes(&self) -> Option<u64> {
         let sizes = self.reported.as_ref()?.values();
         Some(sizes.fold(0, |sum, size| sum.saturating_add(*size)))
     }
 
     /// Returns the slot that divides the keys most evenly; `None` if they share one slot or the
     /// first scan is incomplete.
-    fn middle(&self) -> Option<u16> {
+    pub(super) fn middle(&self) -> Option<u16> {
         let used = self.slots.iter().filter(|(_, (keys, _))| *keys > 0);
         let all: i64 = used.clone().map(|(_, (keys, _))| keys).sum();
         let mut below = 0;
@@ -138,13 +171,13 @@ impl ShardStats {
         let parts = behind
             .skip(1)
             .min_by_key(|(_, below)| (all - 2 * below).abs());
-        parts.filter(|_| self.is_whole).map(|(slot, _)| slot)
+        parts.filter(|_| self.is_complete).map(|(slot, _)| slot)
     }
 }
 
 /// One step of a scan, which runs in a task.
 #[derive(Debug, Default)]
-struct Step {
+pub(crate) struct CountStep {
     /// Whether seeks count towards [`PAGE`]. Not in the first scan, which a split waits for.
     counts_seeks: bool,
     first: u16,
@@ -165,15 +198,15 @@ fn reported_size(machine: &dyn Machine, state: Option<&[u8]>) -> Option<u64> {
     guarded(|| Ok(machine.state(state)?.reported_size())).ok()?
 }
 
-impl Step {
+impl CountStep {
     fn run(&mut self, table: &Layered<'_>, machine: Option<&dyn Machine>) -> Result<(), ReadError> {
         // States are decoded only for a machine that reports sizes.
         let machine = machine.filter(|machine| reported_size(*machine, None).is_some());
         self.reported = machine.map(|_| Vec::new());
-        let (place, stored, mut looked) = (KeyPrefix::default(), table.stored, 0);
-        while looked < PAGE {
-            let found = table.next_slot(place, self.next)?;
-            let Some(slot) = found.filter(|slot| *slot < self.end) else {
+        let (key_prefix, stored, mut cost) = (KeyPrefix::default(), table.stored, 0);
+        while cost < PAGE {
+            let next_used = table.next_slot(key_prefix, self.next)?;
+            let Some(slot) = next_used.filter(|slot| *slot < self.end) else {
                 self.next = self.end;
                 break;
             };
@@ -188,7 +221,7 @@ impl Step {
                 break;
             };
             // A slot's keys are counted in one step, because later changes are known only by slot.
-            let ((mut from, to), mut keys) = (place.heads(slot, 0), 0);
+            let ((mut from, to), mut keys) = (key_prefix.heads(slot, 0), 0);
             let mut reported = 0_u64;
             loop {
                 let heads = table.range(&from, &to, HEADS_PER_READ)?;
@@ -212,7 +245,7 @@ impl Step {
                 (true, 0) => EMPTY_RUN_COST,
                 (true, _) => SLOT_COST,
             };
-            looked += seeks + keys + parts;
+            cost += seeks + keys + parts;
             self.slots.push((slot, (keys as i64, bytes)));
             if let Some(sizes) = &mut self.reported {
                 sizes.push((slot, reported));
@@ -239,106 +272,38 @@ impl Step {
     }
 }
 
-impl Replica {
-    /// Schedules the next step of the scan, unless one is running or the statistics are current.
-    pub(crate) fn count(&mut self) {
-        let leader_state = self.leader_state.as_ref();
-        let is_idle = leader_state.is_some_and(|it| it.stats.changes.is_none());
-        self.apply_queue.is_count_due = is_idle && !self.is_counted();
-    }
+/// A step with its inputs. No entry may be applied while it runs, so that the store and the copied
+/// layers together show the state at the last appended entry.
+pub(crate) struct CountTask {
+    step: CountStep,
+    layers: [Layer; 2],
+    store: Arc<dyn Store>,
+    prefix_map: Arc<PrefixMap>,
+    machine: Option<Arc<dyn Machine>>,
+}
 
-    /// Returns when the latest scan started, if it is complete.
-    pub(crate) fn counted_at(&self) -> Option<u64> {
-        let stats = &self.leader_state.as_ref()?.stats;
-        (stats.is_whole && stats.next.is_none()).then_some(stats.started_at)
-    }
-
-    /// Starts a step. No entry is applied meanwhile, so the store and the copied layers together
-    /// show the state at the last appended entry.
-    pub(crate) fn start_count(&mut self, env: &mut ReplicaContext<'_>) {
-        let Some(leader_state) = &mut self.leader_state else {
-            return;
-        };
-        let (stats, slots) = (&mut leader_state.stats, leader_state.shard.slots());
-        let first = stats.next.unwrap_or_else(|| {
-            (stats.index, stats.started_at) = (self.group.last(), env.now);
-            slots.start
-        });
-        // A split may have moved the end below the scan.
-        let first = first.min(slots.end);
-        (stats.next, stats.changes) = (Some(first), Some(BTreeMap::new()));
-        let mut step = Step {
-            counts_seeks: stats.is_whole && !self.state.store.is_volatile(),
-            first,
-            next: first,
-            end: slots.end,
-            begun: stats.begun.take(),
-            slots: Vec::new(),
-            reported: None,
-        };
-        let running = self.state.running.as_ref();
-        let machine = running.map(|it| Arc::clone(&it.machine));
-        let (above, fresh) = (leader_state.above.layer.clone(), self.state.fresh.clone());
-        let (store, prefix_map) = (self.state.store.clone(), self.state.prefix_map.clone());
-        let count = move |_: ShouldYield<'_>| {
-            let stored = StoredTable::new(&*store, &prefix_map);
-            let layers = &[&above, &fresh];
-            if let Err(error) = step.run(&Layered { layers, stored }, machine.as_deref()) {
-                tracing::warn!(%error, "failed to count keys; will retry");
-            }
-            step
-        };
-        self.spawn_exclusive(TaskLength::Long, env, count, |replica, step, _| {
-            if let Some(leader_state) = &mut replica.leader_state {
-                leader_state.stats.finish_step(step);
-            }
-        });
-    }
-
-    /// Returns whether the statistics are complete and current.
-    pub(crate) fn is_counted(&self) -> bool {
-        let stats = self
-            .leader_state
-            .as_ref()
-            .map(|leader_state| &leader_state.stats);
-        stats.is_some_and(|it| it.is_whole && it.next.is_none() && it.index == self.group.last())
-    }
-
-    /// Returns the shard's usage; `None` on a follower or before the first full scan.
-    pub(crate) fn usage(&self) -> Option<Usage> {
-        let leader_state = self.leader_state.as_ref()?;
-        Some(Usage {
-            keys: u64::try_from(leader_state.keys()).unwrap_or(0),
-            bytes: leader_state.stats.bytes()?,
-            reported_bytes: leader_state.stats.reported_bytes(),
-            load: leader_state.load,
-        })
-    }
-
-    /// Returns the split point. For an empty shard, that is the middle of its slot range.
-    pub(crate) fn middle(&self) -> Option<u16> {
-        let leader_state = self.leader_state.as_ref()?;
-        let slots = leader_state.shard.slots();
-        let between = slots.start + (slots.end - slots.start) / 2;
-        match leader_state.keys() {
-            0 => Some(between).filter(|at| *at > slots.start),
-            _ => leader_state.stats.middle(),
+impl CountTask {
+    pub(super) fn new(mut step: CountStep, unapplied: &Layer, state: &State) -> CountTask {
+        step.counts_seeks &= !state.store.is_volatile();
+        CountTask {
+            step,
+            layers: [unapplied.clone(), state.fresh.clone()],
+            store: state.store.clone(),
+            prefix_map: state.prefix_map.clone(),
+            machine: state.running.as_ref().map(|it| it.machine.clone()),
         }
     }
 
-    /// Returns the keys with the most commands. Empty on a follower.
-    pub(crate) fn hot_keys(&self, now: u64) -> Vec<HotKey> {
-        let leader_state = self.leader_state.as_ref();
-        leader_state.map_or(Vec::new(), |it| it.hot_keys.hottest(now))
-    }
-
-    /// Updates the load average. Called once a second.
-    pub(crate) fn measure_load(&mut self) {
-        let commands = std::mem::take(&mut self.commands);
-        if let Some(leader_state) = &mut self.leader_state {
-            // Smooth it, so that one busy second does not cause a split.
-            leader_state.load = (3 * leader_state.load + commands) / 4;
+    pub(crate) fn run(mut self) -> CountStep {
+        let stored = StoredTable::new(&*self.store, &self.prefix_map);
+        let layers = &self.layers.each_ref();
+        if let Err(error) = self
+            .step
+            .run(&Layered { layers, stored }, self.machine.as_deref())
+        {
+            tracing::warn!(%error, "failed to count keys; will retry");
         }
+        self.step
     }
 }
 
@@ -357,7 +322,7 @@ mod tests {
             batch.put(key.into(), "value".into());
         }
         store.apply(&batch).unwrap();
-        let mut stats = Step::default();
+        let mut stats = CountStep::default();
         let counted = [(); 3].map(|()| stats.count_parts(&store, &from, &to));
         assert_eq!(counted, [None, None, Some((5, batch.bytes() as u64))]);
         assert_eq!(
@@ -377,11 +342,11 @@ mod tests {
     fn split_point_divides_keys_evenly() {
         let mut stats = ShardStats {
             slots: BTreeMap::from([(3, (10, 0)), (5, (10, 0)), (9, (1, 7)), (12, (9, 0))]),
-            is_whole: true,
+            is_complete: true,
             ..ShardStats::default()
         };
         assert_eq!((stats.middle(), stats.keys_from(5)), (Some(5), Some(20)));
-        stats.note(&[(12, 11), (5, -10)]);
+        stats.record(&[(12, 11), (5, -10)]);
         assert_eq!((stats.middle(), stats.keys_from(12)), (Some(12), Some(20)));
         stats.cut(4);
         assert_eq!((stats.middle(), stats.keys_from(4)), (None, Some(0)));

@@ -1,16 +1,18 @@
 //! Purges the elements of large deleted collections, one page per log entry.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
-use rkv_raft::{Event, Proposal, RequestId};
 use rkv_types::key_layout::slot_of;
-use rkv_types::{KeyPrefix, ReadError, Table};
+use rkv_types::{KeyPrefix, Table as _};
 
 use crate::evaluate::outcome::Outcome;
+use crate::job::Unapplied;
 use crate::reclaim::slot_scan::visit_used;
-use crate::replica::{Replica, ReplicaContext};
 use crate::shard::Shard;
+use crate::state::State;
+use crate::state::frozen::FrozenStates;
 use crate::store::overlay::Layered;
 
 /// Maximum number of elements deleted by one log entry.
@@ -20,9 +22,9 @@ const MAX_SLOTS_PER_STEP: usize = 1_024;
 
 /// The pending purges.
 #[derive(Default)]
-pub(crate) struct Sweep {
+pub(super) struct Sweep {
     /// The marker keys of deleted collections.
-    pub(crate) notes: VecDeque<Bytes>,
+    markers: VecDeque<Bytes>,
     /// The next slot to scan.
     slot: u16,
     /// The log index of the last page, until it is applied.
@@ -31,102 +33,82 @@ pub(crate) struct Sweep {
 
 impl Sweep {
     /// Returns whether all slots have been scanned and nothing is left to purge.
-    pub(crate) fn rests(&self, shard: &Shard) -> bool {
-        self.notes.is_empty() && self.slot >= shard.slots().end
+    pub(super) fn is_idle(&self, shard: &Shard) -> bool {
+        self.markers.is_empty() && self.slot >= shard.slots().end
+    }
+
+    /// Returns the number of deleted collections and ranges that have yet to be purged.
+    pub(super) fn backlog(&self) -> usize {
+        self.markers.len()
+    }
+
+    pub(super) fn add(&mut self, markers: Vec<Bytes>) {
+        self.markers.extend(markers);
     }
 
     /// Drops the slots from `at` onwards after a split. The new group scans them itself.
-    pub(crate) fn cut(&mut self, at: u16) {
-        self.notes.retain(|note| slot_of(note).0 < at);
+    pub(super) fn cut(&mut self, at: u16) {
+        self.markers.retain(|marker| slot_of(marker).0 < at);
         // A later merge brings these slots back, with markers that are not known here.
         self.slot = self.slot.min(at);
     }
-}
 
-impl Replica {
-    /// Returns the number of deleted collections and ranges that this leader has yet to purge.
-    pub(crate) fn pending_purges(&self) -> usize {
-        let leader_state = self.leader_state.as_ref();
-        leader_state.map_or(0, |it| it.sweep.notes.len())
-    }
-
-    /// Logs the next page once the previous one has been applied.
-    pub(crate) fn sweep(&mut self, env: &mut ReplicaContext<'_>) {
-        let applied = self.state.applied.index;
-        let Some(leader_state) = self.leader_state.as_mut().filter(|it| it.may_write()) else {
-            return;
-        };
-        leader_state
-            .sweep
-            .in_flight
-            .take_if(|index| *index <= applied);
-        if leader_state.sweep.in_flight.is_some() {
-            return;
-        }
-        let Some(note) = leader_state.sweep.notes.front().cloned() else {
-            return;
-        };
+    /// Returns the deletions of the next page, once the previous one has been applied.
+    pub(super) fn next_page(
+        &mut self,
+        unapplied: &Unapplied,
+        state: &State,
+        frozen: &FrozenStates,
+    ) -> Option<Outcome> {
+        self.in_flight
+            .take_if(|index| *index <= state.applied.index);
+        let marker = self.markers.front().filter(|_| self.in_flight.is_none())?;
         // A snapshot would have to keep the deleted entries in memory.
-        if env.frozen.covers(&self.state.prefix_map, slot_of(&note).0) {
-            return;
+        if frozen.covers(&state.prefix_map, slot_of(marker).0) {
+            return None;
         }
-        let layers = &[&leader_state.above.layer, &self.state.fresh];
-        let stored = self.state.table();
-        let writes = match rkv_types::sweep(&Layered { layers, stored }, &note, PAGE) {
-            Ok(writes) => writes,
-            Err(error) => {
-                return tracing::warn!(%error, "failed to purge a deleted collection; will retry");
+        match state.read_under(&unapplied.layer, |table| {
+            rkv_types::sweep(table, marker, PAGE)
+        }) {
+            Ok(writes) if writes.is_empty() => drop(self.markers.pop_front()),
+            Ok(writes) => {
+                return Some(Outcome {
+                    last_id: unapplied.last_id,
+                    writes,
+                    ..Outcome::default()
+                });
             }
-        };
-        if writes.is_empty() {
-            leader_state.sweep.notes.pop_front();
-            return;
+            Err(error) => {
+                tracing::warn!(%error, "failed to purge a deleted collection; will retry")
+            }
         }
-        let outcome = Outcome {
-            last_id: leader_state.above.last_id,
-            writes,
-            ..Outcome::default()
-        };
-        let (id, body) = (None, outcome.encode());
-        let before = self.group.last();
-        let proposal = Proposal::Command { id, body };
-        // No client waits for this proposal.
-        let request = RequestId(0);
-        self.take(env.now, Event::Propose { request, proposal });
-        let index = self.group.last();
-        if let Some(leader_state) = self.leader_state.as_mut().filter(|_| index > before) {
-            leader_state.has_swept(index, outcome, &self.state);
-            leader_state.sweep.in_flight = Some(index);
-        }
+        None
     }
 
-    /// Scans for purges that an earlier leader did not finish.
-    pub(crate) fn look_for_dropped(&mut self) {
-        if let Err(error) = self.find_dropped() {
-            tracing::warn!(%error, "failed to scan for deleted collections; will retry");
-        }
+    /// Records that the page has been appended at `index`.
+    pub(super) fn record_page(&mut self, index: u64) {
+        self.in_flight = Some(index);
     }
 
-    fn find_dropped(&mut self) -> Result<(), ReadError> {
-        let Some(leader_state) = &mut self.leader_state else {
-            return Ok(());
-        };
-        let slots = leader_state.shard.slots();
-        let first = leader_state.sweep.slot.max(slots.start);
-        let (layers, stored) = (&[&self.state.fresh], self.state.table());
+    /// Scans the next slots for purges that an earlier leader did not finish.
+    pub(super) fn find_unfinished(&mut self, slots: Range<u16>, state: &State) {
+        let first = self.slot.max(slots.start);
+        let (layers, stored) = (&[&state.fresh], state.table());
         let next_used = |slot| Layered { layers, stored }.next_used_slot(slot);
         let end = visit_used(first..slots.end, MAX_SLOTS_PER_STEP, next_used, |slot| {
             let (from, to) = rkv_types::notes(KeyPrefix::default(), slot);
-            let found = stored.range(&from, &to, PAGE)?;
-            let known = &mut leader_state.sweep.notes;
-            for (note, _) in found {
-                if !known.contains(&note) {
-                    known.push_back(note);
+            for (marker, _) in stored.range(&from, &to, PAGE)? {
+                if !self.markers.contains(&marker) {
+                    self.markers.push_back(marker);
                 }
             }
             Ok(())
-        })?;
-        leader_state.sweep.slot = end;
-        Ok(())
+        });
+        match end {
+            Ok(end) => self.slot = end,
+            Err(error) => {
+                tracing::warn!(%error, "failed to scan for deleted collections; will retry")
+            }
+        }
     }
 }

@@ -12,78 +12,124 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_storage::{Batch, Op};
 
-use crate::replica::{Replica, ReplicaContext};
+use crate::replica::ExclusiveOutput;
+use crate::replica::apply_queue::ApplyQueue;
+use crate::replica::context::ReplicaContext;
+use crate::replica::raft_node::RaftNode;
+use crate::state::State;
 use crate::store::prefix_map::{PrefixMap, PrefixRange};
 use crate::store::prefixes::Prefixes;
-use crate::store::write_queue::After;
-use crate::task::{ShouldYield, TaskLength};
+use crate::store::write_queue::{After, WriteQueue};
+use crate::task::TaskLength;
+
+/// The minimum log growth between checkpoints is the retained log size divided by this.
+const LOG_DIVISOR: usize = 16;
+/// Estimated size of a log entry, excluding its command.
+const ENTRY_OVERHEAD_BYTES: usize = 64;
+
+/// Decides when a single state is saved, and writes it.
+pub(crate) struct Checkpointer {
+    /// Minimum log growth between checkpoints, and the size of a page.
+    min_bytes: usize,
+    current: Option<Checkpoint>,
+}
 
 /// A checkpoint in progress.
-pub(crate) struct Checkpoint {
+struct Checkpoint {
     prefix: u32,
     index: u64,
     rows: VecDeque<Op>,
 }
 
-impl Replica {
-    /// Starts a checkpoint by serializing the state in a task.
-    pub(crate) fn start_checkpoint(&mut self, env: &mut ReplicaContext<'_>) {
-        let running = self.state.running.as_mut().filter(|_| !self.has_ended);
-        let Some(one) = running.and_then(|it| it.one.as_mut()) else {
-            return;
+impl Checkpointer {
+    /// `keep_bytes` is the size of the log that Raft retains.
+    pub(crate) fn new(keep_bytes: usize) -> Checkpointer {
+        Checkpointer {
+            min_bytes: keep_bytes / LOG_DIVISOR,
+            current: None,
+        }
+    }
+
+    pub(crate) fn is_writing(&self) -> bool {
+        self.current.is_some()
+    }
+
+    /// Records an applied entry with a command of `bytes`. Returns whether a checkpoint is due.
+    pub(crate) fn record_entry(&self, bytes: usize, state: &mut State) -> bool {
+        let Some(one) = state.running.as_mut().and_then(|it| it.one.as_mut()) else {
+            return false;
         };
-        one.logged_bytes = 0;
-        let state = one.state.clone();
-        let serialize = move |_: ShouldYield<'_>| state.serialize();
-        self.spawn_exclusive(TaskLength::Long, env, serialize, Replica::write_checkpoint);
+        one.logged_bytes += bytes + ENTRY_OVERHEAD_BYTES;
+        one.logged_bytes > one.saved_bytes.max(self.min_bytes) && !self.is_writing()
+    }
+
+    /// Starts a checkpoint by serializing the state in a task.
+    pub(in crate::replica) fn start(
+        state: &mut State,
+        apply_queue: &mut ApplyQueue,
+        env: &mut ReplicaContext<'_>,
+    ) {
+        if let Some(one) = state.running.as_mut().and_then(|it| it.one.as_mut()) {
+            one.logged_bytes = 0;
+            let single = one.state.clone();
+            apply_queue.spawn(TaskLength::Long, env, move |_| {
+                ExclusiveOutput::Checkpoint(single.serialize())
+            });
+        }
     }
 
     /// Starts writing the serialized state.
-    fn write_checkpoint(&mut self, written: Result<Bytes, String>, env: &mut ReplicaContext<'_>) {
-        let running = self.state.running.as_mut().filter(|_| !self.has_ended);
+    pub(crate) fn write(
+        &mut self,
+        serialized: Result<Bytes, String>,
+        state: &mut State,
+        raft: &RaftNode,
+        queue: &mut WriteQueue,
+        prefixes: &mut Prefixes,
+    ) {
+        let running = state.running.as_mut().filter(|_| !raft.has_ended());
         let Some(one) = running.and_then(|it| it.one.as_mut()) else {
             return;
         };
-        let index = self.state.applied.index;
-        let written = match written {
-            Ok(written) => written,
-            Err(why) => {
-                // The log is kept and will be replayed after a restart.
-                tracing::error!(
-                    group = self.of.number, %why,
+        let serialized = match serialized {
+            Ok(serialized) => serialized,
+            // The log is kept and will be replayed after a restart.
+            Err(reason) => {
+                return tracing::error!(
+                    group = raft.group_id().number, why = %reason,
                     "failed to serialize a state machine for a checkpoint; keeping its log"
                 );
-                return;
             }
         };
-        one.saved_bytes = written.len();
-        let prefix = env.prefixes.allocate();
-        self.write_queue
-            .write([Prefixes::unused(PrefixRange::whole(prefix))], false);
-        let mut notes = Batch::default();
-        self.state.write_notes(prefix, &mut notes);
-        let running = self
-            .state
+        one.saved_bytes = serialized.len();
+        let prefix = queue.reserve_prefix(prefixes);
+        let mut metadata = Batch::default();
+        state.write_notes(prefix, &mut metadata);
+        let rows = state
             .running
-            .as_ref()
-            .expect("the state machine is running");
-        let rows = running.rows(prefix, &written).into_iter().chain(notes.ops);
-        let rows = rows.collect();
-        self.checkpoint = Some(Checkpoint {
+            .iter()
+            .flat_map(|it| it.rows(prefix, &serialized));
+        self.current = Some(Checkpoint {
             prefix,
-            index,
-            rows,
+            index: state.applied.index,
+            rows: rows.chain(metadata.ops).collect(),
         });
-        self.save_next();
+        self.write_page(prefix, state, raft, queue);
     }
 
-    /// Writes the next page. The last one switches to the new prefix.
-    fn save_next(&mut self) {
-        let Some(checkpoint) = &mut self.checkpoint else {
+    /// Writes the next page of the checkpoint under `prefix`. The last one switches to that prefix.
+    pub(crate) fn write_page(
+        &mut self,
+        prefix: u32,
+        state: &mut State,
+        raft: &RaftNode,
+        queue: &mut WriteQueue,
+    ) {
+        let Some(checkpoint) = self.current.as_mut().filter(|it| it.prefix == prefix) else {
             return;
         };
         let (mut page, mut bytes) = (Vec::new(), 0);
-        while bytes < self.min_checkpoint_bytes
+        while bytes < self.min_bytes
             && let Some(row) = checkpoint.rows.pop_front()
         {
             bytes += match &row {
@@ -92,45 +138,30 @@ impl Replica {
             };
             page.push(row);
         }
-        let (prefix, index, is_last) = (
-            checkpoint.prefix,
-            checkpoint.index,
-            checkpoint.rows.is_empty(),
-        );
-        self.write_queue.write(page, true);
-        if !is_last {
-            return self.write_queue.then(After::Saved(prefix));
+        queue.write(page, true);
+        if !checkpoint.rows.is_empty() {
+            return queue.then(After::Saved(prefix));
         }
-        self.checkpoint = None;
-        self.write_queue.write(
+        let index = checkpoint.index;
+        self.current = None;
+        queue.write(
             [
-                self.record(prefix),
+                raft.record(prefix),
                 Prefixes::used(PrefixRange::whole(prefix)),
             ],
             false,
         );
-        let prefix_map = Arc::new(PrefixMap::new(self.state.shard.slots(), prefix));
-        let old = std::mem::replace(&mut self.state.prefix_map, prefix_map.clone());
-        self.abandon(old.all());
-        self.write_queue.then(After::Applied { index, prefix_map });
-        self.write_queue.sync();
-    }
-
-    /// Continues the checkpoint after a page has been written.
-    pub(crate) fn page_is_saved(&mut self, prefix: u32) {
-        if self
-            .checkpoint
-            .as_ref()
-            .is_some_and(|checkpoint| checkpoint.prefix == prefix)
-        {
-            self.save_next();
-        }
+        let prefix_map = Arc::new(PrefixMap::new(state.shard.slots(), prefix));
+        let old = std::mem::replace(&mut state.prefix_map, prefix_map.clone());
+        queue.abandon(old.all());
+        queue.then(After::Applied { index, prefix_map });
+        queue.sync();
     }
 
     /// Abandons a checkpoint in progress.
-    pub(crate) fn discard_checkpoint(&mut self) {
-        if let Some(checkpoint) = self.checkpoint.take() {
-            self.abandon([PrefixRange::whole(checkpoint.prefix)]);
+    pub(crate) fn discard(&mut self, queue: &mut WriteQueue) {
+        if let Some(checkpoint) = self.current.take() {
+            queue.abandon([PrefixRange::whole(checkpoint.prefix)]);
         }
     }
 }

@@ -9,7 +9,7 @@ use rkv_types::key_layout::slot_of;
 use crate::store::layout::METADATA_SLOT;
 
 /// The part of a snapshot that its receiver has stored.
-pub(crate) struct SnapshotProgress {
+pub(super) struct SnapshotProgress {
     started_at: u64,
     acknowledged_at: u64,
     keys_total: u64,
@@ -18,7 +18,7 @@ pub(crate) struct SnapshotProgress {
 }
 
 impl SnapshotProgress {
-    pub(crate) fn new(now: u64, keys_total: i64) -> SnapshotProgress {
+    pub(super) fn new(now: u64, keys_total: i64) -> SnapshotProgress {
         SnapshotProgress {
             started_at: now,
             acknowledged_at: now,
@@ -29,7 +29,7 @@ impl SnapshotProgress {
     }
 
     /// Records that the receiver has stored `page`.
-    pub(crate) fn acknowledge(&mut self, now: u64, page: &Bytes) {
+    pub(super) fn acknowledge(&mut self, now: u64, page: &Bytes) {
         let entries = read_items(page.clone()).unwrap_or_default();
         let slots = entries.iter().map(|(key, _)| slot_of(key));
         let keys = slots.filter(|(slot, is_key)| *is_key && *slot != METADATA_SLOT);
@@ -38,7 +38,7 @@ impl SnapshotProgress {
         self.acknowledged_at = now;
     }
 
-    pub(crate) fn report(&self, now: u64, to: &NodeName) -> SnapshotReport {
+    pub(super) fn report(&self, now: u64, to: &NodeName) -> SnapshotReport {
         SnapshotReport {
             to: to.clone(),
             keys_done: self.keys_done,

@@ -6,7 +6,7 @@
 
 use rkv_raft::{Content, Entry, PersistentState, Proposal};
 
-use super::{Replica, ReplicaContext};
+use super::RaftNode;
 use crate::machine::command::{Command, check_command};
 use crate::machine::stop::Stop;
 use crate::state::State;
@@ -47,45 +47,35 @@ impl Progress {
     }
 }
 
-impl Replica {
+impl RaftNode {
     /// Stops the replica. It takes no more events until the node restarts.
-    pub(super) fn stop(&mut self, stop: Stop) {
-        let (group, reason) = (self.of.number, &stop.reason);
+    pub(in crate::replica) fn stop(&mut self, stop: Stop) {
+        let (group, reason) = (self.group_id.number, &stop.reason);
         tracing::error!(group, %reason, "a replica of a strong keyspace stops here");
         self.has_ended = true;
         self.progress = Progress::Stopped(stop);
     }
 
-    /// Stops the replica after recording how far its state has been applied.
-    pub(super) fn record_and_stop(&mut self, stop: &Stop) {
-        self.note_applied();
-        self.stop(stop.clone());
+    /// Stops the replica at an entry that cannot be decoded.
+    pub(in crate::replica) fn stop_at(&mut self, index: u64) {
+        self.stop(Stop::bad_entry(index, "it cannot be decoded"));
     }
 
-    pub(super) fn has_stopped(&self) -> bool {
-        matches!(self.progress, Progress::Stopped(_))
-    }
-
-    /// Makes a stopped replica give up leadership and release its pending requests.
-    pub(super) fn step_down_if_stopped(&mut self, env: &mut ReplicaContext<'_>) {
-        if !self.has_stopped() {
-            return;
-        }
-        self.refuse_all(env);
-        self.outgoing.clear();
-        if self.leader_state.take().is_some() {
-            self.notify_role();
+    /// Returns why the replica has stopped, if it has.
+    pub(in crate::replica) fn stopped(&self) -> Option<&Stop> {
+        match &self.progress {
+            Progress::Stopped(stop) => Some(stop),
+            Progress::StopsAt(..) | Progress::Clear => None,
         }
     }
 
     /// Returns why the replica has stopped, or is about to stop.
-    pub(crate) fn stop_reason(&self) -> Option<&Stop> {
-        let is_unapplied = |index| self.state.applied.index < index && index <= self.group.last();
+    pub(crate) fn stop_reason(&self, applied_index: u64) -> Option<&Stop> {
+        let is_unapplied = |index| applied_index < index && index <= self.last();
         match &self.progress {
             _ if self.has_left => None,
-            Progress::Stopped(stop) => Some(stop),
             Progress::StopsAt(index, stop) if is_unapplied(*index) => Some(stop),
-            Progress::StopsAt(..) | Progress::Clear => None,
+            _ => self.stopped(),
         }
     }
 }

@@ -19,7 +19,7 @@ const VALID_MS: u64 = 2_000;
 
 /// The evidence for one request. The token of a wake-up is the time at which it was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Presence {
+pub(crate) enum Presence {
     /// None is needed: the request does not block, only reads, or comes from an older release.
     Assumed,
     /// There is no recent evidence.
@@ -36,7 +36,7 @@ pub(super) enum Presence {
 impl Presence {
     /// Returns the state of a consuming request that has just arrived. A later attempt proves
     /// nothing: it may be a poll that has waited in a stalled connection.
-    pub(super) fn on_arrival(now: u64, attempt: u64) -> Presence {
+    pub(crate) fn on_arrival(now: u64, attempt: u64) -> Presence {
         match attempt {
             1 => Presence::Confirmed { since_ms: now },
             _ => Presence::Unknown,
@@ -44,24 +44,24 @@ impl Presence {
     }
 
     /// Returns whether the request may consume an element.
-    pub(super) fn permits_pop(self) -> bool {
+    pub(crate) fn permits_pop(self) -> bool {
         matches!(self, Presence::Assumed | Presence::Confirmed { .. })
     }
 
-    pub(super) fn is_unresponsive(self) -> bool {
+    pub(crate) fn is_unresponsive(self) -> bool {
         matches!(self, Presence::Unresponsive { .. })
     }
 
     /// Discards evidence that is too old. Call it before an evaluation and not after one, which may
     /// itself take longer than evidence is valid.
-    pub(super) fn expire(&mut self, now: u64) {
+    pub(crate) fn expire(&mut self, now: u64) {
         if matches!(*self, Presence::Confirmed { since_ms } if now > since_ms + VALID_MS) {
             *self = Presence::Unknown;
         }
     }
 
     /// Discards the evidence and any pending wake-up, so that they do not cover a later element.
-    pub(super) fn revoke(&mut self) {
+    pub(crate) fn revoke(&mut self) {
         match self {
             Presence::Woken { .. } | Presence::Confirmed { .. } => *self = Presence::Unknown,
             Presence::Assumed | Presence::Unknown | Presence::Unresponsive { .. } => {}
@@ -69,7 +69,7 @@ impl Presence {
     }
 
     /// Returns the token of a wake-up to send; `None` if none is needed.
-    pub(super) fn wake(&mut self, now: u64) -> Option<u64> {
+    pub(crate) fn wake(&mut self, now: u64) -> Option<u64> {
         (*self == Presence::Unknown).then(|| {
             *self = Presence::Woken { token: now };
             now
@@ -77,7 +77,7 @@ impl Presence {
     }
 
     /// Records that the coordinator has left a wake-up unanswered, for this request or another.
-    pub(super) fn suspect(&mut self) {
+    pub(crate) fn suspect(&mut self) {
         match *self {
             Presence::Unknown => *self = Presence::Unresponsive { token: None },
             Presence::Woken { token } => *self = Presence::Unresponsive { token: Some(token) },
@@ -86,7 +86,7 @@ impl Presence {
     }
 
     /// Records a poll, or a claim with its token. Returns whether the state has changed.
-    pub(super) fn hear(&mut self, claim: Option<u64>) -> bool {
+    pub(crate) fn hear(&mut self, claim: Option<u64>) -> bool {
         *self = match *self {
             Presence::Woken { token } | Presence::Unresponsive { token: Some(token) }
                 if claim == Some(token) =>

@@ -1,0 +1,134 @@
+//! The node-wide state that replicas share, and through which they emit their effects.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rkv_messages::groups::Hello;
+use rkv_raft::{Fault, GroupId, ReplicaTombstone};
+use rkv_ring::NodeName;
+use rkv_types::{EventClasses, Format, Limits};
+
+use super::TaskOutput;
+use super::timeline::Timeline;
+use crate::coordinator::Coordinator;
+use crate::evaluate::notifications::Subscribers;
+use crate::event::{ListedGroup, Writer};
+use crate::outbox::Outbox;
+use crate::state::frozen::FrozenStates;
+use crate::stats::leader::LeaderStats;
+use crate::stats::raft::RaftRecorder;
+use crate::store::overlay::LargeRuns;
+use crate::store::prefixes::Prefixes;
+use crate::store::read_guard::ReadGuard;
+use crate::task::{ShouldYield, Task, TaskLength};
+
+/// The node-wide state that a replica uses while it handles an event.
+pub(crate) struct ReplicaContext<'a> {
+    pub(crate) now: u64,
+    /// The replica that handles the event. The results of its writes, jobs and tasks return to it.
+    pub(crate) writer: Writer,
+    pub(crate) prefixes: &'a mut Prefixes,
+    pub(crate) frozen: &'a mut FrozenStates,
+    pub(crate) tombstones: &'a mut BTreeMap<GroupId, ReplicaTombstone>,
+    pub(crate) out: &'a mut Outbox,
+    pub(crate) disk_load: &'a mut DiskLoad,
+    /// Groups created by splits that are ready to be opened.
+    pub(crate) ready_children: &'a mut Vec<(GroupId, Timeline)>,
+    pub(crate) limits: Limits,
+    /// The cluster's format according to this node's ring. Evaluation uses the shard's format.
+    pub(crate) format: Format,
+    pub(crate) classes: EventClasses,
+    pub(crate) subscribers: Option<&'a Arc<dyn Subscribers>>,
+    pub(crate) expiry: &'a mut NodeReclaim,
+    pub(crate) eviction: &'a mut NodeReclaim,
+    pub(crate) stats: &'a LeaderStats,
+    pub(crate) recorder: &'a mut RaftRecorder,
+    /// The groups that the ring lists.
+    pub(crate) ring_groups: &'a [ListedGroup],
+    /// The latest hello from each node.
+    pub(crate) hellos: &'a BTreeMap<NodeName, Hello>,
+    /// The requests of this node's clients.
+    pub(crate) coordinator: &'a Coordinator,
+    /// The guard of the replica's state.
+    pub(crate) guard: Arc<ReadGuard>,
+    pub(crate) fault: Fault,
+}
+
+impl<'a> ReplicaContext<'a> {
+    /// Returns the ring's entry for a group.
+    pub(super) fn ring_group(&self, group_id: GroupId) -> Option<&'a ListedGroup> {
+        self.ring_groups.iter().find(|it| it.group == group_id)
+    }
+
+    /// Runs `work` in a task. The replica receives its output, unless it is gone by then.
+    pub(super) fn spawn(
+        &mut self,
+        length: TaskLength,
+        work: impl FnOnce(ShouldYield<'_>) -> TaskOutput + Send + 'static,
+    ) {
+        self.out.task(Task {
+            by: self.writer,
+            length,
+            work: Box::new(|should_yield| Box::new(work(should_yield))),
+        });
+    }
+
+    /// Drops a large value in a task.
+    pub(super) fn free(&mut self, value: impl Send + 'static) {
+        self.spawn(TaskLength::Long, |_| {
+            drop(value);
+            TaskOutput::Nothing
+        });
+    }
+
+    /// Drops the writes of large entries in a task, if there are any.
+    pub(super) fn free_runs(&mut self, runs: LargeRuns) {
+        if !runs.is_empty() {
+            self.free(runs);
+        }
+    }
+}
+
+/// The state of expiry, or of eviction, that a node's groups share.
+#[derive(Debug, Default)]
+pub(crate) struct NodeReclaim {
+    /// No group takes a background step before this time, so the driver handles its events between
+    /// any two.
+    pub(super) next_step_at: u64,
+    /// The number of keys that this node has deleted as a leader.
+    pub(crate) deleted_keys: u64,
+}
+
+/// The size from which an entry counts towards the [`DiskLoad`].
+const MIN_SLOW_ENTRY_BYTES: usize = 2 << 20;
+/// The rate at which a slow disk logs and applies large entries: 5 MB/s.
+const SLOW_DISK_BYTES_PER_MS: u64 = 5_000;
+/// Maximum time by which large entries delay the detection of a stalled disk.
+const MAX_DISK_ALLOWANCE_MS: u64 = 30_000;
+
+/// Estimates how long a node's disk may be busy with large entries.
+///
+/// The writes of all groups queue behind them. A leader must not mistake that for a stalled disk
+/// and step down, since the other replicas are writing the same entries.
+#[derive(Debug, Default)]
+pub(crate) struct DiskLoad {
+    busy_until: u64,
+}
+
+impl DiskLoad {
+    /// Records a log entry of any group that is about to be written.
+    pub(super) fn add_entry(&mut self, now: u64, bytes: usize) {
+        if bytes > MIN_SLOW_ENTRY_BYTES {
+            let until = self.busy_until.max(now) + bytes as u64 / SLOW_DISK_BYTES_PER_MS;
+            self.busy_until = until.min(now + MAX_DISK_ALLOWANCE_MS);
+        }
+    }
+
+    /// Returns how much longer than usual a write may take.
+    pub(super) fn allowance_ms(&self, now: u64) -> u64 {
+        match now < self.busy_until {
+            true => MAX_DISK_ALLOWANCE_MS,
+            false => 0,
+        }
+    }
+}

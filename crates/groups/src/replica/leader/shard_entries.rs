@@ -1,0 +1,222 @@
+//! Proposes the entries that change a shard: splits, merges and the switch to data format 2.
+//! `shard_changes` describes splits and merges, and applies them.
+//!
+//! The ring only permits format 2; the log decides. A leader whose ring has format 2 logs an
+//! upgrade entry, and evaluates in format 2 from that entry on. A later leader therefore either has
+//! the entry or has none of the writes that followed it, however old its own ring is.
+
+use bytes::Bytes;
+use rkv_raft::{Fault, GroupId, ReplicaId};
+use rkv_ring::slot::SLOTS;
+
+use super::Leader;
+use crate::replica::raft_node::RaftNode;
+use crate::replica::request_context::RequestContext;
+use crate::replica::shard_changes::merge::SealedState;
+use crate::replica::timeline::MAX_SKEW_MS;
+use crate::shard::entry::ShardEntry;
+
+/// Maximum time for which a leader defers a state machine's commands before a split.
+const MAX_DRAIN_MS: u64 = 200;
+
+/// Proposes a shard entry that carries no keys, and returns its index.
+fn append(entry: &ShardEntry, cx: &mut RequestContext<'_, '_>) -> Option<u64> {
+    cx.raft
+        .propose_internal(cx.env.now, entry.encode(&Bytes::new()))
+}
+
+/// Returns a replica number derived from `seed`.
+fn replica_number(seed: u64) -> u64 {
+    let mixed = (seed ^ (seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    (mixed ^ (mixed >> 31)).max(1)
+}
+
+impl Leader {
+    fn may_change_shard(&self, raft: &RaftNode) -> bool {
+        !raft.has_ended() && self.may_append()
+    }
+
+    /// Redirects blocked requests whose keys this group no longer serves.
+    fn redirect_blocked(&mut self, cx: &mut RequestContext<'_, '_>) {
+        let slots = match self.shard.sealed {
+            Some(_) => 0..0,
+            None => self.shard.slots(),
+        };
+        self.blocked.redirect_outside(&slots, cx.pending, cx.env);
+    }
+
+    // ---- splits ---------------------------------------------------------------------------------
+
+    /// Returns whether the slots from `at` onwards may move to `group`.
+    pub(crate) fn may_split(&self, at: u16, group: GroupId, cx: &RequestContext<'_, '_>) -> bool {
+        // A single-state machine cannot be split.
+        let is_settled = cx.raft.is_settled() && !cx.state.is_in_memory();
+        let is_valid = self.shard.can_split(at) && !self.shard.has_founded(group);
+        is_settled && is_valid && self.may_change_shard(cx.raft) && !self.is_importing
+    }
+
+    /// Proposes to move the slots from `at` onwards, which have `keys` keys, to `group`. With
+    /// `is_new`, the group starts with these keys. Otherwise they are dropped.
+    pub(crate) fn split(
+        &mut self,
+        at: u16,
+        group: GroupId,
+        is_new: bool,
+        keys: i64,
+        cx: &mut RequestContext<'_, '_>,
+    ) {
+        if !self.prepare_split(cx.state) || !self.drain_machine_commands(cx) {
+            return;
+        }
+        let mut founders = Vec::new();
+        if is_new && cx.env.fault != Fault::FoundersAtApply {
+            founders.extend(cx.raft.members().voters.iter().map(|id| ReplicaId {
+                number: replica_number(cx.evaluator.next_seed()),
+                site: id.site.clone(),
+            }));
+        }
+        let nodes = founders.iter().map(|id| id.site.node.clone()).collect();
+        let entry = ShardEntry::Split {
+            at,
+            group,
+            founders,
+            keys,
+        };
+        if append(&entry, cx).is_some() {
+            self.shard.split_off(at, cx.log_time_ms(), group, nodes);
+            self.unapplied.layer.cut(at);
+            self.unapplied.keys -= keys;
+            self.stats.cut(at);
+            self.sweep.cut(at);
+            self.indexed_expiry.index_mut().cut(at);
+            self.redirect_blocked(cx);
+        }
+    }
+
+    /// Returns whether all state machine commands have been applied. If not, defers new ones until
+    /// they are, which takes milliseconds. A command's effect on the key count is known only after
+    /// it is applied.
+    fn drain_machine_commands(&mut self, cx: &RequestContext<'_, '_>) -> bool {
+        if !self.has_machine {
+            return true;
+        }
+        let is_done = cx.raft.last() == cx.state.applied.index;
+        self.drains_until = if is_done {
+            0
+        } else {
+            cx.env.now + MAX_DRAIN_MS
+        };
+        is_done
+    }
+
+    // ---- merges ---------------------------------------------------------------------------------
+
+    /// Proposes to stop serving until the left neighbour has decided.
+    pub(crate) fn seal(&mut self, left: u64, plan_id: u32, cx: &mut RequestContext<'_, '_>) {
+        if self.may_change_shard(cx.raft)
+            && self.shard.sealed.is_none()
+            && let Some(index) = append(
+                &ShardEntry::Seal {
+                    left,
+                    wish: plan_id,
+                },
+                cx,
+            )
+        {
+            self.shard.seal(left, plan_id, index);
+            self.redirect_blocked(cx);
+        }
+    }
+
+    /// Proposes to serve again, after the left neighbour has declined.
+    pub(crate) fn unseal(&mut self, plan_id: u32, cx: &mut RequestContext<'_, '_>) {
+        if self.may_change_shard(cx.raft)
+            && self.shard.sealed.is_some_and(|seal| seal.wish == plan_id)
+            && append(&ShardEntry::Unseal { wish: plan_id }, cx).is_some()
+        {
+            self.shard.unseal(plan_id, cx.log_time_ms());
+        }
+    }
+
+    /// Proposes to decline a merge. The decision is final.
+    pub(crate) fn decline(&mut self, plan_id: u32, cx: &mut RequestContext<'_, '_>) {
+        let is_open = self.shard.sealed.is_none() && !self.shard.fates.contains_key(&plan_id);
+        if self.may_change_shard(cx.raft)
+            && is_open
+            && append(&ShardEntry::Decline { wish: plan_id }, cx).is_some()
+        {
+            self.shard.decide(plan_id, false);
+        }
+    }
+
+    /// Proposes to absorb the right neighbour, if it is still adjacent.
+    pub(crate) fn absorb(
+        &mut self,
+        plan_id: u32,
+        right: u64,
+        sealed: SealedState,
+        cx: &mut RequestContext<'_, '_>,
+    ) {
+        if !self.may_change_shard(cx.raft) {
+            return;
+        }
+        let head = &sealed.head;
+        let is_behind = cx.log_time_ms() < head.time_ms;
+        // Stored expiry times of one timeline would be wrong in another.
+        let is_other_timeline = head.shard.clock.is_detached
+            || cx.clock_offset().0.abs_diff(head.shard.clock.offset_ms) > MAX_SKEW_MS;
+        if self.shard.fates.contains_key(&plan_id) || is_behind && !is_other_timeline {
+            // Time must not go back for its keys. The clock soon catches up, and the state is
+            // resent.
+            return;
+        } else if is_other_timeline || !self.shard.can_absorb(plan_id, head.shard.first) {
+            return self.decline(plan_id, cx);
+        }
+        let Some((mut outcome, _)) = sealed.contents() else {
+            return;
+        };
+        outcome.last_id = outcome.last_id.max(self.unapplied.last_id);
+        let entry = ShardEntry::Absorb {
+            wish: plan_id,
+            right,
+            shard: head.shard.clone(),
+            keys: head.keys,
+            last_id: head.last_id,
+            machine: head.machine.clone(),
+        };
+        if let Some(index) = cx
+            .raft
+            .propose_internal(cx.env.now, entry.encode(&sealed.entries))
+        {
+            self.shard
+                .absorb(plan_id, cx.log_time_ms(), right, &head.shard);
+            self.has_machine |= head.machine.is_some();
+            // Watched keys may have changed in the absorbed shard.
+            self.changed.empty(index);
+            self.blocks.clear();
+            self.eviction.record(&outcome, None);
+            self.unapplied.add(index, outcome);
+            self.stats.reset();
+            self.indexed_expiry.index_mut().reload();
+        }
+    }
+
+    // ---- data format ----------------------------------------------------------------------------
+
+    /// Logs the upgrade if the ring is ahead of the group.
+    pub(crate) fn follow_format(&mut self, cx: &mut RequestContext<'_, '_>) {
+        if cx.env.format > self.format() {
+            let has_no_ttls = self.keys() == 0 || self.has_machine;
+            self.log_upgrade(if has_no_ttls { SLOTS } else { 0 }, cx);
+        }
+    }
+
+    /// Logs that the group uses format 2 and that its expiry index is complete below `indexed_to`,
+    /// unless the leader cannot append now.
+    pub(super) fn log_upgrade(&mut self, indexed_to: u16, cx: &mut RequestContext<'_, '_>) {
+        if self.may_write() && append(&ShardEntry::Upgrade { indexed_to }, cx).is_some() {
+            self.shard.upgrade(indexed_to);
+        }
+    }
+}

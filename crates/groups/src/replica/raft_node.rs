@@ -1,0 +1,393 @@
+//! A replica's Raft state machine, with its identity and what it knows of the leader.
+//!
+//! All events pass through [`RaftNode::take`], which drops them once the replica has ended.
+//!
+//! - `archive`: reads compacted entries for lagging followers.
+//! - `stop`: halts the replica at data that it cannot apply.
+
+mod archive;
+mod stop;
+
+use std::collections::BTreeSet;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkv_messages::groups::{MemberReport, RaftReport};
+use rkv_raft::{
+    Effect, Event, Group, GroupId, Members, Options, PersistentState, Proposal, ReplicaId,
+    ReplicaRole, RequestId, Role, Status, StoreAddress,
+};
+use rkv_ring::NodeName;
+use rkv_storage::{Error, Op};
+
+use super::context::ReplicaContext;
+use crate::placement::raft_options::election_allowance_ms;
+use crate::state::{Condition, State};
+use crate::stats::raft::ReplicaObserver;
+use crate::store::layout::{self, Row};
+use crate::store::opening::ReplicaRecord;
+use crate::store::read_guard::ReadGuard;
+use crate::store::{corrupt, to_msgpack};
+use stop::Progress;
+
+/// The ID of a proposal or read barrier for which no client waits.
+pub(super) const NO_REQUEST: RequestId = RequestId(0);
+
+/// How long a new group waits for its second replica before it serves with one.
+const SECOND_VOTER_TIMEOUT_MS: u64 = 3_000;
+/// Duration for which the balancer leaves a leader in place that a client has chosen.
+const PIN_MS: u64 = 15 * 60 * 1_000;
+
+/// One member of a Raft group. It dereferences to the [`Group`] for queries.
+pub(crate) struct RaftNode {
+    group: Group,
+    group_id: GroupId,
+    id: ReplicaId,
+    /// The guard of the state from which proposals are computed.
+    guard: Arc<ReadGuard>,
+    /// The leader's node, as of the last role change.
+    leader_node: Option<NodeName>,
+    /// See [`RaftNode::take_new_leader`].
+    new_leader: Option<NodeName>,
+    leaderless_since: Option<u64>,
+    /// After bootstrapping the group, it defers requests until this time or until there is a second
+    /// voter.
+    waits_until: u64,
+    /// Until this time, the balancer does not move leadership away from this replica.
+    pinned_until: u64,
+    observer: ReplicaObserver,
+    progress: Progress,
+    has_ended: bool,
+    has_left: bool,
+}
+
+impl Deref for RaftNode {
+    type Target = Group;
+
+    fn deref(&self) -> &Group {
+        &self.group
+    }
+}
+
+impl RaftNode {
+    /// Opens the member `id` of a group, whose log continues `state`.
+    pub(super) fn open(
+        (group_id, id): (GroupId, ReplicaId),
+        mut saved: PersistentState,
+        state: &State,
+        seed: u64,
+        options: Options,
+        now: u64,
+    ) -> Result<RaftNode, Error> {
+        saved.applied = state.applied.index;
+        let progress = Progress::at_open(state, &saved);
+        let mut group = Group::open(id.clone(), saved, seed, now, options).map_err(corrupt)?;
+        if state.condition == Condition::Lost {
+            group.lose_state(now);
+        }
+        Ok(RaftNode {
+            group,
+            group_id,
+            id,
+            guard: state.guard.clone(),
+            leader_node: None,
+            new_leader: None,
+            leaderless_since: Some(now),
+            waits_until: 0,
+            pinned_until: 0,
+            observer: ReplicaObserver::default(),
+            progress,
+            has_ended: false,
+            has_left: false,
+        })
+    }
+
+    pub(crate) fn group_id(&self) -> GroupId {
+        self.group_id
+    }
+
+    pub(crate) fn id(&self) -> &ReplicaId {
+        &self.id
+    }
+
+    pub(super) fn node(&self) -> &NodeName {
+        &self.id.site.node
+    }
+
+    /// Returns the write that stores this replica's identity, with its state under `prefix`.
+    pub(super) fn record(&self, prefix: u32) -> Op {
+        let id = self.id.clone();
+        let key = layout::row(self.group_id, Row::Replica);
+        Op::Put(key, to_msgpack(&ReplicaRecord { id, prefix }))
+    }
+
+    // ---- events ---------------------------------------------------------------------------------
+
+    pub(super) fn take(&mut self, now: u64, event: Event) {
+        // The proposal may have been computed from a failed read.
+        let is_tainted = matches!(event, Event::Propose { .. }) && self.guard.is_tainted();
+        if !self.has_ended && !is_tainted {
+            self.group.take(now, event);
+        }
+    }
+
+    /// Proposes an entry. Returns its index; `None` if it was not appended.
+    pub(super) fn propose(
+        &mut self,
+        now: u64,
+        request: RequestId,
+        proposal: Proposal,
+    ) -> Option<u64> {
+        let before = self.last();
+        self.take(now, Event::Propose { request, proposal });
+        Some(self.last()).filter(|index| *index > before)
+    }
+
+    /// Proposes a command that belongs to no session and for which no client waits.
+    pub(super) fn propose_internal(&mut self, now: u64, body: Bytes) -> Option<u64> {
+        self.propose(now, NO_REQUEST, Proposal::Command { id: None, body })
+    }
+
+    /// Makes a leader contact its followers now, even if the group is quiesced.
+    pub(super) fn contact_followers(&mut self, now: u64) {
+        self.take(
+            now,
+            Event::Read {
+                request: NO_REQUEST,
+            },
+        );
+    }
+
+    /// Makes this replica the group's only member. If `others_are_up`, requests wait briefly for a
+    /// second voter.
+    pub(super) fn bootstrap(&mut self, now: u64, others_are_up: bool) {
+        if others_are_up {
+            self.waits_until = now + SECOND_VOTER_TIMEOUT_MS;
+        }
+        self.take(now, Event::Found(Members::of([self.id.clone()])));
+    }
+
+    /// Appends the effects of all events so far, and updates the metrics.
+    pub(super) fn settle(&mut self, effects: &mut Vec<Effect>, env: &mut ReplicaContext<'_>) {
+        self.group.settle(env.now, effects);
+        let (last, commit) = (self.last(), self.commit());
+        self.observer.advance(last, commit, env.recorder);
+    }
+
+    /// Returns the Raft state machine for calls other than events.
+    pub(super) fn group_mut(&mut self) -> &mut Group {
+        &mut self.group
+    }
+
+    pub(crate) fn set_options(&mut self, now: u64, options: Options) {
+        self.group.set_options(now, options);
+    }
+
+    pub(crate) fn set_log_limit(&mut self, bytes: usize) {
+        self.group.set_log_limit(bytes);
+    }
+
+    /// Follows the guard of a state that has replaced the previous one.
+    pub(super) fn set_guard(&mut self, guard: Arc<ReadGuard>) {
+        self.guard = guard;
+    }
+
+    /// Stops taking events.
+    pub(super) fn end(&mut self) {
+        self.has_ended = true;
+    }
+
+    /// Stops taking events, because the replica has been removed from its group.
+    pub(super) fn leave(&mut self) {
+        (self.has_ended, self.has_left) = (true, true);
+    }
+
+    /// Returns whether it has stopped taking events.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Returns whether it has been removed from its group.
+    pub(crate) fn has_left(&self) -> bool {
+        self.has_left
+    }
+
+    /// Returns whether the replica has data. One that stopped at an undecodable entry still has all
+    /// earlier ones.
+    pub(crate) fn has_data(&self) -> bool {
+        !self.has_left && self.last() > 0
+    }
+
+    // ---- members --------------------------------------------------------------------------------
+
+    /// Returns whether it is a voter and the configuration is not joint.
+    pub(crate) fn votes(&self) -> bool {
+        let members = self.status().members;
+        !self.has_ended && !members.is_joint() && members.voters.contains(&self.id)
+    }
+
+    pub(super) fn has_other_voter(&self) -> bool {
+        self.members().voters.iter().any(|id| *id != self.id)
+    }
+
+    pub(super) fn has_voter_on(&self, node: &NodeName) -> bool {
+        self.members().voters.iter().any(|id| id.site.node == *node)
+    }
+
+    /// Returns whether requests should wait, because this new group is about to get a second voter.
+    pub(super) fn awaits_second_voter(&self, now: u64) -> bool {
+        now < self.waits_until && self.members().voters.len() < 2
+    }
+
+    /// Returns the store address of the member on `node`, in the latest configuration.
+    pub(crate) fn address_of(&self, node: &NodeName) -> Option<StoreAddress> {
+        let members = self.status().members;
+        let member = members.all().find(|id| id.site.node == *node);
+        member.map(|id| id.site.clone())
+    }
+
+    /// Returns the nodes of the voters at an emitted log index, in order.
+    pub(super) fn voters_at(&self, index: u64) -> Option<Vec<NodeName>> {
+        let voters = self.head(index)?.members.voters.into_iter();
+        let nodes: BTreeSet<NodeName> = voters.map(|id| id.site.node).collect();
+        Some(nodes.into_iter().collect())
+    }
+
+    // ---- leadership -----------------------------------------------------------------------------
+
+    /// Records a change of role, and updates the metrics.
+    pub(super) fn record_role(&mut self, role: &Role, env: &mut ReplicaContext<'_>) {
+        self.leaderless_since = match role {
+            Role::Follower { leader: None } => self.leaderless_since.or(Some(env.now)),
+            _ => None,
+        };
+        self.new_leader = match role {
+            Role::Leader => Some(self.node().clone()),
+            Role::Follower { leader } => leader.as_ref().map(|id| id.site.node.clone()),
+        };
+        self.leader_node = self.new_leader.clone();
+        let Status { term, last, .. } = self.status();
+        let group = self.group_id.number;
+        if let Some(reason) = self.group.take_step_down() {
+            tracing::info!(group, %reason, "stepped down as the leader of a Raft group");
+        }
+        match role {
+            Role::Leader => {
+                tracing::info!(group, "became the leader of a Raft group");
+                self.observer.lead(term, last, env.recorder);
+            }
+            Role::Follower { leader } => self.observer.follow(term, leader.is_some(), env.recorder),
+        }
+    }
+
+    /// Returns the leader's node, if the replica knows a leader.
+    pub(crate) fn leader_node(&self) -> Option<&NodeName> {
+        self.leader_node.as_ref()
+    }
+
+    /// Returns the leader if the replica has learned of one since the last call.
+    pub(crate) fn take_new_leader(&mut self) -> Option<NodeName> {
+        self.new_leader.take()
+    }
+
+    /// Returns since when no leader has been known.
+    pub(crate) fn leaderless_since(&self) -> Option<u64> {
+        self.leaderless_since
+    }
+
+    pub(crate) fn is_leaderless(&self) -> bool {
+        self.leaderless_since.is_some()
+    }
+
+    /// See [`election_allowance_ms`].
+    pub(crate) fn election_allowance_ms(&self) -> u64 {
+        election_allowance_ms(self.group.options().longest_election_ms())
+    }
+
+    /// Handles [`GroupMessage::Elect`](rkv_messages::groups::GroupMessage::Elect).
+    pub(crate) fn elect(&mut self, now: u64, candidate: &NodeName, term: u64) {
+        let is_candidate = candidate == self.node();
+        if is_candidate {
+            self.pinned_until = now + PIN_MS;
+        }
+        if self.status().term > term {
+            // The election has taken place.
+        } else if is_candidate {
+            self.take(now, Event::Campaign);
+        } else {
+            self.transfer_leadership(now, candidate);
+        }
+    }
+
+    /// Transfers leadership to the replica on `node` if it is up to date.
+    pub(crate) fn transfer_leadership(&mut self, now: u64, node: &NodeName) {
+        let mut voters = self.members().voters.iter();
+        let target = voters.find(|id| id.site.node == *node && self.has_caught_up(id));
+        if let Some(to) = target.cloned() {
+            self.take(now, Event::Transfer { to });
+        }
+    }
+
+    /// Transfers leadership to an up-to-date voter. Some of them may be stalled too, so successive
+    /// calls try each in turn.
+    pub(super) fn transfer_to_any(&mut self, now: u64) {
+        let voters = self.members().voters.iter();
+        let ready = Vec::from_iter(voters.filter(|id| **id != self.id && self.has_caught_up(id)));
+        let turn = (now / 1_000) as usize % ready.len().max(1);
+        if let Some(to) = ready.get(turn).map(|id| (*id).clone()) {
+            self.take(now, Event::Transfer { to });
+        }
+    }
+
+    /// Starts a leadership transfer for a client and returns its target. A request for the current
+    /// leader pins leadership to it; clients send one when the transfer has completed.
+    pub(super) fn hand_over(&mut self, now: u64, to: &str) -> Result<NodeName, String> {
+        let mut voters = self.members().voters.iter();
+        let target = match to.is_empty() {
+            true => voters.find(|id| **id != self.id && self.has_caught_up(id)),
+            false => voters.find(|id| id.site.node.as_str() == to),
+        };
+        let Some(target) = target.cloned() else {
+            return Err(match to.is_empty() {
+                true => "no other replica is up to date".to_owned(),
+                false => format!("{to} has no replica that could lead"),
+            });
+        };
+        let node = target.site.node.clone();
+        if target == self.id {
+            self.pinned_until = now + PIN_MS;
+        } else {
+            self.pinned_until = 0;
+            self.take(now, Event::Transfer { to: target });
+        }
+        Ok(node)
+    }
+
+    /// Returns whether a client has recently chosen this replica as the leader.
+    pub(crate) fn is_pinned(&self, now: u64) -> bool {
+        now < self.pinned_until
+    }
+
+    /// Returns the Raft state for operators.
+    pub(super) fn report(&self, applied_index: u64) -> RaftReport {
+        let status = self.status();
+        let member = |id: &ReplicaId| MemberReport {
+            node: id.site.node.clone(),
+            is_voter: status.members.is_voter(id),
+            match_index: self.match_index(id),
+        };
+        RaftReport {
+            role: match self.has_ended {
+                true => ReplicaRole::Stopped,
+                false => self.replica_role(),
+            },
+            term: status.term,
+            commit_index: status.commit.max(applied_index),
+            applied_index,
+            last_index: status.last,
+            last_term: self.last_position().term,
+            members: status.members.all().map(member).collect(),
+        }
+    }
+}

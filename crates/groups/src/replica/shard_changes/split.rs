@@ -1,0 +1,128 @@
+//! Splits a shard: its upper slots become a new group. No keys are copied, since they stay in place
+//! in each store.
+//!
+//! The leader logs the split point and the new group's initial members. A replica that applies the
+//! entry narrows its slots and creates its replica of the new group in the same batch. A store that
+//! already has a non-empty replica of that group, or a tombstone, only releases the slots.
+
+use std::sync::Arc;
+
+use rkv_raft::{Fault, GroupId, Members, Position, ReplicaId, Sessions, SnapshotMeta};
+use rkv_ring::NodeName;
+use rkv_storage::{Batch, Op};
+
+use super::ShardChanges;
+use crate::machine::running::Running;
+use crate::replica::context::ReplicaContext;
+use crate::replica::raft_node::RaftNode;
+use crate::state::{Applied, State};
+use crate::store::layout::{self, Row};
+use crate::store::opening::ReplicaRecord;
+use crate::store::overlay::Layer;
+use crate::store::to_msgpack;
+use crate::store::write_queue::{After, WriteQueue};
+
+/// This store's part of a group created by a split.
+pub(crate) struct SplitChild {
+    /// The new group.
+    pub(crate) group: GroupId,
+    /// This store's replica of it; `None` if none is created here.
+    pub(crate) founder: Option<ReplicaId>,
+    members: Members,
+    state: State,
+}
+
+impl ShardChanges {
+    /// Applies a committed split, which moves `keys` keys from slot `at` onwards to `group`.
+    pub(in crate::replica) fn split_off(
+        &mut self,
+        (at, group): (u16, GroupId),
+        mut founders: Vec<ReplicaId>,
+        keys: i64,
+        state: &mut State,
+        raft: &RaftNode,
+        env: &mut ReplicaContext<'_>,
+    ) {
+        if env.fault == Fault::FoundersAtApply {
+            let voters = raft.members().voters.iter();
+            founders = voters
+                .map(|id| ReplicaId {
+                    number: id.site.store.0 ^ group.number,
+                    site: id.site.clone(),
+                })
+                .collect();
+        }
+
+        if !state.shard.can_split(at) {
+            return;
+        }
+        let nodes: Vec<NodeName> = founders.iter().map(|id| id.site.node.clone()).collect();
+        let time_ms = state.applied.time_ms;
+        let upper = state.shard.split_off(at, time_ms, group, nodes);
+        state.applied.keys -= keys;
+        state.fresh.cut(at);
+        let mut prefix_map = (*state.prefix_map).clone();
+        let child_map = prefix_map.split_off(at, env.prefixes.allocate());
+        state.prefix_map = Arc::new(prefix_map);
+        let sessions = match env.fault {
+            Fault::SessionNotSplit => Sessions::default(),
+            _ => state.sessions.clone(),
+        };
+        let founder = founders.iter().find(|id| id.site == raft.id().site);
+        self.children.push(SplitChild {
+            group,
+            founder: founder.cloned(),
+            members: Members::of(founders),
+            state: State {
+                store: state.store.clone(),
+                guard: state.guard.clone(),
+                condition: state.condition,
+                prefix_map: Arc::new(child_map),
+                applied: Applied {
+                    index: 1,
+                    keys,
+                    ..state.applied
+                },
+                shard: upper,
+                sessions,
+                fresh: Layer::default(),
+                machines: state.machines.clone(),
+                running: state.running.as_ref().and_then(Running::for_another),
+                lacks: None,
+            },
+        });
+    }
+}
+
+impl SplitChild {
+    /// Writes this store's replica of the new group, or releases its keys.
+    pub(in crate::replica) fn write(self, queue: &mut WriteQueue, fault: Fault) {
+        let SplitChild {
+            group,
+            founder,
+            members,
+            state,
+        } = self;
+        let Some(id) = founder else {
+            return queue.abandon(state.prefix_map.keys());
+        };
+        let base = SnapshotMeta {
+            at: Position { term: 1, index: 1 },
+            time_ms: state.applied.time_ms,
+            members,
+        };
+        let prefix = state.prefix_map.notes;
+        let mut batch = Batch::default();
+        // Keep the vote: the replica may have voted before the split was applied here.
+        let record = to_msgpack(&ReplicaRecord { id, prefix });
+        batch.put(layout::row(group, Row::Replica), record);
+        batch.put(layout::row(group, Row::Base), to_msgpack(&base));
+        if fault == Fault::VoteOverwritten {
+            batch.ops.push(Op::Delete(layout::row(group, Row::Vote)));
+        }
+        state.write_all_notes(&mut batch);
+        queue.write(batch.ops, true);
+        queue.then(After::ChildWritten(group));
+        queue.sync();
+    }
+}

@@ -1,0 +1,301 @@
+//! Sends a leader's stored state to the members that are too far behind.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkv_messages::groups::{GroupMessage, SnapshotReport};
+use rkv_messages::items::ItemsWriter;
+use rkv_raft::message::transfer_allowance_ms;
+use rkv_raft::{Event, ReplicaId, SnapshotMeta};
+use rkv_storage::{Error, Scan};
+use rkv_types::key_layout::replot;
+
+use super::progress::SnapshotProgress;
+use super::{PAGE_NUMBER_BITS, PROBE_FLAG};
+use crate::replica::TaskOutput;
+use crate::replica::context::ReplicaContext;
+use crate::replica::raft_node::RaftNode;
+use crate::replica::store_progress::StoreProgress;
+use crate::store::prefix_map::PrefixMap;
+use crate::task::TaskLength;
+
+const PAGE_BYTES: usize = 1 << 20;
+/// How long a page may be unacknowledged before it is probed for or retransmitted.
+const RETRY_MS: u64 = 1_000;
+/// Maximum number of transmissions of one page.
+const MAX_TRIES: u32 = 15;
+/// How long probes may go unanswered, in addition to the page's transfer allowance.
+const PROBE_TIMEOUT_MS: u64 = 60_000;
+
+/// A leader's outgoing snapshots.
+#[derive(Default)]
+pub(crate) struct SnapshotSender {
+    /// The transfer to each member; `None` until it starts.
+    transfers: BTreeMap<ReplicaId, Option<Sending>>,
+    /// The number of tasks that have read a page.
+    reads: u64,
+}
+
+struct Sending {
+    base: Box<SnapshotMeta>,
+    /// The location of the state being sent. The replica may have switched prefixes since.
+    prefix_map: Arc<PrefixMap>,
+    /// `None` while the scan is being opened or read.
+    rest: Option<Scan>,
+    /// The number of the task that reads the next page.
+    reading: Option<u64>,
+    number: u64,
+    page: Bytes,
+    is_last: bool,
+
+    sent_at: u64,
+    tries: u32,
+    progress: SnapshotProgress,
+}
+
+/// The output of the task that reads a page.
+pub(crate) struct PageRead {
+    to: ReplicaId,
+    task: u64,
+    page: Result<(Bytes, bool), Error>,
+    rest: Scan,
+}
+
+impl Sending {
+    /// Returns the number of a loss probe for the latest transmission of the current page.
+    fn probe_number(&self) -> u64 {
+        PROBE_FLAG | u64::from(self.tries) << PAGE_NUMBER_BITS | self.number
+    }
+
+    /// Sends the page with this number, or a probe.
+    fn send(
+        &self,
+        to: &ReplicaId,
+        number: u64,
+        body: Bytes,
+        raft: &RaftNode,
+        env: &mut ReplicaContext<'_>,
+    ) {
+        let message = GroupMessage::Page {
+            group: raft.group_id(),
+            from: raft.id().clone(),
+            to: to.clone(),
+            base: self.base.clone(),
+            number,
+            is_last: self.is_last,
+            is_expendable: raft.has_majority_without(to),
+        };
+        env.out.send(to.site.node.clone(), message, body);
+    }
+}
+
+/// Reads the next page of a state, and returns it with whether it is the last.
+fn read_page(rest: &mut Scan, prefix_map: &PrefixMap) -> Result<(Bytes, bool), Error> {
+    let mut items = ItemsWriter::new();
+    for entry in rest {
+        let (key, value) = entry?;
+        if prefix_map.holds(&key) {
+            items.push(&replot(&key, 0), &value);
+        }
+        if items.bytes() >= PAGE_BYTES {
+            return Ok((items.finish(), false));
+        }
+    }
+    Ok((items.finish(), true))
+}
+
+impl SnapshotSender {
+    /// Queues a snapshot for a member.
+    pub(crate) fn queue(&mut self, to: ReplicaId) {
+        self.transfers.insert(to, None);
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.transfers.is_empty()
+    }
+
+    /// Drops all transfers, because the leadership has ended.
+    pub(crate) fn clear(&mut self) {
+        self.transfers.clear();
+    }
+
+    /// Returns the progress of the transfers.
+    pub(crate) fn reports(&self, now: u64) -> Vec<SnapshotReport> {
+        let transfers = self.transfers.iter();
+        let reports =
+            transfers.filter_map(|(to, it)| Some(it.as_ref()?.progress.report(now, &to.site.node)));
+        reports.collect()
+    }
+
+    fn sending(&mut self, to: &ReplicaId) -> Option<&mut Sending> {
+        self.transfers.get_mut(to)?.as_mut()
+    }
+
+    /// Starts the queued transfers of the stored state, which has about `keys` keys. No write batch
+    /// may be in flight.
+    pub(in crate::replica) fn start_queued(
+        &mut self,
+        stored: &StoreProgress,
+        keys: i64,
+        raft: &mut RaftNode,
+        env: &mut ReplicaContext<'_>,
+    ) {
+        let queued = self.transfers.iter().filter(|(_, it)| it.is_none());
+        for to in Vec::from_iter(queued.map(|(to, _)| to.clone())) {
+            let Some(base) = raft.head(stored.stored_index()) else {
+                self.end(env.now, &to, raft);
+                continue;
+            };
+            let sending = Sending {
+                base: Box::new(base),
+                prefix_map: stored.stored_location().clone(),
+                rest: None,
+                reading: None,
+                number: 0,
+                page: Bytes::new(),
+                is_last: false,
+                sent_at: env.now,
+                tries: 0,
+                progress: SnapshotProgress::new(env.now, keys),
+            };
+            self.transfers.insert(to.clone(), Some(sending));
+            env.out.snapshot(env.writer, to);
+        }
+    }
+
+    /// Starts sending once the scan is open. A failed scan ends the transfer.
+    pub(crate) fn scan_opened(
+        &mut self,
+        to: &ReplicaId,
+        scan: Result<Scan, Error>,
+        raft: &mut RaftNode,
+        env: &mut ReplicaContext<'_>,
+    ) {
+        if let Some(sending) = self
+            .sending(to)
+            .filter(|it| it.rest.is_none() && it.reading.is_none())
+        {
+            sending.rest = scan.ok();
+            self.read_next_page(to, raft, env);
+        }
+    }
+
+    fn read_next_page(
+        &mut self,
+        to: &ReplicaId,
+        raft: &mut RaftNode,
+        env: &mut ReplicaContext<'_>,
+    ) {
+        self.reads += 1;
+        let task = self.reads;
+        let Some(sending) = self.sending(to) else {
+            return;
+        };
+        let Some(mut rest) = sending.rest.take() else {
+            return self.end(env.now, to, raft);
+        };
+        sending.reading = Some(task);
+        let (to, prefix_map) = (to.clone(), sending.prefix_map.clone());
+        env.spawn(TaskLength::Long, move |_| {
+            let page = read_page(&mut rest, &prefix_map);
+            TaskOutput::SnapshotPage(PageRead {
+                to,
+                task,
+                page,
+                rest,
+            })
+        });
+    }
+
+    /// Sends the page that a task has read.
+    pub(crate) fn page_read(
+        &mut self,
+        read: PageRead,
+        raft: &mut RaftNode,
+        env: &mut ReplicaContext<'_>,
+    ) {
+        let Some(sending) = self
+            .sending(&read.to)
+            .filter(|it| it.reading == Some(read.task))
+        else {
+            return;
+        };
+        let Ok((page, is_last)) = read.page else {
+            return self.end(env.now, &read.to, raft);
+        };
+        (sending.rest, sending.reading) = (Some(read.rest), None);
+        (sending.page, sending.is_last) = (page, is_last);
+        self.send_page(&read.to, raft, env);
+    }
+
+    fn send_page(&mut self, to: &ReplicaId, raft: &mut RaftNode, env: &mut ReplicaContext<'_>) {
+        let Some(sending) = self.sending(to) else {
+            return;
+        };
+        if sending.tries >= MAX_TRIES {
+            return self.end(env.now, to, raft);
+        }
+        sending.sent_at = env.now;
+        sending.tries += 1;
+        sending.send(to, sending.number, sending.page.clone(), raft, env);
+    }
+
+    /// Ends a transfer, whether or not it succeeded.
+    fn end(&mut self, now: u64, to: &ReplicaId, raft: &mut RaftNode) {
+        self.transfers.remove(to);
+        raft.take(now, Event::SnapshotEnded { to: to.clone() });
+    }
+
+    /// Probes for overdue pages, and retransmits those whose timeout has passed.
+    pub(crate) fn retransmit(&mut self, raft: &mut RaftNode, env: &mut ReplicaContext<'_>) {
+        let mut timed_out = Vec::new();
+        for (to, transfer) in &self.transfers {
+            let is_overdue = |it: &&Sending| it.rest.is_some() && env.now >= it.sent_at + RETRY_MS;
+            let Some(sending) = transfer.as_ref().filter(is_overdue) else {
+                continue;
+            };
+            let can_probe = raft.answers_loss_probes(to, env.now);
+            let allowance = transfer_allowance_ms(sending.page.len());
+            let timeout = match can_probe {
+                true => PROBE_TIMEOUT_MS + allowance,
+                false if sending.tries == 1 => RETRY_MS + allowance,
+                // The receiver is probably gone, and the log is retained until the sender gives up.
+                false => RETRY_MS,
+            };
+            if env.now >= sending.sent_at + timeout {
+                timed_out.push(to.clone());
+            } else if can_probe {
+                sending.send(to, sending.probe_number(), Bytes::new(), raft, env);
+            }
+        }
+        for to in timed_out {
+            self.send_page(&to, raft, env);
+        }
+    }
+
+    /// Handles the acknowledgement of a page, or the reply to a probe for a lost one.
+    pub(crate) fn acknowledge(
+        &mut self,
+        from: &ReplicaId,
+        index: u64,
+        number: u64,
+        raft: &mut RaftNode,
+        env: &mut ReplicaContext<'_>,
+    ) {
+        let is_awaited = |it: &&mut Sending| it.rest.is_some() && it.base.at.index == index;
+        let Some(sending) = self.sending(from).filter(is_awaited) else {
+            return;
+        };
+        if number == sending.probe_number() {
+            self.send_page(from, raft, env);
+        } else if number == sending.number && sending.is_last {
+            self.end(env.now, from, raft);
+        } else if number == sending.number {
+            sending.progress.acknowledge(env.now, &sending.page);
+            sending.number += 1;
+            sending.tries = 0;
+            self.read_next_page(from, raft, env);
+        }
+    }
+}
