@@ -63,7 +63,7 @@ pub(crate) struct Coordinator {
     routes: Routes,
     /// When the ring was last asked to list a group.
     begun_at: BTreeMap<String, u64>,
-    ended: Vec<Effect>,
+    outputs: Vec<Effect>,
     /// Reusable session numbers for blocking requests.
     free_lanes: BTreeSet<u32>,
     lanes: u32,
@@ -76,7 +76,7 @@ pub(crate) struct Coordinator {
 }
 
 struct OpenRequest {
-    ask: RequestId,
+    request_id: RequestId,
     keyspace: String,
     body: Bytes,
     is_write: bool,
@@ -173,7 +173,7 @@ impl Coordinator {
             leaders: BTreeMap::new(),
             routes: Routes::default(),
             begun_at: BTreeMap::new(),
-            ended: Vec::new(),
+            outputs: Vec::new(),
             free_lanes: BTreeSet::new(),
             lanes: 0,
             holds_writes: false,
@@ -199,7 +199,7 @@ impl Coordinator {
         new_requests.or(due)
     }
 
-    pub(crate) fn ask(&mut self, pending: PendingRequest) {
+    pub(crate) fn submit(&mut self, pending: PendingRequest) {
         self.new_requests.push(pending);
     }
 
@@ -230,7 +230,7 @@ impl Coordinator {
         let Some((first, until_ms)) = batch.first().cloned().zip(until_ms) else {
             return;
         };
-        let (ask, keyspace) = (first.ask, first.keyspace);
+        let (request_id, keyspace) = (first.request_id, first.keyspace);
         if batch.len() == 1 {
             batch.clear();
         }
@@ -249,7 +249,7 @@ impl Coordinator {
             Waits::new(lane, now.saturating_add(waits_ms))
         });
         let open = OpenRequest {
-            ask,
+            request_id,
             keyspace,
             body: request.body,
             is_write: request.is_write,
@@ -298,13 +298,16 @@ impl Coordinator {
         };
         if open.probes.is_some() {
             return;
-        } else if let Some((whole, _)) = open.part_of {
-            return self.part_ended(whole, number, result);
+        } else if let Some((parent, _)) = open.part_of {
+            return self.part_ended(parent, number, result);
         } else if !open.batch.is_empty() {
             return self.complete_batch(open.batch, result);
         }
-        let ask = open.ask;
-        self.ended.push(Effect::Answer { ask, result });
+        let request_id = open.request_id;
+        self.outputs.push(Effect::Answer {
+            ask: request_id,
+            result,
+        });
     }
 
     /// Gives each client in a batch the replies to its own commands.
@@ -317,16 +320,24 @@ impl Coordinator {
             }
             other => other,
         };
-        let last = batch.last().map(|last| last.ask);
-        for PendingRequest { ask, request, .. } in batch {
+        let last = batch.last().map(|last| last.request_id);
+        for PendingRequest {
+            request_id,
+            request,
+            ..
+        } in batch
+        {
             let result = match &mut replies {
                 // Messages published by scripts follow all replies. They refer to no command, so
                 // any client's connection may deliver them.
-                Ok(replies) if last == Some(ask) => Ok(std::mem::take(replies)),
+                Ok(replies) if last == Some(request_id) => Ok(std::mem::take(replies)),
                 Ok(replies) => Ok(take_replies(replies, request.commands)),
                 Err(failure) => Err(failure.clone()),
             };
-            self.ended.push(Effect::Answer { ask, result });
+            self.outputs.push(Effect::Answer {
+                ask: request_id,
+                result,
+            });
         }
     }
 
@@ -421,7 +432,7 @@ impl Coordinator {
             }
             if self.holds_writes && open.is_write {
                 let failure = match open.may_be_logged() {
-                    false => Failure::Refused(held(&open.keyspace)),
+                    false => Failure::Refused(writes_held_error(&open.keyspace)),
                     true => Failure::Unknown,
                 };
                 self.end(number, Err(failure));
@@ -457,11 +468,11 @@ impl Coordinator {
                 Destination::Unlisted => self.request_listing(now, number, me),
             }
         }
-        effects.append(&mut self.ended);
+        effects.append(&mut self.outputs);
     }
 }
 
-fn held(keyspace: &str) -> String {
+fn writes_held_error(keyspace: &str) -> String {
     format!(
         "TRYAGAIN this node is joining another cluster and takes no writes to keyspace \
          '{keyspace}' until it is a member there or `rkv cluster clear` lets it stay"

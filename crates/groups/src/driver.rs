@@ -169,9 +169,9 @@ impl Driver {
         });
         driver.spawn(0)?;
         let watchdog = std::thread::Builder::new().name("rkv-watchdog".to_owned());
-        let (ended, work) = (Ended(shared.clone()), driver.clone());
+        let (exit_guard, work) = (Ended(shared.clone()), driver.clone());
         let thread = watchdog.spawn(move || {
-            let _ended = ended;
+            let _exit_guard = exit_guard;
             tasks.watch(|thread| work.spawn(thread));
         });
         let thread = thread.inspect_err(|_| inbox.send(Order::End))?;
@@ -278,7 +278,8 @@ impl Driver {
         self.tell(Event::CompareStates(request));
     }
 
-    /// Returns the recent [`GroupsStatus::rebuild`], and whether all shards have a reachable leader.
+    /// Returns the recent [`GroupsStatus::rebuild`], and whether all shards have a reachable
+    /// leader.
     pub fn rebuild_status(&self) -> (crate::RebuildStatus, bool) {
         let status = lock(&self.shared.told);
         (status.rebuild.clone(), status.leaderless.is_empty())
@@ -325,10 +326,10 @@ impl Driver {
         until_ms: u64,
         done: Done,
     ) -> RequestId {
-        let (ask, order) = self.pending(keyspace, request, until_ms, done);
+        let (request_id, order) = self.pending(keyspace, request, until_ms, done);
         self.inbox.send(order);
         self.give_up_if_over();
-        ask
+        request_id
     }
 
     /// Like [`Driver::ask`], for callers that can run the driver inline soon, after any other
@@ -341,10 +342,10 @@ impl Driver {
         until_ms: u64,
         done: Done,
     ) -> (RequestId, Option<InlineGuard>) {
-        let (ask, order) = self.pending(keyspace, request, until_ms, done);
+        let (request_id, order) = self.pending(keyspace, request, until_ms, done);
         let guard = self.queue_inline(order);
         self.give_up_if_over();
-        (ask, guard)
+        (request_id, guard)
     }
 
     fn pending(
@@ -354,15 +355,15 @@ impl Driver {
         until_ms: u64,
         done: Done,
     ) -> (RequestId, Order) {
-        let ask = RequestId(self.shared.last.fetch_add(1, Ordering::Relaxed));
-        lock(&self.shared.done).insert(ask, done);
+        let request_id = RequestId(self.shared.last.fetch_add(1, Ordering::Relaxed));
+        lock(&self.shared.done).insert(request_id, done);
         let event = Event::Ask {
-            ask,
+            ask: request_id,
             keyspace: keyspace.to_owned(),
             request,
             until_ms,
         };
-        (ask, Order::Event(event))
+        (request_id, Order::Event(event))
     }
 
     fn give_up_if_over(&self) {
@@ -372,13 +373,13 @@ impl Driver {
     }
 
     /// Cancels a blocked request whose client has disconnected.
-    pub fn forget(&self, ask: RequestId) {
-        self.tell(Event::Forget(ask));
+    pub fn forget(&self, request_id: RequestId) {
+        self.tell(Event::Forget(request_id));
     }
 
     /// See [`Event::Unblock`].
-    pub fn unblock(&self, ask: RequestId) {
-        self.tell(Event::Unblock(ask));
+    pub fn unblock(&self, request_id: RequestId) {
+        self.tell(Event::Unblock(request_id));
     }
 
     /// Aborts the longest-running script on this node. Returns `false` if there is none.

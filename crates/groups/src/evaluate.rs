@@ -244,8 +244,8 @@ fn places(request: &Request, stored: &StoredTable<'_>) -> Vec<Option<Bytes>> {
         KeyPrefix::default().put_head(&mut buffer, key);
     }
     let mut buffer = Bytes::from(buffer);
-    let place = |key: &Option<&Bytes>| Some(buffer.split_to(bytes(key.as_ref()?)));
-    let places = Vec::from_iter(keys.iter().map(place));
+    let next_key = |key: &Option<&Bytes>| Some(buffer.split_to(bytes(key.as_ref()?)));
+    let places = Vec::from_iter(keys.iter().map(next_key));
     stored.expect(places.iter().flatten());
     places
 }
@@ -318,8 +318,8 @@ fn run_commands(
     let mut last = Reply::OK;
     for (at, args) in request.commands.iter().enumerate() {
         run.at = Some(at);
-        if let Some(Some(place)) = places.next() {
-            run.on.expect(place);
+        if let Some(Some(key)) = places.next() {
+            run.on.expect(key);
         }
         last = match run.void {
             0 => run.command(args, scripts.as_deref_mut())?,
@@ -450,22 +450,26 @@ impl<'a> Run<'a> {
         args: &[Bytes],
         scripts: Option<&mut Scripts>,
     ) -> Result<Reply, ReadError> {
-        let Some(own) = KeyspaceCommand::find(args) else {
+        let Some(command) = KeyspaceCommand::find(args) else {
             return self.evaluate(args);
         };
-        if let Err(error) = own.check(args) {
+        if let Err(error) = command.check(args) {
             return Ok(error.into());
         }
-        match own {
+        match command {
             KeyspaceCommand::Watch => self.watch(&args[1..]),
-            KeyspaceCommand::Script { .. } => self.script(own, args, scripts),
-            own => self.answer(own, args),
+            KeyspaceCommand::Script { .. } => self.script(command, args, scripts),
+            command => self.run_keyspace_command(command, args),
         }
     }
 
     /// Evaluates a command that takes no key.
-    fn answer(&mut self, own: KeyspaceCommand, args: &[Bytes]) -> Result<Reply, ReadError> {
-        Ok(match own {
+    fn run_keyspace_command(
+        &mut self,
+        command: KeyspaceCommand,
+        args: &[Bytes],
+    ) -> Result<Reply, ReadError> {
+        Ok(match command {
             KeyspaceCommand::Flush if self.setting.import == ImportRole::Reader => {
                 Reply::error(READ_ONLY)
             }
@@ -539,11 +543,11 @@ impl<'a> Run<'a> {
         let (classes, events) = (self.setting.classes, &mut self.done.events);
         let reply = match classes.is_on() && (spec.writes || classes.has(b'm')) {
             true => {
-                let known = events.len();
+                let earlier = events.len();
                 let reply = self.on.run_with_events(spec, args, classes, events)?;
                 let bytes = |event: &KeyEvent| size_of::<KeyEvent>() + event.key.len();
                 self.budget
-                    .add_output(events[known..].iter().map(bytes).sum())?;
+                    .add_output(events[earlier..].iter().map(bytes).sum())?;
                 reply
             }
             false => self.on.run_found(spec, args)?,

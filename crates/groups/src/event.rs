@@ -163,8 +163,8 @@ pub enum Event {
     },
     /// An [`Effect::Task`] has completed.
     TaskDone(TaskResult),
-    /// Sets whether this node has set a corrupt store aside and has not been rebuilt since. While any
-    /// node has, a group without replicas does not start empty.
+    /// Sets whether this node has set a corrupt store aside and has not been rebuilt since. While
+    /// any node has, a group without replicas does not start empty.
     AwaitsRebuild(bool),
     /// Starts or stops rejecting client writes. They are rejected while this node is joining
     /// another cluster, where its keys would be lost.

@@ -41,7 +41,7 @@ use bytes::Bytes;
 use rkv_messages::clock::ClockReading;
 use rkv_messages::groups::{GroupMessage, GroupReply, Hello, LARGE_BODY_BYTES, RaftEnvelope};
 use rkv_raft::{
-    Delivery, Event as Happens, GroupId, Message, Options, PersistentState, ReplicaId,
+    Delivery, Event as RaftEvent, GroupId, Message, Options, PersistentState, ReplicaId,
     ReplicaTombstone, StoreAddress, StoreId,
 };
 use rkv_ring::NodeName;
@@ -50,7 +50,7 @@ use rkv_types::{EventClasses, Limits};
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::request_batch::PendingRequest;
-use crate::event::{Effect, Event, View, Writer};
+use crate::event::{Effect, Event, ListedGroup, View, Writer};
 use crate::export::diverged::ExportSink;
 use crate::machine::Machines;
 use crate::outbox::Outbox;
@@ -61,7 +61,7 @@ use crate::replica::request_context::RequestContext;
 use crate::replica::timeline::Timeline;
 use crate::replica::{Opening, Replica, ReplicaStatus};
 use crate::state::frozen::FrozenStates;
-use crate::state::places;
+use crate::state::read_location;
 use crate::stats::raft::RaftRecorder;
 use crate::store::entry_chunks::EntryChunks;
 use crate::store::layout;
@@ -212,15 +212,15 @@ impl Groups {
         now: u64,
     ) -> Result<Groups, Error> {
         let id = opening::identity(&store, identity.may_lack, identity.seed)?;
-        let found = opening::groups(&store)?;
+        let stored = opening::groups(&store)?;
         let mut used = Vec::new();
-        for which in found.values().filter_map(|found| found.which.as_ref()) {
-            let (prefix_map, _) = places(&store, which.prefix)?;
+        for record in stored.values().filter_map(|stored| stored.record.as_ref()) {
+            let (prefix_map, _) = read_location(&store, record.prefix)?;
             used.extend(
                 prefix_map
                     .parts()
                     .map(|(_, prefix)| prefix)
-                    .chain([which.prefix]),
+                    .chain([record.prefix]),
             );
         }
         let prefixes = Prefixes::open(store.clone(), used.into_iter())?;
@@ -275,47 +275,57 @@ impl Groups {
             out: Outbox::default(),
             disk_load: DiskLoad::default(),
         };
-        for (of, found) in found {
-            groups.reopen(of, found, now)?;
+        for (group_id, stored) in stored {
+            groups.reopen(group_id, stored, now)?;
         }
         Ok(groups)
     }
 
-    fn reopen(&mut self, of: GroupId, found: opening::Found, now: u64) -> Result<(), Error> {
-        if let Some(tombstone) = found.tombstone {
-            self.tombstones.insert(of, tombstone);
+    fn reopen(
+        &mut self,
+        group_id: GroupId,
+        stored: opening::StoredGroup,
+        now: u64,
+    ) -> Result<(), Error> {
+        if let Some(tombstone) = stored.tombstone {
+            self.tombstones.insert(group_id, tombstone);
         }
-        let Some(which) = found.which else {
-            if found.has_log {
+        let Some(record) = stored.record else {
+            if stored.has_log {
                 // The replica was removed, but the node stopped before its log was fully deleted.
-                let (from, to) = layout::entries(of);
+                let (from, to) = layout::entries(group_id);
                 self.store.drop_now(&from, &to)?;
             }
             return Ok(());
         };
         let opening = Opening {
-            chunks: found.chunks,
-            ..self.opening(of, which, found.saved)
+            chunks: stored.chunks,
+            ..self.opening(group_id, record, stored.saved)
         };
         let mut replica = Replica::open(self.store.clone(), opening, now)?;
-        if let Some(first) = found.first_archived {
+        if let Some(first) = stored.first_archived {
             replica.raft.delete_archive_from(first);
         }
         self.add(replica, now);
         Ok(())
     }
 
-    fn opening(&mut self, of: GroupId, which: ReplicaRecord, saved: PersistentState) -> Opening {
+    fn opening(
+        &mut self,
+        group_id: GroupId,
+        record: ReplicaRecord,
+        saved: PersistentState,
+    ) -> Opening {
         self.lives += 1;
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005) + 1;
         Opening {
-            group_id: of,
-            record: which,
+            group_id,
+            record,
             saved,
             chunks: EntryChunks::default(),
             timeline: Timeline::default(),
             incarnation: self.lives,
-            seed: self.seed ^ of.number,
+            seed: self.seed ^ group_id.number,
             options: self.options.clone(),
             machines: self.machines.clone(),
         }
@@ -323,9 +333,9 @@ impl Groups {
 
     fn set_clock(&mut self, now: u64, reading: Option<ClockReading>) {
         self.clock = reading;
-        for (of, replica) in &mut self.replicas {
+        for (group_id, replica) in &mut self.replicas {
             if replica.set_clock(now, reading) {
-                self.touched.insert(*of);
+                self.touched.insert(*group_id);
             }
         }
     }
@@ -335,24 +345,28 @@ impl Groups {
         for (node, is_up) in self.view.iter().flat_map(|view| &view.others) {
             if !is_up {
                 let (node, is_up) = (node.clone(), false);
-                replica.take(now, Happens::Peer { node, is_up });
+                replica.take(now, RaftEvent::Peer { node, is_up });
             }
         }
-        let of = replica.raft.group_id();
-        self.touched.insert(of);
-        self.replicas.insert(of, replica);
+        let group_id = replica.raft.group_id();
+        self.touched.insert(group_id);
+        self.replicas.insert(group_id, replica);
     }
 
     /// Creates an empty replica. Returns whether that succeeded.
-    fn create(&mut self, of: GroupId, number: u64, now: u64) -> bool {
+    fn create(&mut self, group_id: GroupId, number: u64, now: u64) -> bool {
         let site = self.me.clone();
         let id = ReplicaId { site, number };
         let prefix = self.prefixes.allocate();
-        let opening = self.opening(of, ReplicaRecord { id, prefix }, PersistentState::default());
+        let opening = self.opening(
+            group_id,
+            ReplicaRecord { id, prefix },
+            PersistentState::default(),
+        );
         match Replica::create(self.store.clone(), opening, now) {
             Ok(replica) => self.add(replica, now),
             Err(error) => {
-                tracing::error!(group = of.number, %error, "failed to create a replica");
+                tracing::error!(group = group_id.number, %error, "failed to create a replica");
                 return false;
             }
         }
@@ -390,16 +404,15 @@ impl Groups {
     /// Returns the keyspaces in which this node has keys, counting all writes that its leaders have
     /// accepted. `None` if a local replica is not the leader, and may have unapplied writes.
     pub fn keyspaces_with_keys(&self) -> Option<Vec<String>> {
-        let view = self.view.as_ref()?;
+        self.view.as_ref()?;
         let mut with_keys = Vec::new();
-        for (of, replica) in self.replicas.iter().filter(|(_, it)| it.raft.has_data()) {
+        for (group_id, replica) in self.replicas.iter().filter(|(_, it)| it.raft.has_data()) {
             let leader = replica
                 .leader()
                 .filter(|_| !replica.pending.has_unlogged_write())?;
             if leader.keys() > 0 {
-                let listed = view.groups.iter().find(|listed| listed.group == *of);
-                let name = listed.map(|listed| listed.keyspace.clone());
-                with_keys.push(name.unwrap_or_else(|| format!("group {}", of.number)));
+                let name = self.ring_group(*group_id).map(|it| it.keyspace.clone());
+                with_keys.push(name.unwrap_or_else(|| format!("group {}", group_id.number)));
             }
         }
         Some(with_keys)
@@ -408,7 +421,7 @@ impl Groups {
     /// The groups that this node leads.
     pub fn led(&self) -> impl Iterator<Item = GroupId> {
         let led = self.replicas.iter().filter(|(_, replica)| replica.leads());
-        led.map(|(of, _)| *of)
+        led.map(|(group_id, _)| *group_id)
     }
 
     /// Returns the status of each running local replica.
@@ -417,21 +430,30 @@ impl Groups {
     }
 
     /// Returns an applied log entry of the local replica, as stored.
-    pub fn entry(&self, of: GroupId, index: u64) -> Result<Option<Bytes>, Error> {
-        let replica = self.replicas.get(&of);
+    pub fn entry(&self, group_id: GroupId, index: u64) -> Result<Option<Bytes>, Error> {
+        let replica = self.replicas.get(&group_id);
         replica.map_or(Ok(None), |replica| replica.raft.stored_entry(index))
     }
 
     /// Returns the applied index and the stored state of the local replica. Keys are normalized, so
     /// that replicas can be compared.
-    pub fn content(&self, of: GroupId) -> Result<(u64, Vec<(Bytes, Bytes)>), Error> {
-        let replica = self.replicas.get(&of);
+    pub fn content(&self, group_id: GroupId) -> Result<(u64, Vec<(Bytes, Bytes)>), Error> {
+        let replica = self.replicas.get(&group_id);
         replica.map_or(Ok((0, Vec::new())), Replica::content)
     }
 
     /// Returns the local replica of a group, unless it is empty or has been removed.
-    fn replica_with_data(&self, of: GroupId) -> Option<&Replica> {
-        self.replicas.get(&of).filter(|it| it.raft.has_data())
+    fn replica_with_data(&self, group_id: GroupId) -> Option<&Replica> {
+        self.replicas.get(&group_id).filter(|it| it.raft.has_data())
+    }
+
+    /// Returns the ring's entry for a group.
+    fn ring_group(&self, group_id: GroupId) -> Option<&ListedGroup> {
+        self.view
+            .as_ref()?
+            .groups
+            .iter()
+            .find(|it| it.group == group_id)
     }
 
     fn local_leaders(&self) -> impl Iterator<Item = &Leader> {
@@ -441,8 +463,8 @@ impl Groups {
     /// Returns the replica counts.
     pub fn figures(&self) -> ReplicaCounts {
         let count = |is: fn(&Replica) -> bool| {
-            let found = self.replicas.values().filter(|replica| is(replica));
-            found.count()
+            let matching = self.replicas.values().filter(|replica| is(replica));
+            matching.count()
         };
         ReplicaCounts {
             replicas: count(|it| it.raft.has_data()),
@@ -500,7 +522,7 @@ impl Groups {
             Event::Written {
                 by: Writer::Plots,
                 result,
-            } => self.prefixes.ended(now, &result),
+            } => self.prefixes.batch_written(now, &result),
             Event::Written { by, result } => {
                 self.with_writer(now, by, |replica, env| replica.batch_written(&result, env))
             }
@@ -522,8 +544,8 @@ impl Groups {
                 keyspace,
                 request,
                 until_ms,
-            } => self.coordinator.ask(PendingRequest {
-                ask,
+            } => self.coordinator.submit(PendingRequest {
+                request_id: ask,
                 keyspace,
                 request,
                 until_ms,
@@ -536,8 +558,8 @@ impl Groups {
                 }
             }
             Event::TrimBatch(entries) => self.limits.trim_batch = entries,
-            Event::Forget(ask) => self.coordinator.forget(now, ask, &mut self.out),
-            Event::Unblock(ask) => self.coordinator.unblock(now, ask),
+            Event::Forget(request_id) => self.coordinator.forget(now, request_id, &mut self.out),
+            Event::Unblock(request_id) => self.coordinator.unblock(now, request_id),
             Event::Worked { by, worked } => {
                 self.with_writer(now, by, |replica, env| replica.job_done(*worked, env))
             }
@@ -551,8 +573,8 @@ impl Groups {
                 self.update_targets(now);
             }
             Event::Shutdown => {
-                for of in self.replicas.keys().copied().collect::<Vec<GroupId>>() {
-                    self.with(now, of, |replica, env| replica.report_shutdown(env));
+                for group_id in self.replicas.keys().copied().collect::<Vec<GroupId>>() {
+                    self.with(now, group_id, |replica, env| replica.report_shutdown(env));
                 }
             }
             Event::AcceptLoss(groups) => {
@@ -590,11 +612,11 @@ impl Groups {
     fn with<T>(
         &mut self,
         now: u64,
-        of: GroupId,
+        group_id: GroupId,
         run: impl FnOnce(&mut Replica, &mut ReplicaContext<'_>) -> T,
     ) -> Option<T> {
-        let replica = self.replicas.get_mut(&of)?;
-        self.touched.insert(of);
+        let replica = self.replicas.get_mut(&group_id)?;
+        self.touched.insert(group_id);
         let mut env = ReplicaContext {
             now,
             writer: replica.writer,
@@ -621,15 +643,16 @@ impl Groups {
         Some(run(replica, &mut env))
     }
 
-    /// Like [`Groups::with`], but only if the group's replica is still the one that issued some work.
+    /// Like [`Groups::with`], but only if the group's replica is still the one that issued some
+    /// work.
     fn with_writer(
         &mut self,
         now: u64,
         writer: Writer,
         run: impl FnOnce(&mut Replica, &mut ReplicaContext<'_>),
     ) {
-        if let Writer::Replica(of, _) = writer {
-            self.with(now, of, |replica, env| {
+        if let Writer::Replica(group_id, _) = writer {
+            self.with(now, group_id, |replica, env| {
                 if replica.writer == writer {
                     run(replica, env);
                 }
@@ -641,10 +664,10 @@ impl Groups {
     fn with_leader(
         &mut self,
         now: u64,
-        of: GroupId,
+        group_id: GroupId,
         run: impl FnOnce(&mut Leader, &mut RequestContext<'_, '_>),
     ) {
-        self.with(now, of, |replica, env| replica.with_leader(env, run));
+        self.with(now, group_id, |replica, env| replica.with_leader(env, run));
     }
 
     fn receive(&mut self, now: u64, from: NodeName, message: GroupMessage, body: Bytes) {
@@ -680,7 +703,7 @@ impl Groups {
             } => {
                 self.relays.request_came(&from, via);
                 let to = from.clone();
-                let asked = (id.boot, id.number);
+                let request = (id.boot, id.number);
                 let taken = self.with(now, group, |replica, env| {
                     replica.receive_request(
                         Arrival {
@@ -695,14 +718,14 @@ impl Groups {
                     );
                 });
                 if taken.is_none() {
-                    let answer = match self.shards.heir(group) {
+                    let reply = match self.shards.heir(group) {
                         Some(heir) => GroupReply::WrongShard {
                             slots: (0, 0),
                             others: vec![heir.clone()],
                         },
                         None => GroupReply::NotLeader { leader: None },
                     };
-                    self.out.reply(to, asked, attempt, answer, Bytes::new());
+                    self.out.reply(to, request, attempt, reply, Bytes::new());
                 }
             }
             GroupMessage::Wake { group, id, token } => {
@@ -781,7 +804,7 @@ impl Groups {
                 let has_stopped = replica.raft.has_ended() && !replica.raft.has_left();
                 match message {
                     Message::Dismissed if has_stopped => replica.leave(env),
-                    message => replica.take(now, Happens::Heard { from, message }),
+                    message => replica.take(now, RaftEvent::Heard { from, message }),
                 }
             });
         }
@@ -789,12 +812,17 @@ impl Groups {
 
     /// Returns whether the addressed replica exists, creating an empty one if it never has. A `to`
     /// of `None` matches any local replica of the group.
-    fn is_here(&mut self, now: u64, of: GroupId, to: Option<&ReplicaId>) -> bool {
+    fn is_here(&mut self, now: u64, group_id: GroupId, to: Option<&ReplicaId>) -> bool {
         let view = self.view.as_ref();
-        if view.is_none_or(|view| view.cluster != of.cluster) || self.shards.is_founded(of) {
+        if view.is_none_or(|view| view.cluster != group_id.cluster)
+            || self.shards.is_founded(group_id)
+        {
             return false;
         }
-        let here = self.replicas.get(&of).map(|replica| replica.raft.id());
+        let here = self
+            .replicas
+            .get(&group_id)
+            .map(|replica| replica.raft.id());
         let Some(to) = to else {
             return here.is_some();
         };
@@ -802,13 +830,13 @@ impl Groups {
             // A wiped store has a new identity and knows nothing of its predecessor's votes.
             return false;
         }
-        match ReplicaTombstone::receive(self.tombstones.get(&of), here, to.number) {
+        match ReplicaTombstone::receive(self.tombstones.get(&group_id), here, to.number) {
             Delivery::Deliver => true,
             Delivery::Drop => false,
             // This node would exit before the group could remove the new replica again.
             Delivery::Create if view.is_some_and(|view| view.lets_go) || self.leaves => false,
             Delivery::Create => {
-                let is_made = self.create(of, to.number, now);
+                let is_made = self.create(group_id, to.number, now);
                 // It may become leader before the next view arrives.
                 self.update_targets(now);
                 is_made
@@ -839,15 +867,15 @@ impl Groups {
         } else if self.shards.step_at.is_some_and(|at| now >= at) {
             self.step_shards(now, effects);
         }
-        while let Some((_, of)) = self.dues.first().filter(|(due, _)| *due <= now) {
-            let of = *of;
-            self.touched.insert(of);
-            self.is_due(of, None);
+        while let Some((_, group_id)) = self.dues.first().filter(|(due, _)| *due <= now) {
+            let group_id = *group_id;
+            self.touched.insert(group_id);
+            self.set_due(group_id, None);
         }
         let mut local = VecDeque::new();
         loop {
-            while let Some(of) = self.touched.pop_first() {
-                self.settle_one(now, of, effects);
+            while let Some(group_id) = self.touched.pop_first() {
+                self.settle_one(now, group_id, effects);
             }
             let view = self.view.as_deref();
             self.coordinator
@@ -878,62 +906,67 @@ impl Groups {
         }
     }
 
-    fn settle_one(&mut self, now: u64, of: GroupId, effects: &mut Vec<Effect>) {
-        if self.is_full && self.replicas.contains_key(&of) {
+    fn settle_one(&mut self, now: u64, group_id: GroupId, effects: &mut Vec<Effect>) {
+        if self.is_full && self.replicas.contains_key(&group_id) {
             // Its voters may have changed, or it is new.
-            let space = self.space_of(of);
-            self.with(now, of, |replica, _| replica.set_space(space));
+            let space = self.space_of(group_id);
+            self.with(now, group_id, |replica, _| replica.set_space(space));
         }
-        if let Some(replica) = self.replicas.get_mut(&of) {
+        if let Some(replica) = self.replicas.get_mut(&group_id) {
             let (format, raft) = (replica.state().shard.format(), &mut replica.raft);
             raft.set_log_limit(self.log_memory.limit_for(raft.log_bytes()));
             raft.set_archive_limit(self.log_archives.limit_for(raft.archive_bytes()), format);
         }
-        let new_leader = self.with(now, of, |replica, env| {
+        let new_leader = self.with(now, group_id, |replica, env| {
             replica.settle(env);
             replica.raft.take_new_leader()
         });
         if let Some(leader) = new_leader.flatten() {
-            self.coordinator.leader_changed(now, of, &leader);
+            self.coordinator.leader_changed(now, group_id, &leader);
         }
-        self.write_children(now, of);
-        self.touched.remove(&of);
-        let Some(replica) = self.replicas.get(&of) else {
+        self.write_children(now, group_id);
+        self.touched.remove(&group_id);
+        let Some(replica) = self.replicas.get(&group_id) else {
             return;
         };
-        self.log_memory.record(of, replica.raft.log_bytes());
-        self.log_archives.record(of, replica.raft.archive_bytes());
+        self.log_memory.record(group_id, replica.raft.log_bytes());
+        self.log_archives
+            .record(group_id, replica.raft.archive_bytes());
         let due = replica.due();
-        if let Some(&next) = self.successions.get(&of).filter(|_| replica.is_written()) {
-            self.successions.remove(&of);
-            if let Err(error) = self.succeed(of, next, now) {
+        if let Some(&next) = self
+            .successions
+            .get(&group_id)
+            .filter(|_| replica.is_written())
+        {
+            self.successions.remove(&group_id);
+            if let Err(error) = self.succeed(group_id, next, now) {
                 tracing::error!(
-                    group = of.number, %error,
+                    group = group_id.number, %error,
                     "failed to start the group's next generation"
                 );
             }
             return;
         }
         if replica.raft.has_left() && replica.is_written() {
-            self.replicas.remove(&of);
-            self.forget_log(of);
-            let (from, to) = layout::entries(of);
+            self.replicas.remove(&group_id);
+            self.forget_log(group_id);
+            let (from, to) = layout::entries(group_id);
             effects.push(Effect::DropRange(from, to));
-            return self.is_due(of, None);
+            return self.set_due(group_id, None);
         }
-        self.is_due(of, due);
+        self.set_due(group_id, due);
     }
 
-    fn is_due(&mut self, of: GroupId, due: Option<u64>) {
+    fn set_due(&mut self, group_id: GroupId, due: Option<u64>) {
         let before = match due {
-            Some(due) => self.due_of.insert(of, due),
-            None => self.due_of.remove(&of),
+            Some(due) => self.due_of.insert(group_id, due),
+            None => self.due_of.remove(&group_id),
         };
         if let Some(before) = before {
-            self.dues.remove(&(before, of));
+            self.dues.remove(&(before, group_id));
         }
         if let Some(due) = due {
-            self.dues.insert((due, of));
+            self.dues.insert((due, group_id));
         }
     }
 
@@ -948,13 +981,17 @@ impl Groups {
         self.step_down_if_full(now);
         self.review_log_limits();
         let before = std::mem::replace(&mut self.maintained_at, now);
-        let is_due = |(of, replica): &(&GroupId, &Replica)| {
-            let turn = |at: u64| (of.number + at / 1_000) / IDLE_REPLICA_MAINTENANCE_S;
+        let is_due = |(group_id, replica): &(&GroupId, &Replica)| {
+            let turn = |at: u64| (group_id.number + at / 1_000) / IDLE_REPLICA_MAINTENANCE_S;
             !replica.is_idle(now) || turn(now) > turn(before)
         };
-        let due = self.replicas.iter().filter(is_due).map(|(of, _)| *of);
-        for of in due.collect::<Vec<GroupId>>() {
-            self.with(now, of, |replica, env| replica.maintain(env));
+        let due = self
+            .replicas
+            .iter()
+            .filter(is_due)
+            .map(|(group_id, _)| *group_id);
+        for group_id in due.collect::<Vec<GroupId>>() {
+            self.with(now, group_id, |replica, env| replica.maintain(env));
         }
         if let Some(view) = self.view.clone() {
             self.remove_obsolete_replicas(now, &view);

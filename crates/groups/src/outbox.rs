@@ -120,8 +120,12 @@ impl Outbox {
     }
 
     /// Queues keyspace events and messages for publishing.
-    pub(crate) fn notify(&mut self, of: GroupId, all: impl IntoIterator<Item = Notification>) {
-        (self.notifications).extend(all.into_iter().map(|it| (of, it)));
+    pub(crate) fn notify(
+        &mut self,
+        group_id: GroupId,
+        all: impl IntoIterator<Item = Notification>,
+    ) {
+        (self.notifications).extend(all.into_iter().map(|it| (group_id, it)));
     }
 
     /// Makes the last message passed to [`Outbox::send`] wait for the delivery of notifications.
@@ -152,15 +156,15 @@ impl Outbox {
         }));
         effects.extend(out.tasks.into_iter().map(Effect::Task));
         effects.extend(out.later.into_iter().map(Effect::Run));
-        for (of, notification) in out.notifications {
+        for (group_id, notification) in out.notifications {
             effects.extend(match notification {
                 Notification::Message(message) => Some(Effect::Publish(message)),
                 Notification::Events(events) => {
                     // The ring may not list a newly split group yet, so match any group of its
                     // keyspace.
-                    let mut listed = view.iter().flat_map(|view| &view.groups);
-                    let listed = listed.find(|it| same_keyspace(it.group, of));
-                    let keyspace = listed.map(|it| it.keyspace.clone());
+                    let mut ring_groups = view.iter().flat_map(|view| &view.groups);
+                    let ring_group = ring_groups.find(|it| same_keyspace(it.group, group_id));
+                    let keyspace = ring_group.map(|it| it.keyspace.clone());
                     keyspace.map(|keyspace| Effect::Notify { keyspace, events })
                 }
             });
@@ -220,9 +224,9 @@ fn joined(entries: Vec<Bytes>) -> Bytes {
 }
 
 /// Returns the error for a request, reply or log entry that `node` cannot receive.
-pub(crate) fn too_large_for(node: &NodeName, what: &str, bytes: usize) -> GroupReply {
+pub(crate) fn too_large_for(node: &NodeName, payload: &str, bytes: usize) -> GroupReply {
     let text = format!(
-        "ERR the {what} takes {bytes} bytes, and node {node} runs a release that accepts less \
+        "ERR the {payload} takes {bytes} bytes, and node {node} runs a release that accepts less \
          than {} MiB; upgrade that node",
         MAX_BODY >> 20
     );

@@ -265,7 +265,7 @@ impl Replica {
             self.state.shard = Shard::of(slots.clone());
             self.state.prefix_map = Arc::new(PrefixMap::new(slots, prefix));
             let mut batch = Batch::default();
-            self.state.note_places(&mut batch);
+            self.state.write_location(&mut batch);
             self.write_queue.write(batch.ops, false);
         }
         self.raft.bootstrap(now, others_are_up);

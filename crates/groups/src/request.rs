@@ -83,14 +83,14 @@ pub(crate) struct RequestTraits {
 impl RequestTraits {
     /// Includes the properties of one command.
     fn add(&mut self, args: &[Bytes]) -> Option<KeyspaceCommand> {
-        let own = KeyspaceCommand::find(args);
-        self.is_write |= writes(own, args);
-        self.is_long |= is_long_one(own, args);
-        self.is_stale |= is_stale_one(own);
-        self.has_watch |= own == Some(KeyspaceCommand::Watch);
-        self.is_conditional |= own == Some(KeyspaceCommand::Watched);
+        let command = KeyspaceCommand::find(args);
+        self.is_write |= writes(command, args);
+        self.is_long |= is_long_command(command, args);
+        self.is_stale |= is_stale_command(command);
+        self.has_watch |= command == Some(KeyspaceCommand::Watch);
+        self.is_conditional |= command == Some(KeyspaceCommand::Watched);
         self.is_logged |= self.is_write || self.is_long;
-        own
+        command
     }
 }
 
@@ -135,8 +135,8 @@ impl EncodedRequest {
         for args in commands {
             count += 1;
             put_command(&mut body, args);
-            let own = traits.add(args);
-            is_alone |= own.is_some_and(KeyspaceCommand::stands_alone);
+            let command = traits.add(args);
+            is_alone |= command.is_some_and(KeyspaceCommand::stands_alone);
         }
         EncodedRequest {
             body: body.into(),
@@ -298,15 +298,17 @@ impl From<Request> for EncodedRequest {
     }
 }
 
-fn writes(own: Option<KeyspaceCommand>, args: &[Bytes]) -> bool {
-    match own {
-        Some(own) => own.writes() && flags_of(own, args).is_none_or(|it| it.may_write()),
+fn writes(command: Option<KeyspaceCommand>, args: &[Bytes]) -> bool {
+    match command {
+        Some(command) => {
+            command.writes() && flags_of(command, args).is_none_or(|it| it.may_write())
+        }
         None => !rkv_types::command::find(args).is_ok_and(|spec| !spec.writes),
     }
 }
 
-fn is_long_one(own: Option<KeyspaceCommand>, args: &[Bytes]) -> bool {
-    matches!(own, Some(KeyspaceCommand::Script { .. })) || is_about_each_key(args)
+fn is_long_command(command: Option<KeyspaceCommand>, args: &[Bytes]) -> bool {
+    matches!(command, Some(KeyspaceCommand::Script { .. })) || is_about_each_key(args)
 }
 
 /// Returns whether the command reads all keys in one step, as KEYS does.
@@ -315,11 +317,11 @@ fn is_about_each_key(args: &[Bytes]) -> bool {
     name.is_some_and(|name| name.eq_ignore_ascii_case(b"keys"))
 }
 
-fn is_stale_one(own: Option<KeyspaceCommand>) -> bool {
-    match own {
+fn is_stale_command(command: Option<KeyspaceCommand>) -> bool {
+    match command {
         Some(KeyspaceCommand::Machine(op)) => op.is_stale(),
         Some(KeyspaceCommand::Snapshot(op)) => op.is_for_holder(),
-        own => own == Some(KeyspaceCommand::Stale),
+        command => command == Some(KeyspaceCommand::Stale),
     }
 }
 
@@ -598,8 +600,8 @@ pub fn serves(args: &[Bytes], is_in_multi: bool) -> Result<bool, CommandError> {
                 ..
             },
         ) => return Ok(false),
-        Some(own) if own.is_anywhere() && !is_in_multi => return Ok(false),
-        Some(own) => return own.check(args).map(|()| true),
+        Some(command) if command.is_anywhere() && !is_in_multi => return Ok(false),
+        Some(command) => return command.check(args).map(|()| true),
         None => {}
     }
     match rkv_types::command::find(args) {

@@ -178,11 +178,11 @@ pub fn keyspaces(
     let mut prefixes = replicas::FreshPrefixes::default();
     let mut all = BTreeMap::<Origin, SalvagedKeyspace>::new();
     for mut replica in replicas::find(recovered, &store, ring, &mut prefixes)? {
-        let mut listed = ring.iter().flat_map(|ring| ring.keyspaces.all());
-        let listed = listed.find(|(number, _)| replica.origin == Origin::Keyspace(*number));
+        let mut keyspaces = ring.iter().flat_map(|ring| ring.keyspaces.all());
+        let keyspace = keyspaces.find(|(number, _)| replica.origin == Origin::Keyspace(*number));
         let program = (
             machines,
-            listed.is_some_and(|it| it.1.machine_name().is_some()),
+            keyspace.is_some_and(|it| it.1.machine_name().is_some()),
         );
         let split_off = log::apply(recovered, &mut replica, program, &mut prefixes)?;
         let keyspace = all.entry(replica.origin).or_default();

@@ -156,12 +156,12 @@ impl Shard {
     }
 
     /// Returns whether this merge request may absorb the shard that starts at `first`.
-    pub(crate) fn can_absorb(&self, wish: u32, first: u16) -> bool {
-        self.sealed.is_none() && !self.fates.contains_key(&wish) && self.end == first
+    pub(crate) fn can_absorb(&self, plan_id: u32, first: u16) -> bool {
+        self.sealed.is_none() && !self.fates.contains_key(&plan_id) && self.end == first
     }
 
     /// Absorbs the right neighbour, including its merge decisions.
-    pub(crate) fn absorb(&mut self, wish: u32, time_ms: u64, right: u64, shard: &Shard) {
+    pub(crate) fn absorb(&mut self, plan_id: u32, time_ms: u64, right: u64, shard: &Shard) {
         if self.format().max(shard.format()) == Format::V2 {
             let unindexed = self.first_unindexed().or(shard.first_unindexed());
             self.indexed_to = Some(unindexed.unwrap_or(shard.end));
@@ -174,24 +174,28 @@ impl Shard {
         self.was.insert(right);
         self.was.extend(&shard.was);
         self.fates.extend(&shard.fates);
-        self.decide(wish, true);
+        self.decide(plan_id, true);
     }
 
     /// Stops serving from this entry onwards.
-    pub(crate) fn seal(&mut self, left: u64, wish: u32, index: u64) {
-        self.sealed.get_or_insert(Seal { left, wish, index });
+    pub(crate) fn seal(&mut self, left: u64, plan_id: u32, index: u64) {
+        self.sealed.get_or_insert(Seal {
+            left,
+            wish: plan_id,
+            index,
+        });
     }
 
     /// Resumes serving.
-    pub(crate) fn unseal(&mut self, wish: u32, time_ms: u64) {
-        if self.sealed.take_if(|seal| seal.wish == wish).is_some() {
-            (self.changed_ms, self.declined) = (time_ms, Some(wish));
+    pub(crate) fn unseal(&mut self, plan_id: u32, time_ms: u64) {
+        if self.sealed.take_if(|seal| seal.wish == plan_id).is_some() {
+            (self.changed_ms, self.declined) = (time_ms, Some(plan_id));
         }
     }
 
     /// Records the outcome of a merge request. The first decision is final.
-    pub(crate) fn decide(&mut self, wish: u32, is_absorbed: bool) {
-        self.fates.entry(wish).or_insert(is_absorbed);
+    pub(crate) fn decide(&mut self, plan_id: u32, is_absorbed: bool) {
+        self.fates.entry(plan_id).or_insert(is_absorbed);
         while self.fates.len() > MAX_MERGE_DECISIONS {
             self.fates.pop_first();
         }

@@ -84,15 +84,18 @@ pub(crate) struct State {
 fn read<T: DeserializeOwned>(
     store: &Arc<dyn Store>,
     prefix: u32,
-    note: Note,
+    kind: Note,
 ) -> Result<Option<T>, Error> {
-    let bytes = store.get(&layout::note(prefix, note, &[]))?;
+    let bytes = store.get(&layout::note(prefix, kind, &[]))?;
     let read = bytes.map(|bytes| rmp_serde::from_slice(&bytes));
     read.transpose().map_err(corrupt)
 }
 
 /// Reads the prefix map and the shard of the state whose metadata is under this prefix.
-pub(crate) fn places(store: &Arc<dyn Store>, prefix: u32) -> Result<(PrefixMap, Shard), Error> {
+pub(crate) fn read_location(
+    store: &Arc<dyn Store>,
+    prefix: u32,
+) -> Result<(PrefixMap, Shard), Error> {
     let shard: Shard = read(store, prefix, Note::Shard)?.unwrap_or_default();
     let prefix_map = read(store, prefix, Note::PrefixMap)?;
     let prefix_map = prefix_map.unwrap_or_else(|| PrefixMap::new(shard.slots(), prefix));
@@ -107,7 +110,7 @@ impl State {
         machines: Machines,
     ) -> Result<State, Error> {
         let applied = read(&store, prefix, Note::Applied)?.unwrap_or_default();
-        let (prefix_map, shard) = places(&store, prefix)?;
+        let (prefix_map, shard) = read_location(&store, prefix)?;
         let mut sessions = Sessions::default();
         let (mut from, to) = layout::notes(prefix, Note::Session);
         loop {
@@ -129,7 +132,7 @@ impl State {
                 // The check is only an early warning, and unreadable keys are found again later.
                 (Some(running), stop.ok().flatten())
             }
-            Found::Unsupported(why) => (None, Some(why)),
+            Found::Unsupported(stop) => (None, Some(stop)),
         };
         let marker = store.get(&layout::lost_state(prefix))?;
         let guard = ReadGuard::new(store);
@@ -194,8 +197,8 @@ impl State {
         Some(self.running.as_ref()?.one.as_ref()?.state.clone())
     }
 
-    /// Records the applied entry's `replies` for the coordinator's request `id`, which keeps `kept`,
-    /// and for each of the clients' `writes`. Evicts old sessions.
+    /// Records the applied entry's `replies` for the coordinator's request `id`, which keeps
+    /// `kept`, and for each of the clients' `writes`. Evicts old sessions.
     pub(crate) fn record_reply(
         &mut self,
         id: &CommandId,
@@ -219,7 +222,7 @@ impl State {
     }
 
     /// Writes the sessions, the applied index and the format under a prefix.
-    pub(crate) fn write_notes(&self, prefix: u32, batch: &mut Batch) {
+    pub(crate) fn write_metadata(&self, prefix: u32, batch: &mut Batch) {
         if self.shard.format() > Format::V1 {
             batch.put(layout::note(prefix, Note::Shard, &[]), self.shard.encode());
         }
@@ -233,13 +236,13 @@ impl State {
     }
 
     /// Writes the applied index.
-    pub(crate) fn note_applied(&self, batch: &mut Batch) {
+    pub(crate) fn write_applied(&self, batch: &mut Batch) {
         let key = layout::note(self.prefix_map.notes, Note::Applied, &[]);
         batch.put(key, to_msgpack(&self.applied));
     }
 
     /// Writes the shard and the prefix map.
-    pub(crate) fn note_places(&self, batch: &mut Batch) {
+    pub(crate) fn write_location(&self, batch: &mut Batch) {
         let note = |note| layout::note(self.prefix_map.notes, note, &[]);
         batch.put(note(Note::Shard), self.shard.encode());
         batch.put(note(Note::PrefixMap), self.prefix_map.encode());
@@ -257,9 +260,9 @@ impl State {
     }
 
     /// Writes all metadata of a new state.
-    pub(crate) fn write_all_notes(&self, batch: &mut Batch) {
-        self.write_notes(self.prefix_map.notes, batch);
-        self.note_places(batch);
+    pub(crate) fn write_all_metadata(&self, batch: &mut Batch) {
+        self.write_metadata(self.prefix_map.notes, batch);
+        self.write_location(batch);
         let machine = self.running.iter().filter(|it| it.one.is_none());
         let heads = machine.map(|it| it.head(self.prefix_map.notes, None));
         batch.ops.extend(heads);

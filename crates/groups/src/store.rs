@@ -28,8 +28,8 @@ pub(crate) fn to_msgpack(value: &impl Serialize) -> Bytes {
     to_msgpack.expect("a plain structure").into()
 }
 
-pub(crate) fn corrupt(what: impl std::fmt::Display) -> Error {
-    Error::Corrupt(format!("in a strong keyspace: {what}"))
+pub(crate) fn corrupt(description: impl std::fmt::Display) -> Error {
+    Error::Corrupt(format!("in a strong keyspace: {description}"))
 }
 
 /// Returns a copy that does not retain the original buffer.

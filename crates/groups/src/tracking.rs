@@ -516,7 +516,7 @@ impl Tracker {
             return;
         };
         // Copies, so that queued invalidations do not retain the page.
-        let copy = |key: &Bytes| Bytes::copy_from_slice(key);
+        let detached = |key: &Bytes| Bytes::copy_from_slice(key);
         let keys = BTreeSet::from_iter(keys);
         let clients = &self.clients;
         let is_skipped = |it: &ClientId| clients.get(it).is_some_and(|it| it.skips_own_writes);
@@ -526,15 +526,18 @@ impl Tracker {
             for reader in keyspace.table.remove(key, skipped) {
                 if let Some(client) = clients.get(&reader.client) {
                     let not_before = client.not_before(reader.client, origin);
-                    effects.push(reader.invalidate(copy(key), not_before));
+                    effects.push(reader.invalidate(detached(key), not_before));
                 }
             }
         }
         let is_told = |id: &ClientId| Some(*id) != skipped && keyspace.clients.contains_key(id);
         for (prefix, ids) in &self.prefixes {
             let matching = keys.range::<Bytes, _>(prefix..);
-            let matching =
-                Vec::from_iter(matching.take_while(|it| it.starts_with(prefix)).map(copy));
+            let matching = Vec::from_iter(
+                matching
+                    .take_while(|it| it.starts_with(prefix))
+                    .map(detached),
+            );
             for id in ids.iter().filter(|id| !matching.is_empty() && is_told(id)) {
                 let client = clients.get(id).filter(|it| it.has_started);
                 effects.extend(client.map(|it| it.invalidate(*id, origin, Some(matching.clone()))));
@@ -543,7 +546,7 @@ impl Tracker {
         for (_, scripts) in self.scripts.iter_mut().filter(|(id, _)| is_told(id)) {
             scripts.has_overflowed |= scripts.missed.len() + keys.len() > MAX_MISSED_KEYS;
             if !scripts.has_overflowed {
-                scripts.missed.extend(keys.iter().map(copy));
+                scripts.missed.extend(keys.iter().map(detached));
             }
         }
     }

@@ -2,8 +2,8 @@
 //! requests.
 //!
 //! A leader consumes an element only on a request's first attempt or on a claim
-//! (`replica/presence`), and neither is sent for a client that has disconnected. A cancellation
-//! merely frees the leader's queue, so it may be lost.
+//! (`replica/pending/presence`), and neither is sent for a client that has disconnected. A
+//! cancellation merely frees the leader's queue, so it may be lost.
 
 use rkv_messages::groups::GroupMessage;
 use rkv_raft::{CommandId, GroupId};
@@ -73,22 +73,27 @@ impl Coordinator {
         GroupMessage::Claim { group, id, token }
     }
 
-    fn find_blocking(&self, ask: RequestId) -> Option<u64> {
+    fn find_blocking(&self, request_id: RequestId) -> Option<u64> {
         let mut open = self.open.iter();
-        let found = open.find(|(_, open)| open.waits.is_some() && open.ask == ask);
-        found.map(|(number, _)| *number)
+        let blocking = open.find(|(_, open)| open.waits.is_some() && open.request_id == request_id);
+        blocking.map(|(number, _)| *number)
     }
 
     /// Cancels a blocking request whose client has disconnected. A pop that is already in flight
     /// can still complete it, because the client may only have closed its sending side.
-    pub(crate) fn forget(&mut self, now: u64, ask: RequestId, out: &mut Outbox) {
+    pub(crate) fn forget(&mut self, now: u64, request_id: RequestId, out: &mut Outbox) {
         let mut unstarted = self.new_requests.iter();
-        if let Some(at) = unstarted.position(|it| it.ask == ask && it.request.waits_ms.is_some()) {
+        if let Some(at) =
+            unstarted.position(|it| it.request_id == request_id && it.request.waits_ms.is_some())
+        {
             self.new_requests.remove(at);
             let result = Err(disconnected());
-            return self.ended.push(Effect::Answer { ask, result });
+            return self.outputs.push(Effect::Answer {
+                ask: request_id,
+                result,
+            });
         }
-        let Some(number) = self.find_blocking(ask) else {
+        let Some(number) = self.find_blocking(request_id) else {
             return;
         };
         self.cancel_at_leader(number, out);
@@ -112,11 +117,15 @@ impl Coordinator {
 
     /// Makes a blocked request time out now. The leader decides between the timeout and an element
     /// that arrives meanwhile.
-    pub(crate) fn unblock(&mut self, now: u64, ask: RequestId) {
-        for new in self.new_requests.iter_mut().filter(|it| it.ask == ask) {
+    pub(crate) fn unblock(&mut self, now: u64, request_id: RequestId) {
+        for new in self
+            .new_requests
+            .iter_mut()
+            .filter(|it| it.request_id == request_id)
+        {
             new.request.waits_ms = new.request.waits_ms.map(|_| 0);
         }
-        let Some(number) = self.find_blocking(ask) else {
+        let Some(number) = self.find_blocking(request_id) else {
             return;
         };
         if let Some(open) = self.open.get_mut(&number) {

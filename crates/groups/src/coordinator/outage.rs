@@ -100,41 +100,41 @@ impl Coordinator {
     }
 
     /// Starts a probe for each outage that has none, and drops the outages of unlisted groups.
-    pub(crate) fn probe(&mut self, now: u64, listed: &[ListedGroup]) {
+    pub(crate) fn probe(&mut self, now: u64, ring_groups: &[ListedGroup]) {
         for group in Vec::from_iter(self.outages.keys().copied()) {
             let is_it = |it: &&ListedGroup| it.group == group && !it.is_expected;
-            let Some(listed) = listed.iter().find(is_it) else {
+            let Some(ring_group) = ring_groups.iter().find(is_it) else {
                 self.end_outage(group);
                 continue;
             };
             let Some(outage) = self.outages.get_mut(&group) else {
                 continue;
             };
-            outage.allowance_ms = listed.election_allowance_ms();
+            outage.allowance_ms = ring_group.election_allowance_ms();
             let probe = outage.probe;
             if probe.is_none_or(|probe| !self.open.contains_key(&probe)) {
-                self.begin_probe(now, listed);
+                self.begin_probe(now, ring_group);
             }
         }
     }
 
-    fn begin_probe(&mut self, now: u64, listed: &ListedGroup) {
+    fn begin_probe(&mut self, now: u64, ring_group: &ListedGroup) {
         let ping = Request {
             protocol: Protocol::Resp2,
             commands: vec![vec!["ping".into()]],
             waits_ms: None,
         };
         let pending = PendingRequest {
-            ask: RequestId(0),
-            keyspace: listed.keyspace.clone(),
+            request_id: RequestId(0),
+            keyspace: ring_group.keyspace.clone(),
             request: ping.into(),
             until_ms: u64::MAX,
         };
         self.begin(now, pending.request.clone(), vec![pending]);
         if let Some(open) = self.open.get_mut(&self.last) {
-            open.probes = Some(listed.group);
+            open.probes = Some(ring_group.group);
         }
-        if let Some(outage) = self.outages.get_mut(&listed.group) {
+        if let Some(outage) = self.outages.get_mut(&ring_group.group) {
             outage.probe = Some(self.last);
         }
     }

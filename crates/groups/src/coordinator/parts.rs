@@ -11,14 +11,14 @@ use crate::request::Request;
 
 impl Coordinator {
     /// Creates one part of the request per shard.
-    pub(super) fn ask_parts(&mut self, now: u64, whole: u64, parts: Vec<(u16, u16)>) {
-        let Some(open) = self.open.get_mut(&whole) else {
+    pub(super) fn ask_parts(&mut self, now: u64, parent: u64, parts: Vec<(u16, u16)>) {
+        let Some(open) = self.open.get_mut(&parent) else {
             return;
         };
         // From here on the request may be applied.
         open.is_unsure |= open.is_write;
         let part = |slots| OpenRequest {
-            ask: open.ask,
+            request_id: open.request_id,
             keyspace: open.keyspace.clone(),
             body: open.body.clone(),
             is_write: open.is_write,
@@ -41,7 +41,7 @@ impl Coordinator {
             is_stale: open.is_stale,
             holder: None,
             reach: None,
-            part_of: Some((whole, slots)),
+            part_of: Some((parent, slots)),
             parts: BTreeMap::new(),
             batch: Vec::new(),
         };
@@ -50,15 +50,15 @@ impl Coordinator {
             self.last += 1;
             self.dues.insert((now, self.last));
             self.open.insert(self.last, part);
-            if let Some(open) = self.open.get_mut(&whole) {
+            if let Some(open) = self.open.get_mut(&parent) {
                 open.parts.insert(self.last, None);
             }
         }
-        self.wake(whole, u64::MAX);
+        self.wake(parent, u64::MAX);
     }
 
-    pub(super) fn part_ended(&mut self, whole: u64, part: u64, result: Result<Bytes, Failure>) {
-        let Some(open) = self.open.get_mut(&whole) else {
+    pub(super) fn part_ended(&mut self, parent: u64, part: u64, result: Result<Bytes, Failure>) {
+        let Some(open) = self.open.get_mut(&parent) else {
             return;
         };
         match result {
@@ -67,23 +67,23 @@ impl Coordinator {
                 let parts: Option<Vec<Bytes>> = open.parts.values().cloned().collect();
                 let request = Request::decode(open.body.clone());
                 if let Some((parts, request)) = parts.zip(request) {
-                    let body = cross_shard::together(&request, &parts, whole);
-                    self.end(whole, Ok(body));
+                    let body = cross_shard::together(&request, &parts, parent);
+                    self.end(parent, Ok(body));
                 }
             }
             // Other parts may have been applied.
-            Err(Failure::NoLeader) if open.is_write => self.end(whole, Err(Failure::Unknown)),
-            Err(failure) => self.end(whole, Err(failure)),
+            Err(Failure::NoLeader) if open.is_write => self.end(parent, Err(Failure::Unknown)),
+            Err(failure) => self.end(parent, Err(failure)),
         }
     }
 
     /// Restarts all parts of a request because the shard boundaries have changed.
-    pub(super) fn restart_parts(&mut self, now: u64, whole: u64) {
-        let parts = self.open.get_mut(&whole);
+    pub(super) fn restart_parts(&mut self, now: u64, parent: u64) {
+        let parts = self.open.get_mut(&parent);
         let parts = parts.map(|open| std::mem::take(&mut open.parts));
         for part in parts.unwrap_or_default().into_keys() {
             self.remove(part);
         }
-        self.wake(whole, now + RETRY_MS);
+        self.wake(parent, now + RETRY_MS);
     }
 }

@@ -18,7 +18,7 @@ impl Coordinator {
         now: u64,
         from: &NodeName,
         ((boot, number), attempt): ((u64, u64), u64),
-        answer: GroupReply,
+        reply: GroupReply,
         body: Bytes,
     ) {
         let open = self.open.get_mut(&number).filter(|_| boot == self.boot);
@@ -27,10 +27,10 @@ impl Coordinator {
         };
         let is_latest = open.tries as u64 == attempt;
         let (group, turn_ms) = (open.group.filter(|_| !open.is_stale), open.turn_ms());
-        let has_no_leader = matches!(answer, GroupReply::NotLeader { .. } | GroupReply::Unsure);
+        let has_no_leader = matches!(reply, GroupReply::NotLeader { .. } | GroupReply::Unsure);
         // Any node may report that, so it does not show that the group has a leader.
-        let is_lost = answer == GroupReply::Lost;
-        match answer {
+        let is_lost = reply == GroupReply::Lost;
+        match reply {
             // A leader of an older version does not record that a blocked request timed out, so a
             // later attempt could still take an element.
             GroupReply::Done if open.waits.is_some() && !is_latest => {}
@@ -79,15 +79,15 @@ impl Coordinator {
                 let (part_of, is_looping) = (open.part_of, open.tries % 4 == 0);
                 if let Some(group) = open.group {
                     let nodes = vec![from.clone()];
-                    let of = SlotOwner {
+                    let owner = SlotOwner {
                         slots,
                         group,
                         nodes,
                     };
-                    self.routes.learn(of, others);
+                    self.routes.learn(owner, others);
                 }
                 match part_of {
-                    Some((whole, _)) => self.restart_parts(now, whole),
+                    Some((parent, _)) => self.restart_parts(now, parent),
                     None if is_looping => self.wake(number, now + RETRY_MS),
                     None => self.wake(number, now),
                 }
@@ -105,7 +105,7 @@ impl Coordinator {
                 } else {
                     turn_ms
                 };
-                self.leaders.retain(|_, known| known != from);
+                self.leaders.retain(|_, leader| leader != from);
                 open.named = leader.filter(|_| is_news);
                 self.wake(number, now + pause);
             }
@@ -129,8 +129,8 @@ impl Coordinator {
         open.extension_ms += more;
         open.until_ms = open.until_ms.saturating_add(more);
         open.is_script = true;
-        if let Some((whole, _)) = open.part_of {
-            self.extend(whole, limit_ms);
+        if let Some((parent, _)) = open.part_of {
+            self.extend(parent, limit_ms);
         } else if sleeps_until_timeout {
             self.wake(number, u64::MAX);
         }

@@ -19,7 +19,7 @@ const MAX_DEADLINE_SPREAD_MS: u64 = 20;
 /// A client's request.
 #[derive(Debug, Clone)]
 pub(crate) struct PendingRequest {
-    pub(crate) ask: RequestId,
+    pub(crate) request_id: RequestId,
     pub(crate) keyspace: String,
     pub(crate) request: EncodedRequest,
     pub(crate) until_ms: u64,
@@ -96,12 +96,14 @@ impl RequestBatch {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use rkv_resp::Protocol;
 
     use super::*;
+    use crate::request::client_writes::take_replies;
     use crate::request::{Replies, Request};
 
-    fn pending(ask: u64, lines: &[&str]) -> PendingRequest {
+    fn pending(request_id: u64, lines: &[&str]) -> PendingRequest {
         let args = |line: &&str| {
             let words = line.split(' ');
             words
@@ -114,10 +116,10 @@ mod tests {
             waits_ms: None,
         };
         PendingRequest {
-            ask: RequestId(ask),
+            request_id: RequestId(request_id),
             keyspace: "strong".to_owned(),
             request: request.into(),
-            until_ms: 1_000 + ask,
+            until_ms: 1_000 + request_id,
         }
     }
 
@@ -134,7 +136,7 @@ mod tests {
             pending(99, &["set a 1"]),
         ];
         let batches = RequestBatch::of(all);
-        let asks = |batch: &RequestBatch| batch.all.iter().map(|it| it.ask.0).collect();
+        let asks = |batch: &RequestBatch| batch.all.iter().map(|it| it.request_id.0).collect();
         let found: Vec<Vec<u64>> = batches.iter().map(asks).collect();
         assert_eq!(
             found,

@@ -13,7 +13,7 @@ use crate::placement::same_keyspace;
 /// The slots that groups have reported for themselves and for other groups.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
-    own: Vec<SlotOwner>,
+    reported: Vec<SlotOwner>,
     others: Vec<SlotOwner>,
 }
 
@@ -24,41 +24,42 @@ fn has(slots: (u16, u16), slot: u16) -> bool {
 impl Routes {
     /// Discards all learned routes, which a new ring may supersede.
     pub(crate) fn forget(&mut self) {
-        self.own.clear();
+        self.reported.clear();
         self.others.clear();
     }
 
     /// Records a redirect: the group's own slots, and the owners of its former slots.
-    pub(crate) fn learn(&mut self, of: SlotOwner, others: Vec<SlotOwner>) {
-        self.own.retain(|known| known.group != of.group);
-        self.others.retain(|known| known.group != of.group);
-        if of.slots.0 < of.slots.1 {
-            self.own.push(of);
+    pub(crate) fn learn(&mut self, owner: SlotOwner, others: Vec<SlotOwner>) {
+        self.reported.retain(|cached| cached.group != owner.group);
+        self.others.retain(|cached| cached.group != owner.group);
+        if owner.slots.0 < owner.slots.1 {
+            self.reported.push(owner);
         }
         for other in others {
-            self.others.retain(|known| known.group != other.group);
+            self.others.retain(|cached| cached.group != other.group);
             self.others.push(other);
         }
     }
 
     /// The listed shards of a keyspace.
-    fn listed<'a>(view: &'a View, keyspace: &'a str) -> impl Iterator<Item = &'a ListedGroup> {
-        let listed = view.groups.iter();
-        listed.filter(move |it| it.keyspace == keyspace && !it.is_expected)
+    fn ring_groups<'a>(view: &'a View, keyspace: &'a str) -> impl Iterator<Item = &'a ListedGroup> {
+        let ring_groups = view.groups.iter();
+        ring_groups.filter(move |it| it.keyspace == keyspace && !it.is_expected)
     }
 
     /// Returns the only group of a keyspace; `None` if it has none or several.
     pub(crate) fn only(&self, view: &View, keyspace: &str) -> Option<GroupId> {
-        let mut listed = Routes::listed(view, keyspace);
-        let first = listed.next()?.group;
-        let mut known = self.own.iter().chain(&self.others);
-        let is_only = listed.next().is_none() && !known.any(|it| same_keyspace(it.group, first));
+        let mut ring_groups = Routes::ring_groups(view, keyspace);
+        let first = ring_groups.next()?.group;
+        let mut cached = self.reported.iter().chain(&self.others);
+        let is_only =
+            ring_groups.next().is_none() && !cached.any(|it| same_keyspace(it.group, first));
         is_only.then_some(first)
     }
 
     /// Whether the ring lists a group of the keyspace.
     pub(crate) fn is_listed(view: &View, keyspace: &str) -> bool {
-        Routes::listed(view, keyspace).next().is_some()
+        Routes::ring_groups(view, keyspace).next().is_some()
     }
 
     /// Returns the group that owns a slot, with its slot range.
@@ -68,26 +69,26 @@ impl Routes {
         keyspace: &str,
         slot: u16,
     ) -> Option<(GroupId, (u16, u16))> {
-        let kin = Routes::listed(view, keyspace).next()?.group;
+        let kin = Routes::ring_groups(view, keyspace).next()?.group;
         let is_it = |it: &&SlotOwner| same_keyspace(it.group, kin) && has(it.slots, slot);
-        let told = self.own.iter().rev().find(is_it);
+        let told = self.reported.iter().rev().find(is_it);
         let told = told.or_else(|| self.others.iter().rev().find(is_it));
         let told = told.map(|it| (it.group, it.slots));
         told.or_else(|| {
-            let mut listed = Routes::listed(view, keyspace);
-            let found = listed.find(|it| has(it.slots, slot))?;
-            Some((found.group, found.slots))
+            let mut ring_groups = Routes::ring_groups(view, keyspace);
+            let ring_group = ring_groups.find(|it| has(it.slots, slot))?;
+            Some((ring_group.group, ring_group.slots))
         })
     }
 
     /// Returns the nodes that may have a replica of a group.
     pub(crate) fn nodes<'a>(&'a self, view: &'a View, group: GroupId) -> &'a [NodeName] {
-        let mut known = self.own.iter().chain(&self.others);
-        let known = known.find(|it| it.group == group && !it.nodes.is_empty());
-        let listed = || view.groups.iter().find(|listed| listed.group == group);
-        match known {
-            Some(known) => &known.nodes,
-            None => listed().map_or(&[], |listed| &listed.row),
+        let mut cached = self.reported.iter().chain(&self.others);
+        let cached = cached.find(|it| it.group == group && !it.nodes.is_empty());
+        let ring_group = || view.groups.iter().find(|it| it.group == group);
+        match cached {
+            Some(cached) => &cached.nodes,
+            None => ring_group().map_or(&[], |it| &it.row),
         }
     }
 }

@@ -38,8 +38,8 @@ impl Coordinator {
         if let Some(group) = open.probes.or(open.holder.as_ref().map(|it| it.group)) {
             return Destination::To(group, None);
         } else if let Some((_, slots)) = open.part_of {
-            let found = find(slots.0);
-            return found.map_or(Destination::Unlisted, |(group, _)| {
+            let route = find(slots.0);
+            return route.map_or(Destination::Unlisted, |(group, _)| {
                 Destination::To(group, Some(slots))
             });
         } else if let Some(only) = routes.only(view, keyspace) {
@@ -54,8 +54,8 @@ impl Coordinator {
         let way = match reach {
             SlotSpan::Anywhere => find(0).map(|(group, _)| Destination::To(group, None)),
             SlotSpan::Slots(first, last) => {
-                let found = find(first).zip(find(last));
-                found.map(|((group, _), (other, _))| match group == other {
+                let routes = find(first).zip(find(last));
+                routes.map(|((group, _), (other, _))| match group == other {
                     true => Destination::To(group, None),
                     false => Destination::Crosses,
                 })
@@ -103,11 +103,11 @@ impl Coordinator {
         // The node that has the request, the one just named as leader, or the cached leader. If
         // that does not help, all replicas in turn.
         let is_there = |node: &&NodeName| **node == me.node || view.others.contains_key(*node);
-        let known = self.leaders.get(&group).filter(is_there).cloned();
+        let cached = self.leaders.get(&group).filter(is_there).cloned();
         let polled = previous.as_ref().filter(|_| !has_failed && !stays);
         let polled = polled.filter(is_there).cloned();
         let is_poll = polled.is_some();
-        let to = polled.or(open.named.take()).or(known);
+        let to = polled.or(open.named.take()).or(cached);
         let to = to.filter(|_| may_be_slow || is_poll || open.tries % 4 != 3);
         let to = to.filter(|_| !open.is_stale);
         let to = to.or_else(|| Some(open.holder.as_ref()?.node.clone()));
@@ -164,7 +164,7 @@ impl Coordinator {
         let begun_at = self.begun_at.get(&keyspace);
         if begun_at.is_none_or(|at| now >= at + BEGIN_MS) {
             self.begun_at.insert(keyspace.clone(), now);
-            self.ended.push(Effect::Begin {
+            self.outputs.push(Effect::Begin {
                 keyspace,
                 group: 0,
                 over: None,
@@ -202,8 +202,8 @@ fn in_turn(
     nodes.sort_by_key(|node| **node != me.node);
     if nodes.is_empty() {
         // The group may not have moved to these nodes yet, so any member may have it.
-        let listed = view.groups.iter().find(|listed| listed.group == group);
-        let founder = listed.and_then(|listed| Some(&listed.founder.as_ref()?.0));
+        let ring_group = view.groups.iter().find(|it| it.group == group);
+        let founder = ring_group.and_then(|ring_group| Some(&ring_group.founder.as_ref()?.0));
         nodes.extend(view.others.keys().filter(is_up).chain([&me.node]));
         nodes.sort_by_key(|node| Some(*node) != founder);
     }

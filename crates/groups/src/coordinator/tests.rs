@@ -33,8 +33,8 @@ fn asked() -> Coordinator {
 }
 
 fn ask(coordinator: &mut Coordinator, number: u64, request: Request, until_ms: u64) {
-    coordinator.ask(PendingRequest {
-        ask: RequestId(number),
+    coordinator.submit(PendingRequest {
+        request_id: RequestId(number),
         keyspace: "strong".to_owned(),
         request: request.into(),
         until_ms,

@@ -98,7 +98,7 @@ impl<S: Environment> EventLoop<S> {
         // Read after the orders, so that no request is evaluated at a time before it was sent.
         let now = self.env.now_ms();
         self.groups.recorder.now_us = self.started.elapsed().as_micros() as u64;
-        let mut asked = 0;
+        let mut requests = 0;
         let is_news = |order: &Order| {
             !matches!(
                 order,
@@ -112,7 +112,7 @@ impl<S: Environment> EventLoop<S> {
         for order in orders {
             match order {
                 Order::Event(event) => {
-                    asked += usize::from(matches!(event, Event::Ask { .. }));
+                    requests += usize::from(matches!(event, Event::Ask { .. }));
                     self.groups.take(now, event);
                 }
                 Order::Keys(done) => self.asked_for_keys.push((now + KEYS_TIMEOUT_MS, done)),
@@ -149,7 +149,7 @@ impl<S: Environment> EventLoop<S> {
         }
         let is_suspended = self.suspension.after_turn(now, ended_at);
         (shared.allows_small_inline).store(!is_suspended, Ordering::Relaxed);
-        asked
+        requests
     }
 
     /// Takes the queued orders if they may all run inline. Timers may read a lot from disk, so they
@@ -246,11 +246,11 @@ impl<S: Environment> EventLoop<S> {
         if self.asked_for_keys.is_empty() {
             return;
         }
-        let known = self.groups.keyspaces_with_keys();
-        let is_over = |(until, _): &mut (u64, Keys)| known.is_some() || now >= *until;
+        let keyspaces = self.groups.keyspaces_with_keys();
+        let is_over = |(until, _): &mut (u64, Keys)| keyspaces.is_some() || now >= *until;
         for (_, done) in self.asked_for_keys.extract_if(.., is_over) {
             let unknown = || vec!["unknown: this node does not lead all its groups".to_owned()];
-            done(known.clone().unwrap_or_else(unknown));
+            done(keyspaces.clone().unwrap_or_else(unknown));
         }
     }
 

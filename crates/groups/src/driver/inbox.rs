@@ -74,8 +74,8 @@ impl<T> Inbox<T> {
         self.take_if_all(max, |_| true).unwrap_or_default()
     }
 
-    /// Like [`Inbox::take`], but takes nothing and returns `None` unless all of those orders satisfy
-    /// the predicate.
+    /// Like [`Inbox::take`], but takes nothing and returns `None` unless all of those orders
+    /// satisfy the predicate.
     pub(super) fn take_if_all(&self, max: usize, is: impl Fn(&T) -> bool) -> Option<VecDeque<T>> {
         let orders = &mut self.lock().orders;
         orders.iter().take(max).all(is).then(|| {

@@ -75,7 +75,7 @@ pub(super) trait Work: Send + Sync {
 pub struct InlineGuard {
     /// `None` once the guard has been used.
     work: Option<Arc<dyn Work>>,
-    place: usize,
+    slot: usize,
 }
 
 impl InlineGuard {
@@ -83,12 +83,12 @@ impl InlineGuard {
     pub(super) fn new(work: &Arc<dyn Work>) -> Option<InlineGuard> {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         thread_local!(static HERE: usize = NEXT.fetch_add(1, Ordering::Relaxed) % MAX_GUARDS);
-        let place = HERE.with(|here| *here);
-        if work.hands()[place].swap(true, Ordering::SeqCst) {
+        let slot = HERE.with(|here| *here);
+        if work.hands()[slot].swap(true, Ordering::SeqCst) {
             return None;
         }
         let work = Some(work.clone());
-        Some(InlineGuard { work, place })
+        Some(InlineGuard { work, slot })
     }
 
     /// Processes the queued orders on the calling thread.
@@ -101,7 +101,7 @@ impl InlineGuard {
     fn begin(&mut self) -> Option<Arc<dyn Work>> {
         let work = self.work.take()?;
         // Requests submitted from now on need a new guard.
-        work.hands()[self.place].store(false, Ordering::SeqCst);
+        work.hands()[self.slot].store(false, Ordering::SeqCst);
         Some(work)
     }
 }

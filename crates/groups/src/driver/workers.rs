@@ -59,7 +59,7 @@ fn may_start(by: Writer, running: impl ExactSizeIterator<Item = Writer>, threads
     };
     match running.filter(is_same_keyspace).count() {
         0 => free > 0,
-        own => own < MAX_JOBS_PER_KEYSPACE && free > 1,
+        running => running < MAX_JOBS_PER_KEYSPACE && free > 1,
     }
 }
 

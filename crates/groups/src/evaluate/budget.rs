@@ -76,7 +76,7 @@ pub(crate) fn error(exceeded: Exceeded, allowance: Allowance, request: &Request)
         true => "script",
         false => "request",
     };
-    let why = match exceeded {
+    let reason = match exceeded {
         Exceeded::Steps | Exceeded::Time => {
             format!(" after {} ms (limits.request_ms)", time.as_millis())
         }
@@ -88,7 +88,7 @@ pub(crate) fn error(exceeded: Exceeded, allowance: Allowance, request: &Request)
             bytes.saturating_mul(2)
         ),
     };
-    format!("ERR the {subject} was ended{why}; none of its writes were applied")
+    format!("ERR the {subject} was ended{reason}; none of its writes were applied")
 }
 
 /// Returns the text to append to that error if a later data format would make the request cheaper.

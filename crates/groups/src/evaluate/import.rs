@@ -118,7 +118,7 @@ impl Request {
         self.commands
             .iter()
             .any(|args| match KeyspaceCommand::find(args) {
-                Some(own) => own == KeyspaceCommand::Flush,
+                Some(command) => command == KeyspaceCommand::Flush,
                 None => rkv_types::command::find(args).is_ok_and(|spec| spec.writes),
             })
     }
@@ -147,7 +147,7 @@ pub(crate) fn admit(
         };
     };
     let position = stored()?.unwrap_or_default();
-    let refusal = if position != expected {
+    let rejection = if position != expected {
         StepRefusal::Position(String::from_utf8_lossy(&position).into_owned())
     } else if !position.is_empty() {
         return Ok(ImportRole::Importer);
@@ -160,7 +160,7 @@ pub(crate) fn admit(
     } else {
         return Ok(ImportRole::Importer);
     };
-    Err(refusal.text())
+    Err(rejection.text())
 }
 
 /// Fails if one of the encoded replies to a step is an error. The source has executed every command

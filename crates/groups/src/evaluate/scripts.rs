@@ -153,7 +153,7 @@ impl Host for ScriptHost<'_> {
         let is_admitted = admission.is_ok();
         let result = match admission {
             Ok(Executor::Keys) => self.run.evaluate(&args),
-            Ok(Executor::Keyspace(own)) => self.run.answer(own, &args),
+            Ok(Executor::Keyspace(command)) => self.run.run_keyspace_command(command, &args),
             Ok(Executor::Node(spec)) => Ok(self.call_node(spec, &args)?),
             Err(rejection) => Ok(rejection),
         };
@@ -178,15 +178,15 @@ impl Host for ScriptHost<'_> {
 impl ScriptHost<'_> {
     /// Checks that the script may run a command. Fails with the error reply.
     fn admit(&self, args: &[Bytes]) -> Result<Executor, Reply> {
-        let own = KeyspaceCommand::find(args);
-        let writes = match own {
-            Some(own) => own.check(args).map(|()| own.writes()),
+        let command = KeyspaceCommand::find(args);
+        let writes = match command {
+            Some(command) => command.check(args).map(|()| command.writes()),
             None => rkv_types::command::find(args).map(|spec| spec.writes),
         };
         match writes {
-            Ok(writes) => match self.rejection(own, writes, args) {
+            Ok(writes) => match self.rejection(command, writes, args) {
                 Some(rejection) => Err(rejection),
-                None => Ok(own.map_or(Executor::Keys, Executor::Keyspace)),
+                None => Ok(command.map_or(Executor::Keys, Executor::Keyspace)),
             },
             Err(CommandError::WrongArity(_)) => Err(Reply::error(WRONG_ARITY)),
             Err(_) => self.admit_for_node(args).map(Executor::Node),
@@ -207,13 +207,13 @@ impl ScriptHost<'_> {
     /// Returns the error for a command of the keyspace that this script may not run.
     fn rejection(
         &self,
-        own: Option<KeyspaceCommand>,
+        command: Option<KeyspaceCommand>,
         writes: bool,
         args: &[Bytes],
     ) -> Option<Reply> {
         use KeyspaceCommand::{Count, Echo, Flush, Ping, Publish, Time};
-        let has_effect = writes || matches!(own, Some(Publish { .. }));
-        let text = match own {
+        let has_effect = writes || matches!(command, Some(Publish { .. }));
+        let text = match command {
             None | Some(Flush | Count) if self.has_left_database => OTHER_DATABASE,
             None | Some(Flush | Count | Publish { .. } | Time | Ping | Echo) => {
                 if !(has_effect && self.call.only_reads) {

@@ -43,7 +43,7 @@ impl WatchedKeys {
 
     /// Starts tracking the keys, or renews their leases.
     pub(crate) fn watch(&mut self, keys: impl Iterator<Item = KeyHash>) {
-        let known = self.keys.len();
+        let before = self.keys.len();
         for key in keys {
             if let Some(watched) = self.keys.get_mut(&key) {
                 watched.is_renewed = true;
@@ -55,7 +55,7 @@ impl WatchedKeys {
                 self.keys.insert(key, watched);
             }
         }
-        if self.keys.len() > known {
+        if self.keys.len() > before {
             for (index, key) in &self.unapplied {
                 if let Some(watched) = self.keys.get_mut(key) {
                     watched.unchanged_since = *index;
@@ -65,7 +65,7 @@ impl WatchedKeys {
     }
 
     /// Records that an appended entry changes a key.
-    pub(crate) fn note(&mut self, key: KeyHash, index: u64) {
+    pub(crate) fn record(&mut self, key: KeyHash, index: u64) {
         self.unapplied.push_back((index, key));
         if let Some(watched) = self.keys.get_mut(&key) {
             watched.unchanged_since = index;
@@ -98,8 +98,8 @@ mod tests {
     #[test]
     fn watch_accounts_for_entries_that_are_not_applied_yet() {
         let mut table = WatchedKeys::new(10);
-        table.note(1, 11);
-        table.note(2, 12);
+        table.record(1, 11);
+        table.record(2, 12);
         table.advance(0, 11);
         table.watch([1, 2, 3].into_iter());
         let unchanged = [1, 2, 3].map(|key| table.is_unchanged(key, 11));

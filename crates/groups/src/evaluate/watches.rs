@@ -39,16 +39,16 @@ impl Changed {
     }
 
     /// Records that an entry changes a key.
-    pub(crate) fn note(&mut self, key: &[u8], index: u64) {
+    pub(crate) fn record_write(&mut self, key: &[u8], index: u64) {
         let hash = xxh3_64(key);
         self.cells[cell(hash)] = index;
-        self.watched.note(hash, index);
+        self.watched.record(hash, index);
         self.record(index, Some(key));
     }
 
     /// Records that an entry deletes expired data of a key. A token has the expiry time, so this is
     /// no change for a client that watched the key after that time.
-    pub(crate) fn note_expiry(&mut self, key: &[u8], index: u64) {
+    pub(crate) fn record_expiry(&mut self, key: &[u8], index: u64) {
         self.record(index, Some(key));
     }
 
@@ -158,11 +158,11 @@ mod tests {
         let (mut changed, keys) = (Changed::since(10), [Bytes::from_static(b"a")]);
         changed.watch(keys.iter());
         for number in 0..100_000 {
-            changed.note(format!("other{number}").as_bytes(), 11);
+            changed.record_write(format!("other{number}").as_bytes(), 11);
         }
         assert!(!changed.is_above(b"a", 10));
         assert!(changed.is_above(b"unwatched", 10));
-        changed.note(b"a", 12);
+        changed.record_write(b"a", 12);
         assert!(changed.is_above(b"a", 10));
     }
 
@@ -183,7 +183,7 @@ mod tests {
             have(&changed, &token(9, 0), "a"),
             "issued under an earlier leader"
         );
-        changed.note(b"a", 12);
+        changed.record_write(b"a", 12);
         assert!(have(&changed, &token(11, 0), "a"));
         assert!(!have(&changed, &token(12, 0), "a"));
         assert!(!have(&changed, &token(11, 0), "b"));

@@ -1,7 +1,7 @@
 //! The requests that read Raft keyspaces as they were at one point in time, for backups.
 //!
-//! A leader *freezes* its applied state for the reader, which calls that a snapshot. It is unrelated
-//! to the snapshots that Raft sends to followers.
+//! A leader *freezes* its applied state for the reader, which calls that a snapshot. It is
+//! unrelated to the snapshots that Raft sends to followers.
 //!
 //! ```text
 //!  locate all shards -> open all -> confirm all -> page, read, renew, ... -> close
@@ -12,9 +12,9 @@
 //! since its position. If all confirm, each was therefore at its position when the last one was
 //! opened. Holding writes only makes that likely; safety does not depend on it.
 //!
-//! The later requests go to the replica that has the snapshot, so it survives a change of leaders, a
-//! split and a flush. It is lost if that replica is removed or restarts, if too much is overwritten,
-//! or if its lease ends. Its requests then fail with [`LOST_CODE`].
+//! The later requests go to the replica that has the snapshot, so it survives a change of leaders,
+//! a split and a flush. It is lost if that replica is removed or restarts, if too much is
+//! overwritten, or if its lease ends. Its requests then fail with [`LOST_CODE`].
 
 use bytes::{Buf, Bytes};
 use rkv_resp::Protocol;
@@ -104,8 +104,8 @@ impl Position {
         request(SnapshotOp::Confirm, self.id, &value, &[])
     }
 
-    /// Returns the request for the [`Page`](crate::machine::backup::Page) of the shard that starts at
-    /// `from`. It has keys with their metadata records, or with the states of a machine.
+    /// Returns the request for the [`Page`](crate::machine::backup::Page) of the shard that starts
+    /// at `from`. It has keys with their metadata records, or with the states of a machine.
     ///
     /// The slots before `from` can no longer be read afterwards.
     pub fn page(&self, from: &Cursor) -> EncodedRequest {

@@ -62,8 +62,9 @@ impl Balance {
             let indexes = row.iter().filter_map(|it| nodes.binary_search(&it).ok());
             Vec::from_iter(indexes.take(choices))
         };
-        let listed = view.groups.iter().filter(|listed| !listed.is_expected);
-        let mut groups = Vec::from_iter(listed.map(|it| (it.group, candidates(&it.row), None)));
+        let ring_groups = view.groups.iter().filter(|it| !it.is_expected);
+        let mut groups =
+            Vec::from_iter(ring_groups.map(|it| (it.group, candidates(&it.row), None)));
         let mut loads = vec![0_usize; nodes.len()];
         for _ in 0..PASSES {
             for (_, candidates, chosen) in &mut groups {
@@ -107,13 +108,13 @@ impl Groups {
     pub(super) fn balance_leaders(&mut self, now: u64, view: &View) {
         self.balance.look(now, view);
         let is_movable = |replica: &Replica| replica.leads() && !replica.raft.is_pinned(now);
-        let leads = |of| self.replicas.get(&of).is_some_and(is_movable);
+        let leads = |group_id| self.replicas.get(&group_id).is_some_and(is_movable);
         let excess = self.balance.excess(now, view, &self.me.node, leads);
-        for (of, to) in excess {
+        for (group_id, to) in excess {
             if self.is_node_full(&to) {
                 continue;
             }
-            self.with(now, of, |it, _| it.raft.transfer_leadership(now, &to));
+            self.with(now, group_id, |it, _| it.raft.transfer_leadership(now, &to));
         }
     }
 }
@@ -158,7 +159,10 @@ mod tests {
             5,
             "one more than a third stays"
         );
-        assert_eq!(excess(&balance, MIN_UPTIME_MS, &|of| of.number < 4), 0);
+        assert_eq!(
+            excess(&balance, MIN_UPTIME_MS, &|group_id| group_id.number < 4),
+            0
+        );
         view.others.insert("b".into(), false);
         balance.look(MIN_UPTIME_MS, &view);
         assert!(!balance.is_steady(MIN_UPTIME_MS, &"b".into()));
@@ -189,7 +193,9 @@ mod tests {
                 view.others = others.map(|node| (node.clone(), true)).collect();
                 let mut balance = Balance::default();
                 balance.look(0, &view);
-                let excess = balance.excess(MIN_UPTIME_MS, &view, me, |of| leaders[&of] == *me);
+                let excess = balance.excess(MIN_UPTIME_MS, &view, me, |group_id| {
+                    leaders[&group_id] == *me
+                });
                 leaders.extend(excess);
             }
             if leaders == before {

@@ -14,10 +14,10 @@ impl Groups {
 
     /// Returns the part of each local replica in the last [`Event::Scrub`](crate::Event::Scrub).
     pub fn scrubs(&self, now: u64) -> Vec<ShardScrub> {
-        let listed = self.view.iter().flat_map(|view| &view.groups);
-        let statuses = listed.filter_map(|listed| {
-            let replica = self.replica_with_data(listed.group)?;
-            Some(replica.scrub_status(now, &listed.keyspace, &self.hellos))
+        let ring_groups = self.view.iter().flat_map(|view| &view.groups);
+        let statuses = ring_groups.filter_map(|ring_group| {
+            let replica = self.replica_with_data(ring_group.group)?;
+            Some(replica.scrub_status(now, &ring_group.keyspace, &self.hellos))
         });
         statuses.collect()
     }
@@ -29,14 +29,16 @@ impl Groups {
             .filter(|it| it.digests.awaits_scrub(request.id, &it.raft, it.state()))
             .count();
         request.bytes_per_s = request.bytes_per_s.div_ceil(count.max(1) as u64);
-        for of in Vec::from_iter(self.replicas.keys().copied()) {
-            self.with(now, of, |replica, env| replica.scrub(request, env));
+        for group_id in Vec::from_iter(self.replicas.keys().copied()) {
+            self.with(now, group_id, |replica, env| replica.scrub(request, env));
         }
     }
 
     pub(super) fn compare_states(&mut self, now: u64, request: u64) {
-        for of in Vec::from_iter(self.replicas.keys().copied()) {
-            self.with(now, of, |replica, env| replica.compare_states(request, env));
+        for group_id in Vec::from_iter(self.replicas.keys().copied()) {
+            self.with(now, group_id, |replica, env| {
+                replica.compare_states(request, env)
+            });
         }
     }
 }

@@ -37,7 +37,12 @@ pub(super) enum Majority {
 
 impl Groups {
     /// Returns whether the group can regain a majority, according to this replica's membership.
-    pub(super) fn majority_of(&self, of: GroupId, replica: &Replica, view: &View) -> Majority {
+    pub(super) fn majority_of(
+        &self,
+        group_id: GroupId,
+        replica: &Replica,
+        view: &View,
+    ) -> Majority {
         let is_removed = |id: &&ReplicaId| {
             let node = &id.site.node;
             let is_member = *node == self.me.node || view.others.contains_key(node);
@@ -63,7 +68,7 @@ impl Groups {
             }
             let removed = voters.iter().filter(is_removed).count();
             let is_safe = gone <= max;
-            let is_accepted = voters.len() - removed <= max || self.accepted.contains(&of);
+            let is_accepted = voters.len() - removed <= max || self.accepted.contains(&group_id);
             if !is_safe && !is_accepted {
                 return Majority::Lost;
             }
@@ -74,21 +79,29 @@ impl Groups {
 
     /// Returns the replica to recover from, and its node: the most up-to-date one of the latest
     /// generation.
-    fn recovery_source(&self, now: u64, listed: &ListedGroup) -> Option<(HostedReplica, NodeName)> {
-        let of = listed.group;
-        let mine = self.held().map(|held| (held, self.me.node.clone()));
+    fn recovery_source(
+        &self,
+        now: u64,
+        ring_group: &ListedGroup,
+    ) -> Option<(HostedReplica, NodeName)> {
+        let group_id = ring_group.group;
+        let mine = self.hosted().map(|hosted| (hosted, self.me.node.clone()));
         let theirs = self.hellos.iter().flat_map(|(node, hello)| {
             let holds = hello.holds.iter();
-            holds.map(|held| (*held, node.clone()))
+            holds.map(|hosted| (*hosted, node.clone()))
         });
-        let is_of = |held: &HostedReplica| {
-            (held.group.cluster, held.group.number) == (of.cluster, of.number)
-                && held.group.generation <= of.generation
+        let is_of = |hosted: &HostedReplica| {
+            (hosted.group.cluster, hosted.group.number) == (group_id.cluster, group_id.number)
+                && hosted.group.generation <= group_id.generation
         };
-        let removed = self.removed_nodes.held(now, listed.election_allowance_ms());
+        let removed = self
+            .removed_nodes
+            .hosted(now, ring_group.election_allowance_ms());
         let all = mine.chain(theirs).chain(removed);
-        let all = all.filter(|(held, _)| is_of(held));
-        all.max_by_key(|(held, node)| (held.group.generation, held.last, Reverse(node.clone())))
+        let all = all.filter(|(hosted, _)| is_of(hosted));
+        all.max_by_key(|(hosted, node)| {
+            (hosted.group.generation, hosted.last, Reverse(node.clone()))
+        })
     }
 
     /// Asks the ring to list the next generation of each lost group that this node should recover.
@@ -99,47 +112,53 @@ impl Groups {
         let mut effects = Vec::new();
         let mut is_news = false;
         let theirs = self.hellos.values().flat_map(|hello| &hello.holds);
-        let there: BTreeSet<GroupId> = theirs.map(|held| held.group).collect();
-        for listed in &view.groups {
-            let of = listed.group;
+        let there: BTreeSet<GroupId> = theirs.map(|hosted| hosted.group).collect();
+        for ring_group in &view.groups {
+            let group_id = ring_group.group;
             // A group that is being split off or merged is handled by its neighbour.
-            let is_busy = listed.is_expected || listed.wish.is_some();
-            if is_busy || self.successions.values().any(|next| *next == of) {
+            let is_busy = ring_group.is_expected || ring_group.wish.is_some();
+            if is_busy || self.successions.values().any(|next| *next == group_id) {
                 continue;
             }
             // Fast path: nearly all groups are healthy.
-            let is_well = match self.replicas.get(&of) {
+            let is_well = match self.replicas.get(&group_id) {
                 Some(replica) => !replica.raft.is_leaderless(),
-                None => there.contains(&of),
+                None => there.contains(&group_id),
             };
             if is_well {
-                self.suspected.remove(&of);
+                self.suspected.remove(&group_id);
                 continue;
             }
-            let (founder, is_lost) = match self.recovery_source(now, listed) {
-                Some((held, node)) if held.group == of => {
-                    let replica = self.replicas.get(&of).filter(|it| it.raft.is_leaderless());
-                    let majority = replica.map(|it| self.majority_of(of, it, view));
+            let (founder, is_lost) = match self.recovery_source(now, ring_group) {
+                Some((hosted, node)) if hosted.group == group_id => {
+                    let replica = self
+                        .replicas
+                        .get(&group_id)
+                        .filter(|it| it.raft.is_leaderless());
+                    let majority = replica.map(|it| self.majority_of(group_id, it, view));
                     (Some(node), majority == Some(Majority::Recoverable))
                 }
                 // Nothing is left of this generation.
                 Some((_, node)) => (Some(node), true),
                 // An empty group would hide the data that an operator can still salvage.
-                None => (listed.row.iter().min().cloned(), !self.is_data_set_aside()),
+                None => (
+                    ring_group.row.iter().min().cloned(),
+                    !self.is_data_set_aside(),
+                ),
             };
             if !is_lost || founder.as_ref() != Some(&self.me.node) {
-                self.suspected.remove(&of);
+                self.suspected.remove(&group_id);
                 continue;
             }
-            let answered = self.suspected.entry(of).or_insert_with(|| {
+            let answered = self.suspected.entry(group_id).or_insert_with(|| {
                 is_news = true;
                 BTreeSet::new()
             });
             if view.others.keys().all(|node| answered.contains(node)) {
                 effects.push(Effect::Begin {
-                    keyspace: listed.keyspace.clone(),
-                    group: number_of(of),
-                    over: Some(of.generation),
+                    keyspace: ring_group.keyspace.clone(),
+                    group: number_of(group_id),
+                    over: Some(group_id.generation),
                     store: self.me.store,
                 });
             } else {
@@ -153,25 +172,26 @@ impl Groups {
     }
 
     /// Returns the latest earlier generation of a group that has data on this node.
-    pub(super) fn predecessor(&self, of: GroupId) -> Option<GroupId> {
-        let earlier = self.held().map(|held| held.group).filter(|it| {
-            (it.cluster, it.number) == (of.cluster, of.number) && it.generation < of.generation
+    pub(super) fn predecessor(&self, group_id: GroupId) -> Option<GroupId> {
+        let earlier = self.hosted().map(|hosted| hosted.group).filter(|it| {
+            (it.cluster, it.number) == (group_id.cluster, group_id.number)
+                && it.generation < group_id.generation
         });
         earlier.max()
     }
 
     /// Starts the next generation from everything that the previous one's replica had on disk.
     pub(super) fn succeed(&mut self, old: GroupId, next: GroupId, now: u64) -> Result<(), Error> {
-        let found = opening::group(&self.store, old)?;
-        let which = found
-            .which
+        let stored = opening::group(&self.store, old)?;
+        let record = stored
+            .record
             .ok_or_else(|| corrupt("missing replica record"))?;
         let (site, number) = (self.me.clone(), self.me.store.0);
         let id = ReplicaId { site, number };
-        let entries = found.saved.entries.len();
-        let first = found.saved.base.at.index + 1;
-        let saved = found.saved.succeeded_by(id.clone()).map_err(corrupt)?;
-        let prefix = which.prefix;
+        let entries = stored.saved.entries.len();
+        let first = stored.saved.base.at.index + 1;
+        let saved = stored.saved.succeeded_by(id.clone()).map_err(corrupt)?;
+        let prefix = record.prefix;
         let opening = self.opening(next, ReplicaRecord { id, prefix }, saved.clone());
         let mut replica = Replica::open(self.store.clone(), opening, now)?;
         let tombstone = self.tombstones.entry(old).or_default();
@@ -180,12 +200,12 @@ impl Groups {
             group_id: old,
             tombstone,
             entries: first..first + entries as u64,
-            chunks: found.chunks,
+            chunks: stored.chunks,
         };
         replica.take_over(&saved, predecessor);
         self.replicas.remove(&old);
         self.forget_log(old);
-        self.is_due(old, None);
+        self.set_due(old, None);
         self.add(replica, now);
         self.update_targets(now);
         tracing::warn!(

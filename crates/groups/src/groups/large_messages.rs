@@ -72,11 +72,11 @@ impl Groups {
         group: GroupId,
         (id, attempt): (CommandId, u64),
     ) {
-        let answer = match self.replicas.get(&group) {
+        let reply = match self.replicas.get(&group) {
             Some(replica) if replica.pending.contains(&id) => GroupReply::Waits,
             _ => GroupReply::Lost,
         };
         self.out
-            .reply(from, (id.boot, id.number), attempt, answer, Bytes::new());
+            .reply(from, (id.boot, id.number), attempt, reply, Bytes::new());
     }
 }

@@ -1,8 +1,8 @@
 //! Shares a node's memory for Raft logs among its replicas.
 //!
 //! A replica may use all the memory that the others leave, and at least an equal share. A replica
-//! that has borrowed memory returns it when it is next settled, by compacting its log. The disk space
-//! for the archives of compacted entries is shared in the same way.
+//! that has borrowed memory returns it when it is next settled, by compacting its log. The disk
+//! space for the archives of compacted entries is shared in the same way.
 
 use std::collections::BTreeMap;
 
@@ -65,8 +65,8 @@ impl Groups {
         self.log_memory.limit = bytes;
     }
 
-    /// Limits the memory for old values that [snapshots](crate::export::frozen) still need. Initially there
-    /// is no limit.
+    /// Limits the memory for old values that [snapshots](crate::export::frozen) still need.
+    /// Initially there is no limit.
     pub fn limit_snapshots(&mut self, bytes: usize) {
         self.frozen.max_bytes = bytes;
     }

@@ -57,8 +57,10 @@ impl Groups {
         let losses = losses.clone();
         for loss in losses.pending(Owner::Groups) {
             let mut is_recorded = true;
-            for of in self.replicas.keys().copied().collect::<Vec<GroupId>>() {
-                let is_done = self.with(now, of, |replica, env| replica.handle_loss(&loss, env));
+            for group_id in self.replicas.keys().copied().collect::<Vec<GroupId>>() {
+                let is_done = self.with(now, group_id, |replica, env| {
+                    replica.handle_loss(&loss, env)
+                });
                 is_recorded &= is_done != Some(false);
             }
             if is_recorded {
@@ -76,9 +78,9 @@ impl Groups {
     pub fn rebuild_status(&self) -> RebuildStatus {
         let is_complete = |replica: &Replica| replica.raft.votes() && !replica.has_lost_state();
         let is_whole = self.view.as_ref().is_some_and(|view| {
-            let listed = view.groups.iter().filter(|listed| !listed.is_expected);
-            let mut here = listed.filter(|listed| listed.row.contains(&self.me.node));
-            here.all(|listed| self.replicas.get(&listed.group).is_some_and(is_complete))
+            let ring_groups = view.groups.iter().filter(|it| !it.is_expected);
+            let mut here = ring_groups.filter(|it| it.row.contains(&self.me.node));
+            here.all(|it| self.replicas.get(&it.group).is_some_and(is_complete))
         });
         let lost = self.replicas.values().filter(|it| it.has_lost_state());
         let corrupt = lost.filter_map(|it| it.state().corruption());

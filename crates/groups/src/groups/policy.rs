@@ -45,8 +45,8 @@ enum Need {
     Merge,
 }
 
-fn need(listed: &ListedGroup, usage: Usage) -> Need {
-    let (policy, then) = (&listed.policy, listed.shards.1);
+fn need(ring_group: &ListedGroup, usage: Usage) -> Need {
+    let (policy, then) = (&ring_group.policy, ring_group.shards.1);
     let percent = policy.percent(usage);
     if then < policy.least() || percent > 100 && usage.keys > 1 {
         Need::Split
@@ -64,8 +64,8 @@ fn interval_ms(seconds: Option<u32>) -> u64 {
 }
 
 impl Policies {
-    pub(super) fn heard(&mut self, now: u64, of: GroupId, usage: Usage, has_rested: bool) {
-        self.neighbours.insert(of, (now, usage, has_rested));
+    pub(super) fn heard(&mut self, now: u64, group_id: GroupId, usage: Usage, has_rested: bool) {
+        self.neighbours.insert(group_id, (now, usage, has_rested));
     }
 
     /// Returns whether no shard needs a change, now or while the node stays idle.
@@ -74,8 +74,8 @@ impl Policies {
     }
 
     /// Why a shard is not split or merged although it should be.
-    pub(super) fn waits_for(&self, of: GroupId) -> Option<String> {
-        self.waits.get(&of).cloned()
+    pub(super) fn waits_for(&self, group_id: GroupId) -> Option<String> {
+        self.waits.get(&group_id).cloned()
     }
 }
 
@@ -86,38 +86,41 @@ impl Groups {
         let mut waits = std::mem::take(&mut self.policy.waits);
         let checks_at = std::mem::take(&mut self.policy.checks_at);
         self.policy.is_busy = false;
-        for listed in &view.groups {
-            let may_change = listed.policy.most() > 1 || listed.shards.0 > 1;
-            let replica = self.replicas.get_mut(&listed.group);
-            let replica = replica.filter(|_| may_change && !listed.is_expected);
-            let interval = interval_ms(listed.policy.stats_interval_s);
+        for ring_group in &view.groups {
+            let may_change = ring_group.policy.most() > 1 || ring_group.shards.0 > 1;
+            let replica = self.replicas.get_mut(&ring_group.group);
+            let replica = replica.filter(|_| may_change && !ring_group.is_expected);
+            let interval = interval_ms(ring_group.policy.stats_interval_s);
             let Some(measured) = replica.and_then(|it| it.measure_shard(now, interval)) else {
                 continue;
             };
             if measured.is_counting {
-                self.touched.insert(listed.group);
+                self.touched.insert(ring_group.group);
             }
-            let is_well = |usage: Usage| usage.load == 0 && need(listed, usage) == Need::Nothing;
+            let is_well =
+                |usage: Usage| usage.load == 0 && need(ring_group, usage) == Need::Nothing;
             self.policy.is_busy |= measured.is_relocating || !measured.usage.is_some_and(is_well);
-            let interval = interval_ms(listed.policy.check_interval_s);
-            let check_at = checks_at.get(&listed.group).copied();
+            let interval = interval_ms(ring_group.policy.check_interval_s);
+            let check_at = checks_at.get(&ring_group.group).copied();
             let check_at = check_at.unwrap_or(u64::MAX).min(now + interval);
-            self.policy.checks_at.insert(listed.group, check_at);
+            self.policy.checks_at.insert(ring_group.group, check_at);
             if now < check_at {
-                self.policy.waits.extend(waits.remove_entry(&listed.group));
+                self.policy
+                    .waits
+                    .extend(waits.remove_entry(&ring_group.group));
                 continue;
             }
             // A decision may need the neighbour's report, so a check lasts for a few rounds.
             if now >= check_at + FRESH_MS {
-                self.policy.checks_at.remove(&listed.group);
+                self.policy.checks_at.remove(&ring_group.group);
             }
-            match self.decide_change(now, listed, view) {
+            match self.decide_change(now, ring_group, view) {
                 Some(Ok(change)) => effects.push(Effect::Shards {
-                    keyspace: listed.keyspace.clone(),
+                    keyspace: ring_group.keyspace.clone(),
                     change,
                 }),
                 Some(Err(waits_for)) => {
-                    self.policy.waits.insert(listed.group, waits_for);
+                    self.policy.waits.insert(ring_group.group, waits_for);
                 }
                 None => {}
             }
@@ -126,19 +129,18 @@ impl Groups {
     }
 
     /// Returns whether the group that a split created should have reported it by now.
-    pub(super) fn is_split_report_late(&self, now: u64, of: GroupId) -> bool {
-        self.is_unchanged_for(now, of, REPORT_DELAY_MS)
+    pub(super) fn is_split_report_late(&self, now: u64, group_id: GroupId) -> bool {
+        self.is_unchanged_for(now, group_id, REPORT_DELAY_MS)
     }
 
     /// Returns whether a shard's cooldown is over.
-    fn has_rested(&self, now: u64, of: GroupId) -> bool {
-        let mut groups = self.view.iter().flat_map(|view| &view.groups);
-        let policy = groups.find(|it| it.group == of).map(|it| it.policy);
-        self.is_unchanged_for(now, of, policy.unwrap_or_default().cooldown_ms())
+    fn has_rested(&self, now: u64, group_id: GroupId) -> bool {
+        let policy = self.ring_group(group_id).map(|it| it.policy);
+        self.is_unchanged_for(now, group_id, policy.unwrap_or_default().cooldown_ms())
     }
 
-    fn is_unchanged_for(&self, now: u64, of: GroupId, ms: u64) -> bool {
-        let replica = self.replicas.get(&of);
+    fn is_unchanged_for(&self, now: u64, group_id: GroupId, ms: u64) -> bool {
+        let replica = self.replicas.get(&group_id);
         replica.is_some_and(|it| {
             let changed_ms = it.state().shard.changed_ms;
             changed_ms == 0 || it.log_time_ms(now) >= changed_ms + ms
@@ -150,17 +152,17 @@ impl Groups {
     fn decide_change(
         &mut self,
         now: u64,
-        listed: &ListedGroup,
+        ring_group: &ListedGroup,
         view: &View,
     ) -> Option<Result<ShardChange, String>> {
-        let (of, policy) = (listed.group, &listed.policy);
-        let leader = self.replicas.get(&of)?.leader()?;
+        let (group_id, policy) = (ring_group.group, &ring_group.policy);
+        let leader = self.replicas.get(&group_id)?.leader()?;
         let usage = leader.usage()?;
-        let need = need(listed, usage);
+        let need = need(ring_group, usage);
         let wait = |text: &str| Some(Err(text.to_owned()));
-        if need == Need::Nothing || listed.wish.is_some() {
+        if need == Need::Nothing || ring_group.wish.is_some() {
             return None;
-        } else if !self.has_rested(now, of) {
+        } else if !self.has_rested(now, group_id) {
             return match need {
                 Need::Split => wait(&format!(
                     "it will be split {} seconds after its last change",
@@ -169,9 +171,9 @@ impl Groups {
                 _ => None,
             };
         }
-        let group = number_of(of);
+        let group = number_of(group_id);
         if need == Need::Split {
-            return if listed.shards.1 >= policy.most() {
+            return if ring_group.shards.1 >= policy.most() {
                 wait("it is too large, and there are as many shards as `shards` allows")
             } else if let Some(at) = leader.middle() {
                 Some(Ok(ShardChange::Split { group, at }))
@@ -179,19 +181,20 @@ impl Groups {
                 wait("it is too large, and all its keys share one slot")
             };
         }
-        let behind =
-            |it: &&ListedGroup| it.keyspace == listed.keyspace && it.slots.0 == listed.slots.1;
+        let behind = |it: &&ListedGroup| {
+            it.keyspace == ring_group.keyspace && it.slots.0 == ring_group.slots.1
+        };
         let next = view
             .groups
             .iter()
             .filter(|it| !it.is_expected)
             .find(behind)?;
-        let known = self.policy.neighbours.get(&next.group);
-        let known = known.filter(|(at, ..)| now < at + FRESH_MS);
-        let Some((_, theirs, has_rested)) = known else {
+        let report = self.policy.neighbours.get(&next.group);
+        let report = report.filter(|(at, ..)| now < at + FRESH_MS);
+        let Some((_, theirs, has_rested)) = report else {
             let message = ShardMessage::Measure {
                 of: next.group,
-                by: of,
+                by: group_id,
             };
             for node in &next.row {
                 let message = GroupMessage::Shard(message.clone());
@@ -199,7 +202,7 @@ impl Groups {
             }
             return None;
         };
-        let is_forced = listed.shards.1 > policy.most();
+        let is_forced = ring_group.shards.1 > policy.most();
         let is_small = policy.percent(usage.with(*theirs)) < policy.merges_below();
         if !(is_forced || is_small) || !has_rested || next.wish.is_some() {
             None
@@ -214,13 +217,13 @@ impl Groups {
     pub(super) fn measured(
         &mut self,
         now: u64,
-        of: GroupId,
+        group_id: GroupId,
         by: GroupId,
     ) -> Option<(ShardMessage, Bytes)> {
-        let usage = self.replicas.get(&of)?.leader()?.usage()?;
-        let has_rested = self.has_rested(now, of);
+        let usage = self.replicas.get(&group_id)?.leader()?.usage()?;
+        let has_rested = self.has_rested(now, group_id);
         let message = ShardMessage::Measured {
-            of,
+            of: group_id,
             by,
             usage,
             has_rested,
@@ -246,15 +249,15 @@ mod tests {
             generation: 1,
         };
         let needs = |shards, (least, most), keys| {
-            let mut listed = view_of(&[(0, SLOTS, group)]).groups.remove(0);
-            listed.shards = (shards, shards);
-            listed.policy = Policy {
+            let mut ring_group = view_of(&[(0, SLOTS, group)]).groups.remove(0);
+            ring_group.shards = (shards, shards);
+            ring_group.policy = Policy {
                 shards: Some((least, most)),
                 keys_per_shard: Some(100),
                 ..Policy::default()
             };
             need(
-                &listed,
+                &ring_group,
                 Usage {
                     keys,
                     ..Usage::default()

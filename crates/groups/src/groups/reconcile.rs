@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rkv_raft::{Event as Happens, GroupId, StoreAddress};
+use rkv_raft::{Event as RaftEvent, GroupId, StoreAddress};
 use rkv_ring::NodeName;
 
 use super::Groups;
@@ -39,7 +39,7 @@ impl Groups {
             self.shards.step_at = Some(now);
             self.suspected.clear();
             self.hellos.retain(|node, _| view.others.contains_key(node));
-            let is_listed = |of: &GroupId| view.groups.iter().any(|listed| listed.group == *of);
+            let is_listed = |group_id: &GroupId| view.groups.iter().any(|it| it.group == *group_id);
             self.accepted.retain(is_listed);
             self.maintenance_at = now;
         }
@@ -56,10 +56,10 @@ impl Groups {
         } else {
             self.coordinator.retry_outages(now);
         }
-        for (of, replica) in &mut self.replicas {
+        for (group_id, replica) in &mut self.replicas {
             let node = node.clone();
-            replica.take(now, Happens::Peer { node, is_up });
-            self.touched.insert(*of);
+            replica.take(now, RaftEvent::Peer { node, is_up });
+            self.touched.insert(*group_id);
         }
         self.review_space(now);
     }
@@ -68,34 +68,34 @@ impl Groups {
     /// later generation exists. An old generation is kept until some node holds data of the new
     /// one, because the node chosen for recovery may have been lost too.
     pub(super) fn remove_obsolete_replicas(&mut self, now: u64, view: &View) {
-        let is_held = |of: GroupId| {
+        let is_held = |group_id: GroupId| {
             let theirs = self.hellos.values().flat_map(|hello| &hello.holds);
-            let mut all = theirs.copied().chain(self.held());
-            all.any(|held| held.group == of)
+            let mut all = theirs.copied().chain(self.hosted());
+            all.any(|hosted| hosted.group == group_id)
         };
-        let listed = view.groups.iter().map(|listed| listed.group);
-        let listed: BTreeMap<u64, GroupId> = listed.map(|it| (it.number, it)).collect();
-        let is_over = |of: &&GroupId| {
-            let mut listed = listed.get(&of.number).into_iter();
-            let is_later = |it: &GroupId| it.generation > of.generation && is_held(*it);
-            let first = of.number >> 32 << 32;
+        let latest = view.groups.iter().map(|it| it.group);
+        let latest: BTreeMap<u64, GroupId> = latest.map(|it| (it.number, it)).collect();
+        let is_over = |group_id: &&GroupId| {
+            let mut latest = latest.get(&group_id.number).into_iter();
+            let is_later = |it: &GroupId| it.generation > group_id.generation && is_held(*it);
+            let first = group_id.number >> 32 << 32;
             let was_dropped = first <= view.highest && !view.keyspaces.contains(&first);
-            of.cluster != view.cluster
+            group_id.cluster != view.cluster
                 || was_dropped
-                || view.retired.contains(&of.number)
-                || !self.successions.contains_key(of) && listed.any(is_later)
+                || view.retired.contains(&group_id.number)
+                || !self.successions.contains_key(group_id) && latest.any(is_later)
         };
         let over = self.replicas.iter().filter(|(_, it)| !it.raft.has_left());
-        let over = over.filter(|(of, _)| !self.shards.is_founded(**of));
-        let over = over.map(|(of, _)| of).filter(is_over);
+        let over = over.filter(|(group_id, _)| !self.shards.is_founded(**group_id));
+        let over = over.map(|(group_id, _)| group_id).filter(is_over);
         let over: Vec<GroupId> = over.copied().collect();
-        for of in over {
-            if !self.is_kept(now, of, view) {
+        for group_id in over {
+            if !self.is_kept(now, group_id, view) {
                 continue;
             }
-            self.tombstones.entry(of).or_default().is_over = true;
-            self.successions.remove(&of);
-            self.with(now, of, |replica, env| {
+            self.tombstones.entry(group_id).or_default().is_over = true;
+            self.successions.remove(&group_id);
+            self.with(now, group_id, |replica, env| {
                 if !replica.raft.has_left() {
                     replica.leave(env);
                 }
@@ -110,9 +110,12 @@ impl Groups {
         }
         let is_empty = |replica: &Replica| !replica.raft.has_data() && !replica.raft.has_left();
         let empty = self.replicas.iter().filter(|(_, it)| is_empty(it));
-        let empty = empty.filter(|(of, _)| !self.shards.is_founded(**of));
-        for of in empty.map(|(of, _)| *of).collect::<Vec<GroupId>>() {
-            self.with(now, of, |replica, env| replica.leave(env));
+        let empty = empty.filter(|(group_id, _)| !self.shards.is_founded(**group_id));
+        for group_id in empty
+            .map(|(group_id, _)| *group_id)
+            .collect::<Vec<GroupId>>()
+        {
+            self.with(now, group_id, |replica, env| replica.leave(env));
         }
     }
 
@@ -120,31 +123,31 @@ impl Groups {
     pub(super) fn bootstrap_assigned_groups(&mut self, now: u64, view: &View) {
         let me = (self.me.node.clone(), self.me.store);
         let is_up = |node: &NodeName| view.others.get(node) == Some(&true);
-        for listed in view
+        for ring_group in view
             .groups
             .iter()
             .filter(|it| it.founder.as_ref() == Some(&me))
         {
-            let of = listed.group;
-            let is_known = self.replicas.contains_key(&of)
-                || self.tombstones.contains_key(&of)
-                || self.successions.values().any(|next| *next == of);
+            let group_id = ring_group.group;
+            let is_known = self.replicas.contains_key(&group_id)
+                || self.tombstones.contains_key(&group_id)
+                || self.successions.values().any(|next| *next == group_id);
             if is_known {
                 continue;
             }
-            if let Some(old) = self.predecessor(of) {
-                self.successions.insert(old, of);
+            if let Some(old) = self.predecessor(group_id) {
+                self.successions.insert(old, group_id);
                 self.with(now, old, Replica::end_for_successor);
                 continue;
             }
             // A store bootstraps a group only once, so its ID can serve as the replica number.
-            if self.create(of, self.me.store.0, now) {
+            if self.create(group_id, self.me.store.0, now) {
                 // The log has no time yet, so even an unconfirmed reading is the best there is.
                 let unix_ms = self.clock.map(|reading| reading.unix_ms_at(now));
-                self.with(now, of, |replica, env| {
-                    replica.take(env.now, Happens::Clock { unix_ms });
-                    let (first, end) = listed.slots;
-                    replica.bootstrap(env.now, first..end, listed.row.iter().any(is_up));
+                self.with(now, group_id, |replica, env| {
+                    replica.take(env.now, RaftEvent::Clock { unix_ms });
+                    let (first, end) = ring_group.slots;
+                    replica.bootstrap(env.now, first..end, ring_group.row.iter().any(is_up));
                 });
             }
         }
@@ -152,12 +155,12 @@ impl Groups {
 
     /// Gives each replica the Raft options and the size limit of its keyspace.
     fn update_options(&mut self, now: u64) {
-        for listed in self.view.iter().flat_map(|view| &view.groups) {
-            if let Some(replica) = self.replicas.get_mut(&listed.group) {
-                let options = raft_options::for_keyspace(&self.options, &listed.policy.raft);
+        for ring_group in self.view.iter().flat_map(|view| &view.groups) {
+            if let Some(replica) = self.replicas.get_mut(&ring_group.group) {
+                let options = raft_options::for_keyspace(&self.options, &ring_group.policy.raft);
                 replica.raft.set_options(now, options);
-                replica.set_eviction(now, listed.policy.eviction);
-                self.touched.insert(listed.group);
+                replica.set_eviction(now, ring_group.policy.eviction);
+                self.touched.insert(ring_group.group);
             }
         }
     }
@@ -170,8 +173,8 @@ impl Groups {
             return;
         };
         let mut targets = Vec::new();
-        for listed in &view.groups {
-            let Some(replica) = self.replicas.get(&listed.group) else {
+        for ring_group in &view.groups {
+            let Some(replica) = self.replicas.get(&ring_group.group) else {
                 continue;
             };
             let site = |node: &NodeName| {
@@ -180,32 +183,32 @@ impl Groups {
                     false => self.hellos.get(node).map(|hello| hello.store),
                 };
                 let node = node.clone();
-                let known = store.map(|store| StoreAddress {
+                let reported = store.map(|store| StoreAddress {
                     node: node.clone(),
                     store,
                 });
-                known.or_else(|| replica.raft.address_of(&node))
+                reported.or_else(|| replica.raft.address_of(&node))
             };
             let leaves = |node: &NodeName| match *node == self.me.node {
                 true => self.leaves,
                 false => self.hellos.get(node).is_some_and(|hello| hello.leaves),
             };
-            let stay = listed.row.iter().filter(|node| !leaves(node));
+            let stay = ring_group.row.iter().filter(|node| !leaves(node));
             let stay = stay.filter(|node| !self.is_too_old(replica, node));
             let mut sites = stay.map(site).collect::<Option<Vec<StoreAddress>>>();
-            if sites.is_none() && listed.row.iter().any(leaves) {
+            if sites.is_none() && ring_group.row.iter().any(leaves) {
                 // A target store is still unknown, and the departing node cannot wait for it.
                 let voters = replica.raft.members().voters.iter().map(|id| &id.site);
                 let voters = voters.filter(|site| !leaves(&site.node));
                 sites = Some(voters.cloned().collect());
             }
             if let Some(sites) = sites {
-                targets.push((listed.group, sites));
+                targets.push((ring_group.group, sites));
             }
         }
-        for (of, sites) in targets {
-            self.with(now, of, |replica, env| {
-                replica.take(env.now, Happens::Target(sites));
+        for (group_id, sites) in targets {
+            self.with(now, group_id, |replica, env| {
+                replica.take(env.now, RaftEvent::Target(sites));
             });
         }
     }

@@ -88,7 +88,7 @@ impl RemovedNodes {
 
     /// Returns the replicas of responsive nodes whose groups can still remove them safely.
     /// `allowance_ms` is the additional time that their elections may take.
-    pub(super) fn held(
+    pub(super) fn hosted(
         &self,
         now: u64,
         allowance_ms: u64,
@@ -97,8 +97,8 @@ impl RemovedNodes {
         there.flat_map(move |(node, removed)| {
             let is_new = now < removed.since + LEADERLESS_MS + allowance_ms;
             let holds = removed.holds.iter().flatten();
-            let counted = holds.filter(move |held| held.is_led || is_new);
-            counted.map(|held| (*held, node.clone()))
+            let counted = holds.filter(move |hosted| hosted.is_led || is_new);
+            counted.map(|hosted| (*hosted, node.clone()))
         })
     }
 

@@ -77,11 +77,11 @@ impl Groups {
     // ---- new groups -----------------------------------------------------------------------------
 
     /// Writes the groups created by splits, in the batch that applies the split.
-    pub(super) fn write_children(&mut self, now: u64, of: GroupId) {
+    pub(super) fn write_children(&mut self, now: u64, group_id: GroupId) {
         loop {
             let split_children = self
                 .replicas
-                .get_mut(&of)
+                .get_mut(&group_id)
                 .map(|it| it.shard_changes.take_children());
             let split_children = split_children.filter(|split_children| !split_children.is_empty());
             let Some(split_children) = split_children else {
@@ -90,9 +90,11 @@ impl Groups {
             for mut child in split_children {
                 let founder = child.founder.take();
                 child.founder = founder.filter(|id| self.may_found(now, child.group, id));
-                self.with(now, of, |replica, env| replica.write_child(child, env));
+                self.with(now, group_id, |replica, env| {
+                    replica.write_child(child, env)
+                });
             }
-            self.with(now, of, Replica::settle);
+            self.with(now, group_id, Replica::settle);
         }
     }
 
@@ -116,15 +118,16 @@ impl Groups {
 
     /// Opens the new groups that have been written. Returns whether there were any.
     pub(super) fn open_children(&mut self, now: u64) -> bool {
-        let is_written = |of: &GroupId| self.replicas.get(of).is_none_or(Replica::is_written);
+        let is_written =
+            |group_id: &GroupId| self.replicas.get(group_id).is_none_or(Replica::is_written);
         let children = &mut self.shards.ready_children;
-        let ready = Vec::from_iter(children.extract_if(.., |(of, _)| is_written(of)));
+        let ready = Vec::from_iter(children.extract_if(.., |(group_id, _)| is_written(group_id)));
         let is_any = !ready.is_empty();
-        for (of, timeline) in ready {
-            if let Err(error) = self.open_one(of, timeline, now) {
-                tracing::error!(group = of.number, %error, "failed to open a new shard");
+        for (group_id, timeline) in ready {
+            if let Err(error) = self.open_one(group_id, timeline, now) {
+                tracing::error!(group = group_id.number, %error, "failed to open a new shard");
             }
-            let letters = self.shards.founded.remove(&of);
+            let letters = self.shards.founded.remove(&group_id);
             for letter in letters.unwrap_or_default() {
                 self.read_whole(now, letter);
             }
@@ -134,23 +137,23 @@ impl Groups {
 
     fn open_one(
         &mut self,
-        of: GroupId,
+        group_id: GroupId,
         timeline: Timeline,
         now: u64,
     ) -> Result<(), rkv_storage::Error> {
-        let found = opening::group(&self.store, of)?;
-        let which = found
-            .which
+        let stored = opening::group(&self.store, group_id)?;
+        let record = stored
+            .record
             .ok_or_else(|| corrupt("missing replica record of a new shard"))?;
         let opening = Opening {
-            chunks: found.chunks,
+            chunks: stored.chunks,
             timeline,
-            ..self.opening(of, which, found.saved)
+            ..self.opening(group_id, record, stored.saved)
         };
         let replica = Replica::open(self.store.clone(), opening, now)?;
-        self.replicas.remove(&of);
-        self.forget_log(of);
-        self.is_due(of, None);
+        self.replicas.remove(&group_id);
+        self.forget_log(group_id);
+        self.set_due(group_id, None);
         self.add(replica, now);
         self.update_targets(now);
         Ok(())
@@ -163,36 +166,45 @@ impl Groups {
         let Some(view) = self.view.clone() else {
             return;
         };
-        let listed = view.groups.iter();
-        let listed: BTreeMap<GroupId, &ListedGroup> = listed.map(|it| (it.group, it)).collect();
+        let ring_groups = view.groups.iter();
+        let ring_groups: BTreeMap<GroupId, &ListedGroup> =
+            ring_groups.map(|it| (it.group, it)).collect();
         let wants = |it: &&ListedGroup| it.wish.is_some() || it.is_expected;
-        let mut is_busy = listed.values().any(wants);
-        let may_want = |(of, replica): &(&GroupId, &Replica)| {
-            let listed = listed.get(of);
+        let mut is_busy = ring_groups.values().any(wants);
+        let may_want = |(group_id, replica): &(&GroupId, &Replica)| {
+            let ring_group = ring_groups.get(group_id);
             // Fast path: nearly all groups match the ring.
             let is_as_listed =
-                listed.is_some_and(|it| !wants(it) && replica.state().shard.end <= it.slots.1);
+                ring_group.is_some_and(|it| !wants(it) && replica.state().shard.end <= it.slots.1);
             replica.raft.has_data() && !(is_as_listed && replica.state().shard.sealed.is_none())
         };
-        let held = self.replicas.iter().filter(may_want);
-        for of in held.map(|(of, _)| *of).collect::<Vec<GroupId>>() {
-            is_busy |= self.poll_merge_outcome(now, of, &view);
-            let leads = self.replicas.get(&of).is_some_and(Replica::leads);
+        let changing = self.replicas.iter().filter(may_want);
+        for group_id in changing
+            .map(|(group_id, _)| *group_id)
+            .collect::<Vec<GroupId>>()
+        {
+            is_busy |= self.poll_merge_outcome(now, group_id, &view);
+            let leads = self.replicas.get(&group_id).is_some_and(Replica::leads);
             if !leads {
                 continue;
             }
-            let change = match listed.get(&of) {
-                Some(listed) if !listed.is_expected => self.step_shard(now, listed, &view),
+            let change = match ring_groups.get(&group_id) {
+                Some(ring_group) if !ring_group.is_expected => {
+                    self.step_shard(now, ring_group, &view)
+                }
                 // The group is serving, but the ring does not list it yet.
-                _ if view.retired.contains(&of.number) => None,
-                _ => self.replicas.get(&of).map(|replica| ShardChange::IsSplit {
-                    group: number_of(of),
-                    at: replica.state().shard.first,
-                }),
+                _ if view.retired.contains(&group_id.number) => None,
+                _ => self
+                    .replicas
+                    .get(&group_id)
+                    .map(|replica| ShardChange::IsSplit {
+                        group: number_of(group_id),
+                        at: replica.state().shard.first,
+                    }),
             };
             if let Some(change) = change {
                 is_busy = true;
-                self.report_to_ring(now, of, &view, change, effects);
+                self.report_to_ring(now, group_id, &view, change, effects);
             }
         }
         self.shards.step_at = is_busy.then_some(now + STEP_MS);
@@ -201,7 +213,7 @@ impl Groups {
     fn report_to_ring(
         &mut self,
         now: u64,
-        of: GroupId,
+        group_id: GroupId,
         view: &View,
         change: ShardChange,
         effects: &mut Vec<Effect>,
@@ -209,57 +221,63 @@ impl Groups {
         let kin = view
             .groups
             .iter()
-            .find(|listed| same_keyspace(listed.group, of));
-        let told_at = self.shards.told.get(&of);
+            .find(|ring_group| same_keyspace(ring_group.group, group_id));
+        let told_at = self.shards.told.get(&group_id);
         if let Some(kin) = kin.filter(|_| told_at.is_none_or(|at| now >= at + REPORT_INTERVAL_MS)) {
-            self.shards.told.insert(of, now);
+            self.shards.told.insert(group_id, now);
             let keyspace = kin.keyspace.clone();
             effects.push(Effect::Shards { keyspace, change });
         }
     }
 
     /// Advances a leader's pending change. Returns the result to report to the ring, if any.
-    fn step_shard(&mut self, now: u64, listed: &ListedGroup, view: &View) -> Option<ShardChange> {
-        let of = listed.group;
-        let shard = self.replicas.get(&of)?.state().shard.clone();
-        let (left, end) = (number_of(of), shard.end);
-        match listed.wish {
-            Some((wish, ShardPlan::Split { at, into })) => {
+    fn step_shard(
+        &mut self,
+        now: u64,
+        ring_group: &ListedGroup,
+        view: &View,
+    ) -> Option<ShardChange> {
+        let group_id = ring_group.group;
+        let shard = self.replicas.get(&group_id)?.state().shard.clone();
+        let (left, end) = (number_of(group_id), shard.end);
+        match ring_group.wish {
+            Some((plan_id, ShardPlan::Split { at, into })) => {
                 let is_over = !shard.has_founded(into) && !shard.slots().contains(&at);
                 if is_over {
-                    return Some(ShardChange::CalledOff { wish });
+                    return Some(ShardChange::CalledOff { wish: plan_id });
                 }
                 if shard.has_founded(into) {
                     // The new group should have reported this itself, but may have lost its
                     // majority.
-                    let is_late = self.is_split_report_late(now, of);
+                    let is_late = self.is_split_report_late(now, group_id);
                     let group = number_of(into);
                     return is_late.then_some(ShardChange::IsSplit { group, at });
                 }
-                self.with(now, of, |it, env| it.split(at, into, true, env));
+                self.with(now, group_id, |it, env| it.split(at, into, true, env));
                 None
             }
-            Some((wish, ShardPlan::Absorb { right })) => match shard.fates.get(&wish) {
+            Some((plan_id, ShardPlan::Absorb { right })) => match shard.fates.get(&plan_id) {
                 Some(true) => Some(ShardChange::IsMerged {
                     left,
                     right: number_of(right),
                 }),
-                Some(false) => Some(ShardChange::CalledOff { wish }),
+                Some(false) => Some(ShardChange::CalledOff { wish: plan_id }),
                 None => {
-                    self.pull(now, (of, right, wish), view);
+                    self.pull(now, (group_id, right, plan_id), view);
                     None
                 }
             },
-            Some((wish, ShardPlan::Yield { left })) => {
-                if shard.sealed.is_none() && shard.declined != Some(wish) {
-                    self.with_leader(now, of, |it, cx| it.seal(left.number, wish, cx));
+            Some((plan_id, ShardPlan::Yield { left })) => {
+                if shard.sealed.is_none() && shard.declined != Some(plan_id) {
+                    self.with_leader(now, group_id, |it, cx| it.seal(left.number, plan_id, cx));
                 }
                 None
             }
             // A recovered ring may have forgotten a merge, and a recovered group a split.
-            None if end > listed.slots.1 => {
-                let behind =
-                    |it: &&ListedGroup| it.slots.0 == listed.slots.1 && same_keyspace(it.group, of);
+            None if end > ring_group.slots.1 => {
+                let behind = |it: &&ListedGroup| {
+                    it.slots.0 == ring_group.slots.1 && same_keyspace(it.group, group_id)
+                };
                 let next = view
                     .groups
                     .iter()
@@ -269,8 +287,8 @@ impl Groups {
                     let right = number_of(next.group);
                     return Some(ShardChange::IsMerged { left, right });
                 }
-                let (at, into) = (listed.slots.1, next.group);
-                self.with(now, of, |it, env| it.split(at, into, false, env));
+                let (at, into) = (ring_group.slots.1, next.group);
+                self.with(now, group_id, |it, env| it.split(at, into, false, env));
                 None
             }
             None => None,
@@ -278,43 +296,47 @@ impl Groups {
     }
 
     /// Requests a sealed neighbour's state, trying one node after another.
-    fn pull(&mut self, now: u64, (left, right, wish): (GroupId, GroupId, u32), view: &View) {
-        let pull = self.shards.pulls.entry((left.number, wish));
+    fn pull(&mut self, now: u64, (left, right, plan_id): (GroupId, GroupId, u32), view: &View) {
+        let pull = self.shards.pulls.entry((left.number, plan_id));
         let (since, tries) = pull.or_insert((now, 0));
         *tries += 1;
         let (since, tries) = (*since, *tries);
         if now >= since + PULL_MS {
-            self.with_leader(now, left, |it, cx| it.decline(wish, cx));
+            self.with_leader(now, left, |it, cx| it.decline(plan_id, cx));
             return;
         }
-        let row = view.groups.iter().filter(|listed| listed.group == right);
-        let mut nodes: Vec<&NodeName> = row.flat_map(|listed| &listed.row).collect();
+        let row = view.groups.iter().filter(|it| it.group == right);
+        let mut nodes: Vec<&NodeName> = row.flat_map(|it| &it.row).collect();
         nodes.extend(view.others.keys().chain([&self.me.node]));
         let to = nodes[tries % nodes.len()].clone();
-        let message = ShardMessage::Pull { right, left, wish };
+        let message = ShardMessage::Pull {
+            right,
+            left,
+            wish: plan_id,
+        };
         self.out
             .send(to, GroupMessage::Shard(message), Bytes::new());
     }
 
     /// Polls for the outcome of a sealed group's merge. Returns whether the group is sealed.
-    fn poll_merge_outcome(&mut self, now: u64, of: GroupId, view: &View) -> bool {
+    fn poll_merge_outcome(&mut self, now: u64, group_id: GroupId, view: &View) -> bool {
         let fault = self.options.fault;
-        let replica = self.replicas.get(&of);
+        let replica = self.replicas.get(&group_id);
         let sealed = replica
             .and_then(|it| Some((it.state().shard.sealed?, it.shard_changes.sealed_for(now))));
         let Some((seal, for_ms)) = sealed else {
             return false;
         };
-        let is_wished = view.groups.iter().any(|listed| {
-            let wish = listed.wish.map(|(wish, _)| wish);
-            listed.group == of && wish == Some(seal.wish)
+        let is_planned = view.groups.iter().any(|ring_group| {
+            let plan_id = ring_group.wish.map(|(plan_id, _)| plan_id);
+            ring_group.group == group_id && plan_id == Some(seal.wish)
         });
-        let gives_up = for_ms > GIVE_UP_MS || !is_wished;
+        let gives_up = for_ms > GIVE_UP_MS || !is_planned;
         if fault == Fault::SealForgotten && for_ms > STEP_MS {
-            self.with_leader(now, of, |it, cx| it.unseal(seal.wish, cx));
+            self.with_leader(now, group_id, |it, cx| it.unseal(seal.wish, cx));
         }
         let message = GroupMessage::Shard(ShardMessage::Fate {
-            right: of,
+            right: group_id,
             left: seal.left,
             wish: seal.wish,
             gives_up,
@@ -334,15 +356,15 @@ impl Groups {
         message: ShardMessage,
         body: Bytes,
     ) {
-        let answer = match message {
-            ShardMessage::Measure { of, by } => self.measured(now, of, by),
+        let reply = match message {
+            ShardMessage::Measure { of: group_id, by } => self.measured(now, group_id, by),
             ShardMessage::Measured {
-                of,
+                of: group_id,
                 usage,
                 has_rested,
                 ..
             } => {
-                self.policy.heard(now, of, usage, has_rested);
+                self.policy.heard(now, group_id, usage, has_rested);
                 None
             }
             ShardMessage::Pull { right, .. } => {
@@ -350,10 +372,14 @@ impl Groups {
                 self.with(now, right, |it, env| it.receive(from, message, body, env));
                 return;
             }
-            ShardMessage::Content { right, left, wish } => {
+            ShardMessage::Content {
+                right,
+                left,
+                wish: plan_id,
+            } => {
                 if let Some(content) = SealedState::decode(body) {
                     self.with_leader(now, left, |it, cx| {
-                        it.absorb(wish, right.number, content, cx)
+                        it.absorb(plan_id, right.number, content, cx)
                     });
                 }
                 None
@@ -361,15 +387,19 @@ impl Groups {
             ShardMessage::Fate {
                 right,
                 left,
-                wish,
+                wish: plan_id,
                 gives_up,
-            } => self.fate(now, right, (left, wish), gives_up),
-            ShardMessage::FateIs { right, wish, heir } => {
-                self.handle_merge_outcome(now, right, wish, heir);
+            } => self.fate(now, right, (left, plan_id), gives_up),
+            ShardMessage::FateIs {
+                right,
+                wish: plan_id,
+                heir,
+            } => {
+                self.handle_merge_outcome(now, right, plan_id, heir);
                 None
             }
         };
-        if let Some((message, body)) = answer {
+        if let Some((message, body)) = reply {
             self.out.send(from, GroupMessage::Shard(message), body);
         }
     }
@@ -379,46 +409,63 @@ impl Groups {
         &mut self,
         now: u64,
         right: GroupId,
-        (left, wish): (u64, u32),
+        (left, plan_id): (u64, u32),
         gives_up: bool,
     ) -> Option<(ShardMessage, Bytes)> {
         let kin = self.replicas.iter();
-        let kin = kin
-            .filter(|(of, it)| same_keyspace(**of, right) && **of != right && it.raft.has_data());
+        let kin = kin.filter(|(group_id, it)| {
+            same_keyspace(**group_id, right) && **group_id != right && it.raft.has_data()
+        });
         let mut decides = None;
-        for (of, replica) in kin {
+        for (group_id, replica) in kin {
             let shard = &replica.state().shard;
-            if let Some(is_absorbed) = shard.fates.get(&wish) {
+            if let Some(is_absorbed) = shard.fates.get(&plan_id) {
                 let heir = is_absorbed.then(|| SlotOwner {
                     slots: (shard.first, shard.end),
-                    group: *of,
+                    group: *group_id,
                     nodes: vec![self.me.node.clone()],
                 });
-                return Some((ShardMessage::FateIs { right, wish, heir }, Bytes::new()));
+                return Some((
+                    ShardMessage::FateIs {
+                        right,
+                        wish: plan_id,
+                        heir,
+                    },
+                    Bytes::new(),
+                ));
             }
-            let is_left = of.number == left || shard.was.contains(&left);
+            let is_left = group_id.number == left || shard.was.contains(&left);
             if replica.leads() && is_left {
-                decides = Some(*of);
+                decides = Some(*group_id);
             }
         }
-        if let Some(of) = decides.filter(|_| gives_up) {
-            self.with_leader(now, of, |it, cx| it.decline(wish, cx));
+        if let Some(group_id) = decides.filter(|_| gives_up) {
+            self.with_leader(now, group_id, |it, cx| it.decline(plan_id, cx));
         }
         None
     }
 
-    fn handle_merge_outcome(&mut self, now: u64, of: GroupId, wish: u32, heir: Option<SlotOwner>) {
-        let replica = self.replicas.get(&of).filter(|it| !it.raft.has_left());
+    fn handle_merge_outcome(
+        &mut self,
+        now: u64,
+        group_id: GroupId,
+        plan_id: u32,
+        heir: Option<SlotOwner>,
+    ) {
+        let replica = self
+            .replicas
+            .get(&group_id)
+            .filter(|it| !it.raft.has_left());
         let seal = replica.and_then(|it| it.state().shard.sealed);
-        if seal.is_none_or(|seal| seal.wish != wish) {
+        if seal.is_none_or(|seal| seal.wish != plan_id) {
             return;
         }
         let Some(heir) = heir else {
-            self.with_leader(now, of, |it, cx| it.unseal(wish, cx));
+            self.with_leader(now, group_id, |it, cx| it.unseal(plan_id, cx));
             return;
         };
-        self.shards.heirs.insert(of, heir);
-        self.tombstones.entry(of).or_default().is_over = true;
-        self.with(now, of, Replica::leave);
+        self.shards.heirs.insert(group_id, heir);
+        self.tombstones.entry(group_id).or_default().is_over = true;
+        self.with(now, group_id, Replica::leave);
     }
 }

@@ -33,10 +33,13 @@ impl Groups {
 
     /// Updates each replica's [`Space`].
     pub(super) fn review_space(&mut self, now: u64) {
-        let all = self.replicas.keys().map(|of| (*of, self.space_of(*of)));
-        let changed = all.filter(|(of, space)| self.replicas[of].space() != space);
-        for (of, space) in changed.collect::<Vec<_>>() {
-            self.with(now, of, |replica, _| replica.set_space(space));
+        let all = self
+            .replicas
+            .keys()
+            .map(|group_id| (*group_id, self.space_of(*group_id)));
+        let changed = all.filter(|(group_id, space)| self.replicas[group_id].space() != space);
+        for (group_id, space) in changed.collect::<Vec<_>>() {
+            self.with(now, group_id, |replica, _| replica.set_space(space));
         }
     }
 
@@ -52,13 +55,15 @@ impl Groups {
         exists && !self.is_node_full(node) && !self.view.as_deref().is_some_and(is_down)
     }
 
-    pub(super) fn space_of(&self, of: GroupId) -> Space {
-        let members = self.replicas[&of].raft.members();
+    pub(super) fn space_of(&self, group_id: GroupId) -> Space {
+        let members = self.replicas[&group_id].raft.members();
         let nodes = members.voters.iter().map(|id| &id.site.node);
         let full: Vec<NodeName> = nodes.filter(|it| self.is_node_full(it)).cloned().collect();
         let is_exhausted = !full.is_empty() && !members.has_majority(|id| self.has_space(id));
-        let refusal = self.store.refusal();
-        let local_error = refusal.filter(|error| matches!(error, Error::Folder { .. }));
+        let local_error = self
+            .store
+            .refusal()
+            .filter(|error| matches!(error, Error::Folder { .. }));
         Space {
             local_error: local_error.map(|error| error.to_string()),
             is_local_full: self.is_full,
@@ -73,14 +78,14 @@ impl Groups {
             return;
         }
         let led = self.replicas.iter().filter(|(_, it)| it.leads());
-        let transfers = led.filter_map(|(of, replica)| {
+        let transfers = led.filter_map(|(group_id, replica)| {
             let mut voters = replica.raft.members().voters.iter();
             let to = voters.find(|id| self.has_space(id) && replica.raft.has_caught_up(id))?;
             let is_needed = !replica.space().is_exhausted();
-            is_needed.then(|| (*of, to.site.node.clone()))
+            is_needed.then(|| (*group_id, to.site.node.clone()))
         });
-        for (of, to) in transfers.collect::<Vec<_>>() {
-            self.with(now, of, |it, _| it.raft.transfer_leadership(now, &to));
+        for (group_id, to) in transfers.collect::<Vec<_>>() {
+            self.with(now, group_id, |it, _| it.raft.transfer_leadership(now, &to));
         }
     }
 }

@@ -25,45 +25,45 @@ impl Groups {
     }
 
     /// Advances the export of an obsolete replica. Returns whether the replica may be deleted.
-    pub(super) fn is_kept(&mut self, now: u64, of: GroupId, view: &View) -> bool {
-        let later = view.groups.iter().find(|listed| {
-            let group = listed.group;
-            group.number == of.number && group.generation > of.generation
+    pub(super) fn is_kept(&mut self, now: u64, group_id: GroupId, view: &View) -> bool {
+        let later = view.groups.iter().find(|ring_group| {
+            let group = ring_group.group;
+            group.number == group_id.number && group.generation > group_id.generation
         });
         let (Some(keep), Some(later)) = (self.keep.clone(), later) else {
             return true;
         };
-        let Some(replica) = self.replicas.get(&of) else {
+        let Some(replica) = self.replicas.get(&group_id) else {
             return true;
         };
-        match self.asides.get(&of) {
+        match self.asides.get(&group_id) {
             // Without a leader, the stale generation has acknowledged no further writes.
             None if replica.raft.is_leaderless() || replica.state().applied.keys == 0 => {
                 return true;
             }
             None if replica.has_lost_state() => return true,
             None => {
-                self.asides.insert(of, ExportState::Draining);
-                self.with(now, of, Replica::end_for_successor);
+                self.asides.insert(group_id, ExportState::Draining);
+                self.with(now, group_id, Replica::end_for_successor);
             }
             Some(ExportState::Writing(is_done)) if is_done.load(Ordering::Acquire) => {
-                self.asides.remove(&of);
+                self.asides.remove(&group_id);
                 return true;
             }
             Some(ExportState::Writing(is_done)) if Arc::strong_count(is_done) == 1 => {
                 // The export failed; retry it.
-                self.asides.insert(of, ExportState::Draining);
+                self.asides.insert(group_id, ExportState::Draining);
             }
             Some(ExportState::Draining) if replica.is_written() => {
                 let is_done = Arc::new(AtomicBool::new(false));
                 let aside = DivergedExport {
                     keyspace: later.keyspace.clone(),
-                    group: of,
+                    group: group_id,
                     held: replica.export_data(self.limits),
                     is_done: is_done.clone(),
                 };
                 self.out.run(vec![Box::pin(async move { keep(aside) })]);
-                self.asides.insert(of, ExportState::Writing(is_done));
+                self.asides.insert(group_id, ExportState::Writing(is_done));
             }
             Some(_) => {}
         }

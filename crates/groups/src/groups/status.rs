@@ -32,15 +32,21 @@ pub struct Leaderless {
 pub type Leaders = BTreeMap<String, BTreeMap<u16, NodeName>>;
 
 impl Groups {
+    /// Returns each group that the ring lists, with the view.
+    fn ring_groups(&self) -> impl Iterator<Item = (&View, &ListedGroup)> {
+        let view = self.view.as_deref().into_iter();
+        view.flat_map(|view| view.groups.iter().map(move |it| (view, it)))
+    }
+
     /// See [`Leaders`].
     pub fn leaders(&self) -> Leaders {
         let mut leaders = Leaders::new();
-        for listed in self.view.iter().flat_map(|view| &view.groups) {
-            let replica = self.replica_with_data(listed.group);
-            let known = replica.and_then(|it| it.raft.leader_node());
-            if let Some(node) = known.or_else(|| self.coordinator.leader(listed.group)) {
-                let of_keyspace = leaders.entry(listed.keyspace.clone()).or_default();
-                of_keyspace.insert(listed.slots.0, node.clone());
+        for ring_group in self.view.iter().flat_map(|view| &view.groups) {
+            let replica = self.replica_with_data(ring_group.group);
+            let leader = replica.and_then(|it| it.raft.leader_node());
+            if let Some(node) = leader.or_else(|| self.coordinator.leader(ring_group.group)) {
+                let of_keyspace = leaders.entry(ring_group.keyspace.clone()).or_default();
+                of_keyspace.insert(ring_group.slots.0, node.clone());
             }
         }
         leaders
@@ -48,13 +54,11 @@ impl Groups {
 
     /// Returns reports on the local replicas of listed groups.
     pub fn reports(&self) -> Vec<GroupReport> {
-        let view = self.view.iter();
-        let listed = view.flat_map(|view| view.groups.iter().map(move |listed| (view, listed)));
-        let here = listed.filter_map(|(view, listed)| {
-            let replica = self.replica_with_data(listed.group)?;
+        let here = self.ring_groups().filter_map(|(view, ring_group)| {
+            let replica = self.replica_with_data(ring_group.group)?;
             let is_lost = replica.raft.is_leaderless()
-                && self.majority_of(listed.group, replica, view) == Majority::Lost;
-            let waits_for = self.policy.waits_for(listed.group);
+                && self.majority_of(ring_group.group, replica, view) == Majority::Lost;
+            let waits_for = self.policy.waits_for(ring_group.group);
             Some(replica.report(self.maintained_at, view.ring, is_lost, waits_for))
         });
         here.collect()
@@ -62,14 +66,13 @@ impl Groups {
 
     /// Returns the replicas here that have stopped, each with its keyspace if the ring is known.
     pub fn stopped(&self) -> Vec<(Option<String>, Stop)> {
-        let stopped = self.replicas.iter().filter_map(|(of, replica)| {
+        let stopped = self.replicas.iter().filter_map(|(group_id, replica)| {
             let stop = replica
                 .raft
                 .stop_reason(replica.state().applied.index)?
                 .clone();
-            let mut listed = self.view.iter().flat_map(|view| &view.groups);
-            let listed = listed.find(|listed| listed.group == *of);
-            Some((listed.map(|listed| listed.keyspace.clone()), stop))
+            let ring_group = self.ring_group(*group_id);
+            Some((ring_group.map(|it| it.keyspace.clone()), stop))
         });
         stopped.collect()
     }
@@ -86,8 +89,8 @@ impl Groups {
                 now < since + LEADERLESS_MS + replica.raft.election_allowance_ms()
             })
         };
-        let mut held = self.replicas.values().filter(|it| it.raft.has_data());
-        staying.next().is_none() || !held.any(decides)
+        let mut hosted = self.replicas.values().filter(|it| it.raft.has_data());
+        staying.next().is_none() || !hosted.any(decides)
     }
 
     /// Returns the keyspaces with a shard whose leader this node cannot reach, directly or through
@@ -99,23 +102,23 @@ impl Groups {
 
     /// Returns the shards whose leader this node cannot reach, with the likely cause.
     pub fn leaderless(&self, now: u64) -> Vec<Leaderless> {
-        let view = self.view.iter();
-        let listed = view.flat_map(|view| view.groups.iter().map(move |listed| (view, listed)));
-        let unserved = listed.filter(|(_, it)| self.coordinator.is_unserved(now, it.group));
+        let unserved = self
+            .ring_groups()
+            .filter(|(_, it)| self.coordinator.is_unserved(now, it.group));
         unserved
-            .map(|(view, listed)| self.leaderless_one(view, listed))
+            .map(|(view, ring_group)| self.leaderless_one(view, ring_group))
             .collect()
     }
 
     /// Probes the groups whose leader may be out of reach even though no request has failed.
     pub(super) fn probe_leaders(&mut self, now: u64, view: &View) {
         let is_down = |node: &&NodeName| view.others.get(*node) == Some(&false);
-        for listed in view.groups.iter().filter(|listed| !listed.is_expected) {
-            let replica = self.replica_with_data(listed.group);
+        for ring_group in view.groups.iter().filter(|it| !it.is_expected) {
+            let replica = self.replica_with_data(ring_group.group);
             let lacks_majority =
-                || 2 * listed.row.iter().filter(is_down).count() >= listed.row.len();
+                || 2 * ring_group.row.iter().filter(is_down).count() >= ring_group.row.len();
             if replica.map_or_else(lacks_majority, |it| it.raft.is_leaderless()) {
-                self.coordinator.suspect(now, listed.group);
+                self.coordinator.suspect(now, ring_group.group);
             }
         }
         self.coordinator.probe(now, &view.groups);
@@ -129,27 +132,27 @@ impl Groups {
         };
         let is_lost =
             |node: &&NodeName| silent.contains(*node) || view.others.get(*node) == Some(&false);
-        for listed in view.groups.iter().filter(|listed| !listed.is_expected) {
-            let replica = self.replica_with_data(listed.group);
+        for ring_group in view.groups.iter().filter(|it| !it.is_expected) {
+            let replica = self.replica_with_data(ring_group.group);
             let leader = replica.and_then(|it| it.raft.leader_node());
-            let leader = leader.or_else(|| self.coordinator.leader(listed.group));
+            let leader = leader.or_else(|| self.coordinator.leader(ring_group.group));
             if leader.is_some_and(|node| silent.contains(node))
-                || 2 * listed.row.iter().filter(is_lost).count() >= listed.row.len()
+                || 2 * ring_group.row.iter().filter(is_lost).count() >= ring_group.row.len()
             {
-                self.coordinator.suspect(now, listed.group);
+                self.coordinator.suspect(now, ring_group.group);
             }
         }
     }
 
-    fn leaderless_one(&self, view: &View, listed: &ListedGroup) -> Leaderless {
-        let keyspace = listed.keyspace.clone();
-        let replica = self.replica_with_data(listed.group);
+    fn leaderless_one(&self, view: &View, ring_group: &ListedGroup) -> Leaderless {
+        let keyspace = ring_group.keyspace.clone();
+        let replica = self.replica_with_data(ring_group.group);
         let Some(replica) = replica else {
             let is_down = |node: &&NodeName| view.others.get(*node) == Some(&false);
             return Leaderless {
                 keyspace,
-                replicas: listed.row.len(),
-                missing: listed.row.iter().filter(is_down).cloned().collect(),
+                replicas: ring_group.row.len(),
+                missing: ring_group.row.iter().filter(is_down).cloned().collect(),
                 is_lost: false,
             };
         };
@@ -165,7 +168,7 @@ impl Groups {
             keyspace,
             replicas: voters.count(),
             missing: missing.map(|id| id.site.node.clone()).collect(),
-            is_lost: self.majority_of(listed.group, replica, view) == Majority::Lost,
+            is_lost: self.majority_of(ring_group.group, replica, view) == Majority::Lost,
         }
     }
 }

@@ -11,13 +11,13 @@ use crate::event::View;
 
 impl Groups {
     /// Returns the non-empty local replicas.
-    pub(super) fn held(&self) -> impl Iterator<Item = HostedReplica> {
+    pub(super) fn hosted(&self) -> impl Iterator<Item = HostedReplica> {
         let holds = self
             .replicas
             .iter()
             .filter(|(_, replica)| replica.raft.has_data());
-        holds.map(|(of, replica)| HostedReplica {
-            group: *of,
+        holds.map(|(group_id, replica)| HostedReplica {
+            group: *group_id,
             last: replica.raft.last_position(),
             is_led: !replica.raft.is_leaderless(),
         })
@@ -27,7 +27,7 @@ impl Groups {
         GroupMessage::Hello(Hello {
             store: self.me.store,
             ring: view.ring,
-            holds: self.held().collect(),
+            holds: self.hosted().collect(),
             asks,
             leaves: self.leaves,
             accepts: self.accepted.clone(),
@@ -55,23 +55,23 @@ impl Groups {
                 .get(node)
                 .is_none_or(|hello| hello.is_full || hello.awaits_rebuild)
         };
-        let asked = others.filter(|node| all || self.is_full || is_due(node));
-        let asked = asked.cloned().collect::<Vec<NodeName>>();
+        let recipients = others.filter(|node| all || self.is_full || is_due(node));
+        let recipients = recipients.cloned().collect::<Vec<NodeName>>();
         // A hello lists all groups, so build it only if there is a recipient.
-        let hello = (!asked.is_empty()).then(|| self.hello(view, true));
-        for (node, hello) in asked.into_iter().zip(hello.iter().cycle()) {
+        let hello = (!recipients.is_empty()).then(|| self.hello(view, true));
+        for (node, hello) in recipients.into_iter().zip(hello.iter().cycle()) {
             self.out.send(node, hello.clone(), Bytes::new());
         }
         if all {
-            self.told = self.held().map(|held| held.group).collect();
+            self.told = self.hosted().map(|hosted| hosted.group).collect();
         }
     }
 
     /// Announces the set of locally held groups if it has changed.
     pub(super) fn announce_groups(&mut self) {
         let is_same = self
-            .held()
-            .map(|held| held.group)
+            .hosted()
+            .map(|hosted| hosted.group)
             .eq(self.told.iter().copied());
         if !is_same || self.leaves {
             self.send_hellos(true);
@@ -87,8 +87,8 @@ impl Groups {
             self.relays.link_works(&from);
         }
         if hello.asks {
-            let answer = self.hello(&view, false);
-            self.out.send(from.clone(), answer, Bytes::new());
+            let reply = self.hello(&view, false);
+            self.out.send(from.clone(), reply, Bytes::new());
         }
         if !view.others.contains_key(&from) {
             self.removed_nodes.record_hello(&from, &hello);
@@ -109,10 +109,10 @@ impl Groups {
             self.accepted.extend(&hello.accepts);
             self.maintenance_at = now;
         }
-        let place = |hello: &Hello| (hello.store, hello.leaves);
+        let placement = |hello: &Hello| (hello.store, hello.leaves);
         let groups = |hello: &Hello| -> Vec<_> { hello.holds.iter().map(|it| it.group).collect() };
         let before = self.hellos.insert(from, hello.clone());
-        if before.as_ref().map(place) != Some(place(&hello)) {
+        if before.as_ref().map(placement) != Some(placement(&hello)) {
             self.update_targets(now);
         }
         if before.as_ref().map(|it| (it.store, it.is_full)) != Some((hello.store, hello.is_full)) {

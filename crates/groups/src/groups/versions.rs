@@ -30,13 +30,13 @@ impl Groups {
 
     /// Informs each state machine replica of the version that all members support.
     pub(super) fn update_versions(&mut self) {
-        let lowest = |listed: &ListedGroup| {
-            let machine = listed.machine.as_ref().unwrap_or(&listed.keyspace);
+        let lowest = |ring_group: &ListedGroup| {
+            let machine = ring_group.machine.as_ref().unwrap_or(&ring_group.keyspace);
             self.machines.get(machine)?;
-            let replica = self.replicas.get(&listed.group)?;
+            let replica = self.replicas.get(&ring_group.group)?;
             let members = replica.raft.members().all().map(|id| &id.site.node);
             // A group starts with one replica, so the nodes that are about to get one count too.
-            let joining = listed
+            let joining = ring_group
                 .row
                 .iter()
                 .filter(|_| replica.state().running.is_none());
@@ -45,9 +45,9 @@ impl Groups {
             all.collect::<Option<Vec<u32>>>()?.into_iter().min()
         };
         let all = self.view.iter().flat_map(|view| &view.groups);
-        let all = all.filter_map(|listed| Some((listed.group, lowest(listed)?)));
-        for (of, version) in all.collect::<Vec<_>>() {
-            if let Some(replica) = self.replicas.get_mut(&of) {
+        let all = all.filter_map(|ring_group| Some((ring_group.group, lowest(ring_group)?)));
+        for (group_id, version) in all.collect::<Vec<_>>() {
+            if let Some(replica) = self.replicas.get_mut(&group_id) {
                 replica.machine.set_common_version(version);
             }
         }

@@ -123,7 +123,7 @@ impl Running {
         let head: Head = rmp_serde::from_slice(&head).map_err(corrupt)?;
         let mut running = match Running::begin(&head.machine, machines) {
             Ok(running) => running,
-            Err(why) => return Ok(Found::Unsupported(why)),
+            Err(stop) => return Ok(Found::Unsupported(stop)),
         };
         running.version = head.version;
         let machine = &running.machine;
@@ -167,13 +167,13 @@ impl Running {
         if self.one.is_some() {
             return Ok(None);
         }
-        let (place, mut slot, mut stop) = (KeyPrefix::default(), 0, None);
+        let (key_prefix, mut slot, mut stop) = (KeyPrefix::default(), 0, None);
         let mut sampled = 0;
         while sampled < SAMPLED_STATES {
-            let Some(used) = stored.next_slot(place, slot)? else {
+            let Some(used) = stored.next_slot(key_prefix, slot)? else {
                 break;
             };
-            let (from, to) = place.heads(used, 0);
+            let (from, to) = key_prefix.heads(used, 0);
             for (_, written) in stored.range(&from, &to, 1)? {
                 sampled += 1;
                 match guarded(|| self.machine.state(Some(&written))) {
@@ -215,9 +215,9 @@ impl Running {
 /// Fails if this program's `machine` is older than the `version` that its group has reached.
 pub(crate) fn check_version(name: &str, machine: &dyn Machine, version: u32) -> Result<(), Stop> {
     match machine.version() {
-        own if own >= version => Ok(()),
-        own => Err(Stop::new(format!(
-            "machine {name} has reached version {version}, and this program has version {own}"
+        supported if supported >= version => Ok(()),
+        supported => Err(Stop::new(format!(
+            "machine {name} has reached version {version}, and this program has version {supported}"
         ))),
     }
 }

@@ -14,18 +14,18 @@ pub fn listed(
 ) -> Vec<ListedGroup> {
     let all = keyspaces.all().flat_map(|(number, keyspace)| {
         let shards = keyspace.shards(number);
-        let group = |of: u32| {
-            let number = group_number(number) + u64::from(of);
-            let known = shards.iter().find(|shard| shard.number == number);
+        let group = |index: u32| {
+            let number = group_number(number) + u64::from(index);
+            let shard = shards.iter().find(|it| it.number == number);
             GroupId {
                 cluster,
                 number,
-                generation: known.map_or(1, |shard| shard.generation),
+                generation: shard.map_or(1, |shard| shard.generation),
             }
         };
-        let wished = |shard: &ListedShard<'_>| {
-            let (id, wish) = shard.wish.filter(|_| !shard.is_expected)?;
-            let wished = match wish {
+        let plan_of = |shard: &ListedShard<'_>| {
+            let (id, plan) = shard.wish.filter(|_| !shard.is_expected)?;
+            let plan = match plan {
                 ShardRequest::Split { at, .. } => ShardPlan::Split {
                     at: *at,
                     into: group(id),
@@ -37,9 +37,9 @@ pub fn listed(
                 }
                 ShardRequest::Merge { left, .. } => ShardPlan::Yield { left: group(*left) },
             };
-            Some((id, wished))
+            Some((id, plan))
         };
-        let listed = shards.iter().map(|shard| ListedGroup {
+        let ring_groups = shards.iter().map(|shard| ListedGroup {
             keyspace: keyspace.name.clone(),
             machine: keyspace.machine_name().map(str::to_owned),
             group: GroupId {
@@ -52,12 +52,12 @@ pub fn listed(
                 .founder
                 .map(|(node, store)| (node.clone(), StoreId(store))),
             row: row(keyspace, shard.home),
-            wish: wished(shard),
+            wish: plan_of(shard),
             is_expected: shard.is_expected,
             policy: keyspace.policy,
             shards: keyspace.shard_count(),
         });
-        listed.collect::<Vec<ListedGroup>>()
+        ring_groups.collect::<Vec<ListedGroup>>()
     });
     all.collect()
 }

@@ -26,10 +26,10 @@ impl View {
         let removed = ring.removed.iter().map(|removed| &removed.node);
         let removed = removed.filter(|node| !ring.members.contains_key(*node));
         let strong = ring.keyspaces.all();
-        let strong = strong.filter(|(_, listed)| !listed.rule.is_eventual());
+        let strong = strong.filter(|(_, keyspace)| !keyspace.rule.is_eventual());
         let strong: Vec<_> = strong.collect();
-        let retired = strong.iter().flat_map(|(number, listed)| {
-            let retired = listed.shards.retired.iter();
+        let retired = strong.iter().flat_map(|(number, keyspace)| {
+            let retired = keyspace.shards.retired.iter();
             retired.map(|group| group_number(*number) + u64::from(*group))
         });
         let replicas = |keyspace: &Keyspace, home| replica_set(ring, keyspace, home, &may_run);

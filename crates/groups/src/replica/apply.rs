@@ -228,7 +228,7 @@ impl Replica {
         let unix_ms = self.state.applied_unix_ms();
         let changes = self.state.sessions.rewind_clients(unix_ms);
         self.state.write_sessions(changes, batch);
-        self.state.note_places(batch);
+        self.state.write_location(batch);
         self.step_timeline(now);
     }
 
@@ -280,7 +280,7 @@ impl Replica {
                 self.absorb(wish, right, &SealedState { head, entries }, batch, env);
             }
         }
-        self.state.note_places(batch);
+        self.state.write_location(batch);
         if self.leads() {
             // Let the followers learn of the commit now, and not with the next heartbeat.
             self.raft.contact_followers(env.now);

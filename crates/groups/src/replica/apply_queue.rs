@@ -222,3 +222,40 @@ impl ApplyQueue {
         !self.is_busy() && std::mem::take(&mut self.is_count_due)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::{TestNode, request};
+
+    #[test]
+    fn running_task_blocks_entries_and_other_tasks() {
+        let (mut node, mut queue) = (TestNode::new(), ApplyQueue::default());
+        queue.spawn(TaskLength::Long, &mut node.env(), |_| {
+            ExclusiveOutput::Members(Vec::new())
+        });
+        queue.request_checkpoint();
+        assert!(queue.budget() == 0 && !queue.take_checkpoint_turn());
+        assert!(!queue.is_stalled(STALLED_MS) && queue.is_stalled(node.now + STALLED_MS));
+        assert!(queue.finish(node.now + LONG_TASK_MS, 1));
+        assert_eq!(queue.expected_length(), TaskLength::Long);
+        assert!(queue.budget() > 0 && queue.take_checkpoint_turn());
+    }
+
+    #[test]
+    fn reset_redirects_reads_and_makes_the_running_task_obsolete() {
+        let (mut node, mut queue) = (TestNode::new(), ApplyQueue::default());
+        let mut pending = PendingRequests::default();
+        let work = |_: ShouldYield<'_>| ExclusiveOutput::Members(Vec::new());
+        queue.spawn(TaskLength::Long, &mut node.env(), work);
+        let request = pending.add(request(1, "get a"));
+        queue.push_back(Effect::ReadAt { request, index: 1 });
+        queue.reset(&mut pending, &mut node.env());
+        assert_eq!(
+            node.replies(),
+            [(1, GroupReply::NotLeader { leader: None })]
+        );
+        queue.spawn(TaskLength::Long, &mut node.env(), work);
+        assert!(!queue.finish(1, 1) && queue.finish(1, 2));
+    }
+}

@@ -265,8 +265,8 @@ impl Digests {
         self.requested = self.requested.max(request);
     }
 
-    /// Logs the next window if one is due. `format` is that of the log if this replica is the leader
-    /// and may write.
+    /// Logs the next window if one is due. `format` is that of the log if this replica is the
+    /// leader and may write.
     pub(super) fn log_window(
         &mut self,
         format: Option<Format>,
@@ -541,5 +541,34 @@ impl Digests {
             divergence: divergence.map(|it| it.description.clone()),
             is_machine: state.running.is_some(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::replica_id;
+
+    fn round(hashes: [(&str, u64); 3]) -> Round {
+        let digest = |hash| StateDigest {
+            version: 1,
+            hash: Some(hash),
+            schema: Schema::new(),
+        };
+        let digests = hashes.map(|(node, hash)| (node.into(), digest(hash)));
+        Round {
+            digests: digests.into(),
+            ..Round::default()
+        }
+    }
+
+    #[test]
+    fn replica_is_outvoted_only_by_an_agreeing_majority() {
+        let (members, a) = (Members::of(["a", "b", "c"].map(replica_id)), "a".into());
+        let split = round([("a", 1), ("b", 2), ("c", 2)]);
+        assert!(split.outvotes(&a, &members) && !split.outvotes(&"b".into(), &members));
+        assert_eq!(split.differing(), BTreeSet::from([a.clone()]));
+        let scattered = round([("a", 1), ("b", 2), ("c", 3)]);
+        assert!(scattered.differing().len() == 3 && !scattered.outvotes(&a, &members));
     }
 }

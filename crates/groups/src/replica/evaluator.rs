@@ -165,3 +165,27 @@ impl Evaluator {
         None
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::{TestNode, request};
+
+    #[test]
+    fn expensive_requests_share_the_budget_of_a_turn() {
+        let (mut node, mut evaluator) = (TestNode::new(), Evaluator::new(1));
+        let body = request(1, "get a").body.unwrap();
+        let mut allowance = |spent_at| {
+            evaluator.spent = (spent_at, u64::MAX / 2);
+            let mut steps = 0;
+            let result = evaluator.attempt(&body, false, &node.env(), |_, budget| {
+                steps = budget.allowance().steps;
+                Err(String::new())
+            });
+            assert!(result.is_some());
+            steps
+        };
+        let (in_this_turn, in_an_earlier_turn) = (allowance(1), allowance(0));
+        assert!(in_this_turn < in_an_earlier_turn / 2);
+    }
+}

@@ -311,3 +311,32 @@ fn single_page(state: Result<Bytes, String>) -> Contents {
     });
     page.map_or_else(Contents::Lost, Contents::Single)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::{GROUP, Serving, request};
+
+    #[test]
+    fn snapshot_holds_writes_until_it_is_confirmed_unchanged() {
+        for has_changed in [false, true] {
+            let mut serving = Serving::new();
+            let index = serving.state.applied.index;
+            let (mut frozen, mut leader) = (FrozenReads::at(index), Leader::new(&serving.state));
+            let position = serving.with(|cx| {
+                let open = (SnapshotOp::HoldAndOpen, 7, Bytes::new());
+                frozen.serve(request(1, "ping"), open, Some(&mut leader), cx);
+                frozen.step(Some(&mut leader), &mut ApplyQueue::default(), cx);
+                position(7, cx)
+            });
+            assert!(serving.node.replies().len() == 1 && !leader.may_write());
+
+            frozen.record_change(index + u64::from(has_changed));
+            let value = [&[0, 0][..], &to_msgpack(&position)].concat();
+            assert_eq!(frozen.confirm(GROUP, 7, &value).is_err(), has_changed);
+            frozen.update_hold(Some(&mut leader));
+            assert!(leader.may_write());
+            assert_eq!(frozen.due(), Some(serving.node.now + LEASE_MS));
+        }
+    }
+}

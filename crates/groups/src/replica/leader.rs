@@ -220,7 +220,7 @@ impl Leader {
             .record(&evaluated.outcome, evaluated.sizes.as_deref());
         self.unapplied.add(index, evaluated.outcome);
         for key in &evaluated.changed {
-            self.changed.note(key, index);
+            self.changed.record_write(key, index);
             self.blocked.record_change(key);
         }
         if !evaluated.events.is_empty() || !evaluated.messages.is_empty() {
@@ -371,5 +371,84 @@ impl Leader {
             0 => Some(between).filter(|at| *at > slots.start),
             _ => self.stats.middle(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::{Serving, arrival, request};
+    use rkv_messages::groups::GroupReply;
+
+    fn submit(leader: &mut Leader, serving: &mut Serving, request: LeaderRequest) {
+        serving.with(|cx| {
+            if let Some(request) = leader.admit(request, cx) {
+                leader.submit(request, cx);
+            }
+        });
+    }
+
+    #[test]
+    fn write_sees_earlier_entries_before_they_are_applied() {
+        let mut serving = Serving::new();
+        let (mut leader, last) = (Leader::new(&serving.state), serving.raft.last());
+        submit(&mut leader, &mut serving, request(1, "set a 1"));
+        submit(&mut leader, &mut serving, request(2, "rename a b"));
+        submit(&mut leader, &mut serving, request(3, "set a 2"));
+        assert_eq!((serving.raft.last(), leader.keys()), (last + 3, 2));
+        assert_eq!(serving.node.replies(), [], "replies wait for the commit");
+    }
+
+    #[test]
+    fn write_is_retried_during_a_hold_or_while_the_store_is_full() {
+        let mut serving = Serving::new();
+        let (mut leader, last) = (Leader::new(&serving.state), serving.raft.last());
+        leader.hold_writes(true);
+        submit(&mut leader, &mut serving, request(1, "set a 1"));
+        leader.hold_writes(false);
+        serving.space.is_local_full = true;
+        submit(&mut leader, &mut serving, request(2, "set a 1"));
+        assert_eq!(
+            serving.node.replies(),
+            [(1, GroupReply::Busy), (2, GroupReply::Busy)]
+        );
+        assert_eq!(serving.raft.last(), last);
+    }
+
+    #[test]
+    fn end_of_leadership_redirects_blocked_requests() {
+        let mut serving = Serving::new();
+        let mut leader = Leader::new(&serving.state);
+        let pop = LeaderRequest::decode(arrival(1, "blpop q 1", Some(1_000)), 0);
+        submit(&mut leader, &mut serving, pop);
+        assert_eq!(leader.due(), Some(serving.node.now + 1_000));
+        leader.end(&mut serving.pending, &mut serving.node.env());
+        assert_eq!(
+            serving.node.replies(),
+            [(1, GroupReply::NotLeader { leader: None })]
+        );
+    }
+
+    #[test]
+    fn deleted_collection_is_purged_one_page_at_a_time() {
+        let mut serving = Serving::new();
+        let mut leader = Leader::new(&serving.state);
+        let members = Vec::from_iter((0..2_000).map(|it| it.to_string())).join(" ");
+        serving.node.limits.inline_steps = u64::MAX / 8;
+        serving.node.limits.inline_time = std::time::Duration::from_secs(60);
+        submit(
+            &mut leader,
+            &mut serving,
+            request(1, &format!("sadd s {members}")),
+        );
+        submit(&mut leader, &mut serving, request(2, "del s"));
+        assert_eq!(leader.pending_purges(), 1);
+        let last = serving.raft.last();
+        serving.with(|cx| leader.step_background(cx));
+        serving.with(|cx| leader.step_background(cx));
+        assert_eq!(serving.raft.last(), last + 1);
+        serving.state.applied.index = last + 1;
+        serving.with(|cx| leader.step_background(cx));
+        assert_eq!(serving.raft.last(), last + 2);
     }
 }

@@ -137,3 +137,36 @@ fn put(group_id: GroupId, row: Row, value: &impl Serialize) -> Op {
 fn delete_replica(group_id: GroupId) -> [Op; 3] {
     [Row::Replica, Row::Vote, Row::Base].map(|row| Op::Delete(layout::row(group_id, row)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::{GROUP, TestNode};
+
+    #[test]
+    fn large_entry_is_chunked_only_in_format_2_and_replaced_whole() {
+        let (mut node, mut queue) = (TestNode::new(), WriteQueue::default());
+        node.limits.chunk_bytes = 100;
+        let mut log = LogWriter::new(GROUP, EntryChunks::default());
+        let (from, to) = layout::entries(GROUP);
+        for (format, bytes, is_chunked) in [
+            (Format::V1, 500, false),
+            (Format::V2, 500, true),
+            (Format::V2, 200, false),
+        ] {
+            let bytes = vec![1; bytes].into();
+            log.write(
+                Record::Entry { index: 1, bytes },
+                format,
+                &mut queue,
+                &mut node.env(),
+            );
+            node.write(&mut queue);
+            let records = node.store.page(&from, &to, 100, usize::MAX).unwrap();
+            assert_eq!(
+                (log.is_chunked(1), records.len() > 1),
+                (is_chunked, is_chunked)
+            );
+        }
+    }
+}

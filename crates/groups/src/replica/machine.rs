@@ -71,3 +71,19 @@ impl MachineHost {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::TestNode;
+
+    #[test]
+    fn command_waits_for_or_fails_on_the_versions_of_the_members() {
+        let (state, mut host) = (TestNode::new().empty_state(), MachineHost::default());
+        assert_eq!(host.version_for("m", 1, &state), Ok(Some(1)));
+        assert_eq!(host.version_for("m", 2, &state), Ok(None));
+        host.set_common_version(2);
+        assert_eq!(host.version_for("m", 1, &state), Ok(Some(2)));
+        assert!(host.version_for("m", 3, &state).is_err());
+    }
+}

@@ -354,3 +354,46 @@ impl PendingRequests {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::{TestNode, request};
+
+    #[test]
+    fn request_gets_only_its_first_reply() {
+        let (mut node, mut pending) = (TestNode::new(), PendingRequests::default());
+        let write = pending.add(request(1, "set a 1"));
+        pending.add(request(2, "get a"));
+        assert!(pending.has_unlogged_write());
+        pending.reject(write, GroupReply::Busy, &mut node.env());
+        pending.redirect(write, &mut node.env());
+        assert!(!pending.has_unlogged_write());
+        pending.abandon_all(&mut node.env());
+        assert_eq!(
+            node.replies(),
+            [(1, GroupReply::Busy), (2, GroupReply::Unsure)]
+        );
+    }
+
+    #[test]
+    fn result_is_withheld_after_a_corrupt_read() {
+        let mut node = TestNode::new();
+        node.guard.set_armed(true);
+        node.guard.trip("corrupt");
+        request(1, "get a").done("value".into(), &mut node.env());
+        assert_eq!(node.replies(), [(1, GroupReply::Unsure)]);
+    }
+
+    #[test]
+    fn shard_rejects_foreign_keys_and_everything_while_sealed() {
+        let (request, slot) = (request(1, "get a"), rkv_ring::Slot::of(b"a").0);
+        let rejection = request.unserved_by(&Shard::of(0..slot), None);
+        assert!(matches!(rejection, Some(GroupReply::WrongShard { .. })));
+        let mut shard = Shard::of(0..slot + 1);
+        assert_eq!(request.unserved_by(&shard, None), None);
+        shard.seal(0, 1, 1);
+        assert_eq!(request.unserved_by(&shard, None), Some(GroupReply::Busy));
+        assert_eq!(request.outside(&shard, None), None);
+    }
+}

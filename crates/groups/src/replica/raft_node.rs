@@ -391,3 +391,37 @@ impl RaftNode {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::Serving;
+
+    #[test]
+    fn proposal_is_dropped_after_a_corrupt_read_or_the_end() {
+        let Serving {
+            mut raft, state, ..
+        } = Serving::new();
+        let next = raft.last() + 1;
+        assert_eq!(raft.propose_internal(1, "a".into()), Some(next));
+        state.guard.set_armed(true);
+        state.guard.trip("corrupt");
+        assert_eq!(raft.propose_internal(1, "b".into()), None);
+
+        let mut raft = Serving::new().raft;
+        raft.stop_at(7);
+        assert_eq!(raft.propose_internal(1, "a".into()), None);
+        assert!(raft.has_data() && raft.stop_reason(0).is_some());
+        raft.leave();
+        assert!(!raft.has_data() && raft.stop_reason(0).is_none());
+    }
+
+    #[test]
+    fn hand_over_to_the_leader_pins_it() {
+        let mut raft = Serving::new().raft;
+        assert!(raft.hand_over(1, "b").is_err() && raft.hand_over(1, "").is_err());
+        assert!(!raft.is_pinned(1));
+        assert_eq!(raft.hand_over(1, "a"), Ok("a".into()));
+        assert!(raft.is_pinned(PIN_MS) && !raft.is_pinned(1 + PIN_MS));
+    }
+}

@@ -238,3 +238,35 @@ fn complete(
     }
     None
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::{Serving, request};
+
+    #[test]
+    fn short_read_is_answered_inline() {
+        let (mut serving, mut reads) = (Serving::new(), ReadPath::default());
+        assert!(
+            serving
+                .with(|cx| reads.read(request(1, "get a"), None, cx))
+                .is_none()
+        );
+        assert_eq!(serving.node.replies(), [(1, GroupReply::Done)]);
+    }
+
+    #[test]
+    fn long_read_is_logged_if_the_state_moves_under_it() {
+        let (mut serving, mut reads) = (Serving::new(), ReadPath::default());
+        reads
+            .queue
+            .push_back(serving.pending.add(request(1, "get a")));
+        serving.with(|cx| reads.start_next(None, cx));
+        assert!(reads.runs(1) && !reads.runs(2));
+        serving.state.move_to(9, &mut rkv_storage::Batch::default());
+        reads.check_location(&serving.state, false);
+        let result = crate::job::Job::failed(1, 1);
+        assert!(serving.with(|cx| reads.finish(result, cx)).is_some());
+        assert!(!reads.is_busy() && serving.node.replies().is_empty());
+    }
+}

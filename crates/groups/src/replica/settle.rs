@@ -227,7 +227,7 @@ impl Replica {
         env: &mut ReplicaContext<'_>,
     ) {
         let now = env.now;
-        let Some(Written { after, is_synced }) = self.write_queue.ended(now, result) else {
+        let Some(Written { after, is_synced }) = self.write_queue.batch_written(now, result) else {
             return;
         };
         if let Some(leader) = self.leader.as_mut().filter(|_| is_synced) {

@@ -46,3 +46,63 @@ impl ShardChanges {
         now.saturating_sub(self.sealed_at)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::TaskOutput;
+    use crate::replica::fixtures::{GROUP, Serving, replica_id};
+    use crate::store::write_queue::{After, WriteQueue};
+    use rkv_raft::{Fault, GroupId};
+
+    #[test]
+    fn split_narrows_the_shard_and_writes_the_local_founder() {
+        let Serving {
+            mut node,
+            raft,
+            mut state,
+            ..
+        } = Serving::new();
+        let (mut changes, mut queue) = (ShardChanges::new(0), WriteQueue::default());
+        let group = GroupId {
+            number: GROUP.number + 1,
+            ..GROUP
+        };
+        state.applied.keys = 10;
+        changes.split_off(
+            (100, group),
+            vec![replica_id("a")],
+            4,
+            &mut state,
+            &raft,
+            &mut node.env(),
+        );
+        assert_eq!((state.shard.slots(), state.applied.keys), (0..100, 6));
+        changes
+            .take_children()
+            .remove(0)
+            .write(&mut queue, Fault::None);
+        assert_eq!(node.write(&mut queue), [After::ChildWritten(group)]);
+    }
+
+    #[test]
+    fn sealed_state_is_sent_once_it_is_stored_and_not_while_in_transit() {
+        let Serving {
+            mut node,
+            raft,
+            mut state,
+            ..
+        } = Serving::new();
+        let (mut changes, merge) = (ShardChanges::new(0), (GROUP, GROUP, 7));
+        state.shard.seal(GROUP.number, 7, 5);
+        changes.read_sealed_state("b".into(), merge, &state, 4, &mut node.env());
+        assert!(node.effects().is_empty());
+        changes.read_sealed_state("b".into(), merge, &state, 5, &mut node.env());
+        let TaskOutput::SealedState(read) = node.run_task() else {
+            panic!("no state")
+        };
+        changes.send_sealed_state(read, &state, &raft, &mut node.env());
+        changes.read_sealed_state("b".into(), merge, &state, 5, &mut node.env());
+        assert_eq!(node.effects().len(), 1);
+    }
+}

@@ -61,3 +61,20 @@ impl ReplicaStats {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::TestNode;
+
+    #[test]
+    fn deleted_keys_count_for_the_replica_and_the_node() {
+        let (mut node, mut stats) = (TestNode::new(), ReplicaStats::default());
+        let mut env = node.env();
+        stats.count_expired(2, &mut env);
+        stats.count_evicted(3, &mut env);
+        let report = stats.report();
+        assert_eq!((report.expired_keys, env.expiry.deleted_keys), (2, 2));
+        assert_eq!((report.evicted_keys, env.eviction.deleted_keys), (3, 3));
+    }
+}

@@ -71,7 +71,7 @@ impl StoreProgress {
         }
         self.queued = index;
         let mut batch = Batch::default();
-        state.note_applied(&mut batch);
+        state.write_applied(&mut batch);
         queue.write(batch.ops, true);
         let prefix_map = state.prefix_map.clone();
         queue.then(After::Applied { index, prefix_map });
@@ -105,5 +105,34 @@ impl StoreProgress {
         if is_synced {
             self.synced = index;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::TestNode;
+
+    #[test]
+    fn applied_index_is_queued_once_and_synced_when_idle() {
+        let (mut node, mut queue) = (TestNode::new(), WriteQueue::default());
+        let mut state = node.empty_state();
+        let mut progress = StoreProgress::of(&state);
+        state.applied.index = 5;
+        progress.queue_applied(&state, &mut queue);
+        progress.queue_applied(&state, &mut queue);
+        progress.queue_sync(&state, &mut queue);
+        assert!(matches!(
+            node.write(&mut queue)[..],
+            [After::Applied { index: 5, .. }]
+        ));
+        progress.record_stored(5, state.prefix_map.clone(), false);
+        assert!(progress.stored_index() == 5 && !progress.is_synced(5));
+
+        progress.queue_sync(&state, &mut queue);
+        assert_eq!(node.write(&mut queue).len(), 1);
+        progress.record_stored(5, state.prefix_map.clone(), true);
+        progress.queue_sync(&state, &mut queue);
+        assert!(queue.is_empty());
     }
 }

@@ -162,11 +162,11 @@ impl Timeline {
             }
             Role::Leader(leader) => Some(leader.step(agreed_ms?, log)),
             Role::Starting { estimate, until } => {
-                let known = match agreed_ms {
+                let source = match agreed_ms {
                     Some(unix_ms) => refine(*estimate, now, unix_ms, log),
                     None => estimate.filter(|it| it.offset_ms == log.clock.offset_ms),
                 };
-                let known_ms = known.and_then(|it| it.time_at(now, log));
+                let known_ms = source.and_then(|it| it.time_at(now, log));
                 if agreed_ms.is_none() && known_ms.is_none() && now < *until {
                     return None;
                 }

@@ -255,7 +255,7 @@ impl KeyspaceCommand {
 
     /// Looks up the command by its name.
     pub(crate) fn find(args: &[Bytes]) -> Option<KeyspaceCommand> {
-        row(args).map(|(_, _, own)| own)
+        row(args).map(|(_, _, command)| command)
     }
 
     /// Whether it may write.
@@ -356,8 +356,8 @@ impl SnapshotOp {
         (self.name(), 3, KeyspaceCommand::Snapshot(self))
     }
 
-    /// Returns whether it goes to the snapshot's [`Holder`](super::Holder). Otherwise it goes to the leader of the
-    /// slot with which its value starts.
+    /// Returns whether it goes to the snapshot's [`Holder`](super::Holder). Otherwise it goes to
+    /// the leader of the slot with which its value starts.
     pub(crate) fn is_for_holder(self) -> bool {
         use SnapshotOp::{Close, Page, Read, Renew};
         matches!(self, Page | Read | Renew | Close)

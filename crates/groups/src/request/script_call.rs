@@ -14,8 +14,8 @@ use rkv_scripts::{Flags, FunctionCall};
 
 use crate::request::keyspace_commands::{FUNCTION, FUNCTION_RO, KeyspaceCommand};
 
-/// Rewrites FCALL or FCALL_RO, with a valid arity, into a call of the function `name` of the library
-/// `source`.
+/// Rewrites FCALL or FCALL_RO, with a valid arity, into a call of the function `name` of the
+/// library `source`.
 pub fn resolve_function(args: &mut Vec<Bytes>, source: &Bytes, name: &str, flags: Flags) {
     let command = match args[0].eq_ignore_ascii_case(b"fcall_ro") {
         true => FUNCTION_RO,
@@ -130,8 +130,8 @@ fn parse_rules(text: &Bytes) -> Result<Rules, Reply> {
     match User::parse(&String::from_utf8_lossy(text)) {
         Ok(user) => Ok(user.rules),
         // The rule may come from a newer version.
-        Err(why) => Err(Reply::error(format!(
-            "ERR a rule of this user is not known: {why}"
+        Err(reason) => Err(Reply::error(format!(
+            "ERR a rule of this user is not known: {reason}"
         ))),
     }
 }

@@ -107,11 +107,11 @@ fn keys_of_script(args: &[Bytes]) -> impl Iterator<Item = &Bytes> {
 /// Returns the keys of a command, in order. Fails if strong keyspaces do not serve the command or
 /// its arity is wrong.
 pub fn keys_of(args: &[Bytes]) -> Result<Vec<&Bytes>, CommandError> {
-    let Some(own) = KeyspaceCommand::find(args) else {
+    let Some(command) = KeyspaceCommand::find(args) else {
         return rkv_types::command::find(args).map(|spec| spec.keys_of(args));
     };
-    own.check(args)?;
-    Ok(match own {
+    command.check(args)?;
+    Ok(match command {
         KeyspaceCommand::Script { .. } => keys_of_script(args).collect(),
         KeyspaceCommand::Watch => args.iter().skip(1).collect(),
         _ => Vec::new(),

@@ -13,7 +13,7 @@ use rkv_storage::salvage::{Recovered, Version};
 use super::SalvagedShard;
 use super::machine::{self, MachineReplay};
 use super::records::{LogEntry, entry_at, read, write};
-use super::replicas::{FreshPrefixes, Replica};
+use super::replicas::{FreshPrefixes, SalvagedReplica};
 use crate::evaluate::outcome::Outcome;
 use crate::machine::Machines;
 use crate::machine::command::Command;
@@ -26,7 +26,7 @@ use crate::store::layout::{self, Note, Row};
 /// The application of one log.
 struct Replay<'a, 'b> {
     recovered: &'a Recovered,
-    replica: &'b mut Replica,
+    replica: &'b mut SalvagedReplica,
     group: GroupId,
     prefixes: &'b mut FreshPrefixes,
     machine: MachineReplay<'a>,
@@ -53,8 +53,8 @@ impl Replay<'_, '_> {
         Ok(first)
     }
 
-    fn lose(&mut self, why: &str) {
-        self.replica.lose(self.recovered.version(), why);
+    fn lose(&mut self, reason: &str) {
+        self.replica.lose(self.recovered.version(), reason);
     }
 
     fn apply_range(&mut self, mut index: u64, last: u64) -> Result<(), Error> {
@@ -149,7 +149,7 @@ impl Replay<'_, '_> {
 /// `is_machine` tells whether the ring lists the keyspace as a machine.
 pub(super) fn apply(
     recovered: &Recovered,
-    replica: &mut Replica,
+    replica: &mut SalvagedReplica,
     (machines, is_machine): (&Machines, bool),
     prefixes: &mut FreshPrefixes,
 ) -> Result<Vec<SalvagedShard>, Error> {
@@ -197,8 +197,8 @@ pub(super) fn apply(
     replay.apply_range(first, last_index)?;
     let (mut split_off, machine) = (replay.split_off, replay.machine);
     let problem = machine.finish(&mut replica.state);
-    if let Some(why) = problem {
-        replica.lose(Version::MAX, &why);
+    if let Some(reason) = problem {
+        replica.lose(Version::MAX, &reason);
     }
     if is_checkpoint_suspect {
         replica.lose(Version::MAX, "the machine's checkpoint may be damaged");

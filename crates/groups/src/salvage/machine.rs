@@ -135,7 +135,7 @@ impl<'a> MachineReplay<'a> {
             Content::Proposal(Proposal::Command { .. }) => {
                 return match self.run(shard, index, entry) {
                     Ok(writes) => write(self.recovered, shard, writes).map(Ok),
-                    Err(why) => Ok(Err(why)),
+                    Err(reason) => Ok(Err(reason)),
                 };
             }
             Content::Proposal(Proposal::EndLife { node, boot }) if shard.machine.is_some() => {
@@ -242,12 +242,12 @@ impl<'a> MachineReplay<'a> {
         if let Some(one) = running.and_then(|it| it.one).filter(|_| self.has_applied) {
             match one.state.serialize() {
                 Ok(serialized) => shard.single_state = Some(serialized),
-                Err(why) => self.failure = Some(why),
+                Err(reason) => self.failure = Some(reason),
             }
         }
         match self.failure {
-            Some(why) => Some(format!(
-                "the machine's last commands were not applied: {why}"
+            Some(reason) => Some(format!(
+                "the machine's last commands were not applied: {reason}"
             )),
             None if self.is_diverged && self.has_applied => {
                 Some("the machine's last commands were applied to a suspect state".to_owned())

@@ -41,7 +41,7 @@ impl FreshPrefixes {
 }
 
 /// A replica whose log is yet to be applied.
-pub(super) struct Replica {
+pub(super) struct SalvagedReplica {
     pub(super) origin: Origin,
     /// `None` for keys without a group.
     pub(super) group: Option<GroupId>,
@@ -51,14 +51,14 @@ pub(super) struct Replica {
     location_gap: Option<Version>,
 }
 
-impl Replica {
+impl SalvagedReplica {
     /// Records that writes to unknown keys are lost up to `version`.
-    pub(super) fn lose(&mut self, version: Version, why: &str) {
+    pub(super) fn lose(&mut self, version: Version, reason: &str) {
         self.state.raise_horizon(version);
         let Range { start, end } = self.state.shard.slots();
-        let note = format!("slots {start}-{}: {why}", end - 1);
-        if !self.notes.contains(&note) {
-            self.notes.push(note);
+        let remark = format!("slots {start}-{}: {reason}", end - 1);
+        if !self.notes.contains(&remark) {
+            self.notes.push(remark);
         }
     }
 }
@@ -86,10 +86,10 @@ fn groups(
             number <= keyspaces.highest() && keyspaces.all().all(|(it, _)| it != number)
         };
         stored.retain(|(_, number), _| !is_dropped((number >> 32) as u32));
-        for listed in crate::listed(keyspaces, ring.cluster, |_, _| Vec::new()) {
-            let (group, (first, end)) = (listed.group, listed.slots);
+        for ring_group in crate::listed(keyspaces, ring.cluster, |_, _| Vec::new()) {
+            let (group, (first, end)) = (ring_group.group, ring_group.slots);
             let entry = stored.entry((group.cluster, group.number));
-            if !listed.is_expected && first < end {
+            if !ring_group.is_expected && first < end {
                 entry.or_insert((group, 0..0)).1 = first..end;
             }
         }
@@ -153,12 +153,12 @@ fn open(
     group: Option<GroupId>,
     prefix: u32,
     slots: Range<u16>,
-) -> Result<Replica, Error> {
+) -> Result<SalvagedReplica, Error> {
     let (shard, shard_gap) = read::<Shard>(recovered, &layout::note(prefix, Note::Shard, &[]))?;
     let (map, map_gap) = read(recovered, &layout::note(prefix, Note::PrefixMap, &[]))?;
     let shard = shard.unwrap_or_else(|| Shard::of(slots));
     let origin = group.map(|group| Origin::Keyspace((group.number >> 32) as u32));
-    Ok(Replica {
+    Ok(SalvagedReplica {
         origin: origin.unwrap_or(Origin::Prefix(prefix)),
         group,
         state: SalvagedShard {
@@ -215,7 +215,7 @@ pub(super) fn find(
     store: &Arc<dyn Store>,
     ring: Option<&Ring>,
     fresh: &mut FreshPrefixes,
-) -> Result<Vec<Replica>, Error> {
+) -> Result<Vec<SalvagedReplica>, Error> {
     let (mut replicas, mut unlinked) = (Vec::new(), Vec::new());
     for (group, slots) in groups(recovered, ring)? {
         let (record, gap) = read::<ReplicaRecord>(recovered, &layout::row(group, Row::Replica))?;
@@ -230,8 +230,8 @@ pub(super) fn find(
         replica.location_gap = replica.location_gap.max(gap);
         let marker = layout::lost_state(record.prefix);
         if recovered.entry(&marker)?.is_some() {
-            let why = "the node had marked this replica as having lost its state";
-            replica.lose(recovered.version(), why);
+            let reason = "the node had marked this replica as having lost its state";
+            replica.lose(recovered.version(), reason);
         } else if let Some(gap) = recovered.newest_gap(&marker, &after(&marker))
             && ring.is_none_or(|ring| ring.members.len() > 1)
         {
@@ -241,8 +241,8 @@ pub(super) fn find(
             );
         }
         if is_stale_generation(ring, group) {
-            let why = "the group has continued without this replica";
-            replica.lose(Version::MAX, why);
+            let reason = "the group has continued without this replica";
+            replica.lose(Version::MAX, reason);
         }
         replicas.push(replica);
     }
@@ -265,13 +265,13 @@ fn is_stale_generation(ring: Option<&Ring>, group: GroupId) -> bool {
 /// Matches the keys that nothing refers to with the replicas that have lost theirs.
 fn relink(
     source: (&Recovered, &Arc<dyn Store>),
-    replicas: &mut Vec<Replica>,
+    replicas: &mut Vec<SalvagedReplica>,
     unlinked: Vec<(GroupId, Range<u16>)>,
     fresh: &mut FreshPrefixes,
 ) -> Result<(), Error> {
     let recovered = source.0;
     let (mut unclaimed, version) = (Unclaimed::read(recovered)?, recovered.version());
-    let has_keys = |unclaimed: &Unclaimed, replica: &Replica| {
+    let has_keys = |unclaimed: &Unclaimed, replica: &SalvagedReplica| {
         let mut parts = replica.state.prefix_map.parts();
         parts.any(|(slots, prefix)| unclaimed.has(prefix, &slots))
     };

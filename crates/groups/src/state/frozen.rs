@@ -1,12 +1,12 @@
 //! A shard's state at one log position, readable from any thread while the shard changes.
 //!
 //! Stores have no point-in-time handle for random reads. Instead, the driver saves the stored value
-//! of a key (its *preimage*) before it submits the first write to it. A reader reads the store first
-//! and the preimages afterwards, so it finds the preimage of any newer value that it has seen.
-//! Memory is needed only for data that changes before the reader has passed it.
+//! of a key (its *preimage*) before it submits the first write to it. A reader reads the store
+//! first and the preimages afterwards, so it finds the preimage of any newer value that it has
+//! seen. Memory is needed only for data that changes before the reader has passed it.
 //!
-//! A frozen state belongs to prefixes and slots, not to a group. It therefore also gets the preimages
-//! of a group that has been split off.
+//! A frozen state belongs to prefixes and slots, not to a group. It therefore also gets the
+//! preimages of a group that has been split off.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -422,13 +422,13 @@ impl FrozenTable<'_> {
             let (mut page, mut bytes) = (Vec::new(), 0);
             let mut rest = Some(range.map(Bytes::copy_from_slice).into());
             while let Some(range) = rest.filter(|_| page.len() < max && bytes < max_bytes) {
-                let (count, entries) = (max - page.len(), MAX_READ_ENTRIES);
-                let found;
-                (found, rest) =
-                    (self.0).read(range, order, (count.min(entries), max_bytes - bytes))?;
-                bytes += bytes_of(&found[..count.min(found.len())]);
-                let found = found.into_iter().take(count);
-                page.extend(found.map(|(key, value)| (replot(&key, 0), value)));
+                let (count, max_entries) = (max - page.len(), MAX_READ_ENTRIES);
+                let entries;
+                (entries, rest) =
+                    (self.0).read(range, order, (count.min(max_entries), max_bytes - bytes))?;
+                bytes += bytes_of(&entries[..count.min(entries.len())]);
+                let entries = entries.into_iter().take(count);
+                page.extend(entries.map(|(key, value)| (replot(&key, 0), value)));
             }
             Ok(page)
         })

@@ -108,8 +108,8 @@ impl ScriptCalls {
     /// Discounts the error with which the script replies, because the client's node counts it.
     pub(crate) fn pass_on(&mut self, reply: &Reply) {
         let code = code_of(reply);
-        self.errors.retain_mut(|(known, count)| {
-            *count -= u64::from(Some(known.as_str()) == code);
+        self.errors.retain_mut(|(counted, count)| {
+            *count -= u64::from(Some(counted.as_str()) == code);
             *count > 0
         });
     }
@@ -131,7 +131,7 @@ impl ScriptCalls {
     }
 
     fn add_errors(&mut self, code: &str, count: u64) {
-        match self.errors.iter().position(|(known, _)| known == code) {
+        match self.errors.iter().position(|(counted, _)| counted == code) {
             Some(at) => self.errors[at].1 += count,
             None if self.errors.len() < MAX_ERROR_CODES => self.errors.push((code.into(), count)),
             None => {}

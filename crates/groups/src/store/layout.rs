@@ -121,10 +121,10 @@ pub(crate) fn read(key: &[u8]) -> Option<(GroupId, Row, u64)> {
 
 /// Returns the key of a metadata record under a prefix.
 pub(crate) fn note(prefix: u32, note: Note, rest: &[u8]) -> Bytes {
-    let place = KeyPrefix::default();
+    let key_prefix = KeyPrefix::default();
     let mut key = BytesMut::with_capacity(9 + rest.len());
-    key.put_u8(place.space);
-    key.put_u8(place.service);
+    key.put_u8(key_prefix.space);
+    key.put_u8(key_prefix.service);
     key.put_u16(METADATA_SLOT);
     key.put_u32(prefix);
     key.put_u8(note as u8);
@@ -140,8 +140,8 @@ pub(crate) fn notes(prefix: u32, kind: Note) -> (Bytes, Bytes) {
     (start, end.into())
 }
 
-/// Returns the key of the marker for a lost state whose metadata is under `prefix`. Its value is the
-/// cause.
+/// Returns the key of the marker for a lost state whose metadata is under `prefix`. Its value is
+/// the cause.
 pub(crate) fn lost_state(prefix: u32) -> Bytes {
     StoreKey::meta(&[b"groups/lost-state/", &prefix.to_be_bytes()[..]].concat())
 }
@@ -161,11 +161,11 @@ pub(crate) fn states() -> (Bytes, Bytes) {
 
 /// Returns the two key ranges of a slot under a prefix: keys' metadata records, and elements.
 pub(crate) fn slot_ranges(slot: u16, prefix: u32) -> [(Bytes, Bytes); 2] {
-    let place = KeyPrefix::default();
+    let key_prefix = KeyPrefix::default();
     [prefix, prefix | PARTS].map(|prefix| {
         let [high, low] = slot.to_be_bytes();
         let [a, b, c, d] = prefix.to_be_bytes();
-        let start = [place.space, place.service, high, low, a, b, c, d];
+        let start = [key_prefix.space, key_prefix.service, high, low, a, b, c, d];
         let end = u64::from_be_bytes(start) + 1;
         let bytes = |key: [u8; 8]| Bytes::copy_from_slice(&key);
         (bytes(start), bytes(end.to_be_bytes()))

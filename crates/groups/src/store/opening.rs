@@ -27,9 +27,9 @@ pub(crate) struct ReplicaRecord {
 
 /// The stored records of one group.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct StoredGroup {
     pub(crate) tombstone: Option<ReplicaTombstone>,
-    pub(crate) which: Option<ReplicaRecord>,
+    pub(crate) record: Option<ReplicaRecord>,
     pub(crate) saved: PersistentState,
     pub(crate) chunks: EntryChunks,
     /// The chunks that the entries in `saved` refer to.
@@ -42,7 +42,7 @@ pub(crate) struct Found {
     pub(crate) has_log: bool,
 }
 
-impl Found {
+impl StoredGroup {
     /// Adds a record; they come in key order. Returns the index of the entry at which to continue,
     /// if the records before that are not needed.
     fn add(&mut self, (row, index): (Row, u64), value: Bytes) -> Result<Option<u64>, Error> {
@@ -50,11 +50,11 @@ impl Found {
         let first = self.saved.base.at.index + 1;
         match row {
             Row::Stone => self.tombstone = Some(parse(&value)?),
-            Row::Replica => self.which = Some(parse(&value)?),
+            Row::Replica => self.record = Some(parse(&value)?),
             Row::Vote => self.saved.vote = parse(&value)?,
             Row::Base => self.saved.base = parse(&value)?,
             // The log of a removed replica may be partly deleted.
-            Row::Entry if self.which.is_none() => return Ok(Some(u64::MAX)),
+            Row::Entry if self.record.is_none() => return Ok(Some(u64::MAX)),
             Row::Entry if index < first => {
                 self.first_archived = Some(index);
                 return Ok(Some(first));
@@ -82,21 +82,21 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
 }
 
 /// Reads all groups that have any records.
-pub(crate) fn groups(store: &Arc<dyn Store>) -> Result<BTreeMap<GroupId, Found>, Error> {
+pub(crate) fn groups(store: &Arc<dyn Store>) -> Result<BTreeMap<GroupId, StoredGroup>, Error> {
     between(store, layout::logs())
 }
 
 /// Reads the records of one group.
-pub(crate) fn group(store: &Arc<dyn Store>, of: GroupId) -> Result<Found, Error> {
-    let found = between(store, layout::rows(of))?.remove(&of);
-    Ok(found.unwrap_or_default())
+pub(crate) fn group(store: &Arc<dyn Store>, group_id: GroupId) -> Result<StoredGroup, Error> {
+    let stored = between(store, layout::rows(group_id))?.remove(&group_id);
+    Ok(stored.unwrap_or_default())
 }
 
 fn between(
     store: &Arc<dyn Store>,
     (mut from, to): (Bytes, Bytes),
-) -> Result<BTreeMap<GroupId, Found>, Error> {
-    let mut all: BTreeMap<GroupId, Found> = BTreeMap::new();
+) -> Result<BTreeMap<GroupId, StoredGroup>, Error> {
+    let mut all: BTreeMap<GroupId, StoredGroup> = BTreeMap::new();
     loop {
         let page = store.page(&from, &to, usize::MAX, PAGE_BYTES)?;
         if page.is_empty() {
@@ -114,9 +114,9 @@ fn between(
             };
         }
     }
-    for found in all.values_mut().filter(|it| it.which.is_some()) {
-        let (saved, stored) = (&mut found.saved, std::mem::take(&mut found.stored_chunks));
-        found.chunks = EntryChunks::load(saved.base.at.index + 1, &mut saved.entries, stored)?;
+    for group in all.values_mut().filter(|it| it.record.is_some()) {
+        let (saved, stored) = (&mut group.saved, std::mem::take(&mut group.stored_chunks));
+        group.chunks = EntryChunks::load(saved.base.at.index + 1, &mut saved.entries, stored)?;
     }
     Ok(all)
 }

@@ -317,30 +317,32 @@ impl StoredTable<'_> {
     /// interleaved and cost a seek per slot, so a long search ends at the slot that it has reached.
     fn first_used(
         &self,
-        place: KeyPrefix,
+        key_prefix: KeyPrefix,
         slots: Range<u16>,
         prefix: u32,
     ) -> Result<Option<u16>, ReadError> {
         const MAX_SEEKS: usize = 16;
-        let (_, end) = place.heads(slots.end - 1, 0);
+        let (_, end) = key_prefix.heads(slots.end - 1, 0);
         let end = replot(&end, prefix);
         let mut slot = slots.start;
         for _ in 0..MAX_SEEKS {
             if slot >= slots.end {
                 break;
             }
-            let (from, _) = place.heads(slot, 0);
+            let (from, _) = key_prefix.heads(slot, 0);
             let from = replot(&from, prefix);
             let first = self.store.page(&from, &end, 1, usize::MAX);
             let Some((first, _)) = first.map_err(unreadable)?.pop() else {
                 return Ok(None);
             };
-            let (found, _) = slot_of(&first);
+            let (used, _) = slot_of(&first);
             match replot(&first, prefix) == first && slot_of(&first).1 {
-                true => return Ok(Some(found)),
+                true => return Ok(Some(used)),
                 // The entry found sorts after or before this slot's metadata records.
-                false if first[..] > *replot(&place.heads(found, 0).0, prefix) => slot = found + 1,
-                false => slot = found,
+                false if first[..] > *replot(&key_prefix.heads(used, 0).0, prefix) => {
+                    slot = used + 1
+                }
+                false => slot = used,
             }
         }
         Ok((slot < slots.end).then_some(slot))
@@ -382,13 +384,13 @@ impl Table for StoredTable<'_> {
         Ok(page.into_iter().map(plain).collect())
     }
 
-    fn next_slot(&self, place: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
+    fn next_slot(&self, key_prefix: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
         for (slots, prefix) in self.prefix_map.parts() {
             let slots = slot.max(slots.start)..slots.end;
             if !slots.is_empty()
-                && let Some(found) = self.first_used(place, slots, prefix)?
+                && let Some(used) = self.first_used(key_prefix, slots, prefix)?
             {
-                return Ok(Some(found));
+                return Ok(Some(used));
             }
         }
         Ok(None)
@@ -447,21 +449,21 @@ impl Table for Layered<'_> {
     }
 
     fn range(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, ReadError> {
-        let found = self.over_others(|layer, below| {
+        let entries = self.over_others(|layer, below| {
             range_over(below, |from, to| layer.range(from, to), (from, to), max)
         });
-        found.unwrap_or_else(|| self.stored.range(from, to, max))
+        entries.unwrap_or_else(|| self.stored.range(from, to, max))
     }
 
     fn range_back(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, ReadError> {
-        let found = self.over_others(|layer, below| {
+        let entries = self.over_others(|layer, below| {
             range_back_over(below, |from, to| layer.range(from, to), (from, to), max)
         });
-        found.unwrap_or_else(|| self.stored.range_back(from, to, max))
+        entries.unwrap_or_else(|| self.stored.range_back(from, to, max))
     }
 
-    fn next_slot(&self, place: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
-        let (from, _) = place.heads(slot, 0);
+    fn next_slot(&self, key_prefix: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
+        let (from, _) = key_prefix.heads(slot, 0);
         let mut min = None;
         for layer in self.layers {
             min = min.into_iter().chain(layer.first_slot(&from)).min();
@@ -469,7 +471,7 @@ impl Table for Layered<'_> {
                 return Ok(min);
             }
         }
-        let below = self.stored.next_slot(place, slot)?;
+        let below = self.stored.next_slot(key_prefix, slot)?;
         Ok(min.into_iter().chain(below).min())
     }
 }
@@ -488,14 +490,14 @@ mod tests {
     #[test]
     fn search_for_a_used_slot_is_bounded_among_other_prefixes() {
         let store = Direct::new(std::sync::Arc::new(Memory::new()), Faults::default());
-        let (place, mut batch) = (KeyPrefix::default(), rkv_storage::Batch::default());
+        let (key_prefix, mut batch) = (KeyPrefix::default(), rkv_storage::Batch::default());
         for (slot, prefix) in (0..1_000).map(|slot| (slot, 3)).chain([(900, 4)]) {
-            batch.put(replot(&place.heads(slot, 1).0, prefix), Bytes::new());
+            batch.put(replot(&key_prefix.heads(slot, 1).0, prefix), Bytes::new());
         }
         store.apply(&batch).unwrap();
         let prefix_map = PrefixMap::new(0..1_000, 4);
         let stored = StoredTable::new(&store, &prefix_map);
-        let next = |slot: &u16| stored.next_slot(place, slot + 1).unwrap();
+        let next = |slot: &u16| stored.next_slot(key_prefix, slot + 1).unwrap();
         let visited: Vec<u16> = std::iter::successors(Some(0), next).collect();
         assert!(visited.contains(&900));
         assert!(visited.windows(2).all(|pair| pair[1] - pair[0] <= 20));
@@ -564,9 +566,9 @@ mod tests {
             backwards.reverse();
             prop_assert_eq!(&backwards, &range);
             for (key, (index, value)) in written.range(from..to) {
-                let found = range.iter().find(|(other, _)| *other == key);
-                prop_assert!(*index <= shown || found.is_some());
-                prop_assert!(found.is_none_or(|(_, found)| *found == value));
+                let entry = range.iter().find(|(other, _)| *other == key);
+                prop_assert!(*index <= shown || entry.is_some());
+                prop_assert!(entry.is_none_or(|(_, read)| *read == value));
             }
         }
     }

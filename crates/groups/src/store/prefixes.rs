@@ -187,7 +187,7 @@ impl Prefixes {
     }
 
     /// Handles the result of the last batch.
-    pub(crate) fn ended(&mut self, now: u64, result: &Result<(), Error>) {
+    pub(crate) fn batch_written(&mut self, now: u64, result: &Result<(), Error>) {
         self.is_writing = false;
         if result.is_err() {
             self.retry(now);
@@ -246,9 +246,9 @@ mod tests {
         }
         // A failed batch is repeated.
         prefixes.step(0).unwrap();
-        prefixes.ended(0, &Err(Error::Busy));
+        prefixes.batch_written(0, &Err(Error::Busy));
         store.apply(&prefixes.step(RETRY_MS).unwrap()).unwrap();
-        prefixes.ended(RETRY_MS, &Ok(()));
+        prefixes.batch_written(RETRY_MS, &Ok(()));
         assert_eq!(prefixes.due(), None);
         assert!(store.is_empty(&[], &[0xff]).unwrap());
     }
@@ -277,7 +277,7 @@ mod tests {
         while prefixes.due().is_some() {
             if let Some(batch) = prefixes.step(0) {
                 store.apply(&batch).unwrap();
-                prefixes.ended(0, &Ok(()));
+                prefixes.batch_written(0, &Ok(()));
             }
         }
         let (from, to) = layout::states();

@@ -113,8 +113,8 @@ impl Table for ReadView<'_> {
         self.check(self.is_written(from), false).and(page)
     }
 
-    fn next_slot(&self, place: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
-        let next = self.table.next_slot(place, slot)?;
+    fn next_slot(&self, key_prefix: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
+        let next = self.table.next_slot(key_prefix, slot)?;
         let mut passed = slot..=next.unwrap_or(SLOTS - 1);
         self.check(passed.any(|slot| self.written.has(slot)), false)?;
         Ok(next)

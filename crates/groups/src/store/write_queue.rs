@@ -8,8 +8,8 @@
 //! bulk of a large write goes ahead of its batch in parts, each synced separately. While the store
 //! is congested, large batches wait here, which leaves its remaining capacity to small ones.
 //!
-//! A few applied writes wait briefly for the next log entry, and are written with it. Otherwise each
-//! command of a single client would take two trips to the store's thread.
+//! A few applied writes wait briefly for the next log entry, and are written with it. Otherwise
+//! each command of a single client would take two trips to the store's thread.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -261,7 +261,11 @@ impl WriteQueue {
     }
 
     /// Handles the result of the in-flight batch. `None` if it failed or was only a part.
-    pub(crate) fn ended(&mut self, now: u64, result: &Result<(), Error>) -> Option<Written> {
+    pub(crate) fn batch_written(
+        &mut self,
+        now: u64,
+        result: &Result<(), Error>,
+    ) -> Option<Written> {
         if result.is_err() {
             self.again_at = Some(now + RETRY_MS);
             return None;
@@ -318,7 +322,7 @@ mod tests {
         write_queue.submit(0, false, || false).unwrap();
         write_queue.write([put(1)], true);
         write_queue.give_up(&[1]);
-        assert_eq!(write_queue.ended(0, &Err(Error::Full)), None);
+        assert_eq!(write_queue.batch_written(0, &Err(Error::Full)), None);
         assert_eq!(
             write_queue.submit(RETRY_MS, false, || false).unwrap().0.ops[..],
             [put(2)]
@@ -341,12 +345,15 @@ mod tests {
             let (batch, sync) = queue.submit(now, false, || false).unwrap();
             assert_eq!((&batch.ops[..], sync), (&[put(number)][..], true));
             queue.write_ahead([vec![put(4)]]);
-            assert_eq!(queue.ended(now, &result), None);
+            assert_eq!(queue.batch_written(now, &result), None);
             assert!(!queue.is_still());
         }
         let (batch, sync) = queue.submit(RETRY_MS, false, || false).unwrap();
         assert_eq!((&batch.ops[..], sync), (&[put(3)][..], false));
-        assert_eq!(queue.ended(0, &Ok(())).unwrap().after, [After::Write(1)]);
+        assert_eq!(
+            queue.batch_written(0, &Ok(())).unwrap().after,
+            [After::Write(1)]
+        );
     }
 
     #[test]
@@ -354,7 +361,7 @@ mod tests {
         let mut queue = WriteQueue::default();
         queue.write([put(1)], true);
         assert!(queue.submit(0, false, || true).is_some());
-        queue.ended(0, &Ok(()));
+        queue.batch_written(0, &Ok(()));
         let value = Bytes::from(vec![0; MAX_URGENT_BYTES + 1]);
         queue.write([Op::Put(Bytes::new(), value)], true);
         assert_eq!(queue.submit(0, false, || true), None);
@@ -377,7 +384,7 @@ mod tests {
         assert!(!queue.defer(1, true));
         let (batch, sync) = queue.submit(1, false, || false).unwrap();
         assert_eq!((&batch.ops[..], sync), (&[put(1), put(2)][..], true));
-        queue.ended(2, &Ok(()));
+        queue.batch_written(2, &Ok(()));
 
         apply(&mut queue, 2);
         assert!(queue.defer(10, true));
@@ -397,11 +404,11 @@ mod tests {
         let first = write_queue.submit(0, false, || false).unwrap();
         write_queue.write([put(2)], true);
         assert_eq!(write_queue.submit(0, false, || false), None);
-        assert_eq!(write_queue.ended(0, &Err(Error::Full)), None);
+        assert_eq!(write_queue.batch_written(0, &Err(Error::Full)), None);
         assert_eq!(write_queue.submit(RETRY_MS - 1, false, || false), None);
         assert_eq!(write_queue.submit(RETRY_MS, false, || false), Some(first));
         assert_eq!(write_queue.submit(2 * RETRY_MS, false, || false), None);
-        let landed = write_queue.ended(RETRY_MS, &Ok(())).unwrap();
+        let landed = write_queue.batch_written(RETRY_MS, &Ok(())).unwrap();
         assert_eq!(
             (landed.after, landed.is_synced),
             (vec![After::Write(1)], true)

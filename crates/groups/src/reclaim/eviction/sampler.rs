@@ -137,23 +137,23 @@ impl Sampler {
         }
     }
 
-    /// Samples until the window has `wanted` keys or all candidates. Returns `false` if `budget`
+    /// Samples until the window has `count` keys or all candidates. Returns `false` if `budget`
     /// runs out first.
     fn fill(
         &mut self,
         table: &Layered<'_>,
         ranking: &Ranking<'_>,
-        wanted: usize,
+        count: usize,
         budget: &mut usize,
     ) -> Result<bool, ReadError> {
-        while self.window.len() < wanted && self.window_bytes < MAX_WINDOW_BYTES && self.rewinds < 2
+        while self.window.len() < count && self.window_bytes < MAX_WINDOW_BYTES && self.rewinds < 2
         {
             if *budget == 0 {
                 return Ok(false);
             }
             let max_count = match ranking.settings.policy.is_volatile() {
                 true => usize::MAX,
-                false => wanted - self.window.len(),
+                false => count - self.window.len(),
             };
             for (entry, head) in self.cursor.read(table, max_count, budget)? {
                 let expires_at_ms = footprint::expiry_of(&head);

@@ -92,7 +92,7 @@ impl ScrubSweep {
         let Some(ScrubRequest { id, .. }) = self.open_request() else {
             return self.position.clone();
         };
-        let position = self.position.clone().filter(|(of, _)| *of == id);
+        let position = self.position.clone().filter(|(current, _)| *current == id);
         position.or(Some((id, Bytes::new())))
     }
 

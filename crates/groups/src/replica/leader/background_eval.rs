@@ -89,3 +89,35 @@ impl BackgroundEval {
         running.chain(self.queue)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::request;
+
+    #[test]
+    fn unstarted_requests_return_to_the_front_of_the_queue() {
+        let (mut background, mut pending) = (BackgroundEval::default(), PendingRequests::default());
+        let [first, second, third] = [1, 2, 3].map(|it| pending.add(request(it, "incr a")));
+        background.enqueue(second);
+        let ids = background.take_job(first, &pending);
+        assert_eq!(ids, [first, second]);
+        background.start(RunningJob {
+            number: 7,
+            ids,
+            changed_key: None,
+        });
+        background.enqueue(third);
+        assert_eq!(background.next_queued(), None);
+        assert!(background.finish(6, Vec::new(), &mut pending).is_none());
+
+        let unstarted = request(2, "incr a");
+        let unstarted = JobRequest::new(unstarted.body.unwrap(), unstarted.traits);
+        assert!(
+            background
+                .finish(7, vec![unstarted], &mut pending)
+                .is_some()
+        );
+        assert_eq!(Vec::from_iter(background.into_all()), [second, third]);
+    }
+}

@@ -4,7 +4,8 @@
 //! leader; a request that is no longer polled is dropped. Every reply goes through the log, a
 //! timeout too: that proves leadership and keeps a delayed duplicate from taking an element.
 //!
-//! A request of another node is woken and must claim its element (`presence`, `reservations`).
+//! A request of another node is woken and must claim its element (`pending/presence` and
+//! `reservations`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -310,5 +311,55 @@ impl BlockedClients {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::{GROUP, TestNode, arrival};
+
+    fn blocked_on_q(waits_ms: u64) -> (BlockedClients, PendingRequests, RequestId) {
+        let (mut blocked, mut pending) = (BlockedClients::default(), PendingRequests::default());
+        let mut pop = LeaderRequest::decode(arrival(1, "blpop q 0", Some(waits_ms)), 0);
+        pop.presence = Presence::Unknown;
+        blocked.block(0, pop, false, &mut pending);
+        let id = blocked.queue(&"q".into()).next().unwrap();
+        (blocked, pending, id)
+    }
+
+    #[test]
+    fn timeout_waits_until_a_changed_key_has_been_served() {
+        let (mut blocked, _, id) = blocked_on_q(100);
+        blocked.record_change(&"q".into());
+        assert_eq!(blocked.next_over(100), None);
+        assert_eq!(blocked.next_changed(), Some("q".into()));
+        assert_eq!(blocked.next_over(100 + TIMEOUT_RETRY_MS), Some((id, true)));
+    }
+
+    #[test]
+    fn request_that_is_no_longer_polled_is_dropped() {
+        let (mut blocked, _, id) = blocked_on_q(60_000);
+        assert!(blocked.record_poll(1_000, id, &mut Presence::Unknown, false));
+        assert_eq!(blocked.next_over(POLL_TIMEOUT_MS), None);
+        assert_eq!(
+            blocked.next_over(1_000 + POLL_TIMEOUT_MS),
+            Some((id, false))
+        );
+    }
+
+    #[test]
+    fn unanswered_wake_up_releases_the_reserved_key() {
+        let (mut blocked, mut pending, id) = blocked_on_q(60_000);
+        blocked.reserve(&"q".into());
+        assert!(blocked.wake(
+            GROUP,
+            id,
+            pending.get_mut(id).unwrap(),
+            &mut TestNode::new().env()
+        ));
+        blocked.expire_wake_ups(blocked.due().unwrap(), &mut pending);
+        assert!(pending.get(id).unwrap().presence.is_unresponsive());
+        assert!(blocked.next_changed().is_some() && !blocked.is_reserved(&"q".into()));
     }
 }

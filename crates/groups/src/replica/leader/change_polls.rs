@@ -71,3 +71,38 @@ impl ChangePolls {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::{TestNode, request};
+    use rkv_messages::groups::GroupReply;
+
+    #[test]
+    fn poll_waits_for_a_change_and_an_unpolled_log_is_dropped() {
+        let (mut node, mut pending) = (TestNode::new(), PendingRequests::default());
+        let (mut polls, mut log) = (ChangePolls::default(), Some(ChangeLog::new(1)));
+        let (slots, at) = ((0, 100), |index| Cursor {
+            group: (1, 1),
+            index,
+        });
+        let poll = Poll {
+            slots,
+            waits: true,
+            after: Some(at(1)),
+        };
+        polls.add(node.now, pending.add(request(1, "ping")), poll);
+        polls.reply(&mut log, slots, at(1), &mut pending, &mut node.env());
+        assert_eq!(
+            (node.replies(), polls.due()),
+            (vec![], Some(node.now + WAIT_MS))
+        );
+
+        log.as_mut().unwrap().record(2, Some(b"key"));
+        polls.reply(&mut log, slots, at(2), &mut pending, &mut node.env());
+        assert_eq!(node.replies(), [(1, GroupReply::Done)]);
+        node.now += RETENTION_MS;
+        polls.reply(&mut log, slots, at(2), &mut pending, &mut node.env());
+        assert!(log.is_none());
+    }
+}

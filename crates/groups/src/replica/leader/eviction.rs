@@ -183,3 +183,30 @@ impl LeaderEviction {
         self.appended = index;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::TestNode;
+
+    #[test]
+    fn shard_is_measured_only_while_it_has_a_limit() {
+        let (state, mut eviction) = (TestNode::new().empty_state(), LeaderEviction::default());
+        let due = |eviction: &mut LeaderEviction, maxmemory| {
+            let settings = Eviction {
+                maxmemory,
+                ..Eviction::default()
+            };
+            eviction.follow(settings, 0..10, 0, || 0);
+            eviction.schedule(50, 0, true, Pressure::default());
+            eviction.due()
+        };
+        assert_eq!(
+            (due(&mut eviction, 0), due(&mut eviction, 1 << 20)),
+            (None, Some(50))
+        );
+        let victims = state.read_under(&state.fresh, |table| eviction.choose_victims(table, 0, 0));
+        assert!(victims.unwrap().is_empty());
+        assert_eq!(due(&mut eviction, 1 << 20), None);
+    }
+}

@@ -68,3 +68,18 @@ impl KeyScan {
         (page.keys, continues)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::TestNode;
+
+    #[test]
+    fn complete_scan_rests_until_the_next_entry() {
+        let (state, mut scan) = (TestNode::new().empty_state(), KeyScan::default());
+        assert!(!scan.is_idle(5, 100));
+        let page = state.read_under(&state.fresh, |table| scan.next_page(table, 5, 100));
+        assert_eq!(page, (vec![], false));
+        assert!(scan.is_idle(5, 1_000) && !scan.is_idle(6, 100));
+    }
+}

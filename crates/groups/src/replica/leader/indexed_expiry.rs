@@ -100,3 +100,19 @@ impl IndexedExpiry {
         (indexed_to >= slots.end.min(slots.start + CHECKPOINT_SLOTS)).then_some(indexed_to)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn step_waits_for_the_pause_and_for_the_previous_step() {
+        let mut expiry = IndexedExpiry::default();
+        expiry.record_step(9);
+        expiry.pause_until(200);
+        expiry.schedule(Some(100), 8);
+        assert_eq!(expiry.due(), None);
+        expiry.schedule(Some(100), 9);
+        assert_eq!(expiry.due(), Some(200));
+    }
+}

@@ -205,7 +205,7 @@ impl Leader {
         self.record_writes(index, outcome, cx.state);
         self.eviction.forget(&step.keys);
         for key in &step.keys {
-            self.changed.note_expiry(key, index);
+            self.changed.record_expiry(key, index);
             self.blocked.record_change(key);
         }
         if !step.events.is_empty() {

@@ -62,3 +62,26 @@ impl Relocation {
         self.last_index = index;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::TestNode;
+
+    #[test]
+    fn pages_are_logged_one_at_a_time_until_none_is_left() {
+        let state = TestNode::new().empty_state();
+        let mut relocation = Relocation {
+            is_needed: true,
+            last_index: 0,
+        };
+        relocation.record_page(5);
+        assert!(!relocation.is_due(4) && relocation.is_due(5));
+        assert!(
+            state
+                .read_under(&state.fresh, |table| relocation.next_page(table, 0, 0))
+                .is_none()
+        );
+        assert!(!relocation.is_due(5));
+    }
+}

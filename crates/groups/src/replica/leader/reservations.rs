@@ -1,7 +1,7 @@
 //! Reserves a key for the first client in its queue while that client's claim is in transit.
 //!
 //! Requests that could take the element are deferred meanwhile, which keeps the order first come,
-//! first served. Pushes and reads continue. See `presence` for the protocol.
+//! first served. Pushes and reads continue. See `pending/presence` for the protocol.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -112,3 +112,18 @@ impl Sweep {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::TestNode;
+
+    #[test]
+    fn slots_that_return_after_a_split_are_scanned_again() {
+        let (state, mut sweep) = (TestNode::new().empty_state(), Sweep::default());
+        sweep.find_unfinished(0..100, &state);
+        assert!(sweep.is_idle(&Shard::of(0..100)));
+        sweep.cut(50);
+        assert!(sweep.is_idle(&Shard::of(0..50)) && !sweep.is_idle(&Shard::of(0..100)));
+    }
+}

@@ -87,8 +87,8 @@ impl Leader {
         request.session_reply(&cx.state.sessions, self.format(), unix_ms)
     }
 
-    /// Evaluates admitted Redis commands and appends their outcome, after any requests that wait for
-    /// a worker.
+    /// Evaluates admitted Redis commands and appends their outcome, after any requests that wait
+    /// for a worker.
     pub(crate) fn submit(&mut self, request: LeaderRequest, cx: &mut RequestContext<'_, '_>) {
         if self.has_job() {
             request.announce_delay(cx.env);

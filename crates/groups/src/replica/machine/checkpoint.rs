@@ -104,7 +104,7 @@ impl Checkpointer {
         one.saved_bytes = serialized.len();
         let prefix = queue.reserve_prefix(prefixes);
         let mut metadata = Batch::default();
-        state.write_notes(prefix, &mut metadata);
+        state.write_metadata(prefix, &mut metadata);
         let rows = state
             .running
             .iter()
@@ -163,5 +163,40 @@ impl Checkpointer {
         if let Some(checkpoint) = self.current.take() {
             queue.abandon([PrefixRange::whole(checkpoint.prefix)]);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::Serving;
+
+    #[test]
+    fn only_the_last_page_switches_to_the_new_prefix() {
+        let Serving {
+            mut node,
+            raft,
+            mut state,
+            ..
+        } = Serving::new();
+        let (mut queue, old) = (WriteQueue::default(), state.prefix_map.notes);
+        let prefix = node.prefixes.allocate();
+        let rows = ["a", "b"].map(|key| Op::Put(key.into(), "value".into()));
+        let mut checkpointer = Checkpointer::new(LOG_DIVISOR);
+        checkpointer.current = Some(Checkpoint {
+            prefix,
+            index: 9,
+            rows: rows.into(),
+        });
+        checkpointer.write_page(prefix, &mut state, &raft, &mut queue);
+        assert_eq!(node.write(&mut queue), [After::Saved(prefix)]);
+        assert_eq!(state.prefix_map.notes, old);
+
+        checkpointer.write_page(prefix, &mut state, &raft, &mut queue);
+        assert!(matches!(
+            node.write(&mut queue)[..],
+            [After::Abandoned(_), After::Applied { index: 9, .. }]
+        ));
+        assert!(state.prefix_map.notes == prefix && !checkpointer.is_writing());
     }
 }

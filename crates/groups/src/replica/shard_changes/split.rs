@@ -120,7 +120,7 @@ impl SplitChild {
         if fault == Fault::VoteOverwritten {
             batch.ops.push(Op::Delete(layout::row(group, Row::Vote)));
         }
-        state.write_all_notes(&mut batch);
+        state.write_all_metadata(&mut batch);
         queue.write(batch.ops, true);
         queue.then(After::ChildWritten(group));
         queue.sync();

@@ -209,3 +209,51 @@ impl SnapshotReceiver {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::{Serving, replica_id};
+
+    #[test]
+    fn pages_are_stored_in_order_and_the_last_is_acknowledged_once_opened() {
+        let Serving {
+            mut node,
+            mut raft,
+            state,
+            ..
+        } = Serving::new();
+        let (mut receiver, mut queue) = (SnapshotReceiver::default(), WriteQueue::default());
+        let base = Box::new(raft.head(raft.last()).unwrap());
+        for number in [1, 0, 0, 1] {
+            let header = PageHeader {
+                from: replica_id("b"),
+                base: base.clone(),
+                number,
+                is_last: number == 1,
+                is_expendable: false,
+            };
+            let body = rkv_messages::items::ItemsWriter::new().finish();
+            receiver.receive(header, body, 1, &raft, &mut queue, &mut node.env());
+        }
+        let [
+            After::Page { prefix, number: 0 },
+            After::Page { number: 1, .. },
+        ] = node.write(&mut queue)[..]
+        else {
+            panic!("each page must be stored once")
+        };
+        receiver.page_written(prefix, 0, &state, &mut raft, &mut node.env());
+        assert_eq!(node.messages().len(), 1);
+
+        receiver.page_written(prefix, 1, &state, &mut raft, &mut node.env());
+        assert!(!receiver.is_installing(&raft));
+        let TaskOutput::SnapshotOpened(_, _, opened) = node.run_task() else {
+            panic!("the state is not opened")
+        };
+        receiver.set_state(prefix, *opened);
+        receiver.page_written(prefix, 1, &state, &mut raft, &mut node.env());
+        assert!(node.messages().len() == 1 && receiver.is_installing(&raft));
+        assert!(matches!(receiver.take(base.at.index), Some((_, Ok(_)))));
+    }
+}

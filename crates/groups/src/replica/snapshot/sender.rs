@@ -299,3 +299,42 @@ impl SnapshotSender {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::fixtures::{Serving, replica_id};
+
+    #[test]
+    fn page_is_retransmitted_until_it_is_acknowledged() {
+        let Serving {
+            mut node,
+            mut raft,
+            state,
+            ..
+        } = Serving::new();
+        let (mut sender, to) = (SnapshotSender::default(), replica_id("b"));
+        sender.queue(to.clone());
+        sender.start_queued(&StoreProgress::of(&state), 0, &mut raft, &mut node.env());
+        let (scan_sender, scan) = std::sync::mpsc::channel();
+        let (start, end) = crate::store::layout::states();
+        node.store
+            .snapshot(start, end, Box::new(move |it| drop(scan_sender.send(it))));
+        sender.scan_opened(&to, scan.recv().unwrap(), &mut raft, &mut node.env());
+        let TaskOutput::SnapshotPage(read) = node.run_task() else {
+            panic!("no page")
+        };
+        sender.page_read(read, &mut raft, &mut node.env());
+        sender.retransmit(&mut raft, &mut node.env());
+        assert_eq!(node.messages().len(), 1);
+
+        node.now += 2 * RETRY_MS;
+        sender.retransmit(&mut raft, &mut node.env());
+        assert_eq!(node.messages().len(), 1);
+        let index = state.applied.index;
+        sender.acknowledge(&to, index + 1, 0, &mut raft, &mut node.env());
+        assert!(!sender.is_idle());
+        sender.acknowledge(&to, index, 0, &mut raft, &mut node.env());
+        assert!(sender.is_idle());
+    }
+}
