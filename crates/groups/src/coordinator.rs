@@ -75,6 +75,7 @@ pub(crate) struct Coordinator {
     fault: Fault,
 }
 
+#[derive(Default)]
 struct OpenRequest {
     request_id: RequestId,
     keyspace: String,
@@ -112,7 +113,7 @@ struct OpenRequest {
     /// Whether any replica may serve it. The local one is tried first.
     is_stale: bool,
     /// The only replica that can serve it.
-    holder: Option<Box<crate::export::frozen::Holder>>,
+    holder: Option<Box<crate::request::Holder>>,
     /// The slots that it touches, computed on demand.
     reach: Option<SlotSpan>,
     /// The parent request and the slots, if this is one shard's part of a request.
@@ -124,12 +125,13 @@ struct OpenRequest {
 }
 
 /// The meaning of a timeout of one attempt.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Silence {
     /// The request blocks or runs long, so the same node is polled. A live leader acknowledges
     /// that.
     Expected,
     /// The node or the link to it has failed.
+    #[default]
     Failure,
 }
 
@@ -255,26 +257,14 @@ impl Coordinator {
             is_write: request.is_write,
             client_writes: request.client_writes,
             until_ms,
-            transfer_until_ms: 0,
             due: now,
-            at: None,
-            group: None,
-            named: None,
-            tries: 0,
-            is_unsure: false,
-            has_moved: false,
-            silence: Silence::Failure,
-            probes: None,
             waits,
             is_script: request.is_long,
             extension_ms: if request.is_long { SCRIPT_MS } else { 0 },
-            lost_leader: None,
             is_stale: request.is_stale,
             holder: request.holder,
-            reach: None,
-            part_of: None,
-            parts: BTreeMap::new(),
             batch,
+            ..OpenRequest::default()
         };
         self.open.insert(self.last, open);
     }

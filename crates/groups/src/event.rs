@@ -20,7 +20,7 @@ use crate::task::{Task, TaskResult};
 pub use crate::compat::event_names::*;
 
 /// The caller's ID for a request, which is returned with the reply.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
 /// One group that the ring lists.

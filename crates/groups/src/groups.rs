@@ -572,11 +572,7 @@ impl Groups {
                 self.send_hellos(true);
                 self.update_targets(now);
             }
-            Event::Shutdown => {
-                for group_id in self.replicas.keys().copied().collect::<Vec<GroupId>>() {
-                    self.with(now, group_id, |replica, env| replica.report_shutdown(env));
-                }
-            }
+            Event::Shutdown => self.with_each(now, Replica::report_shutdown),
             Event::AcceptLoss(groups) => {
                 self.accepted.extend(groups);
                 self.send_hellos(true);
@@ -600,7 +596,9 @@ impl Groups {
                 self.send_hellos(true);
             }
             Event::HoldWrites(hold) => self.coordinator.hold_writes(hold),
-            Event::CompareStates(request) => self.compare_states(now, request),
+            Event::CompareStates(request) => {
+                self.with_each(now, |replica, env| replica.compare_states(request, env))
+            }
             Event::Scrub(request) => self.scrub(now, request),
             Event::CannotBegin { keyspace, text } => {
                 self.coordinator.cannot_begin(&keyspace, &text);
@@ -641,6 +639,13 @@ impl Groups {
             fault: self.options.fault,
         };
         Some(run(replica, &mut env))
+    }
+
+    /// Calls `run` on each replica, and marks all for settling.
+    fn with_each(&mut self, now: u64, mut run: impl FnMut(&mut Replica, &mut ReplicaContext<'_>)) {
+        for group_id in Vec::from_iter(self.replicas.keys().copied()) {
+            self.with(now, group_id, &mut run);
+        }
     }
 
     /// Like [`Groups::with`], but only if the group's replica is still the one that issued some

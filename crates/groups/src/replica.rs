@@ -98,7 +98,6 @@ use crate::store::write_queue::WriteQueue;
 use apply_queue::ApplyQueue;
 use apply_queue::large_entries::Prepared;
 use context::ReplicaContext;
-pub use digests::{Comparison, ScrubRequest, ShardScrub, ShardScrubState};
 use digests::{Digests, HashedWindow};
 use evaluator::Evaluator;
 use frozen_reads::{Contents, FrozenReads};
@@ -114,13 +113,15 @@ use reads::ReadPath;
 use request_context::RequestContext;
 use shard_changes::ShardChanges;
 use shard_changes::merge::SealedRead;
-pub(crate) use shard_changes::merge::SealedState;
 use snapshot::receiver::SnapshotReceiver;
 use snapshot::sender::{PageRead, SnapshotSender};
 use stats::ReplicaStats;
-pub use status::ReplicaStatus;
 use store_progress::StoreProgress;
 use timeline::Timeline;
+
+pub use digests::{Comparison, ScrubRequest, ShardScrub, ShardScrubState};
+pub(crate) use shard_changes::merge::SealedState;
+pub use status::ReplicaStatus;
 
 /// One replica. The groups may query the visible components, and change their settings.
 pub(crate) struct Replica {

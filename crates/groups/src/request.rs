@@ -367,6 +367,15 @@ pub(crate) fn take(bytes: &mut Bytes) -> Option<Bytes> {
 }
 
 impl Request {
+    /// Returns the request for one command that does not block.
+    pub(crate) fn single(args: Vec<Bytes>) -> Request {
+        Request {
+            protocol: Protocol::Resp2,
+            commands: vec![args],
+            waits_ms: None,
+        }
+    }
+
     /// Returns whether no command can write.
     pub fn only_reads(&self) -> bool {
         let mut commands = self.commands.iter();
@@ -461,14 +470,10 @@ impl Request {
 
     /// Returns a request that reads a value from any replica's applied state.
     pub fn of_stale_get(key: Bytes) -> Request {
-        Request {
-            protocol: Protocol::Resp2,
-            commands: vec![vec![
-                Bytes::from_static(KeyspaceCommand::STALE.as_bytes()),
-                key,
-            ]],
-            waits_ms: None,
-        }
+        Request::single(vec![
+            Bytes::from_static(KeyspaceCommand::STALE.as_bytes()),
+            key,
+        ])
     }
 
     /// Returns the plain GET for a stale read.

@@ -6,11 +6,10 @@
 //! client traffic.
 
 use rkv_raft::{Fault, GroupId};
-use rkv_resp::Protocol;
 use rkv_ring::NodeName;
 
 use super::Coordinator;
-use crate::coordinator::request_batch::PendingRequest;
+use super::request_batch::PendingRequest;
 use crate::event::{Failure, ListedGroup, RequestId};
 use crate::outbox::Outbox;
 use crate::request::Request;
@@ -119,11 +118,7 @@ impl Coordinator {
     }
 
     fn begin_probe(&mut self, now: u64, ring_group: &ListedGroup) {
-        let ping = Request {
-            protocol: Protocol::Resp2,
-            commands: vec![vec!["ping".into()]],
-            waits_ms: None,
-        };
+        let ping = Request::single(vec!["ping".into()]);
         let pending = PendingRequest {
             request_id: RequestId(0),
             keyspace: ring_group.keyspace.clone(),

@@ -1,11 +1,8 @@
 //! Splits a command on all keys into one part per shard, and combines their replies.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
-use super::{Coordinator, OpenRequest, RETRY_MS, Silence};
-use crate::coordinator::cross_shard;
+use super::{Coordinator, OpenRequest, RETRY_MS, cross_shard};
 use crate::event::Failure;
 use crate::request::Request;
 
@@ -22,28 +19,13 @@ impl Coordinator {
             keyspace: open.keyspace.clone(),
             body: open.body.clone(),
             is_write: open.is_write,
-            client_writes: Vec::new(),
             until_ms: open.until_ms,
-            transfer_until_ms: 0,
             due: now,
-            at: None,
-            group: None,
-            named: None,
-            tries: 0,
-            is_unsure: false,
-            has_moved: false,
-            silence: Silence::Failure,
-            probes: None,
-            waits: None,
             is_script: open.is_script,
             extension_ms: open.extension_ms,
-            lost_leader: None,
             is_stale: open.is_stale,
-            holder: None,
-            reach: None,
             part_of: Some((parent, slots)),
-            parts: BTreeMap::new(),
-            batch: Vec::new(),
+            ..OpenRequest::default()
         };
         let parts: Vec<OpenRequest> = parts.into_iter().map(part).collect();
         for part in parts {

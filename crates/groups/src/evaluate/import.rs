@@ -13,7 +13,7 @@ use rkv_resp::{Protocol, Reply};
 use rkv_ring::slot::SLOTS;
 use rkv_types::{Format, ReadError, Table, import_position};
 
-use crate::evaluate::EvalContext;
+use super::EvalContext;
 use crate::request::keyspace_commands::KeyspaceCommand;
 use crate::request::{Replies, Request};
 
@@ -96,11 +96,7 @@ impl Request {
     /// Returns the request for a keyspace's import position. The reply is a bulk string.
     pub fn import_position() -> Request {
         let name = Bytes::from_static(KeyspaceCommand::IMPORT_POSITION.as_bytes());
-        Request {
-            protocol: Protocol::Resp2,
-            commands: vec![vec![name]],
-            waits_ms: None,
-        }
+        Request::single(vec![name])
     }
 
     /// Returns the expected and the next position if this is a step.

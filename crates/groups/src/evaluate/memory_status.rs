@@ -2,7 +2,7 @@
 //! leaders of a keyspace.
 
 use bytes::Bytes;
-use rkv_resp::{Protocol, Reply};
+use rkv_resp::Reply;
 use rkv_ring::keyspace::{Eviction, EvictionPolicy};
 
 use crate::request::keyspace_commands::KeyspaceCommand;
@@ -28,11 +28,7 @@ impl MemoryStatus {
     /// Returns the request for the status of all shards.
     pub fn request() -> Request {
         let name = Bytes::from_static(KeyspaceCommand::MEMORY_STATUS.as_bytes());
-        Request {
-            protocol: Protocol::Resp2,
-            commands: vec![vec![name]],
-            waits_ms: None,
-        }
+        Request::single(vec![name])
     }
 
     /// Returns the reply of one shard: an array with one line, so that those of all shards can be

@@ -29,16 +29,6 @@ impl Groups {
             .filter(|it| it.digests.awaits_scrub(request.id, &it.raft, it.state()))
             .count();
         request.bytes_per_s = request.bytes_per_s.div_ceil(count.max(1) as u64);
-        for group_id in Vec::from_iter(self.replicas.keys().copied()) {
-            self.with(now, group_id, |replica, env| replica.scrub(request, env));
-        }
-    }
-
-    pub(super) fn compare_states(&mut self, now: u64, request: u64) {
-        for group_id in Vec::from_iter(self.replicas.keys().copied()) {
-            self.with(now, group_id, |replica, env| {
-                replica.compare_states(request, env)
-            });
-        }
+        self.with_each(now, |replica, env| replica.scrub(request, env));
     }
 }

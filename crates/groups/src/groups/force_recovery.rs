@@ -49,12 +49,7 @@ impl Groups {
             !is_member && !self.removed_nodes.still_runs(&id.site)
         };
         let is_gone = |id: &&ReplicaId| {
-            let node = &id.site.node;
-            let hello = self.hellos.get(node).map(|hello| hello.store);
-            let store = match *node == self.me.node {
-                true => Some(self.me.store),
-                false => hello,
-            };
+            let store = self.store_on(&id.site.node);
             is_removed(id) || store.is_some_and(|store| store != id.site.store)
         };
         let members = replica.raft.members();

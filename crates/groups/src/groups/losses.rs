@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use rkv_raft::GroupId;
 use rkv_storage::{Losses, Owner, Store};
 
 use super::Groups;
@@ -57,12 +56,7 @@ impl Groups {
         let losses = losses.clone();
         for loss in losses.pending(Owner::Groups) {
             let mut is_recorded = true;
-            for group_id in self.replicas.keys().copied().collect::<Vec<GroupId>>() {
-                let is_done = self.with(now, group_id, |replica, env| {
-                    replica.handle_loss(&loss, env)
-                });
-                is_recorded &= is_done != Some(false);
-            }
+            self.with_each(now, |it, env| is_recorded &= it.handle_loss(&loss, env));
             if is_recorded {
                 losses.acknowledge(Owner::Groups, loss.id);
             }

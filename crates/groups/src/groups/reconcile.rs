@@ -178,10 +178,7 @@ impl Groups {
                 continue;
             };
             let site = |node: &NodeName| {
-                let store = match *node == self.me.node {
-                    true => Some(self.me.store),
-                    false => self.hellos.get(node).map(|hello| hello.store),
-                };
+                let store = self.store_on(node);
                 let node = node.clone();
                 let reported = store.map(|store| StoreAddress {
                     node: node.clone(),

@@ -46,10 +46,7 @@ impl Groups {
     fn has_space(&self, id: &ReplicaId) -> bool {
         let node = &id.site.node;
         let is_down = |view: &crate::View| view.others.get(node) == Some(&false);
-        let store = match *node == self.me.node {
-            true => Some(self.me.store),
-            false => self.hellos.get(node).map(|hello| hello.store),
-        };
+        let store = self.store_on(node);
         // A voter whose node has a new store never returns.
         let exists = store.is_none_or(|store| store == id.site.store);
         exists && !self.is_node_full(node) && !self.view.as_deref().is_some_and(is_down)

@@ -4,12 +4,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::groups::{GroupMessage, Hello, HostedReplica};
+use rkv_raft::StoreId;
 use rkv_ring::NodeName;
 
 use super::Groups;
 use crate::event::View;
 
 impl Groups {
+    /// Returns the ID of the store on `node`; `None` until that node has sent a hello.
+    pub(super) fn store_on(&self, node: &NodeName) -> Option<StoreId> {
+        match *node == self.me.node {
+            true => Some(self.me.store),
+            false => self.hellos.get(node).map(|hello| hello.store),
+        }
+    }
+
     /// Returns the non-empty local replicas.
     pub(super) fn hosted(&self) -> impl Iterator<Item = HostedReplica> {
         let holds = self

@@ -6,7 +6,6 @@
 use bytes::Bytes;
 use rkv_messages::items::{ItemsWriter, read_items};
 use rkv_records::MAX_STATE_BYTES;
-use rkv_resp::Protocol;
 use rkv_types::key_layout::slot_of;
 
 use super::answered;
@@ -73,11 +72,7 @@ impl Page {
 
 fn request(op: MachineOp, machine: &str, key: Bytes, body: Bytes) -> Request {
     let machine = Bytes::copy_from_slice(machine.as_bytes());
-    Request {
-        protocol: Protocol::Resp2,
-        commands: vec![vec![op.name().into(), machine, key, body]],
-        waits_ms: None,
-    }
+    Request::single(vec![op.name().into(), machine, key, body])
 }
 
 /// Returns the request for the page of states that starts at `from`.

@@ -4,7 +4,6 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use rkv_messages::machine::check_size;
 use rkv_messages::machine_keys::KeysRequest;
-use rkv_resp::Protocol;
 use rkv_ring::NodeName;
 
 use crate::request::Request;
@@ -72,11 +71,7 @@ impl MachineCall {
         };
         let name = Bytes::from_static(op.name().as_bytes());
         let machine = Bytes::copy_from_slice(machine.as_bytes());
-        Request {
-            protocol: Protocol::Resp2,
-            commands: vec![vec![name, machine, key, body]],
-            waits_ms: None,
-        }
+        Request::single(vec![name, machine, key, body])
     }
 }
 

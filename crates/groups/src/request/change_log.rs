@@ -6,10 +6,9 @@
 use std::collections::VecDeque;
 
 use bytes::{Buf, BufMut, Bytes};
-use rkv_resp::Protocol;
 
-use crate::request::keyspace_commands::KeyspaceCommand;
-use crate::request::{EncodedRequest, Request, put, take};
+use super::keyspace_commands::KeyspaceCommand;
+use super::{EncodedRequest, Request, put, take};
 
 /// Maximum size of a shard's log.
 const MAX_BYTES: usize = 2 << 20;
@@ -199,11 +198,7 @@ impl Poll {
         let mut out = vec![u8::from(self.waits)];
         put_slots(&mut out, self.slots);
         self.after.iter().for_each(|it| it.put(&mut out));
-        let request = Request {
-            protocol: Protocol::Resp2,
-            commands: vec![vec![KeyspaceCommand::CHANGES.into(), out.into()]],
-            waits_ms: None,
-        };
+        let request = Request::single(vec![KeyspaceCommand::CHANGES.into(), out.into()]);
         request.into()
     }
 

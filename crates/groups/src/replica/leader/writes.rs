@@ -10,7 +10,6 @@ use bytes::Bytes;
 use rkv_messages::MAX_BODY;
 use rkv_messages::groups::{GroupReply, LARGE_BODY_BYTES};
 use rkv_raft::{CommandId, DedupResult, Fault, Proposal, RequestId};
-use rkv_resp::Protocol;
 use rkv_scripts::Scripts;
 use rkv_types::Budget;
 
@@ -160,11 +159,7 @@ impl Leader {
         cx: &mut RequestContext<'_, '_>,
     ) -> Option<Evaluated> {
         let name = Bytes::from_static(b"unlink");
-        let request = Request {
-            protocol: Protocol::Resp2,
-            commands: vec![[name].into_iter().chain(keys).collect()],
-            waits_ms: None,
-        };
+        let request = Request::single([name].into_iter().chain(keys).collect());
         let (context, budget) = (self.next_eval_context(cx), budget::unlimited());
         self.evaluate(&request, context, None, &budget, cx.state, cx.env)
             .ok()
