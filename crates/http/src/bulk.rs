@@ -1,6 +1,6 @@
 //! The routes that export and import whole keyspaces and Redis servers.
 //!
-//! - `export`, `import`: all keys of a keyspace, read and written through [`records`](crate::records)
+//! - `export`, `import`: all keys of a keyspace, read and written through `records`
 //! - `live_import`: the replication stream of a Redis server
 //! - `databases`: the keyspaces of the Redis databases, and the function libraries
 //! - `rdb_export`: a snapshot of the Redis databases as an RDB file, for the Redis listener

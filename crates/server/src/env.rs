@@ -63,8 +63,8 @@ pub(crate) struct NodeEnv {
 }
 
 impl NodeEnv {
-    /// Creates an environment that can send but does not receive yet. `stop_reason` is notified when the
-    /// node must stop on its own.
+    /// Creates an environment that can send but does not receive yet. `stop_reason` is notified
+    /// when the node must stop on its own.
     pub(crate) fn new(
         me: NodeName,
         clock: Arc<Clock>,

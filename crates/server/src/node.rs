@@ -77,7 +77,8 @@ impl Node {
     /// Opens or creates the data directory, and serves peers on `listener` and gossip on the same
     /// port number. Tasks run on the calling runtime.
     ///
-    /// Fails with a [`CloneDetected`](crate::CloneDetected) if the directory is a clone of a running node's.
+    /// Fails with a [`CloneDetected`](crate::CloneDetected) if the directory is a clone of a
+    /// running node's.
     pub async fn start(
         settings: &Settings,
         listener: TcpListener,

@@ -155,8 +155,8 @@ fn stands_in(cluster_report: &ClusterReport, node: &NodeName) -> bool {
     member.is_some_and(|member| member.status.stands_in())
 }
 
-/// Counts the partitions for which `coordinator` reaches a quorum. An owner that did not report in time
-/// may only be busy, so it is assumed to be serving.
+/// Counts the partitions for which `coordinator` reaches a quorum. An owner that did not report in
+/// time may only be busy, so it is assumed to be serving.
 fn served_through(cluster_report: &ClusterReport, coordinator: &NodeName) -> usize {
     let answers = |owner: &NodeName, partition| {
         let is_silent = !cluster_report.reports.contains_key(owner);

@@ -10,7 +10,8 @@ pub(crate) fn encode(value: &impl Data) -> Result<Bytes, String> {
     rkv_client::typed::encode(value).map_err(|error| error.to_string())
 }
 
-/// Decodes the value at the start of `bytes`. The error names `description` and the field that failed.
+/// Decodes the value at the start of `bytes`. The error names `description` and the field that
+/// failed.
 ///
 /// Trailing bytes are ignored: a merging state may be followed by its deletion time, and logs may
 /// hold commands that were accepted with trailing bytes.

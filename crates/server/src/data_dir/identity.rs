@@ -2,7 +2,8 @@
 //!
 //! The file `identity` holds the node's name, a boot counter and an incarnation that is chosen at
 //! random when the directory is created. All three are on disk before any other node learns of
-//! them. The file is [mirrored](crate::data_dir::files). The running process holds a lock on the directory.
+//! them. The file is [mirrored](crate::data_dir::files). The running process holds a lock on the
+//! directory.
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
