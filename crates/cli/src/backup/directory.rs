@@ -116,7 +116,19 @@ pub(super) struct BackupDir {
     pub(super) manifest: Manifest,
     /// Whether changes to the manifest stay in memory. See [`BackupDir::atomically`].
     is_deferred: bool,
-    _lock: Option<File>,
+    _lock: Option<Lock>,
+}
+
+/// A locked file, which is unlocked when dropped. Closing it would not suffice while a child
+/// process that is starting has a copy of the descriptor.
+#[derive(Debug)]
+struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // After an error, closing the file releases the lock.
+        let _ = self.0.unlock();
+    }
 }
 
 fn failure(reason: &str, text: String) -> Failure {
@@ -180,7 +192,7 @@ impl BackupDir {
             path: path.to_owned(),
             manifest,
             is_deferred: false,
-            _lock: Some(file),
+            _lock: Some(Lock(file)),
         };
         dir.delete_unlisted_files()?;
         Ok(dir)
