@@ -425,13 +425,7 @@ impl Pipeline {
             (record.may_block, record.args) = (true, None);
         }
         self.open();
-        let ticket = Ticket {
-            operation: self.next,
-            slot: self.reply_queue.open(reply_options),
-            part: STRONG,
-            key: 0,
-            access: Access::Write,
-        };
+        let ticket = Ticket::unordered(self.next, self.reply_queue.open(reply_options), STRONG);
         self.next += 1;
         self.in_flight += 1;
         self.strong_queue.push(ticket, request);
@@ -578,13 +572,7 @@ impl Pipeline {
 
     fn begin_flush(&mut self, flush: PendingFlush) -> FlushState {
         let operation = self.next;
-        let ticket = Ticket {
-            operation,
-            slot: 0,
-            part: FLUSH,
-            key: 0,
-            access: Access::Write,
-        };
+        let ticket = Ticket::unordered(operation, 0, FLUSH);
         let handle = ReplyHandle::new(self.inbox.clone(), ticket);
         self.server
             .node_core
@@ -662,14 +650,7 @@ impl Pipeline {
                 self.time_out(interrupted);
             }
             Some(Next::Batch(keyspace, request)) => {
-                let ticket = Ticket {
-                    operation: self.next,
-                    slot: 0,
-                    part: BATCH,
-                    key: 0,
-                    access: Access::Write,
-                };
-                let handle = handle(ticket);
+                let handle = handle(Ticket::unordered(self.next, 0, BATCH));
                 self.next += 1;
                 send::send_batch(&self.server, &keyspace, request, handle);
             }

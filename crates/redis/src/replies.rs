@@ -50,8 +50,3 @@ pub(crate) fn command_reply(reply: Bytes) -> Reply {
 pub(crate) fn failed(error: &KvError) -> Reply {
     Reply::error(error.redis_text())
 }
-
-/// Returns a count as an integer reply.
-pub(crate) fn count(number: impl TryInto<i64>) -> Reply {
-    Reply::Integer(number.try_into().unwrap_or(i64::MAX))
-}

@@ -377,37 +377,28 @@ impl Session {
 
     /// SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE.
     pub(crate) fn subscribe(&mut self, kind: Kind, names: &[Bytes]) -> Reply {
-        // Confirmations are push messages, which CLIENT REPLY does not suppress.
-        self.own_silence = Some(false);
-        let new = || {
-            Box::new(Subscription::new(
-                self.server.pubsub.clone(),
-                self.client.clone(),
-            ))
-        };
-        let subscription = self.subscription.get_or_insert_with(new);
-        let reply = subscription.add(kind, names, self.protocol);
+        let protocol = self.protocol;
+        let reply = self.subscription().add(kind, names, protocol);
         self.confirm_subscriptions(reply)
     }
 
     /// UNSUBSCRIBE, PUNSUBSCRIBE and SUNSUBSCRIBE.
     pub(crate) fn unsubscribe(&mut self, kind: Kind, names: &[Bytes]) -> Reply {
-        // Confirmations are push messages, which CLIENT REPLY does not suppress.
-        self.own_silence = Some(false);
-        let new = || {
-            Box::new(Subscription::new(
-                self.server.pubsub.clone(),
-                self.client.clone(),
-            ))
-        };
-        let subscription = self.subscription.get_or_insert_with(new);
-        let reply = subscription.remove(kind, names, self.protocol);
+        let protocol = self.protocol;
+        let reply = self.subscription().remove(kind, names, protocol);
         self.subscription.take_if(|it| it.is_over());
         self.confirm_subscriptions(reply)
     }
 
+    fn subscription(&mut self) -> &mut Subscription {
+        let new = || Subscription::new(self.server.pubsub.clone(), self.client.clone()).into();
+        self.subscription.get_or_insert_with(new)
+    }
+
     /// Delays `reply` until the other nodes have the new subscriber counts.
     fn confirm_subscriptions(&mut self, reply: Reply) -> Reply {
+        // Confirmations are push messages, which CLIENT REPLY does not suppress.
+        self.own_silence = Some(false);
         if self.server.pubsub.announce_subscribers() {
             let (server, reply) = (self.server.clone(), reply.clone());
             self.defer_reply(move |handle| server.pubsub.after_barrier(|| handle.reply(reply)));

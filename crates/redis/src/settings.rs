@@ -145,8 +145,7 @@ pub(crate) fn get(scope: &Scope, patterns: &[Bytes]) -> Reply {
         patterns.any(|pattern| matches_ignoring_case(pattern, name.as_bytes()))
     };
     let requested = Parameter::all_names().filter(|(name, _)| is_requested(name));
-    let pairs = requested.map(|(name, it)| (Reply::bulk(name), Reply::bulk(it.get(scope))));
-    Reply::Map(pairs.collect())
+    Reply::fields(requested.map(|(name, it)| (name, Reply::bulk(it.get(scope)))))
 }
 
 /// CONFIG SET. Applies all settings, or none if one is invalid.
@@ -234,11 +233,6 @@ fn failed(name: &str, reason: &str) -> Reply {
 
 fn truncated(name: &[u8]) -> String {
     String::from_utf8_lossy(&name[..name.len().min(MAX_SHOWN_BYTES)]).into_owned()
-}
-
-/// CONFIG REWRITE
-pub(crate) fn refuse_rewrite() -> Reply {
-    Reply::error("ERR settings are read from rkv's configuration, which is never rewritten")
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub fn table() -> Reply {
 
 /// COMMAND COUNT: returns the number of commands, excluding subcommands.
 pub fn count() -> Reply {
-    Reply::Integer(i64::try_from(commands().count()).unwrap_or(i64::MAX))
+    Reply::count(commands().count())
 }
 
 /// COMMAND INFO: returns the row for each name, or null for an unknown name. Returns all rows if
@@ -54,11 +54,7 @@ pub fn docs(names: &[Bytes]) -> Reply {
         names => names.iter().filter_map(|name| table::get(name)).collect(),
     };
     let served = specs.into_iter().filter(|spec| spec.is_served());
-    Reply::Map(
-        served
-            .map(|spec| (Reply::bulk(spec.text), documentation(spec)))
-            .collect(),
-    )
+    Reply::fields(served.map(|spec| (spec.text, documentation(spec))))
 }
 
 /// The FILTERBY option of COMMAND LIST.
@@ -212,27 +208,30 @@ fn simple_set(texts: &'static [&'static str]) -> Reply {
 
 /// Builds a key specification: the first key's index, and the range relative to it.
 fn key_specification(keys: &Keys) -> Reply {
-    let begin = map([
+    let begin = Reply::fields([
         ("type", Reply::bulk("index")),
-        ("spec", map([("index", Reply::Integer(keys.first.into()))])),
+        (
+            "spec",
+            Reply::fields([("index", Reply::Integer(keys.first.into()))]),
+        ),
     ]);
     let last = match keys.last {
         last @ ..0 => last,
         last => last - keys.first,
     };
-    let range = map([
+    let range = Reply::fields([
         ("lastkey", Reply::Integer(last.into())),
         ("keystep", Reply::Integer(keys.step.into())),
         ("limit", Reply::Integer(0)),
     ]);
-    let find = map([("type", Reply::bulk("range")), ("spec", range)]);
+    let find = Reply::fields([("type", Reply::bulk("range")), ("spec", range)]);
     let notes = keys.notes.map(|notes| ("notes", Reply::bulk(notes)));
     let rest = [
         ("flags", simple_set(keys.access)),
         ("begin_search", begin),
         ("find_keys", find),
     ];
-    map(notes.into_iter().chain(rest))
+    Reply::fields(notes.into_iter().chain(rest))
 }
 
 fn documentation(spec: &Spec) -> Reply {
@@ -242,24 +241,10 @@ fn documentation(spec: &Spec) -> Reply {
         ("group", spec.group),
     ];
     let texts = texts.map(|(name, text)| (name, Reply::bulk(text)));
-    let subcommands = spec
-        .subcommands()
-        .iter()
-        .map(|spec| (Reply::bulk(spec.text), documentation(spec)));
-    let subcommands =
-        Some(Reply::Map(subcommands.collect())).filter(|_| !spec.subcommands().is_empty());
-    map(texts
-        .into_iter()
-        .chain(subcommands.map(|map| ("subcommands", map))))
-}
-
-fn map(pairs: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
-    Reply::Map(
-        pairs
-            .into_iter()
-            .map(|(name, value)| (Reply::bulk(name), value))
-            .collect(),
-    )
+    let subcommands = spec.subcommands().iter();
+    let subcommands = Reply::fields(subcommands.map(|it| (it.text, documentation(it))));
+    let subcommands = (!spec.subcommands().is_empty()).then_some(("subcommands", subcommands));
+    Reply::fields(texts.into_iter().chain(subcommands))
 }
 
 #[cfg(test)]

@@ -94,6 +94,17 @@ impl Reply {
         Reply::Array(texts.into_iter().map(Reply::bulk).collect())
     }
 
+    /// Creates a map whose keys are field names.
+    pub fn fields(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
+        let pair = |(name, value)| (Reply::bulk(name), value);
+        Reply::Map(fields.into_iter().map(pair).collect())
+    }
+
+    /// Creates an integer, which saturates at `i64::MAX`.
+    pub fn count(count: impl TryInto<i64>) -> Reply {
+        Reply::Integer(count.try_into().unwrap_or(i64::MAX))
+    }
+
     /// Appends the encoded reply to `out`.
     ///
     /// Bodies are copied. To send a large [`Reply::Bulk`] without a copy, call

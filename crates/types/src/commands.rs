@@ -74,11 +74,6 @@ fn number(argument: &[u8]) -> Result<i64> {
     Ok(integer::parse(argument).ok_or(CommandError::NotInteger)?)
 }
 
-/// Returns an integer reply, saturating at `i64::MAX`.
-fn count(count: impl TryInto<i64>) -> Reply {
-    Reply::Integer(count.try_into().unwrap_or(i64::MAX))
-}
-
 /// Groups the arguments into pairs. Fails with an arity error if their number is odd.
 fn pairs<'a>(
     args: &'a [Bytes],

@@ -747,6 +747,12 @@ impl<'t> Evaluation<'t> {
         }
     }
 
+    /// Removes a key of any type. Returns whether it existed.
+    pub(crate) fn delete_key(&mut self, key: &[u8]) -> Result<bool> {
+        let head = self.head(key)?;
+        Ok(head.inspect(|head| self.remove(key, head)).is_some())
+    }
+
     /// Fails the current command when it finishes, from a method that cannot return an error.
     pub(crate) fn fail_later(&mut self, error: ReadError) {
         self.unreadable = Some(error);

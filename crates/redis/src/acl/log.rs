@@ -102,12 +102,10 @@ impl Entry {
         let context = if *is_in_multi { "multi" } else { "toplevel" };
         let at_ms = |at: Instant| {
             let age_ms = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
-            let at_ms = wall_ms.saturating_sub(age_ms);
-            Reply::Integer(i64::try_from(at_ms).unwrap_or(i64::MAX))
+            Reply::count(wall_ms.saturating_sub(age_ms))
         };
         let age_s = self.first.elapsed().as_millis() as f64 / 1_000.0;
-        let id = i64::try_from(self.id).unwrap_or(i64::MAX);
-        let fields = [
+        Reply::fields([
             ("count", Reply::Integer(self.count)),
             ("reason", Reply::bulk(*reason)),
             ("context", Reply::bulk(context)),
@@ -115,12 +113,10 @@ impl Entry {
             ("username", Reply::bulk(user.clone())),
             ("age-seconds", Reply::Double(age_s)),
             ("client-info", Reply::bulk(self.client.clone())),
-            ("entry-id", Reply::Integer(id)),
+            ("entry-id", Reply::count(self.id)),
             ("timestamp-created", at_ms(self.first)),
             ("timestamp-last-updated", at_ms(self.last)),
-        ];
-        let fields = fields.map(|(name, value)| (Reply::bulk(name), value));
-        Reply::Map(fields.into())
+        ])
     }
 }
 

@@ -141,7 +141,8 @@ impl Peers {
         texts: &[Bytes],
         done: Done,
     ) {
-        self.query_with_limits((REPLY_TIMEOUT, u64::MAX), message, texts, done);
+        let limits = (REPLY_TIMEOUT, u64::MAX);
+        self.query_nodes(self.live(), limits, message, texts, done);
     }
 
     /// Sends a request to `nodes`, and calls `done` when those that are not lagging have replied or
@@ -184,7 +185,7 @@ impl Peers {
     ) {
         let peers = self.link.live().len() as u64;
         let done = Box::new(move |count, _| done(count >= peers));
-        self.query_with_limits((within, u64::MAX), message, &[], done);
+        self.query_nodes(self.live(), (within, u64::MAX), message, &[], done);
     }
 
     /// Announces a change of the named stored state to all live peers. Returns whether each has
@@ -197,7 +198,8 @@ impl Peers {
             // The front end may have stopped.
             let _ = sender.send(count);
         });
-        self.query_with_limits((RELOAD_TIMEOUT, u64::MAX), message, &[name.into()], done);
+        let limits = (RELOAD_TIMEOUT, u64::MAX);
+        self.query_nodes(self.live(), limits, message, &[name.into()], done);
         count.await.is_ok_and(|count| count >= peers)
     }
 
@@ -206,17 +208,8 @@ impl Peers {
         let message = |number| RedisMessage::FindScripts { number };
         // Several scripts may be spread over different nodes, so wait for every reply.
         let enough = if digests.len() == 1 { 1 } else { u64::MAX };
-        self.query_with_limits((SCRIPTS_TIMEOUT, enough), message, digests, done);
-    }
-
-    fn query_with_limits(
-        &self,
-        limits: (Duration, u64),
-        message: impl Fn(u64) -> RedisMessage,
-        texts: &[Bytes],
-        done: Done,
-    ) {
-        self.query_nodes(self.link.live(), limits, message, texts, done);
+        let limits = (SCRIPTS_TIMEOUT, enough);
+        self.query_nodes(self.live(), limits, message, digests, done);
     }
 
     fn query_nodes(

@@ -7,7 +7,6 @@ use rkv_resp::{Arguments, CommandError, Reply, integer, table};
 
 use super::{CommandResult, check_permissions};
 use crate::acl::users::Change;
-use crate::replies::count;
 use crate::session::Session;
 
 /// The default and the maximum size of a password from ACL GENPASS, as in Redis.
@@ -26,7 +25,7 @@ pub(super) fn setuser(session: &mut Session, args: &mut Arguments) -> CommandRes
 pub(super) fn deluser(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let names = args.from(2).to_vec();
     session.deletes_own_user = names.iter().any(|name| *name == session.identity().name);
-    defer_change(session, Change::Delete(names), count)
+    defer_change(session, Change::Delete(names), Reply::count)
 }
 
 /// Applies `change` after the connection's earlier requests, and replies with `to_reply` of the

@@ -19,8 +19,8 @@ use super::{CommandResult, Work};
 use crate::cluster::topology::replies;
 use crate::cluster::topology::snapshot::Snapshot;
 use crate::quorum::operation::KeyOp;
+use crate::replies::failed;
 use crate::replies::inbox::Access;
-use crate::replies::{count, failed};
 use crate::server::scope::Scope;
 use crate::session::Session;
 
@@ -59,7 +59,7 @@ pub(super) fn cluster_myshardid(session: &mut Session, _: &mut Arguments) -> Com
 }
 
 pub(super) fn cluster_keyslot(_: &mut Session, args: &mut Arguments) -> CommandResult {
-    Ok(count(Slot::of(&args.take(2)?).0))
+    Ok(Reply::count(Slot::of(&args.take(2)?).0))
 }
 
 pub(super) fn cluster_links(session: &mut Session, _: &mut Arguments) -> CommandResult {
@@ -108,7 +108,7 @@ fn keys_in_slot(query: SlotKeys) -> Work {
     Work::Exclusive(KeyOp::run(Access::Read, move |server, _, handle| {
         let done = Box::new(move |result: Result<(u64, Vec<Bytes>), KvError>| {
             handle.reply(match (result, limit) {
-                (Ok((live, _)), None) => count(live),
+                (Ok((live, _)), None) => Reply::count(live),
                 (Ok((_, keys)), Some(_)) => Reply::bulks(keys),
                 (Err(error), _) => failed(&error),
             });

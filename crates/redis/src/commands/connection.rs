@@ -13,7 +13,6 @@ use rkv_resp::{Arguments, CommandError, REDIS_VERSION, Reply};
 
 use super::CommandResult;
 use crate::clients::client::{Client, ClientInfo, DEFAULT_USER};
-use crate::replies::count;
 use crate::server::Server;
 use crate::server::visible_clients::Lines;
 use crate::session::Session;
@@ -33,7 +32,7 @@ pub(super) fn select_command(session: &mut Session, args: &mut Arguments) -> Com
 }
 
 pub(super) fn client_id(session: &mut Session, _: &mut Arguments) -> CommandResult {
-    Ok(count(session.client.id))
+    Ok(Reply::count(session.client.id))
 }
 
 pub(super) fn client_info_command(session: &mut Session, args: &mut Arguments) -> CommandResult {
@@ -85,17 +84,14 @@ pub(super) fn hello_command(session: &mut Session, args: &mut Arguments) -> Comm
         session.set_protocol(protocol);
     }
     let protocol = session.protocol().number();
-    Ok(Reply::Map(vec![
-        (Reply::bulk("server"), Reply::bulk("redis")),
-        (Reply::bulk("version"), Reply::bulk(REDIS_VERSION)),
-        (Reply::bulk("proto"), Reply::Integer(protocol)),
-        (Reply::bulk("id"), count(session.client.id)),
-        (
-            Reply::bulk("mode"),
-            Reply::bulk(session.server.config.mode()),
-        ),
-        (Reply::bulk("role"), Reply::bulk("master")),
-        (Reply::bulk("modules"), Reply::EMPTY),
+    Ok(Reply::fields([
+        ("server", Reply::bulk("redis")),
+        ("version", Reply::bulk(REDIS_VERSION)),
+        ("proto", Reply::Integer(protocol)),
+        ("id", Reply::count(session.client.id)),
+        ("mode", Reply::bulk(session.server.config.mode())),
+        ("role", Reply::bulk("master")),
+        ("modules", Reply::EMPTY),
     ]))
 }
 
@@ -162,7 +158,7 @@ pub(super) fn client_kill(session: &mut Session, args: &mut Arguments) -> Comman
     }
     let (is_single, is_by_address) = (kill.id.is_some(), kill.is_by_address);
     let reply = move |killed: u64| match is_by_address {
-        false => count(killed),
+        false => Reply::count(killed),
         true if killed > 0 => Reply::OK,
         true => CommandError::NoSuchClient.into(),
     };

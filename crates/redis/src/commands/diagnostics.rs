@@ -13,8 +13,8 @@ use rkv_server::process::resident_bytes;
 use super::info::peak_bytes;
 use super::{CommandResult, StoredKey, Work, collections, read_any};
 use crate::quorum::operation::KeyOp;
+use crate::replies::failed;
 use crate::replies::inbox::Access;
-use crate::replies::{count, failed};
 use crate::server::scope::Scope;
 use crate::session::Session;
 
@@ -56,16 +56,16 @@ pub(super) fn memory_stats(session: &mut Session, _: &mut Arguments) -> CommandR
         .map(|it| it.memory_bytes())
         .sum();
     let fields = [
-        ("clients.normal", Some(count(clients))),
-        ("resident.bytes", resident_bytes().map(count)),
-        ("resident.peak", peak_bytes().map(count)),
+        ("clients.normal", Some(Reply::count(clients))),
+        ("resident.bytes", resident_bytes().map(Reply::count)),
+        ("resident.peak", peak_bytes().map(Reply::count)),
         (
             "budget.bytes",
-            Some(count(server.config.memory.total_bytes)),
+            Some(Reply::count(server.config.memory.total_bytes)),
         ),
     ];
-    let available = fields.map(|(name, value)| Some((Reply::bulk(name), value?)));
-    Ok(Reply::Map(available.into_iter().flatten().collect()))
+    let available = fields.map(|(name, value)| Some((name, value?)));
+    Ok(Reply::fields(available.into_iter().flatten()))
 }
 
 pub(super) fn memory_malloc_stats(_: &mut Session, _: &mut Arguments) -> CommandResult {
@@ -74,7 +74,7 @@ pub(super) fn memory_malloc_stats(_: &mut Session, _: &mut Arguments) -> Command
 }
 
 pub(super) fn slowlog_len(session: &mut Session, _: &mut Arguments) -> CommandResult {
-    Ok(count(session.server.slow_log.len()))
+    Ok(Reply::count(session.server.slow_log.len()))
 }
 
 pub(super) fn latency_latest(_: &mut Session, _: &mut Arguments) -> CommandResult {
@@ -98,7 +98,7 @@ fn about(args: &mut Arguments, to_reply: fn(&StoredKey) -> Reply) -> CommandResu
 fn idle_seconds(stored: &StoredKey) -> Reply {
     let stamp = stored.object.as_ref().and_then(|it| it.version().stamp());
     let written_ms = stamp.map_or(stored.wall_ms, |stamp| stamp.wall_ms());
-    count(stored.wall_ms.saturating_sub(written_ms) / 1_000)
+    Reply::count(stored.wall_ms.saturating_sub(written_ms) / 1_000)
 }
 
 pub(super) fn encoding(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
@@ -121,7 +121,7 @@ pub(super) fn memory_usage(_: &Scope, args: &mut Arguments) -> CommandResult<Wor
         // Elements are ordered by hash, so the cursor tells which fraction has been read.
         let sampled_hashes = key_read.next.unwrap_or(HASHES).max(1);
         let parts = parts.sum::<usize>() as u128 * u128::from(HASHES) / u128::from(sampled_hashes);
-        count(head_bytes as u128 + parts)
+        Reply::count(head_bytes as u128 + parts)
     }))
 }
 

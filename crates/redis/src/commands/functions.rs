@@ -14,7 +14,6 @@ use tokio::sync::oneshot;
 
 use super::{CommandResult, Work};
 use crate::quorum::operation::KeyOp;
-use crate::replies::count;
 use crate::replies::inbox::{Access, ReplyHandle};
 use crate::scripting::functions::{Catalog, MAX_BYTES, Update};
 use crate::server::Server;
@@ -69,10 +68,6 @@ fn too_many_arguments(args: &Arguments) -> CommandResult<Work> {
     error(format!(
         "ERR unknown subcommand or wrong number of arguments for '{name}'. Try FUNCTION HELP."
     ))
-}
-
-fn record<const N: usize>(fields: [(&'static str, Reply); N]) -> Vec<(Reply, Reply)> {
-    Vec::from(fields.map(|(name, value)| (Reply::bulk(name), value)))
 }
 
 pub(super) fn load(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
@@ -183,47 +178,42 @@ pub(super) fn list(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
 
 fn describe_library(library: &Library, with_code: bool) -> Reply {
     let functions = library.functions.iter().map(describe_function);
-    let mut fields = record([
+    let fields = [
         ("library_name", Reply::bulk(library.name.clone())),
         ("engine", Reply::bulk("LUA")),
         ("functions", Reply::Array(functions.collect())),
-    ]);
-    if with_code {
-        fields.extend(record([(
-            "library_code",
-            Reply::Bulk(library.source.clone()),
-        )]));
-    }
-    Reply::Map(fields)
+    ];
+    let code = with_code.then(|| ("library_code", Reply::Bulk(library.source.clone())));
+    Reply::fields(fields.into_iter().chain(code))
 }
 
 fn describe_function(function: &Function) -> Reply {
     let description = function.description.clone();
     let flags = function.flags.names().map(Reply::simple);
-    Reply::Map(record([
+    Reply::fields([
         ("name", Reply::bulk(function.name.clone())),
         ("description", description.map_or(Reply::Null, Reply::Bulk)),
         ("flags", Reply::Set(flags.collect())),
-    ]))
+    ])
 }
 
 pub(super) fn stats(_: &Scope, _: &mut Arguments) -> CommandResult<Work> {
     Ok(Work::Exclusive(task(Access::Read, |server| async move {
         let counts = |catalog: &Catalog| {
-            Reply::Map(record([
-                ("libraries_count", count(catalog.libraries().len())),
-                ("functions_count", count(catalog.function_count())),
-            ]))
+            Reply::fields([
+                ("libraries_count", Reply::count(catalog.libraries().len())),
+                ("functions_count", Reply::count(catalog.function_count())),
+            ])
         };
         let counts = server.functions.read(counts).await?;
         let (sender, running) = oneshot::channel();
         server
             .running_scripts
             .running_function(|reply| drop(sender.send(reply)));
-        Ok(Reply::Map(record([
+        Ok(Reply::fields([
             ("running_script", running.await.unwrap_or(Reply::Null)),
-            ("engines", Reply::Map(record([("LUA", counts)]))),
-        ])))
+            ("engines", Reply::fields([("LUA", counts)])),
+        ]))
     })))
 }
 

@@ -20,8 +20,8 @@ use tokio::sync::oneshot;
 use super::{CommandResult, Work, read_any};
 use crate::quorum::multi_key::Each;
 use crate::quorum::operation::KeyOp;
+use crate::replies::failed;
 use crate::replies::inbox::{Access, ReplyHandle};
-use crate::replies::{count, failed};
 use crate::server::scope::Scope;
 
 pub(super) fn del(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
@@ -82,7 +82,7 @@ fn size(scope: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
         return handle.reply(failed(&error));
     }
     let done = Box::new(move |keys: Result<u64, KvError>| {
-        handle.reply(keys.map_or_else(|error| failed(&error), count));
+        handle.reply(keys.map_or_else(|error| failed(&error), Reply::count));
     });
     scope.node_core.key_counter().count(&scope.keyspace, done);
 }

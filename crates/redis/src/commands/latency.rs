@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use rkv_resp::{Arguments, Reply, table};
 
 use super::CommandResult;
-use crate::replies::count;
 use crate::session::Session;
 use crate::stats::latency::Histogram;
 
@@ -29,9 +28,9 @@ pub(super) fn histogram(session: &mut Session, args: &mut Arguments) -> CommandR
 
 fn to_reply(histogram: &Histogram) -> Reply {
     let buckets = histogram.by_power_of_two();
-    let buckets = buckets.map(|(us, calls)| (count(us), count(calls)));
-    Reply::Map(vec![
-        (Reply::bulk("calls"), count(histogram.calls())),
-        (Reply::bulk("histogram_usec"), Reply::Map(buckets.collect())),
+    let buckets = buckets.map(|(us, calls)| (Reply::count(us), Reply::count(calls)));
+    Reply::fields([
+        ("calls", Reply::count(histogram.calls())),
+        ("histogram_usec", Reply::Map(buckets.collect())),
     ])
 }

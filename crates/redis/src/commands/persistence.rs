@@ -9,7 +9,6 @@ use rkv_resp::{Arguments, CommandError, Reply};
 
 use super::{CommandResult, Work};
 use crate::quorum::operation::KeyOp;
-use crate::replies::count;
 use crate::replies::inbox::{Access, ReplyHandle};
 use crate::server::Server;
 use crate::server::scope::Scope;
@@ -71,5 +70,5 @@ pub(super) fn bgsave(session: &mut Session, args: &mut Arguments) -> CommandResu
 }
 
 pub(super) fn lastsave(session: &mut Session, _: &mut Arguments) -> CommandResult {
-    Ok(count(session.server.saves.lock().last_s))
+    Ok(Reply::count(session.server.saves.lock().last_s))
 }

@@ -11,7 +11,6 @@ use super::{CommandResult, Work};
 use crate::cluster::peers::Done;
 use crate::pubsub::Kind;
 use crate::quorum::operation::KeyOp;
-use crate::replies::count;
 use crate::replies::inbox::{Access, ReplyHandle};
 use crate::server::scope::Scope;
 use crate::session::Session;
@@ -68,9 +67,9 @@ fn publish(args: &Arguments, is_sharded: bool) -> Work {
     let message = [1, 2].map(|at| Bytes::copy_from_slice(&args.all()[at]));
     let run = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let server = scope.server();
-        server
-            .pubsub
-            .publish(is_sharded, &message, |heard| handle.reply(count(heard)));
+        server.pubsub.publish(is_sharded, &message, |heard| {
+            handle.reply(Reply::count(heard))
+        });
     };
     Work::Key(Bytes::new(), KeyOp::run(Access::Read, run))
 }
@@ -160,7 +159,7 @@ pub(super) fn patterns(scope: &Scope, _: &mut Arguments) -> CommandResult<Work> 
         // A pattern counts once for all nodes. Older versions send their count without names.
         |sum, _, names| {
             let unnamed = sum.saturating_sub(names.len() as u64);
-            count(unnamed + BTreeSet::from_iter(names).len() as u64)
+            Reply::count(unnamed + BTreeSet::from_iter(names).len() as u64)
         },
     ))
 }

@@ -9,7 +9,6 @@ use super::{CommandResult, Work, info};
 use crate::cluster::maxmemory::STATUS_TIMEOUT;
 use crate::net::address;
 use crate::quorum::operation::KeyOp;
-use crate::replies::count;
 use crate::replies::inbox::{Access, ReplyHandle};
 use crate::server::client_counts::ClientCounts;
 use crate::server::scope::Scope;
@@ -50,7 +49,9 @@ pub(super) fn config_get(session: &mut Session, args: &mut Arguments) -> Command
 }
 
 pub(super) fn config_rewrite(_: &mut Session, _: &mut Arguments) -> CommandResult {
-    Ok(settings::refuse_rewrite())
+    Ok(Reply::error(
+        "ERR settings are read from rkv's configuration, which is never rewritten",
+    ))
 }
 
 pub(super) fn debug(_: &Scope, _: &mut Arguments) -> CommandResult<Work> {
@@ -90,7 +91,11 @@ pub(super) fn role(session: &mut Session, _: &mut Arguments) -> CommandResult {
         Reply::bulks([host, port.to_string(), replica.offset.to_string()])
     });
     let (role, replicas) = (Reply::bulk("master"), Reply::Array(replicas.collect()));
-    Ok(Reply::Array(vec![role, count(status.offset), replicas]))
+    Ok(Reply::Array(vec![
+        role,
+        Reply::count(status.offset),
+        replicas,
+    ]))
 }
 
 pub(super) fn lolwut(_: &mut Session, args: &mut Arguments) -> CommandResult {

@@ -10,7 +10,6 @@ use rkv_resp::{Arguments, Reply};
 use super::{CommandResult, Work, expiry, read};
 use crate::quorum::multi_key::Each;
 use crate::quorum::operation::KeyOp;
-use crate::replies::count;
 use crate::server::scope::Scope;
 
 pub(super) fn get(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
@@ -102,7 +101,7 @@ pub(super) fn getbit(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
 
 pub(super) fn strlen(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(read(args.take(1)?, |stored| {
-        count(stored.value().map_or(0, Bytes::len))
+        Reply::count(stored.value().map_or(0, Bytes::len))
     }))
 }
 

@@ -120,16 +120,10 @@ pub(super) fn info(session: &mut Session, _: &mut Arguments) -> CommandResult {
     let tracking = session.tracking.as_deref();
     let prefixes = tracking.map(|it| it.options.prefixes.clone());
     let flags = tracking.map_or(vec!["off"], flags).into_iter();
-    Ok(Reply::Map(vec![
-        (
-            Reply::bulk("flags"),
-            Reply::Set(flags.map(Reply::bulk).collect()),
-        ),
-        (Reply::bulk("redirect"), redirect(session)),
-        (
-            Reply::bulk("prefixes"),
-            Reply::bulks(prefixes.unwrap_or_default()),
-        ),
+    Ok(Reply::fields([
+        ("flags", Reply::Set(flags.map(Reply::bulk).collect())),
+        ("redirect", redirect(session)),
+        ("prefixes", Reply::bulks(prefixes.unwrap_or_default())),
     ]))
 }
 

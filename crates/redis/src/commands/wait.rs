@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use super::{CommandResult, Work};
 use crate::quorum::operation::KeyOp;
 use crate::replication::wait::{MAX_TIMEOUT, Wait};
+use crate::replies::failed;
 use crate::replies::inbox::{Access, ReplyHandle};
-use crate::replies::{count, failed};
 use crate::server::scope::Scope;
 
 /// The interval between polls of the owners.
@@ -36,11 +36,11 @@ pub(super) fn wait(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
             nodes: usize::try_from(nodes).map_or(0, |others| others.saturating_add(1)),
             needs_disk: false,
             timeout_ms,
-            reply: |nodes| count(nodes.saturating_sub(1)),
+            reply: |nodes| Reply::count(nodes.saturating_sub(1)),
         }));
     } else if scope.strong.is_some() {
         return Ok(after_earlier_writes(|scope| {
-            count(majority_size(scope) - 1)
+            Reply::count(majority_size(scope) - 1)
         }));
     }
     let op = KeyOp::run(Access::Read, move |scope, key, handle| {
@@ -70,8 +70,12 @@ pub(super) fn wait_aof(scope: &Scope, args: &mut Arguments) -> CommandResult<Wor
             "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
         );
     }
-    let reply =
-        |synced: usize| Reply::Array(vec![count(synced.min(1)), count(synced.saturating_sub(1))]);
+    let reply = |synced: usize| {
+        Reply::Array(vec![
+            Reply::count(synced.min(1)),
+            Reply::count(synced.saturating_sub(1)),
+        ])
+    };
     // Without a disk, a request for no node would otherwise wait for the first one.
     if scope.cluster.measures_replicas() && !(is_volatile && others == 0) {
         return Ok(Work::Wait(Wait {
@@ -164,8 +168,7 @@ fn others_holding_the_newest(views: &[ReplicaView]) -> i64 {
 fn without_a_write(scope: &Scope) -> Reply {
     let view = scope.node_core.view();
     let max_others = usize::from(view.ring().replicas).saturating_sub(1);
-    let others = view.peers_up().count().min(max_others);
-    Reply::Integer(i64::try_from(others).unwrap_or(i64::MAX))
+    Reply::count(view.peers_up().count().min(max_others))
 }
 
 #[cfg(test)]

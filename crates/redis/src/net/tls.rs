@@ -29,8 +29,8 @@ pub(crate) async fn reject_plaintext(mut stream: TcpStream) {
 }
 
 /// A TLS socket.
-pub(crate) struct TlsSocket {
-    stream: TcpStream,
+pub(crate) struct TlsSocket<S = TcpStream> {
+    stream: S,
     session: Box<ServerConnection>,
     /// Received bytes that have not been decrypted.
     raw: BytesMut,
@@ -40,12 +40,7 @@ pub(crate) struct TlsSocket {
 }
 
 /// A TLS socket that is migrating to another runtime.
-pub(crate) struct Parked {
-    stream: std::net::TcpStream,
-    session: Box<ServerConnection>,
-    raw: BytesMut,
-    encrypted: usize,
-}
+pub(crate) type Parked = TlsSocket<std::net::TcpStream>;
 
 impl Parked {
     /// Registers the socket with the current runtime.

@@ -82,7 +82,7 @@ impl RdbTransfer {
         Ok(RdbTransfer {
             export,
             chunks,
-            mark: mark.iter().map(|byte| format!("{byte:02x}")).collect(),
+            mark: rkv_resp::acl::hex(&mark),
             has_started: false,
         })
     }

@@ -35,6 +35,19 @@ pub(crate) struct Ticket {
     pub(crate) access: Access,
 }
 
+impl Ticket {
+    /// Returns the ticket of a write that is not ordered by key.
+    pub(crate) fn unordered(operation: u64, slot: u64, part: u32) -> Ticket {
+        Ticket {
+            operation,
+            slot,
+            part,
+            key: 0,
+            access: Access::Write,
+        }
+    }
+}
+
 /// The result of an operation.
 #[derive(Debug)]
 pub(crate) enum OpResult {

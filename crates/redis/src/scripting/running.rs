@@ -130,10 +130,10 @@ impl RunningScripts {
             };
             let longest = here.into_iter().chain(there).filter_map(decode).max();
             then(longest.map_or(Reply::Null, |(ms, name, command)| {
-                Reply::Map(vec![
-                    (Reply::bulk("name"), Reply::Bulk(name)),
-                    (Reply::bulk("command"), Reply::bulks(command)),
-                    (Reply::bulk("duration_ms"), Reply::Integer(ms)),
+                Reply::fields([
+                    ("name", Reply::Bulk(name)),
+                    ("command", Reply::bulks(command)),
+                    ("duration_ms", Reply::Integer(ms)),
                 ])
             }));
         });

@@ -291,13 +291,13 @@ impl Session {
             self.name = detach(name);
         }
         self.protocol = hello.protocol.unwrap_or(self.protocol);
-        Ok(Reply::Map(vec![
-            (Reply::bulk("server"), Reply::bulk("redis")),
-            (Reply::bulk("version"), Reply::bulk(REDIS_VERSION)),
-            (Reply::bulk("proto"), Reply::Integer(self.protocol.number())),
-            (Reply::bulk("id"), Reply::Integer(self.id)),
-            (Reply::bulk("mode"), Reply::bulk("sentinel")),
-            (Reply::bulk("modules"), Reply::EMPTY),
+        Ok(Reply::fields([
+            ("server", Reply::bulk("redis")),
+            ("version", Reply::bulk(REDIS_VERSION)),
+            ("proto", Reply::Integer(self.protocol.number())),
+            ("id", Reply::Integer(self.id)),
+            ("mode", Reply::bulk("sentinel")),
+            ("modules", Reply::EMPTY),
         ]))
     }
 

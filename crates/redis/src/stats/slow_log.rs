@@ -141,11 +141,10 @@ impl SlowLog {
 
 impl SlowCommand {
     fn reply(&self) -> Reply {
-        let number = |number: u64| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
         Reply::Array(vec![
-            number(self.id),
-            number(self.at_s),
-            number(self.us),
+            Reply::count(self.id),
+            Reply::count(self.at_s),
+            Reply::count(self.us),
             Reply::bulks(self.args.iter().cloned()),
             Reply::bulk(self.addr.to_string()),
             Reply::Bulk(self.name.clone()),

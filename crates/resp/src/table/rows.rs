@@ -576,9 +576,9 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         docs("3.2.0", "key longitude latitude radius M|KM|FT|MI [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC|DESC] [STORE key] [STOREDIST key]", "Returns or stores the locations within a circle.");
     "georadius_ro" -6 [readonly] [read geo slow] keys(First(1), [RO access]) rejected(GEO) raft(geo::georadius_ro)
         docs("3.2.10", "key longitude latitude radius M|KM|FT|MI [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC|DESC]", "Returns the locations within a circle.");
-    "georadiusbymember" -5 [write denyoom] [write geo slow] keys(AndStored, [RO access], [OW update]) rejected(GEO) raft(geo::georadiusbymember)
+    "georadiusbymember" -5 [write denyoom] [write geo slow] keys(AndStored, [RO access], [OW update]) rejected(GEO) raft(geo::georadius)
         docs("3.2.0", "key member radius M|KM|FT|MI [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC|DESC] [STORE key] [STOREDIST key]", "Returns or stores the locations around a member.");
-    "georadiusbymember_ro" -5 [readonly] [read geo slow] keys(First(1), [RO access]) rejected(GEO) raft(geo::georadiusbymember_ro)
+    "georadiusbymember_ro" -5 [readonly] [read geo slow] keys(First(1), [RO access]) rejected(GEO) raft(geo::georadius_ro)
         docs("3.2.10", "key member radius M|KM|FT|MI [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC|DESC]", "Returns the locations around a member.");
 }
 

@@ -4,7 +4,7 @@
 use bytes::{Bytes, BytesMut};
 use rkv_resp::{CommandError, Reply, integer};
 
-use super::{count, number};
+use super::number;
 use crate::Evaluation;
 use crate::encoding::head::Head;
 use crate::error::{Result, reject};
@@ -128,7 +128,7 @@ pub(super) fn bitcount(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply>
         ones += count_ones(piece, within(&range, offset, piece));
         true
     })?;
-    Ok(count(ones))
+    Ok(Reply::count(ones))
 }
 
 /// Returns the part of the bit range `range` that is in `piece`, relative to the piece, which
@@ -206,7 +206,9 @@ pub(super) fn bitpos(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     )?;
     // Without an explicit end, the string is treated as padded with zeros.
     let zero = (!bit && (next < range.end || is_open)).then_some(next);
-    Ok(first_match.or(zero).map_or(Reply::Integer(-1), count))
+    Ok(first_match
+        .or(zero)
+        .map_or(Reply::Integer(-1), Reply::count))
 }
 
 pub(super) fn bitop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -224,9 +226,7 @@ pub(super) fn bitop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     }
     let length = sources.iter().map(StringValue::len).max().unwrap_or(0);
     if length == 0 {
-        if let Some(current) = on.head(&args[2])? {
-            on.remove(&args[2], &current);
-        }
+        on.delete_key(&args[2])?;
         return Ok(Reply::Integer(0));
     }
     let is_not = args[1].eq_ignore_ascii_case(b"NOT");
@@ -250,7 +250,7 @@ pub(super) fn bitop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     if !sources.iter().any(StringValue::is_segmented) {
         let value = combine(on, 0..length)?;
         on.replace(&args[2], Head::string(value))?;
-        return Ok(count(length));
+        return Ok(Reply::count(length));
     }
     // Keep only the runs with set bits. Nothing is written until the result is known to fit.
     let (mut runs, mut bytes) = (Vec::new(), 0);
@@ -276,14 +276,12 @@ pub(super) fn bitop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     }
     let mut result = StringValue::of(args[2].clone(), None)?;
     result.grow(on, length)?;
-    if let Some(current) = on.head(&args[2])? {
-        on.remove(&args[2], &current);
-    }
+    on.delete_key(&args[2])?;
     for (offset, run) in runs {
         result.write(on, offset, &run)?;
     }
     result.save(on);
-    Ok(count(length))
+    Ok(Reply::count(length))
 }
 
 /// Returns the first offset from `start` on at which some source may have a set bit.

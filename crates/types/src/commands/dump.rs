@@ -80,7 +80,7 @@ pub(super) fn restore(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> 
     let items = decode(on, &args[3])?;
     serialization::check_distinct(on, &items)?;
     if is_past(on, expires_at_ms) {
-        serialization::delete(on, key)?;
+        on.delete_key(key)?;
         return Ok(Reply::OK);
     }
     serialization::write(on, key, &items)?;

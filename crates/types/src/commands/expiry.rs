@@ -92,23 +92,16 @@ fn set_expiry(on: &mut Evaluation<'_>, key: &Bytes, head: Head, expires_at_ms: O
     }
 }
 
-/// Replies with the result of `of` for the key's expiry time and remaining TTL.
+/// Replies with the result of `to_number` for the key's expiry time and remaining TTL.
 fn time(on: &mut Evaluation<'_>, args: &[Bytes], to_number: fn(u64, u64) -> u64) -> Result<Reply> {
-    let time = match on.head(&args[1])? {
-        None => -2,
-        Some(Head {
-            expires_at_ms: None,
-            ..
-        }) => -1,
-        Some(Head {
-            expires_at_ms: Some(expires_at),
-            ..
-        }) => {
+    Ok(match on.head(&args[1])?.map(|head| head.expires_at_ms) {
+        None => Reply::Integer(-2),
+        Some(None) => Reply::Integer(-1),
+        Some(Some(expires_at)) => {
             let unix_ms = on.context.clock_offset.to_unix(expires_at);
-            i64::try_from(to_number(unix_ms, on.context.ttl_ms(expires_at))).unwrap_or(i64::MAX)
+            Reply::count(to_number(unix_ms, on.context.ttl_ms(expires_at)))
         }
-    };
-    Ok(Reply::Integer(time))
+    })
 }
 
 fn seconds(ms: u64) -> u64 {

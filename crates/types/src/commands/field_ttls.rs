@@ -5,20 +5,14 @@ mod arguments;
 use bytes::Bytes;
 use rkv_resp::Reply;
 
-use super::count;
+use super::hashes::open;
 use crate::Evaluation;
-use crate::encoding::head::Type;
 use crate::error::Result;
-use crate::values::members::Members;
 use arguments::{Expire, NewTtl, Options, field_list};
 
 /// The replies for a field that does not exist, and for one without a TTL.
 const NO_FIELD: Reply = Reply::Integer(-2);
 const NO_TTL: Reply = Reply::Integer(-1);
-
-fn open(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Members> {
-    Members::open(on, &args[1], Type::Hash)
-}
 
 /// HEXPIRE, HPEXPIRE, HEXPIREAT and HPEXPIREAT.
 pub(super) fn expire(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -71,7 +65,7 @@ fn times(on: &mut Evaluation<'_>, args: &[Bytes], convert: fn(u64, u64) -> u64) 
     let reply = |field: &Bytes| {
         Ok(match hash.expiry(on, field)? {
             Some(ms) if on.has_passed(ms) => NO_FIELD,
-            Some(ms) => count(convert(
+            Some(ms) => Reply::count(convert(
                 on.context.clock_offset.to_unix(ms),
                 on.context.ttl_ms(ms),
             )),

@@ -16,10 +16,7 @@ use crate::values::sorted_set::{Scored, SortedSet};
 const EDGES_PER_STEP: usize = 64;
 
 pub(super) fn geopos(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    each(on, args, |location| {
-        let location = [location.longitude, location.latitude].map(coordinate);
-        Reply::Array(location.into())
-    })
+    each(on, args, coordinates)
 }
 
 pub(super) fn geohash(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -45,18 +42,13 @@ pub(super) fn georadius_ro(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Re
     around(on, args, Form::OnlyRead)
 }
 
-pub(super) fn georadiusbymember(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    around(on, args, Form::Radius)
-}
-
-pub(super) fn georadiusbymember_ro(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    around(on, args, Form::OnlyRead)
-}
-
-/// Formats a coordinate with 17 decimal places, without trailing zeros.
-fn coordinate(degrees: f64) -> Reply {
-    let text = format!("{degrees:.17}");
-    Reply::Decimal(text.trim_end_matches('0').trim_end_matches('.').to_owned())
+/// Formats the coordinates with 17 decimal places, without trailing zeros.
+fn coordinates(location: Point) -> Reply {
+    let format = |degrees: f64| {
+        let text = format!("{degrees:.17}");
+        Reply::Decimal(text.trim_end_matches('0').trim_end_matches('.').to_owned())
+    };
+    Reply::Array([location.longitude, location.latitude].map(format).into())
 }
 
 fn metres(unit: &[u8]) -> Result<f64> {
@@ -411,9 +403,7 @@ impl Search {
                 parts.push(Reply::Integer(score as i64));
             }
             if self.with_coordinates {
-                let location = Point::of(score);
-                let location = [location.longitude, location.latitude].map(coordinate);
-                parts.push(Reply::Array(location.into()));
+                parts.push(coordinates(Point::of(score)));
             }
             match parts.is_empty() {
                 true => member,

@@ -5,7 +5,7 @@ use rkv_resp::{Reply, integer};
 
 use super::random::{self, Count};
 use super::scan::scan;
-use super::{count, number, pairs};
+use super::{number, pairs};
 use crate::encoding::head::Type;
 use crate::error::{OVERFLOW, Result, reject};
 use crate::values::decimal::Decimal;
@@ -37,19 +37,19 @@ pub(super) fn hexists(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> 
 }
 
 pub(super) fn hlen(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    Ok(count(open(on, args)?.count_expired(on)?.len()))
+    Ok(Reply::count(open(on, args)?.count_expired(on)?.len()))
 }
 
 pub(super) fn hstrlen(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let value = open(on, args)?.get(on, &args[2])?;
-    Ok(count(value.map_or(0, |value| value.len() as u64)))
+    Ok(Reply::count(value.map_or(0, |value| value.len() as u64)))
 }
 
 pub(super) fn hscan(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     scan(on, args, Type::Hash, |(name, value)| [name, value])
 }
 
-fn open(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Members> {
+pub(super) fn open(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Members> {
     Members::open(on, &args[1], Type::Hash)
 }
 
@@ -105,7 +105,7 @@ pub(super) fn hdel(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         deleted += u64::from(hash.delete(on, field)?.is_some());
     }
     hash.save(on);
-    Ok(count(deleted))
+    Ok(Reply::count(deleted))
 }
 
 pub(super) fn hincrby(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {

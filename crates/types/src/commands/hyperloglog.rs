@@ -3,13 +3,12 @@
 use bytes::Bytes;
 use rkv_resp::Reply;
 
-use super::count;
 use crate::Evaluation;
 use crate::error::Result;
 use crate::values::hyperloglog::Registers;
 
 pub(super) fn pfcount(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    Ok(count(joined(on, &args[1..])?.count()))
+    Ok(Reply::count(joined(on, &args[1..])?.count()))
 }
 
 pub(super) fn pfmerge(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {

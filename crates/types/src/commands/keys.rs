@@ -16,10 +16,7 @@ use crate::{Evaluation, Format};
 pub(super) fn del(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let mut deleted = 0;
     for key in &args[1..] {
-        if let Some(head) = on.head(key)? {
-            on.remove(key, &head);
-            deleted += 1;
-        }
+        deleted += i64::from(on.delete_key(key)?);
     }
     Ok(Reply::Integer(deleted))
 }

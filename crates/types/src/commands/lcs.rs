@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply};
 
-use super::{count, number};
+use super::number;
 use crate::Evaluation;
 use crate::error::{Result, reject};
 
@@ -57,7 +57,7 @@ pub(super) fn lcs(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let (a, b) = (string(on, &args[1])?, string(on, &args[2])?);
     let options = Options::parse(&args[3..])?;
     if options.len {
-        return Ok(count(compute(on, &a, &b, |_| {})?));
+        return Ok(Reply::count(compute(on, &a, &b, |_| {})?));
     }
     let words = a.len().saturating_mul(b.len().div_ceil(64));
     on.hold(words.saturating_mul(size_of::<u64>()))?;
@@ -71,14 +71,19 @@ pub(super) fn lcs(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     }
     matches.retain(|it| it.length >= options.min_match_len);
     let describe = |it: &Match| {
-        let range = |start: usize| Reply::Array(vec![count(start), count(start + it.length - 1)]);
-        let length = options.with_match_len.then(|| count(it.length));
+        let range = |start: usize| {
+            Reply::Array(vec![
+                Reply::count(start),
+                Reply::count(start + it.length - 1),
+            ])
+        };
+        let length = options.with_match_len.then(|| Reply::count(it.length));
         Reply::Array(it.starts.map(range).into_iter().chain(length).collect())
     };
     let matches = Reply::Array(matches.iter().map(describe).collect());
-    Ok(Reply::Map(vec![
-        (Reply::bulk("matches"), matches),
-        (Reply::bulk("len"), count(length)),
+    Ok(Reply::fields([
+        ("matches", matches),
+        ("len", Reply::count(length)),
     ]))
 }
 

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use rkv_resp::reply::{write_bulk, write_length};
 use rkv_resp::{CommandError, Reply, integer};
 
-use super::{count, first_of, index_range, number, positive};
+use super::{first_of, index_range, number, positive};
 use crate::Evaluation;
 use crate::encoding::head::{Body, Type};
 use crate::encoding::pack::values;
@@ -39,7 +39,7 @@ pub(super) fn rpop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 }
 
 pub(super) fn llen(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    Ok(count(List::open(on, &args[1])?.len()))
+    Ok(Reply::count(List::open(on, &args[1])?.len()))
 }
 
 pub(super) fn lmove(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -69,7 +69,7 @@ fn push(on: &mut Evaluation<'_>, args: &[Bytes], end: End, only_if_exists: bool)
     }
     let length = list.len();
     list.save(on);
-    Ok(count(length))
+    Ok(Reply::count(length))
 }
 
 fn pop(on: &mut Evaluation<'_>, args: &[Bytes], end: End, command: &'static str) -> Result<Reply> {
@@ -202,7 +202,7 @@ pub(super) fn lrem(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         list.delete(on, *position)?;
     }
     list.save(on);
-    Ok(count(positions.len()))
+    Ok(Reply::count(positions.len()))
 }
 
 pub(super) fn linsert(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -229,7 +229,7 @@ pub(super) fn linsert(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> 
     list.insert(on, pivot, side, &args[4])?;
     let length = list.len();
     list.save(on);
-    Ok(count(length))
+    Ok(Reply::count(length))
 }
 
 pub(super) fn move_one(
@@ -343,8 +343,8 @@ pub(super) fn lpos(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         index < search.length && (indexes.len() as u64) < max_count
     })?;
     let from_left = |index: u64| match from {
-        End::Left => count(index),
-        End::Right => count(list.len() - 1 - index),
+        End::Left => Reply::count(index),
+        End::Right => Reply::count(list.len() - 1 - index),
     };
     let mut indexes = indexes.into_iter().map(from_left);
     Ok(match search.count {

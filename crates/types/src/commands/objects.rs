@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply, node};
 
-use super::{count, help};
+use super::help;
 use crate::Evaluation;
 use crate::elements::{Elements, Order};
 use crate::encoding::head::{Body, Head, Type};
@@ -59,7 +59,7 @@ pub(super) fn object_idletime(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result
     let (key, now_ms) = (KeyHash::of(&args[2]), on.context.now_ms);
     about(on, args, |on, _| match on.accesses {
         Some(table) if table.counts_frequency() => reject(NO_IDLE_TIME),
-        Some(table) => Ok(count(
+        Some(table) => Ok(Reply::count(
             now_ms.saturating_sub(table.get(key, now_ms).at_ms) / 1_000,
         )),
         None => Ok(Reply::Integer(0)),
@@ -69,7 +69,9 @@ pub(super) fn object_idletime(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result
 pub(super) fn object_freq(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let (key, now_ms) = (KeyHash::of(&args[2]), on.context.now_ms);
     about(on, args, |on, _| match on.accesses {
-        Some(table) if table.counts_frequency() => Ok(count(table.get(key, now_ms).frequency)),
+        Some(table) if table.counts_frequency() => {
+            Ok(Reply::count(table.get(key, now_ms).frequency))
+        }
         _ => Err(CommandError::NoFrequency.into()),
     })
 }
@@ -133,7 +135,7 @@ pub(super) fn usage(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     };
     let head_bytes = on.context.place.head(&args[2]).len() + head.bytes();
     let Body::Split(split) = &head.body else {
-        return Ok(count(head_bytes));
+        return Ok(Reply::count(head_bytes));
     };
     let elements = Elements::of(&args[2], split);
     let (from, end) = elements.bounds(on);
@@ -159,5 +161,5 @@ pub(super) fn usage(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         None => split.count * (1 + u64::from(head.kind == Type::SortedSet)),
     };
     let all = u128::from(bytes) * u128::from(entries.max(seen)) / u128::from(seen.max(1));
-    Ok(count(head_bytes as u64 + all as u64))
+    Ok(Reply::count(head_bytes as u64 + all as u64))
 }

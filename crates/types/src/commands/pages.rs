@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use rkv_resp::Reply;
 
-use super::{count, number, positive};
+use super::{number, positive};
 use crate::command::Keys::First;
 use crate::encoding::head::{Body, Type};
 use crate::error::Result;
@@ -57,7 +57,7 @@ fn hash(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     for (name, value) in fields {
         let time = hash.expiry(on, &name)?;
         let time = time.map_or(Reply::Integer(-1), |ms| {
-            count(on.context.clock_offset.to_unix(ms))
+            Reply::count(on.context.clock_offset.to_unix(ms))
         });
         page.extend([Reply::Bulk(name), Reply::Bulk(value), time]);
     }

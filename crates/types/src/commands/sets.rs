@@ -7,7 +7,7 @@ use rkv_resp::{CommandError, Reply, integer};
 
 use super::random::Count;
 use super::scan::scan;
-use super::{count, counted_keys, positive};
+use super::{counted_keys, positive};
 use crate::encoding::head::Type;
 use crate::error::{Result, reject};
 use crate::values::member_order::sort_leading_integers;
@@ -24,7 +24,7 @@ pub(super) fn sismember(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply
 }
 
 pub(super) fn scard(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    Ok(count(open(on, &args[1])?.len()))
+    Ok(Reply::count(open(on, &args[1])?.len()))
 }
 
 pub(super) fn sinter(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -81,7 +81,7 @@ pub(super) fn sadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     if added > 0 {
         set.save(on);
     }
-    Ok(count(added))
+    Ok(Reply::count(added))
 }
 
 pub(super) fn srem(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -92,7 +92,7 @@ pub(super) fn srem(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     }
     let removed = before - set.len();
     set.save(on);
-    Ok(count(removed))
+    Ok(Reply::count(removed))
 }
 
 pub(super) fn smismember(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -225,7 +225,7 @@ fn store(on: &mut Evaluation<'_>, key: &Bytes, members: Vec<Entry>) -> Result<Re
     }
     let stored = set.len();
     set.save(on);
-    Ok(count(stored))
+    Ok(Reply::count(stored))
 }
 
 pub(super) fn sintercard(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -243,5 +243,5 @@ pub(super) fn sintercard(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
         };
     }
     let max_count = if max_count == 0 { u64::MAX } else { max_count };
-    Ok(count(intersection(on, keys, max_count)?.len() as u64))
+    Ok(Reply::count(intersection(on, keys, max_count)?.len() as u64))
 }

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use bytes::{BufMut, Bytes, BytesMut};
 use rkv_resp::{CommandError, Reply};
 
-use super::{count, number};
+use super::number;
 use crate::Evaluation;
 use crate::encoding::head::Type;
 use crate::encoding::score;
@@ -16,21 +16,21 @@ use crate::values::members::Members;
 use crate::values::sorted_set::SortedSet;
 
 pub(super) fn sort(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let query = Query::parse(&args[2..], true)?;
-    let results = query.run(on, &args[1])?;
-    match &query.store {
-        Some(key) => store(on, key, results),
-        None => Ok(Reply::Array(
-            results.into_iter().map(result_reply).collect(),
-        )),
-    }
+    execute(on, args, true)
 }
 
 pub(super) fn sort_ro(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let results = Query::parse(&args[2..], false)?.run(on, &args[1])?;
-    Ok(Reply::Array(
-        results.into_iter().map(result_reply).collect(),
-    ))
+    execute(on, args, false)
+}
+
+fn execute(on: &mut Evaluation<'_>, args: &[Bytes], may_store: bool) -> Result<Reply> {
+    let query = Query::parse(&args[2..], may_store)?;
+    let results = query.run(on, &args[1])?;
+    let to_reply = |result: Option<Bytes>| result.map_or(Reply::Null, Reply::Bulk);
+    match &query.store {
+        Some(key) => store(on, key, results),
+        None => Ok(Reply::Array(results.into_iter().map(to_reply).collect())),
+    }
 }
 
 /// The options of SORT.
@@ -245,16 +245,10 @@ fn order(a: &(Weight, Bytes), b: &(Weight, Bytes)) -> Ordering {
     }
 }
 
-fn result_reply(result: Option<Bytes>) -> Reply {
-    result.map_or(Reply::Null, Reply::Bulk)
-}
-
 /// Replaces `key` with a list of the results and replies with its length. Missing values become
 /// empty strings.
 fn store(on: &mut Evaluation<'_>, key: &Bytes, results: Vec<Option<Bytes>>) -> Result<Reply> {
-    if let Some(head) = on.head(key)? {
-        on.remove(key, &head);
-    }
+    on.delete_key(key)?;
     let mut list = List::open(on, key)?;
     for element in results {
         on.spend(1, 0)?;
@@ -262,5 +256,5 @@ fn store(on: &mut Evaluation<'_>, key: &Bytes, results: Vec<Option<Bytes>>) -> R
     }
     let length = list.len();
     list.save(on);
-    Ok(count(length))
+    Ok(Reply::count(length))
 }

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply, integer};
 
-use super::count;
 use super::sorted_ranges::store;
-use super::sorted_sets::scored;
+use super::sorted_sets::members_reply;
 use crate::Evaluation;
 use crate::encoding::head::Type;
 use crate::encoding::score::{self, encode};
@@ -41,7 +40,7 @@ pub(super) fn zdiffstore(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
 
 pub(super) fn zintercard(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let query = Query::parse(on, &args[1..], "zintercard", How::Intersection, Form::Count)?;
-    Ok(count(query.members(on)?.len().min(query.max_count)))
+    Ok(Reply::count(query.members(on)?.len().min(query.max_count)))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,10 +81,7 @@ fn reply_combined(
     let query = Query::parse(on, &args[1..], command, how, Form::Shown)?;
     let mut members = query.members(on)?;
     members.sort_by_cached_key(|(member, score)| (encode(*score), member.clone()));
-    Ok(match query.with_scores {
-        true => scored(members),
-        false => Reply::bulks(members.into_iter().map(|(member, _)| member)),
-    })
+    Ok(members_reply(members, query.with_scores))
 }
 
 fn stored(on: &mut Evaluation<'_>, args: &[Bytes], command: &str, how: How) -> Result<Reply> {

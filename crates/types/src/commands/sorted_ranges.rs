@@ -5,8 +5,8 @@ pub(crate) mod shortlist;
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply};
 
-use super::sorted_sets::scored;
-use super::{count, number};
+use super::number;
+use super::sorted_sets::members_reply;
 use crate::Evaluation;
 use crate::encoding::score::{self, encode};
 use crate::error::{Result, reject};
@@ -287,10 +287,7 @@ fn zrange(
     let query = Query::parse(&args[2..], by, is_reverse, false)?;
     let set = SortedSet::open(on, &args[1])?;
     let members = query.range.read(on, &set, query.window)?;
-    Ok(match query.with_scores {
-        true => scored(members),
-        false => Reply::bulks(members.into_iter().map(|(member, _)| member)),
-    })
+    Ok(members_reply(members, query.with_scores))
 }
 
 pub(super) fn zrangestore(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -308,7 +305,7 @@ pub(super) fn store(on: &mut Evaluation<'_>, key: &Bytes, members: Vec<Scored>) 
     }
     let stored = set.len();
     set.save(on)?;
-    Ok(count(stored))
+    Ok(Reply::count(stored))
 }
 
 fn zcount(on: &mut Evaluation<'_>, args: &[Bytes], by: By) -> Result<Reply> {
@@ -319,7 +316,7 @@ fn zcount(on: &mut Evaluation<'_>, args: &[Bytes], by: By) -> Result<Reply> {
     }
     let (from, to) = range.rank_keys(on, &set)?;
     let below = set.below(on, &from)?;
-    Ok(count(set.below(on, &to)?.saturating_sub(below)))
+    Ok(Reply::count(set.below(on, &to)?.saturating_sub(below)))
 }
 
 fn zremrange(on: &mut Evaluation<'_>, args: &[Bytes], by: By) -> Result<Reply> {
@@ -339,7 +336,7 @@ fn zremrange(on: &mut Evaluation<'_>, args: &[Bytes], by: By) -> Result<Reply> {
     };
     let removed = set.delete_range(on, (&from, &to))?;
     set.save(on)?;
-    Ok(count(removed))
+    Ok(Reply::count(removed))
 }
 
 /// Returns the rank key of the member at an index, which must be in range.
@@ -364,7 +361,7 @@ fn zrank(on: &mut Evaluation<'_>, args: &[Bytes], is_reverse: bool) -> Result<Re
     };
     let rank = rank_key(&encode(score).to_be_bytes(), &args[2]);
     let below = set.below(on, &rank)?;
-    let rank = count(match is_reverse {
+    let rank = Reply::count(match is_reverse {
         true => set.len() - 1 - below,
         false => below,
     });

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use super::random::{self, Count};
 use super::scan::scan;
-use super::{count, first_of, positive};
+use super::{first_of, positive};
 use crate::Evaluation;
 use crate::encoding::head::Type;
 use crate::encoding::score;
@@ -30,7 +30,7 @@ pub(super) fn zscore(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 }
 
 pub(super) fn zcard(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    Ok(count(SortedSet::open(on, &args[1])?.len()))
+    Ok(Reply::count(SortedSet::open(on, &args[1])?.len()))
 }
 
 pub(super) fn zpopmin(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -51,6 +51,14 @@ pub(super) fn zscan(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 pub(super) fn scored(members: Vec<Scored>) -> Reply {
     let pair = |(member, score)| (Reply::Bulk(member), Reply::Double(score));
     Reply::Pairs(members.into_iter().map(pair).collect())
+}
+
+/// Returns a reply of members, with or without their scores.
+pub(super) fn members_reply(members: Vec<Scored>, with_scores: bool) -> Reply {
+    match with_scores {
+        true => scored(members),
+        false => Reply::bulks(members.into_iter().map(|(member, _)| member)),
+    }
 }
 
 /// The options of ZADD.

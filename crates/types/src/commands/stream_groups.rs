@@ -5,7 +5,7 @@ use rkv_resp::{CommandError, Reply, integer};
 
 use super::stream_reads::{no_group, open};
 use super::streams::{bound, entry, id_of, id_reply};
-use super::{count, help, number, subcommand_syntax_error};
+use super::{help, number, subcommand_syntax_error};
 use crate::Evaluation;
 use crate::error::{Result, reject};
 use crate::values::consumers::{Group, Pending};
@@ -148,7 +148,7 @@ pub(super) fn delete_consumer(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result
     if pending.is_some() {
         group.save(on, &stream);
     }
-    Ok(count(pending.unwrap_or(0)))
+    Ok(Reply::count(pending.unwrap_or(0)))
 }
 
 pub(super) fn xack(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -202,8 +202,8 @@ pub(super) fn xpending(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply>
             all.push(Reply::Array(vec![
                 id_reply(id),
                 Reply::Bulk(pending.consumer.clone()),
-                count(pending.idle_ms(now_ms)),
-                count(pending.count),
+                Reply::count(pending.idle_ms(now_ms)),
+                Reply::count(pending.count),
             ]));
         }
         true
@@ -235,7 +235,7 @@ fn summary(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         Reply::Array(vec![Reply::Bulk(name), pending])
     });
     Ok(Reply::Array(vec![
-        count(group.pending),
+        Reply::count(group.pending),
         id_reply(*first),
         id_reply(last),
         Reply::Array(consumers.collect()),

@@ -6,7 +6,7 @@ use rkv_resp::Reply;
 use super::stream_groups::no_such_group;
 use super::stream_reads::{entries_before, has_gaps};
 use super::streams::{entries, entry, id_reply};
-use super::{count, help, number, subcommand_syntax_error};
+use super::{help, number, subcommand_syntax_error};
 use crate::Evaluation;
 use crate::error::{NO_SUCH_KEY, Result, reject};
 use crate::values::consumers::{Consumer, Group, Pending};
@@ -38,17 +38,8 @@ fn open(on: &mut Evaluation<'_>, key: &Bytes) -> Result<Stream> {
     }
 }
 
-fn map(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
-    let fields = fields.into_iter();
-    Reply::Map(
-        fields
-            .map(|(name, value)| (Reply::bulk(name), value))
-            .collect(),
-    )
-}
-
 fn number_or_null(number: Option<u64>) -> Reply {
-    number.map_or(Reply::Null, count)
+    number.map_or(Reply::Null, Reply::count)
 }
 
 /// Returns the number of entries that the group has yet to read, or null if that is unknown.
@@ -56,7 +47,7 @@ fn lag(stream: &Stream, group: &Group) -> Reply {
     let read = match group.read {
         _ if stream.added == 0 || stream.count == 0 => return Reply::Integer(0),
         // Trimming may have removed entries that the group never read.
-        _ if group.last.max(stream.deleted) < stream.first() => return count(stream.count),
+        _ if group.last.max(stream.deleted) < stream.first() => return Reply::count(stream.count),
         Some(read) if !has_gaps(stream, group.last) => Some(read),
         _ => entries_before(stream, group.last),
     };
@@ -85,12 +76,12 @@ pub(super) fn stream(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     };
     let nodes = stream.count.div_ceil(NODE);
     let common = [
-        ("length", count(stream.count)),
-        ("radix-tree-keys", count(nodes)),
-        ("radix-tree-nodes", count(nodes + 1)),
+        ("length", Reply::count(stream.count)),
+        ("radix-tree-keys", Reply::count(nodes)),
+        ("radix-tree-nodes", Reply::count(nodes + 1)),
         ("last-generated-id", id_reply(stream.last)),
         ("max-deleted-entry-id", id_reply(stream.deleted)),
-        ("entries-added", count(stream.added)),
+        ("entries-added", Reply::count(stream.added)),
         ("recorded-first-entry-id", id_reply(stream.first())),
     ];
     let groups = Group::all(on, &stream)?;
@@ -100,7 +91,7 @@ pub(super) fn stream(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
             let last = stream.read_back(on, 0, Id::MAX, 1)?.pop();
             let entry_or_null = |stored: Option<(Id, Bytes)>| stored.map_or(Ok(Reply::Null), entry);
             vec![
-                ("groups", count(groups.len())),
+                ("groups", Reply::count(groups.len())),
                 ("first-entry", entry_or_null(first)?),
                 ("last-entry", entry_or_null(last)?),
             ]
@@ -116,18 +107,18 @@ pub(super) fn stream(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
             ]
         }
     };
-    Ok(map(common.into_iter().chain(more)))
+    Ok(Reply::fields(common.into_iter().chain(more)))
 }
 
 /// Describes a group for XINFO STREAM FULL, with a limited number of pending entries.
 fn full(on: &Evaluation<'_>, stream: &Stream, group: &Group, max_count: usize) -> Result<Reply> {
     let all = (0, Id::MAX);
-    let time = |log_ms| count(on.context.clock_offset.to_unix(log_ms));
+    let time = |log_ms| Reply::count(on.context.clock_offset.to_unix(log_ms));
     let pending = group
         .pending_of(on, stream, all, max_count, None)?
         .into_iter();
-    let shown_pending = |(id, pending): (Id, Pending)| {
-        let times = [time(pending.delivered_ms), count(pending.count)];
+    let describe_pending = |(id, pending): (Id, Pending)| {
+        let times = [time(pending.delivered_ms), Reply::count(pending.count)];
         let parts = [id_reply(id), Reply::Bulk(pending.consumer)].into_iter();
         Reply::Array(parts.chain(times).collect())
     };
@@ -138,14 +129,14 @@ fn full(on: &Evaluation<'_>, stream: &Stream, group: &Group, max_count: usize) -
             max_count => group.pending_of(on, stream, all, max_count, Some(&name))?,
         };
         let consumer_pending = consumer_pending.into_iter().map(|(id, pending)| {
-            let times = [time(pending.delivered_ms), count(pending.count)];
+            let times = [time(pending.delivered_ms), Reply::count(pending.count)];
             Reply::Array([id_reply(id)].into_iter().chain(times).collect())
         });
-        Ok(map([
+        Ok(Reply::fields([
             ("name", Reply::Bulk(name.clone())),
             ("seen-time", time(consumer.seen_ms)),
             ("active-time", consumer.active_ms.map_or(NEVER, time)),
-            ("pel-count", count(consumer.pending)),
+            ("pel-count", Reply::count(consumer.pending)),
             ("pending", Reply::Array(consumer_pending.collect())),
         ]))
     };
@@ -153,15 +144,15 @@ fn full(on: &Evaluation<'_>, stream: &Stream, group: &Group, max_count: usize) -
         .consumers(on, stream)?
         .into_iter()
         .map(describe_consumer);
-    Ok(map([
+    Ok(Reply::fields([
         ("name", Reply::Bulk(group.name.clone())),
         ("last-delivered-id", id_reply(group.last)),
         ("entries-read", number_or_null(group.read)),
         ("lag", lag(stream, group)),
-        ("pel-count", count(group.pending)),
+        ("pel-count", Reply::count(group.pending)),
         (
             "pending",
-            Reply::Array(pending.map(shown_pending).collect()),
+            Reply::Array(pending.map(describe_pending).collect()),
         ),
         ("consumers", Reply::Array(consumers.collect::<Result<_>>()?)),
     ]))
@@ -171,10 +162,13 @@ pub(super) fn groups(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let stream = open(on, &args[2])?;
     let mut all = Vec::new();
     for group in Group::all(on, &stream)? {
-        all.push(map([
+        all.push(Reply::fields([
             ("name", Reply::Bulk(group.name.clone())),
-            ("consumers", count(group.consumers(on, &stream)?.len())),
-            ("pending", count(group.pending)),
+            (
+                "consumers",
+                Reply::count(group.consumers(on, &stream)?.len()),
+            ),
+            ("pending", Reply::count(group.pending)),
             ("last-delivered-id", id_reply(group.last)),
             ("entries-read", number_or_null(group.read)),
             ("lag", lag(&stream, &group)),
@@ -188,12 +182,12 @@ pub(super) fn consumers(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply
     let Some(group) = Group::open(on, &stream, &args[3])? else {
         return no_such_group(&args[2], &args[3]);
     };
-    let since = |ms: u64| count(on.context.now_ms.saturating_sub(ms));
+    let since = |ms: u64| Reply::count(on.context.now_ms.saturating_sub(ms));
     let all = group.consumers(on, &stream)?.into_iter();
     let all = all.map(|(name, consumer)| {
-        map([
+        Reply::fields([
             ("name", Reply::Bulk(name)),
-            ("pending", count(consumer.pending)),
+            ("pending", Reply::count(consumer.pending)),
             ("idle", since(consumer.seen_ms)),
             ("inactive", consumer.active_ms.map_or(NEVER, since)),
         ])

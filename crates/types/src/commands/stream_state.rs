@@ -19,12 +19,8 @@ pub(super) const COMMANDS: &[Spec] = &[
 ];
 
 fn open(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<(Stream, Group)> {
-    if let Some(stream) = Stream::open(on, &args[1])?
-        && let Some(group) = Group::open(on, &stream, &args[2])?
-    {
-        return Ok((stream, group));
-    }
-    no_such_group(&args[1], &args[2])
+    let opened = super::stream_reads::open(on, &args[1], &args[2])?;
+    opened.map_or_else(|| no_such_group(&args[1], &args[2]), Ok)
 }
 
 /// Parses the arguments after the group name, `N` at a time.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply};
 
-use super::{count, number};
+use super::number;
 use crate::Evaluation;
 use crate::error::{NO_SUCH_KEY, Result, reject};
 use crate::values::stream::{Id, Stream, fields};
@@ -13,7 +13,9 @@ const INVALID_ID: &str = "ERR Invalid stream ID specified as stream command argu
 const DEFAULT_TRIM_BATCHES: u64 = 100;
 
 pub(super) fn xlen(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    Ok(count(Stream::open(on, &args[1])?.map_or(0, |it| it.count)))
+    Ok(Reply::count(
+        Stream::open(on, &args[1])?.map_or(0, |it| it.count),
+    ))
 }
 
 pub(super) fn xrange(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -249,7 +251,7 @@ pub(super) fn xtrim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     if trimmed > 0 {
         stream.save(on);
     }
-    Ok(count(trimmed))
+    Ok(Reply::count(trimmed))
 }
 
 /// Parses a range bound into an inclusive ID. A `(` prefix makes the bound exclusive.

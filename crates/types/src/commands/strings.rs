@@ -8,7 +8,7 @@ use rkv_resp::{Reply, integer};
 
 use super::comparisons::is_satisfied;
 use super::expiry::is_past;
-use super::{count, number, pairs};
+use super::{number, pairs};
 use crate::Evaluation;
 use crate::error::{Result, reject};
 use crate::values::string::StringValue;
@@ -95,9 +95,7 @@ fn put(
     expires_at_ms: Option<u64>,
 ) -> Result<()> {
     if is_past(on, expires_at_ms) {
-        if let Some(current) = on.head(key)? {
-            on.remove(key, &current);
-        }
+        on.delete_key(key)?;
         return Ok(());
     }
     on.replace_with_string(key, value.clone(), expires_at_ms)
@@ -143,9 +141,7 @@ pub(super) fn getset(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 
 pub(super) fn getdel(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let before = get(on, args)?;
-    if let Some(current) = on.head(&args[1])? {
-        on.remove(&args[1], &current);
-    }
+    on.delete_key(&args[1])?;
     Ok(before)
 }
 
@@ -198,11 +194,11 @@ fn overwrite(
     string.write(on, offset, part)?;
     let length = string.len();
     string.save(on);
-    Ok(count(length))
+    Ok(Reply::count(length))
 }
 
 pub(super) fn strlen(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    Ok(count(StringValue::open(on, &args[1])?.len()))
+    Ok(Reply::count(StringValue::open(on, &args[1])?.len()))
 }
 
 pub(super) fn getrange(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -217,7 +213,7 @@ pub(super) fn setrange(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply>
     };
     let string = StringValue::open(on, &args[1])?;
     match args[3].is_empty() {
-        true => Ok(count(string.len())),
+        true => Ok(Reply::count(string.len())),
         false => overwrite(on, string, offset, &args[3]),
     }
 }

@@ -32,9 +32,7 @@ fn compare_and_swap(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         Some(after) if end_ms == now_ms => on.put_string(key, after.clone(), old_end_ms.flatten()),
         Some(after) => on.put_string(key, after.clone(), Some(end_ms.unsigned_abs())),
         None => {
-            if let Some(head) = on.head(key)? {
-                on.remove(key, &head);
-            }
+            on.delete_key(key)?;
         }
     }
     Ok(Reply::Integer(1))

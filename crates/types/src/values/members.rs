@@ -80,9 +80,7 @@ impl Members {
 
     /// Deletes `key`, whatever its type, and returns an empty collection to replace it.
     pub(crate) fn replacing(on: &mut Evaluation<'_>, key: &Bytes, kind: Type) -> Result<Members> {
-        if let Some(head) = on.head(key)? {
-            on.remove(key, &head);
-        }
+        on.delete_key(key)?;
         Ok(Members::empty(key, kind))
     }
 

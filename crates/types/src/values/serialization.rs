@@ -139,14 +139,6 @@ pub(crate) fn write(on: &mut Evaluation<'_>, key: &Bytes, items: &[Item]) -> Res
     }
 }
 
-/// Deletes the key if it exists.
-pub(crate) fn delete(on: &mut Evaluation<'_>, key: &Bytes) -> Result<()> {
-    if let Some(head) = on.head(key)? {
-        on.remove(key, &head);
-    }
-    Ok(())
-}
-
 fn write_string(on: &mut Evaluation<'_>, key: &Bytes, items: &[Item]) -> Result<()> {
     let chunks = Vec::from_iter(items.iter().filter_map(|item| match item {
         Item::Chunk(chunk) => Some(&chunk[..]),
@@ -158,7 +150,7 @@ fn write_string(on: &mut Evaluation<'_>, key: &Bytes, items: &[Item]) -> Result<
     }
     let (mut string, mut offset) = (StringValue::of(key.clone(), None)?, 0);
     string.grow(on, length)?;
-    delete(on, key)?;
+    on.delete_key(key)?;
     for chunk in chunks {
         string.write(on, offset, chunk)?;
         offset += chunk.len();
@@ -168,7 +160,7 @@ fn write_string(on: &mut Evaluation<'_>, key: &Bytes, items: &[Item]) -> Result<
 }
 
 fn write_list(on: &mut Evaluation<'_>, key: &Bytes, items: &[Item]) -> Result<()> {
-    delete(on, key)?;
+    on.delete_key(key)?;
     let mut list = List::open(on, key)?;
     for item in items {
         if let Item::Element(element) = item {
@@ -215,7 +207,7 @@ fn write_sorted_set(on: &mut Evaluation<'_>, key: &Bytes, items: &[Item]) -> Res
 }
 
 fn write_stream(on: &mut Evaluation<'_>, key: &Bytes, items: &[Item]) -> Result<()> {
-    delete(on, key)?;
+    on.delete_key(key)?;
     let mut stream = Stream::new(on, key);
     for item in items {
         on.spend(1, 0)?;

@@ -73,25 +73,24 @@ fn shards(snapshot: &Snapshot) -> Reply {
         let mut nodes = members(first, "master");
         nodes.extend(members(others, "replica"));
         nodes.extend(members(down, "replica"));
-        Reply::Map(vec![
-            (Reply::bulk("slots"), Reply::Array(slots.collect())),
-            (Reply::bulk("nodes"), Reply::Array(nodes)),
+        Reply::fields([
+            ("slots", Reply::Array(slots.collect())),
+            ("nodes", Reply::Array(nodes)),
         ])
     };
     Reply::Array(shards.into_iter().map(shard).collect())
 }
 
 fn shard_member(node: &Node, role: &'static str) -> Reply {
-    let field = |name: &'static str, value: Reply| (Reply::bulk(name), value);
     let health = if node.is_up { "online" } else { "fail" };
-    Reply::Map(vec![
-        field("id", Reply::bulk(node.id.clone())),
-        field("port", Reply::Integer(node.port.into())),
-        field("ip", Reply::bulk(node.host.clone())),
-        field("endpoint", Reply::bulk(node.host.clone())),
-        field("role", Reply::bulk(role)),
-        field("replication-offset", Reply::Integer(0)),
-        field("health", Reply::bulk(health)),
+    Reply::fields([
+        ("id", Reply::bulk(node.id.clone())),
+        ("port", Reply::Integer(node.port.into())),
+        ("ip", Reply::bulk(node.host.clone())),
+        ("endpoint", Reply::bulk(node.host.clone())),
+        ("role", Reply::bulk(role)),
+        ("replication-offset", Reply::Integer(0)),
+        ("health", Reply::bulk(health)),
     ])
 }
 
@@ -194,17 +193,16 @@ pub(crate) fn links(snapshot: &Snapshot) -> Reply {
         .iter()
         .filter(|node| !node.is_me && node.is_up);
     let link = |(direction, node): (&'static str, &Node)| {
-        let field = |name: &'static str, value: Reply| (Reply::bulk(name), value);
-        Reply::Map(vec![
-            field("direction", Reply::bulk(direction)),
-            field("node", Reply::bulk(node.id.clone())),
-            field("create-time", Reply::Integer(0)),
-            field(
+        Reply::fields([
+            ("direction", Reply::bulk(direction)),
+            ("node", Reply::bulk(node.id.clone())),
+            ("create-time", Reply::Integer(0)),
+            (
                 "events",
                 Reply::bulk(if direction == "to" { "rw" } else { "r" }),
             ),
-            field("send-buffer-allocated", Reply::Integer(0)),
-            field("send-buffer-used", Reply::Integer(0)),
+            ("send-buffer-allocated", Reply::Integer(0)),
+            ("send-buffer-used", Reply::Integer(0)),
         ])
     };
     let both = others.flat_map(|node| [("to", node), ("from", node)]);

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use rkv_resp::Reply;
 
 use super::{By, Name, Query, Range};
+use crate::commands::index_range;
 use crate::commands::sorted_sets::scored;
-use crate::commands::{count, index_range};
 use crate::encoding::score::encode;
 use crate::values::rank::ranking::Window;
 
@@ -105,7 +105,7 @@ impl Shortlist {
     /// Returns the reply, after all members have been added.
     pub fn reply(self) -> Reply {
         if self.is_count {
-            return count(self.matches);
+            return Reply::count(self.matches);
         }
         let window = self.query.window;
         let (mut skip, max_count) = match self.query.range {
