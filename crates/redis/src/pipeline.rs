@@ -276,7 +276,8 @@ impl Pipeline {
         });
     }
 
-    /// Records that the request of the last [`Pipeline::record_command`] sends a command to a Raft keyspace.
+    /// Records that the request of the last [`Pipeline::record_command`] sends a command to a Raft
+    /// keyspace.
     pub(crate) fn record_raft_command(&mut self, name: Name) {
         if let Some(record) = &mut self.next_record {
             record.raft_commands[op_of(name) as usize] += 1;

@@ -14,7 +14,8 @@ pub struct Limits {
     pub steps: u64,
     /// The maximum running time.
     pub time: Duration,
-    /// The maximum memory use in bytes, inside and outside Lua, excluding garbage. Also limits the size of the result.
+    /// The maximum memory use in bytes, inside and outside Lua, excluding garbage. Also limits the
+    /// size of the result.
     pub memory: usize,
 }
 

@@ -1,7 +1,8 @@
 //! Access to the separately stored elements of one collection.
 //!
 //! All reads and writes of elements go through [`Elements`], which knows the slot that holds them
-//! (see [`crate::elements::displaced`]) and skips the ranges that are [hidden](crate::elements::hidden).
+//! (see [`crate::elements::displaced`]) and skips the ranges that are
+//! [hidden](crate::elements::hidden).
 //!
 //! - `hidden`: ranges of elements that are deleted lazily.
 //! - `displaced`: the location of the elements after RENAME.

@@ -118,7 +118,8 @@ pub struct Outcome {
     /// The latest expiry time that caused a key or field to be treated as expired. The log's time must
     /// reach it before a reply is sent, or a new leader with a slower clock could resurrect it.
     pub ended_ms: Option<u64>,
-    /// Drop markers of collections whose elements still have to be deleted. See [`crate::reclaim::sweep`].
+    /// Drop markers of collections whose elements still have to be deleted. See
+    /// [`crate::sweep`].
     pub dropped: Vec<Bytes>,
     /// The arguments with which to retry a blocked command, if they differ from the original. XREAD
     /// uses this to replace `$` with a concrete ID.

@@ -84,7 +84,8 @@ impl StrongRequest {
         self.commands.iter().any(|args| functions::is_call(args))
     }
 
-    /// Returns whether the request could have been part of a [`PipelineBatch`](super::batch::PipelineBatch).
+    /// Returns whether the request could have been part of a
+    /// [`PipelineBatch`](super::batch::PipelineBatch).
     pub(super) fn is_batchable(&self) -> bool {
         let spec = || table::command(self.commands.first()?.first()?);
         matches!(self.kind, RequestKind::Command)

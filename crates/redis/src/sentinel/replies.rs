@@ -27,7 +27,8 @@ pub(super) fn master_address(topology: &Topology) -> Reply {
 }
 
 /// The record of SENTINEL MASTER and MASTERS. Without a live master it is flagged as down, since
-/// redis-py does not handle an error here. `local_address` stands in if there has never been a master.
+/// redis-py does not handle an error here. `local_address` stands in if there has never been a
+/// master.
 pub(super) fn master(
     name: &str,
     topology: &Topology,

@@ -1,8 +1,8 @@
 //! The stored form of the TTLs of hash fields, which only format 2 has.
 //!
 //! The metadata record of such a hash has a [`FieldExpiry`], which tells a command whether any field
-//! has expired. The [expiry index](crate::reclaim::expiry_index) lists the hash once, under its earliest
-//! field. When its last TTL goes, the hash is an ordinary one again.
+//! has expired. The [expiry index](crate::reclaim::expiry_index) lists the hash once, under its
+//! earliest field. When its last TTL goes, the hash is an ordinary one again.
 //!
 //! A packed hash keeps the times in its record, before its fields:
 //!

@@ -75,8 +75,8 @@ pub fn ended(
 }
 
 /// Returns the writes that delete the next `max_count` elements of the collection with the drop
-/// or trim marker `marker`. They also update the marker, or delete it after the last page. Returns no writes
-/// if the marker no longer exists.
+/// or trim `marker`. They also update the marker, or delete it after the last page. Returns
+/// no writes if the marker no longer exists.
 pub fn sweep(table: &dyn Table, marker: &Bytes, max_count: usize) -> Result<Vec<Write>, ReadError> {
     let Some(reached) = table.get(marker)? else {
         return Ok(Vec::new());

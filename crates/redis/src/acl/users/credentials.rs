@@ -63,8 +63,8 @@ impl Users {
     }
 }
 
-/// Compares two byte strings in a time that depends only on the length of `expected`, so that a client
-/// cannot make a login expensive.
+/// Compares two byte strings in a time that depends only on the length of `expected`, so that a
+/// client cannot make a login expensive.
 fn same(given: &[u8], expected: &[u8]) -> Choice {
     let mut same = (given.len() as u64).ct_eq(&(expected.len() as u64));
     for (at, byte) in expected.iter().enumerate() {
