@@ -8,7 +8,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use rkv_records::json;
-use rkv_server::permissions;
+use rkv_server::data_dir::permissions;
 use serde_json::json;
 
 use crate::api::export_stream::{ExportItem, ExportStream};

@@ -144,7 +144,7 @@ fn run(
     let mut scratch = tempfile::Builder::new();
     scratch.prefix("rkv-salvage-temp-");
     let scratch = scratch.tempdir_in(temp_dir).map_err(failed)?;
-    rkv_server::permissions::restrict(scratch.path()).map_err(failed)?;
+    rkv_server::data_dir::permissions::restrict(scratch.path()).map_err(failed)?;
 
     global
         .output()

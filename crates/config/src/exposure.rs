@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rkv_resp::acl::Account;
-use rkv_server::users::LoginScope;
+use rkv_server::access::users::LoginScope;
 
 use crate::listener_auth::is_loopback;
 use crate::{AuthClients, Config, SocketAccess, StoredUsers, TlsMode};

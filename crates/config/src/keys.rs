@@ -135,7 +135,10 @@ pub const KEYS: &[Key] = &[
     required("limits.request_ms", Kind::Millis(1, 3_600_000)),
     optional(
         "limits.memory_budget_bytes",
-        Kind::Bytes(rkv_server::memory_budget::MIN_BUDGET_BYTES as i64, i64::MAX),
+        Kind::Bytes(
+            rkv_server::settings::memory_budget::MIN_BUDGET_BYTES as i64,
+            i64::MAX,
+        ),
     ),
     optional("limits.memory_bytes", Kind::Bytes(1_048_576, i64::MAX)),
     required("limits.connections", Kind::Number(1, 1_000_000)),

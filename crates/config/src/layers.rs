@@ -8,7 +8,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use rkv_ring::keyspace::{DEFAULT_NAME, STANDALONE_DATABASES};
-use rkv_server::identity;
+use rkv_server::data_dir::identity;
 use toml::{Table, Value};
 
 use super::keys::{self, KEYS, Kind};

@@ -1,9 +1,9 @@
 //! The effective values of the limits whose defaults depend on the machine's memory.
 
-use rkv_server::memory_budget::{
+use rkv_server::process::machine_bytes;
+use rkv_server::settings::memory_budget::{
     MemoryBudget, default_budget_bytes, default_data_bytes, default_request_bytes,
 };
-use rkv_server::process::machine_bytes;
 use rkv_storage::BackendKind;
 
 use crate::Config;

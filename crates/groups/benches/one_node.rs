@@ -10,8 +10,8 @@ use rkv_raft::Options;
 use rkv_resp::Protocol;
 use rkv_ring::keyspace::{Keyspace, KeyspaceChange, STRONG_NAME};
 use rkv_ring::{ClusterId, Epoch, Keyspaces, NodeName};
-use rkv_storage::direct::Direct;
-use rkv_storage::memory::Memory;
+use rkv_storage::engines::memory::Memory;
+use rkv_storage::store::direct::Direct;
 use rkv_storage::{Faults, Store};
 use rkv_types::Limits;
 

@@ -23,10 +23,10 @@ use rkv_resp::{CommandError, Protocol, Reply, integer};
 use rkv_ring::Slot;
 use rkv_ring::slot::SLOTS;
 use rkv_scripts::Scripts;
-use rkv_types::access::AccessTable;
 use rkv_types::command::Keys;
-use rkv_types::expiry_index::TtlChange;
-use rkv_types::footprint::{SizeChange, size_changes};
+use rkv_types::reclaim::access::AccessTable;
+use rkv_types::reclaim::expiry_index::TtlChange;
+use rkv_types::reclaim::footprint::{SizeChange, size_changes};
 use rkv_types::{
     BlockCache, Budget, Context, Counts, EmptyTable, Evaluation, EventClasses, Format, KeyEvent,
     KeyPrefix, Limits, ReadError, Spec, Table,
@@ -685,8 +685,8 @@ mod tests {
     use std::sync::Arc;
 
     use rkv_storage::Faults;
-    use rkv_storage::direct::Direct;
-    use rkv_storage::memory::Memory;
+    use rkv_storage::engines::memory::Memory;
+    use rkv_storage::store::direct::Direct;
 
     use super::*;
     use crate::request::Replies;

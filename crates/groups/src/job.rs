@@ -8,7 +8,7 @@ use rkv_resp::Reply;
 use rkv_scripts::Scripts;
 use rkv_storage::Store;
 use rkv_types::BlockCache;
-use rkv_types::access::AccessTable;
+use rkv_types::reclaim::access::AccessTable;
 
 use crate::evaluate::budget;
 use crate::evaluate::import::ImportRole;

@@ -18,8 +18,8 @@ use bytes::{Bytes, BytesMut};
 use rkv_resp::{Protocol, Reply, ReplyLimits, ReplyParser};
 use rkv_ring::Ring;
 use rkv_ring::slot::SLOTS;
-use rkv_storage::direct::Direct;
 use rkv_storage::salvage::{Entry, Recovered, Version};
+use rkv_storage::store::direct::Direct;
 use rkv_storage::{Error, Faults, Store};
 use rkv_types::{Context, Evaluation, KeyPrefix};
 

@@ -11,13 +11,13 @@ use axum::extract::{Path, State};
 use axum::http::Uri;
 use rkv_api::documents::Custom;
 use rkv_groups::MAX_MERGE_BYTES;
-use rkv_kv::key_count::KeyCounts;
+use rkv_kv::listing::key_count::KeyCounts;
 use rkv_kv::{KvError, NodeCore};
 use rkv_messages::groups::HotKey;
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::{Keyspace, Rule, Settings, ShardRequest};
 use rkv_ring::{AdminError, Epoch, KeyspaceChange, NodeName};
-use rkv_server::membership::await_ring_adoption;
+use rkv_server::membership::confirmation::await_ring_adoption;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

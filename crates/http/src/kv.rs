@@ -16,7 +16,7 @@ use rkv_kv::{Keyspace, NodeCore, StringMode, Write};
 use rkv_messages::request::{Reply, Request};
 use rkv_quorum::outcome::{FINISHED, GetOutcome, PutOutcome, Replicas};
 use rkv_quorum::policy::{GetOptions, PutOptions};
-use rkv_server::plain_values;
+use rkv_server::clients::plain_values;
 use serde::{Deserialize, Serialize};
 
 use super::Http;

@@ -20,7 +20,7 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
 use rkv_server::Strong;
-use rkv_server::memory_budget::MemoryBudget;
+use rkv_server::settings::memory_budget::MemoryBudget;
 
 use super::Http;
 use rkv_redis::RedisMetrics;

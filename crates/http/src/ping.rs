@@ -9,7 +9,7 @@ use rkv_kv::coordinate::Reply;
 use rkv_messages::message::Answer;
 use rkv_messages::service::CallScope;
 use rkv_ring::{NodeName, Partition};
-use rkv_vnode::ping::PING;
+use rkv_vnode::service::ping::PING;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

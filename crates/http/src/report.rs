@@ -28,7 +28,7 @@ use rkv_kv::replica::KV;
 use rkv_messages::alarm::Alarm;
 use rkv_messages::message::{NodeHealth, ReplicaState, Report, Totals};
 use rkv_ring::{NodeName, Partition, Ring, Status};
-use rkv_server::convergence;
+use rkv_server::membership::convergence;
 use rkv_vnode::View;
 
 use super::Http;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_quorum::policy::Defaults;
 use rkv_ring::{ClusterId, Member, NodeName, PartitionCount, Ring, Status};
-use rkv_storage::direct::Direct;
-use rkv_storage::memory::Memory;
+use rkv_storage::engines::memory::Memory;
+use rkv_storage::store::direct::Direct;
 use rkv_storage::{Faults, Store};
-use rkv_vnode::ping::Ping;
+use rkv_vnode::service::ping::Ping;
 use rkv_vnode::test_ring::{SETTINGS, Services};
 use rkv_vnode::{BootKind, Host, Settings};
 

@@ -183,7 +183,7 @@ mod tests {
         assert_eq!(config.security_warnings(), [""; 0], "no listener is open");
         assert_eq!(
             config.login_scope(),
-            rkv_server::users::LoginScope::Loopback
+            rkv_server::access::users::LoginScope::Loopback
         );
     }
 }

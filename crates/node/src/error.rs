@@ -4,9 +4,9 @@ use std::io;
 use std::path::PathBuf;
 
 use rkv_ring::{AdminError, NodeName};
-use rkv_server::files::FileError;
+use rkv_server::data_dir::files::FileError;
+use rkv_server::data_dir::identity::IdentityError;
 use rkv_server::gossip::GossipError;
-use rkv_server::identity::IdentityError;
 use rkv_server::{CloneDetected, InvalidProgram};
 use rkv_storage::OpenError;
 use tokio::task::JoinError;

@@ -30,7 +30,7 @@ impl Node {
     /// The entry point of `rkv` itself: [`main`](Node::main), but `start` sets the umask to 077.
     #[doc(hidden)]
     pub fn main_with_private_umask(self) -> ExitCode {
-        self.run(rkv_server::permissions::restrict_umask)
+        self.run(rkv_server::data_dir::permissions::restrict_umask)
     }
 
     fn run(self, before_start: fn()) -> ExitCode {

@@ -12,7 +12,7 @@ use rkv_config::{Config, Secret, TlsMode};
 use rkv_kv::NodeLimits;
 use rkv_quorum::policy::Defaults;
 use rkv_ring::{Addresses, NodeName, PartitionCount};
-use rkv_server::users::Users;
+use rkv_server::access::users::Users;
 use rkv_server::{FaultSwitches, Services, Settings, process};
 use rkv_wire::local::LocalListener;
 use tokio::runtime::Handle;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rkv_quorum::object::Collection;
-use rkv_types::stored_key::InlineValue;
+use rkv_types::values::stored_key::InlineValue;
 
 use crate::record::{Content, Field};
 

@@ -10,8 +10,8 @@ use rkv_records::rdb::{Assembler, Chunker};
 use rkv_records::{Content, KeyExport, Paging, Record};
 use rkv_resp::{Protocol, Reply, ReplyLimits, ReplyParser};
 use rkv_ring::Slot;
-use rkv_types::key_layout::key_of;
-use rkv_types::stored_key::StoredKey;
+use rkv_types::store::key_layout::key_of;
+use rkv_types::values::stored_key::StoredKey;
 use rkv_types::{Context, Evaluation, KeyPrefix, apply};
 
 const NOW_MS: u64 = 300;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rkv_resp::acl::Account;
 use rkv_ring::keyspace::DEFAULT_NAME;
-use rkv_server::memory_budget::MemoryBudget;
+use rkv_server::settings::memory_budget::MemoryBudget;
 use rkv_server::{RedisPeers, Strong};
 use rkv_tls::gate::TlsGate;
 use rkv_types::EventClasses;

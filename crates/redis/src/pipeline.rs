@@ -24,7 +24,7 @@ use rkv_kv::metrics::{Op, RequestResult};
 use rkv_kv::{Located, PendingFlush, Write};
 use rkv_quorum::Object;
 use rkv_resp::{Args, Name, Reply};
-use rkv_server::request_metrics::{op_of, result_of_error, result_of_reply};
+use rkv_server::raft::request_metrics::{op_of, result_of_error, result_of_reply};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::blocking_command::{BlockingCommand, cancellation};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_resp::acl::{Denied, Rules};
-use rkv_resp::connection::{Credentials, ReplyMode};
+use rkv_resp::arguments::connection::{Credentials, ReplyMode};
 use rkv_resp::frame::detach;
 use rkv_resp::{CommandError, Limits, Protocol, Reply};
 use rkv_ring::ClusterId;

@@ -2,8 +2,8 @@
 
 use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use rkv_resp::arguments::set::SetOptions;
 use rkv_resp::frame::write_request;
-use rkv_resp::set::SetOptions;
 use rkv_resp::{Arguments, Limits, Protocol, Reply, RequestParser, command};
 
 const PIPELINE: usize = 100;

@@ -5,17 +5,18 @@
 //! bug.
 
 use bytes::{Bytes, BytesMut};
+use rkv_resp::arguments::expire::GetEx;
+use rkv_resp::arguments::kill::Kill;
+use rkv_resp::arguments::rkv_options::Options;
+use rkv_resp::arguments::set::SetOptions;
+use rkv_resp::arguments::slot::SlotKeys;
+use rkv_resp::arguments::{connection, expire, node};
 use rkv_resp::describe::ListFilter;
-use rkv_resp::expire::GetEx;
 use rkv_resp::frame::{Limits, MAX_PEEKED_ARGS, Request, RequestParser, write_request};
 use rkv_resp::glob::matches_ignoring_case;
-use rkv_resp::kill::Kill;
 use rkv_resp::reply_parser::ReplyError;
-use rkv_resp::rkv_options::Options;
-use rkv_resp::set::SetOptions;
-use rkv_resp::slot::SlotKeys;
 use rkv_resp::{CommandError, Name, Protocol, ProtocolError, Reply, ReplyLimits, ReplyParser};
-use rkv_resp::{command, connection, describe, expire, node};
+use rkv_resp::{command, describe};
 
 /// Fuzzes the request parser. The first byte selects the limits and the second the read size.
 pub(crate) fn requests(data: &[u8]) {

@@ -1,8 +1,9 @@
 //! Parses the first line of a script (`#!lua flags=no-writes`) or of a library (`#!lua name=x`).
 
 use bytes::Bytes;
+use rkv_resp::Args;
 use rkv_resp::error::printable;
-use rkv_resp::{Args, inline};
+use rkv_resp::frame::inline;
 
 /// The maximum number of words in a shebang line.
 const MAX_WORDS: usize = 64;

@@ -8,7 +8,7 @@ use crate::raft::{Deadline, RaftCall};
 #[doc(hidden)]
 pub use crate::StopReason as Ending;
 #[doc(hidden)]
-pub use crate::access::{internal_keyspaces, user_gate, users};
+pub use crate::access::users;
 #[doc(hidden)]
 pub use crate::clients::{plain_values, redis_tunnel};
 #[doc(hidden)]
@@ -18,7 +18,7 @@ pub use crate::membership::convergence;
 #[doc(hidden)]
 pub use crate::raft::{control as raft_control, request_metrics};
 #[doc(hidden)]
-pub use crate::settings::{drift as settings_drift, memory_budget};
+pub use crate::settings::memory_budget;
 
 #[doc(hidden)]
 #[deprecated(note = "use `FaultSwitches`")]

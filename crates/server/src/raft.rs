@@ -106,7 +106,8 @@ impl Strong {
         if !store.is_volatile() {
             groups.archive_logs(MIN_ARCHIVE_BYTES);
         }
-        let awaits_rebuild = rkv_storage::set_aside::awaits_rebuild(&data_dir.join("storage"));
+        let awaits_rebuild =
+            rkv_storage::disk::set_aside::awaits_rebuild(&data_dir.join("storage"));
         groups.take(now, rkv_groups::Event::AwaitsRebuild(awaits_rebuild));
         groups.keeps_asides(diverged_export::exporter(
             data_dir,

@@ -16,7 +16,7 @@ use rkv_messages::request::{STRONG_SERVICE, is_reserved_service};
 use rkv_ring::keyspace::{DEFAULT_NAME, is_name};
 use rkv_ring::{KeyspaceChange, Keyspaces};
 use rkv_storage::CustomBackend;
-use rkv_vnode::ping::Ping;
+use rkv_vnode::service::ping::Ping;
 use rkv_vnode::{Service, ServiceNames, View};
 
 /// The lowest service number available to user-defined services.

@@ -5,10 +5,6 @@ pub use crate::backend::discard;
 #[doc(hidden)]
 pub use crate::backend::layout;
 #[doc(hidden)]
-pub use crate::disk::ballast;
-#[doc(hidden)]
-pub use crate::disk::set_aside;
-#[doc(hidden)]
 pub use crate::engines::custom;
 #[cfg(feature = "fjall")]
 #[doc(hidden)]
@@ -20,10 +16,6 @@ pub use crate::engines::prefetch;
 #[cfg(feature = "sled")]
 #[doc(hidden)]
 pub use crate::engines::sled;
-#[doc(hidden)]
-pub use crate::integrity::loss;
-#[doc(hidden)]
-pub use crate::integrity::loss_file;
 #[doc(hidden)]
 pub use crate::layers::cached;
 #[doc(hidden)]

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rkv_resp::Reply;
-use rkv_resp::set::{Expire, SetOptions};
+use rkv_resp::arguments::set::{Expire, SetOptions};
 
 use crate::commands::field_ttls;
 use crate::{Evaluation, ReadError, Spec};

@@ -6,7 +6,7 @@
 //! exactly once.
 
 use bytes::Bytes;
-use rkv_resp::scan::cursor;
+use rkv_resp::arguments::scan::cursor;
 use rkv_ring::slot::SLOTS;
 
 use crate::encoding::head::{Body, Head};

@@ -257,7 +257,7 @@ mod tests {
     #[test]
     fn stored_records_are_replaced_completely() {
         let store = rkv_storage::start(
-            std::sync::Arc::new(rkv_storage::memory::Memory::default()),
+            std::sync::Arc::new(rkv_storage::engines::memory::Memory::default()),
             rkv_storage::Durability::Os,
             std::time::Duration::from_secs(1),
             rkv_storage::Faults::default(),

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use rkv_messages::message::{Answer, Command, Message, RequestId, Role, ServiceId};
 use rkv_ring::plan::{commit, stage_join};
 use rkv_ring::{ClusterId, Member, NodeName, Partition, PartitionCount, Ring, Slot, Status, moves};
-use rkv_storage::direct::Direct;
-use rkv_storage::memory::Memory;
+use rkv_storage::engines::memory::Memory;
+use rkv_storage::store::direct::Direct;
 use rkv_storage::{Backend, Faults, Store};
 
 use crate::fault::Fault;

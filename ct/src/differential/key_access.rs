@@ -8,7 +8,8 @@ use bytes::Bytes;
 use rkv_resp::Reply;
 use rkv_resp::acl::User;
 use rkv_ring::Slot;
-use rkv_types::{Context, Entry, Evaluation, ReadError, Table, key_layout};
+use rkv_types::store::key_layout;
+use rkv_types::{Context, Entry, Evaluation, ReadError, Table};
 
 use super::generator::Generator;
 use super::grammar::Grammar;

@@ -90,7 +90,7 @@ pub(crate) struct Target {
 
 impl Target {
     fn timeout(&self) -> Duration {
-        self.timeout.min(rkv_server::raft_control::MAX_TIMEOUT)
+        self.timeout.min(rkv_server::raft::control::MAX_TIMEOUT)
     }
 
     fn timeout_ms(&self) -> Option<u64> {

@@ -10,7 +10,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use rkv_api::snapshot::ShardPosition;
-use rkv_server::permissions;
+use rkv_server::data_dir::permissions;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

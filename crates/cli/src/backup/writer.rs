@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rkv_api::snapshot::ShardPosition;
 use rkv_records::{Content, Record, json, position};
-use rkv_server::permissions;
+use rkv_server::data_dir::permissions;
 
 use super::digest::{Contents, KeyDigest};
 use super::directory::{

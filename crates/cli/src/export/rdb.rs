@@ -9,8 +9,8 @@ use rkv_api::documents::Keyspaces;
 use rkv_rdb::{Dialect, FileWriter};
 use rkv_records::rdb::{Assembler, SpooledKey};
 use rkv_ring::keyspace::is_created_on_first_use;
-use rkv_server::internal_keyspaces::is_internal;
-use rkv_server::permissions;
+use rkv_server::access::internal_keyspaces::is_internal;
+use rkv_server::data_dir::permissions;
 use serde_json::json;
 use tempfile::NamedTempFile;
 

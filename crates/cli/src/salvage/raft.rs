@@ -7,7 +7,7 @@ use rkv_records::{
     Content, KeyExport, MAX_CHUNK_BYTES, Paging, Record, Stream, key_at, parse_stream_id,
 };
 use rkv_resp::Reply;
-use rkv_types::stored_key::StoredKey;
+use rkv_types::values::stored_key::StoredKey;
 
 use super::report::Tally;
 use super::{Input, failed};

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use rkv_records::{Content, Record};
 use rkv_ring::slot::SLOTS;
-use rkv_server::permissions;
+use rkv_server::data_dir::permissions;
 use rkv_server::salvage::DataDir;
 use rkv_storage::salvage::Salvage;
 use serde::Serialize;

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use rkv_resp::inline;
+use rkv_resp::frame::inline;
 
 /// One line of a file.
 #[derive(Clone, PartialEq, Eq)]

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use rkv_resp::acl::Rules;
+use rkv_resp::arguments::node;
 use rkv_resp::command::by_text;
-use rkv_resp::{CommandError, Reply, Spec, integer, node, table};
+use rkv_resp::{CommandError, Reply, Spec, integer, table};
 use rkv_scripts::{Aborted, Host, RunOptions, Script, Scripts};
 use rkv_types::ReadError;
 

@@ -15,7 +15,7 @@ use rkv_records::commands::{KeyReader, Kind, PipeWriter};
 use rkv_records::{Content, KeyExport, MAX_CHUNK_BYTES, Paging, Record};
 use rkv_resp::{Protocol, Reply, ReplyLimits, ReplyParser};
 use rkv_storage::Store;
-use rkv_types::key_layout::key_of;
+use rkv_types::store::key_layout::key_of;
 use rkv_types::{KeyPrefix, Table as _};
 
 use crate::evaluate::{EvalContext, evaluate};

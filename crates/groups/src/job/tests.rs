@@ -7,8 +7,8 @@ use rkv_raft::{GroupId, Options};
 use rkv_resp::Protocol;
 use rkv_ring::slot::SLOTS;
 use rkv_storage::Faults;
-use rkv_storage::direct::Direct;
-use rkv_storage::memory::Memory;
+use rkv_storage::engines::memory::Memory;
+use rkv_storage::store::direct::Direct;
 use rkv_types::Limits;
 
 use super::*;

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use rkv_messages::items::{ItemsWriter, read_items};
 use rkv_records::MAX_STATE_BYTES;
-use rkv_types::key_layout::slot_of;
+use rkv_types::store::key_layout::slot_of;
 
 use super::answered;
 use crate::request::Request;

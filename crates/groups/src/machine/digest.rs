@@ -52,7 +52,7 @@ pub(crate) fn mix(first: u64, second: u64) -> u64 {
 
 /// Hashes a string; 0 if it is empty.
 pub(crate) fn hash_bytes(bytes: &[u8]) -> u64 {
-    let [a, b, c, d, e, f] = rkv_types::key_layout::hash(bytes);
+    let [a, b, c, d, e, f] = rkv_types::store::key_layout::hash(bytes);
     match bytes.is_empty() {
         true => 0,
         false => u64::from_be_bytes([0, 1, a, b, c, d, e, f]),

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use rkv_messages::machine_keys::{KeyPage, KeyRange, Position, WrittenPage};
 use rkv_storage::key_encoding::after;
-use rkv_types::key_layout::key_of;
+use rkv_types::store::key_layout::key_of;
 use rkv_types::{KeyPrefix, ReadError, Table as _};
 
 use super::calls::{Committed, Execution, MachineTask};

@@ -18,7 +18,7 @@ use std::ops::Range;
 use rkv_ring::keyspace::{Eviction, EvictionPolicy};
 use rkv_ring::slot::SLOTS;
 use rkv_types::ReadError;
-use rkv_types::access::AccessTable;
+use rkv_types::reclaim::access::AccessTable;
 
 use crate::store::overlay::Layered;
 use ledger::Ledger;

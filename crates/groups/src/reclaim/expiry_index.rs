@@ -19,7 +19,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use rkv_storage::key_encoding::after;
-use rkv_types::expiry_index::{IndexCursor, TtlChange, TtlChangeKind, lower_bound, position};
+use rkv_types::reclaim::expiry_index::{
+    IndexCursor, TtlChange, TtlChangeKind, lower_bound, position,
+};
 use rkv_types::{Context, Counts, Evaluation, EventClasses, KeyEvent, ReadError, Table};
 
 use crate::reclaim::slot_scan::visit_used;

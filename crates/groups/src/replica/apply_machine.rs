@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rkv_messages::groups::GroupReply;
 use rkv_raft::{CommandId, DedupResult, Effect, Entry, RequestId};
 use rkv_storage::Batch;
-use rkv_types::key_layout::slot_of;
+use rkv_types::store::key_layout::slot_of;
 
 use super::Replica;
 use super::apply_queue::machine_tasks::machine_command;

@@ -11,8 +11,8 @@ use rkv_raft::{
 };
 use rkv_resp::Protocol;
 use rkv_ring::{ClusterId, NodeName};
-use rkv_storage::direct::Direct;
-use rkv_storage::memory::Memory;
+use rkv_storage::engines::memory::Memory;
+use rkv_storage::store::direct::Direct;
 use rkv_storage::{Faults, Store};
 use rkv_types::{EventClasses, Format, Limits};
 

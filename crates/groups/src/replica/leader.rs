@@ -44,7 +44,7 @@ use std::sync::Arc;
 use rkv_messages::groups::HotKey;
 use rkv_raft::GroupId;
 use rkv_ring::keyspace::Usage;
-use rkv_types::access::AccessTable;
+use rkv_types::reclaim::access::AccessTable;
 use rkv_types::{BlockCache, Format, Write};
 
 use super::context::ReplicaContext;

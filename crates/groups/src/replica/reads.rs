@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rkv_messages::groups::GroupReply;
 use rkv_raft::RequestId;
 use rkv_types::Write;
-use rkv_types::key_layout::slot_of;
+use rkv_types::store::key_layout::slot_of;
 
 use super::evaluator::EvalResult;
 use super::leader::Leader;

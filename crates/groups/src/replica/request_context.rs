@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rkv_raft::GroupId;
-use rkv_types::access::AccessTable;
+use rkv_types::reclaim::access::AccessTable;
 use rkv_types::{ClockOffset, EventClasses, Limits};
 
 use super::context::ReplicaContext;

@@ -8,7 +8,7 @@ use rkv_raft::{GroupId, ReplicaId, Status};
 use rkv_ring::{Epoch, NodeName};
 use rkv_storage::Error;
 use rkv_types::Limits;
-use rkv_types::key_layout::replot;
+use rkv_types::store::key_layout::replot;
 
 use super::Replica;
 use super::digests::ShardScrub;

@@ -59,7 +59,7 @@ impl SlotSpan {
                 crate::request::keyspace_commands::MachineOp::Export,
             )) => {
                 let cursor = args.get(3).map_or(&[][..], |cursor| cursor);
-                let (slot, _) = rkv_types::key_layout::slot_of(cursor);
+                let (slot, _) = rkv_types::store::key_layout::slot_of(cursor);
                 return SlotSpan::Slots(slot, slot);
             }
             Some(KeyspaceCommand::Machine(op)) if op.has_range() => {

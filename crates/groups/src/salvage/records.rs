@@ -6,7 +6,7 @@ use rkv_storage::key_encoding::after;
 use rkv_storage::salvage::{Recovered, Version};
 use rkv_storage::{Backend as _, Batch, Error};
 use rkv_types::Write;
-use rkv_types::key_layout::{replot, slot_of};
+use rkv_types::store::key_layout::{replot, slot_of};
 use serde::de::DeserializeOwned;
 
 use super::SalvagedShard;

@@ -15,7 +15,7 @@ use rkv_storage::key_encoding::after;
 use rkv_storage::salvage::{Recovered, Version};
 use rkv_storage::{Error, Store};
 use rkv_types::KeyPrefix;
-use rkv_types::key_layout::replot;
+use rkv_types::store::key_layout::replot;
 
 use super::records::{entry_at, last_writes, read, value};
 use super::{Origin, SalvagedShard};

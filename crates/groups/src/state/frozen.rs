@@ -16,7 +16,7 @@ use bytes::Bytes;
 use rkv_messages::items::ItemsWriter;
 use rkv_storage::Store;
 use rkv_storage::key_encoding::{HEADER_BYTES, after};
-use rkv_types::key_layout::{collection_id, replot, slot_of};
+use rkv_types::store::key_layout::{collection_id, replot, slot_of};
 use rkv_types::{Budget, Entry, KeyPrefix, ReadError, Table, Write};
 
 use super::State;

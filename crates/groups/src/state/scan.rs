@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_storage::Store;
 use rkv_storage::key_encoding::after;
-use rkv_types::key_layout::{key_of, slot_of};
+use rkv_types::store::key_layout::{key_of, slot_of};
 use rkv_types::{KeyPrefix, Table as _};
 
 use crate::state::State;

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use rkv_messages::groups::HotKey;
-use rkv_types::key_layout::{HASH_BYTES, hash};
+use rkv_types::store::key_layout::{HASH_BYTES, hash};
 
 use crate::request::slots::keys_of;
 

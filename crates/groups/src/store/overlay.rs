@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use rkv_storage::Store;
-use rkv_types::key_layout::{put_replotted, replot, replotted, slot_of};
+use rkv_types::store::key_layout::{put_replotted, replot, replotted, slot_of};
 use rkv_types::{
     Budget, EmptyTable, Entry, KeyPrefix, ReadError, Table, Write, WriteIndex, range_back_over,
     range_over,
@@ -482,8 +482,8 @@ mod tests {
 
     use proptest::prelude::*;
     use rkv_storage::Faults;
-    use rkv_storage::direct::Direct;
-    use rkv_storage::memory::Memory;
+    use rkv_storage::engines::memory::Memory;
+    use rkv_storage::store::direct::Direct;
 
     use super::*;
 

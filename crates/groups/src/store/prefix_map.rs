@@ -77,7 +77,7 @@ impl PrefixMap {
 
     /// Returns whether a store key belongs to this state. The record of the map itself does not.
     pub(crate) fn holds(&self, key: &[u8]) -> bool {
-        let (slot, _) = rkv_types::key_layout::slot_of(key);
+        let (slot, _) = rkv_types::store::key_layout::slot_of(key);
         let prefix = match slot {
             METADATA_SLOT if layout::is_of_place(key) => None,
             METADATA_SLOT => Some(self.notes),

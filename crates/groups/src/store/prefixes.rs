@@ -221,8 +221,8 @@ impl Pass {
 #[cfg(test)]
 mod tests {
     use rkv_storage::Faults;
-    use rkv_storage::direct::Direct;
-    use rkv_storage::memory::Memory;
+    use rkv_storage::engines::memory::Memory;
+    use rkv_storage::store::direct::Direct;
 
     use super::*;
     use crate::store::layout;

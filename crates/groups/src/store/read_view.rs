@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use rkv_ring::slot::SLOTS;
-use rkv_types::key_layout::slot_of;
+use rkv_types::store::key_layout::slot_of;
 use rkv_types::{Entry, KeyPrefix, ReadError, Table};
 
 /// The slots that have been written since a view was opened, one bit each.

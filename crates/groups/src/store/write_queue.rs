@@ -19,7 +19,7 @@ use rkv_raft::GroupId;
 use rkv_storage::wal::MIN_SHARED_VALUE_BYTES;
 use rkv_storage::{Batch, Error, Op};
 use rkv_types::Write;
-use rkv_types::key_layout::{put_replotted, slot_of};
+use rkv_types::store::key_layout::{put_replotted, slot_of};
 
 use super::prefix_map::{PrefixMap, PrefixRange};
 use super::prefixes::Prefixes;

@@ -163,8 +163,8 @@ impl State for CounterState {
         Ok(format!("{}{lines}\n {filler}", self.unix_ms).into())
     }
 
-    fn digest(&self, schema: &mut rkv_groups::digest::Schema) -> Result<u64, String> {
-        rkv_groups::digest::hash(&(&self.values, self.unix_ms), schema)
+    fn digest(&self, schema: &mut rkv_groups::machine::digest::Schema) -> Result<u64, String> {
+        rkv_groups::machine::digest::hash(&(&self.values, self.unix_ms), schema)
     }
 
     fn on_role(&self, _: &Role) {}

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rkv_groups::{MemoryStatus, OUT_OF_MEMORY};
 use rkv_ring::slot::SLOTS;
 use rkv_testkit::{Rng, seeds};
-use rkv_types::key_layout::slot_of;
+use rkv_types::store::key_layout::slot_of;
 
 use crate::world::{MS, World};
 

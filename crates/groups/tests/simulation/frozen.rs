@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use rkv_groups::frozen::{self, LEASE_MS, LOST_CODE, MAX_HOLD_MS, Position};
+use rkv_groups::export::frozen::{self, LEASE_MS, LOST_CODE, MAX_HOLD_MS, Position};
 use rkv_groups::machine::MachineCall;
-use rkv_groups::machine_backup::{Cursor, Page};
+use rkv_groups::machine::backup::{Cursor, Page};
 use rkv_groups::{EncodedRequest, Failure, RequestId};
 use rkv_ring::slot::SLOTS;
 

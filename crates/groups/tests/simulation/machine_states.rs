@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rkv_groups::Request;
 use rkv_groups::machine::MachineCall;
-use rkv_groups::machine_backup::{self, Cursor, Page};
+use rkv_groups::machine::backup;
+use rkv_groups::machine::backup::{Cursor, Page};
 
 use crate::counters::{MACHINE, RANDOM};
 use crate::sessions::execute;
@@ -25,7 +26,7 @@ fn write(world: &mut World, key: &str, command: &str) {
 fn export(world: &mut World) -> Vec<(Bytes, Bytes)> {
     let (mut states, mut next) = (Vec::new(), Some(Cursor::at_slot(0)));
     while let Some(from) = next {
-        let page = Page::decode(call(world, machine_backup::export(MACHINE, from))).unwrap();
+        let page = Page::decode(call(world, backup::export(MACHINE, from))).unwrap();
         states.extend(page.states);
         next = page.next;
     }
@@ -34,8 +35,8 @@ fn export(world: &mut World) -> Vec<(Bytes, Bytes)> {
 
 fn restore(world: &mut World, states: &[(Bytes, Bytes)]) {
     for (key, state) in states.iter().cloned() {
-        let reply = call(world, machine_backup::restore(MACHINE, key, state));
-        assert_eq!(machine_backup::restored(&reply), Ok(()));
+        let reply = call(world, backup::restore(MACHINE, key, state));
+        assert_eq!(backup::restored(&reply), Ok(()));
     }
 }
 
@@ -103,6 +104,6 @@ fn export_of_all_shards_restores_into_one() {
     other.crash("a");
     other.start("a");
     assert!(export(&mut other) == exported);
-    let single = machine_backup::restore(MACHINE, Bytes::new(), exported[0].1.clone());
+    let single = backup::restore(MACHINE, Bytes::new(), exported[0].1.clone());
     assert!(execute(&mut other, "a", single.into()).is_err());
 }

@@ -13,7 +13,7 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use rkv_groups::frozen::LOST_CODE;
+use rkv_groups::export::frozen::LOST_CODE;
 use rkv_ring::keyspace::DEFAULT_NAME;
 use serde::Deserialize;
 use tokio::sync::mpsc;

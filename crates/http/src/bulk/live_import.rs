@@ -1,5 +1,5 @@
 //! `GET /v1/import/position` and `POST /v1/import/step`: apply the replication stream of a Redis
-//! server to a strong keyspace, exactly once. `groups/src/import.rs` describes the protocol.
+//! server to a strong keyspace, exactly once. `groups/src/evaluate/import.rs` describes the protocol.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use rkv_kv::KvError;
 use rkv_resp::frame::{Limits, RequestParser};
 use rkv_ring::WITH_FORMAT_2;
 use rkv_ring::keyspace::Rule;
-use rkv_server::plain_values;
+use rkv_server::clients::plain_values;
 use rkv_server::raft::{Deadline, RaftCall};
 use serde::Deserialize;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use rkv_kv::repair::{ByNode, RepairRequest, RepairStatus};
+use rkv_kv::cluster::repair::{ByNode, RepairRequest, RepairStatus};
 use rkv_messages::message::{RepairReport, ReplicaState};
 use rkv_ring::{AdminError, NodeName, Partition};
 use rkv_vnode::View;

@@ -13,7 +13,7 @@ use rkv_messages::message::{ReplicaState, Report};
 use rkv_messages::raft_status::ReplicaRole;
 use rkv_messages::scrub::ScrubReport;
 use rkv_ring::NodeName;
-use rkv_vnode::ping::PING;
+use rkv_vnode::service::ping::PING;
 
 use crate::Http;
 use crate::error::ApiError;

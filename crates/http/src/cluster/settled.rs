@@ -8,7 +8,7 @@ use axum::extract::State;
 use rkv_messages::alarm::AlarmKind;
 use rkv_ring::claimant::is_majority;
 use rkv_ring::{Epoch, NodeName, Status};
-use rkv_server::convergence::{obstacles, pending_joins, replica_changes};
+use rkv_server::membership::convergence::{obstacles, pending_joins, replica_changes};
 use rkv_vnode::View;
 use serde::Serialize;
 

@@ -11,8 +11,8 @@ use rkv_messages::groups::SnapshotReport;
 use rkv_messages::message::{Report, TransferKind, TransferReport};
 use rkv_ring::handoff::PAUSED;
 use rkv_ring::{NodeName, Partition, moves};
-use rkv_server::convergence::is_transfer_settled;
-use rkv_vnode::ping::PING;
+use rkv_server::membership::convergence::is_transfer_settled;
+use rkv_vnode::service::ping::PING;
 use serde::Serialize;
 
 use crate::Http;

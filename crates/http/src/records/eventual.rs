@@ -12,7 +12,7 @@ use futures::future::try_join_all;
 use rkv_kv::collections::{
     Change, Changed, ElementSelection, KeyRead, KeyType, Sibling, score_bytes, score_of,
 };
-use rkv_kv::scan::Page;
+use rkv_kv::listing::scan::Page;
 use rkv_kv::{ExpiryChange, ExpiryCondition, Keyspace, KvError, NodeCore, StringMode, Write};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_records::{Content, MAX_CHUNK_BYTES, Record};

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_kv::NodeCore;
-use rkv_kv::scan::Page;
+use rkv_kv::listing::scan::Page;
 use rkv_records::{Content, MAX_CHUNK_BYTES, PageJoiner, Record};
-use rkv_server::{Strong as Groups, plain_values};
+use rkv_server::Strong as Groups;
+use rkv_server::clients::plain_values;
 use tokio::sync::mpsc;
 
 use super::error::RecordError;

@@ -1,5 +1,5 @@
 //! Opens a snapshot of several Raft keyspaces, and keeps it open while [`shard`] exports it.
-//! [`rkv_groups::frozen`] describes the protocol.
+//! [`rkv_groups::export::frozen`] describes the protocol.
 
 mod shard;
 
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use rkv_api::snapshot::{ShardPosition, SnapshotHeader};
-use rkv_groups::frozen::{self, LEASE_MS, Position};
+use rkv_groups::export::frozen::{self, LEASE_MS, Position};
 use rkv_ring::WITH_BACKUP_SNAPSHOTS;
 use rkv_ring::slot::SLOTS;
 use tokio::sync::mpsc;

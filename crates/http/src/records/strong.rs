@@ -8,9 +8,9 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use rkv_groups::frozen::Position;
+use rkv_groups::export::frozen::Position;
 use rkv_groups::{EncodedRequest, Failure, Replies};
-use rkv_kv::scan::Page;
+use rkv_kv::listing::scan::Page;
 use rkv_kv::{Done, NodeCore};
 use rkv_records::commands::{KeyReader, Kind, ReadError, failed, text, writes};
 use rkv_records::{Content, Record};

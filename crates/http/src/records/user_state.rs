@@ -41,7 +41,7 @@ struct Page {
 
 enum Cursor {
     Slot(u16),
-    Machine(rkv_groups::machine_backup::Cursor),
+    Machine(rkv_groups::machine::backup::Cursor),
     Service(Bytes),
 }
 

@@ -1,6 +1,6 @@
 //! Warns of configuration values that are not in effect, or that differ between members.
 
-use rkv_server::settings_drift::{disagreements, ignored_values};
+use rkv_server::settings::drift::{disagreements, ignored_values};
 
 use super::ClusterReport;
 

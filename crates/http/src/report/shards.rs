@@ -7,8 +7,8 @@ use rkv_messages::alarm::AlarmKind;
 use rkv_messages::groups::{GroupReport, LeaderReport};
 use rkv_ring::keyspace::{Keyspace, ShardRequest};
 use rkv_ring::{NodeName, Partition, Slot};
-use rkv_server::convergence::{rebuild_obstacle, shard_name, shard_obstacle};
-use rkv_server::raft_control::placement;
+use rkv_server::membership::convergence::{rebuild_obstacle, shard_name, shard_obstacle};
+use rkv_server::raft::control::placement;
 use serde::Serialize;
 
 use super::ClusterReport;

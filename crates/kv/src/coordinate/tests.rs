@@ -9,7 +9,7 @@ use rkv_messages::message::Answer;
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_ring::Epoch;
 use rkv_ring::driver::RingIo as _;
-use rkv_storage::memory::Memory;
+use rkv_storage::engines::memory::Memory;
 use rkv_storage::store::Snapshot;
 use rkv_storage::{Backend, Batch, Done, Error, Job, Stats, Store};
 

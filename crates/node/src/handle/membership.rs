@@ -6,7 +6,7 @@ use std::time::Duration;
 use rkv_kv::NodeCore;
 use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::{NodeName, Plan};
-use rkv_server::convergence::{obstacles, pending_joins};
+use rkv_server::membership::convergence::{obstacles, pending_joins};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 

@@ -8,7 +8,7 @@ use rkv_groups::machine::guarded;
 use rkv_messages::MAX_BODY;
 use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
 use rkv_quorum::clock::Timestamp;
-use rkv_vnode::vnode::{Call, CallDecision, ElementAction, FlushFilter};
+use rkv_vnode::service::{Call, CallDecision, ElementAction, FlushFilter};
 
 use crate::{
     Answer, Bytes, Command, Context, Decision, EntryMeta, Merged, NodeName, Partition, Service,

@@ -139,8 +139,8 @@ impl<M: Machine> State for Instance<M> {
         encode(&self.0)
     }
 
-    fn digest(&self, schema: &mut rkv_groups::digest::Schema) -> Result<u64, String> {
-        rkv_groups::digest::hash(&self.0, schema)
+    fn digest(&self, schema: &mut rkv_groups::machine::digest::Schema) -> Result<u64, String> {
+        rkv_groups::machine::digest::hash(&self.0, schema)
     }
 
     fn on_role(&self, role: &machine::Role) {

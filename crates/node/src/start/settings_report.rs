@@ -2,11 +2,12 @@
 
 use rkv_config::Config;
 use rkv_kv::NodeCore;
-use rkv_server::{Settings, settings_drift};
+use rkv_server::Settings;
+use rkv_server::settings::drift;
 
 /// Adds the values to the node's reports, and logs those that the ring overrides.
 pub(crate) fn publish(config: &Config, settings: &Settings, node_core: &NodeCore) {
-    let mut values = settings_drift::values(settings);
+    let mut values = drift::values(settings);
     let events = config.redis.notify_keyspace_events.as_deref();
     let mut events: Vec<char> = events.unwrap_or_default().chars().collect();
     events.sort_unstable();
@@ -18,7 +19,7 @@ pub(crate) fn publish(config: &Config, settings: &Settings, node_core: &NodeCore
         values.insert("sentinel.names".to_owned(), names.join(","));
     }
     let view = node_core.view();
-    for warning in settings_drift::ignored_values(view.ring(), view.me(), &values) {
+    for warning in drift::ignored_values(view.ring(), view.me(), &values) {
         tracing::warn!("{warning}");
     }
     node_core.host().set_settings_report(values);

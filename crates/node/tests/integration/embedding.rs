@@ -146,7 +146,7 @@ async fn handle_and_client_outlive_an_internal_restart() {
         boot: u64,
     }
     let boot = || {
-        let content = rkv_server::files::read(&dir.path().join("b/identity"));
+        let content = rkv_server::data_dir::files::read(&dir.path().join("b/identity"));
         let identity = rmp_serde::from_slice::<Identity>(&content.unwrap().unwrap());
         identity.unwrap().boot
     };

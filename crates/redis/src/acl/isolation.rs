@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use rkv_resp::acl::{Denied, Rules, event_channel_suffix};
 use rkv_resp::{Reply, Spec};
-use rkv_server::internal_keyspaces::{denial_text, is_internal};
+use rkv_server::access::internal_keyspaces::{denial_text, is_internal};
 
 use super::users::Users;
 use crate::clients::client::{Client, RUST_CLIENT_USER};

@@ -1,8 +1,8 @@
 //! ACL.
 
 use rkv_resp::acl::{self, Denied, User, hex};
+use rkv_resp::arguments::node::unknown_category;
 use rkv_resp::error::printable;
-use rkv_resp::node::unknown_category;
 use rkv_resp::{Arguments, CommandError, Reply, integer, table};
 
 use super::{CommandResult, check_permissions};

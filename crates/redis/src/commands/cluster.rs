@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_kv::KvError;
-use rkv_resp::node::{changed_by_plan, unknown_node};
-use rkv_resp::slot::SlotKeys;
+use rkv_resp::arguments::node::{changed_by_plan, unknown_node};
+use rkv_resp::arguments::slot::SlotKeys;
 use rkv_resp::{Arguments, Reply};
 use rkv_ring::Slot;
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rkv_kv::KvError;
 use rkv_kv::collections::{ElementSelection, KeyRead, KeyType};
 use rkv_quorum::object::Collection;
-use rkv_resp::scan::{Options, Scanned, cursor};
+use rkv_resp::arguments::scan::{Options, Scanned, cursor};
 use rkv_resp::{Arguments, CommandError, Reply};
 use tokio::sync::oneshot;
 

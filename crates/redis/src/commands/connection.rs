@@ -3,12 +3,12 @@
 use std::time::Instant;
 
 use rkv_messages::redis::ClientOp;
-use rkv_resp::connection::{
+use rkv_resp::arguments::connection::{
     Attribute, ClientFilter, auth, client_filter, client_info, client_name, hello, reply_mode,
     select,
 };
-use rkv_resp::kill::Kill;
-use rkv_resp::node::{on_or_off, unknown_user};
+use rkv_resp::arguments::kill::Kill;
+use rkv_resp::arguments::node::{on_or_off, unknown_user};
 use rkv_resp::{Arguments, CommandError, REDIS_VERSION, Reply};
 
 use super::CommandResult;

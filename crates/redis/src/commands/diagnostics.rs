@@ -7,7 +7,8 @@ use bytes::Bytes;
 use rkv_kv::KvError;
 use rkv_kv::collections::{ElementSelection, KeyRead, KeyType};
 use rkv_quorum::Object;
-use rkv_resp::{Arguments, CommandError, Reply, node};
+use rkv_resp::arguments::node;
+use rkv_resp::{Arguments, CommandError, Reply};
 use rkv_server::process::resident_bytes;
 
 use super::info::peak_bytes;

@@ -11,7 +11,7 @@ use rkv_kv::collections::KeyType;
 use rkv_kv::{ExpiryChange, ExpiryCondition, ExpiryOutcome, KvError};
 use rkv_quorum::Object;
 use rkv_quorum::policy::{GetOptions, PutOptions};
-use rkv_resp::expire::{At, ExpireIf, GetEx, Unit, condition};
+use rkv_resp::arguments::expire::{At, ExpireIf, GetEx, Unit, condition};
 use rkv_resp::{Arguments, CommandError, Reply};
 
 use super::{CommandResult, StoredKey, Work, read_any};

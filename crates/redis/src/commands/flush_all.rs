@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_groups::{EncodedRequest, Replies};
 use rkv_resp::{Protocol, Reply};
-use rkv_server::internal_keyspaces::is_internal;
+use rkv_server::access::internal_keyspaces::is_internal;
 
 use crate::quorum::operation::KeyOp;
 use crate::raft::observer::Observation;

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_groups::OUT_OF_MEMORY;
 use rkv_rdb::payload::{dump_functions, restore_functions};
+use rkv_resp::arguments::node;
 use rkv_resp::error::printable;
 use rkv_resp::glob::matches_ignoring_case;
-use rkv_resp::{Arguments, CommandError, Reply, node};
+use rkv_resp::{Arguments, CommandError, Reply};
 use rkv_scripts::{Function, Library};
 use tokio::sync::oneshot;
 

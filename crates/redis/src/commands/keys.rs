@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rkv_kv::KvError;
 use rkv_kv::collections::KeyType;
-use rkv_kv::scan::Page;
+use rkv_kv::listing::scan::Page;
 use rkv_quorum::outcome::GetOutcome;
 use rkv_quorum::policy::GetOptions;
-use rkv_resp::scan::{Options, cursor};
-use rkv_resp::{Arguments, CommandError, Reply, glob, node};
+use rkv_resp::arguments::node;
+use rkv_resp::arguments::scan::{Options, cursor};
+use rkv_resp::{Arguments, CommandError, Reply, glob};
 use tokio::sync::oneshot;
 
 use super::{CommandResult, Work, read_any};

@@ -10,7 +10,7 @@ use rkv_kv::{KvError, ReplicaView, StringMode, Write};
 use rkv_quorum::outcome::{GetOutcome, PutOutcome, Replicas};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_quorum::tally::Role;
-use rkv_resp::rkv_options::Options;
+use rkv_resp::arguments::rkv_options::Options;
 use rkv_resp::{Arguments, Reply};
 use rkv_ring::{NodeName, Preflist, Slot};
 

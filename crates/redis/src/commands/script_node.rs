@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rkv_groups::ScriptNode;
 use rkv_resp::acl::Rules;
-use rkv_resp::{Arguments, CommandError, Reply, Request, connection, table};
+use rkv_resp::arguments::connection;
+use rkv_resp::{Arguments, CommandError, Reply, Request, table};
 use tokio::runtime::Handle;
 
 use super::{Handler, Work};

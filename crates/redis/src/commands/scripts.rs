@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_resp::{Arguments, CommandError, Reply, node};
+use rkv_resp::arguments::node;
+use rkv_resp::{Arguments, CommandError, Reply};
 
 use super::{CommandResult, Work};
 use crate::quorum::operation::KeyOp;

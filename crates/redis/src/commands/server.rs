@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rkv_resp::{Arguments, CommandError, Reply, node};
+use rkv_resp::arguments::node;
+use rkv_resp::{Arguments, CommandError, Reply};
 
 use super::{CommandResult, Work, info};
 use crate::cluster::maxmemory::STATUS_TIMEOUT;

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use rkv_kv::Write;
-use rkv_resp::expire::{At, GetEx, Unit};
-use rkv_resp::range::Range;
-use rkv_resp::set::{Expire, SetOptions};
+use rkv_resp::arguments::expire::{At, GetEx, Unit};
+use rkv_resp::arguments::range::Range;
+use rkv_resp::arguments::set::{Expire, SetOptions};
 use rkv_resp::{Arguments, Reply};
 
 use super::{CommandResult, Work, expiry, read};

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rkv_kv::{KvError, ReplicaView};
-use rkv_resp::{Arguments, CommandError, Reply, node};
+use rkv_resp::arguments::node;
+use rkv_resp::{Arguments, CommandError, Reply};
 use rkv_ring::Status;
 use tokio::sync::oneshot;
 use tokio::time::Instant;

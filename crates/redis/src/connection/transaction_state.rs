@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
-use rkv_resp::connection::{hello, select};
+use rkv_resp::arguments::connection::{hello, select};
 use rkv_resp::{CommandError, Name, Request};
 
 use crate::config::RedisConfig;

@@ -20,8 +20,8 @@ use rkv_messages::request::Remedy;
 use rkv_messages::tunnel::{EVENTS_DISABLED, TunnelMode, TunnelRequest};
 use rkv_ring::NodeName;
 use rkv_ring::keyspace::DEFAULT_NAME;
-use rkv_server::internal_keyspaces::{denial_text, is_internal};
-use rkv_server::redis_tunnel::{TunnelCall, TunnelError, TunnelHandler};
+use rkv_server::access::internal_keyspaces::{denial_text, is_internal};
+use rkv_server::clients::redis_tunnel::{TunnelCall, TunnelError, TunnelHandler};
 use tokio::runtime::Handle;
 
 use crate::clients::client::NO_SOCKET;

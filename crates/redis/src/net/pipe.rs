@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
 use rkv_messages::request::Remedy;
 use rkv_messages::tunnel::TunnelState;
-use rkv_server::redis_tunnel::{TunnelDone, TunnelError};
+use rkv_server::clients::redis_tunnel::{TunnelDone, TunnelError};
 
 use crate::clients::client::Client;
 use crate::net::socket::ByteStream;

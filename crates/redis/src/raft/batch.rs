@@ -11,7 +11,7 @@ use rkv_groups::{EncodedPipeline, EncodedRequest, Replies};
 use rkv_kv::metrics::{Op, RequestResult};
 use rkv_resp::{Name, Reply, table};
 use rkv_scripts::sha1_hex;
-use rkv_server::request_metrics::{op_of, result_of_reply};
+use rkv_server::raft::request_metrics::{op_of, result_of_reply};
 use rkv_types::Spec;
 use smallvec::SmallVec;
 

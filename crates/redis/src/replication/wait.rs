@@ -12,7 +12,7 @@ use futures::StreamExt;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
 use rkv_groups::Failure;
-use rkv_groups::frozen::{self, Position};
+use rkv_groups::export::frozen::{self, Position};
 use rkv_messages::redis::ListenerQuery;
 use rkv_resp::Reply;
 use rkv_ring::NodeName;

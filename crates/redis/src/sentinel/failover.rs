@@ -7,7 +7,7 @@ use std::time::Duration;
 use rkv_messages::raft_control::RaftChange;
 use rkv_resp::Reply;
 use rkv_server::ShardPlacement;
-use rkv_server::raft_control::RaftControl;
+use rkv_server::raft::control::RaftControl;
 use tokio::time::timeout;
 
 use super::Sentinel;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use rkv_resp::connection::{Credentials, auth, client_info, client_name, hello};
+use rkv_resp::arguments::connection::{Credentials, auth, client_info, client_name, hello};
 use rkv_resp::error::printable;
 use rkv_resp::frame::detach;
 use rkv_resp::{CommandError, Protocol, REDIS_VERSION, Reply, command, glob};

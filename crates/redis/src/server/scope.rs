@@ -11,7 +11,7 @@ use rkv_kv::{Keyspace, KeyspaceTable, KvError};
 use rkv_resp::Reply;
 use rkv_resp::acl::Rules;
 use rkv_ring::keyspace::Eviction;
-use rkv_server::internal_keyspaces::is_internal;
+use rkv_server::access::internal_keyspaces::is_internal;
 
 use super::Server;
 use crate::acl::isolation::check_not_internal;

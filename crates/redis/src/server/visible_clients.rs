@@ -13,8 +13,8 @@ use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
 use rkv_messages::redis::{ClientOp, ListenerQuery};
 use rkv_resp::Reply;
-use rkv_resp::connection::{ClientFilter, client_filter};
-use rkv_resp::kill::Kill;
+use rkv_resp::arguments::connection::{ClientFilter, client_filter};
+use rkv_resp::arguments::kill::Kill;
 use rkv_ring::NodeName;
 use tokio::sync::oneshot;
 

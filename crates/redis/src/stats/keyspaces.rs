@@ -1,7 +1,7 @@
 //! The statistics of strong keyspaces in INFO, which their leaders collect.
 
 use parking_lot::Mutex;
-use rkv_kv::key_count::KeyActivity;
+use rkv_kv::listing::key_count::KeyActivity;
 
 use super::{Stats, TurnStats};
 use crate::cluster::ClusterAccess;

@@ -20,7 +20,7 @@
 //! | `transaction` | in the dispatcher | `redis/src/connection/transactions.rs` |
 //! | `rejected` | nowhere; the error text on keyspaces that have no handler | `rejections.rs` |
 //! | `raft` | on the keys of a Raft keyspace | `types/src/commands/` |
-//! | `raft_group` | on a Raft group as a whole | `groups/src/keyspace_commands.rs` |
+//! | `raft_group` | on a Raft group as a whole | `groups/src/request/keyspace_commands.rs` |
 //!
 //! A row has exactly one of the first five, and may add one of the last two. A command that only
 //! contains the subcommands that follow it needs no handler.

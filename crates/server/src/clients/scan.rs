@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use rkv_kv::scan::Page;
+use rkv_kv::listing::scan::Page;
 use rkv_kv::{KvError, NodeCore};
 use rkv_messages::batch::ScanRequest;
 use rkv_messages::request::Remedy;

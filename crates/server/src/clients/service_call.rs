@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_kv::coverage::{PageQuery, PageResult};
+use rkv_kv::service::coverage::{PageQuery, PageResult};
 use rkv_kv::{EachResult, NodeCore, ServiceError, coordinate};
 use rkv_messages::message::Answer;
 use rkv_messages::request::{Remedy, Reply};

@@ -1,7 +1,7 @@
 //! Follows a node from the detection of corruption until it is whole again: tells the store whether
 //! it may discard corrupt data, raises the `data_corrupt` alarm, and prunes what was set aside.
 //!
-//! The replicas repair themselves; see `rkv_storage::loss`.
+//! The replicas repair themselves; see `rkv_storage::integrity::loss`.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -10,7 +10,8 @@ use std::time::Duration;
 use rkv_groups::RebuildStatus;
 use rkv_kv::NodeCore;
 use rkv_messages::alarm::AlarmKind;
-use rkv_storage::{Store, set_aside};
+use rkv_storage::Store;
+use rkv_storage::disk::set_aside;
 
 use crate::raft::Strong;
 

@@ -11,7 +11,7 @@ use rkv_ring::keyspace::Keyspace;
 use rkv_ring::slot::SLOTS;
 use rkv_ring::{NodeName, Status};
 use rkv_vnode::View;
-use rkv_vnode::ping::PING;
+use rkv_vnode::service::ping::PING;
 
 use crate::raft::control::placement;
 

@@ -14,7 +14,7 @@ use rkv_quorum::clock::{Clock, Drift};
 use rkv_ring::cluster::{self, Cluster, ConflictScope, Stored};
 use rkv_ring::driver::{RingDriver, RingStore as _};
 use rkv_ring::{ClusterId, Ring};
-use rkv_storage::memory::Memory;
+use rkv_storage::engines::memory::Memory;
 use rkv_storage::{Durability, OnDamage, OpenError, Store};
 use rkv_vnode::{BootKind, Fault, Host, World};
 use rkv_wire::handshake::{self, Role, Secrets};
@@ -109,7 +109,7 @@ pub(crate) async fn open(
     check_machines(&settings.services.machines).map_err(InvalidProgram)?;
     let (me, dir) = (&settings.name, &settings.data_dir);
     let storage_dir = dir.join("storage");
-    rkv_storage::ballast::make_room_to_start(&storage_dir);
+    rkv_storage::disk::ballast::make_room_to_start(&storage_dir);
     let mut identity = Identity::open(dir, me)?;
     let (mut ring_file, stored) = RingFile::open(dir)?;
     let member = cluster::Identity {

@@ -3,11 +3,12 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use rkv_storage::fjall::Fjall;
-use rkv_storage::sled::Sled;
+use rkv_storage::engines::fjall::Fjall;
+use rkv_storage::engines::sled::Sled;
+use rkv_storage::integrity::loss_file;
 use rkv_storage::{
     Backend, BackendKind, Batch, Error, LossExtent, Op, Opened, Owner, Scan, Sizes, Space,
-    StoreKey, contract, loss_file, open, open_sized,
+    StoreKey, contract, open, open_sized,
 };
 
 const DISKS: [BackendKind; 2] = [BackendKind::Sled, BackendKind::Fjall];

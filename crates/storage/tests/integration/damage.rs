@@ -7,9 +7,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use rkv_storage::disk::set_aside;
 use rkv_storage::{
     Backend, BackendKind, Batch, Error, LossExtent, MemoryLimits, OnDamage, OpenError, Opened,
-    Sizes, Space, StoreKey, folders_set_aside, loss_is_known, open_backend_with, set_aside,
+    Sizes, Space, StoreKey, folders_set_aside, loss_is_known, open_backend_with,
 };
 use rkv_testkit::eventually;
 use tempfile::TempDir;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_storage::fjall::Fjall;
+use rkv_storage::engines::fjall::Fjall;
 use rkv_storage::wal::Wal;
 use rkv_storage::{
     Backend, BackendKind, Batch, Durability, Error, Faults, Job, Layout, Sizes, Store, open,

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-use rkv_storage::commit::{MAX_QUEUE_BYTES, MAX_QUEUE_JOBS};
-use rkv_storage::memory::Memory;
+use rkv_storage::engines::memory::Memory;
+use rkv_storage::store::commit::{MAX_QUEUE_BYTES, MAX_QUEUE_JOBS};
 use rkv_storage::{
     Backend, BackendKind, Batch, DiskFault, Durability, Error, Faults, Job, Listener, Op, Scan,
     Stats, Store, WriteResult, WriteTicket, open, start,

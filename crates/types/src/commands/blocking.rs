@@ -2,7 +2,7 @@
 //! finds no data, the group's leader parks the client until data arrives.
 
 use bytes::Bytes;
-use rkv_resp::node::MAX_TIMEOUT_MS;
+use rkv_resp::arguments::node::MAX_TIMEOUT_MS;
 use rkv_resp::{CommandError, Reply};
 
 use super::first_of;

@@ -1,7 +1,7 @@
 //! Conditions on a string's current value: DELIFEQ, DELEX, DIGEST and the comparisons of SET.
 
 use bytes::Bytes;
-use rkv_resp::set::Comparison;
+use rkv_resp::arguments::set::Comparison;
 use rkv_resp::{CommandError, Reply};
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rkv_resp::Reply;
-use rkv_resp::expire::{ExpireIf, GetEx, Unit, condition};
+use rkv_resp::arguments::expire::{ExpireIf, GetEx, Unit, condition};
 
 use crate::Evaluation;
 use crate::encoding::head::Head;

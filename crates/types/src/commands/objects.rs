@@ -1,7 +1,8 @@
 //! Key introspection: OBJECT and MEMORY USAGE.
 
 use bytes::Bytes;
-use rkv_resp::{CommandError, Reply, node};
+use rkv_resp::arguments::node;
+use rkv_resp::{CommandError, Reply};
 
 use super::help;
 use crate::Evaluation;

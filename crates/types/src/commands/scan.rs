@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use rkv_resp::Reply;
-use rkv_resp::scan::{Options, Scanned, cursor};
+use rkv_resp::arguments::scan::{Options, Scanned, cursor};
 
 use crate::encoding::head::Type;
 use crate::error::{Result, reject};

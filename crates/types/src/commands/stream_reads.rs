@@ -1,7 +1,7 @@
 //! XREAD and XREADGROUP.
 
 use bytes::Bytes;
-use rkv_resp::node::MAX_TIMEOUT_MS;
+use rkv_resp::arguments::node::MAX_TIMEOUT_MS;
 use rkv_resp::{CommandError, Reply, integer};
 
 use super::number;

@@ -1,9 +1,9 @@
 //! String commands.
 
 use bytes::Bytes;
-use rkv_resp::expire::Unit;
-use rkv_resp::range::Range;
-use rkv_resp::set::{Condition, Expire, SetOptions};
+use rkv_resp::arguments::expire::Unit;
+use rkv_resp::arguments::range::Range;
+use rkv_resp::arguments::set::{Condition, Expire, SetOptions};
 use rkv_resp::{Reply, integer};
 
 use super::comparisons::is_satisfied;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rkv_resp::Reply;
-use rkv_resp::scan::{Options, cursor};
+use rkv_resp::arguments::scan::{Options, cursor};
 
 use super::scan::page;
 use crate::Evaluation;

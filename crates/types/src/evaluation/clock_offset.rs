@@ -1,6 +1,6 @@
 //! Converts between the log time, in which all times are stored, and the Unix times of commands.
 
-use rkv_resp::expire::At;
+use rkv_resp::arguments::expire::At;
 
 use crate::Context;
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use rkv_resp::{Protocol, Reply};
 use rkv_ring::Slot;
-use rkv_types::expiry_index::{is_for_fields, lower_bound, position};
+use rkv_types::reclaim::expiry_index::{is_for_fields, lower_bound, position};
 use rkv_types::{Entry, Evaluation, EventClasses, Format, Limits, Table, apply, command};
 
 use crate::common::metered::Metered;

@@ -6,7 +6,7 @@ use crate::common::{Keyspace, Redis, shown, words};
 use bytes::Bytes;
 use proptest::prelude::*;
 use rkv_resp::Protocol;
-use rkv_types::key_layout::slot_of;
+use rkv_types::store::key_layout::slot_of;
 use rkv_types::{Format, Limits};
 
 /// Returns limits under which packed collections are split during a run.

@@ -7,7 +7,8 @@
 use std::ops::RangeInclusive;
 
 use rkv_messages::message::{RangeHash, Span};
-use rkv_storage::{StoreKey, prefetch};
+use rkv_storage::StoreKey;
+use rkv_storage::engines::prefetch;
 
 /// The leaves of one replica.
 #[derive(Debug)]

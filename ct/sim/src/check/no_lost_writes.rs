@@ -11,7 +11,7 @@ use rkv_quorum::clock::Timestamp;
 use rkv_ring::{DEFAULT_KEYSPACE, NodeName, Slot};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::Phase;
-use rkv_vnode::hint::Hint;
+use rkv_vnode::replica_store::hint::Hint;
 
 use crate::check::flushed::Flushed;
 use crate::check::is_eventual;

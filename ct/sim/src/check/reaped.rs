@@ -11,7 +11,7 @@ use rkv_quorum::clock::Timestamp;
 use rkv_quorum::object::Kind;
 use rkv_ring::{NodeName, Slot};
 use rkv_storage::{Space, StoreKey};
-use rkv_vnode::hint::Hint;
+use rkv_vnode::replica_store::hint::Hint;
 use rkv_vnode::{Host, Phase};
 
 use crate::check::eventual;

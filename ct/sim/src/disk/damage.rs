@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_storage::loss::METADATA_RANGES;
+use rkv_storage::integrity::loss::METADATA_RANGES;
 use rkv_storage::{BadBlocks, Batch, Error, LossExtent, Losses};
 
 use super::{SimDisk, apply, sync};

@@ -16,7 +16,7 @@ use rkv_ring::{
     Addresses, ClusterId, Incarnation, Member, NodeName, PartitionCount, Ring, Status, boot,
     cluster,
 };
-use rkv_vnode::ping::Ping;
+use rkv_vnode::service::ping::Ping;
 use rkv_vnode::{BootKind, Fault, Host, Service, Settings};
 
 use super::{SimEvent, TICK_MS, World};

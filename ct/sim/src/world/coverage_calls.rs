@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::RngExt;
 use rkv_kv::coordinate::Reply;
-use rkv_kv::coverage::{PageQuery, PageResult};
+use rkv_kv::service::coverage::{PageQuery, PageResult};
 use rkv_messages::coverage::{CoveragePlan, Cursor, PageRange, ResultPage};
 use rkv_messages::message::{Answer, ServiceId};
 use rkv_messages::service::{CallScope, pack, unpack};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rand::RngExt;
-use rkv_kv::scan::Page;
+use rkv_kv::listing::scan::Page;
 use rkv_kv::{Keyspace, KvError};
 use rkv_quorum::policy::Defaults;
 

@@ -5,10 +5,10 @@ use bytes::Bytes;
 use rkv_resp::Protocol;
 use rkv_ring::slot::SLOTS;
 use rkv_scripts::Scripts;
-use rkv_storage::direct::Direct;
-use rkv_storage::memory::Memory;
+use rkv_storage::engines::memory::Memory;
+use rkv_storage::store::direct::Direct;
 use rkv_storage::{Batch, Faults, Store};
-use rkv_types::key_layout::replot;
+use rkv_types::store::key_layout::replot;
 use rkv_types::{BlockCache, Entry, Format, KeyPrefix, ReadError, Table};
 
 use super::*;

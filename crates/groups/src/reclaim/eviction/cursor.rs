@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use rkv_storage::key_encoding::after;
-use rkv_types::key_layout::slot_of;
-use rkv_types::{Entry, KeyPrefix, ReadError, Table, footprint};
+use rkv_types::reclaim::footprint;
+use rkv_types::store::key_layout::slot_of;
+use rkv_types::{Entry, KeyPrefix, ReadError, Table};
 
 use crate::store::overlay::Layered;
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use rkv_types::ReadError;
-use rkv_types::footprint::{CollectionId, SizeChange, SizeChangeKind};
+use rkv_types::reclaim::footprint::{CollectionId, SizeChange, SizeChangeKind};
 
 use super::cursor::Cursor;
 use crate::store::overlay::Layered;

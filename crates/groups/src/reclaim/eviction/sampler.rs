@@ -9,9 +9,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use rkv_ring::keyspace::{Eviction, EvictionPolicy};
-use rkv_types::access::{AccessTable, KeyHash};
-use rkv_types::key_layout::key_of;
-use rkv_types::{ReadError, footprint};
+use rkv_types::ReadError;
+use rkv_types::reclaim::access::{AccessTable, KeyHash};
+use rkv_types::reclaim::footprint;
+use rkv_types::store::key_layout::key_of;
 
 use super::cursor::Cursor;
 use crate::store::overlay::Layered;
@@ -68,7 +69,7 @@ impl Ranking<'_> {
 
 /// Returns a hash of `key` that is unrelated for different values of `salt`.
 fn shuffled(key: &[u8], salt: u64) -> u64 {
-    let hash = rkv_types::key_layout::hash(key).into_iter();
+    let hash = rkv_types::store::key_layout::hash(key).into_iter();
     let mix = |sum: u64, byte| (sum ^ u64::from(byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     hash.fold(salt, |sum, byte| mix(sum, byte).rotate_left(29))
 }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use rkv_types::expiry_index::{lower_bound, position};
+use rkv_types::reclaim::expiry_index::{lower_bound, position};
 
 /// Maximum number of intervals per slot. Beyond that, the two closest are joined.
 const MAX_INTERVALS: usize = 3;

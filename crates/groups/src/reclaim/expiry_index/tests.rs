@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use proptest::prelude::*;
 use rkv_ring::slot::SLOTS;
-use rkv_types::key_layout::slot_of;
+use rkv_types::store::key_layout::slot_of;
 use rkv_types::{Entry, Format, KeyPrefix};
 
 use super::*;

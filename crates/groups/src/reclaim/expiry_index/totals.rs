@@ -5,7 +5,9 @@
 
 use bytes::Bytes;
 use rkv_storage::key_encoding::after;
-use rkv_types::expiry_index::{TtlChange, TtlChangeKind, is_for_fields, lower_bound, position};
+use rkv_types::reclaim::expiry_index::{
+    TtlChange, TtlChangeKind, is_for_fields, lower_bound, position,
+};
 use rkv_types::{ReadError, Table};
 
 use super::schedule::Schedule;

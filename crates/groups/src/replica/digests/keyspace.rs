@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use rkv_messages::groups::StateDigest;
 use rkv_storage::key_encoding::after;
-use rkv_types::key_layout::slot_of;
+use rkv_types::store::key_layout::slot_of;
 use rkv_types::{ReadError, Table as _};
 
 use super::{Hashed, Window};

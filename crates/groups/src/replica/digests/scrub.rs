@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use rkv_messages::groups::Hello;
 use rkv_ring::NodeName;
 use rkv_types::Format;
-use rkv_types::key_layout::slot_of;
+use rkv_types::store::key_layout::slot_of;
 
 use super::scrub_sweep::ScrubRequest;
 use super::{Digests, FIRST_KEYS, Window, describe_shard, keyspace};

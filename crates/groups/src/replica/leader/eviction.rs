@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_ring::keyspace::Eviction;
-use rkv_types::access::{AccessTable, KeyHash};
-use rkv_types::footprint::{SizeChange, size_changes};
+use rkv_types::reclaim::access::{AccessTable, KeyHash};
+use rkv_types::reclaim::footprint::{SizeChange, size_changes};
 use rkv_types::{ReadError, Write};
 
 use crate::evaluate::memory_status::MemoryStatus;

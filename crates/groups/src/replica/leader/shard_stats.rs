@@ -313,8 +313,8 @@ mod tests {
 
     #[test]
     fn elements_of_a_slot_are_counted_in_pages() {
-        let memory = std::sync::Arc::new(rkv_storage::memory::Memory::new());
-        let store = rkv_storage::direct::Direct::new(memory, Default::default());
+        let memory = std::sync::Arc::new(rkv_storage::engines::memory::Memory::new());
+        let store = rkv_storage::store::direct::Direct::new(memory, Default::default());
         let [_, (from, to)] = layout::slot_ranges(7, 1);
         let mut batch = rkv_storage::Batch::default();
         for part in 0..2 * PAGE as u64 + 5 {

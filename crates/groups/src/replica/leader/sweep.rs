@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
-use rkv_types::key_layout::slot_of;
+use rkv_types::store::key_layout::slot_of;
 use rkv_types::{KeyPrefix, Table as _};
 
 use crate::evaluate::outcome::Outcome;
@@ -68,7 +68,7 @@ impl Sweep {
             return None;
         }
         match state.read_under(&unapplied.layer, |table| {
-            rkv_types::sweep(table, marker, PAGE)
+            rkv_types::reclaim::sweep(table, marker, PAGE)
         }) {
             Ok(writes) if writes.is_empty() => drop(self.markers.pop_front()),
             Ok(writes) => {

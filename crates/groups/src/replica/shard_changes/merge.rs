@@ -14,7 +14,7 @@ use rkv_messages::items::{ItemsWriter, read_items};
 use rkv_raft::message::transfer_allowance_ms;
 use rkv_raft::{GroupId, Sessions};
 use rkv_ring::NodeName;
-use rkv_types::key_layout::{replot, slot_of};
+use rkv_types::store::key_layout::{replot, slot_of};
 use rkv_types::{KeyPrefix, Table as _};
 use serde::{Deserialize, Serialize};
 

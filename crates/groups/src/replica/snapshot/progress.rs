@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rkv_messages::groups::SnapshotReport;
 use rkv_messages::items::read_items;
 use rkv_ring::NodeName;
-use rkv_types::key_layout::slot_of;
+use rkv_types::store::key_layout::slot_of;
 
 use crate::store::layout::METADATA_SLOT;
 

@@ -5,7 +5,7 @@ use rkv_messages::groups::GroupMessage;
 use rkv_messages::items::read_items;
 use rkv_raft::{Event, ReplicaId, SnapshotMeta};
 use rkv_storage::{Error, Op};
-use rkv_types::key_layout::replot;
+use rkv_types::store::key_layout::replot;
 
 use super::{PAGE_NUMBER_BITS, PROBE_FLAG};
 use crate::replica::TaskOutput;

@@ -9,7 +9,7 @@ use rkv_messages::items::ItemsWriter;
 use rkv_raft::message::transfer_allowance_ms;
 use rkv_raft::{Event, ReplicaId, SnapshotMeta};
 use rkv_storage::{Error, Scan};
-use rkv_types::key_layout::replot;
+use rkv_types::store::key_layout::replot;
 
 use super::progress::SnapshotProgress;
 use super::{PAGE_NUMBER_BITS, PROBE_FLAG};

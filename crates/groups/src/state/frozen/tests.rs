@@ -1,6 +1,6 @@
 use proptest::prelude::*;
-use rkv_storage::direct::Direct;
-use rkv_storage::memory::Memory;
+use rkv_storage::engines::memory::Memory;
+use rkv_storage::store::direct::Direct;
 use rkv_storage::{Batch, Faults};
 use rkv_types::apply;
 

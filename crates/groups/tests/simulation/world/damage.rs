@@ -9,9 +9,9 @@ use bytes::Bytes;
 use rand::RngExt as _;
 use rkv_groups::Event;
 use rkv_storage::backend::covered;
-use rkv_storage::direct::Direct;
+use rkv_storage::engines::memory::Memory;
 use rkv_storage::key_encoding::after;
-use rkv_storage::memory::Memory;
+use rkv_storage::store::direct::Direct;
 use rkv_storage::{
     Backend, BadBlocks, Batch, Error, Faults, LossExtent, Losses, Owner, Scan, Space, Stats,
     StoreKey,

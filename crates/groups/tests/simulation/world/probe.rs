@@ -8,8 +8,8 @@ use rkv_groups::{EncodedRequest, Event, Failure, Groups, Replies, Request, Reque
 use rkv_messages::Lane;
 use rkv_messages::groups::{GroupMessage, GroupReply, GroupReport, LARGE_BODY_BYTES};
 use rkv_storage::Faults;
-use rkv_storage::direct::Direct;
-use rkv_storage::memory::Memory;
+use rkv_storage::engines::memory::Memory;
+use rkv_storage::store::direct::Direct;
 use rkv_types::Format;
 
 use super::{MS, World};

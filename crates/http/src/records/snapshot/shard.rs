@@ -4,10 +4,10 @@
 //! whole. Only larger collections and streams are read with commands.
 
 use bytes::Bytes;
-use rkv_groups::frozen::Position;
-use rkv_groups::machine_backup::{Cursor, Page};
+use rkv_groups::export::frozen::Position;
+use rkv_groups::machine::backup::{Cursor, Page};
 use rkv_records::{Content, Record};
-use rkv_types::stored_key::{InlineValue, StoredKey};
+use rkv_types::values::stored_key::{InlineValue, StoredKey};
 use tokio::sync::mpsc;
 
 use super::{Source, send};

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_groups::{Failure, Request, machine_backup as backup};
+use rkv_groups::machine::backup;
+use rkv_groups::{Failure, Request};
 use rkv_kv::{Done, KvError, NodeCore};
 use rkv_records::MAX_STATE_BYTES;
 use rkv_ring::KeyspaceChange;

@@ -6,7 +6,7 @@
 use ring::digest::{SHA256, digest};
 use rkv_resp::CommandError;
 use rkv_resp::acl::PasswordHash;
-use rkv_resp::connection::Credentials;
+use rkv_resp::arguments::connection::Credentials;
 use subtle::{Choice, ConstantTimeEq};
 
 use super::{Entry, Identity, Users};

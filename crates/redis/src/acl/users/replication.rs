@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rkv_ring::{ClusterId, NodeName, RingId, Status};
-use rkv_server::user_gate::UserGate;
+use rkv_server::access::user_gate::UserGate;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};

@@ -1,5 +1,5 @@
 use bytes::Bytes;
-use rkv_resp::connection::Credentials;
+use rkv_resp::arguments::connection::Credentials;
 
 use super::change::MAX_USERS;
 use super::*;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, Message, ReplicaReport, ReplicaState, VnodeId};
 use rkv_ring::{Partition, Slot};
-use rkv_storage::memory::Memory;
+use rkv_storage::engines::memory::Memory;
 use rkv_storage::{Backend, Batch, Error, Scan, Space, Stats, StoreKey};
 use rkv_vnode::Service;
 use rkv_vnode::test_ring::{SETTINGS, TestRing};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, VnodeId};
 use rkv_ring::{Partition, Slot, moves};
 use rkv_storage::{DiskFault, Space, StoreKey};
-use rkv_vnode::ping::Ping;
+use rkv_vnode::service::ping::Ping;
 use rkv_vnode::test_ring::{SETTINGS, TestRing};
 use rkv_vnode::{Phase, Service};
 

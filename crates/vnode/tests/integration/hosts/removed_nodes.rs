@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rkv_ring::{Incarnation, Removed};
-use rkv_vnode::ping::Ping;
+use rkv_vnode::service::ping::Ping;
 use rkv_vnode::test_ring::{SETTINGS, TestRing};
 use rkv_vnode::{Service, Settings};
 

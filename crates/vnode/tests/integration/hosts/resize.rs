@@ -9,7 +9,7 @@ use rkv_ring::plan::{commit, stage_resize};
 use rkv_ring::{PartitionCount, Ring, SLOTS, Slot, resize};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::Service;
-use rkv_vnode::ping::Ping;
+use rkv_vnode::service::ping::Ping;
 use rkv_vnode::test_ring::{SETTINGS, TestRing};
 
 use crate::hosts::two::{LARGEST, Largest};

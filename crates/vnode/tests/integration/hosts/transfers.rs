@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rkv_messages::message::{Answer, Message, Role, TransferKind};
 use rkv_ring::handoff::HandoffChange;
-use rkv_vnode::ping::Ping;
+use rkv_vnode::service::ping::Ping;
 use rkv_vnode::test_ring::{SETTINGS, TestRing};
 use rkv_vnode::{Service, Settings};
 

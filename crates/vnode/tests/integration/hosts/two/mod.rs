@@ -12,7 +12,7 @@ use rkv_messages::message::{
 use rkv_ring::{NodeName, Partition, Ring, Slot, moves};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::actor::Actor;
-use rkv_vnode::ping::Ping;
+use rkv_vnode::service::ping::Ping;
 use rkv_vnode::test_ring::{SETTINGS, TestRing};
 use rkv_vnode::{Context, Decision, Merged, Phase, Service, Settings, Vnode};
 
