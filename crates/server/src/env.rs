@@ -250,7 +250,10 @@ impl NodeEnv {
                 Err(error) => {
                     // The failure detector has already reported a known node.
                     if !is_known {
-                        tracing::warn!(address, %error, "failed to connect to a peer address");
+                        tracing::warn!(
+                            target: "rkv_server::world",
+                            address, %error, "failed to connect to a peer address"
+                        );
                     }
                     let refusal = match error.is_wrong_secret() {
                         true => Some(AdminError::WrongSecret),
@@ -331,6 +334,7 @@ impl Environment for NodeEnv {
             gossip.ring_is(&self.me, ring);
         }
         tracing::info!(
+            target: "rkv_server::world",
             epoch = ring.epoch.0,
             moves = ring.moves.len(),
             "ring adopted"
@@ -365,6 +369,6 @@ impl Environment for NodeEnv {
     }
 
     fn warn(&self, text: String) {
-        tracing::warn!("{text}");
+        tracing::warn!(target: "rkv_server::world", "{text}");
     }
 }

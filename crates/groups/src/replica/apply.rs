@@ -240,6 +240,7 @@ impl Replica {
         env: &mut ReplicaContext<'_>,
     ) {
         tracing::info!(
+            target: "rkv_groups::replica::split",
             group = self.raft.group_id().number,
             step = ?change,
             "applying a shard change of a strong keyspace"

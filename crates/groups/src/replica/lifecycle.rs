@@ -119,7 +119,10 @@ impl Replica {
             Ok(state) => {
                 if self.has_lost_state() {
                     let group = self.raft.group_id().number;
-                    tracing::info!(group, "replaced a lost state with a snapshot");
+                    tracing::info!(
+                        target: "rkv_groups::replica::snapshot",
+                        group, "replaced a lost state with a snapshot"
+                    );
                 }
                 self.raft.set_guard(state.guard.clone());
                 // Freeing a state machine's state takes as long as it is large.
@@ -195,6 +198,7 @@ impl Replica {
         self.leader = None;
         self.pending.abandon_all(env);
         tracing::info!(
+            target: "rkv_groups::replica",
             group = self.raft.group_id().number, replica = %self.raft.id(),
             "removing a replica of a strong keyspace"
         );

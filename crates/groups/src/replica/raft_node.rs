@@ -270,11 +270,17 @@ impl RaftNode {
         let Status { term, last, .. } = self.status();
         let group = self.group_id.number;
         if let Some(reason) = self.group.take_step_down() {
-            tracing::info!(group, %reason, "stepped down as the leader of a Raft group");
+            tracing::info!(
+                target: "rkv_groups::replica::status",
+                group, %reason, "stepped down as the leader of a Raft group"
+            );
         }
         match role {
             Role::Leader => {
-                tracing::info!(group, "became the leader of a Raft group");
+                tracing::info!(
+                    target: "rkv_groups::replica::status",
+                    group, "became the leader of a Raft group"
+                );
                 self.observer.lead(term, last, env.recorder);
             }
             Role::Follower { leader } => self.observer.follow(term, leader.is_some(), env.recorder),

@@ -141,7 +141,10 @@ impl Prefixes {
             return None;
         }
         let batch = self.next_batch(now).unwrap_or_else(|error| {
-            tracing::debug!(%error, "failed to delete unused data; will retry");
+            tracing::debug!(
+                target: "rkv_groups::prefixes",
+                %error, "failed to delete unused data; will retry"
+            );
             self.retry(now);
             Batch::default()
         });

@@ -291,6 +291,7 @@ pub(crate) fn store_ops<'a>(
     writes.retain(|(key, _)| {
         let Some(prefix) = prefix_map.prefix_at(slot_of(key).0) else {
             tracing::error!(
+                target: "rkv_groups::replica::apply",
                 group = group.number,
                 "ignored a write to another group's slots"
             );

@@ -173,7 +173,10 @@ impl<M: Machine> InitArg<M> {
                 Ok(())
             });
             if let Err(error) = called {
-                tracing::warn!(keyspace = cx.keyspace, %error, "a query hook failed");
+                tracing::warn!(
+                    target: "rkv_node::hooks",
+                    keyspace = cx.keyspace, %error, "a query hook failed"
+                );
             }
         }
         Ok((answer, load))

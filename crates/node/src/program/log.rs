@@ -26,14 +26,17 @@ pub(crate) fn drain() -> bool {
 /// terminal, and only if `NO_COLOR` is unset or empty.
 pub(crate) fn init(log: &Log) -> std::io::Result<()> {
     let queue = LogQueue::start(std::io::stderr(), |lines| {
-        tracing::warn!("dropped {lines} log lines because stderr did not accept them");
+        tracing::warn!(
+            target: "rkv_node::log",
+            "dropped {lines} log lines because stderr did not accept them"
+        );
     })?;
     let queue = STDERR.get_or_init(|| queue).clone();
     // A thread that blocked while printing its panic would hide that its component has failed.
     let print_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| match drain() {
         true => print_panic(panic),
-        false => tracing::error!("{panic}"),
+        false => tracing::error!(target: "rkv_node::log", "{panic}"),
     }));
     let is_unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let lines = tracing_subscriber::fmt::layer()

@@ -12,6 +12,7 @@ pub(crate) fn ignore_sighup() -> std::io::Result<()> {
     tokio::spawn(async move {
         while hangup.recv().await.is_some() {
             tracing::info!(
+                target: "rkv_node::signals",
                 "ignoring SIGHUP: the configuration is read only at startup; restart the node to \
                  change it"
             );
@@ -48,6 +49,7 @@ impl Signals {
         tokio::spawn(async move {
             if self.interrupt.recv().await.is_some() {
                 tracing::warn!(
+                    target: "rkv_node::signals",
                     "SIGINT while stopping: exiting immediately, without a clean shutdown"
                 );
                 crate::program::log::drain();

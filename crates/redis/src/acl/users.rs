@@ -263,7 +263,10 @@ impl Users {
                 && records.get(name).is_some_and(Record::overrides_passwords)
         };
         for name in changed.iter().filter(is_overridden) {
-            tracing::info!(user = %name, "a stored user overrides the configured passwords");
+            tracing::info!(
+                target: "rkv_redis::users",
+                user = %name, "a stored user overrides the configured passwords"
+            );
         }
         layers.stored = Some(records);
         self.update_entries(&layers, &changed);

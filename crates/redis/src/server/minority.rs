@@ -45,9 +45,15 @@ impl Server {
     pub(crate) fn set_cut_off(&self, is_cut_off: bool) {
         self.stats.is_cut_off.store(is_cut_off, Ordering::Relaxed);
         if !is_cut_off {
-            return tracing::info!("a majority is reachable again; accepting Redis clients");
+            return tracing::info!(
+                target: "rkv_redis::minority",
+                "a majority is reachable again; accepting Redis clients"
+            );
         }
-        tracing::warn!("this node cannot reach a majority; rejecting Redis clients until it can");
+        tracing::warn!(
+            target: "rkv_redis::minority",
+            "this node cannot reach a majority; rejecting Redis clients until it can"
+        );
         self.clients.kill_sockets();
     }
 

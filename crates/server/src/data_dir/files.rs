@@ -161,7 +161,10 @@ pub(crate) fn heal_mirrored(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
         match read(file) {
             Ok(Some(existing)) if existing == content => continue,
             // Both are normal after an earlier version has run.
-            Ok(_) if file != path => tracing::info!("updating {}", file.display()),
+            Ok(_) if file != path => tracing::info!(
+                target: "rkv_server::files",
+                "updating {}", file.display()
+            ),
             _ => log_restore(file),
         }
         write(file, &content)?;
@@ -193,7 +196,10 @@ pub(crate) fn restore_pair(paths: [&Path; 2]) -> Result<Option<&Path>, FileError
 /// Logs that `path` is about to be restored.
 pub(crate) fn log_restore(path: &Path) {
     let path = path.display();
-    tracing::warn!("{path} is damaged or missing; restoring it from its second copy");
+    tracing::warn!(
+        target: "rkv_server::files",
+        "{path} is damaged or missing; restoring it from its second copy"
+    );
 }
 
 #[cfg(test)]

@@ -61,7 +61,10 @@ pub(crate) fn restrict_data_dir(dir: &Path) -> io::Result<()> {
             is_shared = true;
         } else if let Err(error) = restrict(&entry.path()) {
             let path = entry.path();
-            tracing::warn!(path = %path.display(), %error, "failed to restrict permissions; other users may be able to read the data");
+            tracing::warn!(
+                target: "rkv_server::permissions",
+                path = %path.display(), %error, "failed to restrict permissions; other users may be able to read the data"
+            );
         }
     }
     if !is_shared {

@@ -34,7 +34,10 @@ impl LayoutUpgrade {
         if is_due {
             host.update_store_report(|report| report.migrated_percent = Some(0));
             if let Err(error) = store.upgrade_layout() {
-                tracing::warn!(%error, "failed to switch the store to format 2; will retry");
+                tracing::warn!(
+                    target: "rkv_server::layout_upgrade",
+                    %error, "failed to switch the store to format 2; will retry"
+                );
                 self.next_check_ms = now_ms + RETRY_INTERVAL_MS;
             }
         }

@@ -43,7 +43,10 @@ pub(crate) async fn confirm_membership(
             continue;
         }
         if std::mem::take(&mut is_rejoining) {
-            tracing::info!("this node has reclaimed its identity");
+            tracing::info!(
+                target: "rkv_server::membership",
+                "this node has reclaimed its identity"
+            );
             node_core.host().recovered(AlarmKind::Cloned);
         }
         if !up.is_empty() {
@@ -54,7 +57,10 @@ pub(crate) async fn confirm_membership(
             let (identity, now_ms) = (identity.clone(), node_core.wall_ms());
             let noted = move || identity.lock().is_member_at(now_ms);
             if let Ok(Err(error)) = tokio::task::spawn_blocking(noted).await {
-                tracing::warn!(%error, "failed to record the membership confirmation");
+                tracing::warn!(
+                    target: "rkv_server::membership",
+                    %error, "failed to record the membership confirmation"
+                );
             }
         }
     }

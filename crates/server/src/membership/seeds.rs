@@ -82,7 +82,10 @@ impl SeedDriver {
                 return Some(Some((description, remedy)));
             }
             Action::Bootstrap => {
-                tracing::info!("no seed belongs to a cluster; this node bootstraps a new one");
+                tracing::info!(
+                    target: "rkv_server::seeds",
+                    "no seed belongs to a cluster; this node bootstraps a new one"
+                );
                 return Some(None);
             }
             Action::Join(index) => {
@@ -94,6 +97,7 @@ impl SeedDriver {
                 if result.is_ok() {
                     discovery.join_staged();
                     tracing::info!(
+                        target: "rkv_server::seeds",
                         "staged a join through {peer}; unless `cluster.expect` is forming a new \
                          cluster, run `rkv cluster commit` there to complete it"
                     );
@@ -111,7 +115,10 @@ impl SeedDriver {
                 };
                 let result = self.request(commit).await?;
                 if result.is_ok() {
-                    tracing::info!("formed a new cluster with the nodes of `cluster.expect`");
+                    tracing::info!(
+                        target: "rkv_server::seeds",
+                        "formed a new cluster with the nodes of `cluster.expect`"
+                    );
                 }
                 ("form the cluster".to_owned(), result)
             }
@@ -146,7 +153,7 @@ impl SeedDriver {
         let node_core = self.node_core.upgrade()?;
         match problem {
             Some((description, remedy)) => {
-                tracing::warn!("{description}: {remedy}");
+                tracing::warn!(target: "rkv_server::seeds", "{description}: {remedy}");
                 let host = node_core.host();
                 host.troubled(AlarmKind::NotJoined, description.clone(), remedy)
             }

@@ -175,7 +175,10 @@ impl Handler for Inbox {
             return;
         }
         self.env.liveness.refused(name, |up| {
-            tracing::info!(node = %name, "is gone: nobody listens at its address");
+            tracing::info!(
+                target: "rkv_server::inbox",
+                node = %name, "is gone: nobody listens at its address"
+            );
             if let Some(node_core) = node_core {
                 node_core.suspect(name, up);
             }
@@ -196,7 +199,7 @@ impl Handler for Inbox {
             node_core.connected(&peer.name);
         }
         self.env.liveness.appeared(&peer.name, |up| {
-            tracing::info!(node = %peer.name, "is reachable again");
+            tracing::info!(target: "rkv_server::inbox", node = %peer.name, "is reachable again");
             if let Some(node_core) = node_core {
                 node_core.suspect(&peer.name, up);
             }

@@ -110,7 +110,10 @@ impl ServiceRegistry {
         if numbers != *saved {
             match save(&self.path, &numbers) {
                 Ok(()) => *saved = numbers,
-                Err(error) => tracing::error!(%error, "failed to save service numbers; retrying"),
+                Err(error) => tracing::error!(
+                    target: "rkv_server::service_registry",
+                    %error, "failed to save service numbers; retrying"
+                ),
             }
         }
         let mut running = self.running.iter();

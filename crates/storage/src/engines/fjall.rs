@@ -211,7 +211,7 @@ impl Fjall {
         // fjall deletes the replaced tables only at the next rotation.
         self.probe()?;
         let after = self.entries.disk_space();
-        tracing::info!(before, after, "major compaction finished");
+        tracing::info!(target: "rkv_storage::fjall", before, after, "major compaction finished");
         Ok(Compacted {
             before_bytes: before,
             after_bytes: after,
@@ -445,7 +445,10 @@ impl Drop for Fjall {
         if let Err(error) = self.sync()
             && !self.has_failed.load(Ordering::Relaxed)
         {
-            tracing::error!(%error, "failed to sync on close; the last writes may not be on disk");
+            tracing::error!(
+                target: "rkv_storage::fjall",
+                %error, "failed to sync on close; the last writes may not be on disk"
+            );
         }
     }
 }

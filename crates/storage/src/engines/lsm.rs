@@ -527,7 +527,10 @@ impl Drop for Lsm {
         if self.shared.check().is_ok()
             && let Err(error) = self.sync()
         {
-            tracing::error!(%error, "failed to sync on close; the last writes remain in the WAL");
+            tracing::error!(
+                target: "rkv_storage::lsm",
+                %error, "failed to sync on close; the last writes remain in the WAL"
+            );
         }
         self.shared.filters.close();
         self.shared.compactions.close();

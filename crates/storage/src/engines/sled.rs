@@ -276,7 +276,10 @@ impl Drop for Sled {
     fn drop(&mut self) {
         // A clean shutdown must not lose writes that were applied but not pushed.
         if let Err(error) = self.sync() {
-            tracing::error!(%error, "failed to sync on close; the last writes may not be on disk");
+            tracing::error!(
+                target: "rkv_storage::sled",
+                %error, "failed to sync on close; the last writes may not be on disk"
+            );
         }
     }
 }

@@ -261,7 +261,10 @@ impl Shared {
                     if let (Error::Corrupt(cause), Some(log)) = (&error, self.corruption.get()) {
                         log.lose_store(&format!("failed to read {}: {cause}", self.dir.display()));
                     }
-                    tracing::warn!(%error, "failed to migrate entries to disk layout 2; will retry");
+                    tracing::warn!(
+                        target: "rkv_storage::upgrade",
+                        %error, "failed to migrate entries to disk layout 2; will retry"
+                    );
                     RETRY_DELAY
                 }
             };
@@ -289,7 +292,7 @@ impl Shared {
         }
         drop(retired.take());
         remove_dir(&database_dir(&self.dir)).map_err(from_io)?;
-        tracing::info!("the store now has disk layout 2");
+        tracing::info!(target: "rkv_storage::upgrade", "the store now has disk layout 2");
         Ok(None)
     }
 
@@ -471,7 +474,7 @@ impl Backend for Upgradable {
         drop(writing);
         // The thread retries a step that fails.
         if !(0..INLINE_STEPS).any(|_| shared.advance() == Ok(None)) {
-            tracing::info!("migrating the store to disk layout 2");
+            tracing::info!(target: "rkv_storage::upgrade", "migrating the store to disk layout 2");
             *thread = Some(shared.spawn()?);
         }
         Ok(())

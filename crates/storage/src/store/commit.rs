@@ -323,7 +323,7 @@ impl Store for Writer {
                 .upgrade()
                 .map(|backend| backend.tidy(live, &|| Ok(())));
             if let Some(Err(error)) = compacted {
-                tracing::debug!(%error, "compaction failed");
+                tracing::debug!(target: "rkv_storage::commit", %error, "compaction failed");
             }
         };
         let thread = std::thread::Builder::new().name("rkv-tidy".to_owned());
@@ -386,7 +386,7 @@ fn check_generation(backend: &dyn Backend, life: u64) -> Result<(), Error> {
 impl Drop for Writer {
     fn drop(&mut self) {
         if let Err(error) = self.close() {
-            tracing::error!(%error, "failed to close the store");
+            tracing::error!(target: "rkv_storage::commit", %error, "failed to close the store");
         }
     }
 }
@@ -506,7 +506,10 @@ impl Committer {
                     .is_some_and(|since| since.elapsed() >= self.sync_interval);
             if is_due && let Err(error) = self.sync() {
                 if !self.owes_sync {
-                    tracing::error!(%error, "failed to sync writes; retrying");
+                    tracing::error!(
+                        target: "rkv_storage::commit",
+                        %error, "failed to sync writes; retrying"
+                    );
                 }
                 self.owes_sync = true;
                 // Retry after another interval, or with the next group.

@@ -73,7 +73,10 @@ impl Leader {
                         request.retry_later(cx.env)
                     }
                     Some(request) => Leader::time_out(request, cx),
-                    None => tracing::debug!("dropped a blocked request that is no longer polled"),
+                    None => tracing::debug!(
+                        target: "rkv_groups::replica::blocked_clients",
+                        "dropped a blocked request that is no longer polled"
+                    ),
                 }
             } else {
                 for id in self.blocked.take_deferred() {

@@ -50,7 +50,10 @@ impl KeyScan {
         let page = match rkv_types::ended(table, now_ms, self.position, PAGE) {
             Ok(page) => page,
             Err(error) => {
-                tracing::warn!(%error, "failed to scan for expired keys; will retry");
+                tracing::warn!(
+                    target: "rkv_groups::replica::expiry",
+                    %error, "failed to scan for expired keys; will retry"
+                );
                 return (Vec::new(), false);
             }
         };

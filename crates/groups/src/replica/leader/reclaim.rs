@@ -151,7 +151,10 @@ impl Leader {
         }
         cx.env.expiry.next_step_at = now + 1;
         let pause = self.take_expiry_step(cx).unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to read the expiry index; will retry");
+            tracing::warn!(
+                target: "rkv_groups::replica::indexed_expiry",
+                %error, "failed to read the expiry index; will retry"
+            );
             RETRY_MS
         });
         self.indexed_expiry.pause_until(now + pause);
@@ -298,7 +301,10 @@ impl Leader {
             Ok(victims) if victims.is_empty() => return,
             Ok(victims) => self.log_evictions(victims, cx).map_or(PAUSE_MS, |()| 0),
             Err(error) => {
-                tracing::warn!(%error, "failed to read keys for eviction; will retry");
+                tracing::warn!(
+                    target: "rkv_groups::replica::eviction",
+                    %error, "failed to read keys for eviction; will retry"
+                );
                 RETRY_MS
             }
         };

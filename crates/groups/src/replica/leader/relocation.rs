@@ -44,7 +44,10 @@ impl Relocation {
             ..rkv_types::Context::default()
         };
         let page = rkv_types::relocate(table, context, PAGE).unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to move a renamed collection for a split; will retry");
+            tracing::warn!(
+                target: "rkv_groups::replica::relocation",
+                %error, "failed to move a renamed collection for a split; will retry"
+            );
             None
         });
         self.is_needed = page.is_some();

@@ -301,7 +301,10 @@ impl CountTask {
             .step
             .run(&Layered { layers, stored }, self.machine.as_deref())
         {
-            tracing::warn!(%error, "failed to count keys; will retry");
+            tracing::warn!(
+                target: "rkv_groups::replica::shard_stats",
+                %error, "failed to count keys; will retry"
+            );
         }
         self.step
     }

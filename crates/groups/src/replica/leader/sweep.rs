@@ -79,7 +79,10 @@ impl Sweep {
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "failed to purge a deleted collection; will retry")
+                tracing::warn!(
+                    target: "rkv_groups::replica::sweep",
+                    %error, "failed to purge a deleted collection; will retry"
+                )
             }
         }
         None
@@ -107,7 +110,10 @@ impl Sweep {
         match end {
             Ok(end) => self.slot = end,
             Err(error) => {
-                tracing::warn!(%error, "failed to scan for deleted collections; will retry")
+                tracing::warn!(
+                    target: "rkv_groups::replica::sweep",
+                    %error, "failed to scan for deleted collections; will retry"
+                )
             }
         }
     }

@@ -96,6 +96,7 @@ impl Checkpointer {
             // The log is kept and will be replayed after a restart.
             Err(reason) => {
                 return tracing::error!(
+                    target: "rkv_groups::replica::checkpoint",
                     group = raft.group_id().number, why = %reason,
                     "failed to serialize a state machine for a checkpoint; keeping its log"
                 );

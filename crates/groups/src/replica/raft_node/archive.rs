@@ -63,6 +63,7 @@ impl RaftNode {
     ) {
         let entries = entries.unwrap_or_else(|error| {
             tracing::warn!(
+                target: "rkv_groups::replica::archive",
                 group = self.group_id.number, %error,
                 "failed to read archived log entries; sending a snapshot instead"
             );

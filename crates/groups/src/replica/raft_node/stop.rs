@@ -51,7 +51,10 @@ impl RaftNode {
     /// Stops the replica. It takes no more events until the node restarts.
     pub(in crate::replica) fn stop(&mut self, stop: Stop) {
         let (group, reason) = (self.group_id.number, &stop.reason);
-        tracing::error!(group, %reason, "a replica of a strong keyspace stops here");
+        tracing::error!(
+            target: "rkv_groups::replica::stop",
+            group, %reason, "a replica of a strong keyspace stops here"
+        );
         self.has_ended = true;
         self.progress = Progress::Stopped(stop);
     }

@@ -191,6 +191,7 @@ fn read_entries(
         }
         if entries.bytes() > MAX_BYTES {
             tracing::warn!(
+                target: "rkv_groups::replica::merge",
                 group = group.number,
                 "cannot merge a shard: it is too large"
             );

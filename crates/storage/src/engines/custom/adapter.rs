@@ -207,7 +207,10 @@ impl Drop for Adapter {
         if !self.entries.live.has_failed.load(Ordering::Relaxed)
             && let Err(error) = self.sync()
         {
-            tracing::error!(%error, "failed to sync on close; the last writes may not be on disk");
+            tracing::error!(
+                target: "rkv_storage::custom::adapter",
+                %error, "failed to sync on close; the last writes may not be on disk"
+            );
         }
         let engine = self.entries.live.engine.write().take();
         let _ = catch_unwind(AssertUnwindSafe(move || drop(engine)));

@@ -85,7 +85,10 @@ pub(super) fn truncate_torn(dir: &Path, missing: DataLossCallback<'_>) -> Result
             missing(&loss(path, valid_bytes))?;
         }
         if let Err(error) = save_tail(path, valid_bytes) {
-            tracing::warn!(%error, "failed to save the truncated tail of {}", path.display());
+            tracing::warn!(
+                target: "rkv_storage::fjall::journal",
+                %error, "failed to save the truncated tail of {}", path.display()
+            );
         }
         let truncate = || -> io::Result<()> {
             let journal = OpenOptions::new().write(true).open(path)?;
@@ -93,7 +96,10 @@ pub(super) fn truncate_torn(dir: &Path, missing: DataLossCallback<'_>) -> Result
             journal.sync_all()
         };
         truncate().map_err(from_io)?;
-        tracing::info!("truncated the torn tail of fjall journal {number} at byte {valid_bytes}");
+        tracing::info!(
+            target: "rkv_storage::fjall::journal",
+            "truncated the torn tail of fjall journal {number} at byte {valid_bytes}"
+        );
     }
     Ok(())
 }

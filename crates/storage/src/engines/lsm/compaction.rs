@@ -117,7 +117,10 @@ pub(super) fn spawn(
                 match task(&shared) {
                     Ok(()) | Err(Error::Closed) => {}
                     Err(error) => {
-                        return tracing::error!(%error, "compaction failed; rejecting writes");
+                        return tracing::error!(
+                            target: "rkv_storage::lsm::compaction",
+                            %error, "compaction failed; rejecting writes"
+                        );
                     }
                 }
             }
