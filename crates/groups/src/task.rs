@@ -21,11 +21,13 @@ pub enum TaskLength {
     Long,
 }
 
+type Work = Box<dyn FnOnce(ShouldYield<'_>) -> Box<dyn Any + Send> + Send>;
+
 /// A piece of work for any thread.
 pub struct Task {
     pub(crate) by: Writer,
     pub(crate) length: TaskLength,
-    pub(crate) work: Box<dyn FnOnce(ShouldYield<'_>) -> Box<dyn Any + Send> + Send>,
+    pub(crate) work: Work,
 }
 
 /// The result of a [`Task`].

@@ -17,7 +17,7 @@ use rkv_messages::groups::HotKey;
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::{Keyspace, Rule, Settings, ShardRequest};
 use rkv_ring::{AdminError, Epoch, KeyspaceChange, NodeName};
-use rkv_server::membership::confirmation::await_ring_adoption;
+use rkv_server::membership::await_ring_adoption;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

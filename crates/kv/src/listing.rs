@@ -1,7 +1,7 @@
 //! Counts and lists the keys of the whole cluster.
 //!
 //! - [`key_count`]: DBSIZE, and the key counts of INFO.
-//! - [`scan`]: SCAN.
+//! - [`scan`]: the pages of SCAN.
 //! - `search`: RANDOMKEY, and the keys of one slot.
 
 pub mod key_count;

@@ -68,7 +68,7 @@ impl Sweep {
             return None;
         }
         match state.read_under(&unapplied.layer, |table| {
-            rkv_types::reclaim::sweep(table, marker, PAGE)
+            rkv_types::sweep(table, marker, PAGE)
         }) {
             Ok(writes) if writes.is_empty() => drop(self.markers.pop_front()),
             Ok(writes) => {

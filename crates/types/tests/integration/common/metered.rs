@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rkv_resp::Reply;
-use rkv_types::reclaim::sweep;
+use rkv_types::sweep;
 use rkv_types::{BlockCache, Context, Entry, Evaluation, Format, Limits, ReadError, Table};
 
 use super::words;

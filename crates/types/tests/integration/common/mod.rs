@@ -14,7 +14,7 @@ use std::net::TcpStream;
 use bytes::{Bytes, BytesMut};
 use rkv_resp::client::{Client, encode};
 use rkv_resp::{Protocol, Reply};
-use rkv_types::reclaim::sweep;
+use rkv_types::sweep;
 use rkv_types::{BlockCache, Context, Evaluation, Limits, apply, relocate};
 
 /// An in-memory keyspace.
