@@ -11,7 +11,6 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -601,7 +600,7 @@ impl Connection {
             info.command = self.command;
             info.transaction = transaction;
             let watches = self.watches.as_ref();
-            info.watched_keys = watches.map_or(0, |it| it.keys.load(Ordering::Relaxed));
+            info.watched_keys = watches.map_or(0, |it| it.key_count());
         }
         self.admitted.server.stats.add(&mut self.pipeline.counted);
         let input = self.input.len() + self.ahead.bytes();

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use rkv_ct::processes::{Redis, Reply, eventually, set_all};
+use rkv_ct::processes::{Processes, Redis, Reply, eventually, set_all};
 use rkv_ct::sentinel::SentinelCluster;
 
 fn watch_100_keys(redis: &mut Redis) -> Result<()> {
@@ -67,5 +67,19 @@ fn only_a_change_of_a_watched_key_aborts_the_transaction() -> Result<()> {
         Ok(())
     })?;
     ensure!(outlives_its_lease);
+    Ok(())
+}
+
+#[test]
+fn repeated_watch_keeps_the_first_one() -> Result<()> {
+    let cluster = Processes::start(1, "memory", "batch")?;
+    let mut redis = cluster.nodes[0].redis()?;
+    redis.call(&["SELECT", "1"])?;
+    redis.call(&["WATCH", "a", "a"])?;
+    redis.call(&["SET", "a", "1"])?;
+    ensure!(redis.call(&["WATCH", "a"])?.text() == "OK");
+    let client = redis.call(&["CLIENT", "INFO"])?.text();
+    ensure!(client.contains(" watch=1 "), "{client}");
+    ensure!(!commits(&mut redis)?);
     Ok(())
 }

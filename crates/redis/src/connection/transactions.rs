@@ -259,9 +259,10 @@ impl Connection {
         self.has_dropped_watch |= self.watches.take_if(|it| it.keyspace != keyspace).is_some();
         let new = || Watches::start(&self.admitted.server, keyspace.clone());
         let watches = self.watches.get_or_insert_with(new);
-        watches
-            .keys
-            .fetch_add(args.from(1).len(), Ordering::Relaxed);
+        if !watches.add_keys(args.from(1)) {
+            self.pipeline.answered(reply_options, Reply::OK);
+            return Ok(());
+        }
         let kind = RequestKind::Watch(watches.clone());
         let commands = [(Name::WATCH, args.all().to_vec())];
         self.submit_to_raft(reply_options, &keyspace, commands, kind);

@@ -1,6 +1,6 @@
 //! A connection's watches on a Raft keyspace: their tokens, and their renewal at the leader.
 
-use std::sync::atomic::AtomicUsize;
+use std::collections::HashSet;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
@@ -20,8 +20,8 @@ pub(crate) struct Watches {
     pub(crate) keyspace: Arc<str>,
     /// The token and the keys of each WATCH.
     tokens: Mutex<Vec<(Bytes, Vec<Bytes>)>>,
-    /// The number of keys that WATCH commands have named.
-    pub(crate) keys: AtomicUsize,
+    /// The keys that WATCH commands have named, including those that await their token.
+    keys: Mutex<HashSet<Bytes>>,
     renewal: OnceLock<AbortHandle>,
 }
 
@@ -31,12 +31,25 @@ impl Watches {
         let watches = Arc::new(Watches {
             keyspace,
             tokens: Mutex::default(),
-            keys: AtomicUsize::new(0),
+            keys: Mutex::default(),
             renewal: OnceLock::new(),
         });
         let task = tokio::spawn(renew(server.clone(), Arc::downgrade(&watches)));
         watches.renewal.get_or_init(|| task.abort_handle());
         watches
+    }
+
+    /// Adds the keys of a WATCH. Returns false if all of them were already watched.
+    pub(crate) fn add_keys(&self, keys: &[Bytes]) -> bool {
+        let mut watched = self.keys.lock();
+        let count = watched.len();
+        watched.extend(keys.iter().map(detach));
+        watched.len() > count
+    }
+
+    /// Returns the number of distinct keys.
+    pub(crate) fn key_count(&self) -> usize {
+        self.keys.lock().len()
     }
 
     /// Stores the leader's reply to a WATCH of `keys`, and returns the client's reply.
