@@ -17,8 +17,8 @@ use rkv_ct::sentinel::SentinelCluster;
 const DEFAULT_FILES: &str = "type/string type/incr type/list type/list-2 type/list-3 type/set \
     type/zset type/hash type/stream type/stream-cgroups keyspace expire scan multi scripting \
     functions pubsub dump tracking sort geo bitops introspection";
-/// The suite gives up on a file after this long without progress.
-const TIMEOUT_S: &str = "60";
+/// The suite gives up on a file after a test has run this long. Some send 100,000 writes in turn.
+const TIMEOUT_S: &str = "600";
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -49,6 +49,9 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     for file in files {
         let output = run_on_new_servers(options, file)?;
         print!("{output}");
+        if !output.contains("The End") {
+            incomplete.insert(file);
+        }
         let results = output.lines().take_while(|it| !it.contains("The End"));
         for line in results {
             passed += usize::from(line.starts_with("[ok]"));
