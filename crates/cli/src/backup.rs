@@ -36,7 +36,7 @@ use rkv_api::documents::{Keyspace, KeyspaceRequest, Keyspaces};
 use rkv_api::live_import::ImportPosition;
 use rkv_records::RequiredLimits;
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
-use rkv_ring::keyspace::STRONG_NAME;
+use rkv_ring::keyspace::{Eviction, STRONG_NAME};
 use serde_json::{Value, json};
 
 use crate::api::export_stream::{ExportItem, ExportStream};
@@ -382,12 +382,12 @@ pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Fa
     }
     for (name, stored) in &keyspaces {
         user_state::register(&node, &catalog, (&to(name), stored))?;
-        restore_quorum(&node, &to(name), stored)?;
     }
     let (mut rate, mut results, mut text) = (RateLimiter::of(args.rate), Vec::new(), String::new());
     for (name, stored) in &keyspaces {
         let (to, taken_at_ms) = (to(name), stored.taken_at_ms().unwrap_or(0));
         let sent = restore_keyspace(global, &node, &dir, stored, &to, &mut rate)?;
+        restore_properties(&node, &to, stored)?;
         if sent.keys > 0 && catalog.keyspaces.iter().all(|it| it.name != to) {
             user_state::restore_policy(&node, &to, stored)?;
         }
@@ -464,23 +464,23 @@ fn ensure_empty(node: &Node, name: &str) -> Result<(), Failure> {
     Err(Failure::new(Kind::Refused, "has_keys", text))
 }
 
-/// Applies `quorum=strict` to a keyspace that existed before the restore, as `default` always
-/// does. Its applications would otherwise silently lose the guarantee.
-fn restore_quorum(node: &Node, name: &str, stored: &KeyspaceBackup) -> Result<(), Failure> {
-    let Some(quorum) = stored.properties.get("quorum") else {
+/// Applies `quorum=strict` and the memory limit to a keyspace that existed before the restore and
+/// lacks them, as a built-in one does. Its applications would otherwise silently lose them.
+fn restore_properties(node: &Node, name: &str, stored: &KeyspaceBackup) -> Result<(), Failure> {
+    let all: Keyspaces = node.get_json("/v1/keyspaces")?;
+    let Some(existing) = all.keyspaces.iter().find(|it| it.name == name) else {
         return Ok(());
     };
-    let all: Keyspaces = node.get_json("/v1/keyspaces")?;
-    let is_sloppy = |it: &Keyspace| it.rule != "strong" && !it.properties.contains_key("quorum");
-    if all
-        .keyspaces
-        .iter()
-        .any(|it| it.name == name && is_sloppy(it))
-    {
-        let request = KeyspaceRequest {
-            name: name.to_owned(),
-            properties: [("quorum".to_owned(), quorum.clone())].into(),
-        };
+    let names: &[&str] = match existing.rule == "strong" {
+        true => &Eviction::PROPERTIES,
+        false => &["quorum"],
+    };
+    let mut properties = stored.properties.clone();
+    properties
+        .retain(|it, _| names.contains(&it.as_str()) && !existing.properties.contains_key(it));
+    if !properties.is_empty() {
+        let name = name.to_owned();
+        let request = KeyspaceRequest { name, properties };
         node.post("/v1/keyspaces/set", &request, RESPONSE_TIMEOUT)?;
     }
     Ok(())

@@ -129,3 +129,21 @@ fn only_libraries_keep_a_node_from_joining_or_from_being_restored() -> Result<()
     member.cli(&["restore", &backup])?;
     expect_first(member, "FCALL f 0", "1")
 }
+
+#[test]
+fn restore_applies_the_memory_limit_to_an_existing_database() -> Result<()> {
+    let start = || Processes::start_with(1, "memory", "batch", &[STANDALONE]);
+    let (source, target, dir) = (start()?, start()?, tempfile::tempdir()?);
+    let limit = "CONFIG SET maxmemory 100000000 maxmemory-policy allkeys-lru";
+    expect_first(&source.nodes[0], limit, "OK")?;
+    expect_first(&source.nodes[0], "SET k v", "OK")?;
+    let backup = dir.path().join("backup").display().to_string();
+    source.nodes[0].cli(&["backup", &backup])?;
+    expect_first(&target.nodes[0], "DEL k", "0")?;
+    target.nodes[0].cli(&["restore", &backup])?;
+    let values = [
+        ("maxmemory", "100000000"),
+        ("maxmemory-policy", "allkeys-lru"),
+    ];
+    expect_values(&target, &values)
+}
