@@ -39,7 +39,7 @@ const REASONS: &[(&str, &str)] = &[
         "acl-pubsub-default",
     ),
     (
-        "a slow script is aborted after limits.request_ms, and other clients get no BUSY error",
+        "a slow script is aborted after limits.request_ms; for BUSY errors, use `CONFIG SET`",
         "lua-time-limit busy-reply-threshold",
     ),
     (
@@ -47,7 +47,7 @@ const REASONS: &[(&str, &str)] = &[
         "tls-*",
     ),
     (
-        "rkv has no such configuration key: `CONFIG GET` shows the value in effect",
+        "rkv has no such configuration key: use `CONFIG GET` and `CONFIG SET`",
         "timeout tcp-* slowlog-* commandlog-* latency-* acllog-max-len client-* maxmemory-* lfu-* \
          tracking-table-max-keys bind-source-addr socket-mark-id locale-collate unixsocketgroup",
     ),
