@@ -241,6 +241,21 @@ impl PubSub {
         }
     }
 
+    /// Removes the subscriptions of the clients that have been killed.
+    fn unsubscribe_killed(&self) {
+        let mut all = self.all.lock();
+        for kind in Kind::ALL {
+            all[kind as usize].retain(|name, listeners| {
+                let count = listeners.len();
+                listeners.retain(|_, it| !it.client.is_killed());
+                if listeners.len() < count {
+                    self.changed.lock().insert((kind, name.clone()));
+                }
+                !listeners.is_empty()
+            });
+        }
+    }
+
     /// Returns the number of subscribers that a message on `channel` would reach.
     fn receivers(&self, is_sharded: bool, channel: &Bytes) -> u64 {
         let all = self.all.lock();

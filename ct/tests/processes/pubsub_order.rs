@@ -8,6 +8,7 @@ use rkv_ct::processes::{Redis, eventually};
 use rkv_ct::sentinel::SentinelCluster;
 
 use super::messages::texts;
+use super::quorum_requests::suspects;
 
 const COUNT_AND_PUBLISH: &str = "return redis.call('publish', 'news', redis.call('incr', 'n'))";
 
@@ -137,5 +138,59 @@ fn hung_node_with_a_subscriber_does_not_delay_every_message() -> Result<()> {
     cluster.processes.nodes[hung].resume()?;
     ensure!(prompt > 0, "every script waited for the hung node");
     ensure!(next_payload(&mut subscriber)? == "1");
+    Ok(())
+}
+
+#[test]
+fn suspected_node_receives_messages_and_script_flushes_while_it_is_connected() -> Result<()> {
+    // Peers close a connection two to three seconds after its last heartbeat.
+    const MAX_PAUSE: Duration = Duration::from_millis(1_800);
+    let (cluster, _) = start()?;
+    let nodes = &cluster.processes.nodes;
+    for _ in 0..20 {
+        cluster.processes.settle()?;
+        let leader = cluster.leading_master(0)?;
+        let paused = (leader + 1) % 3;
+        let mut subscriber = subscribe(&cluster, paused, &["SUBSCRIBE", "news"])?;
+        let mut redis = nodes[leader].redis()?;
+        let digest = redis.call(&["SCRIPT", "LOAD", "return 1"])?.text();
+        let start = Instant::now();
+        nodes[paused].pause()?;
+        eventually("the paused node is suspected", || {
+            suspects(&nodes[leader], &nodes[paused])
+        })?;
+        redis.call(&["PUBLISH", "news", "plain"])?;
+        redis.call(&["EVAL", "redis.call('publish', 'news', 'scripted')", "0"])?;
+        let flush = redis.call(&["SCRIPT", "FLUSH"])?;
+        nodes[paused].resume()?;
+        if start.elapsed() < MAX_PAUSE {
+            ensure!(flush.text() == "OK", "{flush:?}");
+            ensure!(next_payload(&mut subscriber)? == "plain");
+            ensure!(next_payload(&mut subscriber)? == "scripted");
+            return eventually("the script is gone", || {
+                let exists = nodes[paused]
+                    .redis()
+                    .and_then(|mut it| it.call(&["SCRIPT", "EXISTS", &digest]));
+                exists.is_ok_and(|it| texts(&it) == ["0"])
+            });
+        }
+    }
+    anyhow::bail!("no pause was short enough")
+}
+
+#[test]
+fn killed_subscriber_is_not_counted() -> Result<()> {
+    let (cluster, leader) = start()?;
+    let mut redis = cluster.processes.nodes[leader].redis()?;
+    let commands = [
+        &["CLIENT", "KILL", "TYPE", "pubsub"][..],
+        &["EVAL", COUNT_AND_PUBLISH, "0"],
+    ];
+    let commands = commands.map(|it| Vec::from_iter(it.iter().map(ToString::to_string)));
+    for round in 0..150 {
+        let _subscriber = subscribe(&cluster, round % 3, &["SUBSCRIBE", "news"])?;
+        let replies = redis.pipeline(&commands)?;
+        ensure!(replies[1].text() == "0", "round {round}: {replies:?}");
+    }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{Node, Processes, entries, eventually, set_all};
 
-fn suspects(node: &Node, peer: &Node) -> bool {
+pub(crate) fn suspects(node: &Node, peer: &Node) -> bool {
     let log = std::fs::read_to_string(node.log()).unwrap_or_default();
     let mut lines = log.lines();
     lines.any(|line| line.contains("seems to be down") && line.contains(&peer.name))

@@ -117,12 +117,26 @@ impl Peers {
         self.link.send(to, message, join(texts));
     }
 
-    /// Sends a one-way message to all live peers.
+    /// Sends a one-way message to all peers, including the suspected ones.
     pub(crate) fn broadcast(&self, message: &RedisMessage, texts: &[Bytes]) {
         let body = join(texts);
-        for node in self.link.live() {
+        for node in self.link.all() {
             self.link.send(&node, message.clone(), body.clone());
         }
+    }
+
+    /// Like [`Peers::query_responsive`] for all peers. The suspected ones count as lagging.
+    pub(crate) fn deliver(
+        &self,
+        message: impl Fn(u64) -> RedisMessage,
+        texts: &[Bytes],
+        done: Done,
+    ) {
+        let live = self.live();
+        for node in self.link.all().iter().filter(|it| !live.contains(it)) {
+            self.send(node, message(Peers::NO_REPLY), texts);
+        }
+        self.query_responsive(live, message, texts, done);
     }
 
     /// Sends a one-way message to one random live peer.

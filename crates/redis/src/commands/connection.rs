@@ -148,7 +148,9 @@ pub(super) fn client_kill(session: &mut Session, args: &mut Arguments) -> Comman
         return Err(unknown_user(user));
     }
     let (clients, mut killed) = (session.visible_clients(), 0);
+    let mut has_subscriber = false;
     for client in clients.to_kill(&kill) {
+        has_subscriber |= client.is_subscriber();
         match client.id == session.client.id {
             true if kill.skips_me => continue,
             true => session.end(),
@@ -165,12 +167,21 @@ pub(super) fn client_kill(session: &mut Session, args: &mut Arguments) -> Comman
     let is_complete = kill
         .id
         .is_some_and(|id| session.server.clients.get(id).is_some());
-    if !is_complete && !session.server.cluster.standalone_peers().is_empty() {
-        let args = args.from(2).to_vec();
+    let queries_peers = !is_complete && !session.server.cluster.standalone_peers().is_empty();
+    if queries_peers || has_subscriber {
+        let (args, pubsub) = (args.from(2).to_vec(), session.server.pubsub.clone());
         session.reply_later(move || async move {
-            let others = clients
-                .on_other_nodes(ClientOp::Kill, &args, is_single)
-                .await?;
+            if has_subscriber {
+                pubsub.unsubscribe_killed().await;
+            }
+            let others = match queries_peers {
+                true => {
+                    clients
+                        .on_other_nodes(ClientOp::Kill, &args, is_single)
+                        .await?
+                }
+                false => Vec::new(),
+            };
             Ok(reply(
                 killed + others.iter().map(|(_, it)| it.count).sum::<u64>(),
             ))

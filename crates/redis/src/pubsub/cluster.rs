@@ -11,6 +11,7 @@ use parking_lot::{Mutex, RwLock};
 use rkv_groups::{Published, Subscribers};
 use rkv_messages::redis::RedisMessage;
 use rkv_ring::{NodeName, WITH_ORDERED_PUBSUB};
+use tokio::sync::oneshot;
 
 use super::PubSub;
 use super::directory::{Count, Directory, Streams, Update};
@@ -75,7 +76,7 @@ impl ClusterPubSub {
         };
         let publish = |number| RedisMessage::Publish { number, is_sharded };
         let done = Box::new(move |there, _| then(here + there));
-        peers.query_responsive(peers.live(), publish, message, done);
+        peers.deliver(publish, message, done);
     }
 
     /// Calls `done` once the responsive peers have handled all that this node has sent them.
@@ -86,6 +87,16 @@ impl ClusterPubSub {
         let barrier = |number| RedisMessage::Barrier { number };
         let nodes = peers.supporting(WITH_ORDERED_PUBSUB);
         peers.query_responsive(nodes, barrier, &[], Box::new(|_, _| done()));
+    }
+
+    /// Makes all nodes stop counting killed clients, whose connections close only later.
+    pub(crate) async fn unsubscribe_killed(&self) {
+        self.local.unsubscribe_killed();
+        if self.announce_subscribers() {
+            let (sender, confirmed) = oneshot::channel();
+            self.after_barrier(move || sender.send(()).unwrap_or_default());
+            let _ = confirmed.await;
+        }
     }
 
     /// Sends the peers the subscriber counts that have changed. Returns whether there are peers.

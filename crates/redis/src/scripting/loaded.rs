@@ -63,7 +63,7 @@ impl LoadedScripts {
         Ok(digest)
     }
 
-    /// Removes all stored scripts, and empties the caches of all live nodes.
+    /// Removes all stored scripts, and empties the caches of all connected nodes.
     pub(crate) async fn flush(&self) -> Result<(), String> {
         if let Some(store) = Store::existing(&self.cluster)? {
             store.clear().await?;

@@ -183,9 +183,14 @@ pub(crate) async fn serve(
             }
         }
         ClientOp::Kill => {
+            let mut has_subscriber = false;
             for client in clients.to_kill(&Kill::parse(&args).ok()?) {
+                has_subscriber |= client.is_subscriber();
                 client.kill();
                 reply.count += 1;
+            }
+            if has_subscriber {
+                server.pubsub.unsubscribe_killed().await;
             }
         }
         ClientOp::Unblock { id, is_error } => {

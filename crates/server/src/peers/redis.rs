@@ -81,12 +81,22 @@ impl RedisPeers {
 
     /// Returns the other members that are not known to be down and support these messages.
     pub fn live(&self) -> Vec<NodeName> {
+        self.members(|is_up| is_up != Some(false))
+    }
+
+    /// Like [`RedisPeers::live`], with the members that seem to be down. One that has only paused
+    /// still receives messages, as long as its connection is open.
+    pub fn all(&self) -> Vec<NodeName> {
+        self.members(|_| true)
+    }
+
+    fn members(&self, is_selected: impl Fn(Option<bool>) -> bool) -> Vec<NodeName> {
         let Some(node_core) = self.node_core.upgrade() else {
             return Vec::new();
         };
         let view = node_core.view();
         let others = view.ring().members.keys();
-        let others = others.filter(|node| *node != view.me() && view.known(node) != Some(false));
+        let others = others.filter(|node| *node != view.me() && is_selected(view.known(node)));
         others
             .filter(|node| self.env.reads(node, WITH_MESSAGES))
             .cloned()
