@@ -187,8 +187,12 @@ fn killed_subscriber_is_not_counted() -> Result<()> {
         &["EVAL", COUNT_AND_PUBLISH, "0"],
     ];
     let commands = commands.map(|it| Vec::from_iter(it.iter().map(ToString::to_string)));
-    for round in 0..150 {
-        let _subscriber = subscribe(&cluster, round % 3, &["SUBSCRIBE", "news"])?;
+    // Many subscriptions make the connection slow to close.
+    let channels = Vec::from_iter((0..20_000).map(|number| format!("channel{number}")));
+    let mut subscription = vec!["SUBSCRIBE", "news"];
+    subscription.extend(channels.iter().map(String::as_str));
+    for round in 0..3 {
+        let _subscriber = subscribe(&cluster, round, &subscription)?;
         let replies = redis.pipeline(&commands)?;
         ensure!(replies[1].text() == "0", "round {round}: {replies:?}");
     }
