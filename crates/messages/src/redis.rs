@@ -164,7 +164,8 @@ pub enum ClientOp {
         /// The client's ID.
         id: u64,
     },
-    /// Sends a client the invalidation of the keys in the body, or of all keys if it is empty.
+    /// Sends a client one invalidation for each string in the body. The string has the keys, as
+    /// [`join`] encodes them, or is empty for all keys.
     Invalidate {
         /// The client's ID.
         id: u64,

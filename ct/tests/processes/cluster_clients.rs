@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, Redis, eventually};
+use rkv_ct::processes::{Node, Redis, Reply, eventually};
 use rkv_ct::sentinel::SentinelCluster;
 
 use super::tracking::{expect, wait_for_blocked, words};
@@ -191,5 +191,47 @@ fn info_counts_the_blocked_clients_of_all_nodes() -> Result<()> {
     let mut redis = nodes[0].redis()?;
     eventually("two blocked clients", || {
         (redis.call(&["INFO"])).is_ok_and(|it| it.text().contains("blocked_clients:2\r"))
+    })
+}
+
+#[test]
+fn redirected_invalidations_are_not_merged() -> Result<()> {
+    let cluster = SentinelCluster::start()?;
+    cluster.leading_master(0)?;
+    let nodes = &cluster.processes.nodes;
+    let (mut source, mut target) = (nodes[0].redis()?, nodes[1].redis()?);
+    let id = target.call(&["CLIENT", "ID"])?.text();
+    target.call(&["SUBSCRIBE", "__redis__:invalidate"])?;
+    source.call(&["CLIENT", "TRACKING", "on", "REDIRECT", &id])?;
+    source.call(&["MGET", "a", "b", "c"])?;
+    source.call(&["MSET", "a", "1", "b", "1", "c", "1"])?;
+    let message = target.reply()?;
+    let Reply::Array(parts) = &message else {
+        anyhow::bail!("{message:?}");
+    };
+    // An election empties the cache instead.
+    ensure!(
+        !matches!(&parts[2], Reply::Array(keys) if keys.len() > 1),
+        "{message:?}"
+    );
+    Ok(())
+}
+
+#[test]
+fn first_invalidation_for_a_disconnected_target_breaks_the_redirect() -> Result<()> {
+    let cluster = SentinelCluster::start()?;
+    cluster.leading_master(0)?;
+    let nodes = &cluster.processes.nodes;
+    let (mut source, mut target) = (nodes[0].redis()?, nodes[1].redis()?);
+    let id = target.call(&["CLIENT", "ID"])?.text();
+    source.call(&["CLIENT", "TRACKING", "on", "REDIRECT", &id])?;
+    source.call(&["GET", "a"])?;
+    drop(target);
+    eventually("the target has disconnected", || {
+        (source.call(&["CLIENT", "LIST", "ID", &id])).is_ok_and(|it| it.text().is_empty())
+    })?;
+    source.call(&["SET", "a", "1"])?;
+    eventually("the redirect is broken", || {
+        (source.call(&["CLIENT", "INFO"])).is_ok_and(|it| it.text().contains("flags=tR"))
     })
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_groups::tracking::{Invalidation, InvalidationQueue};
-use rkv_messages::redis::{ClientOp, ListenerQuery};
+use rkv_messages::redis::{ClientOp, ListenerQuery, join, split};
 use rkv_ring::NodeName;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -23,7 +23,7 @@ use super::push::redirect;
 use crate::clients::client::Client;
 use crate::cluster::peers::query::QueryError;
 
-/// Approximate maximum size of the keys that are combined into one message.
+/// Approximate maximum size of the invalidations that are combined into one message.
 const BATCH_BYTES: usize = 64 << 10;
 /// Interval between checks of the other node.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -81,36 +81,42 @@ struct Forwarder {
 impl Forwarder {
     async fn run(self, mut wakeups: mpsc::Receiver<()>) {
         while wakeups.recv().await.is_some() {
-            while let Some(keys) = self.next_batch() {
-                match self.send(&keys).await {
+            while let Some(batch) = self.next_batch() {
+                match self.send(&batch).await {
                     Ok(true) => {}
-                    Ok(false) => return,
+                    Ok(false) => {
+                        // The source reports the lost invalidation once it sees the closed channel.
+                        drop(wakeups);
+                        return self.source.wake();
+                    }
                     Err(_) => return self.recover().await,
                 }
             }
         }
     }
 
-    /// Removes the next keys from the queue. An empty batch stands for all keys.
+    /// Removes the next invalidations from the queue, encoded as for [`ClientOp::Invalidate`].
     fn next_batch(&self) -> Option<Vec<Bytes>> {
         let (mut queue, mut batch, mut bytes) = (self.queue.lock(), Vec::new(), 0);
         while bytes < BATCH_BYTES
             && let Some(invalidation) = queue.pop(0)
         {
-            let Some(keys) = invalidation else {
-                return Some(Vec::new());
-            };
-            bytes += keys.iter().map(Bytes::len).sum::<usize>();
-            batch.extend(keys);
+            let keys = join(&invalidation.unwrap_or_default());
+            bytes += keys.len();
+            batch.push(keys);
         }
         Some(batch).filter(|it| !it.is_empty())
     }
 
     /// Returns whether the client is still connected.
-    async fn send(&self, keys: &[Bytes]) -> Result<bool, QueryError> {
+    async fn send(&self, batch: &[Bytes]) -> Result<bool, QueryError> {
         let (user, op) = (None, ClientOp::Invalidate { id: self.id });
         let query = ListenerQuery::Clients { user, op };
-        let reply = self.tracking.cluster.query(&self.node, query, keys).await?;
+        let reply = self
+            .tracking
+            .cluster
+            .query(&self.node, query, batch)
+            .await?;
         Ok(reply.count > 0)
     }
 
@@ -121,7 +127,7 @@ impl Forwarder {
         self.source.kill();
         let deadline = Instant::now() + RESEND_TIMEOUT;
         while Instant::now() < deadline && !self.tracking.clients.is_stopping() {
-            if self.send(&[]).await.is_ok() {
+            if self.send(&[Bytes::new()]).await.is_ok() {
                 return;
             }
             sleep(CHECK_INTERVAL).await;
@@ -134,8 +140,11 @@ impl Forwarder {
 pub(super) struct Sources(Mutex<BTreeSet<(u64, NodeName)>>);
 
 /// Delivers a batch of another node to `target`.
-pub(crate) fn receive(target: &Client, keys: Vec<Bytes>) {
-    redirect(target, Some(keys).filter(|it| !it.is_empty()));
+pub(crate) fn receive(target: &Client, batch: Vec<Bytes>) {
+    for keys in batch {
+        // A malformed invalidation empties the cache.
+        redirect(target, split(keys).filter(|it| !it.is_empty()));
+    }
 }
 
 /// Sends `target` a null invalidation whenever the node `source` goes down.

@@ -118,7 +118,13 @@ impl ClientTracking {
         max_bytes: impl Fn() -> usize,
     ) -> bool {
         let has_room = self.target.is_some() || output.len() < max_bytes();
-        has_room && self.queue.lock().is_due(written)
+        self.has_unreported_loss() || has_room && self.queue.lock().is_due(written)
+    }
+
+    /// Returns whether an invalidation for a client on another node has found it disconnected.
+    fn has_unreported_loss(&self) -> bool {
+        !self.is_redirect_broken
+            && matches!(&self.target, Some(Target::Remote(it)) if it.is_closed())
     }
 
     /// Sends the invalidations that may follow the first `written` replies. `max_bytes` returns
@@ -130,7 +136,13 @@ impl ClientTracking {
         output: &mut Output,
         max_bytes: impl Fn() -> usize,
     ) {
-        let mut has_reported_loss = false;
+        let mut has_reported_loss = self.has_unreported_loss();
+        if has_reported_loss {
+            let push = self.break_redirect();
+            if protocol == Protocol::Resp3 {
+                output.push(&Reply::Written(push), protocol);
+            }
+        }
         while self.target.is_some() || output.len() < max_bytes() {
             let Some(mut keys) = self.queue.lock().pop(written) else {
                 return;
