@@ -109,9 +109,9 @@ impl Clients {
         self.is_stopping.load(Ordering::Acquire)
     }
 
-    /// Returns the number of distinct keys that clients are blocked on, and how many of them have a
-    /// client that their deletion would unblock.
-    pub(crate) fn blocking_key_counts(&self) -> (usize, usize) {
+    /// Returns the hashes of the keys that clients are blocked on, and of those that have a client
+    /// that their deletion would unblock.
+    pub(crate) fn blocking_keys(&self) -> [BTreeSet<u64>; 2] {
         let (mut all, mut needed) = (BTreeSet::<u64>::new(), BTreeSet::<u64>::new());
         for client in self.all().iter().filter(|client| client.is_blocked()) {
             let keys = &client.info.lock().blocking_keys;
@@ -120,6 +120,6 @@ impl Clients {
                 needed.extend(&keys.hashes);
             }
         }
-        (all.len(), needed.len())
+        [all, needed]
     }
 }

@@ -191,6 +191,9 @@ fn info_counts_the_blocked_clients_of_all_nodes() -> Result<()> {
     let mut redis = nodes[0].redis()?;
     eventually("two blocked clients", || {
         (redis.call(&["INFO"])).is_ok_and(|it| it.text().contains("blocked_clients:2\r"))
+    })?;
+    eventually("one blocking key", || {
+        (redis.call(&["INFO"])).is_ok_and(|it| it.text().contains("total_blocking_keys:1\r"))
     })
 }
 

@@ -62,9 +62,10 @@ pub(crate) fn info(
             text.push_str("\r\n");
         }
         let fields = match *title {
-            "Clients" => {
-                client_fields(scope, clients.unwrap_or_else(|| ClientCounts::local(scope)))
-            }
+            "Clients" => match &clients {
+                Some(counts) => client_fields(scope, counts),
+                None => client_fields(scope, &ClientCounts::local(scope)),
+            },
             "Memory" => memory_fields(scope, used_bytes),
             _ => fields(scope),
         };
@@ -123,8 +124,8 @@ fn server_fields(server: &Server) -> Fields {
     ]
 }
 
-fn client_fields(server: &Server, counts: ClientCounts) -> Fields {
-    let (blocking_keys, on_missing_key) = server.clients.blocking_key_counts();
+fn client_fields(server: &Server, counts: &ClientCounts) -> Fields {
+    let [blocking_keys, on_missing_key] = counts.blocking_keys.each_ref().map(|it| it.len());
     vec![
         field("connected_clients", server.clients.count()),
         field("maxclients", server.config.connections),
