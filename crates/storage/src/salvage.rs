@@ -38,9 +38,11 @@ use std::sync::Arc;
 use crate::engines::custom::CustomBackend;
 use crate::error::Error;
 
+#[cfg(feature = "fjall")]
 pub(crate) use findings::Findings;
 pub use findings::{Damage, Fault};
 pub use recovered::{Entry, Recovered, Version};
+#[cfg(feature = "fjall")]
 pub(crate) use recovered::{Loader, UNVERIFIED};
 
 /// The result of [`read`].
