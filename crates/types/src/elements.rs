@@ -15,6 +15,7 @@ pub(crate) mod markers;
 use bytes::{Bytes, BytesMut};
 use rkv_ring::Slot;
 
+pub(crate) use crate::Order;
 use crate::encoding::head::{Ends, Split};
 use crate::error::Result;
 use crate::store::changes::after;
@@ -23,13 +24,6 @@ use crate::{Entry, Evaluation, Format, Table};
 
 /// Maximum number of entries per range read of [`Elements::walk`].
 const MAX_PAGE: usize = 1_000;
-
-/// The order of a range read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Order {
-    Ascending,
-    Descending,
-}
 
 /// The location of a collection's elements.
 #[derive(Debug, Clone, Copy)]

@@ -14,13 +14,14 @@
 //! command ends soon and the caller must drop the evaluation.
 
 use std::cell::{Cell, OnceCell};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::{Entry, ReadError};
+use crate::{Entry, ReadError, Visitor};
 
 /// The bytes that one step copies or compares.
 const BYTES_PER_STEP: usize = 512;
@@ -356,6 +357,21 @@ impl Budget {
             self.check_working_set()?;
         }
         Ok(page)
+    }
+
+    /// Charges a range read that keeps nothing, and each entry before `visitor` receives it.
+    pub(crate) fn visit(
+        &self,
+        visitor: &mut Visitor<'_>,
+        read: impl FnOnce(&mut Visitor<'_>) -> Result<(), ReadError>,
+    ) -> Result<(), ReadError> {
+        let mut metered = |key: &[u8], value: &[u8]| match self.spend_on(1, key.len() + value.len())
+        {
+            Ok(()) => visitor(key, value),
+            Err(_) => ControlFlow::Break(()),
+        };
+        self.seek(|| read(&mut metered))?;
+        Ok(self.spend(0)?)
     }
 
     /// Replaces `items` with tracked copies. Small ones share a buffer.

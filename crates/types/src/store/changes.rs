@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::store::key_layout::slot_of;
 use crate::store::table::between;
-use crate::{Budget, Entry, KeyPrefix, ReadError, Table, WriteIndex};
+use crate::{Budget, Entry, KeyPrefix, Order, ReadError, Table, Visitor, WriteIndex, visit_over};
 
 /// The size of the allocations that short keys and values share.
 const BUFFER_BYTES: usize = 1024;
@@ -245,6 +245,27 @@ impl Table for Changes<'_> {
         })
     }
 
+    fn visit(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        order: Order,
+        expected: usize,
+        visitor: &mut Visitor<'_>,
+    ) -> Result<(), ReadError> {
+        if from >= to {
+            return Ok(());
+        }
+        let sorted = self.sorted();
+        let written = self.within(&sorted, between(from, to));
+        match self.meter() {
+            Some(budget) => budget.visit(visitor, |visitor| {
+                visit_over(self.table, written, (from, to), order, expected, visitor)
+            }),
+            None => visit_over(self.table, written, (from, to), order, expected, visitor),
+        }
+    }
+
     fn next_slot(&self, key_prefix: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
         let read = || self.table.next_slot(key_prefix, slot);
         let below = match self.meter() {
@@ -375,6 +396,8 @@ pub(crate) fn after(key: &[u8]) -> Bytes {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::ControlFlow;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -416,6 +439,20 @@ mod tests {
             let (from, to) = (key(from), key(to));
             prop_assert_eq!(upper.range(&from, &to, max_count), Table::range(&expected, &from, &to, max_count));
             prop_assert_eq!(upper.range_back(&from, &to, max_count), expected.range_back(&from, &to, max_count));
+            for (order, entries) in [
+                (Order::Ascending, upper.range(&from, &to, max_count + 1)),
+                (Order::Descending, upper.range_back(&from, &to, max_count + 1)),
+            ] {
+                let mut visited = Vec::new();
+                upper.visit(&from, &to, order, 1, &mut |k, v| {
+                    visited.push((key(k[0]), key(v[0])));
+                    match visited.len() > max_count {
+                        true => ControlFlow::Break(()),
+                        false => ControlFlow::Continue(()),
+                    }
+                }).unwrap();
+                prop_assert_eq!(Ok(visited), entries);
+            }
             prop_assert_eq!(upper.get(&from), Table::get(&expected, &from));
         }
     }

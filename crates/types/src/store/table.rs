@@ -8,6 +8,7 @@ use rkv_ring::slot::SLOTS;
 
 use crate::KeyPrefix;
 use crate::store::key_layout;
+use crate::store::visit::{Order, Visitor, visit_in_pages};
 
 #[doc(hidden)]
 pub use crate::compat::table_names::*;
@@ -39,6 +40,22 @@ pub trait Table {
     /// that there are no more.
     fn range_back(&self, from: &[u8], to: &[u8], max_count: usize)
     -> Result<Vec<Entry>, ReadError>;
+
+    /// Lends each entry in `from..to` to `visitor`, until it breaks. The range may be empty or
+    /// inverted. `expected` estimates how many entries the visitor will take, and limits nothing.
+    ///
+    /// The table may hold locks meanwhile, so the visitor must not read any table. After an error,
+    /// the caller must discard what the visitor has received.
+    fn visit(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        order: Order,
+        expected: usize,
+        visitor: &mut Visitor<'_>,
+    ) -> Result<(), ReadError> {
+        visit_in_pages(self, (from, to), order, expected, visitor)
+    }
 
     /// Returns the first slot at or after `slot` that may have keys, or `None` if there is none.
     /// Key scans use it to skip empty slots.
@@ -101,6 +118,23 @@ impl Table for BTreeMap<Bytes, Bytes> {
         }
         let entries = BTreeMap::range::<[u8], _>(self, between(from, to));
         Ok(entries.rev().take(max_count).map(owned).collect())
+    }
+
+    fn visit(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        order: Order,
+        _: usize,
+        visitor: &mut Visitor<'_>,
+    ) -> Result<(), ReadError> {
+        let mut entries = BTreeMap::range::<[u8], _>(self, between(from, to.max(from)));
+        let lend = |(key, value): (&Bytes, &Bytes)| visitor(key, value);
+        let _ = match order {
+            Order::Ascending => entries.try_for_each(lend),
+            Order::Descending => entries.rev().try_for_each(lend),
+        };
+        Ok(())
     }
 }
 
