@@ -2,11 +2,13 @@
 //!
 //! - `page`: the direction and limit of a range read.
 //! - [`discard`]: removal of unused key prefixes.
+//! - `ingest`: a sorted stream of writes.
 //! - [`layout`]: the versions of the disk layout.
 //! - `forward`: implements the methods that a wrapper passes on unchanged.
 
 pub mod discard;
 pub(crate) mod forward;
+pub(crate) mod ingest;
 pub mod layout;
 pub(crate) mod page;
 
@@ -16,6 +18,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::backend::discard::Discard;
+use crate::backend::ingest::Ingest;
 use crate::backend::layout::{Compacted, Layout};
 use crate::error::Error;
 use crate::integrity::corruption::CorruptionLog;
@@ -152,6 +155,13 @@ pub trait Backend: Send + Sync + 'static {
     /// Like [`Backend::apply`], for entries that are unlikely to be read soon.
     fn apply_uncached(&self, batch: &Batch) -> Result<(), Error> {
         self.apply(batch)
+    }
+
+    /// Applies a sorted stream of writes, and syncs. Not atomic: a crash may leave a prefix of them,
+    /// and until this returns, each read may see either the old or the new value of a key.
+    #[doc(hidden)]
+    fn ingest(&self, ingest: Ingest<'_>) -> Result<(), Error> {
+        ingest.apply_in_batches(self)
     }
 
     /// Applies a batch inline on the calling thread, concurrently with the writer thread, if that

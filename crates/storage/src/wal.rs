@@ -237,11 +237,7 @@ impl<B: Backend> Shared<B> {
 
     /// Flushes a memtable to the engine, syncs the engine and retires the segment.
     fn flush_table(&self, table: &Memtable, log: Name) -> Result<(), Error> {
-        let is_bulk_load = table.slot_order.lock().is_bulk_load();
-        flush::flush(table, self, &self.engine, &|batch| match is_bulk_load {
-            true => self.engine.apply_uncached(batch),
-            false => self.engine.apply(batch),
-        })?;
+        flush::flush(table, self, &self.engine)?;
         files::retire(&self.dir, log).map_err(|error| Error::from_io(&error))
     }
 

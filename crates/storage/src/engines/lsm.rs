@@ -1,13 +1,15 @@
 //! The engine of layout 2: fjall's LSM tree (the `lsm-tree` crate) without fjall's journal.
 //!
-//! The WAL already holds every write until the engine has synced it, so [`Backend::sync`] simply
-//! flushes the memtable to a table. Large values are stored in blob files, so that they share no
+//! The WAL already holds every write until the engine has synced it. Its memtables are written
+//! directly to tables. Other writes go to the tree's own memtable, which [`Backend::sync`] flushes.
+//! Large values are stored in blob files, so that they share no
 //! block with small ones and compactions do not rewrite them. Filters and indexes are partitioned
 //! and read through the block cache, so memory does not grow with the data.
 //!
 //! **Invariant:** after a crash the tree contains a prefix of the applied batches, including all
 //! synced ones.
 //!
+//! - `flush`: writes the tables of level 0.
 //! - `compaction`: the background threads. `partial_files` cleans up after an aborted compaction.
 //! - `reclaim`: full compactions. `stepwise` and `blobs` have their steps for a disk with little room.
 //! - `filter`: the compaction filter, which drops discarded entries.
@@ -20,6 +22,7 @@ mod blobs;
 mod compaction;
 pub(crate) mod files;
 mod filter;
+mod flush;
 mod garbage;
 pub(crate) mod manifest;
 mod partial_files;
@@ -47,6 +50,7 @@ use lsm_tree::{
 use parking_lot::{Mutex, RwLock};
 
 use crate::backend::discard::{Amount, Discard};
+use crate::backend::ingest::Ingest;
 use crate::backend::layout::Compacted;
 use crate::backend::page::Direction;
 use crate::backend::{Backend, Batch, Op, Scan, Stats, take_page};
@@ -56,7 +60,6 @@ use crate::engines::fjall::{format, last_ops};
 use crate::error::Error;
 use crate::integrity::corruption::CorruptionLog;
 use crate::integrity::scrub::ScrubStep;
-use crate::key_encoding::{Space, StoreKey};
 use crate::memory_limits::{MemoryLimits, MemoryUse};
 
 use compaction::Compactions;
@@ -67,9 +70,6 @@ use repair::Repairs;
 
 /// Values of at least this many bytes are stored in blob files.
 const BLOB_BYTES: u32 = 8 << 10;
-
-/// A generous estimate of the space that a change of the tree needs beside its tables.
-const MANIFEST_BYTES: u64 = 256 << 10;
 
 /// Size of the Bloom filters below level 0.
 const FILTER_BITS_PER_KEY: f32 = 10.0;
@@ -294,44 +294,6 @@ impl Shared {
         inserting.unwrap_or_else(|| self.visible_seqno.get())
     }
 
-    /// Writes the memtable to a table. The caller must hold `writing`.
-    fn flush(&self) -> Result<(), Error> {
-        self.check()?;
-        let Some(memtable) = self.tree.rotate_memtable() else {
-            return Ok(());
-        };
-        self.make_room(2 * memtable.size() + MANIFEST_BYTES);
-        let flush = || -> lsm_tree::Result<()> {
-            // Open scans keep the memtable, so the table needs only the newest version of a key.
-            let mut previous = None;
-            let newest = memtable.iter().filter(|entry| {
-                let key = &entry.key.user_key;
-                previous.replace(key.clone()).as_ref() != Some(key)
-            });
-            let (tables, blobs) = self
-                .tree
-                .flush_to_tables(newest.map(Ok))?
-                .unwrap_or_default();
-            if blobs.as_ref().is_some_and(|blobs| !blobs.is_empty()) {
-                // lsm-tree syncs a blob file but not its directory.
-                sync_dir(&self.dir.join(BLOBS))?;
-            }
-            self.compactions.published.add(&tables);
-            self.tree
-                .register_tables(&tables, blobs.as_deref(), None, &[memtable.id()], 0)?;
-            self.release_versions()
-        };
-        flush().map_err(|error| self.fail(&convert(error)))?;
-        let deleted_bytes = self.unflushed_deleted_bytes.swap(0, Ordering::Relaxed);
-        self.deleted_bytes
-            .fetch_add(deleted_bytes, Ordering::Relaxed);
-        if !(self.is_low).swap(self.headroom().is_low(), Ordering::Relaxed) {
-            self.compactions.garbage.lock().miss();
-        }
-        self.compactions.tables_changed();
-        Ok(())
-    }
-
     /// Makes the batch with `seqno` visible, and flushes the memtable if it is full. The caller must
     /// hold `writing`.
     fn end_batch(&self, seqno: SeqNo) -> Result<(), Error> {
@@ -384,33 +346,23 @@ impl Backend for Lsm {
         shared.throttle()?;
         let _writing = shared.writing.lock();
         let seqno = *shared.inserting.write().insert(shared.next_seqno.next());
-        let is_low = shared.is_low.load(Ordering::Relaxed);
-        let count_garbage = |bytes| {
-            let garbage = &shared.unflushed_deleted_bytes;
-            garbage.fetch_add(bytes, Ordering::Relaxed)
-        };
         for op in last_ops(batch) {
-            match op {
-                Op::Put(key, value) => {
-                    if is_low {
-                        count_garbage(shared.size_of(key).unwrap_or(0));
-                    }
-                    shared.tree.insert(&**key, &**value, seqno);
-                }
-                Op::Delete(key) => {
-                    // An entry that never reached the tree needs no tombstone.
-                    let Some(bytes) = shared.size_of(key) else {
-                        continue;
-                    };
-                    shared.tree.remove(&**key, seqno);
-                    // Log entries are deleted young, so ordinary compactions remove them.
-                    if is_low || StoreKey::space_of(key) != Some(Space::Log) {
-                        count_garbage(bytes);
-                    }
-                }
+            if shared.prepare_write(op.key(), matches!(op, Op::Delete(_))) {
+                match op {
+                    Op::Put(key, value) => shared.tree.insert(&**key, &**value, seqno),
+                    Op::Delete(key) => shared.tree.remove(&**key, seqno),
+                };
             }
         }
         shared.end_batch(seqno)
+    }
+
+    fn ingest(&self, ingest: Ingest<'_>) -> Result<(), Error> {
+        self.shared.throttle()?;
+        let writing = self.shared.writing.lock();
+        self.shared.ingest(ingest)?;
+        drop(writing);
+        self.sync()
     }
 
     fn push(&self) -> Result<(), Error> {

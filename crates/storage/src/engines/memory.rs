@@ -14,10 +14,12 @@
 //!
 //! - `run`: sorted entries with a common prefix.
 //! - `entry`: the layout of one entry.
+//! - `frozen`: all entries in key order.
 //! - `capacity`: the memory limit.
 
 mod capacity;
 mod entry;
+pub(crate) mod frozen;
 mod run;
 
 use std::ops::{Range, RangeInclusive};

@@ -27,6 +27,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
 use crate::backend::discard::Discard;
+use crate::backend::ingest::Ingest;
 use crate::backend::layout::{Compacted, Layout};
 use crate::backend::{Backend, Batch, Op, Scan, Stats, covered, take_page};
 use crate::backend_kind::BackendKind;
@@ -361,6 +362,13 @@ impl Backend for Upgradable {
                     ..*batch
                 })
             }
+        }
+    }
+
+    fn ingest(&self, ingest: Ingest<'_>) -> Result<(), Error> {
+        match self.shared.state() {
+            State::Current(new) => new.ingest(ingest),
+            _ => ingest.apply_in_batches(self),
         }
     }
 

@@ -15,6 +15,7 @@ use quick_cache::sync::{Cache, GuardResult};
 
 use crate::backend::discard::Discard;
 use crate::backend::forward::forward;
+use crate::backend::ingest::Ingest;
 use crate::backend::layout::{Compacted, Layout};
 use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
 use crate::error::Error;
@@ -140,6 +141,18 @@ impl<B: Backend> Backend for Cached<B> {
             self.entries.remove(op.key());
         }
         applied
+    }
+
+    fn ingest(&self, ingest: Ingest<'_>) -> Result<(), Error> {
+        let ingested = self.engine.ingest(ingest);
+        let should_cache = ingested.is_ok() && !ingest.is_bulk_load;
+        for (key, value) in (ingest.writes)() {
+            match value.filter(|it| should_cache && key.len() + it.len() <= MAX_ENTRY_BYTES) {
+                Some(value) => self.entries.insert(key, value.to_bytes()),
+                None => drop(self.entries.remove(&key)),
+            }
+        }
+        ingested
     }
 
     fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {

@@ -10,18 +10,22 @@
 //! first bytes are ordered by the hash.
 //!
 //! - `values`: removes corrupt values, and records their loss.
+//! - `ingest`: encodes a sorted stream of writes.
 //! - `scrub`: verifies all values.
 
+mod ingest;
 mod scrub;
 mod values;
 
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::backend::discard::Discard;
 use crate::backend::forward::forward;
+use crate::backend::ingest::{Ingest, Value};
 use crate::backend::layout::{Compacted, Layout};
 use crate::backend::page::{Direction, Page, PageLimit};
 use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
@@ -61,28 +65,26 @@ fn shorten(key: &[u8]) -> Option<(Bytes, &[u8])> {
     Some((engine_key.freeze(), rest))
 }
 
+/// Returns the engine key, and the value with its envelope.
+fn envelope(key: Bytes, value: Value<'_>) -> (Bytes, Value<'_>) {
+    let parts = [&key[..], &value.header, value.body].into_iter();
+    let crc = (parts.filter(|part| !part.is_empty())).fold(0, crc32c::crc32c_append);
+    let [a, b, c, d] = crc.to_le_bytes();
+    let mut header = SmallVec::from_slice(&[FORMAT, a, b, c, d]);
+    let engine_key = shorten(&key).map(|(engine_key, rest)| {
+        let length = u32::try_from(rest.len()).expect("a key is shorter than 4 GiB");
+        header[0] = FORMAT_LONG;
+        header.extend_from_slice(&length.to_le_bytes());
+        header.extend_from_slice(rest);
+        engine_key
+    });
+    header.extend(value.header);
+    (engine_key.unwrap_or(key), Value { header, ..value })
+}
+
 fn encode(key: &Bytes, value: &[u8]) -> (Bytes, Bytes) {
-    let crc = crc32c::crc32c_append(crc32c::crc32c(key), value);
-    let envelope = |format: u8, more: usize| {
-        let mut encoded = BytesMut::with_capacity(ENVELOPE_BYTES + more + value.len());
-        encoded.put_u8(format);
-        encoded.put_u32_le(crc);
-        encoded
-    };
-    match shorten(key) {
-        None => {
-            let mut encoded = envelope(FORMAT, 0);
-            encoded.put_slice(value);
-            (key.clone(), encoded.freeze())
-        }
-        Some((engine_key, rest)) => {
-            let mut encoded = envelope(FORMAT_LONG, 4 + rest.len());
-            encoded.put_u32_le(u32::try_from(rest.len()).expect("a key is shorter than 4 GiB"));
-            encoded.put_slice(rest);
-            encoded.put_slice(value);
-            (engine_key, encoded.freeze())
-        }
-    }
+    let (engine_key, value) = envelope(key.clone(), Value::new(value));
+    (engine_key, value.to_bytes())
 }
 
 /// Decodes and verifies the entry stored under `engine_key`. Returns `None` if it is corrupt.
@@ -220,6 +222,15 @@ impl<B: Backend> Backend for Checksummed<B> {
         let ops = batch.ops.iter().map(encode_op).collect();
         let _writing = self.values.writing.lock();
         self.values.engine.apply(&Batch { ops, ..*batch })
+    }
+
+    fn ingest(&self, ingest: Ingest<'_>) -> Result<(), Error> {
+        let _writing = self.values.writing.lock();
+        self.values.engine.ingest(Ingest {
+            writes: &|| ingest::encode_all((ingest.writes)()),
+            bytes: ingest.bytes,
+            is_bulk_load: ingest.is_bulk_load,
+        })
     }
 
     fn push(&self) -> Result<(), Error> {

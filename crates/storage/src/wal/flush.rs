@@ -5,19 +5,22 @@
 //! - A Raft log entry that the next segment has already truncated is left out too, provided that
 //!   the truncation is durable before this segment is retired.
 //!
-//! The log is flushed last, so under load nearly all of its entries are truncated by then.
+//! The entries are written in key order. The logs sort after the data, so under load nearly all of
+//! their entries are truncated by then. The segment's number is last, so that its presence implies
+//! all other entries.
+
+use std::cell::LazyCell;
+use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::memtable::{Memtable, Tombstone};
-use super::number;
-use crate::backend::{Backend, Batch, Op};
-use crate::engines::memory::{Memory, SHARDS};
+use crate::backend::Backend;
+use crate::backend::ingest::{Ingest, Value, Writes};
+use crate::engines::memory::SHARDS;
+use crate::engines::memory::frozen::Frozen;
 use crate::error::Error;
-use crate::key_encoding::StoreKey;
-
-/// Approximate size in bytes of the batches in which a memtable is written to the engine.
-const BATCH_BYTES: usize = 1 << 20;
+use crate::key_encoding::{Space, StoreKey};
 
 /// The segment after the one that is being flushed.
 pub(super) trait NextSegment {
@@ -28,86 +31,84 @@ pub(super) trait NextSegment {
     fn is_truncation_synced(&self) -> bool;
 }
 
-/// Collects operations into batches for the engine.
-struct Batches<'a> {
-    apply: &'a dyn Fn(&Batch) -> Result<(), Error>,
-    batch: Batch,
-    bytes: usize,
+/// The keys to delete from the engine, packed into one buffer.
+#[derive(Default)]
+struct Deletes {
+    buffer: Vec<u8>,
+    /// The positions of the keys in `buffer`, in key order.
+    keys: Vec<Range<usize>>,
 }
 
-impl Batches<'_> {
-    fn add(&mut self, op: Op) -> Result<(), Error> {
-        self.bytes += op.bytes();
-        self.batch.ops.push(op);
-        match self.bytes >= BATCH_BYTES {
-            true => self.apply(),
-            false => Ok(()),
+impl Deletes {
+    fn collect(table: &Memtable, engine: &impl Backend) -> Result<Deletes, Error> {
+        let Deletes {
+            mut buffer,
+            mut keys,
+        } = Deletes::default();
+        for shard in 0..SHARDS {
+            table.for_each_tombstone(shard, |Tombstone { key, replaced_put }| {
+                // Other deletes nearly always follow a read of the key, so a lookup would be wasted.
+                let may_be_new = replaced_put || StoreKey::is_log(&key);
+                if !may_be_new || engine.may_contain(&key)? {
+                    keys.push(buffer.len()..buffer.len() + key.len());
+                    buffer.extend_from_slice(&key);
+                }
+                Ok::<(), Error>(())
+            })?;
         }
+        keys.sort_by_key(|key| &buffer[key.clone()]);
+        Ok(Deletes { buffer, keys })
     }
 
-    fn apply(&mut self) -> Result<(), Error> {
-        if !self.batch.is_empty() {
-            (self.apply)(&self.batch)?;
-        }
-        self.batch.ops.clear();
-        self.bytes = 0;
-        Ok(())
+    /// Merges the deletes with `puts`, which are sorted and have other keys.
+    fn merge<'a: 'b, 'b>(
+        &'b self,
+        puts: impl Iterator<Item = (Bytes, &'a [u8])> + 'b,
+    ) -> Writes<'b> {
+        let deletes = self.keys.iter().map(|key| &self.buffer[key.clone()]);
+        let (mut puts, mut deletes) = (puts.peekable(), deletes.peekable());
+        Box::new(std::iter::from_fn(move || {
+            match deletes.next_if(|key| puts.peek().is_none_or(|(put, _)| **key < **put)) {
+                Some(key) => Some((Bytes::copy_from_slice(key), None)),
+                None => puts
+                    .next()
+                    .map(|(key, value)| (key, Some(Value::new(value)))),
+            }
+        }))
     }
 }
 
-/// Writes `table` to `engine` through `apply`, and syncs the engine. The engine must contain all
-/// earlier segments.
+/// Returns for each log key in `values` whether `next` has durably deleted it.
+fn find_truncated(values: &Frozen<'_>, next: &dyn NextSegment) -> Vec<bool> {
+    let entries = values.entries_in(Space::Log);
+    let mut truncated: Vec<bool> = entries.map(|(key, _)| next.has_deleted(&key)).collect();
+    if truncated.contains(&true) && !next.is_truncation_synced() {
+        truncated.fill(false);
+    }
+    truncated
+}
+
+/// Writes `table` to `engine` durably. The engine must contain all earlier segments.
 pub(super) fn flush(
     table: &Memtable,
     next: &dyn NextSegment,
     engine: &impl Backend,
-    apply: &dyn Fn(&Batch) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let mut batches = Batches {
-        apply,
-        batch: Batch::default(),
-        bytes: 0,
-    };
-    let mut log_keys = Vec::new();
-    for shard in 0..SHARDS {
-        table.for_each_tombstone(shard, |Tombstone { key, replaced_put }| {
-            // Other deletes nearly always follow a read of the key, so a lookup would be wasted.
-            let may_be_new = replaced_put || StoreKey::is_log(&key);
-            match may_be_new && !engine.may_contain(&key)? {
-                true => Ok(()),
-                false => batches.add(Op::Delete(key)),
-            }
-        })?;
-        table.values.for_each_in(shard, |key, value| {
-            if StoreKey::is_log(&key) {
-                log_keys.push(key);
-            } else if key != number::KEY {
-                batches.add(Op::Put(key, Bytes::copy_from_slice(value)))?;
-            }
-            Ok(())
-        })?;
-    }
-    let (truncated, live): (Vec<_>, Vec<_>) =
-        log_keys.into_iter().partition(|key| next.has_deleted(key));
-    if !truncated.is_empty() && !next.is_truncation_synced() {
-        copy_values(&table.values, truncated, &mut batches)?;
-    }
-    copy_values(&table.values, live, &mut batches)?;
-    // Write the segment number last, so that its presence implies all other entries.
-    let number = [Bytes::from_static(number::KEY)];
-    copy_values(&table.values, number, &mut batches)?;
-    batches.apply()?;
-    engine.sync()
-}
-
-fn copy_values(
-    values: &Memory,
-    keys: impl IntoIterator<Item = Bytes>,
-    batches: &mut Batches<'_>,
-) -> Result<(), Error> {
-    keys.into_iter()
-        .try_for_each(|key| match values.get(&key)? {
-            Some(value) => batches.add(Op::Put(key, value)),
-            None => Ok(()),
-        })
+    let deletes = Deletes::collect(table, engine)?;
+    let values = Frozen::new(&table.values);
+    // Decided when the first pass reaches the logs, and the same for all later passes.
+    let truncated = &LazyCell::new(|| find_truncated(&values, next));
+    let is_bulk_load = table.slot_order.lock().is_bulk_load();
+    engine.ingest(Ingest {
+        writes: &|| {
+            let mut log_keys = 0;
+            deletes.merge(values.entries().filter(move |(key, _)| {
+                let is_log = StoreKey::is_log(key);
+                log_keys += usize::from(is_log);
+                !(is_log && truncated[log_keys - 1])
+            }))
+        },
+        bytes: values.bytes() + deletes.buffer.len() as u64,
+        is_bulk_load,
+    })
 }

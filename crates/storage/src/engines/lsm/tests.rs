@@ -2,6 +2,7 @@ use rkv_testkit::eventually;
 
 use super::*;
 use crate::backend::discard::PrefixSet;
+use crate::key_encoding::{Space, StoreKey};
 
 fn limits() -> MemoryLimits {
     let mut limits = MemoryLimits::default();

@@ -1,0 +1,134 @@
+//! Adds runs to level 0, from the tree's memtable or directly from a sorted stream of writes.
+//!
+//! A run becomes visible and durable as a whole, with the manifest that lists its files.
+//! lsm-tree's own ingestion is not used: it keeps the entries' sequence number in the manifest
+//! instead of the table, which then could not be salvaged without it.
+
+use std::io::{self, Read};
+use std::sync::atomic::Ordering;
+
+use lsm_tree::{AbstractTree as _, InternalValue, MemtableId, SeqNo, Slice, ValueType};
+
+use super::{BLOBS, Shared, convert};
+use crate::backend::ingest::{Ingest, Write};
+use crate::disk::files::sync_dir;
+use crate::error::Error;
+use crate::key_encoding::StoreKey;
+
+/// A generous estimate of the space that a change of the tree needs beside its tables.
+const MANIFEST_BYTES: u64 = 256 << 10;
+
+fn to_entry((key, value): Write<'_>, seqno: SeqNo) -> lsm_tree::Result<InternalValue> {
+    let Some(value) = value else {
+        return Ok(InternalValue::new_tombstone(&*key, seqno));
+    };
+    let value = Slice::from_reader(&mut value.header.chain(value.body), value.len())?;
+    Ok(InternalValue::from_components(
+        &*key,
+        value,
+        seqno,
+        ValueType::Value,
+    ))
+}
+
+impl Shared {
+    /// Writes the memtable to a table. The caller must hold `writing`.
+    pub(super) fn flush(&self) -> Result<(), Error> {
+        self.check()?;
+        let Some(memtable) = self.tree.rotate_memtable() else {
+            return Ok(());
+        };
+        self.make_room(2 * memtable.size() + MANIFEST_BYTES);
+        // Open scans keep the memtable, so the table needs only the newest version of a key.
+        let mut previous = None;
+        let newest = memtable.iter().filter(|entry| {
+            let key = &entry.key.user_key;
+            previous.replace(key.clone()).as_ref() != Some(key)
+        });
+        self.add_run(newest.map(Ok), u64::MAX, &[memtable.id()])
+    }
+
+    /// Writes `ingest` to tables. The caller must hold `writing`.
+    pub(super) fn ingest(&self, ingest: Ingest<'_>) -> Result<(), Error> {
+        // Reads prefer the memtable, whose entries are older.
+        self.flush()?;
+        let file_bytes = self.headroom().table_bytes();
+        self.make_room(ingest.bytes + ingest.bytes.min(file_bytes) + MANIFEST_BYTES);
+        let seqno = self.next_seqno.next();
+        let writes = (ingest.writes)();
+        let writes = writes.filter(|(key, value)| self.prepare_write(key, value.is_none()));
+        let mut entries = writes.map(|write| to_entry(write, seqno)).peekable();
+        match entries.peek() {
+            Some(_) => self.add_run(entries, file_bytes, &[]),
+            None => Ok(()),
+        }
+    }
+
+    /// Counts the garbage that a write to `key` leaves. Returns `false` if the write is needless:
+    /// an entry that never reached the tree needs no tombstone.
+    pub(super) fn prepare_write(&self, key: &[u8], is_delete: bool) -> bool {
+        let is_low = self.is_low.load(Ordering::Relaxed);
+        let Some(bytes) = (is_delete || is_low).then(|| self.size_of(key)).flatten() else {
+            return !is_delete;
+        };
+        // Log entries are deleted young, so ordinary compactions remove them.
+        if is_low || !StoreKey::is_log(key) {
+            (self.unflushed_deleted_bytes).fetch_add(bytes, Ordering::Relaxed);
+        }
+        true
+    }
+
+    /// Adds `entries` as files of about `file_bytes`, which replace `memtables`. An error fails the
+    /// tree.
+    fn add_run(
+        &self,
+        entries: impl Iterator<Item = lsm_tree::Result<InternalValue>>,
+        file_bytes: u64,
+        memtables: &[MemtableId],
+    ) -> Result<(), Error> {
+        let written = self.write_run(entries, file_bytes, memtables);
+        written.map_err(|error| self.fail(&convert(error)))?;
+        let deleted_bytes = self.unflushed_deleted_bytes.swap(0, Ordering::Relaxed);
+        (self.deleted_bytes).fetch_add(deleted_bytes, Ordering::Relaxed);
+        if !(self.is_low).swap(self.headroom().is_low(), Ordering::Relaxed) {
+            self.compactions.garbage.lock().miss();
+        }
+        self.compactions.tables_changed();
+        Ok(())
+    }
+
+    fn write_run(
+        &self,
+        entries: impl Iterator<Item = lsm_tree::Result<InternalValue>>,
+        file_bytes: u64,
+        memtables: &[MemtableId],
+    ) -> lsm_tree::Result<()> {
+        let (mut entries, mut previous) = (entries.peekable(), None);
+        let (mut tables, mut blobs) = (Vec::new(), Vec::new());
+        while entries.peek().is_some() {
+            let mut bytes = 0;
+            let part = std::iter::from_fn(|| {
+                let entry = entries.next_if(|_| bytes < file_bytes)?;
+                Some(entry.and_then(|entry| {
+                    let key = &entry.key.user_key;
+                    // lsm-tree would write a table in which reads miss entries.
+                    if previous.replace(key.clone()).as_ref() >= Some(key) {
+                        return Err(io::Error::other("the flushed keys are not sorted").into());
+                    }
+                    bytes += (key.len() + entry.value.len()) as u64;
+                    Ok(entry)
+                }))
+            });
+            let (new_tables, new_blobs) = self.tree.flush_to_tables(part)?.unwrap_or_default();
+            tables.extend(new_tables);
+            blobs.extend(new_blobs.unwrap_or_default());
+        }
+        if !blobs.is_empty() {
+            // lsm-tree syncs a blob file but not its directory.
+            sync_dir(&self.dir.join(BLOBS))?;
+        }
+        self.compactions.published.add(&tables);
+        (self.tree).register_tables(&tables, Some(&blobs), None, memtables, 0)?;
+        self.release_versions()
+    }
+}
