@@ -539,7 +539,7 @@ impl<'a> Run<'a> {
             self.setting.memory.is_out_of_memory = false;
         }
         let before = self.on.bytes();
-        self.on.answers_client(self.at.is_some());
+        self.on.encode_replies(self.at.map(|_| self.protocol));
         let (classes, events) = (self.setting.classes, &mut self.done.events);
         let reply = match classes.is_on() && (spec.writes || classes.has(b'm')) {
             true => {

@@ -5,6 +5,7 @@
 //! booleans become 0 or 1.
 
 use std::borrow::Cow;
+use std::fmt::Write;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -223,24 +224,33 @@ fn write_items(kind: u8, items: &[Reply], protocol: Protocol, out: &mut BytesMut
 
 /// Formats a number with the fewest digits that identify it, in the notation of Redis 7.2.
 pub fn double(number: f64) -> String {
+    let mut text = String::new();
+    push_double(number, &mut text);
+    text
+}
+
+/// Appends the result of [`double`] to `out`.
+pub fn push_double(number: f64, out: &mut String) {
     /// Integers up to this magnitude are written with all their digits.
     const MAX_INTEGER: f64 = (1_u64 << 62) as f64;
+    let (size, start) = (number.abs(), out.len());
     if number.is_nan() {
-        return "nan".to_owned();
-    } else if number.is_infinite() || number == 0.0 {
-        return number.to_string();
-    } else if number.abs() <= MAX_INTEGER && number.fract() == 0.0 {
-        return (number as i64).to_string();
+        return out.push_str("nan");
+    } else if (1.0..=MAX_INTEGER).contains(&size) && number as i64 as f64 == number {
+        return out.push_str(itoa::Buffer::new().format(number as i64));
     }
-    let text = format!("{number:e}");
-    let (mantissa, exponent) = text.split_once('e').expect("the format has an exponent");
-    let exponent: i32 = exponent.parse().expect("an exponent is a number");
-    let digits = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
-    // The power of ten of the last digit.
-    let last = exponent + 1 - digits;
-    match (-6..8).contains(&last) || last < 0 && exponent.abs() < 4 {
-        true => number.to_string(),
-        false => format!("{mantissa}e{exponent:+}"),
+    // Writing to a string cannot fail.
+    let _ = write!(out, "{number}");
+    let is_short = match out[start..].split_once('.') {
+        Some((_, fraction)) => fraction.len() <= 6 || (1e-3..1e4).contains(&size),
+        None => !out[start..].ends_with("00000000"),
+    };
+    if !is_short {
+        out.truncate(start);
+        let _ = write!(out, "{number:e}");
+        if let Some(at) = out.rfind('e').filter(|_| size >= 1.0) {
+            out.insert(at + 1, '+');
+        }
     }
 }
 
@@ -282,7 +292,7 @@ mod tests {
         // Replies of redis-server 7.4.
         let texts = "0.1 0.00001 0.000001 1.5e-6 1e-7 1.234567e-4 0.00123456789 -2.5 -0 \
             1.2345678901234e+4 4000000000000000000 1e+21 123456789012345670000000 \
-            1.2345678901234568e+24 1e-300";
+            1.2345678901234568e+24 1e-300 0 inf -inf";
         for text in texts.split(' ') {
             assert_eq!(double(text.parse().unwrap()), text);
         }

@@ -17,6 +17,7 @@ mod lock;
 mod objects;
 mod pages;
 mod random;
+mod reply_writer;
 mod scan;
 mod sets;
 mod sort;

@@ -12,6 +12,8 @@ pub(crate) mod displaced;
 pub(crate) mod hidden;
 pub(crate) mod markers;
 
+use std::ops::ControlFlow;
+
 use bytes::{Bytes, BytesMut};
 use rkv_ring::Slot;
 
@@ -20,7 +22,7 @@ use crate::encoding::head::{Ends, Split};
 use crate::error::Result;
 use crate::store::changes::after;
 use crate::store::key_layout::{Stem, Tag};
-use crate::{Entry, Evaluation, Format, Table};
+use crate::{Entry, Evaluation, Format, Table, Visitor};
 
 /// Maximum number of entries per range read of [`Elements::walk`].
 const MAX_PAGE: usize = 1_000;
@@ -125,8 +127,36 @@ impl Elements {
         })
     }
 
-    /// Passes each element in `from..to` to `visit`, until it returns `false`. The first range read
-    /// takes `expected` entries, and later ones take more.
+    /// Lends each element in `from..to` to `visit`, until it returns `false`, which is expected
+    /// after about `expected` elements. It must not read the table.
+    pub(crate) fn visit(
+        self,
+        on: &Evaluation<'_>,
+        (from, to): (&[u8], &[u8]),
+        order: Order,
+        expected: u64,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool>,
+    ) -> Result<()> {
+        let mut result = Ok(());
+        let visitor: &mut Visitor<'_> = &mut |key, value| match visit(key, value) {
+            Ok(true) => ControlFlow::Continue(()),
+            last => {
+                result = last.map(drop);
+                ControlFlow::Break(())
+            }
+        };
+        match self.has_hidden {
+            true => self.walk(on, (from, to), order, expected, |(key, value)| {
+                Ok(visitor(&key, &value).is_continue())
+            })?,
+            false => on
+                .changes
+                .visit(from, to, order, expected as usize, visitor)?,
+        }
+        result
+    }
+
+    /// Like [`Elements::visit`], but copies the elements in pages, so `visit` may read the table.
     pub(crate) fn walk(
         self,
         on: &Evaluation<'_>,

@@ -2,10 +2,11 @@
 //!
 //! - `format`: the version of the stored data format.
 //! - `head`: a key's metadata record.
-//! - `pack`: the elements of a small collection.
+//! - `pack`, `entry_buffer`: the elements of a small collection, stored and opened.
 //! - `field_ttls`: the TTLs of hash fields.
 //! - `score`: sorted set scores.
 
+pub(crate) mod entry_buffer;
 pub(crate) mod field_ttls;
 pub(crate) mod format;
 pub(crate) mod head;

@@ -20,15 +20,17 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rkv_resp::{CommandError, Reply, glob, integer};
+use rkv_resp::{CommandError, Protocol, Reply, glob, integer};
 
 use crate::command::Keys;
 use crate::elements::displaced::Mirror;
+use crate::encoding::entry_buffer::EntryBuffer;
 use crate::encoding::head::{Body, Head};
 use crate::error::{Result, Stop, WRONG_TYPE, reject};
 use crate::evaluation::counts::{Counts, Lookups};
 use crate::reclaim::access::{AccessTable, KeyHash};
 use crate::reclaim::expiry_index::TtlChange;
+use crate::store::budget::ELEMENT_BYTES;
 use crate::store::key_layout::{is_of, slot_of};
 use crate::values::rank::block_cache::BlockCache;
 use crate::{Budget, Changes, Format, KeyPrefix, ReadError, Spec, Table, Write, command};
@@ -149,9 +151,10 @@ pub struct Evaluation<'t> {
     replaced: usize,
     /// Cached rank index blocks, which consecutive commands often share.
     pub(crate) blocks: RefCell<BlockCache>,
-    /// Whether replies go directly to a client, and so may be [`Reply::Written`] where RESP2 and
-    /// RESP3 agree.
-    pub(crate) may_write_replies: bool,
+    /// Whether replies go to a client, and not to a script.
+    pub(crate) is_for_client: bool,
+    /// See [`Evaluation::encode_replies`].
+    pub(crate) reply_protocol: Option<Protocol>,
     moved: Vec<(u16, i64)>,
     pub(crate) ttls: Vec<TtlChange>,
     keys: i64,
@@ -219,7 +222,8 @@ impl<'t> Evaluation<'t> {
             cached: None,
             replaced: 0,
             blocks: RefCell::default(),
-            may_write_replies: false,
+            is_for_client: false,
+            reply_protocol: None,
             moved: Vec::new(),
             ttls: Vec::new(),
             keys: 0,
@@ -257,6 +261,35 @@ impl<'t> Evaluation<'t> {
     /// Charges memory that the command keeps until it ends, other than the data that it has read.
     pub(crate) fn hold(&self, bytes: usize) -> Result<()> {
         Ok(self.changes.budget.map_or(Ok(()), |it| it.hold(bytes))?)
+    }
+
+    /// Charges the memory of a visited element of `bytes` that the command is about to copy.
+    #[inline]
+    pub(crate) fn hold_element(&self, bytes: usize) -> Result<()> {
+        let budget = self.changes.budget;
+        Ok(budget.map_or(Ok(()), |it| it.reserve(bytes + ELEMENT_BYTES))?)
+    }
+
+    /// Copies a visited element to `buffer`, and charges its memory.
+    #[inline]
+    pub(crate) fn collect(
+        &self,
+        buffer: &mut EntryBuffer,
+        name: &[u8],
+        value: &[u8],
+    ) -> Result<()> {
+        self.hold_element(name.len() + value.len())?;
+        buffer.push(name, value);
+        Ok(())
+    }
+
+    /// Charges the memory that `read` collects only while it runs. The caller must drop the result
+    /// before it reads another one.
+    pub(crate) fn briefly<T>(&self, read: impl FnOnce() -> T) -> T {
+        match self.changes.budget {
+            Some(budget) => budget.briefly(read),
+            None => read(),
+        }
     }
 
     /// Charges a buffer of `bytes` before `make` allocates it, and for as long as it is in use.
@@ -303,7 +336,13 @@ impl<'t> Evaluation<'t> {
     /// Sets whether later replies go unchanged to a client, rather than being inspected by a
     /// script.
     pub fn answers_client(&mut self, answers_client: bool) {
-        self.may_write_replies = answers_client;
+        (self.is_for_client, self.reply_protocol) = (answers_client, None);
+    }
+
+    /// Like [`Evaluation::answers_client`], given the client's protocol, or `None` for a script.
+    /// Replies for a client may then be or contain a [`Reply::Written`].
+    pub fn encode_replies(&mut self, protocol: Option<Protocol>) {
+        (self.is_for_client, self.reply_protocol) = (protocol.is_some(), protocol);
     }
 
     /// Executes a command and returns its reply, which may be an error reply. `args` start with the

@@ -4,11 +4,13 @@
 //! - `list`: lists.
 //! - `members`, `member_order`: the fields of a hash and the members of a set, and their order.
 //! - `sorted_set`, `rank`: sorted sets and their rank index.
+//! - `algebra`: unions, intersections and differences.
 //! - `stream`, `consumers`: streams and consumer groups.
 //! - `decimal`, `hyperloglog`, `geo`: exact addition, HyperLogLogs and geohashes.
 //! - `serialization`: values as the items of DUMP payloads.
 //! - [`stored_key`]: small values, decoded for backups.
 
+pub(crate) mod algebra;
 pub(crate) mod consumers;
 pub(crate) mod decimal;
 pub(crate) mod geo;

@@ -347,17 +347,18 @@ impl Search {
         let enough = self.max_count.filter(|_| self.is_any).unwrap_or(usize::MAX);
         for (from, to) in area.scores(middle) {
             let [from, to] = [from, to].map(|score| encode(score as f64).to_be_bytes());
-            let members = set.read(on, (&from, &to), Window::ALL)?;
-            for (member, score) in members {
-                if let Area::Polygon(polygon) = area {
+            set.visit(on, (&from, &to), Window::ALL, &mut |member, score| {
+                if matches.len() == enough {
+                    return Ok(());
+                } else if let Area::Polygon(polygon) = area {
                     on.spend((polygon.vertices.len() / EDGES_PER_STEP) as u64, 0)?;
                 }
-                let distance = area.distance(middle, Point::of(score));
-                matches.extend(distance.map(|distance| ((member, score), distance)));
-                if matches.len() == enough {
-                    break;
+                if let Some(distance) = area.distance(middle, Point::of(score)) {
+                    on.hold_element(member.len())?;
+                    matches.push(((Bytes::copy_from_slice(member), score), distance));
                 }
-            }
+                Ok(())
+            })?;
             if matches.len() == enough {
                 break;
             }

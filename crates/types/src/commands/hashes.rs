@@ -4,6 +4,7 @@ use bytes::Bytes;
 use rkv_resp::{Reply, integer};
 
 use super::random::{self, Count};
+use super::reply_writer::{ReplyWriter, Shape};
 use super::scan::scan;
 use super::{number, pairs};
 use crate::encoding::head::Type;
@@ -22,18 +23,21 @@ pub(super) fn hmset(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 }
 
 pub(super) fn hkeys(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let names = open(on, args)?.all(on)?.into_iter().map(|(name, _)| name);
-    Ok(Reply::bulks(names))
+    let mut reply = ReplyWriter::new(on, Shape::Array);
+    open(on, args)?.visit(on, |name, _| reply.bulk(name))?;
+    Ok(reply.finish())
 }
 
 pub(super) fn hvals(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let values = open(on, args)?.all(on)?.into_iter().map(|(_, value)| value);
-    Ok(Reply::bulks(values))
+    let mut reply = ReplyWriter::new(on, Shape::Array);
+    open(on, args)?.visit(on, |_, value| reply.bulk(value))?;
+    Ok(reply.finish())
 }
 
 pub(super) fn hexists(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let value = open(on, args)?.get(on, &args[2])?;
-    Ok(Reply::Integer(value.is_some().into()))
+    Ok(Reply::Integer(
+        open(on, args)?.contains(on, &args[2])?.into(),
+    ))
 }
 
 pub(super) fn hlen(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -41,12 +45,12 @@ pub(super) fn hlen(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 }
 
 pub(super) fn hstrlen(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let value = open(on, args)?.get(on, &args[2])?;
-    Ok(Reply::count(value.map_or(0, |value| value.len() as u64)))
+    let length = open(on, args)?.see(on, &args[2], <[u8]>::len)?;
+    Ok(Reply::count(length.unwrap_or(0)))
 }
 
 pub(super) fn hscan(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    scan(on, args, Type::Hash, |(name, value)| [name, value])
+    scan(on, args, Type::Hash)
 }
 
 pub(super) fn open(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Members> {
@@ -82,16 +86,21 @@ pub(super) fn hget(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 
 pub(super) fn hmget(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let hash = open(on, args)?;
-    let mut values = Vec::with_capacity(args.len() - 2);
+    let mut reply = ReplyWriter::new(on, Shape::Array);
     for field in &args[2..] {
-        values.push(hash.get(on, field)?.map_or(Reply::Null, Reply::Bulk));
+        let added = hash.see(on, field, |value| reply.bulk(value))?;
+        added.unwrap_or_else(|| reply.optional(None))?;
     }
-    Ok(Reply::Array(values))
+    Ok(reply.finish())
 }
 
 pub(super) fn hgetall(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let fields = open(on, args)?.all(on)?;
-    Ok(Reply::Map(fields.into_iter().map(pair).collect()))
+    let mut reply = ReplyWriter::new(on, Shape::Map);
+    open(on, args)?.visit(on, |name, value| {
+        reply.bulk(name)?;
+        reply.bulk(value)
+    })?;
+    Ok(reply.finish())
 }
 
 fn pair((name, value): Entry) -> (Reply, Reply) {

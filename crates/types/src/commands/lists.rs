@@ -1,18 +1,13 @@
 //! List commands. The blocking forms are in `blocking`.
 
-use bytes::{Bytes, BytesMut};
-use rkv_resp::reply::{write_bulk, write_length};
+use bytes::Bytes;
 use rkv_resp::{CommandError, Reply, integer};
 
+use super::reply_writer::{ReplyWriter, Shape};
 use super::{first_of, index_range, number, positive};
 use crate::Evaluation;
-use crate::encoding::head::{Body, Type};
-use crate::encoding::pack::values;
 use crate::error::{NO_SUCH_KEY, NOT_NEGATABLE, Result, reject};
 use crate::values::list::{End, List};
-
-/// The RESP overhead of a bulk string of moderate length, in bytes.
-const LENGTH_BYTES: usize = 10;
 
 pub(super) fn lpush(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     push(on, args, End::Left, false)
@@ -129,33 +124,12 @@ pub(super) fn lset(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 
 pub(super) fn lrange(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let ends = (number(&args[2])?, number(&args[3])?);
-    if on.may_write_replies
-        && let Some(head) = on.head(&args[1])?
-        && let (Type::List, Body::Inline(packed)) = (head.kind, head.body)
-    {
-        return written(&packed, ends);
-    }
     let list = List::open(on, &args[1])?;
-    Ok(match index_range(ends, list.len()) {
-        Some((first, last)) => Reply::bulks(list.read(on, first, last - first + 1)?),
-        None => Reply::EMPTY,
-    })
-}
-
-/// Encodes a range of a packed list directly, without building a [`Reply`] per element.
-fn written(packed: &[u8], ends: (i64, i64)) -> Result<Reply> {
-    let elements = values(packed)?;
-    let Some((first, last)) = index_range(ends, elements.len() as u64) else {
-        return Ok(Reply::EMPTY);
-    };
-    let elements = &elements[first as usize..=last as usize];
-    let bytes = elements.iter().map(|element| element.len() + LENGTH_BYTES);
-    let mut out = BytesMut::with_capacity(LENGTH_BYTES + bytes.sum::<usize>());
-    write_length(b'*', elements.len(), &mut out);
-    elements
-        .iter()
-        .for_each(|element| write_bulk(element, &mut out));
-    Ok(Reply::Written(out.freeze()))
+    let mut reply = ReplyWriter::new(on, Shape::Array);
+    if let Some((first, last)) = index_range(ends, list.len()) {
+        list.visit(on, first, last - first + 1, |element| reply.bulk(element))?;
+    }
+    Ok(reply.finish())
 }
 
 pub(super) fn ltrim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {

@@ -146,12 +146,12 @@ pub(super) fn usage(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         u64::MAX
     };
     let (mut bytes, mut seen) = (0, 0);
-    elements.walk(
+    elements.visit(
         on,
         (&from, &end),
         Order::Ascending,
         max_count,
-        |(key, value)| {
+        |key, value| {
             (bytes, seen) = (bytes + (key.len() + value.len()) as u64, seen + 1);
             Ok(seen < max_count)
         },

@@ -54,7 +54,7 @@ fn hash(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let hash = Members::open(on, &args[1], Type::Hash)?;
     let (fields, next) = hash.scan(on, positive(&args[2])?, max_count)?;
     let mut page = Vec::with_capacity(3 * fields.len());
-    for (name, value) in fields {
+    for (name, value) in fields.into_entries() {
         let time = hash.expiry(on, &name)?;
         let time = time.map_or(Reply::Integer(-1), |ms| {
             Reply::count(on.context.clock_offset.to_unix(ms))

@@ -8,18 +8,15 @@ use bytes::Bytes;
 use rkv_resp::Reply;
 use rkv_resp::arguments::scan::{Options, Scanned, cursor};
 
+use super::reply_writer::{ReplyWriter, Shape};
+use crate::Evaluation;
 use crate::encoding::head::Type;
 use crate::error::{Result, reject};
 use crate::values::members::Members;
-use crate::{Entry, Evaluation};
+use crate::values::sorted_set::score_of;
 
-/// Replies with the next cursor and a page. The callback converts each element to its reply values.
-pub(super) fn scan<const N: usize>(
-    on: &mut Evaluation<'_>,
-    args: &[Bytes],
-    kind: Type,
-    to_strings: fn(Entry) -> [Bytes; N],
-) -> Result<Reply> {
+/// Replies with the next cursor and a page.
+pub(super) fn scan(on: &mut Evaluation<'_>, args: &[Bytes], kind: Type) -> Result<Reply> {
     let Some(cursor) = cursor(&args[2]) else {
         return reject("ERR invalid cursor");
     };
@@ -33,14 +30,21 @@ pub(super) fn scan<const N: usize>(
         _ => Scanned::Hash,
     };
     let options = Options::parse_for(scanned, &args[3..])?;
-    let (parts, next) = members.scan(on, cursor, options.count)?;
+    let (parts, next) = on.briefly(|| members.scan(on, cursor, options.count))?;
     let is_wanted = |name: &[u8]| options.pattern.is_none_or(|p| on.matches(p, name));
-    let matching = parts.into_iter().filter(|(name, _)| is_wanted(name));
-    let parts = match options.only_names {
-        true => matching.map(|(name, _)| name).collect(),
-        false => matching.flat_map(to_strings).collect(),
-    };
-    Ok(page(next, parts))
+    let mut reply = ReplyWriter::new(on, Shape::Array);
+    for (name, value) in parts.iter().filter(|(name, _)| is_wanted(name)) {
+        reply.bulk(name)?;
+        match kind {
+            Type::Hash if !options.only_names => reply.bulk(value)?,
+            Type::SortedSet if !options.only_names => reply.double_as_bulk(score_of(value))?,
+            _ => {}
+        }
+    }
+    Ok(Reply::Array(vec![
+        Reply::bulk(next.to_string()),
+        reply.finish(),
+    ]))
 }
 
 pub(super) fn page(next: u64, parts: Vec<Bytes>) -> Reply {

@@ -1,26 +1,29 @@
 //! Set commands.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply, integer};
 
 use super::random::Count;
+use super::reply_writer::{ReplyWriter, Shape};
 use super::scan::scan;
 use super::{counted_keys, positive};
+use crate::Evaluation;
+use crate::encoding::entry_buffer::EntryBuffer;
 use crate::encoding::head::Type;
 use crate::error::{Result, reject};
+use crate::values::algebra::{Union, count_common, filter};
 use crate::values::member_order::sort_leading_integers;
 use crate::values::members::Members;
-use crate::{Entry, Evaluation};
 
 pub(super) fn smembers(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    Ok(set(open(on, &args[1])?.all(on)?))
+    let mut reply = ReplyWriter::new(on, Shape::Set);
+    open(on, &args[1])?.visit(on, |member, _| reply.bulk(member))?;
+    Ok(reply.finish())
 }
 
 pub(super) fn sismember(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let member = open(on, &args[1])?.get(on, &args[2])?;
-    Ok(Reply::Integer(member.is_some().into()))
+    let is_member = open(on, &args[1])?.contains(on, &args[2])?;
+    Ok(Reply::Integer(is_member.into()))
 }
 
 pub(super) fn scard(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -28,19 +31,22 @@ pub(super) fn scard(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 }
 
 pub(super) fn sinter(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    Ok(set(intersection(on, &args[1..], u64::MAX)?))
+    let members = intersection(on, &args[1..])?;
+    set_reply(on, &members)
 }
 
 pub(super) fn sunion(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    Ok(set(union(on, &args[1..])?))
+    let members = union(on, &args[1..])?;
+    set_reply(on, &members)
 }
 
 pub(super) fn sdiff(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    Ok(set(difference(on, &args[1..])?))
+    let members = difference(on, &args[1..])?;
+    set_reply(on, &members)
 }
 
 pub(super) fn sinterstore(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let members = intersection(on, &args[2..], u64::MAX)?;
+    let members = intersection(on, &args[2..])?;
     store(on, &args[1], members)
 }
 
@@ -55,20 +61,19 @@ pub(super) fn sdiffstore(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
 }
 
 pub(super) fn sscan(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    scan(on, args, Type::Set, |(member, _)| [member])
+    scan(on, args, Type::Set)
 }
 
 fn open(on: &mut Evaluation<'_>, key: &Bytes) -> Result<Members> {
     Members::open(on, key, Type::Set)
 }
 
-fn set(members: Vec<Entry>) -> Reply {
-    Reply::Set(
-        members
-            .into_iter()
-            .map(|(name, _)| Reply::Bulk(name))
-            .collect(),
-    )
+fn set_reply(on: &Evaluation<'_>, members: &EntryBuffer) -> Result<Reply> {
+    let mut reply = ReplyWriter::new(on, Shape::Set);
+    members
+        .iter()
+        .try_for_each(|(member, _)| reply.bulk(member))?;
+    Ok(reply.finish())
 }
 
 pub(super) fn sadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -99,7 +104,7 @@ pub(super) fn smismember(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
     let set = open(on, &args[1])?;
     let mut replies = Vec::with_capacity(args.len() - 2);
     for member in &args[2..] {
-        replies.push(Reply::Integer(set.get(on, member)?.is_some().into()));
+        replies.push(Reply::Integer(set.contains(on, member)?.into()));
     }
     Ok(Reply::Array(replies))
 }
@@ -113,15 +118,13 @@ pub(super) fn spop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let mut set = open(on, &args[1])?;
     let picked = set.pick_different(on, requested.unwrap_or(1))?;
     for (member, _) in &picked {
-        set.delete(on, member)?;
+        set.delete_existing(on, member)?;
     }
     set.save(on);
+    let mut members = picked.into_iter().map(|(member, _)| Reply::Bulk(member));
     Ok(match requested {
-        Some(_) => self::set(picked),
-        None => picked
-            .into_iter()
-            .next()
-            .map_or(Reply::Null, |(member, _)| Reply::Bulk(member)),
+        Some(_) => Reply::Set(members.collect()),
+        None => members.next().unwrap_or(Reply::Null),
     })
 }
 
@@ -166,61 +169,35 @@ fn open_all(on: &mut Evaluation<'_>, keys: &[Bytes]) -> Result<Vec<Members>> {
     keys.iter().map(open_one).collect()
 }
 
-fn intersection(on: &mut Evaluation<'_>, keys: &[Bytes], max_count: u64) -> Result<Vec<Entry>> {
+fn intersection(on: &mut Evaluation<'_>, keys: &[Bytes]) -> Result<EntryBuffer> {
     let mut sets = open_all(on, keys)?;
     sets.sort_by_key(Members::len);
-    let mut common = Vec::new();
-    let (smallest, others) = sets.split_first().expect("there is a key");
-    for (member, value) in smallest.all(on)? {
-        if common.len() as u64 == max_count {
-            break;
-        }
-        if is_in_all(on, others, &member)? {
-            common.push((member, value));
-        }
-    }
+    let mut common = sets[0].all(on)?;
+    filter(on, &mut common, &sets[1..], true)?;
     Ok(common)
 }
 
-fn is_in_all(on: &Evaluation<'_>, sets: &[Members], member: &Bytes) -> Result<bool> {
-    for set in sets {
-        if set.get(on, member)?.is_none() {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-fn union(on: &mut Evaluation<'_>, keys: &[Bytes]) -> Result<Vec<Entry>> {
-    let (mut union, mut seen) = (Vec::new(), BTreeSet::new());
-    for set in open_all(on, keys)? {
-        let members = set.all(on)?.into_iter();
-        union.extend(members.filter(|(member, _)| seen.insert(member.clone())));
-    }
-    sort_leading_integers(&mut union);
-    Ok(union)
-}
-
-fn difference(on: &mut Evaluation<'_>, keys: &[Bytes]) -> Result<Vec<Entry>> {
+fn union(on: &mut Evaluation<'_>, keys: &[Bytes]) -> Result<EntryBuffer> {
     let sets = open_all(on, keys)?;
-    let (first, others) = sets.split_first().expect("there is a key");
-    let mut rest = Vec::new();
-    for (member, value) in first.all(on)? {
-        let mut is_left = true;
-        for other in others {
-            is_left = is_left && other.get(on, &member)?.is_none();
-        }
-        if is_left {
-            rest.push((member, value));
-        }
+    let mut union = Union::expecting(sets.iter().map(Members::len).sum());
+    for set in sets {
+        set.visit(on, |member, _| union.add(on, member).map(drop))?;
     }
+    sort_leading_integers(&mut union.names);
+    Ok(union.names)
+}
+
+fn difference(on: &mut Evaluation<'_>, keys: &[Bytes]) -> Result<EntryBuffer> {
+    let sets = open_all(on, keys)?;
+    let mut rest = sets[0].all(on)?;
+    filter(on, &mut rest, &sets[1..], false)?;
     sort_leading_integers(&mut rest);
     Ok(rest)
 }
 
-fn store(on: &mut Evaluation<'_>, key: &Bytes, members: Vec<Entry>) -> Result<Reply> {
+fn store(on: &mut Evaluation<'_>, key: &Bytes, members: EntryBuffer) -> Result<Reply> {
     let mut set = Members::replacing(on, key, Type::Set)?;
-    for (member, value) in members {
+    for (member, value) in members.into_entries() {
         set.put(on, &member, value)?;
     }
     let stored = set.len();
@@ -234,7 +211,7 @@ pub(super) fn sintercard(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
     for option in options.chunks(2) {
         max_count = match option {
             [name, max_count] if name.eq_ignore_ascii_case(b"LIMIT") => {
-                match integer::parse(max_count).map(u64::try_from) {
+                match integer::parse(max_count).map(usize::try_from) {
                     Some(Ok(max_count)) => max_count,
                     _ => return reject("ERR LIMIT can't be negative"),
                 }
@@ -242,6 +219,11 @@ pub(super) fn sintercard(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
             _ => return Err(CommandError::Syntax.into()),
         };
     }
-    let max_count = if max_count == 0 { u64::MAX } else { max_count };
-    Ok(Reply::count(intersection(on, keys, max_count)?.len() as u64))
+    let max_count = if max_count == 0 {
+        usize::MAX
+    } else {
+        max_count
+    };
+    let sets = open_all(on, keys)?;
+    Ok(Reply::count(count_common(on, sets, max_count)?))
 }

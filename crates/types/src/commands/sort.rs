@@ -101,9 +101,8 @@ impl Query {
     fn run(&self, on: &mut Evaluation<'_>, key: &Bytes) -> Result<Vec<Option<Bytes>>> {
         let (kind, mut elements) = elements(on, key)?;
         // A set is unordered, but STORE and scripts need a deterministic order.
-        let is_named = self.is_unsorted
-            && kind == Type::Set
-            && (self.store.is_some() || !on.may_write_replies);
+        let is_named =
+            self.is_unsorted && kind == Type::Set && (self.store.is_some() || !on.is_for_client);
         if !self.is_unsorted || is_named {
             elements = self.sorted(on, elements, self.is_alpha || is_named)?;
         } else if self.is_reverse && kind != Type::Set {
@@ -208,7 +207,7 @@ fn elements(on: &mut Evaluation<'_>, key: &Bytes) -> Result<(Type, Vec<Bytes>)> 
         Type::List => List::open(on, key)?.read(on, 0, u64::MAX)?,
         Type::Set => {
             let members = Members::open(on, key, Type::Set)?.all(on)?;
-            members.into_iter().map(|(member, _)| member).collect()
+            members.into_entries().map(|(member, _)| member).collect()
         }
         Type::SortedSet => {
             let set = SortedSet::open(on, key)?;

@@ -1,18 +1,18 @@
 //! ZUNION, ZINTER, ZDIFF and their variants, which combine sorted sets and sets.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply, integer};
 
+use super::reply_writer::ReplyWriter;
 use super::sorted_ranges::store;
-use super::sorted_sets::members_reply;
 use crate::Evaluation;
+use crate::encoding::entry_buffer::EntryBuffer;
 use crate::encoding::head::Type;
 use crate::encoding::score::{self, encode};
 use crate::error::{Result, WRONG_TYPE, reject};
+use crate::values::algebra::{Union, count_common, filter, find_matches};
 use crate::values::members::Members;
-use crate::values::sorted_set::{Scored, score_of};
+use crate::values::sorted_set::score_of;
 
 pub(super) fn zunion(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     reply_combined(on, args, "zunion", How::Union)
@@ -40,7 +40,12 @@ pub(super) fn zdiffstore(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
 
 pub(super) fn zintercard(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let query = Query::parse(on, &args[1..], "zintercard", How::Intersection, Form::Count)?;
-    Ok(Reply::count(query.members(on)?.len().min(query.max_count)))
+    let sets = query.sources.into_iter().map(|source| source.members);
+    Ok(Reply::count(count_common(
+        on,
+        sets.collect(),
+        query.max_count,
+    )?))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,8 +65,18 @@ enum Form {
 
 /// An input set and its weight.
 struct Source {
-    members: Vec<Scored>,
+    members: Members,
     weight: f64,
+}
+
+impl Source {
+    /// Returns the weighted score of a member with this value. Those of a set have the score 1.
+    fn score(&self, value: &[u8]) -> f64 {
+        match self.members.kind {
+            Type::Set => self.weight,
+            _ => self.weight * score_of(value),
+        }
+    }
 }
 
 struct Query {
@@ -79,15 +94,24 @@ fn reply_combined(
     how: How,
 ) -> Result<Reply> {
     let query = Query::parse(on, &args[1..], command, how, Form::Shown)?;
-    let mut members = query.members(on)?;
-    members.sort_by_cached_key(|(member, score)| (encode(*score), member.clone()));
-    Ok(members_reply(members, query.with_scores))
+    let mut reply = ReplyWriter::for_members(on, query.with_scores);
+    let (names, scores) = query.combine(on)?;
+    let mut order = Vec::from_iter(scores.iter().map(|score| encode(*score)).zip(0..));
+    order.sort_unstable_by(|a, b| {
+        a.0.cmp(&b.0)
+            .then_with(|| names.get(a.1).0.cmp(names.get(b.1).0))
+    });
+    for (_, at) in order {
+        reply.scored(names.get(at).0, scores[at])?;
+    }
+    Ok(reply.finish())
 }
 
 fn stored(on: &mut Evaluation<'_>, args: &[Bytes], command: &str, how: How) -> Result<Reply> {
     let query = Query::parse(on, &args[2..], command, how, Form::Stored)?;
-    let members = query.members(on)?;
-    store(on, &args[1], members)
+    let (names, scores) = query.combine(on)?;
+    let names = names.into_entries().map(|(name, _)| name);
+    store(on, &args[1], names.zip(scores).collect())
 }
 
 impl Query {
@@ -154,48 +178,60 @@ impl Query {
         Ok(())
     }
 
-    /// Returns the members of the result, not ordered by score.
-    fn members(&self, on: &Evaluation<'_>) -> Result<Vec<Scored>> {
-        if self.how == How::Difference {
-            let (first, others) = self.sources.split_first().expect("there is a key");
-            let others = others.iter().flat_map(|source| &source.members);
-            let others: BTreeMap<_, _> = others.map(|(member, score)| (member, score)).collect();
-            let rest = first.members.iter();
-            let rest = rest.filter(|(member, _)| !others.contains_key(member));
-            return Ok(rest.cloned().collect());
+    /// Returns the members of the result and their scores, not ordered by score.
+    fn combine(mut self, on: &Evaluation<'_>) -> Result<(EntryBuffer, Vec<f64>)> {
+        if self.how != How::Difference {
+            self.sources.sort_by_key(|source| source.members.len());
         }
-        let mut sources: Vec<&Source> = self.sources.iter().collect();
-        sources.sort_by_key(|source| source.members.len());
-        let mut combined: BTreeMap<&Bytes, (f64, usize)> = BTreeMap::new();
-        for source in &sources {
-            for (member, score) in &source.members {
-                on.spend(1, member.len())?;
-                let weighted = source.weight * score;
-                // Redis passes a NaN on to the aggregate function of an intersection.
-                let score = match self.how {
-                    How::Intersection => weighted,
-                    _ => a_number(weighted),
-                };
-                let merge = |current: &mut (f64, usize)| {
-                    *current = (a_number((self.aggregate)(current.0, score)), current.1 + 1);
-                };
-                combined
-                    .entry(member)
-                    .and_modify(merge)
-                    .or_insert((a_number(score), 1));
+        match self.how {
+            How::Union => self.union(on),
+            How::Intersection => self.intersection(on),
+            How::Difference => {
+                let others = Vec::from_iter(self.sources.drain(1..).map(|source| source.members));
+                let first = &self.sources[0];
+                let mut rest = first.members.all(on)?;
+                filter(on, &mut rest, &others, false)?;
+                let scores = rest.iter().map(|(_, value)| first.score(value)).collect();
+                Ok((rest, scores))
             }
         }
-        let min_count = if self.how == How::Union {
-            1
-        } else {
-            sources.len()
-        };
-        let selected = combined
-            .into_iter()
-            .filter(|(_, (_, times))| *times >= min_count);
-        Ok(selected
-            .map(|(member, (score, _))| (member.clone(), score))
-            .collect())
+    }
+
+    fn union(&self, on: &Evaluation<'_>) -> Result<(EntryBuffer, Vec<f64>)> {
+        let sizes = self.sources.iter().map(|source| source.members.len());
+        let (mut union, mut scores) = (Union::expecting(sizes.sum()), Vec::new());
+        for source in &self.sources {
+            source.members.visit_unordered(on, |member, value| {
+                let score = a_number(source.score(value));
+                match scores.get_mut(union.add(on, member)?) {
+                    Some(current) => *current = a_number((self.aggregate)(*current, score)),
+                    None => scores.push(score),
+                }
+                Ok(true)
+            })?;
+        }
+        Ok((union.names, scores))
+    }
+
+    fn intersection(&self, on: &Evaluation<'_>) -> Result<(EntryBuffer, Vec<f64>)> {
+        let smallest = &self.sources[0];
+        let mut common = smallest.members.all(on)?;
+        let mut scores = Vec::from_iter(
+            common
+                .iter()
+                .map(|(_, value)| a_number(smallest.score(value))),
+        );
+        for source in &self.sources[1..] {
+            let mut combined = vec![None; common.len()];
+            find_matches(on, &common, &source.members, |at, value| {
+                // Redis passes a NaN on to the aggregate function of an intersection.
+                combined[at] = Some(a_number((self.aggregate)(scores[at], source.score(value))));
+            })?;
+            let mut matches = combined.iter();
+            common.retain(|_| matches.next().is_some_and(Option::is_some));
+            scores = combined.into_iter().flatten().collect();
+        }
+        Ok((common, scores))
     }
 }
 
@@ -213,25 +249,15 @@ fn a_number(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// Reads an input sorted set, or a set whose members all get the score 1.
+/// Opens an input set or sorted set.
 fn source(on: &mut Evaluation<'_>, key: &Bytes) -> Result<Source> {
     let kind = on.head(key)?.map_or(Type::SortedSet, |head| head.kind);
     let members = match kind {
-        Type::SortedSet | Type::Set => Members::open(on, key, kind)?.charged(on)?.all(on)?,
+        Type::SortedSet | Type::Set => Members::open(on, key, kind)?.charged(on)?,
         _ => return reject(WRONG_TYPE),
     };
-    let score = |value: Bytes| {
-        if kind == Type::Set {
-            1.0
-        } else {
-            score_of(value)
-        }
-    };
-    let members = members
-        .into_iter()
-        .map(|(member, value)| (member, score(value)));
     Ok(Source {
-        members: members.collect(),
+        members,
         weight: 1.0,
     })
 }

@@ -6,14 +6,14 @@ use bytes::Bytes;
 use rkv_resp::{CommandError, Reply};
 
 use super::number;
-use super::sorted_sets::members_reply;
+use super::reply_writer::ReplyWriter;
 use crate::Evaluation;
 use crate::encoding::score::{self, encode};
 use crate::error::{Result, reject};
 use crate::store::changes::after;
 use crate::values::rank::blocks::END;
 use crate::values::rank::ranking::Window;
-use crate::values::sorted_set::{Scored, SortedSet, rank_key};
+use crate::values::sorted_set::{MemberVisitor, Scored, SortedSet, collect, rank_key};
 
 pub(super) fn zrange_command(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     zrange(on, args, None, None)
@@ -118,7 +118,11 @@ impl Range {
             }
             Range::Names(min, max) => {
                 let score_at_end = |is_reverse| -> Result<f64> {
-                    let end = index_range(on, set, (0, 0), is_reverse)?;
+                    let window = Window {
+                        is_reverse,
+                        ..Window::FIRST
+                    };
+                    let end = set.read(on, (&[], END), window)?;
                     Ok(end.first().map_or(0.0, |(_, score)| *score))
                 };
                 let score = score_at_end(false)?;
@@ -130,12 +134,21 @@ impl Range {
         }
     }
 
-    fn read(&self, on: &Evaluation<'_>, set: &SortedSet, window: Window) -> Result<Vec<Scored>> {
+    fn visit(
+        &self,
+        on: &Evaluation<'_>,
+        set: &SortedSet,
+        mut window: Window,
+        visit: &mut MemberVisitor<'_>,
+    ) -> Result<()> {
         if let Range::Ranks(first, last) = *self {
-            return index_range(on, set, (first, last), window.is_reverse);
+            let Some((first, last)) = super::index_range((first, last), set.len()) else {
+                return Ok(());
+            };
+            (window.skip, window.max_count) = (first, last - first + 1);
         }
         let (from, to) = self.rank_keys(on, set)?;
-        set.read(on, (&from, &to), window)
+        set.visit(on, (&from, &to), window, visit)
     }
 }
 
@@ -195,32 +208,6 @@ impl Name {
             Name::Highest => Bytes::from_static(END),
         }
     }
-}
-
-fn index_range(
-    on: &Evaluation<'_>,
-    set: &SortedSet,
-    ends: (i64, i64),
-    is_reverse: bool,
-) -> Result<Vec<Scored>> {
-    let Some((first, last)) = super::index_range(ends, set.len()) else {
-        return Ok(Vec::new());
-    };
-    let max_count = last - first + 1;
-    if !is_reverse {
-        return set.at(on, first, max_count);
-    } else if last < on.context.limits.block_members {
-        // Fast path for the highest scores, such as the top of a leaderboard.
-        let window = Window {
-            skip: first,
-            max_count,
-            is_reverse,
-        };
-        return set.read(on, (&[], END), window);
-    }
-    let mut members = set.at(on, set.len() - 1 - last, max_count)?;
-    members.reverse();
-    Ok(members)
 }
 
 /// The parsed arguments of the ZRANGE family, after the key.
@@ -286,26 +273,28 @@ fn zrange(
 ) -> Result<Reply> {
     let query = Query::parse(&args[2..], by, is_reverse, false)?;
     let set = SortedSet::open(on, &args[1])?;
-    let members = query.range.read(on, &set, query.window)?;
-    Ok(members_reply(members, query.with_scores))
+    let mut reply = ReplyWriter::for_members(on, query.with_scores);
+    query
+        .range
+        .visit(on, &set, query.window, &mut |member, score| {
+            reply.scored(member, score)
+        })?;
+    Ok(reply.finish())
 }
 
 pub(super) fn zrangestore(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let query = Query::parse(&args[3..], None, None, true)?;
     let source = SortedSet::open(on, &args[2])?;
-    let members = query.range.read(on, &source, query.window)?;
+    let members = collect(on, |visit| {
+        query.range.visit(on, &source, query.window, visit)
+    })?;
     store(on, &args[1], members)
 }
 
-/// Replaces `key` with a sorted set of `members` and replies with its size.
+/// Replaces `key` with a sorted set of distinct `members` and replies with its size.
 pub(super) fn store(on: &mut Evaluation<'_>, key: &Bytes, members: Vec<Scored>) -> Result<Reply> {
-    let mut set = SortedSet::replacing(on, key)?;
-    for (member, score) in members {
-        set.put(on, &member, score)?;
-    }
-    let stored = set.len();
-    set.save(on)?;
-    Ok(Reply::count(stored))
+    SortedSet::store(on, key, &members)?;
+    Ok(Reply::count(members.len()))
 }
 
 fn zcount(on: &mut Evaluation<'_>, args: &[Bytes], by: By) -> Result<Reply> {

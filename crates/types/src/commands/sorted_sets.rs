@@ -1,7 +1,6 @@
 //! Sorted set commands that work on individual members, such as ZADD, ZSCORE and ZPOPMIN.
 
 use bytes::Bytes;
-use rkv_resp::reply::double;
 use rkv_resp::{CommandError, Reply};
 use smallvec::SmallVec;
 
@@ -42,23 +41,13 @@ pub(super) fn zpopmax(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> 
 }
 
 pub(super) fn zscan(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    scan(on, args, Type::SortedSet, |(member, score)| {
-        [member, double(score_of(score)).into()]
-    })
+    scan(on, args, Type::SortedSet)
 }
 
 /// Returns a reply of member-score pairs.
 pub(super) fn scored(members: Vec<Scored>) -> Reply {
     let pair = |(member, score)| (Reply::Bulk(member), Reply::Double(score));
     Reply::Pairs(members.into_iter().map(pair).collect())
-}
-
-/// Returns a reply of members, with or without their scores.
-pub(super) fn members_reply(members: Vec<Scored>, with_scores: bool) -> Reply {
-    match with_scores {
-        true => scored(members),
-        false => Reply::bulks(members.into_iter().map(|(member, _)| member)),
-    }
 }
 
 /// The options of ZADD.
@@ -186,9 +175,7 @@ pub(super) fn pop(
         is_reverse: is_max,
     };
     let popped = set.read(on, (&[], END), window)?;
-    for (member, _) in &popped {
-        set.delete(on, member)?;
-    }
+    set.delete_consecutive(on, &popped)?;
     set.save(on)?;
     Ok(popped)
 }

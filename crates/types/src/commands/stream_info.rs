@@ -102,7 +102,7 @@ pub(super) fn stream(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
                 .iter()
                 .map(|group| full(on, &stream, group, max_count));
             vec![
-                ("entries", entries(stored)?),
+                ("entries", entries(on, stored)?),
                 ("groups", Reply::Array(groups.collect::<Result<_>>()?)),
             ]
         }

@@ -5,11 +5,11 @@ use rkv_resp::arguments::node::MAX_TIMEOUT_MS;
 use rkv_resp::{CommandError, Reply, integer};
 
 use super::number;
-use super::streams::{entries, entry, id_of, id_reply};
-use crate::Evaluation;
+use super::streams::{entries, entry, id_of, id_reply, range_reply};
 use crate::error::{Result, reject};
 use crate::values::consumers::{Group, Pending};
 use crate::values::stream::{Id, Stream};
+use crate::{Evaluation, Order};
 
 /// The age of a consumer's seen time from which a blocking read that finds nothing updates it. The
 /// update costs a log entry, which a busy consumer should not pay each time it blocks.
@@ -122,16 +122,20 @@ pub(super) fn xread(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
                     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
                 );
             }
-            (b"+", Some(stream)) => stream.read_back(on, 0, Id::MAX, 1)?,
+            (b"+", Some(stream)) => range_reply(on, &stream, (0, Id::MAX), Order::Descending, 1)?,
             (b"+", None) => continue,
             (id, stream) => match (id_of(id, 0)?.checked_add(1), stream) {
-                (Some(from), Some(stream)) => stream.read(on, from, Id::MAX, read.max_count)?,
+                (Some(from), Some(stream)) => range_reply(
+                    on,
+                    &stream,
+                    (from, Id::MAX),
+                    Order::Ascending,
+                    read.max_count,
+                )?,
                 _ => continue,
             },
         };
-        if !new.is_empty() {
-            per_stream.push((Reply::Bulk(key.clone()), entries(new)?));
-        }
+        per_stream.extend(new.map(|new| (Reply::Bulk(key.clone()), new)));
     }
     if per_stream.is_empty() {
         on.next_args = Some(next);
@@ -184,7 +188,7 @@ pub(super) fn xreadgroup(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
                     continue;
                 }
                 on.is_bookkeeping = false;
-                entries(new)?
+                entries(on, new)?
             }
         };
         group.save(on, &stream);

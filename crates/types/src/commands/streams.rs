@@ -4,9 +4,11 @@ use bytes::Bytes;
 use rkv_resp::{CommandError, Reply};
 
 use super::number;
-use crate::Evaluation;
+use super::reply_writer::{ReplyWriter, Shape};
 use crate::error::{NO_SUCH_KEY, Result, reject};
+use crate::store::key_layout::{Short, joined};
 use crate::values::stream::{Id, Stream, fields};
+use crate::{Evaluation, Order};
 
 const INVALID_ID: &str = "ERR Invalid stream ID specified as stream command argument";
 /// Maximum number of batches that approximate trimming removes without a LIMIT option.
@@ -39,8 +41,14 @@ pub(super) fn id_of(text: &[u8], counter: u64) -> Result<Id> {
     Ok(Id::from(ms) << 64 | Id::from(counter))
 }
 
+fn id_text(id: Id) -> Short {
+    let (mut ms, mut counter) = (itoa::Buffer::new(), itoa::Buffer::new());
+    let (ms, counter) = (ms.format((id >> 64) as u64), counter.format(id as u64));
+    joined(&[ms.as_bytes(), b"-", counter.as_bytes()])
+}
+
 pub(super) fn id_reply(id: Id) -> Reply {
-    Reply::bulk(format!("{}-{}", id >> 64, id as u64))
+    Reply::bulk(id_text(id).to_vec())
 }
 
 pub(super) fn entry((id, entry): (Id, Bytes)) -> Result<Reply> {
@@ -49,9 +57,27 @@ pub(super) fn entry((id, entry): (Id, Bytes)) -> Result<Reply> {
     Ok(Reply::Array(vec![id_reply(id), Reply::bulks(parts)]))
 }
 
-pub(super) fn entries(stored: Vec<(Id, Bytes)>) -> Result<Reply> {
-    let all = stored.into_iter().map(entry);
-    all.collect::<Result<_>>().map(Reply::Array)
+pub(super) fn entries(on: &Evaluation<'_>, stored: Vec<(Id, Bytes)>) -> Result<Reply> {
+    let mut reply = ReplyWriter::new(on, Shape::Array);
+    for (id, fields) in stored {
+        reply.stream_entry(&id_text(id), &fields)?;
+    }
+    Ok(reply.finish())
+}
+
+/// Returns a reply of the first `max_count` entries in an inclusive range; `None` if there are none.
+pub(super) fn range_reply(
+    on: &Evaluation<'_>,
+    stream: &Stream,
+    ids: (Id, Id),
+    order: Order,
+    max_count: usize,
+) -> Result<Option<Reply>> {
+    let mut reply = ReplyWriter::new(on, Shape::Array);
+    stream.visit(on, ids, order, max_count, |id, fields| {
+        reply.stream_entry(&id_text(id), fields)
+    })?;
+    Ok((!reply.is_empty()).then(|| reply.finish()))
 }
 
 /// The options of XADD and XTRIM.
@@ -300,10 +326,12 @@ fn range(on: &mut Evaluation<'_>, args: &[Bytes], is_reverse: bool) -> Result<Re
     if max_count == 0 {
         return Ok(Reply::NullArray);
     }
-    entries(match is_reverse {
-        false => stream.read(on, from, to, max_count)?,
-        true => stream.read_back(on, from, to, max_count)?,
-    })
+    let order = if is_reverse {
+        Order::Descending
+    } else {
+        Order::Ascending
+    };
+    Ok(range_reply(on, &stream, (from, to), order, max_count)?.unwrap_or(Reply::EMPTY))
 }
 
 pub(super) fn xsetid(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {

@@ -21,9 +21,9 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::encoding::pack::{pack, unpack};
+use crate::ReadError;
+use crate::encoding::entry_buffer::EntryBuffer;
 use crate::store::key_layout::{HASH_BYTES, hash};
-use crate::{Entry, ReadError};
 
 /// The latest expiry time of a field in Unix milliseconds, as in Redis.
 pub(crate) const MAX_FIELD_EXPIRY_MS: u64 = (1 << 46) - 1;
@@ -114,11 +114,11 @@ pub(crate) fn corrupt() -> ReadError {
 }
 
 /// Returns the body of a packed hash with field TTLs.
-pub(crate) fn pack_with_times(fields: &[Entry], times: &PackedTimes) -> Bytes {
-    let packed = pack(fields);
+pub(crate) fn pack_with_times(fields: &EntryBuffer, times: &PackedTimes) -> Bytes {
+    let packed = fields.pack();
     let mut bytes = BytesMut::with_capacity(4 + PACKED_TIME_BYTES * fields.len() + packed.len());
     bytes.put_u32(u32::try_from(fields.len()).expect("a packed hash is small"));
-    for (name, _) in fields {
+    for (name, _) in fields.iter() {
         bytes.put_uint(times.get(name).copied().unwrap_or(0), PACKED_TIME_BYTES);
     }
     bytes.put_slice(&packed);
@@ -126,18 +126,18 @@ pub(crate) fn pack_with_times(fields: &[Entry], times: &PackedTimes) -> Bytes {
 }
 
 /// Decodes the result of [`pack_with_times`].
-pub(crate) fn unpack_with_times(mut body: Bytes) -> Result<(Vec<Entry>, PackedTimes), ReadError> {
+pub(crate) fn unpack_with_times(mut body: Bytes) -> Result<(EntryBuffer, PackedTimes), ReadError> {
     let count = body.try_get_u32().map_err(|_| corrupt())? as usize;
     if count > body.len() / PACKED_TIME_BYTES {
         return Err(corrupt());
     }
-    let fields = unpack(body.split_off(PACKED_TIME_BYTES * count))?;
+    let fields = EntryBuffer::unpack(body.split_off(PACKED_TIME_BYTES * count))?;
     if fields.len() != count {
         return Err(corrupt());
     }
-    let names = fields.iter().map(|(name, _)| name.clone());
-    let times = names.map(|name| (name, body.get_uint(PACKED_TIME_BYTES)));
-    let times = times.filter(|(_, ms)| *ms != 0).collect();
+    let times = (0..count).map(|at| (at, body.get_uint(PACKED_TIME_BYTES)));
+    let times = times.filter(|(_, ms)| *ms != 0);
+    let times = times.map(|(at, ms)| (fields.name(at), ms)).collect();
     Ok((fields, times))
 }
 
@@ -147,10 +147,13 @@ mod tests {
 
     #[test]
     fn packed_times_round_trip_and_truncation_is_detected() {
-        let fields: Vec<Entry> = vec![("b".into(), "1".into()), ("a".into(), "".into())];
+        let mut fields = EntryBuffer::default();
+        fields.push(b"b", b"1");
+        fields.push(b"a", b"");
         let times = PackedTimes::from([("a".into(), MAX_FIELD_EXPIRY_MS)]);
         let body = pack_with_times(&fields, &times);
-        assert_eq!(unpack_with_times(body.clone()), Ok((fields, times)));
+        let decoded = unpack_with_times(body.clone()).unwrap();
+        assert_eq!((decoded.0.pack(), decoded.1), (fields.pack(), times));
         for length in 0..body.len() {
             assert!(unpack_with_times(body.slice(..length)).is_err());
         }

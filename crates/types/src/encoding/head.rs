@@ -118,6 +118,8 @@ pub(crate) enum Ends {
         last: i64,
         /// Whether the positions are evenly spaced.
         is_even: bool,
+        /// The encoded runs of a list that is not even, if they are known.
+        runs: Bytes,
     },
     /// The lowest and highest rank keys.
     Scores { lowest: Bytes, highest: Bytes },
@@ -307,7 +309,7 @@ impl Split {
         let ends = match &self.ends {
             Ends::None => 0,
             Ends::Sequence { .. } | Ends::Segments { .. } => 8,
-            Ends::List { .. } => 16,
+            Ends::List { runs, .. } => 16 + runs.len(),
             Ends::Stream { .. } => 56,
             Ends::Scores { lowest, highest } => 4 + lowest.len() + highest.len(),
         };
@@ -331,9 +333,12 @@ impl Split {
                 bytes.put_u32(*length);
                 bytes.put_u32(*segment_bytes);
             }
-            Ends::List { first, last, .. } => {
+            Ends::List {
+                first, last, runs, ..
+            } => {
                 bytes.put_i64(*first);
                 bytes.put_i64(*last);
+                bytes.put_slice(runs);
             }
             Ends::Stream {
                 first,
@@ -389,6 +394,7 @@ impl Split {
                 first: bytes.try_get_i64().ok()?,
                 last: bytes.try_get_i64().ok()?,
                 is_even: flags & IS_UNEVEN == 0,
+                runs: bytes,
             },
             Type::SortedSet => {
                 let length = usize::try_from(bytes.try_get_u32().ok()?).ok()?;
@@ -440,6 +446,7 @@ mod tests {
             first: -3,
             last: 4,
             is_even,
+            runs: if is_even { "" } else { "runs" }.into(),
         };
         let ids = Ends::Stream {
             first: 1 << 64,

@@ -233,9 +233,23 @@ impl Budget {
 
     /// Adds `bytes` to the working set until the command ends.
     pub(crate) fn hold(&self, bytes: usize) -> Result<(), Exceeded> {
-        self.declared.set(self.declared.get().saturating_add(bytes));
-        self.check_working_set()?;
+        self.reserve(bytes)?;
         self.spend_on(1, bytes)
+    }
+
+    /// Like [`Budget::hold`], for a copy of data whose reading has been charged as work.
+    #[inline]
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<(), Exceeded> {
+        self.declared.set(self.declared.get().saturating_add(bytes));
+        self.check_working_set()
+    }
+
+    /// Runs `read`, and then releases the memory that it has declared.
+    pub(crate) fn briefly<T>(&self, read: impl FnOnce() -> T) -> T {
+        let declared = self.declared.get();
+        let result = read();
+        self.declared.set(declared);
+        result
     }
 
     /// Adds the buffer of `bytes` that `make` returns to the working set until it is dropped.
@@ -254,6 +268,7 @@ impl Budget {
     }
 
     /// Returns the bytes that the working set may still grow by.
+    #[inline]
     fn room(&self) -> usize {
         let tracked = self.tracked.get();
         let tracked = tracked.map_or(0, |total| total.load(Ordering::Relaxed));
@@ -261,6 +276,7 @@ impl Budget {
         max_bytes.saturating_sub(tracked.saturating_add(self.declared.get()))
     }
 
+    #[inline]
     fn check_working_set(&self) -> Result<(), Exceeded> {
         match self.room() {
             0 => Err(self.exceed(Exceeded::WorkingSet)),

@@ -23,13 +23,13 @@ pub enum Order {
 /// Receives the key and value of each entry of [`Table::visit`], and decides whether to continue.
 pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// Implements [`Table::visit`] with range reads. The first takes `expected` entries, and later ones
-/// take more.
+/// Implements [`Table::visit`] with range reads. They take `expected` entries, and then pages
+/// of growing size.
 pub(crate) fn visit_in_pages<T: Table + ?Sized>(
     table: &T,
     (from, to): (&[u8], &[u8]),
     order: Order,
-    expected: usize,
+    mut expected: usize,
     visitor: &mut Visitor<'_>,
 ) -> Result<(), ReadError> {
     let mut count = expected.clamp(1, MAX_PAGE);
@@ -47,7 +47,8 @@ pub(crate) fn visit_in_pages<T: Table + ?Sized>(
             Order::Ascending => after(last),
             Order::Descending => last.clone(),
         });
-        count = MAX_PAGE.min(4 * count);
+        expected = expected.saturating_sub(count);
+        count = MAX_PAGE.min(if expected > 0 { expected } else { 4 * count });
     }
 }
 

@@ -4,19 +4,19 @@
 //! storage. A small list is packed into the metadata record, and its positions equal its indexes.
 //!
 //! Each element of a large list is a separate entry, keyed by position. Pushes place elements 2^16
-//! apart, which leaves space for insertions. While the spacing is uniform (the list is *even*), a
-//! position is computed from the index. After an insertion or removal in the middle, it is found by
-//! scanning from the nearer end.
+//! apart, which leaves space for insertions. The list's [`Runs`] find the position of an index.
+
+mod runs;
 
 use bytes::Bytes;
 
 use crate::elements::{self, Order};
+use crate::encoding::entry_buffer::EntryBuffer;
 use crate::encoding::head::{Body, Ends, Head, Split, Type};
-use crate::encoding::pack::{pack, packed_bytes, unpack};
 use crate::error::{Result, WRONG_TYPE, reject};
-use crate::store::changes::after;
-use crate::store::key_layout::Tag;
-use crate::{Entry, Evaluation};
+use crate::store::key_layout::{Short, Tag, joined};
+use crate::{Entry, Evaluation, Format, ReadError};
+use runs::{Location, Runs};
 
 /// The distance between the positions of pushed elements.
 const GAP: i64 = 1 << 16;
@@ -34,18 +34,17 @@ pub(crate) struct List {
 
 enum Elements {
     /// Name-value pairs like those of other packed collections, with empty names.
-    Packed(Vec<Entry>),
+    Packed(EntryBuffer),
     Split(SplitList),
 }
 
 /// The descriptor of a list whose elements are separate entries.
-#[derive(Clone, Copy)]
 struct SplitList {
     elements: elements::Elements,
     count: u64,
     first: i64,
     last: i64,
-    is_even: bool,
+    runs: Runs,
 }
 
 /// One of the two ends of a list.
@@ -58,13 +57,13 @@ pub(crate) enum End {
 impl List {
     pub(crate) fn open(on: &mut Evaluation<'_>, key: &Bytes) -> Result<List> {
         let (expires_at_ms, elements) = match on.head(key)? {
-            None => (None, Elements::Packed(Vec::new())),
+            None => (None, Elements::Packed(EntryBuffer::default())),
             Some(head) if head.kind != Type::List => return reject(WRONG_TYPE),
             Some(head) => (
                 head.expires_at_ms,
                 match head.body {
-                    Body::Inline(packed) => Elements::Packed(unpack(packed)?),
-                    Body::Split(split) => Elements::Split(SplitList::of(key, &split)),
+                    Body::Inline(packed) => Elements::Packed(EntryBuffer::unpack(packed)?),
+                    Body::Split(split) => Elements::Split(SplitList::of(key, &split)?),
                 },
             ),
         };
@@ -78,7 +77,7 @@ impl List {
 
     pub(crate) fn save(mut self, on: &mut Evaluation<'_>) {
         if let Elements::Packed(elements) = &self.elements
-            && packed_bytes(elements) > on.context.limits.packed_bytes
+            && elements.packed_bytes() > on.context.limits.packed_bytes
         {
             self.split(on);
         }
@@ -86,24 +85,24 @@ impl List {
             return;
         }
         match self.len() {
-            0 => on.remove_empty(&self.key, &self.head()),
-            _ => on.put_head(&self.key, self.head()),
+            0 => on.remove_empty(&self.key, &self.head(on)),
+            _ => on.put_head(&self.key, self.head(on)),
         }
     }
 
     /// Deletes the list and all its elements.
     pub(crate) fn clear(self, on: &mut Evaluation<'_>) {
-        on.remove(&self.key, &self.head());
+        on.remove(&self.key, &self.head(on));
     }
 
-    fn head(&self) -> Head {
+    fn head(&self, on: &Evaluation<'_>) -> Head {
         Head {
             kind: Type::List,
             expires_at_ms: self.expires_at_ms,
             field_expiry: None,
             body: match &self.elements {
-                Elements::Packed(elements) => Body::Inline(pack(elements)),
-                Elements::Split(list) => Body::Split(list.split()),
+                Elements::Packed(elements) => Body::Inline(elements.pack()),
+                Elements::Split(list) => Body::Split(list.split(on.context.format)),
             },
         }
     }
@@ -120,20 +119,12 @@ impl List {
         match &mut self.elements {
             Elements::Packed(elements) => {
                 let at = if end == End::Left { 0 } else { elements.len() };
-                elements.insert(at, (Bytes::new(), element.clone()));
+                elements.insert(at, &[], element);
                 if elements.len() > on.context.limits.packed_parts {
                     self.split(on);
                 }
             }
-            Elements::Split(list) => {
-                let position = match end {
-                    _ if list.count == 0 => 0,
-                    End::Left => list.first - GAP,
-                    End::Right => list.last + GAP,
-                };
-                list.include(position);
-                list.put(on, position, element.clone());
-            }
+            Elements::Split(list) => list.push(on, end, element.clone()),
         }
     }
 
@@ -158,35 +149,26 @@ impl List {
 
     /// Deletes `count` elements from one end.
     pub(crate) fn cut(&mut self, on: &mut Evaluation<'_>, end: End, count: u64) -> Result<()> {
-        if let Elements::Split(mut list) = self.elements
-            && on.should_hide(count)
-        {
-            let (mut from, mut to) = list.bounds(on, list.first, list.last);
-            match end {
-                _ if count == list.count => {}
-                End::Left => {
-                    list.first = self.position(on, count)?;
-                    to = list.key(on, list.first);
-                }
-                End::Right => {
-                    list.last = self.position(on, list.count - 1 - count)?;
-                    from = list.key(on, list.last + 1);
+        self.is_changed |= count > 0;
+        match &mut self.elements {
+            Elements::Packed(elements) => elements.remove(match end {
+                End::Left => 0..count as usize,
+                End::Right => elements.len() - count as usize..elements.len(),
+            }),
+            Elements::Split(list) if on.should_hide(count) => list.hide(on, end, count)?,
+            Elements::Split(list) => {
+                for _ in 0..count {
+                    on.spend(1, 0)?;
+                    list.delete(
+                        on,
+                        if end == End::Left {
+                            list.first
+                        } else {
+                            list.last
+                        },
+                    )?;
                 }
             }
-            list.elements.hide(on, &from, &to)?;
-            list.count -= count;
-            (self.elements, self.is_changed) = (Elements::Split(list), true);
-            return Ok(());
-        }
-        for _ in 0..count {
-            on.spend(1, 0)?;
-            let outermost = match &self.elements {
-                Elements::Packed(_) if end == End::Left => 0,
-                Elements::Packed(elements) => elements.len() as i64 - 1,
-                Elements::Split(list) if end == End::Left => list.first,
-                Elements::Split(list) => list.last,
-            };
-            self.delete(on, outermost)?;
         }
         Ok(())
     }
@@ -194,32 +176,10 @@ impl List {
     /// Deletes the element at `position`. In a packed list, later elements shift down.
     pub(crate) fn delete(&mut self, on: &mut Evaluation<'_>, position: i64) -> Result<()> {
         self.is_changed = true;
-        let list = match &mut self.elements {
-            Elements::Packed(elements) => {
-                elements.remove(position as usize);
-                return Ok(());
-            }
-            Elements::Split(list) => list,
-        };
-        on.changes.delete(list.key(on, position));
-        list.count -= 1;
-        if list.count == 0 {
-            return Ok(());
+        match &mut self.elements {
+            Elements::Packed(elements) => elements.remove(position as usize..position as usize + 1),
+            Elements::Split(list) => list.delete(on, position)?,
         }
-        if position == list.first {
-            list.first = match list.is_even {
-                true => list.first + GAP,
-                false => list.next(on, position, End::Right)?,
-            };
-        } else if position == list.last {
-            list.last = match list.is_even {
-                true => list.last - GAP,
-                false => list.next(on, position, End::Left)?,
-            };
-        } else {
-            list.is_even = false;
-        }
-        list.is_even |= list.count == 1;
         Ok(())
     }
 
@@ -230,24 +190,41 @@ impl List {
         index: u64,
         max_count: u64,
     ) -> Result<Vec<Bytes>> {
-        if index >= self.len() || max_count == 0 {
-            return Ok(Vec::new());
-        }
-        let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-        let entries = match &self.elements {
+        let mut elements = Vec::new();
+        self.visit(on, index, max_count, |element| {
+            on.hold_element(element.len())?;
+            elements.push(Bytes::copy_from_slice(element));
+            Ok(())
+        })?;
+        Ok(elements)
+    }
+
+    /// Like [`List::read`], but lends the elements to `visit`, which must not read the table.
+    pub(crate) fn visit(
+        &self,
+        on: &Evaluation<'_>,
+        index: u64,
+        max_count: u64,
+        mut visit: impl FnMut(&[u8]) -> Result<()>,
+    ) -> Result<()> {
+        let mut count = max_count.min(self.len().saturating_sub(index));
+        let list = match &self.elements {
+            _ if count == 0 => return Ok(()),
             Elements::Packed(elements) => {
-                let selected = elements.iter().skip(size(index)).take(size(max_count));
-                selected.cloned().collect()
+                return (index..index + count)
+                    .try_for_each(|at| visit(elements.get(at as usize).1));
             }
-            Elements::Split(list) => {
-                let first = self.position(on, index)?;
-                if max_count == 1 {
-                    return Ok(Vec::from_iter(list.elements.get(on, &list.key(on, first))?));
-                }
-                list.page(on, (first, list.last), Order::Ascending, size(max_count))?
-            }
+            Elements::Split(list) => list,
         };
-        Ok(entries.into_iter().map(|(_, element)| element).collect())
+        let first = list.position(on, index)?;
+        if count == 1 {
+            let element = list.elements.get(on, &list.key(on, first))?;
+            return visit(&element.ok_or_else(corrupt)?);
+        }
+        list.visit(on, (first, list.last), End::Left, count, |_, element| {
+            count -= 1;
+            visit(element).map(|()| count > 0)
+        })
     }
 
     /// Reads a limited number of elements after a position, each with its own position. A packed
@@ -262,8 +239,7 @@ impl List {
             Elements::Split(list) if list.count == 0 => return Ok(Vec::new()),
             Elements::Split(list) => list,
             Elements::Packed(elements) => {
-                let all = elements.iter().enumerate();
-                let all = all.map(|(at, (_, element))| (at as i64, element.clone()));
+                let all = (0..elements.len()).map(|at| (at as i64, elements.value(at)));
                 return Ok(all.filter(|(at, _)| Some(*at) > after_position).collect());
             }
         };
@@ -289,25 +265,25 @@ impl List {
         index: u64,
         element: &Bytes,
     ) -> Result<()> {
-        let position = self.position(on, index)?;
         match &mut self.elements {
             Elements::Packed(elements) => {
-                elements[position as usize].1 = element.clone();
+                elements.set_value(index as usize, element);
                 self.is_changed = true;
             }
             Elements::Split(list) => {
-                list.put(on, position, element.clone());
+                list.put(on, list.position(on, index)?, element.clone());
             }
         }
         Ok(())
     }
 
     /// Calls `see` with each position and element, starting from one end, until it returns `false`.
+    /// It must not read the table.
     pub(crate) fn walk(
         &self,
         on: &Evaluation<'_>,
         from: End,
-        see: &mut dyn FnMut(i64, &Bytes) -> bool,
+        see: &mut dyn FnMut(i64, &[u8]) -> bool,
     ) -> Result<()> {
         let list = match &self.elements {
             Elements::Split(list) if list.count > 0 => list,
@@ -323,19 +299,17 @@ impl List {
                 });
                 let _ = indexes
                     .into_iter()
-                    .all(|at| see(at as i64, &elements[at].1));
+                    .all(|at| see(at as i64, elements.get(at).1));
                 return Ok(());
             }
         };
-        let order = match from {
-            End::Left => Order::Ascending,
-            End::Right => Order::Descending,
-        };
-        let (from, to) = list.bounds(on, list.first, list.last);
-        list.elements
-            .walk(on, (&from, &to), order, FIRST_PAGE, |(key, element)| {
-                Ok(see(position_in(&key), &element))
-            })
+        list.visit(
+            on,
+            (list.first, list.last),
+            from,
+            FIRST_PAGE,
+            |position, element| Ok(see(position, element)),
+        )
     }
 
     /// Inserts an element next to the one with the given index and position.
@@ -355,7 +329,7 @@ impl List {
         let list = match &mut self.elements {
             Elements::Packed(elements) => {
                 let at = position as usize + usize::from(side == End::Right);
-                elements.insert(at, (Bytes::new(), element.clone()));
+                elements.insert(at, &[], element);
                 if elements.len() > on.context.limits.packed_parts {
                     self.split(on);
                 }
@@ -363,39 +337,24 @@ impl List {
             }
             Elements::Split(list) => list,
         };
-        let neighbour = list.next(on, position, side)?;
+        let neighbour = match side {
+            End::Left => list.find(on, (list.first, position - 1), End::Right, 0)?,
+            End::Right => list.find(on, (position + 1, list.last), End::Left, 0)?,
+        };
         let (left, right) = (position.min(neighbour), position.max(neighbour));
-        let mut between = left + (right - left) / 2;
+        let between = left + (right - left) / 2;
         if between == left {
-            let is_left_shorter = index < list.count / 2;
-            between = spread(on, list, (left, right), is_left_shorter)?;
+            let shorter = if index < list.count / 2 {
+                End::Left
+            } else {
+                End::Right
+            };
+            return list.spread(on, (left, right), shorter, element);
         }
         list.count += 1;
-        list.is_even = false;
+        list.runs.insert(between);
         list.put(on, between, element.clone());
         Ok(())
-    }
-
-    /// Returns the position of the element at an index.
-    fn position(&self, on: &Evaluation<'_>, index: u64) -> Result<i64> {
-        let list = match &self.elements {
-            Elements::Packed(_) => return Ok(index as i64),
-            Elements::Split(list) if list.is_even => return Ok(list.first + index as i64 * GAP),
-            Elements::Split(list) if index == 0 => return Ok(list.first),
-            Elements::Split(list) if index + 1 == list.count => return Ok(list.last),
-            Elements::Split(list) => list,
-        };
-        let (from, mut steps) = match index < list.count / 2 {
-            true => (End::Left, index),
-            false => (End::Right, list.count - 1 - index),
-        };
-        let mut reached = list.first;
-        self.walk(on, from, &mut |position, _| {
-            reached = position;
-            steps = steps.wrapping_sub(1);
-            steps != u64::MAX
-        })?;
-        Ok(reached)
     }
 
     /// Converts a packed list to separate entries.
@@ -409,12 +368,10 @@ impl List {
             count: 0,
             first: 0,
             last: 0,
-            is_even: true,
+            runs: Runs::empty(),
         };
-        for (at, (_, element)) in elements.into_iter().enumerate() {
-            let position = at as i64 * GAP;
-            list.include(position);
-            list.put(on, position, element);
+        for (_, element) in elements.into_entries() {
+            list.push(on, End::Right, element);
         }
         self.elements = Elements::Split(list);
         self.is_changed = true;
@@ -422,55 +379,190 @@ impl List {
 }
 
 impl SplitList {
-    fn of(key: &[u8], split: &Split) -> SplitList {
+    fn of(key: &[u8], split: &Split) -> Result<SplitList> {
         let Ends::List {
             first,
             last,
             is_even,
+            ref runs,
         } = split.ends
         else {
             unreachable!("a list's metadata has list bounds");
         };
-        SplitList {
+        Ok(SplitList {
             elements: elements::Elements::of(key, split),
             count: split.count,
             first,
             last,
-            is_even,
-        }
+            runs: Runs::decode(runs, first, split.count, is_even).ok_or_else(corrupt)?,
+        })
     }
 
-    fn split(&self) -> Split {
+    fn split(&self, format: Format) -> Split {
         let ends = Ends::List {
             first: self.first,
             last: self.last,
-            is_even: self.is_even,
+            is_even: self.runs.is_even(),
+            runs: match format >= Format::V2 {
+                true => self.runs.encode(),
+                false => Bytes::new(),
+            },
         };
         self.elements.split(self.count, ends)
     }
 
-    /// Accounts for an element added at either end.
-    fn include(&mut self, position: i64) {
-        if self.count == 0 {
-            (self.first, self.last, self.is_even) = (position, position, true);
+    fn push(&mut self, on: &mut Evaluation<'_>, end: End, element: Bytes) {
+        match end {
+            _ if self.count == 0 => (self.first, self.last) = (0, 0),
+            End::Left => self.first -= GAP,
+            End::Right => self.last += GAP,
         }
+        let position = if end == End::Left {
+            self.first
+        } else {
+            self.last
+        };
         self.count += 1;
-        self.first = self.first.min(position);
-        self.last = self.last.max(position);
+        self.runs.push(end, position);
+        self.put(on, position, element);
     }
 
-    fn key(&self, on: &Evaluation<'_>, position: i64) -> Bytes {
+    fn delete(&mut self, on: &mut Evaluation<'_>, position: i64) -> Result<()> {
+        let key = on.changes.join(&[&self.key(on, position)]);
+        on.changes.delete(key);
+        self.count -= 1;
+        self.runs.remove(position);
+        if self.count > 0 && position == self.first {
+            self.first += 1;
+            self.first = self.search(on, 0)?;
+        } else if self.count > 0 && position == self.last {
+            self.last -= 1;
+            self.last = self.search(on, self.count - 1)?;
+        }
+        Ok(())
+    }
+
+    /// Hides `count` elements at one end.
+    fn hide(&mut self, on: &mut Evaluation<'_>, end: End, count: u64) -> Result<()> {
+        let (mut from, mut to) = self.bounds(on, self.first, self.last);
+        match end {
+            _ if count == self.count => {}
+            End::Left => {
+                self.first = self.position(on, count)?;
+                to = self.key(on, self.first);
+            }
+            End::Right => {
+                self.last = self.position(on, self.count - 1 - count)?;
+                from = self.key(on, self.last + 1);
+            }
+        }
+        self.count -= count;
+        self.runs.trim(end, count);
+        self.elements.hide(on, &from, &to)
+    }
+
+    /// Inserts an element between two adjacent positions, by pushing it and the elements on one
+    /// side of it again.
+    fn spread(
+        &mut self,
+        on: &mut Evaluation<'_>,
+        (left, right): (i64, i64),
+        side: End,
+        element: &Bytes,
+    ) -> Result<()> {
+        let (positions, order) = match side {
+            End::Left => (
+                (std::mem::replace(&mut self.first, right), left),
+                Order::Descending,
+            ),
+            End::Right => (
+                (right, std::mem::replace(&mut self.last, left)),
+                Order::Ascending,
+            ),
+        };
+        let moved = self.page(on, positions, order, usize::MAX)?;
+        for (key, _) in &moved {
+            on.changes.delete(key.clone());
+        }
+        self.count -= moved.len() as u64;
+        self.runs.trim(side, moved.len() as u64);
+        self.push(on, side, element.clone());
+        for (_, element) in moved {
+            self.push(on, side, element);
+        }
+        Ok(())
+    }
+
+    /// Returns the position of the element at an index, which must be in range.
+    fn position(&self, on: &Evaluation<'_>, index: u64) -> Result<i64> {
+        match index {
+            0 => Ok(self.first),
+            _ if index + 1 == self.count => Ok(self.last),
+            _ => self.search(on, index),
+        }
+    }
+
+    /// Like [`SplitList::position`], where `first` and `last` need only be bounds.
+    fn search(&self, on: &Evaluation<'_>, index: u64) -> Result<i64> {
+        match self.runs.locate(index).ok_or_else(corrupt)? {
+            Location::At(position) => Ok(position),
+            Location::Within {
+                positions: (low, high),
+                from,
+                skip,
+            } => self.find(on, (low.max(self.first), high.min(self.last)), from, skip),
+        }
+    }
+
+    /// Returns the position of the element that follows `skip` others at one end of `positions`.
+    fn find(
+        &self,
+        on: &Evaluation<'_>,
+        positions: (i64, i64),
+        from: End,
+        skip: u64,
+    ) -> Result<i64> {
+        let (mut remaining, mut reached) = (skip + 1, 0);
+        self.visit(on, positions, from, remaining, |position, _| {
+            (remaining, reached) = (remaining - 1, position);
+            Ok(remaining > 0)
+        })?;
+        Ok((remaining == 0).then_some(reached).ok_or_else(corrupt)?)
+    }
+
+    fn key(&self, on: &Evaluation<'_>, position: i64) -> Short {
         let position = (position ^ i64::MIN).to_be_bytes();
-        self.elements.key(on, Tag::Element, &[&position])
+        joined(&[&self.elements.stem(on, Tag::Element), &position])
     }
 
     /// Returns the half-open store key range of the positions `from..=to`.
-    fn bounds(&self, on: &Evaluation<'_>, from: i64, to: i64) -> (Bytes, Bytes) {
-        (self.key(on, from), after(&self.key(on, to)))
+    fn bounds(&self, on: &Evaluation<'_>, from: i64, to: i64) -> (Short, Short) {
+        (self.key(on, from), joined(&[&self.key(on, to), &[0]]))
     }
 
     fn put(&self, on: &mut Evaluation<'_>, position: i64, element: Bytes) {
-        self.elements.put(on, self.key(on, position), element);
+        let key = on.changes.join(&[&self.key(on, position)]);
+        self.elements.put(on, key, element);
+    }
+
+    /// Lends the elements with positions in `low..=high` to `visit`, until it returns `false`.
+    fn visit(
+        &self,
+        on: &Evaluation<'_>,
+        (low, high): (i64, i64),
+        from: End,
+        expected: u64,
+        mut visit: impl FnMut(i64, &[u8]) -> Result<bool>,
+    ) -> Result<()> {
+        let order = match from {
+            End::Left => Order::Ascending,
+            End::Right => Order::Descending,
+        };
+        let (from, to) = self.bounds(on, low, high);
+        self.elements
+            .visit(on, (&from, &to), order, expected, |key, element| {
+                visit(position_in(key), element)
+            })
     }
 
     /// Returns the first elements with positions in `from..=to`, in the given order.
@@ -484,17 +576,6 @@ impl SplitList {
         let (from, to) = self.bounds(on, from, to);
         self.elements.range(on, (&from, &to), order, max_count)
     }
-
-    /// Returns the position of the neighbouring element on `side`, which must exist.
-    fn next(&self, on: &Evaluation<'_>, position: i64, side: End) -> Result<i64> {
-        let neighbours = match side {
-            End::Left => self.page(on, (self.first, position - 1), Order::Descending, 1)?,
-            End::Right => self.page(on, (position + 1, self.last), Order::Ascending, 1)?,
-        };
-        Ok(neighbours
-            .first()
-            .map_or(position, |(key, _)| position_in(key)))
-    }
 }
 
 fn position_in(entry: &[u8]) -> i64 {
@@ -504,30 +585,6 @@ fn position_in(entry: &[u8]) -> i64 {
     i64::from_be_bytes(*position) ^ i64::MIN
 }
 
-/// Makes space between two adjacent positions by moving the elements on the shorter side outwards,
-/// 2^16 apart again. Returns the free position between them.
-fn spread(
-    on: &mut Evaluation<'_>,
-    list: &mut SplitList,
-    (left, right): (i64, i64),
-    is_left_shorter: bool,
-) -> Result<i64> {
-    let (fixed, step, positions, order) = match is_left_shorter {
-        true => (right, -GAP, (list.first, left), Order::Descending),
-        false => (left, GAP, (right, list.last), Order::Ascending),
-    };
-    let moved = list.page(on, positions, order, usize::MAX)?;
-    for (entry, _) in &moved {
-        on.changes.delete(entry.clone());
-    }
-    let mut position = fixed + step;
-    for (_, element) in moved {
-        position += step;
-        list.put(on, position, element);
-    }
-    match is_left_shorter {
-        true => list.first = position,
-        false => list.last = position,
-    }
-    Ok(fixed + step)
+fn corrupt() -> ReadError {
+    ReadError("a list's elements do not match its metadata record".into())
 }

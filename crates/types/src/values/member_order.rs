@@ -16,8 +16,9 @@
 use bytes::Bytes;
 use rkv_resp::integer;
 
+use crate::Evaluation;
+use crate::encoding::entry_buffer::EntryBuffer;
 use crate::encoding::head::{Ends, Split, Type};
-use crate::{Entry, Evaluation};
 
 /// The defaults of Redis's `*-max-listpack-*` and `set-max-intset-entries`.
 const MAX_ELEMENT_BYTES: usize = 64;
@@ -39,14 +40,14 @@ pub(crate) fn is_short(name: &[u8], value: &[u8]) -> bool {
 }
 
 /// Returns whether Redis would store these elements as a listpack, unless they form an intset.
-pub(crate) fn is_listpack(kind: Type, elements: &[Entry]) -> bool {
+pub(crate) fn is_listpack(kind: Type, elements: &EntryBuffer) -> bool {
     elements.len() as u64 <= max_count(kind)
         && elements.iter().all(|(name, value)| is_short(name, value))
 }
 
 /// Returns whether Redis would store these elements as an intset.
-pub(crate) fn is_intset(kind: Type, elements: &[Entry]) -> bool {
-    let is_integer = |(name, _): &Entry| integer::parse(name).is_some();
+pub(crate) fn is_intset(kind: Type, elements: &EntryBuffer) -> bool {
+    let is_integer = |(name, _)| integer::parse(name).is_some();
     // The last member is the likeliest to be no integer.
     kind == Type::Set
         && elements.len() as u64 <= MAX_INTEGERS
@@ -55,10 +56,10 @@ pub(crate) fn is_intset(kind: Type, elements: &[Entry]) -> bool {
 
 /// Orders members as if they had been added to a set one by one: the integers before the first
 /// other member are sorted.
-pub(crate) fn sort_leading_integers(members: &mut [Entry]) {
+pub(crate) fn sort_leading_integers(members: &mut EntryBuffer) {
     let numbers = members.iter().map_while(|(name, _)| integer::parse(name));
     let count = numbers.count();
-    members[..count].sort_by_cached_key(|(name, _)| integer::parse(name));
+    members.sort_first(count, |(name, _)| integer::parse(name));
 }
 
 pub(crate) fn is_sequenced(split: &Split) -> bool {
@@ -80,9 +81,18 @@ pub(crate) fn take_number(split: &Split, stored: &mut Bytes) -> Option<u64> {
 }
 
 /// Sorts the stored elements of a sequenced collection, and removes their numbers.
-pub(crate) fn restore_sequence(split: &Split, elements: &mut [Entry]) {
-    elements.sort_by_cached_key(|(_, stored)| stored.last_chunk().copied().map(u64::from_be_bytes));
-    for (_, stored) in elements {
-        take_number(split, stored);
-    }
+pub(crate) fn restore_sequence(elements: &mut EntryBuffer) {
+    elements.sort_first(elements.len(), |(_, stored)| {
+        stored.last_chunk().copied().map_or(0, u64::from_be_bytes)
+    });
+    elements.shorten_values(size_of::<u64>());
+}
+
+/// Returns a stored value without its sequence number, if it has one.
+#[inline]
+pub(crate) fn without_number<'a>(split: &Split, stored: &'a [u8]) -> &'a [u8] {
+    let numbered = stored
+        .split_last_chunk::<8>()
+        .filter(|_| is_sequenced(split));
+    numbered.map_or(stored, |(value, _)| value)
 }

@@ -4,24 +4,23 @@
 //! becomes a separate entry, ordered by the hash of its name, and the collection is never packed
 //! again. This module hides the difference from command handlers.
 
+mod listing;
+mod sampling;
 mod ttls;
-
-use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rkv_resp::integer;
 
-use crate::elements::hidden;
-use crate::elements::{Elements, Order};
+use crate::elements::Elements;
+use crate::encoding::entry_buffer::EntryBuffer;
 use crate::encoding::head::{Body, Ends, Head, Split, Type};
-use crate::encoding::pack::{pack, packed_bytes, unpack};
 use crate::error::{Result, WRONG_TYPE, reject};
-use crate::store::changes::after;
-use crate::store::key_layout::{HASH_BYTES, ID, Tag, hash};
+use crate::store::budget::ELEMENT_BYTES;
+use crate::store::key_layout::{HASH_BYTES, ID, Tag, hash, joined};
 use crate::values::member_order::{
-    self, is_intset, is_listpack, is_sequenced, take_number, with_number,
+    self, is_intset, is_listpack, is_sequenced, take_number, with_number, without_number,
 };
-use crate::{Entry, Evaluation, Format, ReadError, Table};
+use crate::{Evaluation, Format, Table};
 use ttls::Ttls;
 
 /// The number of entries per range read.
@@ -30,19 +29,18 @@ const PAGE: usize = 1000;
 /// Random picks are uniform up to this many members. In larger collections, a pick is one of the
 /// members that follow a random hash.
 const UNIFORM: u64 = 1000;
-const NEIGHBOURS: usize = 16;
-/// A separate pick costs about as much as reading this many members in one pass.
-const PICK_COST: usize = 64;
 
 /// A collection of named elements. Empty if the key does not exist.
 #[derive(Debug)]
 pub(crate) struct Members {
     pub(crate) key: Bytes,
-    kind: Type,
+    pub(crate) kind: Type,
     expires_at_ms: Option<u64>,
     pub(crate) parts: Parts,
     ttls: Ttls,
     is_changed: bool,
+    /// Whether the collection was split since it was opened, so that the table has no element of it.
+    is_unstored: bool,
     /// The store key and current value of the element that is about to be written.
     cached: Option<(Bytes, Option<Bytes>)>,
 }
@@ -50,7 +48,7 @@ pub(crate) struct Members {
 #[derive(Debug)]
 pub(crate) enum Parts {
     /// See [`crate::encoding::pack`] for the order.
-    Packed(Vec<Entry>),
+    Packed(EntryBuffer),
     Split(Split),
 }
 
@@ -68,7 +66,7 @@ impl Members {
             return hash.with_ttls(on, head.body, field_expiry);
         }
         let parts = match head.body {
-            Body::Inline(packed) => Parts::Packed(unpack(packed)?),
+            Body::Inline(packed) => Parts::Packed(EntryBuffer::unpack(packed)?),
             Body::Split(split) => Parts::Split(split),
         };
         Ok(Members {
@@ -89,9 +87,10 @@ impl Members {
             key: key.clone(),
             kind,
             expires_at_ms: None,
-            parts: Parts::Packed(Vec::new()),
+            parts: Parts::Packed(EntryBuffer::default()),
             ttls: Ttls::None,
             is_changed: false,
+            is_unstored: false,
             cached: None,
         }
     }
@@ -107,7 +106,7 @@ impl Members {
         let is_empty = self.len() == 0;
         let (body, field_expiry) = self.body_with_ttls(on).unzip();
         let body = body.unwrap_or_else(|| match self.parts {
-            Parts::Packed(parts) => Body::Inline(pack(&parts)),
+            Parts::Packed(parts) => Body::Inline(parts.pack()),
             Parts::Split(split) => Body::Split(split),
         });
         let head = Head {
@@ -125,7 +124,7 @@ impl Members {
     /// Charges the memory of the unpacked elements, for a command that keeps many collections open.
     pub(crate) fn charged(self, on: &Evaluation<'_>) -> Result<Members> {
         if let Parts::Packed(parts) = &self.parts {
-            on.hold(size_of_val(&parts[..]))?;
+            on.hold(parts.len() * ELEMENT_BYTES)?;
         }
         Ok(self)
     }
@@ -142,7 +141,7 @@ impl Members {
         match &self.parts {
             Parts::Packed(parts) => {
                 on.spend(1, name.len())?;
-                Ok(position(self.kind, parts, name).map(|at| parts[at].1.clone()))
+                Ok(position(self.kind, parts, name).map(|at| parts.value(at)))
             }
             Parts::Split(_) if self.is_expired(on, name)? => Ok(None),
             Parts::Split(split) => {
@@ -150,6 +149,35 @@ impl Members {
                 Ok(stored.map(|stored| value_of(split, stored)))
             }
         }
+    }
+
+    /// Calls `see` on the value of `name` without copying it. It must not read the table.
+    pub(crate) fn see<T>(
+        &self,
+        on: &Evaluation<'_>,
+        name: &[u8],
+        mut see: impl FnMut(&[u8]) -> T,
+    ) -> Result<Option<T>> {
+        match &self.parts {
+            Parts::Packed(parts) => {
+                on.spend(1, name.len())?;
+                Ok(position(self.kind, parts, name).map(|at| see(parts.get(at).1)))
+            }
+            Parts::Split(split) if !split.has_hidden && !self.has_expired_fields(on) => {
+                let stem = Elements::of(&self.key, split).stem(on, tag(self.kind));
+                let mut seen = None;
+                on.changes
+                    .see(&joined(&[&stem, &hash(name), name]), &mut |stored| {
+                        seen = stored.map(|stored| see(without_number(split, stored)));
+                    })?;
+                Ok(seen)
+            }
+            Parts::Split(_) => Ok(self.get(on, name)?.as_deref().map(see)),
+        }
+    }
+
+    pub(crate) fn contains(&self, on: &Evaluation<'_>, name: &[u8]) -> Result<bool> {
+        Ok(self.see(on, name, |_| ())?.is_some())
     }
 
     /// Calls `see` on the value of `name`, and caches the lookup for a following `put` of the same
@@ -183,9 +211,13 @@ impl Members {
             Parts::Packed(parts) => {
                 self.is_changed = true;
                 match position(self.kind, parts, name) {
-                    Some(at) => Some(std::mem::replace(&mut parts[at].1, value)),
+                    Some(at) => {
+                        let before = parts.value(at);
+                        parts.set_value(at, &value);
+                        Some(before)
+                    }
                     None => {
-                        insert(on.context.format, self.kind, parts, (name.clone(), value));
+                        insert(on.context.format, self.kind, parts, name, &value);
                         None
                     }
                 }
@@ -194,6 +226,12 @@ impl Members {
                 let cached = self.cached.take_if(|(entry, _)| name_of(entry) == name);
                 let (entry, mut before) = match cached {
                     Some(cached) => cached,
+                    None if self.is_unstored => {
+                        on.spend(1, 0)?;
+                        let entry = entry(on, Elements::of(&self.key, split), self.kind, name);
+                        let before = on.changes.written(&entry).cloned().flatten();
+                        (entry, before)
+                    }
                     None => lookup(on, &self.key, self.kind, split, name)?,
                 };
                 let number = before.as_mut().and_then(|it| take_number(split, it));
@@ -227,7 +265,11 @@ impl Members {
     /// [`Members::delete`] without regard to TTLs.
     fn delete_stored(&mut self, on: &mut Evaluation<'_>, name: &[u8]) -> Result<Option<Bytes>> {
         let before = match &mut self.parts {
-            Parts::Packed(parts) => position(self.kind, parts, name).map(|at| parts.remove(at).1),
+            Parts::Packed(parts) => position(self.kind, parts, name).map(|at| {
+                let before = parts.value(at);
+                parts.remove(at..at + 1);
+                before
+            }),
             Parts::Split(split) => {
                 let (entry, before) = lookup(on, &self.key, self.kind, split, name)?;
                 if before.is_some() {
@@ -241,204 +283,16 @@ impl Members {
         Ok(before)
     }
 
-    /// Returns all names with their values. A small hash or set is in the order of Redis.
-    pub(crate) fn all(&self, on: &Evaluation<'_>) -> Result<Vec<Entry>> {
-        let mut all = self.unsorted(on)?;
-        if is_intset(self.kind, &all) {
-            member_order::sort_leading_integers(&mut all);
-        }
-        Ok(all)
-    }
-
-    /// Like [`Members::all`], but does not sort a set of integers.
-    fn unsorted(&self, on: &Evaluation<'_>) -> Result<Vec<Entry>> {
-        let split = match &self.parts {
-            Parts::Packed(parts) => return Ok(parts.clone()),
-            Parts::Split(split) => split,
+    /// Deletes a member of a set or sorted set that the caller has just read, without a lookup.
+    pub(crate) fn delete_existing(&mut self, on: &mut Evaluation<'_>, name: &[u8]) -> Result<()> {
+        let Parts::Split(split) = &mut self.parts else {
+            return self.delete_stored(on, name).map(drop);
         };
-        let mut all = Vec::new();
-        let mut from = self.prefix(on, split);
-        loop {
-            let page = self.entries(on, split, &from, PAGE)?;
-            let last = page.last().map(|(key, _)| after(key));
-            let is_last = page.len() < PAGE;
-            let mut page = Vec::from_iter(page.into_iter().map(named));
-            self.retain_live(on, &mut page)?;
-            all.append(&mut page);
-            match last {
-                Some(last) if !is_last => from = last,
-                _ => break,
-            }
-        }
-        if is_sequenced(split) {
-            member_order::restore_sequence(split, &mut all);
-        }
-        Ok(all)
-    }
-
-    /// Returns a page of about the requested size, starting at hash `from`, and the hash at which
-    /// to resume, which is 0 at the end. A small collection is one page, in the order of Redis.
-    pub(crate) fn scan(
-        &self,
-        on: &Evaluation<'_>,
-        from: u64,
-        max_count: usize,
-    ) -> Result<(Vec<Entry>, u64)> {
-        let (mut page, mut next) = self.page(on, from, max_count)?;
-        let is_compact = |elements: &[Entry]| match self.kind {
-            Type::SortedSet => {
-                self.len() <= member_order::max_count(self.kind) && is_listpack(self.kind, elements)
-            }
-            kind => self.len() <= member_order::MAX_INTEGERS && is_intset(kind, elements),
-        };
-        // Whether these are small depends on all their elements, which may be long.
-        let mut is_small = from == 0 && is_compact(&page);
-        while is_small && next != 0 {
-            let (more, following) = self.page(on, next, max_count)?;
-            is_small = is_compact(&more);
-            page.extend(more);
-            next = following;
-        }
-        match self.kind {
-            Type::SortedSet if is_small => page.sort_by(|a, b| (&a.1, &a.0).cmp(&(&b.1, &b.0))),
-            _ if is_small => member_order::sort_leading_integers(&mut page),
-            _ => {}
-        }
-        Ok((page, next))
-    }
-
-    /// Like [`Members::scan`], but returns only packed and sequenced collections whole.
-    fn page(&self, on: &Evaluation<'_>, from: u64, max_count: usize) -> Result<(Vec<Entry>, u64)> {
-        let split = match &self.parts {
-            Parts::Split(split) if !is_sequenced(split) => split,
-            _ => return Ok((self.unsorted(on)?, 0)),
-        };
-        let Some(start) = self.start_at(on, split, from) else {
-            return Ok((Vec::new(), 0));
-        };
-        let mut read_size = max_count.saturating_add(1);
-        loop {
-            let page = self.entries(on, split, &start, read_size)?;
-            let is_last = page.len() < read_size;
-            let mut parts: Vec<_> = page.into_iter().map(named).collect();
-            if is_last {
-                self.retain_live(on, &mut parts)?;
-                return Ok((parts, 0));
-            }
-            // Keep names with the same hash in the same page.
-            let next = parts.last().map_or([0; HASH_BYTES], |(name, _)| hash(name));
-            parts.retain(|(name, _)| hash(name) < next);
-            if !parts.is_empty() {
-                self.retain_live(on, &mut parts)?;
-                let [a, b, c, d, e, f] = next;
-                return Ok((parts, u64::from_be_bytes([0, 0, a, b, c, d, e, f])));
-            }
-            read_size = read_size.saturating_mul(2);
-        }
-    }
-
-    /// Returns a random element, or `None` if the collection is empty.
-    pub(crate) fn pick(&self, on: &mut Evaluation<'_>) -> Result<Option<Entry>> {
-        if self.has_expired_fields(on) {
-            return self.pick_live(on);
-        }
-        let near = match &self.parts {
-            Parts::Split(split) if split.count > UNIFORM => {
-                let from = on.random() >> (64 - 8 * HASH_BYTES);
-                let from = self
-                    .start_at(on, split, from)
-                    .expect("the value fits in a hash");
-                let near = self.entries(on, split, &from, NEIGHBOURS)?;
-                near.into_iter().map(named).collect()
-            }
-            _ => Vec::new(),
-        };
-        let near = match near.is_empty() {
-            true => self.page(on, 0, UNIFORM as usize)?.0,
-            false => near,
-        };
-        let at = on.random_below(near.len());
-        near.get(at).map(|entry| detached(on, entry)).transpose()
-    }
-
-    /// Returns `count` random elements, which may repeat.
-    pub(crate) fn pick_repeated(
-        &self,
-        on: &mut Evaluation<'_>,
-        count: usize,
-    ) -> Result<Vec<Entry>> {
-        on.hold(count * size_of::<Entry>())?;
-        on.spend(count as u64, 0)?;
-        let len = self.len() as usize;
-        if self.len() > UNIFORM && count * PICK_COST < len && !self.is_mostly_expired() {
-            let picks = (0..count).map(|_| self.pick(on));
-            return picks.filter_map(Result::transpose).collect();
-        }
-        let draws = Vec::from_iter((0..count).map(|at| (on.random_below(len), at)));
-        self.pick_in_one_pass(on, draws)
-    }
-
-    /// Returns the elements with the drawn indexes, which reads less than many separate picks. Each
-    /// draw is an index in the collection and a position in the result.
-    fn pick_in_one_pass(
-        &self,
-        on: &Evaluation<'_>,
-        mut draws: Vec<(usize, usize)>,
-    ) -> Result<Vec<Entry>> {
-        draws.sort_unstable();
-        let mut picked = vec![Entry::default(); draws.len()];
-        let (mut page, mut first, mut cursor) = (Vec::new(), 0, Some(0));
-        for same in draws.chunk_by(|a, b| a.0 == b.0) {
-            let index = same[0].0;
-            while index >= first + page.len() {
-                let Some(from) = cursor else {
-                    let text = "a collection has fewer elements than its metadata record says";
-                    return Err(ReadError(text.to_owned()).into());
-                };
-                first += page.len();
-                let (elements, next) = self.page(on, from, PAGE)?;
-                (page, cursor) = (elements, Some(next).filter(|next| *next != 0));
-            }
-            let entry = detached(on, &page[index - first])?;
-            same.iter().for_each(|(_, at)| picked[*at] = entry.clone());
-        }
-        Ok(picked)
-    }
-
-    /// Returns `count` distinct random elements, or all elements if there are fewer.
-    pub(crate) fn pick_different(&self, on: &mut Evaluation<'_>, count: u64) -> Result<Vec<Entry>> {
-        if count >= self.len() {
-            return self.all(on);
-        }
-        let mut picked = Vec::new();
-        if self.len() <= UNIFORM || count.saturating_mul(4) >= self.len() {
-            let mut all = self.unsorted(on)?;
-            while (picked.len() as u64) < count && !all.is_empty() {
-                let at = on.random_below(all.len());
-                picked.push(all.swap_remove(at));
-            }
-            return Ok(picked);
-        }
-        let (len, requested) = (self.len() as usize, count as usize);
-        if requested * PICK_COST >= len || self.is_mostly_expired() {
-            on.hold(requested * size_of::<Entry>())?;
-            on.spend(count, 0)?;
-            let mut draws = BTreeMap::new();
-            while draws.len() < requested {
-                let at = draws.len();
-                draws.entry(on.random_below(len)).or_insert(at);
-            }
-            return self.pick_in_one_pass(on, draws.into_iter().collect());
-        }
-        let mut seen = BTreeSet::new();
-        while (picked.len() as u64) < count {
-            if let Some(entry) = self.pick(on)?
-                && seen.insert(entry.0.clone())
-            {
-                picked.push(entry);
-            }
-        }
-        Ok(picked)
+        let stem = Elements::of(&self.key, split).stem(on, tag(self.kind));
+        let entry = on.changes.join(&[&stem, &hash(name), name]);
+        on.changes.delete(entry);
+        (split.count, self.is_changed) = (split.count - 1, true);
+        on.spend(1, 0)
     }
 
     /// Marks the metadata record as changed, so that `save` writes it.
@@ -449,7 +303,7 @@ impl Members {
     /// Splits a packed collection that exceeds the byte limit.
     pub(crate) fn split_if_large(&mut self, on: &mut Evaluation<'_>) {
         if let Parts::Packed(parts) = &self.parts
-            && packed_bytes(parts) > on.context.limits.packed_bytes
+            && parts.packed_bytes() > on.context.limits.packed_bytes
         {
             self.split(on);
         }
@@ -466,7 +320,7 @@ impl Members {
         let keeps_order = keeps_insertion_order(on.context.format, self.kind)
             && is_listpack(self.kind, &parts)
             && !is_intset(self.kind, &parts);
-        for (number, (name, value)) in (0..).zip(parts) {
+        for (number, (name, value)) in (0..).zip(parts.into_entries()) {
             let stored = match keeps_order {
                 true => with_number(on, &value, number),
                 false => value,
@@ -480,7 +334,7 @@ impl Members {
         };
         self.parts = Parts::Split(elements.split(count, ends));
         self.split_ttls(on);
-        self.is_changed = true;
+        (self.is_changed, self.is_unstored) = (true, true);
     }
 
     /// Removes the sequence numbers of a collection that is no longer small.
@@ -491,79 +345,17 @@ impl Members {
         self.ttls = ttls;
         if let Parts::Split(split) = &mut self.parts {
             let elements = Elements::of(&self.key, split);
-            for (name, value) in all {
+            for (name, value) in all.into_entries() {
                 on.changes.put(entry(on, elements, self.kind, &name), value);
             }
             (split.ends, self.is_changed) = (Ends::None, true);
         }
         Ok(())
     }
-
-    fn prefix(&self, on: &Evaluation<'_>, split: &Split) -> Bytes {
-        Elements::of(&self.key, split).key(on, tag(self.kind), &[])
-    }
-
-    /// Returns the first store key for `hash`, or `None` if `hash` exceeds 48 bits.
-    fn start_at(&self, on: &Evaluation<'_>, split: &Split, hash: u64) -> Option<Bytes> {
-        let [0, 0, hash @ ..] = hash.to_be_bytes() else {
-            return None;
-        };
-        Some([&self.prefix(on, split)[..], &hash].concat().into())
-    }
-
-    /// Returns the first entries from the store key `from` on, except those of hidden members.
-    fn entries(
-        &self,
-        on: &Evaluation<'_>,
-        split: &Split,
-        from: &[u8],
-        max_count: usize,
-    ) -> Result<Vec<Entry>> {
-        let mut end = self.prefix(on, split).to_vec();
-        *end.last_mut().expect("the prefix ends with a tag") += 1;
-        if !split.has_hidden {
-            return Ok(on.changes.range(from, &end, max_count)?);
-        }
-        let (elements, mut scores) = (Elements::of(&self.key, split), Vec::new());
-        if split.count <= UNIFORM {
-            // Nearly all entries may be those of hidden members, which the score index skips.
-            let (first, end) = (elements.stem(on, Tag::Rank), elements.stem(on, Tag::Block));
-            let ranks = elements.range(on, (&first, &end), Order::Ascending, usize::MAX)?;
-            scores.extend(ranks.iter().filter_map(|(key, _)| hidden::score_entry(key)));
-            scores.retain(|(key, _)| key[..] >= *from);
-            scores.sort();
-            scores.truncate(max_count);
-            return Ok(scores);
-        }
-        elements.walk(
-            on,
-            (from, &end),
-            Order::Ascending,
-            max_count as u64,
-            |(key, score)| {
-                if !is_hidden(on, elements, name_of(&key), &score)? {
-                    scores.push((key, score));
-                }
-                Ok(scores.len() < max_count)
-            },
-        )?;
-        Ok(scores)
-    }
 }
 
 /// The offset of an element's name in its store key.
 const NAME: usize = ID.end + 1 + HASH_BYTES;
-
-/// Converts a store entry to the element's name and value.
-fn named((key, value): Entry) -> Entry {
-    (key.slice(NAME..), value)
-}
-
-/// Returns a copy of an element that does not keep the rest of its page in memory.
-fn detached(on: &Evaluation<'_>, (name, value): &Entry) -> Result<Entry> {
-    on.hold(name.len() + value.len())?;
-    Ok((Bytes::copy_from_slice(name), Bytes::copy_from_slice(value)))
-}
 
 fn name_of(entry: &[u8]) -> &[u8] {
     entry.get(NAME..).unwrap_or_default()
@@ -615,30 +407,30 @@ fn keeps_insertion_order(format: Format, kind: Type) -> bool {
 }
 
 /// Returns the index of `name` in a packed collection.
-fn position(kind: Type, parts: &[Entry], name: &[u8]) -> Option<usize> {
+fn position(kind: Type, parts: &EntryBuffer, name: &[u8]) -> Option<usize> {
     // Names often share a prefix, so the last byte rules out most of them.
-    let is_wanted = |(other, _): &Entry| other.last() == name.last() && other == name;
+    let is_wanted = |other: &[u8]| other.last() == name.last() && other == name;
     match kind {
-        Type::SortedSet => position_by_hash(parts, name).ok(),
-        _ => parts.iter().position(is_wanted),
+        Type::SortedSet => Some(position_by_hash(parts, name))
+            .filter(|at| *at < parts.len() && is_wanted(parts.get(*at).0)),
+        _ => parts.iter().position(|(other, _)| is_wanted(other)),
     }
 }
 
 /// Binary-searches elements in hash order. Returns the index of `name`, or where to insert it.
-fn position_by_hash(parts: &[Entry], name: &[u8]) -> Result<usize, usize> {
+fn position_by_hash(parts: &EntryBuffer, name: &[u8]) -> usize {
     let target = (hash(name), name);
-    parts.binary_search_by(|(other, _)| (hash(other), &other[..]).cmp(&target))
+    parts.partition_point(|(other, _)| (hash(other), other) < target)
 }
 
 /// Adds a new element to a packed collection.
-fn insert(format: Format, kind: Type, parts: &mut Vec<Entry>, new: Entry) {
+fn insert(format: Format, kind: Type, parts: &mut EntryBuffer, name: &[u8], value: &[u8]) {
     if !keeps_insertion_order(format, kind) {
-        let (Ok(at) | Err(at)) = position_by_hash(parts, &new.0);
-        return parts.insert(at, new);
+        return parts.insert(position_by_hash(parts, name), name, value);
     }
     // Integers keep their numeric order when the first other member follows them.
-    if kind == Type::Set && integer::parse(&new.0).is_none() && is_intset(kind, parts) {
+    if kind == Type::Set && integer::parse(name).is_none() && is_intset(kind, parts) {
         member_order::sort_leading_integers(parts);
     }
-    parts.push(new);
+    parts.push(name, value);
 }

@@ -28,20 +28,24 @@ pub(crate) fn read(on: &mut Evaluation<'_>, key: &Bytes, head: Head) -> Result<V
         Type::Stream => read_stream(on, key),
         Type::Hash | Type::Set | Type::SortedSet => {
             let members = Members::open(on, key, kind)?;
-            convert(on, members.all(on)?, |(name, value)| {
-                Ok(match kind {
-                    Type::Set => Item::Member(name),
-                    Type::SortedSet => Item::Scored(name, score_of(value)),
-                    _ => {
-                        let expires_at_ms = members.expiry(on, &name)?;
-                        Item::Field(
-                            name,
-                            value,
-                            expires_at_ms.map(|ms| on.context.clock_offset.to_unix(ms)),
-                        )
-                    }
-                })
-            })
+            convert(
+                on,
+                on.briefly(|| members.all(on))?.into_entries(),
+                |(name, value)| {
+                    Ok(match kind {
+                        Type::Set => Item::Member(name),
+                        Type::SortedSet => Item::Scored(name, score_of(value)),
+                        _ => {
+                            let expires_at_ms = members.expiry(on, &name)?;
+                            Item::Field(
+                                name,
+                                value,
+                                expires_at_ms.map(|ms| on.context.clock_offset.to_unix(ms)),
+                            )
+                        }
+                    })
+                },
+            )
         }
     }
 }
@@ -49,7 +53,7 @@ pub(crate) fn read(on: &mut Evaluation<'_>, key: &Bytes, head: Head) -> Result<V
 /// Converts elements to items, and charges the memory of each item and of its encoding.
 fn convert<T>(
     on: &Evaluation<'_>,
-    elements: Vec<T>,
+    elements: impl IntoIterator<Item = T>,
     item: impl Fn(T) -> Result<Item>,
 ) -> Result<Vec<Item>> {
     let charged = |element| {

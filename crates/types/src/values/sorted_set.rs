@@ -4,16 +4,21 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
+use crate::Evaluation;
 use crate::encoding::head::{Ends, Split, Type};
 use crate::encoding::score::{decode, encode};
 use crate::error::Result;
 use crate::store::key_layout::joined;
 use crate::values::members::{Members, Parts};
+use crate::values::rank::block_cache::score_of as encoded_score;
+use crate::values::rank::blocks::END;
 use crate::values::rank::ranking::{Ranking, Window, is_at_an_end};
-use crate::{Entry, Evaluation};
 
 /// A member and its score.
 pub(crate) type Scored = (Bytes, f64);
+
+/// Receives a member and its score. It must not read the table.
+pub(crate) type MemberVisitor<'a> = dyn FnMut(&[u8], f64) -> Result<()> + 'a;
 
 /// A sorted set opened for reading or writing. Empty if the key does not exist.
 pub(crate) struct SortedSet {
@@ -32,6 +37,23 @@ impl SortedSet {
         Ok(SortedSet { members })
     }
 
+    /// Replaces `key`, whatever its type, with distinct members. Builds the score index in one pass.
+    pub(crate) fn store(on: &mut Evaluation<'_>, key: &Bytes, members: &[Scored]) -> Result<()> {
+        let mut set = SortedSet::replacing(on, key)?;
+        for (member, score) in members {
+            let score = on.changes.join(&[&encode(*score).to_be_bytes()]);
+            set.members.put(on, member, score)?;
+        }
+        set.members.split_if_large(on);
+        if let Some((ranking, split)) = set.ranking(on) {
+            let ranks = members
+                .iter()
+                .map(|(member, score)| (encode(*score), &member[..]));
+            ranking.begin(on, split, ranks.collect())?;
+        }
+        set.save(on)
+    }
+
     pub(crate) fn save(mut self, on: &mut Evaluation<'_>) -> Result<()> {
         self.members.split_if_large(on);
         self.begin_ranking(on)?;
@@ -44,7 +66,7 @@ impl SortedSet {
     }
 
     pub(crate) fn score(&self, on: &Evaluation<'_>, member: &[u8]) -> Result<Option<f64>> {
-        Ok(self.members.get(on, member)?.map(score_of))
+        self.members.see(on, member, |value| score_of(value))
     }
 
     /// Like `score`, but caches the lookup for a following `put` of the same member.
@@ -73,12 +95,7 @@ impl SortedSet {
         if let Some(before) = before {
             let old = joined(&[&before, member]);
             moves_an_end = is_at_an_end(split, &old);
-            // Insert first. If the member stays at its end of the set, the removal then need not
-            // search for the next one among the tombstones of its earlier scores.
-            split.count += 1;
-            ranking.insert(on, split, &rank)?;
-            split.count -= 1;
-            ranking.remove(on, split, &old)?;
+            ranking.replace(on, split, &old, &rank)?;
         } else {
             ranking.insert(on, split, &rank)?;
         }
@@ -97,6 +114,22 @@ impl SortedSet {
             ranking.remove(on, split, &joined(&[&score, member]))?;
         }
         Ok(true)
+    }
+
+    /// Deletes the members that [`SortedSet::read`] has just returned.
+    pub(crate) fn delete_consecutive(
+        &mut self,
+        on: &mut Evaluation<'_>,
+        members: &[Scored],
+    ) -> Result<()> {
+        // Removing an end of the set takes a search for the new one, so the first member goes last.
+        for (member, score) in members.iter().skip(1).chain(members.first()) {
+            self.members.delete_existing(on, member)?;
+            if let Some((ranking, split)) = self.ranking(on) {
+                ranking.remove(on, split, &joined(&[&encode(*score).to_be_bytes(), member]))?;
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the members in a half-open range of rank keys, and returns their number.
@@ -124,9 +157,7 @@ impl SortedSet {
             self.members.note_change();
             return Ok(count);
         }
-        for (member, _) in &members {
-            self.delete(on, member)?;
-        }
+        self.delete_consecutive(on, &members)?;
         Ok(members.len() as u64)
     }
 
@@ -137,20 +168,53 @@ impl SortedSet {
         range: (&[u8], &[u8]),
         window: Window,
     ) -> Result<Vec<Scored>> {
-        let ranks = match &self.members.parts {
+        collect(on, |visit| self.visit(on, range, window, visit))
+    }
+
+    /// Like [`SortedSet::read`], without copying the members.
+    pub(crate) fn visit(
+        &self,
+        on: &Evaluation<'_>,
+        range: (&[u8], &[u8]),
+        window: Window,
+        visit: &mut MemberVisitor<'_>,
+    ) -> Result<()> {
+        let parts = match &self.members.parts {
+            Parts::Packed(parts) => parts,
             Parts::Split(split) => {
-                Ranking::new(on, &self.members.key, split).read(on, split, range, window)?
-            }
-            Parts::Packed(parts) => {
-                let mut ranks = sorted(parts);
-                ranks.retain(|rank| range.0 <= &rank[..] && &rank[..] < range.1);
-                if window.is_reverse {
-                    ranks.reverse();
-                }
-                cut(ranks, window.skip, window.max_count)
+                return Ranking::new(on, &self.members.key, split).select(
+                    on,
+                    split,
+                    range,
+                    window,
+                    |rank| {
+                        let (score, member) = decode_rank(rank);
+                        visit(member, decode(score))
+                    },
+                );
             }
         };
-        Ok(ranks.into_iter().map(scored).collect())
+        on.spend(parts.len() as u64 / 8, 0)?;
+        let range = decode_rank(range.0)..decode_rank(range.1);
+        let mut ranks = Vec::from_iter(parts.iter().map(rank_of));
+        ranks.retain(|rank| range.contains(rank));
+        let order = |a: &(u64, &[u8]), b: &(u64, &[u8])| {
+            if window.is_reverse {
+                b.cmp(a)
+            } else {
+                a.cmp(b)
+            }
+        };
+        let end = window.skip.saturating_add(window.max_count);
+        if end < ranks.len() as u64 {
+            ranks.select_nth_unstable_by(end as usize, order);
+            ranks.truncate(end as usize);
+        }
+        ranks.sort_unstable_by(order);
+        let mut selected = ranks
+            .into_iter()
+            .skip(usize::try_from(window.skip).unwrap_or(usize::MAX));
+        selected.try_for_each(|(score, member)| visit(member, decode(score)))
     }
 
     /// Returns the number of members below `rank`.
@@ -160,8 +224,8 @@ impl SortedSet {
                 Ranking::new(on, &self.members.key, split).below(on, split, rank)
             }
             Parts::Packed(parts) => {
-                let ranks = sorted(parts);
-                Ok(ranks.partition_point(|other| &other[..] < rank) as u64)
+                let rank = decode_rank(rank);
+                Ok(parts.iter().filter(|entry| rank_of(*entry) < rank).count() as u64)
             }
         }
     }
@@ -173,13 +237,12 @@ impl SortedSet {
         index: u64,
         max_count: u64,
     ) -> Result<Vec<Scored>> {
-        let ranks = match &self.members.parts {
-            Parts::Split(split) => {
-                Ranking::new(on, &self.members.key, split).at(on, split, index, max_count)?
-            }
-            Parts::Packed(parts) => cut(sorted(parts), index, max_count),
+        let window = Window {
+            skip: index,
+            max_count,
+            is_reverse: false,
         };
-        Ok(ranks.into_iter().map(scored).collect())
+        self.read(on, (&[], END), window)
     }
 
     /// Returns the score index, or `None` for a packed set.
@@ -196,9 +259,9 @@ impl SortedSet {
             Parts::Split(split) if split.ends == Ends::None => {}
             _ => return Ok(false),
         }
-        let ranks = sorted(&self.members.all(on)?);
+        let all = self.members.all(on)?;
         if let Some((ranking, split)) = self.ranking(on) {
-            ranking.begin(on, split, ranks);
+            ranking.begin(on, split, all.iter().map(rank_of).collect())?;
         }
         self.members.note_change();
         Ok(true)
@@ -213,25 +276,33 @@ pub(crate) fn rank_key(score: &[u8], member: &[u8]) -> Bytes {
     rank.into()
 }
 
-fn sorted(parts: &[Entry]) -> Vec<Bytes> {
-    let ranks = parts.iter().map(|(member, score)| rank_key(score, member));
-    let mut ranks: Vec<_> = ranks.collect();
-    ranks.sort();
-    ranks
+/// Returns the encoded score and the name in a rank key or bound, which compare like the key.
+#[inline]
+fn decode_rank(rank: &[u8]) -> (u64, &[u8]) {
+    (
+        encoded_score(rank),
+        rank.get(size_of::<u64>()..).unwrap_or_default(),
+    )
 }
 
-fn cut(ranks: Vec<Bytes>, skip: u64, max_count: u64) -> Vec<Bytes> {
-    let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-    ranks
-        .into_iter()
-        .skip(size(skip))
-        .take(size(max_count))
-        .collect()
+/// Like [`decode_rank`], for a member and its stored score.
+#[inline]
+fn rank_of<'a>((member, score): (&'a [u8], &[u8])) -> (u64, &'a [u8]) {
+    (encoded_score(score), member)
 }
 
-fn scored(mut rank: Bytes) -> Scored {
-    let score = decode(rank.get_u64());
-    (rank, score)
+/// Returns copies of the members that `read` visits, and charges their memory.
+pub(crate) fn collect(
+    on: &Evaluation<'_>,
+    read: impl FnOnce(&mut MemberVisitor<'_>) -> Result<()>,
+) -> Result<Vec<Scored>> {
+    let mut members = Vec::new();
+    read(&mut |member, score| {
+        on.hold_element(member.len())?;
+        members.push((Bytes::copy_from_slice(member), score));
+        Ok(())
+    })?;
+    Ok(members)
 }
 
 pub(crate) fn score_of(mut value: impl Buf) -> f64 {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::encoding::entry_buffer::EntryBuffer;
 use crate::encoding::field_ttls::unpack_with_times;
 use crate::encoding::head::{Body, Head, Type};
 use crate::encoding::pack::unpack;
@@ -60,14 +61,14 @@ impl StoredKey {
             Type::Hash => {
                 let (fields, times) = match head.field_expiry {
                     Some(_) => unpack_with_times(body)?,
-                    None => (unpack(body)?, Default::default()),
+                    None => (EntryBuffer::unpack(body)?, Default::default()),
                 };
                 let if_live = |field: Entry| {
                     let time = times.get(&field.0).copied();
                     time.is_none_or(|ms| ms > now_ms)
                         .then_some((field, to_unix(time)))
                 };
-                InlineValue::Hash(fields.into_iter().filter_map(if_live).collect())
+                InlineValue::Hash(fields.into_entries().filter_map(if_live).collect())
             }
             Type::Set => InlineValue::Set(unpack(body)?.into_iter().map(|it| it.0).collect()),
             Type::List => InlineValue::List(unpack(body)?.into_iter().map(|it| it.1).collect()),

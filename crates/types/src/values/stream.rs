@@ -155,8 +155,8 @@ impl Stream {
             return Ok(());
         };
         self.elements
-            .walk(on, (&from, &to), order, expected, |(key, _)| {
-                Ok(visit(id_in(&key)))
+            .visit(on, (&from, &to), order, expected, |key, _| {
+                Ok(visit(id_in(key)))
             })
     }
 
@@ -245,6 +245,26 @@ impl Stream {
         max_count: usize,
     ) -> Result<Vec<(Id, Bytes)>> {
         self.range(on, (from, to), Order::Descending, max_count)
+    }
+
+    /// Lends the first `max_count` entries in `from..=to` to `visit`, which must not read the table.
+    pub(crate) fn visit(
+        &self,
+        on: &Evaluation<'_>,
+        (from, to): (Id, Id),
+        order: Order,
+        max_count: usize,
+        mut visit: impl FnMut(Id, &[u8]) -> Result<()>,
+    ) -> Result<()> {
+        let mut remaining = self.count.min(max_count as u64);
+        let Some((from, to)) = self.bounds(on, from, to).filter(|_| remaining > 0) else {
+            return Ok(());
+        };
+        self.elements
+            .visit(on, (&from, &to), order, remaining, |key, fields| {
+                remaining -= 1;
+                visit(id_in(key), fields).map(|()| remaining > 0)
+            })
     }
 
     fn range(

@@ -70,7 +70,8 @@ impl Table for Counting<'_> {
 
 #[test]
 fn commands_on_large_collections_touch_few_entries() {
-    let keyspace = filled(3000);
+    let mut keyspace = filled(3000);
+    run(&mut keyspace, "SADD few m00007 other");
     for (line, max_read, max_written) in [
         ("HGET h f7", 2, 0),
         ("HSET h f7 new", 2, 1),
@@ -90,6 +91,10 @@ fn commands_on_large_collections_touch_few_entries() {
         ("ZREVRANGE z 1000 1009", 600, 0),
         ("ZRANK z m01500", 600, 0),
         ("ZRANGE z 500 +inf BYSCORE LIMIT 0 5", 7, 0),
+        ("ZRANGE z 0 +inf BYSCORE LIMIT 2500 5", 600, 0),
+        ("ZINTER 2 few z", 6, 0),
+        ("ZDIFF 2 few z", 6, 0),
+        ("SINTERCARD 2 s s LIMIT 5", 13, 0),
         ("LPUSH l a", 1, 2),
         ("LPOP l", 2, 2),
         ("RPOP l", 2, 2),
@@ -223,4 +228,40 @@ fn random_picks_vary_and_are_distinct() {
         }
     }
     assert_eq!(run(&mut keyspace, "EXISTS s"), Reply::Integer(0));
+}
+
+#[test]
+fn picks_from_a_medium_set_are_uniform() {
+    let mut keyspace = filled(200);
+    for (line, rounds) in [("SRANDMEMBER s -2", 10_000), ("SRANDMEMBER s 50", 400)] {
+        let mut counts = BTreeMap::<String, usize>::new();
+        for reply in keyspace.run(&vec![words(line); rounds]) {
+            texts(reply)
+                .into_iter()
+                .for_each(|it| *counts.entry(it).or_default() += 1);
+        }
+        assert_eq!(counts.len(), 200, "{line}");
+        assert!(
+            counts.values().all(|it| (60..=140).contains(it)),
+            "{line}: {counts:?}"
+        );
+    }
+}
+
+#[test]
+fn offsets_in_a_stored_sorted_set_skip_the_right_members() {
+    let mut keyspace = filled(3000);
+    run(&mut keyspace, "ZUNIONSTORE u 2 z z AGGREGATE MIN");
+    let mut members = Vec::from_iter((300..2703).map(|at| format!("m{at:05}")));
+    for range in ["100 900 BYSCORE", "900 100 BYSCORE REV"] {
+        for skip in (0..3100).step_by(97).chain(2400..2404) {
+            let page = run(&mut keyspace, &format!("ZRANGE u {range} LIMIT {skip} 3"));
+            assert_eq!(
+                texts(page),
+                Vec::from_iter(members.iter().skip(skip).take(3).cloned()),
+                "{range} {skip}"
+            );
+        }
+        members.reverse();
+    }
 }

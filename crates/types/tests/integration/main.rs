@@ -6,6 +6,7 @@ mod dump;
 mod field_ttls;
 mod large;
 mod large_keys;
+mod lists;
 mod order;
 mod random;
 mod replies;

@@ -6,23 +6,22 @@
 
 use bytes::{Buf, Bytes};
 
-use super::{Members, NEIGHBOURS, PAGE, Parts, detached, name_of};
+use super::{Members, Parts, name_of};
 use crate::elements::{Elements, Order};
+use crate::encoding::entry_buffer::EntryBuffer;
 use crate::encoding::field_ttls::{
     FieldExpiry, PackedTimes, Position, corrupt, pack_with_times, unpack_with_times,
 };
 use crate::encoding::head::Body;
 use crate::error::{Result, reject};
 use crate::store::changes::after;
-use crate::store::key_layout::{HASH_BYTES, ID, Tag, hash};
+use crate::store::key_layout::{ID, Tag, hash};
 use crate::{Entry, Evaluation, Format, ReadError, Table};
 
 /// The number of entries that a search of the time index reads first.
 const FIRST_PAGE: u64 = 16;
 /// The bytes of field names after which [`Members::delete_expired`] stops.
 const MAX_EXPIRED_BYTES: usize = 256 << 10;
-/// The number of random positions at which a pick looks for a live field before it reads them all.
-const PICK_ATTEMPTS: usize = 16;
 
 /// The TTLs of a collection's elements. Only a hash has any.
 #[derive(Debug, Default)]
@@ -154,8 +153,9 @@ impl OpenIndex {
 
     /// Removes the expired fields from a page of consecutive fields. The TTLs are stored in the same
     /// order, so one range read finds those of the whole page.
-    fn retain_live(&self, on: &Evaluation<'_>, page: &mut Vec<Entry>) -> Result<()> {
-        let (Some((first, _)), Some((last, _))) = (page.first(), page.last()) else {
+    fn retain_live(&self, on: &Evaluation<'_>, page: &mut EntryBuffer) -> Result<()> {
+        let (Some((first, _)), Some((last, _))) = (page.iter().next(), page.iter().next_back())
+        else {
             return Ok(());
         };
         let (from, to) = (self.ttl_key(on, first), after(&self.ttl_key(on, last)));
@@ -254,7 +254,7 @@ impl Members {
     }
 
     /// Removes the expired fields from a page of consecutive fields.
-    pub(super) fn retain_live(&self, on: &Evaluation<'_>, page: &mut Vec<Entry>) -> Result<()> {
+    pub(super) fn retain_live(&self, on: &Evaluation<'_>, page: &mut EntryBuffer) -> Result<()> {
         let open = self.with_expired(on);
         open.map_or(Ok(()), |open| open.retain_live(on, page))
     }
@@ -459,20 +459,6 @@ impl Members {
     /// Returns whether separate picks would mostly find expired fields.
     pub(super) fn is_mostly_expired(&self) -> bool {
         self.counted_expired() > self.len()
-    }
-
-    /// Like [`Members::pick`], after [`Members::count_expired`] has found some.
-    pub(super) fn pick_live(&self, on: &mut Evaluation<'_>) -> Result<Option<Entry>> {
-        let is_large = self.len() > PAGE as u64;
-        for _ in 0..PICK_ATTEMPTS * usize::from(is_large) {
-            let from = on.random() >> (64 - 8 * HASH_BYTES);
-            let (near, _) = self.scan(on, from, NEIGHBOURS)?;
-            if let Some(entry) = near.get(on.random_below(near.len())) {
-                return detached(on, entry).map(Some);
-            }
-        }
-        let draws = (self.len() > 0).then(|| (on.random_below(self.len() as usize), 0));
-        Ok(self.pick_in_one_pass(on, Vec::from_iter(draws))?.pop())
     }
 
     /// Returns the time at which the next live field expires.

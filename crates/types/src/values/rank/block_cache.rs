@@ -39,6 +39,7 @@ impl Set {
 }
 
 /// Returns the first 8 bytes of a rank key or bound as an order-preserving integer.
+#[inline]
 pub(crate) fn score_of(rank: &[u8]) -> u64 {
     let padded = || std::array::from_fn(|at| rank.get(at).copied().unwrap_or(0));
     u64::from_be_bytes(rank.first_chunk().copied().unwrap_or_else(padded))
@@ -89,8 +90,11 @@ impl BlockCache {
     /// Returns the number of their members and the end of the last one.
     pub(crate) fn sum_from_first(&self, stem: &Stem, end: &[u8]) -> (u64, &[u8]) {
         let (mut count, mut reached) = (0, &[][..]);
-        for (_, block) in self.sets.get(stem).iter().flat_map(|set| &set.0) {
-            if reached == end || block.start != reached {
+        let blocks = self.sets.get(stem).map_or(&[][..], |set| {
+            &set.0[..set.find(end).map_or_else(|later| later, |at| at + 1)]
+        });
+        for (_, block) in blocks {
+            if block.start != reached {
                 break;
             }
             (count, reached) = (count + block.count, &block.end);

@@ -12,12 +12,14 @@
 //! of `start`. A set that has never exceeded the
 //! block size has no blocks.
 
+use std::ops::ControlFlow;
+
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::error::Result;
 use crate::store::changes::after;
 use crate::store::key_layout::{Stem, joined};
-use crate::{Changes, Entry, Evaluation, Table};
+use crate::{Changes, Entry, Evaluation, Order, Table};
 
 /// An upper bound on all rank keys.
 pub(crate) const END: &[u8] = &[0xff; 8];
@@ -45,6 +47,11 @@ impl Block {
             end: Bytes::from_static(END),
             count,
         }
+    }
+
+    fn copied(start: &[u8], end: &[u8], count: u64) -> Block {
+        let [start, end] = [start, end].map(Bytes::copy_from_slice);
+        Block { start, end, count }
     }
 
     pub(crate) fn decode((key, mut value): Entry) -> Block {
@@ -195,7 +202,7 @@ impl Blocks {
         block: &Block,
         fills_cache: bool,
     ) -> Result<u64> {
-        let (mut before, mut from) = {
+        let (mut before, from) = {
             let cache = on.blocks.borrow();
             let (cached, reached) = cache.sum_from_first(&self.stem, &block.start);
             if *reached == block.start {
@@ -204,22 +211,36 @@ impl Blocks {
             (cached, after(reached.max(lowest)))
         };
         // The top of a leaderboard is ranked without reading the blocks below it.
-        let rest = self.read(on, &block.end, END, NEAR_END)?;
-        if rest.last().is_some_and(|last| last.end == END) {
-            return Ok(count - rest.iter().map(|block| block.count).sum::<u64>());
+        let (mut above, mut blocks, mut is_last) = (0, 0, false);
+        self.visit(
+            on,
+            (&block.end, END),
+            Order::Ascending,
+            NEAR_END,
+            |_, end, count| {
+                (above, blocks, is_last) = (above + count, blocks + 1, end == END);
+                blocks < NEAR_END
+            },
+        )?;
+        if is_last {
+            return Ok(count - above);
         }
-        while from <= block.start {
-            let page = self.read(on, &from, &block.start, PAGE)?;
-            before += page.iter().map(|block| block.count).sum::<u64>();
-            if fills_cache && self.is_cached(on) {
-                let mut cache = on.blocks.borrow_mut();
-                page.iter().for_each(|block| cache.put(&self.stem, block));
-            }
-            match page.last() {
-                Some(last) if page.len() == PAGE => from = after(&last.end),
-                _ => break,
-            }
-        }
+        let expected = expected_blocks(on, count);
+        self.visit(
+            on,
+            (&from, &block.start),
+            Order::Ascending,
+            expected,
+            |start, end, count| {
+                before += count;
+                if fills_cache && self.is_cached(on) {
+                    on.blocks
+                        .borrow_mut()
+                        .put(&self.stem, &Block::copied(start, end, count));
+                }
+                true
+            },
+        )?;
         Ok(before)
     }
 
@@ -229,48 +250,66 @@ impl Blocks {
     }
 
     /// Finds the block that holds the member at the given index, in a set of `count` members.
-    /// Returns the block's start and the number of members before it. `lowest` is the set's lowest
-    /// rank key.
+    /// Returns it and the number of members before it. `lowest` is the set's lowest rank key.
     pub(crate) fn at(
         &self,
         on: &Evaluation<'_>,
         lowest: &[u8],
         count: u64,
         index: u64,
-    ) -> Result<(Bytes, u64)> {
-        if index > count / 2 {
-            return self.at_from_end(on, count, index);
-        }
-        let (mut before, mut from) = (0, after(lowest));
-        loop {
-            // Read about as many blocks as are needed; most have at least half the maximum size.
-            let needed = (index - before) / on.context.limits.block_members.div_ceil(2) + 1;
-            let read_size = needed.min(PAGE as u64) as usize;
-            let page = self.read(on, &from, END, read_size)?;
-            let is_last = page.len() < read_size;
-            for block in page {
-                if before + block.count > index {
-                    return Ok((block.start, before));
+    ) -> Result<(Block, u64)> {
+        let Some(last) = self.ending_at(on, END)? else {
+            return Ok((Block::all(count), 0));
+        };
+        let rest = count - last.count;
+        let (order, distance) = match index {
+            _ if index >= rest => return Ok((last, rest)),
+            _ if index > rest / 2 => (Order::Descending, rest - 1 - index),
+            _ => (Order::Ascending, index),
+        };
+        let (mut passed, mut target) = (0, (Block::all(count), 0));
+        let ends = (&joined(&[lowest, &[0]])[..], &last.start[..]);
+        self.visit(
+            on,
+            ends,
+            order,
+            expected_blocks(on, distance),
+            |start, end, count| {
+                passed += count;
+                if passed > distance {
+                    let before = match order {
+                        Order::Ascending => passed - count,
+                        Order::Descending => rest - passed,
+                    };
+                    target = (Block::copied(start, end, count), before);
                 }
-                before += block.count;
-                from = after(&block.end);
-            }
-            if is_last {
-                return Ok((Bytes::new(), 0));
-            }
-        }
+                passed <= distance
+            },
+        )?;
+        Ok(target)
     }
 
-    fn at_from_end(&self, on: &Evaluation<'_>, count: u64, index: u64) -> Result<(Bytes, u64)> {
-        let (mut before, mut end) = (count, Bytes::from_static(END));
-        while let Some(block) = self.ending_at(on, &end)? {
-            before -= block.count;
-            if before <= index {
-                return Ok((block.start, before));
+    /// Passes the start, end and count of each block whose end is in `from..=to` to `visit`, until
+    /// it returns `false`.
+    fn visit(
+        &self,
+        on: &Evaluation<'_>,
+        (from, to): (&[u8], &[u8]),
+        order: Order,
+        expected: usize,
+        mut visit: impl FnMut(&[u8], &[u8], u64) -> bool,
+    ) -> Result<()> {
+        let (from, to) = (joined(&[&self.stem, from]), joined(&[&self.stem, to, &[0]]));
+        let mut visitor = |key: &[u8], mut value: &[u8]| {
+            let count = value.try_get_u32().unwrap_or_default().into();
+            match visit(value, &key[size_of::<Stem>()..], count) {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
             }
-            end = block.start;
-        }
-        Ok((Bytes::new(), 0))
+        };
+        Ok(on
+            .changes
+            .visit(&from, &to, order, expected, &mut visitor)?)
     }
 
     /// Returns the first blocks whose end is in `from..=to`.
@@ -285,6 +324,11 @@ impl Blocks {
         let entries = on.changes.range(&under(&self.stem, from), &to, max_count)?;
         Ok(entries.into_iter().map(Block::decode).collect())
     }
+}
+
+/// Estimates the number of blocks that hold `members`. Most have at least half the maximum size.
+fn expected_blocks(on: &Evaluation<'_>, members: u64) -> usize {
+    (members / on.context.limits.block_members.div_ceil(2) + 1) as usize
 }
 
 /// Returns whether a block of `count` members should be merged with a neighbour that has capacity.

@@ -14,7 +14,7 @@ use crate::encoding::head::{Ends, Split};
 use crate::encoding::score;
 use crate::error::Result;
 use crate::store::changes::after;
-use crate::store::key_layout::{Stem, Tag};
+use crate::store::key_layout::{Stem, Tag, joined};
 
 /// The offset, limit and direction of a range read.
 #[derive(Debug, Clone, Copy)]
@@ -31,7 +31,7 @@ impl Window {
         max_count: u64::MAX,
         is_reverse: false,
     };
-    const FIRST: Window = Window {
+    pub(crate) const FIRST: Window = Window {
         max_count: 1,
         ..Window::ALL
     };
@@ -59,18 +59,63 @@ impl Ranking {
         }
     }
 
-    /// Builds the index from all rank keys. Blocks are created by later insertions.
-    pub(crate) fn begin(&self, on: &mut Evaluation<'_>, split: &mut Split, mut ranks: Vec<Bytes>) {
-        ranks.sort();
+    /// Builds the index from the encoded scores and the names of all members.
+    pub(crate) fn begin(
+        &self,
+        on: &mut Evaluation<'_>,
+        split: &mut Split,
+        mut ranks: Vec<(u64, &[u8])>,
+    ) -> Result<()> {
+        ranks.sort_unstable();
+        let key =
+            |(score, member): &(u64, &[u8])| Bytes::from([&score.to_be_bytes(), *member].concat());
         if let [lowest, .., highest] | [lowest @ highest] = &ranks[..] {
             split.ends = Ends::Scores {
-                lowest: lowest.clone(),
-                highest: highest.clone(),
+                lowest: key(lowest),
+                highest: key(highest),
             };
         }
-        for rank in ranks {
-            on.changes.put(under(&self.members, &rank), Bytes::new());
+        for (score, member) in &ranks {
+            on.spend(0, member.len())?;
+            let entry = on
+                .changes
+                .join(&[&self.members, &score.to_be_bytes(), member]);
+            on.changes.put(entry, Bytes::new());
         }
+        let max_count = on.context.limits.block_members;
+        if ranks.len() as u64 > max_count {
+            let mut blocks = ranks
+                .chunks(max_count.div_ceil(2).max(1) as usize)
+                .peekable();
+            let mut start = Bytes::new();
+            while let Some(members) = blocks.next() {
+                let end = blocks
+                    .peek()
+                    .map_or(Bytes::from_static(END), |next| key(&next[0]));
+                let (start, count) = (
+                    std::mem::replace(&mut start, end.clone()),
+                    members.len() as u64,
+                );
+                self.blocks.put(on, &Block { start, end, count });
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves a member from the rank key `old` to `new`.
+    pub(crate) fn replace(
+        &self,
+        on: &mut Evaluation<'_>,
+        split: &mut Split,
+        old: &[u8],
+        new: &[u8],
+    ) -> Result<()> {
+        // Insert first. If the member stays at its end of the set, the removal then need not
+        // search for the next one among the tombstones of its earlier scores.
+        split.count += 1;
+        self.insert(on, split, new)?;
+        split.count -= 1;
+        self.remove(on, split, old)
     }
 
     /// Adds a member. `split.count` must already include it.
@@ -126,8 +171,7 @@ impl Ranking {
             skip: half,
             ..Window::FIRST
         };
-        let middle = self.read(on, split, (&block.start, &block.end), window)?;
-        let middle = middle.first();
+        let middle = self.first(on, split, (&block.start, &block.end), window)?;
         let middle = middle.expect("a block's count matches its members");
         let upper = Block {
             start: middle.clone(),
@@ -160,9 +204,9 @@ impl Ranking {
             _ if split.count == 1 => Some(lowest.clone()),
             rank if rank == &lowest[..] => {
                 let above = (&after(rank)[..], END);
-                self.read(on, split, above, Window::FIRST)?.pop()
+                self.first(on, split, above, Window::FIRST)?
             }
-            rank if rank == &highest[..] => self.read(on, split, (&[], rank), Window::LAST)?.pop(),
+            rank if rank == &highest[..] => self.first(on, split, (&[], rank), Window::LAST)?,
             _ => None,
         };
         if let (Some(next), Ends::Scores { lowest, highest }) = (next, &mut split.ends) {
@@ -200,15 +244,15 @@ impl Ranking {
         }
         let merged = self.blocks.merge(on, from, to)?;
         let block = merged.clone().unwrap_or(Block::all(before));
-        let below = self.read(on, split, (&block.start, from), Window::ALL)?;
-        let above = self.read(on, split, (to, &block.end), Window::ALL)?;
-        let count = (below.len() + above.len()) as u64;
+        let below = self.count(on, split, (&block.start, from), block.count)?;
+        let above = self.count(on, split, (to, &block.end), block.count)?;
+        let count = below + above;
         let new_lowest = match from == lowest {
-            true => self.read(on, split, (to, END), Window::FIRST)?.pop(),
+            true => self.first(on, split, (to, END), Window::FIRST)?,
             false => None,
         };
         let new_highest = match to == end {
-            true => self.read(on, split, (&[], from), Window::LAST)?.pop(),
+            true => self.first(on, split, (&[], from), Window::LAST)?,
             false => None,
         };
         let (from, to) = (under(&self.members, from), under(&self.members, to));
@@ -244,64 +288,121 @@ impl Ranking {
         let before = self.blocks.before(on, set, &block, is_cached)?;
         let (first, last) = ((&block.start).max(lowest), (&block.end).min(highest));
         if is_in_upper_half(rank, first, last) {
-            let above = self.read(on, split, (rank, &block.end), Window::ALL)?;
-            return Ok(before + block.count - above.len() as u64);
+            let above = self.count(on, split, (rank, &block.end), block.count)?;
+            return Ok(before + block.count - above);
         }
-        let below = self.read(on, split, (&block.start, rank), Window::ALL)?;
-        Ok(before + below.len() as u64)
+        let below = self.count(on, split, (&block.start, rank), block.count)?;
+        Ok(before + below)
     }
 
-    /// Returns a limited number of rank keys, starting at an index.
-    pub(crate) fn at(
-        &self,
-        on: &Evaluation<'_>,
-        split: &Split,
-        index: u64,
-        max_count: u64,
-    ) -> Result<Vec<Bytes>> {
-        match ends(split) {
-            (lowest, _) if index == 0 && max_count == 1 => return Ok(vec![lowest.clone()]),
-            (_, highest) if index + 1 == split.count && max_count > 0 => {
-                return Ok(vec![highest.clone()]);
-            }
-            _ => {}
-        }
-        let (start, before) = self.blocks.at(on, ends(split).0, split.count, index)?;
-        let window = Window {
-            skip: index - before,
-            max_count,
-            is_reverse: false,
-        };
-        self.read(on, split, (&start, END), window)
-    }
-
-    /// Returns the rank keys in `from..to` that `window` selects.
-    pub(crate) fn read(
+    /// Passes the rank keys in `from..to` that `window` selects to `visit`, which must not read the
+    /// table. Skips whole blocks by their counts.
+    pub(crate) fn select(
         &self,
         on: &Evaluation<'_>,
         split: &Split,
         (from, to): (&[u8], &[u8]),
         window: Window,
-    ) -> Result<Vec<Bytes>> {
+        mut visit: impl FnMut(&[u8]) -> Result<()>,
+    ) -> Result<()> {
         let (lowest, highest) = ends(split);
-        let end = after(highest);
-        let (from, to) = (from.max(lowest), to.min(&end));
-        let read_size = usize::try_from(window.skip.saturating_add(window.max_count));
-        let read_size = read_size.unwrap_or(usize::MAX);
-        if from >= to {
-            return Ok(Vec::new());
+        let is_whole = *from <= lowest[..] && highest[..] < *to;
+        if window.skip >= split.count || window.max_count == 0 {
+            return Ok(());
+        } else if is_whole && window.skip + 1 == split.count {
+            return visit(if window.is_reverse { lowest } else { highest });
+        } else if window.skip < on.context.limits.block_members / 2 {
+            return self.visit(on, split, (from, to), window, visit);
         }
-        let order = match window.is_reverse {
-            false => Order::Ascending,
-            true => Order::Descending,
+        let index = match window.is_reverse {
+            false => self.below(on, split, from)?.checked_add(window.skip),
+            true => self.below(on, split, to)?.checked_sub(window.skip + 1),
         };
-        let (from, to) = (under(&self.members, from), under(&self.members, to));
-        let entries = self.elements.range(on, (&from, &to), order, read_size)?;
-        let skip = usize::try_from(window.skip).unwrap_or(usize::MAX);
-        let ranks = entries.into_iter().skip(skip);
-        Ok(ranks
-            .map(|(key, _)| key.slice(self.members.len()..))
-            .collect())
+        let Some(index) = index.filter(|index| *index < split.count) else {
+            return Ok(());
+        };
+        let (block, before) = self.blocks.at(on, lowest, split.count, index)?;
+        let (range, skip) = match window.is_reverse {
+            false => ((&block.start[..], to), index - before),
+            true => ((from, &block.end[..]), before + block.count - 1 - index),
+        };
+        self.visit(on, split, range, Window { skip, ..window }, visit)
+    }
+
+    /// Returns the rank key that a window of one member selects.
+    fn first(
+        &self,
+        on: &Evaluation<'_>,
+        split: &Split,
+        range: (&[u8], &[u8]),
+        window: Window,
+    ) -> Result<Option<Bytes>> {
+        let mut first = None;
+        self.visit(on, split, range, window, |rank| {
+            first = Some(Bytes::copy_from_slice(rank));
+            Ok(())
+        })?;
+        Ok(first)
+    }
+
+    /// Counts the members in a range, up to `max_count`.
+    fn count(
+        &self,
+        on: &Evaluation<'_>,
+        split: &Split,
+        range: (&[u8], &[u8]),
+        max_count: u64,
+    ) -> Result<u64> {
+        let (mut count, window) = (
+            0,
+            Window {
+                max_count,
+                ..Window::ALL
+            },
+        );
+        self.visit(on, split, range, window, |_| {
+            count += 1;
+            Ok(())
+        })?;
+        Ok(count)
+    }
+
+    /// Like [`Ranking::select`], without the blocks.
+    fn visit(
+        &self,
+        on: &Evaluation<'_>,
+        split: &Split,
+        (from, to): (&[u8], &[u8]),
+        window: Window,
+        mut visit: impl FnMut(&[u8]) -> Result<()>,
+    ) -> Result<()> {
+        let (lowest, highest) = ends(split);
+        let end = joined(&[highest, &[0]]);
+        let (from, to) = (from.max(lowest), to.min(&end));
+        let (order, outermost) = match window.is_reverse {
+            false => (Order::Ascending, &lowest[..]),
+            true => (Order::Descending, &highest[..]),
+        };
+        let (mut seen, needed) = (0, window.skip.saturating_add(window.max_count));
+        if from >= to || window.max_count == 0 {
+            return Ok(());
+        } else if needed == 1 && (from..to).contains(&outermost) {
+            return visit(outermost);
+        }
+        let [from, to] = [from, to].map(|rank| joined(&[&self.members, rank]));
+        self.elements.visit(
+            on,
+            (&from, &to),
+            order,
+            needed.min(split.count + 1),
+            |key, _| {
+                seen += 1;
+                if seen > window.skip {
+                    visit(&key[size_of::<Stem>()..])?;
+                }
+                Ok(seen < needed)
+            },
+        )
     }
 }
 

@@ -45,21 +45,42 @@ impl Keyspace {
     /// Executes `commands` as one log entry.
     pub fn run(&mut self, commands: &[Vec<Bytes>]) -> Vec<Reply> {
         self.context.seed += 1;
+        let is_for_client = self.context.seed.is_multiple_of(2);
         let mut evaluation = Evaluation::new(&self.table, self.context);
         evaluation.knows_blocks(std::mem::take(&mut self.blocks));
-        evaluation.answers_client(self.context.seed.is_multiple_of(2));
+        evaluation.answers_client(is_for_client);
         let run = |command: &Vec<Bytes>| {
             evaluation
                 .run(command)
                 .expect("in-memory reads cannot fail")
         };
-        let replies = commands.iter().map(run).collect();
+        let replies = Vec::from_iter(commands.iter().map(run));
+        if is_for_client {
+            self.check_encoded_replies(commands, &replies);
+        }
         self.blocks = evaluation.take_blocks();
         let outcome = evaluation.finish();
         self.context.last_id = outcome.last_id;
         self.dropped.extend(outcome.dropped);
         apply(&mut self.table, outcome.writes);
         replies
+    }
+
+    /// Checks that replies that are encoded directly equal the encoding of `replies`.
+    fn check_encoded_replies(&self, commands: &[Vec<Bytes>], replies: &[Reply]) {
+        for protocol in [Protocol::Resp2, Protocol::Resp3] {
+            let mut evaluation = Evaluation::new(&self.table, self.context);
+            evaluation.encode_replies(Some(protocol));
+            for (command, reply) in commands.iter().zip(replies) {
+                let (mut direct, mut expected) = (BytesMut::new(), BytesMut::new());
+                evaluation
+                    .run(command)
+                    .expect("in-memory reads cannot fail")
+                    .write(protocol, &mut direct);
+                reply.write(protocol, &mut expected);
+                assert_eq!(direct, expected, "{command:?}");
+            }
+        }
     }
 
     /// Sweeps one page of the oldest marker. Returns `false` if there is none.
