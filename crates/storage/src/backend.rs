@@ -1,6 +1,7 @@
 //! The interface that every storage engine implements.
 //!
 //! - `page`: the direction and limit of a range read.
+//! - `span`: range reads in bounded steps. `packed` holds the entries of one.
 //! - [`discard`]: removal of unused key prefixes.
 //! - `ingest`: a sorted stream of writes.
 //! - [`layout`]: the versions of the disk layout.
@@ -10,7 +11,9 @@ pub mod discard;
 pub(crate) mod forward;
 pub(crate) mod ingest;
 pub mod layout;
+pub(crate) mod packed;
 pub(crate) mod page;
+pub(crate) mod span;
 
 use std::sync::Arc;
 
@@ -20,6 +23,8 @@ use smallvec::SmallVec;
 use crate::backend::discard::Discard;
 use crate::backend::ingest::Ingest;
 use crate::backend::layout::{Compacted, Layout};
+use crate::backend::page::Direction;
+use crate::backend::span::{Span, SpanRequest};
 use crate::error::Error;
 use crate::integrity::corruption::CorruptionLog;
 use crate::integrity::loss::Losses;
@@ -227,6 +232,17 @@ pub trait Backend: Send + Sync + 'static {
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
         let all = self.page(start, end, usize::MAX, usize::MAX)?;
         take_page(all.into_iter().rev().map(Ok), entries, bytes)
+    }
+
+    /// Reads the first part of a range into the empty `span`, with a bounded amount of work. Call
+    /// it through a [`RangeCursor`](crate::RangeCursor).
+    fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
+        let (start, end, limit) = (request.start, request.end, request.limit);
+        let page = match request.direction {
+            Direction::Forward => self.page(start, end, limit.entries, limit.bytes),
+            Direction::Backward => self.page_back(start, end, limit.entries, limit.bytes),
+        };
+        page.map(|page| span.fill_from(request, page))
     }
 
     /// Returns `false` only if nothing is stored under `key`, not even a corrupt value.

@@ -88,6 +88,7 @@ const TESTS: &[Test] = tests![
     crash::flushed_writes_survive_process_crash,
     crash::crash_leaves_a_prefix_of_whole_batches,
     entries::edge_case_keys_and_values_round_trip,
+    entries::repeated_reads_follow_writes,
 ];
 
 /// The backend under test, and the directory of one test.

@@ -61,6 +61,9 @@ pub const HASH_BYTES: usize = 6;
 /// The bit set in the keyspace ID of an element's store key. The ring assigns only lower IDs.
 pub(crate) const ELEMENT_BIT: u32 = 1 << 31;
 
+/// Length of the prefix that names a strong collection and a kind of its elements.
+const ELEMENT_PREFIX_BYTES: usize = 8 + 8 + 1;
+
 /// The store key of an entry. Built by [`StoreKey::entry`] and parsed by [`StoreKey::parse`].
 /// Numbers are big-endian.
 ///
@@ -132,12 +135,18 @@ impl StoreKey {
     /// kind.
     pub(crate) fn common_bytes(key: &[u8]) -> usize {
         const LOG_PREFIX_BYTES: usize = 1 + 16 + 8 + 4 + 1;
-        const ELEMENT_PREFIX_BYTES: usize = 8 + 8 + 1;
         match key {
             [space, ..] if *space == Space::Log as u8 => LOG_PREFIX_BYTES,
             [_, 2, _, _, number, ..] if number & 1 << 7 != 0 => ELEMENT_PREFIX_BYTES,
             _ => 8,
         }
+    }
+
+    /// Returns the [common bytes](StoreKey::common_bytes) of an element of a strong collection, or
+    /// `None` for any other key.
+    pub(crate) fn element_stem(key: &[u8]) -> Option<&[u8]> {
+        let stem = key.get(..ELEMENT_PREFIX_BYTES);
+        stem.filter(|stem| StoreKey::common_bytes(key) == stem.len())
     }
 
     /// Returns `key` with its space replaced.

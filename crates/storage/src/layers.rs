@@ -3,7 +3,7 @@
 //! From the engine upwards:
 //!
 //! - [`checksum`]: value checksums.
-//! - [`cached`]: a cache of recently used entries. The [WAL](crate::wal) is above it.
+//! - [`cached`]: caches of entries and key intervals. The [WAL](crate::wal) is above them.
 //! - [`reopen`]: handling of full disks, and reopening of failed engines.
 //! - `fence`: fails the reads that lost data affects.
 

@@ -47,6 +47,7 @@ pub mod wal;
 pub use backend::discard::{Discard, PrefixSet};
 pub use backend::layout::{Compacted, Layout};
 pub use backend::page::Direction;
+pub use backend::span::{Caching, RangeCursor, Span, SpanRequest};
 pub use backend::{Backend, Batch, CompactionStats, Op, Scan, Stats};
 pub use backend_kind::BackendKind;
 #[doc(hidden)]

@@ -37,7 +37,7 @@ impl Default for Sizes {
 pub struct MemoryLimits {
     /// The sizes of WAL segments and memtables.
     pub sizes: Sizes,
-    /// The capacity of the [entry cache](crate::layers::cached).
+    /// The capacity of the [entry and interval caches](crate::layers::cached) together.
     pub entry_cache_bytes: u64,
     /// The capacity of the engine's block cache.
     pub block_cache_bytes: u64,
@@ -73,7 +73,7 @@ impl From<Sizes> for MemoryLimits {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemoryUse {
-    /// The entry cache.
+    /// The entry and interval caches.
     pub entry_cache_bytes: u64,
     /// The engine's block cache.
     pub block_cache_bytes: u64,

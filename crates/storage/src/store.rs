@@ -23,6 +23,8 @@ use bytes::Bytes;
 
 use crate::backend::discard::Discard;
 use crate::backend::layout::{Compacted, Layout};
+use crate::backend::page::Direction;
+use crate::backend::span::{Span, SpanRequest};
 use crate::backend::{Backend, Batch, Scan, Stats, take_page};
 use crate::error::Error;
 use crate::faults::Faults;
@@ -121,6 +123,16 @@ pub trait Store: Send + Sync + 'static {
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
         let all = self.page(start, end, usize::MAX, usize::MAX)?;
         take_page(all.into_iter().rev().map(Ok), entries, bytes)
+    }
+
+    /// See [`Backend::read_span`].
+    fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
+        let (start, end, limit) = (request.start, request.end, request.limit);
+        let page = match request.direction {
+            Direction::Forward => self.page(start, end, limit.entries, limit.bytes),
+            Direction::Backward => self.page_back(start, end, limit.entries, limit.bytes),
+        };
+        page.map(|page| span.fill_from(request, page))
     }
 
     /// Returns whether `start..end` contains no entries.

@@ -60,7 +60,6 @@ mod synced;
 mod verify;
 
 use std::io;
-use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -75,6 +74,7 @@ use crate::backend::discard::Discard;
 use crate::backend::forward::forward;
 use crate::backend::layout::{Compacted, Layout};
 use crate::backend::page::{Direction, Page, PageLimit};
+use crate::backend::span::{Span, SpanRequest, read_page};
 use crate::backend::{Backend, Batch, Op, Scan, Stats};
 use crate::disk::headroom;
 use crate::error::Error;
@@ -592,14 +592,11 @@ impl<B: Backend> Backend for Wal<B> {
         Box::new(MergedScan::new(writes, self.shared.engine.scan(start, end)))
     }
 
-    fn page(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        entries: usize,
-        bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.read(start, end, Direction::Forward, PageLimit { entries, bytes })
+    fn page(&self, start: &[u8], end: &[u8], entries: usize, bytes: usize) -> Result<Page, Error> {
+        let limit = PageLimit { entries, bytes };
+        read_page((start, end), Direction::Forward, limit, |request, span| {
+            self.read_span(request, span)
+        })
     }
 
     fn page_back(
@@ -608,12 +605,27 @@ impl<B: Backend> Backend for Wal<B> {
         end: &[u8],
         entries: usize,
         bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.read(
-            start,
-            end,
-            Direction::Backward,
-            PageLimit { entries, bytes },
+    ) -> Result<Page, Error> {
+        let limit = PageLimit { entries, bytes };
+        read_page((start, end), Direction::Backward, limit, |request, span| {
+            self.read_span(request, span)
+        })
+    }
+
+    fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
+        let engine = &self.shared.engine;
+        let stored = |request: SpanRequest<'_>, span: &mut Span| engine.read_span(request, span);
+        // Hold the lock across all layers, so that an entry that is being flushed is seen in at
+        // least one of them.
+        let tables = self.shared.tables.read();
+        layers::read_span(
+            &tables.active,
+            request,
+            span,
+            &|request, span| match &tables.sealed {
+                Some(sealed) => layers::read_span(sealed, request, span, &stored),
+                None => stored(request, span),
+            },
         )
     }
 
@@ -677,32 +689,6 @@ impl<B: Backend> Backend for Wal<B> {
             entries: engine.entries.map(|entries| entries + in_tables()),
             ..engine
         }
-    }
-}
-
-impl<B: Backend> Wal<B> {
-    /// Reads a page through the active memtable, the sealed memtable and the engine.
-    fn read(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        direction: Direction,
-        limit: PageLimit,
-    ) -> Result<Page, Error> {
-        let engine = &self.shared.engine;
-        let stored = |range: &Range<Bytes>, PageLimit { entries, bytes }| match direction {
-            Direction::Forward => engine.page(&range.start, &range.end, entries, bytes),
-            Direction::Backward => engine.page_back(&range.start, &range.end, entries, bytes),
-        };
-        // Hold the lock across all layers, so that an entry that is being flushed is seen in at
-        // least one of them.
-        let tables = self.shared.tables.read();
-        let below_active = |range: &Range<Bytes>, limit| match &tables.sealed {
-            Some(sealed) => layers::page(sealed, range, direction, limit, &stored),
-            None => stored(range, limit),
-        };
-        let range = Bytes::copy_from_slice(start)..Bytes::copy_from_slice(end);
-        layers::page(&tables.active, &range, direction, limit, &below_active)
     }
 }
 

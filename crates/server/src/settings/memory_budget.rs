@@ -52,8 +52,8 @@ impl MemoryBudget {
                 log_bytes: share(16, Sizes::default().log_bytes),
                 memtable_bytes: share(32, Sizes::default().memtable_bytes),
             },
-            // Dropping a keyspace visits every cached entry.
-            entry_cache_bytes: share(16, 256 * MIB),
+            // 1/16 for single entries, and 1/32 for key intervals.
+            entry_cache_bytes: total_bytes / 32 * 3,
             block_cache_bytes: total_bytes / 16 + surplus / 4,
             commit_queue_bytes: size(share(16, 256 * MIB)),
         };

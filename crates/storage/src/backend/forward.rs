@@ -20,6 +20,10 @@ macro_rules! forward {
         forward!(@fn $to page_back(start: &[u8], end: &[u8], entries: usize, bytes: usize)
             -> Result<Vec<(Bytes, Bytes)>, Error>);
     };
+    ($to:tt read_span) => {
+        forward!(@fn $to read_span(request: $crate::SpanRequest<'_>, span: &mut $crate::Span)
+            -> Result<(), Error>);
+    };
     ($to:tt may_contain) => { forward!(@fn $to may_contain(key: &[u8]) -> Result<bool, Error>); };
     ($to:tt is_empty) => {
         forward!(@fn $to is_empty(start: &[u8], end: &[u8]) -> Result<bool, Error>);

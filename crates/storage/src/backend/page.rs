@@ -1,10 +1,8 @@
 //! The direction and size limit of a range read.
 
-use std::ops::Range;
+use std::cmp::Ordering;
 
 use bytes::Bytes;
-
-use crate::key_encoding::after;
 
 /// Entries in the order in which they were read.
 pub(crate) type Page = Vec<(Bytes, Bytes)>;
@@ -27,27 +25,19 @@ impl Direction {
         }
     }
 
-    /// Sorts entries by key. The sort is stable, and takes linear time for two sorted runs.
-    pub(crate) fn sort(self, page: &mut Page) {
-        page.sort_by(|(one, _), (other, _)| match self {
-            Direction::Forward => one.cmp(other),
-            Direction::Backward => other.cmp(one),
-        });
-    }
-
-    /// Returns the part of `range` that a read has covered once it has returned the key `last`.
-    pub(crate) fn through(self, range: &Range<Bytes>, last: &Bytes) -> Range<Bytes> {
+    pub(crate) fn reversed(self) -> Direction {
         match self {
-            Direction::Forward => range.start.clone()..after(last),
-            Direction::Backward => last.clone()..range.end.clone(),
+            Direction::Forward => Direction::Backward,
+            Direction::Backward => Direction::Forward,
         }
     }
 
-    /// Returns the part of `range` that remains after a read has covered `covered`.
-    pub(crate) fn rest(self, range: &Range<Bytes>, covered: &Range<Bytes>) -> Range<Bytes> {
+    /// Compares two keys by the order in which they are read.
+    #[inline]
+    pub(crate) fn compare(self, one: &[u8], other: &[u8]) -> Ordering {
         match self {
-            Direction::Forward => covered.end.clone()..range.end.clone(),
-            Direction::Backward => range.start.clone()..covered.start.clone(),
+            Direction::Forward => one.cmp(other),
+            Direction::Backward => other.cmp(one),
         }
     }
 }
@@ -63,7 +53,13 @@ pub(crate) struct PageLimit {
 impl PageLimit {
     /// Accounts for an entry that is added to the page, which must not be full.
     pub(crate) fn take(&mut self, (key, value): &(Bytes, Bytes)) {
-        self.bytes = self.bytes.saturating_sub(key.len() + value.len());
+        self.take_bytes(key.len() + value.len());
+    }
+
+    /// Like [`PageLimit::take`], given the size of the key and value.
+    #[inline]
+    pub(crate) fn take_bytes(&mut self, bytes: usize) {
+        self.bytes = self.bytes.saturating_sub(bytes);
         self.entries = if self.bytes == 0 { 0 } else { self.entries - 1 };
     }
 

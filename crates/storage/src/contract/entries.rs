@@ -6,6 +6,8 @@ use bytes::Bytes;
 
 use super::{Checked, END, Entries, Subject, all, ensure, ensure_entries, key, put};
 use crate::backend::discard::{Discard, PrefixSet};
+use crate::backend::page::Direction;
+use crate::backend::span::{Caching, RangeCursor};
 use crate::backend::{Backend, Batch};
 use crate::key_encoding::{Space, StoreKey, after};
 
@@ -41,6 +43,67 @@ fn pages_back(backend: &dyn Backend, start: &[u8], end: &[u8], entries: usize) -
             return Ok(result);
         }
     }
+}
+
+/// Reads a range in spans, in both directions, with and without the cache.
+fn ensure_spans(
+    backend: &dyn Backend,
+    start: &[u8],
+    end: &[u8],
+    expected: &[(Bytes, Bytes)],
+) -> Checked {
+    for (direction, caching, count) in [
+        (Direction::Forward, Caching::Bypass, 50),
+        (Direction::Backward, Caching::Fill, 7),
+        (Direction::Forward, Caching::Fill, usize::MAX),
+    ] {
+        let mut cursor = RangeCursor::new(start, end, direction, caching);
+        let mut actual = Entries::new();
+        while let Some(span) = cursor.read(count, |it, span| backend.read_span(it, span))? {
+            actual.extend((0..span.len()).map(|at| span.to_entry(at)));
+        }
+        if direction == Direction::Backward {
+            actual.reverse();
+        }
+        ensure_entries("a read in spans", &actual, expected)?;
+    }
+    Ok(())
+}
+
+pub(super) fn repeated_reads_follow_writes(subject: &Subject<'_>) -> Checked {
+    let backend = &*subject.open()?;
+    let (start, end) = StoreKey::range(Space::Data, 1, 0..=9);
+    // An engine stores keys that differ only after this stem out of order.
+    let long_stem = [&key(1, "")[..], &[7; 66_000]].concat();
+    let key = |n: usize| match n % 50 {
+        0 => Bytes::from([&long_stem[..], &n.to_be_bytes()].concat()),
+        _ => key(n as u16 % 3, &n.to_string()),
+    };
+    let mut model = BTreeMap::new();
+    for round in 1..=5 {
+        let mut batch = Batch::default();
+        for n in (0..500).step_by(round) {
+            let value = Bytes::from(vec![round as u8; if n % 97 == 0 { 50 * n } else { 9 }]);
+            if (n + round) % 3 == 0 {
+                batch.delete(key(n));
+                model.remove(&key(n));
+            } else {
+                batch.put(key(n), value.clone());
+                model.insert(key(n), value);
+            }
+        }
+        backend.apply(&batch)?;
+        let expected = Entries::from_iter(model.clone());
+        ensure_spans(backend, &start, &end, &expected)?;
+        // Moves the writes beneath the caches.
+        backend.compact()?;
+        ensure_spans(backend, &start, &end, &expected)?;
+        for key in (0..500).map(key) {
+            let is_right = backend.get(&key)?.as_ref() == model.get(&key);
+            ensure(is_right, "`get` does not reflect the last write to a key")?;
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn entries_match_ordered_map(subject: &Subject<'_>) -> Checked {
@@ -86,6 +149,7 @@ pub(super) fn entries_match_ordered_map(subject: &Subject<'_>) -> Checked {
         ensure_entries("a paged read", &pages(backend, &start, &end)?, &expected)?;
         let actual = pages_back(backend, &start, &end, 7)?;
         ensure_entries("a backward read", &actual, &expected)?;
+        ensure_spans(backend, &start, &end, &expected)?;
         let is_right = backend.is_empty(&start, &end)? == expected.is_empty();
         ensure(is_right, "a range is wrongly reported as empty or not")?;
     }
@@ -241,6 +305,7 @@ pub(super) fn edge_case_keys_and_values_round_trip(subject: &Subject<'_>) -> Che
         ensure_entries("a scan", &all(backend.scan(&[], END))?, &entries)?;
         let actual = pages_back(backend, &[], END, 5)?;
         ensure_entries("a backward read", &actual, &entries)?;
+        ensure_spans(backend, &[], END, &entries)?;
         for (at, (key, value)) in entries.iter().enumerate() {
             let is_right = backend.get(key)?.as_ref() == Some(value);
             ensure(is_right, "`get` returned a wrong value")?;

@@ -16,6 +16,7 @@
 //! - `garbage`: decides when a full compaction is worth its cost.
 //! - `manifest`, `view`: verify and read a closed tree.
 //! - `files`, `read`: access to single files, and reads that name a corrupt one.
+//! - `span`: range reads that pass a bounded number of tombstones.
 //! - `repair`, `scrub`: remove corruption, and search for it.
 
 mod blobs;
@@ -30,6 +31,7 @@ mod read;
 mod reclaim;
 mod repair;
 mod scrub;
+mod span;
 mod stepwise;
 pub(crate) mod view;
 
@@ -53,6 +55,7 @@ use crate::backend::discard::{Amount, Discard};
 use crate::backend::ingest::Ingest;
 use crate::backend::layout::Compacted;
 use crate::backend::page::Direction;
+use crate::backend::span::{Span, SpanRequest};
 use crate::backend::{Backend, Batch, Op, Scan, Stats, take_page};
 use crate::disk::files::sync_dir;
 use crate::disk::headroom::Headroom;
@@ -399,6 +402,15 @@ impl Backend for Lsm {
             entries,
             bytes,
         )
+    }
+
+    fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
+        if self.shared.is_flushed() {
+            return self.shared.read_tables(request, span);
+        }
+        let entries = Entries::new(&self.shared, request.start, request.end, request.direction);
+        let page = take_page(entries, request.limit.entries, request.limit.bytes);
+        page.map(|page| span.fill_from(request, page))
     }
 
     fn may_contain(&self, key: &[u8]) -> Result<bool, Error> {

@@ -16,10 +16,12 @@
 //! - `entry`: the layout of one entry.
 //! - `frozen`: all entries in key order.
 //! - `capacity`: the memory limit.
+//! - `occupancy`: the shards that have entries.
 
 mod capacity;
 mod entry;
 pub(crate) mod frozen;
+mod occupancy;
 mod run;
 
 use std::ops::{Range, RangeInclusive};
@@ -28,7 +30,9 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use smallvec::SmallVec;
 
+use crate::backend::packed::PackedEntries;
 use crate::backend::page::{Direction, Page, PageLimit};
+use crate::backend::span::{Span, SpanRequest};
 use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
 use crate::engines::prefetch;
 use crate::error::Error;
@@ -37,6 +41,7 @@ use crate::problem::Problem;
 
 use capacity::Capacity;
 use entry::{Entry, SplitKey};
+use occupancy::Occupancy;
 use run::{FIRST_CHUNK_BYTES, Near, Run};
 
 const SLOTS: usize = 16384;
@@ -58,6 +63,7 @@ const PREFETCH_RUNS: usize = 3;
 /// An engine that keeps its entries in memory.
 pub struct Memory {
     shards: Vec<RwLock<Shard>>,
+    occupancy: Occupancy,
     /// The memory limit, if any.
     capacity: Option<Capacity>,
 }
@@ -228,6 +234,7 @@ impl Memory {
         let shards = (0..SHARDS).map(|_| RwLock::default()).collect();
         Memory {
             shards,
+            occupancy: Occupancy::new(),
             capacity: None,
         }
     }
@@ -240,8 +247,9 @@ impl Memory {
         }
     }
 
-    /// Reports the shard's current size to the memory limit.
-    fn report(&self, shard: &mut Shard) {
+    /// Publishes the size of the shard with this index after a change.
+    fn report(&self, index: usize, shard: &mut Shard) {
+        self.occupancy.set(index, shard.entries > 0);
         if let Some(capacity) = &self.capacity {
             capacity.report(
                 shard.bytes + ENTRY_COST * shard.entries,
@@ -258,6 +266,12 @@ impl Memory {
             }
             _ => NO_SLOT_SHARD,
         }
+    }
+
+    /// Returns whether all keys of `start..end` are in the shard of `start`.
+    pub(crate) fn is_one_shard(start: &[u8], end: &[u8]) -> bool {
+        let shards = Memory::touched(start, end).shards;
+        shards.start() == shards.end()
     }
 
     fn touched(start: &[u8], end: &[u8]) -> Touched {
@@ -299,14 +313,25 @@ impl Memory {
     }
 
     fn change(&self, key: &[u8], change: impl FnOnce(&mut Shard, &SplitKey<'_>)) -> i64 {
-        let mut shard = self.shards[Memory::shard_of(key)].write();
+        let index = Memory::shard_of(key);
+        let mut shard = self.shards[index].write();
         let before = shard.footprint();
         change(&mut shard, &SplitKey::new(key));
+        self.report(index, &mut shard);
         shard.footprint() - before
+    }
+
+    /// Returns whether the shard of `key` has any entries. Takes no lock.
+    #[inline]
+    pub(crate) fn has_entries_near(&self, key: &[u8]) -> bool {
+        self.occupancy.contains(Memory::shard_of(key))
     }
 
     /// Calls `see` on the value of `key` without copying it. Returns `None` if there is no value.
     pub(crate) fn seen<T>(&self, key: &[u8], see: impl FnOnce(&[u8]) -> T) -> Option<T> {
+        if !self.has_entries_near(key) {
+            return None;
+        }
         let shard = self.shards[Memory::shard_of(key)].read();
         let stored = shard.get(&SplitKey::new(key));
         stored.map(|entry| see(entry.value()))
@@ -354,44 +379,71 @@ impl Memory {
         start: &[u8],
         end: &[u8],
         direction: Direction,
-        mut limit: PageLimit,
+        limit: PageLimit,
         to_owned: impl Fn((Bytes, &[u8])) -> (Bytes, Bytes),
     ) -> Page {
         let mut page = Page::new();
         if start >= end {
             return page;
         }
-        let Touched {
-            mut shards,
-            in_order,
-        } = Memory::touched(start, end);
-        // Without an order among the shards, each contributes a page of candidates.
-        let shard_limit = limit;
-        while limit.entries > 0
-            && let Some(shard) = direction.next(&mut shards)
-        {
+        let Touched { shards, in_order } = Memory::touched(start, end);
+        let keep_first = |page: &mut Page| {
+            let mut candidates = std::mem::take(page);
+            candidates.sort_by(|(one, _), (other, _)| direction.compare(one, other));
+            { limit }.fill(page, candidates);
+        };
+        // Without an order among the shards, each contributes the candidates before `cutoff`.
+        let (mut room, mut cutoff) = (limit, None::<Bytes>);
+        for shard in self.occupancy.among(shards, direction) {
             let shard = self.shards[shard].read();
-            if shard.entries == 0 {
-                continue;
-            }
             let mut entries = shard.range(start, end);
-            while limit.entries > 0
-                && let Some(entry) = direction.next(&mut entries)
-            {
-                let entry = to_owned(entry);
-                limit.take(&entry);
-                page.push(entry);
-            }
+            let entries = std::iter::from_fn(|| direction.next(&mut entries));
+            let entries = entries.take_while(|(key, _)| {
+                (cutoff.as_ref()).is_none_or(|cutoff| direction.compare(key, cutoff).is_lt())
+            });
+            room.fill(&mut page, entries.map(&to_owned));
             if !in_order {
-                limit = shard_limit;
+                room = limit;
+                if page.len() / 2 > limit.entries {
+                    keep_first(&mut page);
+                    cutoff = page.last().map(|(key, _)| key.clone());
+                }
+            } else if room.entries == 0 {
+                break;
             }
         }
         if !in_order {
-            direction.sort(&mut page);
-            let candidates = std::mem::take(&mut page);
-            limit.fill(&mut page, candidates);
+            keep_first(&mut page);
         }
         page
+    }
+
+    /// Appends the first entries of a range to `entries`. Returns whether they reach the limit.
+    pub(crate) fn append_to(&self, request: SpanRequest<'_>, entries: &mut PackedEntries) -> bool {
+        let (start, end, direction) = (request.start, request.end, request.direction);
+        let (touched, mut limit) = (Memory::touched(start, end), request.limit);
+        if !touched.in_order {
+            let page = self.page_in(start, end, direction, limit);
+            let is_full = limit.is_reached_by(&page);
+            for (key, value) in page {
+                entries.push_shared(&key, value);
+            }
+            return is_full;
+        }
+        for shard in self.occupancy.among(touched.shards, direction) {
+            let shard = self.shards[shard].read();
+            let mut runs = match &shard.runs[..] {
+                only @ [_] => only.iter(),
+                runs => runs[shard.touched(start, end)].iter(),
+            };
+            while let Some(run) = direction.next(&mut runs) {
+                run.append_to(&request, &mut limit, entries);
+                if limit.entries == 0 {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
     /// Returns a snapshot of the entries in `start..end`, in key order.
@@ -466,11 +518,11 @@ impl Backend for Memory {
         {
             return Err(error);
         }
-        let shard = Memory::shard_of(first.key());
-        if ops.all(|op| Memory::shard_of(op.key()) == shard) {
-            let mut shard = self.shards[shard].write();
+        let index = Memory::shard_of(first.key());
+        if ops.all(|op| Memory::shard_of(op.key()) == index) {
+            let mut shard = self.shards[index].write();
             shard.apply(batch.ops.iter());
-            self.report(&mut shard);
+            self.report(index, &mut shard);
             return Ok(());
         }
         let ops = batch.ops.iter().enumerate();
@@ -484,7 +536,7 @@ impl Backend for Memory {
         guards.extend(by_shard().map(|ops| self.shards[(ops[0] >> 32) as usize].write()));
         for (shard, ops) in guards.iter_mut().zip(by_shard()) {
             shard.apply(ops.iter().map(|op| &batch.ops[*op as u32 as usize]));
-            self.report(shard);
+            self.report((ops[0] >> 32) as usize, shard);
         }
         Ok(())
     }
@@ -526,15 +578,22 @@ impl Backend for Memory {
         ))
     }
 
+    fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
+        if self.append_to(request, &mut span.entries) {
+            span.end_at_last(request.direction);
+        }
+        Ok(())
+    }
+
     fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {
         let touched = Memory::touched(start, end);
         if start >= end || !touched.in_order {
             return drop_by_pages(self, start, end);
         }
-        let dropped = self.shards[touched.shards].iter().map(|shard| {
-            let mut shard = shard.write();
+        let dropped = touched.shards.map(|index| {
+            let mut shard = self.shards[index].write();
             let dropped = shard.drop_range(start, end);
-            self.report(&mut shard);
+            self.report(index, &mut shard);
             dropped
         });
         Ok(dropped.sum())

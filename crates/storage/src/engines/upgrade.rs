@@ -29,6 +29,8 @@ use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use crate::backend::discard::Discard;
 use crate::backend::ingest::Ingest;
 use crate::backend::layout::{Compacted, Layout};
+use crate::backend::page::Direction;
+use crate::backend::span::{Span, SpanRequest};
 use crate::backend::{Backend, Batch, Op, Scan, Stats, covered, take_page};
 use crate::backend_kind::BackendKind;
 use crate::disk::files::sync_dir;
@@ -406,6 +408,25 @@ impl Backend for Upgradable {
                 let below = new.page_back(start, end.min(cursor), entries - above.len(), bytes)?;
                 take_page(above.into_iter().chain(below).map(Ok), entries, bytes)
             }
+        }
+    }
+
+    fn read_span(&self, mut request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
+        request.end = request.end.min(END);
+        match &*self.shared.state.read() {
+            _ if request.is_empty() => Ok(()),
+            State::Migrating { old, new, cursor }
+                if request.start < cursor && cursor < request.end =>
+            {
+                let first_part = request.until(Some(cursor));
+                match request.direction {
+                    Direction::Forward => new.read_span(first_part, span)?,
+                    Direction::Backward => old.read_span(first_part, span)?,
+                }
+                span.end_by(Some(cursor));
+                Ok(())
+            }
+            state => state.home(request.start).read_span(request, span),
         }
     }
 

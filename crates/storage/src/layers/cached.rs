@@ -1,103 +1,113 @@
-//! A cache of recently read and written entries in front of a disk engine.
+//! The caches in front of a disk engine.
 //!
 //! Every write first reads the current value, which takes a disk engine several microseconds even
-//! if its blocks are in memory. An entry's checksum is verified when the engine returns it, not on
-//! cache hits. The cache is dropped with its engine, because a reopened engine may have lost writes
-//! that its predecessor accepted. It is emptied after damaged data was removed from the engine.
+//! if its blocks are in memory. A range read takes longer still. An entry's checksum is verified
+//! when the engine returns it, not on cache hits. The caches are dropped with their engine, because
+//! a reopened engine may have lost writes that its predecessor accepted. They are invalidated after
+//! damaged data was removed from the engine.
+//!
+//! - `entries`: the entry cache, for point reads.
+//! - `intervals`: the interval cache, for spans and for point reads that miss the entry cache. Pages,
+//!   scans and scrubs bypass it. `interval_map` is its data structure.
+
+mod entries;
+mod interval_map;
+mod intervals;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
-use quick_cache::Weighter;
-use quick_cache::sync::{Cache, GuardResult};
 
 use crate::backend::discard::Discard;
 use crate::backend::forward::forward;
 use crate::backend::ingest::Ingest;
 use crate::backend::layout::{Compacted, Layout};
+use crate::backend::span::{Caching, Span, SpanRequest};
 use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
 use crate::error::Error;
 use crate::integrity::corruption::CorruptionLog;
 use crate::integrity::scrub::ScrubStep;
 use crate::memory_limits::{CACHE_BYTES, MemoryUse};
 
-/// Estimated overhead per entry, in bytes.
-const ENTRY_COST: usize = 128;
+use entries::EntryCache;
+use interval_map::Change;
+use intervals::IntervalCache;
 
-/// Larger entries are not cached, because they would evict too many others.
-const MAX_ENTRY_BYTES: usize = 64 << 10;
+/// The interval cache gets 1/3 of the capacity.
+const INTERVAL_SHARE: u64 = 3;
 
-/// Estimated number of cached entries. Only sizes the initial allocation.
-const EXPECTED_ENTRIES: usize = 1 << 16;
-
-#[derive(Clone)]
-struct Cost;
-
-impl Weighter<Bytes, Bytes> for Cost {
-    fn weight(&self, key: &Bytes, value: &Bytes) -> u64 {
-        (key.len() + value.len() + ENTRY_COST) as u64
-    }
-}
-
-/// An engine with a cache of recently used entries.
+/// An engine with caches of recently used entries and key intervals.
 pub struct Cached<B> {
     engine: B,
-    entries: Cache<Bytes, Bytes, Cost>,
+    entries: EntryCache,
+    intervals: IntervalCache,
     corruption: Arc<CorruptionLog>,
-    /// The value of [`CorruptionLog::removals`] when the cache was last emptied.
+    /// The value of [`CorruptionLog::removals`] when the intervals were last cleared.
     purged_removals: AtomicU64,
 }
 
 impl<B: Backend> Cached<B> {
-    /// Wraps `engine` with an empty cache.
+    /// Wraps `engine` with empty caches.
     pub fn new(engine: B) -> Cached<B> {
         Cached::with_capacity(engine, CACHE_BYTES)
     }
 
-    /// Wraps `engine` with an empty cache of `bytes`, including overhead.
+    /// Wraps `engine` with empty caches of `bytes` in total, including overhead.
     pub fn with_capacity(engine: B, bytes: u64) -> Cached<B> {
         Cached {
             engine,
-            entries: Cache::with_weighter(EXPECTED_ENTRIES, bytes, Cost),
+            entries: EntryCache::new(bytes - bytes / INTERVAL_SHARE),
+            intervals: IntervalCache::new(bytes / INTERVAL_SHARE),
             corruption: Arc::default(),
             purged_removals: AtomicU64::new(0),
         }
     }
 
-    /// Makes the cache forget the entries that are lost in the removals of `corruption`.
+    /// Makes the caches forget the entries that are lost in the removals of `corruption`.
     pub(crate) fn following(self, corruption: &Arc<CorruptionLog>) -> Cached<B> {
         let corruption = Arc::clone(corruption);
         Cached { corruption, ..self }
     }
 
-    /// Reads from the engine and caches the value. A concurrent write invalidates the placeholder,
-    /// so a stale value is never cached.
-    fn fetch(&self, key: &[u8], removals: u64) -> Result<Option<Bytes>, Error> {
-        let owned = Bytes::copy_from_slice(key);
-        let no_wait = Some(Duration::ZERO);
-        let placeholder = match self.entries.get_value_or_guard(&owned, no_wait) {
-            GuardResult::Value(value) => return Ok(Some(value)),
-            GuardResult::Guard(placeholder) => Some(placeholder),
-            GuardResult::Timeout => None,
-        };
-        let value = self.engine.get(key)?;
-        if let (Some(placeholder), Some(value)) = (placeholder, &value)
-            && is_cacheable(key, value)
-        {
-            // Copy the value: the engine's may be a slice that keeps a whole block alive.
-            let _ = placeholder.insert(Bytes::copy_from_slice(value));
-            if self.corruption.removals() != removals {
-                self.entries.remove(key);
-            }
+    /// Returns the interval cache, without the intervals from before the last removal.
+    fn current_intervals(&self) -> &IntervalCache {
+        let removals = self.corruption.removals();
+        if self.purged_removals.load(Ordering::Acquire) < removals {
+            self.intervals.clear();
+            self.purged_removals.fetch_max(removals, Ordering::Release);
         }
-        Ok(value)
+        &self.intervals
     }
-}
 
-fn is_cacheable(key: &[u8], value: &[u8]) -> bool {
-    key.len() + value.len() <= MAX_ENTRY_BYTES
+    /// Updates the caches after a write to the engine. `removals` is from before that write.
+    fn record(&self, key: &[u8], change: Change<'_>, removals: u64) {
+        // Intervals first, because the entry cache is filled from them.
+        self.intervals.write(key, change);
+        match change {
+            Change::Put(value) => self.entries.put(key, value, removals),
+            Change::Delete | Change::Unknown => self.entries.remove(key),
+        }
+        // A removal may have taken the new value, and a fill may have followed it.
+        if self.corruption.removals() != removals {
+            self.intervals.write(key, Change::Unknown);
+            self.entries.remove(key);
+        }
+    }
+
+    fn apply_batch(&self, batch: &Batch, should_cache: bool) -> Result<(), Error> {
+        let removals = self.corruption.removals();
+        let applied = self.engine.apply(batch);
+        for op in &batch.ops {
+            let change = match op {
+                Op::Put(_, value) if applied.is_ok() && should_cache => Change::Put(value),
+                Op::Delete(_) if applied.is_ok() => Change::Delete,
+                _ => Change::Unknown,
+            };
+            self.record(op.key(), change, removals);
+        }
+        applied
+    }
 }
 
 impl<B: Backend> Backend for Cached<B> {
@@ -108,49 +118,39 @@ impl<B: Backend> Backend for Cached<B> {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let removals = self.corruption.removals();
-        if self.purged_removals.load(Ordering::Acquire) < removals {
-            self.entries.retain(|_, _| false);
-            self.purged_removals.fetch_max(removals, Ordering::Release);
-        }
-        match self.entries.get(key) {
-            Some(value) => Ok(Some(value)),
-            None => self.fetch(key, removals),
+        let fetch = || match self.current_intervals().get(key) {
+            Some(value) => Ok(value),
+            None => self.engine.get(key),
+        };
+        (self.entries).get_or_fetch(key, self.corruption.removals(), fetch)
+    }
+
+    fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
+        match request.caching {
+            Caching::Bypass => self.engine.read_span(request, span),
+            _ => (self.current_intervals()).read_span(&self.engine, request, span),
         }
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
-        let applied = self.engine.apply(batch);
-        for op in &batch.ops {
-            match op {
-                Op::Put(key, value) if applied.is_ok() && is_cacheable(key, value) => {
-                    // Copy both: a slice would keep a whole receive buffer or WAL record alive.
-                    let value = Bytes::copy_from_slice(value);
-                    self.entries.insert(Bytes::copy_from_slice(key), value);
-                }
-                // After a failed batch the stored value is unknown, so evict it.
-                Op::Put(key, _) | Op::Delete(key) => drop(self.entries.remove(key)),
-            }
-        }
-        applied
+        self.apply_batch(batch, true)
     }
 
     fn apply_uncached(&self, batch: &Batch) -> Result<(), Error> {
-        let applied = self.engine.apply(batch);
-        for op in &batch.ops {
-            self.entries.remove(op.key());
-        }
-        applied
+        self.apply_batch(batch, false)
     }
 
     fn ingest(&self, ingest: Ingest<'_>) -> Result<(), Error> {
+        let removals = self.corruption.removals();
         let ingested = self.engine.ingest(ingest);
         let should_cache = ingested.is_ok() && !ingest.is_bulk_load;
         for (key, value) in (ingest.writes)() {
-            match value.filter(|it| should_cache && key.len() + it.len() <= MAX_ENTRY_BYTES) {
-                Some(value) => self.entries.insert(key, value.to_bytes()),
-                None => drop(self.entries.remove(&key)),
-            }
+            let change = match value {
+                Some(value) if should_cache && value.header.is_empty() => Change::Put(value.body),
+                None if ingested.is_ok() => Change::Delete,
+                _ => Change::Unknown,
+            };
+            self.record(&key, change, removals);
         }
         ingested
     }
@@ -162,148 +162,18 @@ impl<B: Backend> Backend for Cached<B> {
 
     fn discard(&self, discard: &Arc<Discard>) -> Result<(), Error> {
         let result = self.engine.discard(discard);
-        self.entries.retain(|key, _| !discard.set.contains(key));
+        self.intervals.evict(|key| discard.set.contains(key));
+        self.entries.evict(|key| discard.set.contains(key));
         result
     }
 
     fn memory_use(&self) -> MemoryUse {
         MemoryUse {
-            entry_cache_bytes: self.entries.weight(),
+            entry_cache_bytes: self.entries.bytes() + self.intervals.bytes(),
             ..self.engine.memory_use()
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-
-    use super::*;
-    use crate::engines::memory::Memory;
-
-    /// An engine that counts its reads and can be made to fail writes.
-    #[derive(Default)]
-    struct Counting {
-        engine: Memory,
-        reads: AtomicU64,
-        fails: AtomicBool,
-    }
-
-    impl Backend for Counting {
-        fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-            self.reads.fetch_add(1, Ordering::Relaxed);
-            self.engine.get(key)
-        }
-
-        fn apply(&self, batch: &Batch) -> Result<(), Error> {
-            self.engine.apply(batch)?;
-            match self.fails.load(Ordering::Relaxed) {
-                true => Err(Error::Broken("injected failure".to_owned())),
-                false => Ok(()),
-            }
-        }
-
-        fn push(&self) -> Result<(), Error> {
-            Ok(())
-        }
-
-        fn sync(&self) -> Result<(), Error> {
-            Ok(())
-        }
-
-        fn scan(&self, start: &[u8], end: &[u8]) -> Scan {
-            self.engine.scan(start, end)
-        }
-
-        fn stats(&self) -> Stats {
-            self.engine.stats()
-        }
-    }
-
-    fn put(backend: &dyn Backend, value: &'static str) -> Result<(), Error> {
-        let mut batch = Batch::default();
-        batch.put(
-            Bytes::from_static(b"k"),
-            Bytes::from_static(value.as_bytes()),
-        );
-        backend.apply(&batch)
-    }
-
-    fn get(backend: &dyn Backend) -> Option<Bytes> {
-        backend.get(b"k").unwrap()
-    }
-
-    #[test]
-    fn uncached_write_evicts_the_previous_value() {
-        let cached = Cached::new(Counting::default());
-        put(&cached, "old").unwrap();
-        let mut batch = Batch::default();
-        batch.put(Bytes::from_static(b"k"), Bytes::from_static(b"new"));
-        cached.apply_uncached(&batch).unwrap();
-        assert_eq!(cached.memory_use().entry_cache_bytes, 0);
-        assert_eq!(get(&cached).unwrap(), "new");
-    }
-
-    #[test]
-    fn cached_entry_does_not_retain_the_buffer_of_its_write() {
-        let cached = Cached::new(Counting::default());
-        let buffer = Bytes::from(vec![7; 1 << 20]);
-        let mut batch = Batch::default();
-        batch.put(buffer.slice(..8), buffer.slice(8..16));
-        cached.apply(&batch).unwrap();
-        drop(batch);
-        assert!(buffer.is_unique());
-    }
-
-    #[test]
-    fn read_returns_latest_write() {
-        let cached = Cached::new(Counting::default());
-        let reads = || cached.engine.reads.load(Ordering::Relaxed);
-        assert_eq!(get(&cached), None);
-        put(&cached, "1").unwrap();
-        assert_eq!((get(&cached), reads()), (Some("1".into()), 1));
-        put(&cached, "2").unwrap();
-        assert_eq!((get(&cached), reads()), (Some("2".into()), 1));
-        let mut batch = Batch::default();
-        batch.delete(Bytes::from_static(b"k"));
-        cached.apply(&batch).unwrap();
-        assert_eq!((get(&cached), reads()), (None, 2));
-        put(&cached.engine, "3").unwrap();
-        assert_eq!(
-            (get(&cached), get(&cached)),
-            (Some("3".into()), Some("3".into()))
-        );
-        assert_eq!(reads(), 3, "the value read is cached");
-        assert_eq!(cached.drop_range(b"a", b"z"), Ok(1));
-        assert_eq!(get(&cached), None);
-    }
-
-    #[test]
-    fn failed_write_evicts_cached_entry() {
-        let cached = Cached::new(Counting::default());
-        put(&cached, "1").unwrap();
-        cached.engine.fails.store(true, Ordering::Relaxed);
-        assert!(put(&cached, "2").is_err());
-        assert_eq!(get(&cached), Some("2".into()));
-    }
-
-    #[test]
-    fn read_overtaken_by_write_does_not_cache_stale_value() {
-        let cached = Cached::new(Counting::default());
-        let key = Bytes::from_static(b"k");
-        for deletes in [false, true] {
-            let GuardResult::Guard(slow) = cached.entries.get_value_or_guard(&key, None) else {
-                panic!("the cache should be empty");
-            };
-            let mut batch = Batch::default();
-            match deletes {
-                true => batch.delete(key.clone()),
-                false => batch.put(key.clone(), Bytes::from_static(b"new")),
-            }
-            cached.apply(&batch).unwrap();
-            let _ = slow.insert(Bytes::from_static(b"old"));
-            assert_eq!(get(&cached), (!deletes).then(|| "new".into()));
-            cached.entries.remove(&key);
-        }
-    }
-}
+mod tests;

@@ -12,11 +12,14 @@
 //! - `values`: removes corrupt values, and records their loss.
 //! - `ingest`: encodes a sorted stream of writes.
 //! - `scrub`: verifies all values.
+//! - `span`: range reads.
 
 mod ingest;
 mod scrub;
+mod span;
 mod values;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -28,6 +31,7 @@ use crate::backend::forward::forward;
 use crate::backend::ingest::{Ingest, Value};
 use crate::backend::layout::{Compacted, Layout};
 use crate::backend::page::{Direction, Page, PageLimit};
+use crate::backend::span::{Span, SpanRequest, read_page};
 use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
 use crate::error::Error;
 use crate::integrity::scrub::ScrubStep;
@@ -115,14 +119,12 @@ pub(crate) fn decode(engine_key: &Bytes, encoded: &Bytes) -> Option<(Bytes, Byte
 
 /// Returns the engine range that contains all entries of `start..end`. If a bound is a long key, it
 /// may contain a few more.
-fn bounds(start: &[u8], end: &[u8]) -> (Bytes, Bytes) {
-    let head = |key: &[u8]| Bytes::copy_from_slice(&key[..key.len().min(HEAD_BYTES)]);
-    let end = if end.len() > HEAD_BYTES {
-        [&end[..HEAD_BYTES], &[0xff; 17]].concat().into()
-    } else {
-        head(end)
+fn bounds<'a>(start: &'a [u8], end: &'a [u8]) -> (&'a [u8], Cow<'a, [u8]>) {
+    let end = match end.len() > HEAD_BYTES {
+        true => [&end[..HEAD_BYTES], &[0xff; 17]].concat().into(),
+        false => end.into(),
     };
-    (head(start), end)
+    (&start[..start.len().min(HEAD_BYTES)], end)
 }
 
 impl<B: Backend> Checksummed<B> {
@@ -145,45 +147,6 @@ impl<B: Backend> Checksummed<B> {
         let repairs_in_place = || values.engine.repairs_in_place();
         result.map_err(|error| read_failure(&values.corruption, repairs_in_place(), error))
     }
-
-    fn read(
-        &self,
-        (start, end): (&[u8], &[u8]),
-        direction: Direction,
-        mut limit: PageLimit,
-    ) -> Result<Page, Error> {
-        let (engine, mut page) = (&self.values.engine, Page::new());
-        let (from, to) = bounds(start, end);
-        let mut unread = from..to;
-        // The envelopes count towards the engine's limit, so one of its pages may not fill ours.
-        while start < end && limit.entries > 0 {
-            let (from, to, PageLimit { entries, bytes }) = (&unread.start, &unread.end, limit);
-            let stored = self.checked(match direction {
-                Direction::Forward => engine.page(from, to, entries, bytes),
-                Direction::Backward => engine.page_back(from, to, entries, bytes),
-            })?;
-            let has_more = limit.is_reached_by(&stored);
-            page.reserve(stored.len());
-            for (engine_key, encoded) in &stored {
-                let entry = decode(engine_key, encoded);
-                let entry = entry.ok_or_else(|| self.values.report(engine_key))?;
-                if (start..end).contains(&&entry.0[..]) {
-                    limit.take(&entry);
-                    page.push(entry);
-                }
-                if limit.entries == 0 {
-                    return Ok(page);
-                }
-            }
-            match stored.last() {
-                Some((last, _)) if has_more => {
-                    unread = direction.rest(&unread, &direction.through(&unread, last));
-                }
-                _ => break,
-            }
-        }
-        Ok(page)
-    }
 }
 
 impl<B> Drop for Checksummed<B> {
@@ -202,7 +165,7 @@ impl<B: Backend> Backend for Checksummed<B> {
             return Ok(None);
         };
         let value = match &shortened {
-            None => decode_value(key, &encoded).map(Some),
+            None => is_intact(key, &encoded).then(|| Some(encoded.slice(ENVELOPE_BYTES..))),
             Some(engine_key) => decode(engine_key, &encoded)
                 .map(|(stored_key, value)| (stored_key[..] == *key).then_some(value)),
         };
@@ -253,7 +216,7 @@ impl<B: Backend> Backend for Checksummed<B> {
         let corruption = Arc::clone(&self.values.corruption);
         // A scan must not keep the engine open.
         let values = Arc::downgrade(&self.values);
-        let entries = self.values.engine.scan(&from, &to);
+        let entries = self.values.engine.scan(from, &to);
         Box::new(entries.filter_map(move |entry| match entry {
             Ok((engine_key, encoded)) => match decode(&engine_key, &encoded) {
                 Some(entry) => range.contains(&entry.0).then_some(Ok(entry)),
@@ -267,11 +230,10 @@ impl<B: Backend> Backend for Checksummed<B> {
     }
 
     fn page(&self, start: &[u8], end: &[u8], entries: usize, bytes: usize) -> Result<Page, Error> {
-        self.read(
-            (start, end),
-            Direction::Forward,
-            PageLimit { entries, bytes },
-        )
+        let limit = PageLimit { entries, bytes };
+        read_page((start, end), Direction::Forward, limit, |request, span| {
+            self.read_span(request, span)
+        })
     }
 
     fn page_back(
@@ -281,11 +243,14 @@ impl<B: Backend> Backend for Checksummed<B> {
         entries: usize,
         bytes: usize,
     ) -> Result<Page, Error> {
-        self.read(
-            (start, end),
-            Direction::Backward,
-            PageLimit { entries, bytes },
-        )
+        let limit = PageLimit { entries, bytes };
+        read_page((start, end), Direction::Backward, limit, |request, span| {
+            self.read_span(request, span)
+        })
+    }
+
+    fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
+        self.read_verified(request, span)
     }
 
     fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
@@ -333,13 +298,12 @@ impl<B: Backend> Backend for Checksummed<B> {
     }
 }
 
-/// Decodes and verifies the value of a short `key`. Returns `None` if it is corrupt.
-fn decode_value(key: &[u8], encoded: &Bytes) -> Option<Bytes> {
-    let (format, rest) = encoded.split_first()?;
-    let (crc, value) = rest.split_first_chunk::<4>()?;
-    let expected = crc32c::crc32c_append(crc32c::crc32c(key), value);
-    let intact = *format == FORMAT && expected == u32::from_le_bytes(*crc);
-    intact.then(|| encoded.slice(ENVELOPE_BYTES..))
+/// Verifies the encoded value of a short `key`.
+fn is_intact(key: &[u8], encoded: &[u8]) -> bool {
+    let Some(([FORMAT, crc @ ..], value)) = encoded.split_first_chunk::<ENVELOPE_BYTES>() else {
+        return false;
+    };
+    crc32c::crc32c_append(crc32c::crc32c(key), value) == u32::from_le_bytes(*crc)
 }
 
 #[cfg(test)]

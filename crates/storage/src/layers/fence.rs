@@ -16,6 +16,7 @@ use crate::backend::discard::Discard;
 use crate::backend::forward::forward;
 use crate::backend::layout::{Compacted, Layout};
 use crate::backend::page::{Page, PageLimit};
+use crate::backend::span::{Caching, Span, SpanRequest};
 use crate::backend::{Backend, Batch, Scan, Stats, covered};
 use crate::error::Error;
 use crate::integrity::corruption::CorruptionLog;
@@ -83,7 +84,7 @@ impl<B: Backend> Fenced<B> {
 
     /// Repeats `read` until the losses have not changed during it. Otherwise it could miss data
     /// whose loss is resolved before the read is checked.
-    fn stable<T>(&self, read: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+    fn stable<T>(&self, mut read: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
         loop {
             let changes = self.losses.changes();
             let result = read()?;
@@ -199,6 +200,25 @@ impl<B: Backend> Backend for Fenced<B> {
         })
     }
 
+    /// A span may reach beyond the entries that the caller needs. It therefore shrinks after an
+    /// error, and fails only if its first entry is affected.
+    fn read_span(&self, mut request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
+        loop {
+            let result = self.stable(|| {
+                span.clear();
+                self.engine.read_span(request, span)?;
+                let covered = request.until(span.boundary());
+                self.losses.check_range(covered.start, covered.end)
+            });
+            let reads_ahead = request.limit.entries > 1 || request.caching != Caching::Bypass;
+            if !reads_ahead || !matches!(result, Err(Error::Corrupt(_))) {
+                return result;
+            }
+            request.limit.entries = request.limit.entries.div_ceil(8);
+            request.caching = Caching::Bypass;
+        }
+    }
+
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
         self.corruption.check_write()?;
         self.engine.apply(batch)
@@ -267,6 +287,19 @@ mod tests {
             assert_eq!(fenced.page_back(b"a", b"z", entries, 99).is_ok(), is_ok);
         }
         assert!(fenced.is_empty(b"c", b"d").is_err());
+    }
+
+    #[test]
+    fn spans_return_all_entries_before_a_lost_range_and_then_fail() {
+        let fenced = damaged();
+        for direction in [crate::Direction::Forward, crate::Direction::Backward] {
+            let mut cursor = crate::RangeCursor::new(b"a", b"z", direction, Caching::Fill);
+            let mut entries = 0;
+            while let Ok(span) = cursor.read(99, |request, span| fenced.read_span(request, span)) {
+                entries += span.expect("the read must fail").len();
+            }
+            assert_eq!(entries, 2);
+        }
     }
 
     #[test]

@@ -18,6 +18,7 @@ use parking_lot::{Condvar, MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard
 
 use crate::backend::discard::Discard;
 use crate::backend::layout::{Compacted, Layout};
+use crate::backend::span::{Span, SpanRequest};
 use crate::backend::{Backend, Batch, Scan, Stats};
 use crate::disk::headroom::{Headroom, reserve};
 use crate::disk::watch::DirWatch;
@@ -483,6 +484,12 @@ impl Backend for Reopening {
         let guard = self.shared.engine()?;
         self.shared
             .watch(guard, |engine| engine.page_back(start, end, entries, bytes))
+    }
+
+    fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
+        let guard = self.shared.engine()?;
+        self.shared
+            .watch(guard, |engine| engine.read_span(request, span))
     }
 
     fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {

@@ -30,7 +30,7 @@ impl Direct {
 }
 
 impl Store for Direct {
-    forward!([backend] get, look, page_back, expect, page, take_damaged, losses, stats);
+    forward!([backend] get, look, page_back, expect, page, read_span, take_damaged, losses, stats);
 
     fn submit(&self, job: Job) {
         (job.done)(self.apply(&job.batch));

@@ -14,6 +14,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::backend::page::Direction;
+use crate::backend::span::Boundary;
 
 /// Maximum memory for the gaps of one memtable. Beyond it, the less recently used half is dropped.
 const MAX_BYTES: usize = 512 << 10;
@@ -79,38 +80,35 @@ impl Gaps {
         gaps.next_back()
     }
 
-    /// Returns `range` without the gaps at its ends. The result is empty if one gap covers it.
-    pub(super) fn trim(&mut self, range: &Range<Bytes>) -> Range<Bytes> {
-        let mut trimmed = range.clone();
+    /// Returns `range` without the gaps at its ends, which is empty if one gap covers it. `None` if
+    /// no gap overlaps the range.
+    pub(super) fn trim(&mut self, range: Range<&[u8]>) -> Option<Range<Boundary>> {
         self.clock += 1;
         let now = self.clock;
-        if let Some((_, gap)) = self.last_before(Included(&range.start))
+        let last = self.last_before(Excluded(range.end));
+        let (start, gap) = last.filter(|(_, gap)| gap.end > range.start)?;
+        let mut trimmed = Boundary::from_slice(range.start)..Boundary::from_slice(range.end);
+        if gap.end >= range.end {
+            gap.used_at = now;
+            trimmed.end = Boundary::from_slice(start);
+        }
+        if !trimmed.is_empty()
+            && let Some((_, gap)) = self.last_before(Included(range.start))
             && gap.end > range.start
         {
             gap.used_at = now;
-            trimmed.start = gap.end.clone();
+            trimmed.start = Boundary::from_slice(&gap.end);
         }
-        if !trimmed.is_empty()
-            && let Some((start, gap)) = self.last_before(Excluded(&range.end))
-            && gap.end >= range.end
-        {
-            gap.used_at = now;
-            trimmed.end = start.clone();
-        }
-        trimmed
+        Some(trimmed)
     }
 
-    /// Returns the part of a trimmed, non-empty range that a read passes before it reaches a gap.
-    /// `None` if the range has no gap.
-    pub(super) fn before_first(
-        &self,
-        range: &Range<Bytes>,
-        direction: Direction,
-    ) -> Option<Range<Bytes>> {
-        let mut within = self.by_start.range::<Bytes, _>(&range.start..&range.end);
+    /// Returns the bound at which a read of a trimmed, non-empty range reaches its first gap.
+    pub(super) fn first_in(&self, range: Range<&[u8]>, direction: Direction) -> Option<Bytes> {
+        let bounds = (Included(range.start), Excluded(range.end));
+        let mut within = self.by_start.range::<[u8], _>(bounds);
         Some(match direction {
-            Direction::Forward => range.start.clone()..within.next()?.0.clone(),
-            Direction::Backward => within.next_back()?.1.end.clone()..range.end.clone(),
+            Direction::Forward => within.next()?.0.clone(),
+            Direction::Backward => within.next_back()?.1.end.clone(),
         })
     }
 
@@ -137,6 +135,11 @@ mod tests {
         gaps.insert(&range.start, &range.end);
     }
 
+    fn trim(gaps: &mut Gaps, range: Range<Bytes>) -> Range<Bytes> {
+        let trimmed = gaps.trim(&range.start[..]..&range.end[..]).unwrap();
+        trimmed.start.to_vec().into()..trimmed.end.to_vec().into()
+    }
+
     #[test]
     fn overlapping_and_touching_gaps_merge() {
         let mut gaps = Gaps::default();
@@ -144,13 +147,20 @@ mod tests {
             insert(&mut gaps, start, end);
         }
         assert_eq!(gaps.by_use(), [range(50, 60), range(10, 40)]);
-        assert_eq!(gaps.trim(&range(10, 60)), range(40, 50));
-        assert_eq!(gaps.trim(&range(9, 61)), range(9, 61));
-        assert!(gaps.trim(&range(12, 40)).is_empty());
-        let first = |direction| gaps.before_first(&range(9, 61), direction);
-        assert_eq!(first(Direction::Forward), Some(range(9, 10)));
-        assert_eq!(first(Direction::Backward), Some(range(60, 61)));
-        assert_eq!(gaps.before_first(&range(40, 50), Direction::Forward), None);
+        assert_eq!(trim(&mut gaps, range(10, 60)), range(40, 50));
+        assert_eq!(trim(&mut gaps, range(9, 61)), range(9, 61));
+        assert!(trim(&mut gaps, range(12, 40)).is_empty());
+        let first = |range: Range<Bytes>, to| gaps.first_in(&range.start[..]..&range.end[..], to);
+        let outermost = range(10, 60);
+        assert_eq!(
+            first(range(9, 61), Direction::Forward),
+            Some(outermost.start)
+        );
+        assert_eq!(
+            first(range(9, 61), Direction::Backward),
+            Some(outermost.end)
+        );
+        assert_eq!(first(range(40, 50), Direction::Forward), None);
     }
 
     #[test]
@@ -160,7 +170,7 @@ mod tests {
         for n in 1..20_000 {
             insert(&mut gaps, 10 * n, 10 * n + 5);
             if n % 500 == 0 {
-                assert_eq!(gaps.trim(&range(0, 9)), range(5, 9));
+                assert_eq!(trim(&mut gaps, range(0, 9)), range(5, 9));
             }
         }
         assert!(gaps.by_use().len() <= MAX_BYTES / GAP_COST);

@@ -1,9 +1,10 @@
 //! Merges a memtable with the layers below it for range reads.
 //!
-//! A page is read in steps. Each step reads a few entries from below, drops the deleted ones, and
-//! merges the rest with the memtable's values in the same range. The ranges in which it found
-//! nothing are remembered as gaps (see `gaps`), so deleted entries are passed only once.
+//! A read takes a span from below, drops the deleted entries, and merges the rest with the
+//! memtable's values in the same range. The ranges in which it found nothing are remembered as gaps
+//! (see `gaps`), so deleted entries are passed only once.
 
+use std::cmp::Ordering;
 use std::iter::Peekable;
 use std::ops::Range;
 
@@ -11,128 +12,179 @@ use bytes::Bytes;
 
 use super::memtable::{Memtable, Writes};
 use crate::backend::Scan;
-use crate::backend::page::{Direction, Page, PageLimit};
+use crate::backend::packed::PackedEntries;
+use crate::backend::page::Direction;
+use crate::backend::span::{Caching, Span, SpanRequest, boundary_after};
+use crate::engines::memory::Memory;
 use crate::error::Error;
-use crate::key_encoding::after;
 
-/// Maximum number of entries that the first step reads from below. It doubles with each step.
-const FIRST_STEP_ENTRIES: usize = 256;
-
-/// Maximum number of entries that any step reads from below.
-const MAX_STEP_ENTRIES: usize = 8192;
-
-/// Number of steps per page that end at the next gap. Most gaps hide nothing, and resuming after
-/// one costs a seek, so later steps skip a gap only if they start in it.
+/// Number of spans per read that end at the next gap. Most gaps hide nothing, and resuming after
+/// one costs a seek, so later spans skip a gap only if they start in it.
 const MAX_STOPS_AT_GAPS: usize = 2;
 
-/// Minimum number of deleted entries for which a gap between two entries of a step is remembered.
+/// Minimum number of deleted entries for which a gap between two entries of a span is remembered.
 const MIN_INNER_GAP_ENTRIES: usize = 16;
 
-/// Reads a page from the layers below a memtable.
-pub(super) type ReadBelow<'a> = &'a dyn Fn(&Range<Bytes>, PageLimit) -> Result<Page, Error>;
+/// Minimum number of entries for which one range read of the tombstones is faster than lookups.
+const MIN_MERGED_ENTRIES: usize = 8;
 
-/// Returns a page of `range` as seen through `table`. `below` must read in the same direction.
-pub(super) fn page(
+/// Reads a span from the layers below a memtable.
+pub(super) type ReadBelow<'a> = &'a dyn Fn(SpanRequest<'_>, &mut Span) -> Result<(), Error>;
+
+/// Reads a span as seen through `table`.
+pub(super) fn read_span(
     table: &Memtable,
-    range: &Range<Bytes>,
-    direction: Direction,
-    mut limit: PageLimit,
+    request: SpanRequest<'_>,
+    span: &mut Span,
     below: ReadBelow<'_>,
-) -> Result<Page, Error> {
-    let (mut page, mut unread) = (Page::new(), range.clone());
-    let (mut max_step, mut steps, mut deleted) = (FIRST_STEP_ENTRIES, 0, 0);
-    while !unread.is_empty() && limit.entries > 0 {
-        let (trimmed, before_gap) = {
-            let mut gaps = table.gaps.lock();
-            let trimmed = gaps.trim(&unread);
-            let may_stop = steps < MAX_STOPS_AT_GAPS && !trimmed.is_empty();
-            let before_gap = may_stop.then(|| gaps.before_first(&trimmed, direction));
-            (trimmed, before_gap.flatten())
-        };
-        let step_limit = PageLimit {
-            // Read further ahead the more deleted entries there have been.
-            entries: limit.entries.saturating_add(deleted).min(max_step),
-            ..limit
-        };
-        let mut covered = unread.clone();
-        let mut entries = Page::new();
-        if !trimmed.is_empty() {
-            entries = below(before_gap.as_ref().unwrap_or(&trimmed), step_limit)?;
-            match (entries.last(), before_gap, direction) {
-                (Some((last, _)), ..) if step_limit.is_reached_by(&entries) => {
-                    covered = direction.through(&unread, last);
-                }
-                (_, Some(read), Direction::Forward) => covered.end = read.end,
-                (_, Some(read), Direction::Backward) => covered.start = read.start,
-                (_, None, _) => {}
-            }
+) -> Result<(), Error> {
+    let has_read_below = read_between_gaps(table, request, span, below)?;
+    let (direction, stored) = (request.direction, span.len());
+    // Values first, then tombstones: see `memtable`.
+    let covered = request.until(span.boundary.as_deref());
+    let has_more_values = table.values.append_to(covered, &mut span.entries);
+    let values = stored..span.len();
+    let mut live = match has_read_below {
+        true => drop_deleted(table, request, span, stored),
+        false => 0,
+    };
+    if has_more_values {
+        let last = span.key(values.end - 1);
+        while live > 0 && direction.compare(span.key(live - 1), last).is_gt() {
+            live -= 1;
         }
-        // Values first, then tombstones: see `memtable`.
-        let values = table
-            .values
-            .page_in(&covered.start, &covered.end, direction, limit);
-        if !trimmed.is_empty() {
-            deleted += drop_deleted(table, &covered, direction, &mut entries);
-        }
-        limit.fill(&mut page, merge(values, entries, direction));
-        unread = direction.rest(&unread, &covered);
-        (max_step, steps) = ((2 * max_step).min(MAX_STEP_ENTRIES), steps + 1);
+        span.boundary = Some(boundary_after(last, direction));
     }
-    Ok(page)
+    span.entries.merge(0..live, values, direction);
+    span.fit(request);
+    Ok(())
 }
 
-/// Removes the entries that `table` has deleted from `entries`, which are all that the lower layers
-/// have in `covered`, and remembers the gaps. Returns the number of entries removed.
+/// Reads a span from below, without the gaps. Returns `false` if a gap covers the whole range.
+fn read_between_gaps(
+    table: &Memtable,
+    request: SpanRequest<'_>,
+    span: &mut Span,
+    below: ReadBelow<'_>,
+) -> Result<bool, Error> {
+    let mut gaps = table.gaps.lock();
+    let Some(trimmed) = gaps.trim(request.start..request.end) else {
+        drop(gaps);
+        return below(request, span).map(|()| true);
+    };
+    let (start, end) = (&trimmed.start[..], &trimmed.end[..]);
+    if start >= end {
+        return Ok(false);
+    }
+    let may_stop = request.step < MAX_STOPS_AT_GAPS;
+    let next_gap = may_stop.then(|| gaps.first_in(start..end, request.direction));
+    let next_gap = next_gap.flatten();
+    drop(gaps);
+    let request = SpanRequest {
+        start,
+        end,
+        ..request
+    };
+    below(request.until(next_gap.as_deref()), span)?;
+    span.end_by(next_gap.as_deref());
+    Ok(true)
+}
+
+/// Of the span's first `stored` entries, which are all that the lower layers have in its range,
+/// moves those that `table` has not deleted to the front. Returns their number, and remembers the
+/// gaps.
 fn drop_deleted(
     table: &Memtable,
-    covered: &Range<Bytes>,
-    direction: Direction,
-    entries: &mut Page,
+    request: SpanRequest<'_>,
+    span: &mut Span,
+    stored: usize,
 ) -> usize {
-    let between = |one: Option<&Bytes>, other: Option<&Bytes>| {
-        let (low, high) = match direction {
-            Direction::Forward => (one, other),
-            Direction::Backward => (other, one),
+    // A gap without deleted entries only saves a seek, which the interval cache does too.
+    let min_outer_run = usize::from(request.caching != Caching::Bypass && span.skipped() == 0);
+    let (covered, entries) = (request.until(span.boundary.as_deref()), &mut span.entries);
+    let mut tombstones = Tombstones::read(table, covered, entries, stored);
+    if min_outer_run > 0 && tombstones.is_empty() {
+        return stored;
+    }
+    let add_gap = |entries: &PackedEntries, live: usize, next: Option<usize>| {
+        let previous = live.checked_sub(1);
+        let (low, high) = match request.direction {
+            Direction::Forward => (previous, next),
+            Direction::Backward => (next, previous),
         };
-        let start = low.map_or_else(|| covered.start.clone(), |low| after(low));
-        start..high.unwrap_or(&covered.end).clone()
+        let start = low.map(|low| boundary_after(entries.key(low), Direction::Forward));
+        let end = high.map_or(covered.end, |high| entries.key(high));
+        (table.gaps.lock()).insert(start.as_deref().unwrap_or(covered.start), end);
     };
-    let mut new_gaps = Vec::new();
-    let (mut kept, mut run) = (0usize, 0);
-    for at in 0..entries.len() {
-        let key = &entries[at].0;
-        if table.has_tombstone(key) {
+    let (mut live, mut run) = (0, 0);
+    for at in 0..stored {
+        if tombstones.has(entries, at) {
             run += 1;
             continue;
         }
-        let previous = kept.checked_sub(1).map(|previous| &entries[previous].0);
-        if previous.is_none() || run >= MIN_INNER_GAP_ENTRIES {
-            new_gaps.push(between(previous, Some(key)));
+        if run >= MIN_INNER_GAP_ENTRIES || live == 0 && run >= min_outer_run {
+            add_gap(entries, live, Some(at));
         }
-        entries.swap(kept, at);
-        (kept, run) = (kept + 1, 0);
+        entries.swap(live, at);
+        (live, run) = (live + 1, 0);
     }
-    let deleted = entries.len() - kept;
-    entries.truncate(kept);
-    new_gaps.push(between(entries.last().map(|(key, _)| key), None));
-    let mut gaps = table.gaps.lock();
-    new_gaps
-        .iter()
-        .for_each(|gap| gaps.insert(&gap.start, &gap.end));
-    deleted
+    if run >= min_outer_run {
+        add_gap(entries, live, None);
+    }
+    span.hidden += stored - live;
+    live
 }
 
-/// Merges two pages that were read in `direction`. For equal keys, `upper` wins.
-fn merge(mut upper: Page, lower: Page, direction: Direction) -> Page {
-    if upper.is_empty() {
-        return lower;
+/// Finds a memtable's tombstones for the entries of a span, in the order of the read.
+struct Tombstones<'a> {
+    table: &'a Memtable,
+    direction: Direction,
+    /// The indexes of the next tombstones, which follow the span's entries in their list.
+    next: Range<usize>,
+    /// Whether there may be further ones, which must be looked up.
+    has_more: bool,
+}
+
+impl<'a> Tombstones<'a> {
+    /// Appends the first tombstones for the first `count` of `entries`. There may be far more
+    /// tombstones than entries, so their number is limited.
+    fn read(
+        table: &'a Memtable,
+        mut covered: SpanRequest<'_>,
+        entries: &mut PackedEntries,
+        count: usize,
+    ) -> Tombstones<'a> {
+        let first = entries.len();
+        let is_one_shard = Memory::is_one_shard(covered.start, covered.end);
+        covered.limit.entries = 2 * count;
+        let has_more = match table.tombstones_near(covered.start) {
+            _ if !is_one_shard || count < MIN_MERGED_ENTRIES => true,
+            Some(tombstones) => tombstones.append_to(covered, entries),
+            None => false,
+        };
+        Tombstones {
+            table,
+            direction: covered.direction,
+            next: first..entries.len(),
+            has_more,
+        }
     }
-    if !lower.is_empty() {
-        upper.extend(lower);
-        direction.sort(&mut upper);
-        upper.dedup_by(|(later, _), (earlier, _)| later == earlier);
+
+    fn is_empty(&self) -> bool {
+        self.next.is_empty() && !self.has_more
     }
-    upper
+
+    /// Returns whether there is a tombstone for the entry `at`.
+    fn has(&mut self, entries: &PackedEntries, at: usize) -> bool {
+        let key = entries.key(at);
+        while !self.next.is_empty() {
+            match self.direction.compare(entries.key(self.next.start), key) {
+                Ordering::Less => self.next.start += 1,
+                order => return order.is_eq(),
+            }
+        }
+        self.has_more && self.table.has_tombstone(key)
+    }
 }
 
 /// An engine scan merged with a copy of the memtables' writes.

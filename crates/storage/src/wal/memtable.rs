@@ -1,7 +1,7 @@
 //! The writes of one WAL segment, in memory.
 //!
-//! Values and tombstones are in separate tables, so a range read iterates over values only. It
-//! looks up a tombstone only for an entry that a lower layer returned.
+//! Values and tombstones are in separate tables, so a range read reads only the few tombstones
+//! that it needs for the entries of the lower layers.
 //!
 //! A value takes precedence over a tombstone for the same key, and a tombstone is never removed. A
 //! delete adds the tombstone before it removes the value, and a read looks for the value first. A
@@ -9,7 +9,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -18,7 +17,7 @@ use super::gaps::Gaps;
 use super::sequential::SlotOrder;
 use crate::backend::page::Direction;
 use crate::backend::{Backend, Op};
-use crate::engines::memory::{Memory, SHARDS};
+use crate::engines::memory::Memory;
 use crate::key_encoding::after;
 
 /// The value of a tombstone that replaced a put in the same memtable. Others are empty.
@@ -32,8 +31,6 @@ pub(super) struct Memtable {
     pub(super) values: Memory,
     /// Allocated by the first delete.
     tombstones: OnceLock<Memory>,
-    /// One bit per shard that has tombstones. It saves a cache miss on reads of other shards.
-    has_tombstones: [AtomicU64; SHARDS.div_ceil(64)],
     pub(super) gaps: Mutex<Gaps>,
     pub(super) slot_order: Mutex<SlotOrder>,
 }
@@ -50,7 +47,6 @@ impl Memtable {
         Memtable {
             values: Memory::new(),
             tombstones: OnceLock::new(),
-            has_tombstones: std::array::from_fn(|_| AtomicU64::new(0)),
             gaps: Mutex::default(),
             slot_order: Mutex::default(),
         }
@@ -96,26 +92,16 @@ impl Memtable {
     /// Returns the change in memory use.
     fn delete(&self, key: &[u8]) -> i64 {
         let tombstones = self.tombstones.get_or_init(Memory::new);
-        let (word, bit) = self.tombstone_bit(key);
-        if word.load(Ordering::Relaxed) & bit == 0 {
-            word.fetch_or(bit, Ordering::Release);
-        }
         match self.values.seen(key, |_| ()) {
             Some(()) => tombstones.put(key, REPLACED_PUT) + self.values.delete(key),
             None => tombstones.put(key, &[]),
         }
     }
 
-    fn tombstone_bit(&self, key: &[u8]) -> (&AtomicU64, u64) {
-        let shard = Memory::shard_of(key);
-        (&self.has_tombstones[shard / 64], 1 << (shard % 64))
-    }
-
     /// Returns the table of tombstones, unless it has none in the key's shard.
-    fn tombstones_near(&self, key: &[u8]) -> Option<&Memory> {
-        let (word, bit) = self.tombstone_bit(key);
-        let has_any = word.load(Ordering::Acquire) & bit != 0;
-        self.tombstones.get().filter(|_| has_any)
+    pub(super) fn tombstones_near(&self, key: &[u8]) -> Option<&Memory> {
+        let tombstones = self.tombstones.get();
+        tombstones.filter(|tombstones| tombstones.has_entries_near(key))
     }
 
     /// Returns whether the key was deleted in this memtable. It may have been put again since.

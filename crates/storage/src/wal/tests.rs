@@ -6,6 +6,7 @@ use super::*;
 use crate::backend::take_page;
 use crate::engines::memory::Memory;
 use crate::key_encoding::{Space, StoreKey, after};
+use crate::layers::cached::Cached;
 
 #[path = "tests/cost.rs"]
 mod cost;
@@ -43,7 +44,10 @@ impl Disk {
         let page = self.0.memory.page_in(start, end, direction, limit);
         let mut range = Bytes::copy_from_slice(start)..Bytes::copy_from_slice(end);
         if let Some((last, _)) = page.last().filter(|_| limit.is_reached_by(&page)) {
-            range = direction.through(&range, last);
+            match direction {
+                Direction::Forward => range.end = after(last),
+                Direction::Backward => range.start = last.clone(),
+            }
         }
         let passed = self.0.written.lock().range(range).count();
         self.0.passed.fetch_add(passed, Ordering::Relaxed);
@@ -250,7 +254,8 @@ fn page_is_short_only_at_end_of_range() {
 #[test]
 fn random_pages_match_ordered_map() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::default());
-    let wal = Wal::with_logs_of(1 << 30, disk.clone(), dir.path()).unwrap();
+    let cached = Cached::with_capacity(disk.clone(), 48 << 10);
+    let wal = Wal::with_logs_of(1 << 30, cached, dir.path()).unwrap();
     let key = |n: u64| {
         Bytes::from(
             [
@@ -262,7 +267,7 @@ fn random_pages_match_ordered_map() {
     };
     let (mut seed, mut model) = (3, BTreeMap::new());
     let mut below = |bound: u64| random(&mut seed) % bound;
-    for step in 0..6_000u64 {
+    for step in 0..12_000u64 {
         if step % 150 == 0 {
             disk.stop(false);
             wal.shared.wait_for_flush().unwrap();
@@ -289,7 +294,21 @@ fn random_pages_match_ordered_map() {
         let bytes = [0, 100, usize::MAX, usize::MAX][below(4) as usize];
         let range = model.range(start.clone()..end.clone());
         let range = range.map(|(key, value)| Ok((key.clone(), value.clone())));
-        let (found, expected) = match below(2) {
+        let cached_page = |direction| {
+            let (limit, caching) = (PageLimit { entries, bytes }, crate::Caching::Fill);
+            read_page((&start, &end), direction, limit, |request, span| {
+                wal.read_span(SpanRequest { caching, ..request }, span)
+            })
+        };
+        let (found, expected) = match below(4) {
+            2 => (
+                cached_page(Direction::Forward),
+                take_page(range, entries, bytes),
+            ),
+            3 => (
+                cached_page(Direction::Backward),
+                take_page(range.rev(), entries, bytes),
+            ),
             0 => (
                 wal.page(&start, &end, entries, bytes),
                 take_page(range, entries, bytes),

@@ -110,7 +110,7 @@ impl Shared {
 
     /// Converts the error of a read. If it means corruption, starts the repair of the file that
     /// `locate` returns.
-    fn read_failure(
+    pub(super) fn read_failure(
         &self,
         error: lsm_tree::Error,
         locate: impl FnOnce() -> Option<TreeFile>,
@@ -143,7 +143,12 @@ impl Shared {
     }
 
     /// Returns the table that keeps the first entries of `start..=end` from being read.
-    fn locate_range(&self, start: &[u8], end: &[u8], direction: Direction) -> Option<TreeFile> {
+    pub(super) fn locate_range(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        direction: Direction,
+    ) -> Option<TreeFile> {
         let merged = Merged::new(self.tables());
         let _ = contain(|| {
             let mut entries = MvccStream::new(merged.entries(start, end))

@@ -13,6 +13,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
+use crate::backend::packed::PackedEntries;
 use crate::engines::prefetch;
 use crate::key_encoding::StoreKey;
 
@@ -70,6 +71,25 @@ impl Entry {
         key.truncate(length);
         key.extend_from_slice(self.rest());
         Bytes::from(key)
+    }
+
+    /// Appends the entry to `entries`. Returns the size of its key and value.
+    #[inline]
+    pub(super) fn append_to(&self, common: &CommonBytes, entries: &mut PackedEntries) -> usize {
+        let (length, value) = (common.stem_bytes + self.length(), self.value());
+        let append_key = |buffer: &mut Vec<u8>| {
+            // Copies of a fixed size need no call.
+            let start = buffer.len();
+            buffer.extend_from_slice(common.padded.as_flattened());
+            buffer.truncate(start + PART_BYTES + common.stem_bytes);
+            buffer.extend_from_slice(&self.head.to_be_bytes());
+            match self.rest() {
+                [] => buffer.truncate(start + length),
+                rest => buffer.extend_from_slice(rest),
+            }
+        };
+        entries.push_with(append_key, value);
+        length + value.len()
     }
 
     pub(super) fn value(&self) -> &[u8] {
@@ -141,6 +161,22 @@ impl Stem {
     fn append_to(&self, key: &mut Vec<u8>) {
         let parts = <[u64; 3]>::from(self.parts).map(u64::to_be_bytes);
         key.extend_from_slice(&parts.as_flattened()[..self.length]);
+    }
+}
+
+/// The prefix and stem of a run, as bytes.
+pub(super) struct CommonBytes {
+    padded: [[u8; PART_BYTES]; 4],
+    stem_bytes: usize,
+}
+
+impl CommonBytes {
+    pub(super) fn new(prefix: u64, stem: &Stem) -> CommonBytes {
+        let (first, second, third) = stem.parts;
+        CommonBytes {
+            padded: [prefix, first, second, third].map(u64::to_be_bytes),
+            stem_bytes: stem.length,
+        }
     }
 }
 

@@ -16,7 +16,10 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
-use super::entry::{Entry, SplitKey, Stem};
+use super::entry::{CommonBytes, Entry, SplitKey, Stem};
+use crate::backend::packed::PackedEntries;
+use crate::backend::page::PageLimit;
+use crate::backend::span::SpanRequest;
 use crate::engines::prefetch;
 
 /// Maximum entries per chunk: just under 512 bytes, a common allocator size class.
@@ -352,15 +355,41 @@ impl Run {
         start: &[u8],
         end: &[u8],
     ) -> impl DoubleEndedIterator<Item = (Bytes, &[u8])> {
+        let entries = self.chunks_between(start, end).flatten();
+        entries.map(|entry| entry.to_pair(self.prefix, &self.stem))
+    }
+
+    /// Appends the requested entries to `entries` until `limit`, which has room, is reached.
+    pub(super) fn append_to(
+        &self,
+        request: &SpanRequest<'_>,
+        limit: &mut PageLimit,
+        entries: &mut PackedEntries,
+    ) {
+        let common = CommonBytes::new(self.prefix, &self.stem);
+        let mut chunks = self.chunks_between(request.start, request.end);
+        while let Some(chunk) = request.direction.next(&mut chunks) {
+            let mut chunk = chunk.iter();
+            while let Some(entry) = request.direction.next(&mut chunk) {
+                limit.take_bytes(entry.append_to(&common, entries));
+                if limit.entries == 0 {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Returns the parts of the chunks that are in `start..end`.
+    fn chunks_between(
+        &self,
+        start: &[u8],
+        end: &[u8],
+    ) -> impl DoubleEndedIterator<Item = &[Entry]> {
         let (first, after) = (self.position_of(start), self.position_of(end));
-        let chunks = first.0..self.chunks.len().min(after.0 + 1);
-        let within = move |at: usize| {
+        (first.0..self.chunks.len().min(after.0 + 1)).map(move |at| {
             let entries = &self.chunks[at].entries;
             &entries[part(at, entries, first, after)]
-        };
-        chunks
-            .flat_map(within)
-            .map(|entry| entry.to_pair(self.prefix, &self.stem))
+        })
     }
 
     /// Deletes the entries of `start..end`. Returns their number and total size.

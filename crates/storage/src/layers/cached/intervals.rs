@@ -1,0 +1,175 @@
+//! The interval cache: fills an [`IntervalMap`] from range reads, concurrently with writes.
+//!
+//! **Invariant:** an interval equals the engine's contents, apart from a write that is in progress.
+//!
+//! A *fill* registers its range before it reads the engine. A write reaches the cache after the
+//! engine. It then either finds the fill and cancels it, or finds the interval and updates it. A
+//! read that fails adds nothing, so a corrupt entry is never recorded as absent.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use parking_lot::{RwLock, RwLockWriteGuard};
+
+use super::interval_map::{Change, INTERVAL_BYTES, Interval, IntervalMap, Key};
+use crate::backend::Backend;
+use crate::backend::layout::Layout;
+use crate::backend::page::Direction;
+use crate::backend::span::{Boundary, Caching, Span, SpanRequest};
+use crate::error::Error;
+use crate::key_encoding::StoreKey;
+
+/// Minimum number of entries that a fill reads. They cost about as much as its seek.
+const MIN_FILL_ENTRIES: usize = 16;
+
+/// The same if it continues an interval, as the reader of a queue does.
+const MIN_SEQUENTIAL_FILL_ENTRIES: usize = 128;
+
+/// A cache of key intervals.
+pub(super) struct IntervalCache {
+    state: RwLock<State>,
+    max_bytes: usize,
+}
+
+#[derive(Default)]
+struct State {
+    map: IntervalMap,
+    /// The ID and range of each fill that no write has cancelled. At most one per thread.
+    fills: Vec<(u64, Range<Boundary>)>,
+    last_fill: u64,
+}
+
+impl IntervalCache {
+    pub(super) fn new(max_bytes: u64) -> IntervalCache {
+        IntervalCache {
+            state: RwLock::default(),
+            max_bytes: usize::try_from(max_bytes).unwrap_or(usize::MAX),
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.state.read().map.bytes() as u64
+    }
+
+    /// See [`IntervalMap::get`].
+    pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        self.state.read().map.get(key)
+    }
+
+    /// Reads a span from the cache, or else from `engine`.
+    pub(super) fn read_span(
+        &self,
+        engine: &impl Backend,
+        request: SpanRequest<'_>,
+        span: &mut Span,
+    ) -> Result<(), Error> {
+        let state = self.state.read();
+        if state.map.read(request, span) {
+            return Ok(());
+        }
+        let may_fill = request.caching == Caching::Fill || state.map.bytes() < self.max_bytes / 2;
+        drop(state);
+        if !may_fill || !self.fill(engine, request, span)? {
+            return engine.read_span(request, span);
+        }
+        // Layout 1 passes any number of tombstones in one read.
+        if span.is_empty() && span.tombstones == 0 && engine.layout() == Layout::Current {
+            self.fill_around(engine, request.until(span.boundary()))?;
+        }
+        span.fit(request);
+        Ok(())
+    }
+
+    /// Reads a span from `engine`, up to the next interval, and caches it. It may exceed the
+    /// request's limit. Returns `false`, and reads nothing, if the read begins in an interval.
+    fn fill(
+        &self,
+        engine: &impl Backend,
+        request: SpanRequest<'_>,
+        span: &mut Span,
+    ) -> Result<bool, Error> {
+        let mut state = self.state.write();
+        let next = (state.map).first_in(request.start..request.end, request.direction);
+        let next = next.map(Boundary::from_slice);
+        let mut request = request.until(next.as_deref());
+        if request.is_empty() {
+            return Ok(false);
+        }
+        let min_entries = match state.map.is_continued_by(request) {
+            true => MIN_SEQUENTIAL_FILL_ENTRIES,
+            false => MIN_FILL_ENTRIES,
+        };
+        if request.limit.entries < min_entries {
+            request.limit.entries = min_entries;
+            request.limit.bytes = request.limit.bytes.min(INTERVAL_BYTES);
+        }
+        state.last_fill += 1;
+        let id = state.last_fill;
+        let range = Boundary::from_slice(request.start)..Boundary::from_slice(request.end);
+        state.fills.push((id, range));
+        drop(state);
+
+        let result = engine.read_span(request, span);
+        let intervals = result.map(|()| Interval::split(request, span));
+
+        let mut state = self.state.write();
+        let is_valid = state.fills.extract_if(.., |fill| fill.0 == id).count() > 0;
+        for (start, interval) in intervals?.into_iter().filter(|_| is_valid) {
+            state.map.insert(start, interval);
+        }
+        state.map.shrink_to(self.max_bytes);
+        span.end_by(next.as_deref());
+        Ok(true)
+    }
+
+    /// Extends an empty range within its collection. The elements are probably in a memtable, and
+    /// the bounds of their reads move with every push.
+    fn fill_around(&self, engine: &impl Backend, mut empty: SpanRequest<'_>) -> Result<(), Error> {
+        let Some(first) = StoreKey::element_stem(empty.start) else {
+            return Ok(());
+        };
+        let last = [first, &[u8::MAX; 8]].concat();
+        empty.limit.entries = 1;
+        for (start, end, direction) in [
+            (first, empty.start, Direction::Backward),
+            (empty.end, &last[..], Direction::Forward),
+        ] {
+            let side = SpanRequest {
+                start,
+                end,
+                direction,
+                ..empty
+            };
+            if !side.is_empty() {
+                self.fill(engine, side, &mut Span::default())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies a write that the engine has received.
+    pub(super) fn write(&self, key: &[u8], change: Change<'_>) {
+        let mut state = self.state.write();
+        (state.fills).retain(|(_, range)| *key < *range.start || *range.end <= *key);
+        state.map.write(key, change);
+        state.map.shrink_to(self.max_bytes);
+    }
+
+    /// Evicts the intervals with a key that `is_removed` from the engine, one at a time.
+    pub(super) fn evict(&self, is_removed: impl Fn(&[u8]) -> bool) {
+        let (mut state, mut from) = (self.state.write(), Key::default());
+        state.fills.clear();
+        while let Some(next) = state.map.evict_next(&from, &is_removed) {
+            from = next;
+            RwLockWriteGuard::bump(&mut state);
+        }
+    }
+
+    /// Evicts all intervals.
+    pub(super) fn clear(&self) {
+        let mut state = self.state.write();
+        state.fills.clear();
+        let evicted = std::mem::take(&mut state.map);
+        drop((state, evicted));
+    }
+}

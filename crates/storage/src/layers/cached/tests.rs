@@ -1,0 +1,340 @@
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use rkv_testkit::Rng;
+
+use super::*;
+use crate::backend::ingest::Value;
+use crate::backend::page::{Direction, Page};
+use crate::engines::memory::Memory;
+use crate::faults::BadBlocks;
+use crate::{PrefixSet, RangeCursor, Space};
+
+/// An engine that counts its reads and can be made to fail writes.
+#[derive(Default)]
+struct Counting {
+    engine: Memory,
+    reads: AtomicU64,
+    fails: AtomicBool,
+    bad_blocks: BadBlocks,
+    /// Runs once between a read and its return, like a concurrent thread.
+    after_read: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+}
+
+impl Counting {
+    fn finish_read<T>(&self, result: T) -> T {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        let interleaved = self.after_read.lock().take();
+        interleaved.into_iter().for_each(|run| run());
+        result
+    }
+}
+
+impl Backend for Counting {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.bad_blocks.check(key, &[key, &[0]].concat())?;
+        self.finish_read(self.engine.get(key))
+    }
+
+    fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
+        self.engine.read_span(request, span)?;
+        let covered = request.until(span.boundary());
+        self.finish_read(self.bad_blocks.check(covered.start, covered.end))
+    }
+
+    fn apply(&self, batch: &Batch) -> Result<(), Error> {
+        self.engine.apply(batch)?;
+        match self.fails.load(Ordering::Relaxed) {
+            true => Err(Error::Broken("injected failure".to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    fn push(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn sync(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8]) -> Scan {
+        self.engine.scan(start, end)
+    }
+
+    fn stats(&self) -> Stats {
+        self.engine.stats()
+    }
+}
+
+fn put(backend: &dyn Backend, value: &'static str) -> Result<(), Error> {
+    let mut batch = Batch::default();
+    batch.put(
+        Bytes::from_static(b"k"),
+        Bytes::from_static(value.as_bytes()),
+    );
+    backend.apply(&batch)
+}
+
+fn get(backend: &dyn Backend) -> Option<Bytes> {
+    backend.get(b"k").unwrap()
+}
+
+#[test]
+fn uncached_write_evicts_the_previous_value() {
+    let cached = Cached::new(Counting::default());
+    put(&cached, "old").unwrap();
+    let mut batch = Batch::default();
+    batch.put(Bytes::from_static(b"k"), Bytes::from_static(b"new"));
+    cached.apply_uncached(&batch).unwrap();
+    assert_eq!(cached.memory_use().entry_cache_bytes, 0);
+    assert_eq!(get(&cached).unwrap(), "new");
+}
+
+#[test]
+fn cached_entry_does_not_retain_the_buffer_of_its_write() {
+    let cached = Cached::new(Counting::default());
+    let buffer = Bytes::from(vec![7; 1 << 20]);
+    let mut batch = Batch::default();
+    batch.put(buffer.slice(..8), buffer.slice(8..16));
+    cached.apply(&batch).unwrap();
+    drop(batch);
+    assert!(buffer.is_unique());
+}
+
+#[test]
+fn read_returns_latest_write() {
+    let cached = Cached::new(Counting::default());
+    let reads = || cached.engine.reads.load(Ordering::Relaxed);
+    assert_eq!(get(&cached), None);
+    put(&cached, "1").unwrap();
+    assert_eq!((get(&cached), reads()), (Some("1".into()), 1));
+    put(&cached, "2").unwrap();
+    assert_eq!((get(&cached), reads()), (Some("2".into()), 1));
+    let mut batch = Batch::default();
+    batch.delete(Bytes::from_static(b"k"));
+    cached.apply(&batch).unwrap();
+    assert_eq!((get(&cached), reads()), (None, 2));
+    assert_eq!((get(&cached), reads()), (None, 2), "the miss is cached");
+    batch.put(Bytes::from_static(b"k"), Bytes::from_static(b"3"));
+    cached.apply_uncached(&batch).unwrap();
+    assert_eq!(
+        (get(&cached), get(&cached)),
+        (Some("3".into()), Some("3".into()))
+    );
+    assert_eq!(reads(), 3, "the value read is cached");
+    assert_eq!(cached.drop_range(b"a", b"z"), Ok(1));
+    assert_eq!(get(&cached), None);
+}
+
+#[test]
+fn failed_write_evicts_cached_entry() {
+    let cached = Cached::new(Counting::default());
+    put(&cached, "1").unwrap();
+    cached.engine.fails.store(true, Ordering::Relaxed);
+    assert!(put(&cached, "2").is_err());
+    assert_eq!(get(&cached), Some("2".into()));
+}
+
+#[test]
+fn read_overtaken_by_write_does_not_cache_stale_value() {
+    for (old, new) in [(Some(1), Some(2)), (Some(1), None), (None, Some(2))] {
+        for is_point in [false, true] {
+            let cached = Arc::new(Cached::new(Counting::default()));
+            write(&cached.engine, 5..6, old);
+            let writer = Arc::clone(&cached);
+            *cached.engine.after_read.lock() = Some(Box::new(move || write(&*writer, 5..6, new)));
+            match is_point {
+                true => drop(cached.get(&element(5))),
+                false => drop(read_all(&*cached, Caching::Fill)),
+            }
+            let value = cached.get(&element(5)).unwrap();
+            assert_eq!(value.map(|value| value.len()), new);
+            assert_eq!(
+                read_all(&*cached, Caching::Fill),
+                read_all(&*cached, Caching::Bypass)
+            );
+        }
+    }
+}
+
+const ELEMENTS: u64 = 600;
+
+/// Returns the key of an element. Each 200 have their own prefix.
+fn element(n: u64) -> Bytes {
+    let prefix = [1, 2, 0, 7, 128, 0, 0, (n / 200) as u8];
+    [&prefix[..], &[0; 9], &n.to_be_bytes()].concat().into()
+}
+
+/// Puts values of this length, or deletes the elements.
+fn write(backend: &dyn Backend, elements: Range<u64>, length: Option<usize>) {
+    let mut batch = Batch::default();
+    elements.for_each(|n| match length {
+        Some(length) => batch.put(element(n), vec![n as u8; length].into()),
+        None => batch.delete(element(n)),
+    });
+    // Some tests make the engine fail.
+    let _ = backend.apply(&batch);
+}
+
+fn read(
+    backend: &dyn Backend,
+    elements: Range<u64>,
+    (direction, caching): (Direction, Caching),
+    count: usize,
+) -> Result<Page, Error> {
+    let (start, end, mut page) = (element(elements.start), element(elements.end), Page::new());
+    let mut cursor = RangeCursor::new(&start, &end, direction, caching);
+    while page.len() < count
+        && let Some(span) =
+            cursor.read(count - page.len(), |it, span| backend.read_span(it, span))?
+    {
+        page.extend((0..span.len()).map(|at| span.to_entry(at)));
+    }
+    Ok(page)
+}
+
+fn read_all(backend: &dyn Backend, caching: Caching) -> Result<Page, Error> {
+    read(
+        backend,
+        0..ELEMENTS,
+        (Direction::Forward, caching),
+        usize::MAX,
+    )
+}
+
+fn filled(capacity: u64) -> Cached<Counting> {
+    let cached = Cached::with_capacity(Counting::default(), capacity);
+    write(&cached.engine, 0..ELEMENTS, Some(100));
+    cached
+}
+
+#[test]
+fn interval_answers_ranges_and_misses_also_after_writes() {
+    let cached = filled(1 << 20);
+    read_all(&cached, Caching::Fill).unwrap();
+    write(&cached, 100..500, None);
+    write(&cached, 300..310, Some(7));
+    assert_eq!(read_all(&cached, Caching::Fill).unwrap().len(), 210);
+    assert_eq!(cached.get(&element(200)), Ok(None));
+    assert!(cached.get(&element(3)).unwrap().is_some());
+    assert_eq!(cached.engine.reads.load(Ordering::Relaxed), 1);
+}
+
+#[test]
+fn moving_range_in_an_empty_collection_is_read_once() {
+    let cached = Cached::new(Counting::default());
+    for n in 1..100 {
+        read(
+            &cached,
+            100 - n..100 + n,
+            (Direction::Forward, Caching::Fill),
+            5,
+        )
+        .unwrap();
+    }
+    assert_eq!(cached.engine.reads.load(Ordering::Relaxed), 3);
+}
+
+#[test]
+fn bulk_reads_displace_no_interval() {
+    let cached = filled(48 << 10);
+    read(&cached, 0..80, (Direction::Forward, Caching::Fill), 99).unwrap();
+    let bytes = cached.memory_use().entry_cache_bytes;
+    read_all(&cached, Caching::Bypass).unwrap();
+    read_all(&cached, Caching::FillSpare).unwrap();
+    cached.page(&[], &[9], usize::MAX, usize::MAX).unwrap();
+    assert_eq!(cached.scan(&[], &[9]).count() as u64, ELEMENTS);
+    assert!(bytes > 0 && cached.memory_use().entry_cache_bytes == bytes);
+}
+
+#[test]
+fn corrupt_entry_is_never_cached_as_absent() {
+    let cached = filled(1 << 20);
+    cached.engine.bad_blocks.add(element(300)..element(301));
+    for _ in 0..2 {
+        assert!(read_all(&cached, Caching::Fill).is_err());
+        assert!(cached.get(&element(300)).is_err());
+    }
+    assert!(cached.memory_use().entry_cache_bytes == 0);
+}
+
+/// Changes the engine's contents in one of the ways that the caches must follow.
+fn random_change(cached: &Cached<Counting>, rng: &mut Rng) {
+    let (first, longest) = (rng.below(ELEMENTS), *rng.pick(&[1, 5, 150]));
+    let elements = first..ELEMENTS.min(first + 1 + rng.below(longest));
+    cached.engine.fails.store(rng.chance(50), Ordering::Relaxed);
+    match rng.below(60) {
+        0 => {
+            let mut set = PrefixSet::new(Space::Data, 2);
+            set.insert(rng.below(3) as u32, 7..=7);
+            let _ = cached.discard(&Discard::new(set));
+        }
+        1 => {
+            let _removal = cached.corruption.begin_removal(&[], "damage").unwrap();
+            write(&cached.engine, elements, None);
+        }
+        2..5 => write(cached, first..first + 1, Some(rng.below(30_000) as usize)),
+        5..20 => write(cached, elements, None),
+        20..35 => {
+            let body = rng.draw().to_be_bytes();
+            let write = |n: u64| (element(n), (n % 3 < 2).then(|| Value::new(&body)));
+            let _ = cached.ingest(Ingest {
+                writes: &|| Box::new(elements.clone().map(write)),
+                bytes: 0,
+                is_bulk_load: rng.chance(300),
+            });
+        }
+        _ => write(cached, elements, Some(rng.below(900) as usize)),
+    }
+}
+
+/// Returns whether random reads return the same with and without the caches.
+fn random_reads_agree(cached: &Cached<Counting>, rng: &mut Rng) -> bool {
+    let (engine, first) = (&cached.engine.engine, rng.below(ELEMENTS));
+    let (elements, key) = (first..first + rng.below(250), element(first));
+    let direction = *rng.pick(&[Direction::Forward, Direction::Backward]);
+    let (mode, count) = ((direction, Caching::Fill), *rng.pick(&[1, 20, 999]));
+    let checks_point = rng.chance(500);
+    (!checks_point || cached.get(&key) == engine.get(&key))
+        && read(cached, elements.clone(), mode, count) == read(engine, elements, mode, count)
+}
+
+#[test]
+fn caches_match_the_engine_and_stay_within_their_capacity() {
+    for seed in rkv_testkit::seeds(0, 30) {
+        let mut rng = Rng(seed);
+        let capacity = *rng.pick(&[0, 96 << 10, 384 << 10, 12 << 20]);
+        let cached = Arc::new(filled(capacity));
+        for step in 0..500 {
+            let (writer, mut writer_rng) = (Arc::clone(&cached), Rng(rng.draw()));
+            let change = move || random_change(&writer, &mut writer_rng);
+            *cached.engine.after_read.lock() = Some(Box::new(change));
+            // The change overtakes these reads if they miss. The same reads must then reflect it.
+            random_reads_agree(&cached, &mut Rng(rng.0));
+            cached.engine.finish_read(());
+            assert!(
+                random_reads_agree(&cached, &mut rng),
+                "seed {seed}, step {step}"
+            );
+            assert!(cached.memory_use().entry_cache_bytes <= capacity);
+        }
+    }
+}
+
+#[test]
+fn concurrent_fills_leave_no_stale_interval() {
+    let cached = &filled(192 << 10);
+    std::thread::scope(|scope| {
+        for seed in 1..3 {
+            let mut rng = Rng(seed);
+            scope.spawn(move || (0..4_000).for_each(|_| _ = random_reads_agree(cached, &mut rng)));
+        }
+        let mut rng = Rng(0);
+        for _ in 0..2_000 {
+            random_change(cached, &mut rng);
+            assert!(random_reads_agree(cached, &mut rng));
+        }
+    });
+}
