@@ -5,13 +5,15 @@
 //! together. No state is kept between calls, and a key that exists throughout a scan is returned
 //! exactly once.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use rkv_resp::arguments::scan::cursor;
 use rkv_ring::slot::SLOTS;
 
-use crate::encoding::head::{Body, Head};
+use crate::encoding::head::Head;
 use crate::error::Result;
-use crate::store::key_layout::key_of;
+use crate::store::key_layout::{slot_of, split_head};
 use crate::{Evaluation, Table};
 
 /// The number of key hash bits in a position.
@@ -31,79 +33,87 @@ pub fn scan_from(slot: u16) -> u64 {
     u64::from(slot) << HASH_BITS
 }
 
-/// Reads at least the requested number of keys from `position`, unless fewer remain. Includes
-/// expired keys, and omits the records' bodies. Also returns the next position, which is 0 at the
-/// end.
+/// Passes at least `limit` keys from `position` to `visitor`, unless fewer remain before
+/// `end_slot`. Includes expired keys, and omits the records' bodies. Returns the next position, which
+/// is 0 after the last slot. The visitor must not read the table.
+pub(crate) fn visit_keys(
+    on: &Evaluation<'_>,
+    (position, end_slot): (u64, u16),
+    limit: usize,
+    mut visitor: impl FnMut(&[u8], Head) -> Result<()>,
+) -> Result<u64> {
+    let mut next = Ok(scan_from(end_slot % SLOTS));
+    if position >= scan_from(end_slot) {
+        return next;
+    }
+    let hash = (position & ((1 << HASH_BITS) - 1)) << REST_BITS;
+    let (from, _) = on.context.place.heads((position >> HASH_BITS) as u16, hash);
+    let (_, to) = on.context.place.heads(end_slot - 1, 0);
+    let (mut count, mut last) = (0, position);
+    let mut visit = |store_key: &[u8], record: &[u8]| {
+        let (key, hash) = split_head(store_key);
+        let position = scan_from(slot_of(store_key).0) | hash >> REST_BITS;
+        if count >= limit.max(1) && position > last {
+            return Ok(Some(position));
+        }
+        (count, last) = (count + 1, position);
+        visitor(key, Head::decode_header(record)?).map(|()| None)
+    };
+    let expected = limit.saturating_add(1);
+    (on.changes).visit_heads(&from, &to, expected, &mut |store_key, record| {
+        let Some(end) = visit(store_key, record).transpose() else {
+            return ControlFlow::Continue(());
+        };
+        next = end;
+        ControlFlow::Break(())
+    })?;
+    next
+}
+
+/// Like [`visit_keys`] up to the last slot, but returns the keys.
 pub(crate) fn read_all(
     on: &Evaluation<'_>,
     position: u64,
     limit: usize,
 ) -> Result<(Vec<(Bytes, Head)>, u64)> {
-    read_within(on, position, limit, usize::MAX)
+    read_before(on, (position, SLOTS), limit)
+}
+
+fn read_before(
+    on: &Evaluation<'_>,
+    range: (u64, u16),
+    limit: usize,
+) -> Result<(Vec<(Bytes, Head)>, u64)> {
+    let mut records = Vec::new();
+    let next = visit_keys(on, range, limit, |key, head| {
+        records.push((Bytes::copy_from_slice(key), head));
+        Ok(())
+    })?;
+    Ok((records, next))
 }
 
 /// Like [`read_all`], but also stops after `max_empty` searches that found no key. Those occur
-/// where the store's slots hold the keys of other keyspaces.
+/// where the store's slots hold deleted keys, or those of other keyspaces.
 pub(crate) fn read_within(
     on: &Evaluation<'_>,
-    position: u64,
+    mut position: u64,
     limit: usize,
     max_empty: usize,
 ) -> Result<(Vec<(Bytes, Head)>, u64)> {
-    let key_prefix = on.context.place;
-    let (mut records, mut position, mut empty) = (Vec::new(), position, 0);
-    loop {
-        let slot = u16::try_from(position >> HASH_BITS).unwrap_or(SLOTS);
-        let next = match slot < SLOTS {
-            true => on.changes.next_slot(key_prefix, slot)?,
-            false => None,
-        };
-        let Some(next) = next else {
-            return Ok((records, 0));
-        };
-        if next > slot {
-            position = u64::from(next) << HASH_BITS;
+    let (mut records, mut empty) = (Vec::new(), 0);
+    while position < scan_from(SLOTS)
+        && let Some(used) =
+            (on.changes).next_slot(on.context.place, (position >> HASH_BITS) as u16)?
+    {
+        let end_slot = used.saturating_add(1).min(SLOTS);
+        let range = (position.max(scan_from(used)), end_slot);
+        let (page, next) = read_before(on, range, limit - records.len())?;
+        empty += usize::from(page.is_empty());
+        records.extend(page);
+        if next == 0 || records.len() >= limit || empty >= max_empty {
+            return Ok((records, next));
         }
-        let position_of = |hash: u64| u64::from(next) << HASH_BITS | hash >> REST_BITS;
-        let hash = (position & ((1 << HASH_BITS) - 1)) << REST_BITS;
-        let (from, end) = key_prefix.heads(next, hash);
-        let remaining = limit.saturating_sub(records.len()).max(1);
-        let mut heads = on.changes.range(&from, &end, remaining + 1)?;
-        position = match heads.get(remaining) {
-            None => u64::from(next + 1) << HASH_BITS,
-            Some((last, _)) => {
-                let last = position_of(key_of(last).1);
-                heads.retain(|(head, _)| position_of(key_of(head).1) < last);
-                match heads.is_empty() {
-                    false => last,
-                    // One position has more keys than requested, so read all of them.
-                    true => {
-                        let following = (last & ((1 << HASH_BITS) - 1)) + 1;
-                        let to = match following >> HASH_BITS {
-                            0 => key_prefix.heads(next, following << REST_BITS).0,
-                            _ => end,
-                        };
-                        heads = on.changes.range(&from, &to, usize::MAX)?;
-                        last + 1
-                    }
-                }
-            }
-        };
-        empty += usize::from(heads.is_empty());
-        for (head, value) in heads {
-            // Keep no value, which may be large.
-            let body = Body::Inline(Bytes::new());
-            records.push((
-                key_of(&head).0,
-                Head {
-                    body,
-                    ..Head::decode(value)?
-                },
-            ));
-        }
-        if records.len() >= limit || empty >= max_empty {
-            let is_over = position >> HASH_BITS >= u64::from(SLOTS);
-            return Ok((records, if is_over { 0 } else { position }));
-        }
+        position = next;
     }
+    Ok((records, 0))
 }

@@ -67,6 +67,6 @@ pub use store::budget::{Allowance, Budget, Exceeded};
 pub use store::changes::{Changes, Write, apply, range_back_over, range_over};
 pub use store::key_layout::KeyPrefix;
 pub use store::table::{EmptyTable, Entry, ReadError, Table};
-pub use store::visit::{Order, Visitor, visit_over};
+pub use store::visit::{Order, Visitor, visit_heads_over, visit_over};
 pub use store::write_index::WriteIndex;
 pub use values::rank::block_cache::BlockCache;

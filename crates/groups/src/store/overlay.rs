@@ -1,20 +1,21 @@
 //! Overlays pending writes on the stored table.
 //!
 //! Keys here and in the log always use prefix 0. Each replica maps them to its own prefixes.
+//! `stored_table` does that for reads.
+
+mod stored_table;
 
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use rkv_storage::Store;
-use rkv_types::store::key_layout::{put_replotted, replot, replotted, slot_of};
+use rkv_types::store::key_layout::slot_of;
 use rkv_types::{
-    Budget, EmptyTable, Entry, KeyPrefix, ReadError, Table, Write, WriteIndex, range_back_over,
-    range_over,
+    EmptyTable, Entry, KeyPrefix, Order, ReadError, Table, Visitor, Write, WriteIndex,
+    visit_heads_over, visit_over,
 };
 
-use crate::store::prefix_map::PrefixMap;
+pub(crate) use stored_table::StoredTable;
 
 /// Number of runs from which runs of similar length are merged.
 const MIN_RUNS_TO_MERGE: usize = 8;
@@ -246,157 +247,6 @@ impl Layer {
     }
 }
 
-/// The stored part of one replica's state.
-#[derive(Clone, Copy)]
-pub(crate) struct StoredTable<'a> {
-    pub(crate) store: &'a dyn Store,
-    pub(crate) prefix_map: &'a PrefixMap,
-    /// The budget that bounds the size of each page.
-    pub(crate) budget: Option<&'a Budget>,
-}
-
-impl<'a> StoredTable<'a> {
-    pub(crate) fn new(store: &'a dyn Store, prefix_map: &'a PrefixMap) -> StoredTable<'a> {
-        let budget = None;
-        StoredTable {
-            store,
-            prefix_map,
-            budget,
-        }
-    }
-
-    /// Returns a table whose range reads fail before they allocate more than `budget` allows.
-    pub(crate) fn metered(self, budget: &'a Budget) -> StoredTable<'a> {
-        let budget = Some(budget);
-        StoredTable { budget, ..self }
-    }
-
-    /// Calls `read` with the maximum number of bytes in its page.
-    fn page(
-        &self,
-        read: impl FnOnce(usize) -> Result<Vec<Entry>, rkv_storage::Error>,
-    ) -> Result<Vec<Entry>, ReadError> {
-        let read = |max_bytes| read(max_bytes).map_err(unreadable);
-        match self.budget {
-            Some(budget) => budget.read_page(read),
-            None => read(usize::MAX),
-        }
-    }
-}
-
-fn unreadable(error: impl std::fmt::Display) -> ReadError {
-    ReadError(error.to_string())
-}
-
-fn plain((key, value): Entry) -> Entry {
-    (replot(&key, 0), value)
-}
-
-impl StoredTable<'_> {
-    /// Asks the storage engine to prefetch these keys, so that their memory accesses overlap.
-    pub(crate) fn expect<'k>(&self, keys: impl Iterator<Item = &'k Bytes> + Clone) {
-        let prefix_of = |key: &Bytes| self.prefix_map.prefix_at(slot_of(key).0);
-        let mut buffer = Vec::with_capacity(keys.clone().map(Bytes::len).sum());
-        for key in keys.clone() {
-            // Prefetching another shard's key is a harmless miss.
-            put_replotted(&mut buffer, key, prefix_of(key).unwrap_or(0));
-        }
-        let mut rest = &buffer[..];
-        let replotted = keys.filter_map(|key| rest.split_off(..key.len()));
-        self.store.expect(&Vec::from_iter(replotted));
-    }
-
-    /// Maps a key range within one slot to store keys; `None` if it is outside this state.
-    fn between(&self, from: &[u8], to: &[u8]) -> Option<(Bytes, Bytes)> {
-        let prefix = self.prefix_map.prefix_at(slot_of(from).0)?;
-        let (from, to) = (replot(from, prefix), replot(to, prefix));
-        (from < to).then_some((from, to))
-    }
-
-    /// Returns the first of `slots` that may have keys under a prefix. Other prefixes are
-    /// interleaved and cost a seek per slot, so a long search ends at the slot that it has reached.
-    fn first_used(
-        &self,
-        key_prefix: KeyPrefix,
-        slots: Range<u16>,
-        prefix: u32,
-    ) -> Result<Option<u16>, ReadError> {
-        const MAX_SEEKS: usize = 16;
-        let (_, end) = key_prefix.heads(slots.end - 1, 0);
-        let end = replot(&end, prefix);
-        let mut slot = slots.start;
-        for _ in 0..MAX_SEEKS {
-            if slot >= slots.end {
-                break;
-            }
-            let (from, _) = key_prefix.heads(slot, 0);
-            let from = replot(&from, prefix);
-            let first = self.store.page(&from, &end, 1, usize::MAX);
-            let Some((first, _)) = first.map_err(unreadable)?.pop() else {
-                return Ok(None);
-            };
-            let (used, _) = slot_of(&first);
-            match replot(&first, prefix) == first && slot_of(&first).1 {
-                true => return Ok(Some(used)),
-                // The entry found sorts after or before this slot's metadata records.
-                false if first[..] > *replot(&key_prefix.heads(used, 0).0, prefix) => {
-                    slot = used + 1
-                }
-                false => slot = used,
-            }
-        }
-        Ok((slot < slots.end).then_some(slot))
-    }
-}
-
-impl Table for StoredTable<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        match self.prefix_map.prefix_at(slot_of(key).0) {
-            Some(prefix) => replotted(key, prefix, |key| self.store.get(key)).map_err(unreadable),
-            None => Ok(None),
-        }
-    }
-
-    fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), ReadError> {
-        match self.prefix_map.prefix_at(slot_of(key).0) {
-            Some(prefix) => {
-                let seen = replotted(key, prefix, |key| self.store.look(key, see));
-                return seen.map_err(unreadable);
-            }
-            None => see(None),
-        }
-        Ok(())
-    }
-
-    fn range(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, ReadError> {
-        let Some((from, to)) = self.between(from, to) else {
-            return Ok(Vec::new());
-        };
-        let page = self.page(|max_bytes| self.store.page(&from, &to, max, max_bytes))?;
-        Ok(page.into_iter().map(plain).collect())
-    }
-
-    fn range_back(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, ReadError> {
-        let Some((from, to)) = self.between(from, to) else {
-            return Ok(Vec::new());
-        };
-        let page = self.page(|max_bytes| self.store.page_back(&from, &to, max, max_bytes))?;
-        Ok(page.into_iter().map(plain).collect())
-    }
-
-    fn next_slot(&self, key_prefix: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
-        for (slots, prefix) in self.prefix_map.parts() {
-            let slots = slot.max(slots.start)..slots.end;
-            if !slots.is_empty()
-                && let Some(used) = self.first_used(key_prefix, slots, prefix)?
-            {
-                return Ok(Some(used));
-            }
-        }
-        Ok(None)
-    }
-}
-
 /// Layers over the stored state, topmost first.
 #[derive(Clone, Copy)]
 pub(crate) struct Layered<'a> {
@@ -409,13 +259,31 @@ impl Layered<'_> {
     /// [`u16::MAX`]. The entries of other replicas in the store count too.
     pub(crate) fn next_used_slot(&self, slot: u16) -> Result<u16, ReadError> {
         let (from, _) = KeyPrefix::default().heads(slot, 0);
-        let (_, end) = crate::store::layout::states();
-        let stored = self.stored.store.page(&from, &end, 1, usize::MAX);
-        let stored = stored.map_err(unreadable)?;
+        let stored = self.stored.first_used(slot..u16::MAX, None)?;
         let runs = self.layers.iter().flat_map(|layer| &layer.runs);
         let written = runs.filter_map(|run| Some(&run.from(&from).next()?.0));
-        let first = written.chain(stored.iter().map(|(key, _)| key));
-        Ok(first.map(|key| slot_of(key).0).min().unwrap_or(u16::MAX))
+        let slots = written.map(|key| slot_of(key).0).chain(stored);
+        Ok(slots.min().unwrap_or(u16::MAX))
+    }
+
+    /// Returns the first `max` entries of a range within one slot.
+    fn page(
+        &self,
+        (from, to): (&[u8], &[u8]),
+        order: Order,
+        max: usize,
+    ) -> Result<Vec<Entry>, ReadError> {
+        let is_affected_by =
+            |layer: &&Layer| layer.empties() || !layer.range(from, to).runs.is_empty();
+        if !self.layers.iter().any(is_affected_by) {
+            // This shares large values instead of copying them.
+            return self.stored.page((from, to), order, max);
+        }
+        self.stored.collect(max, |add| {
+            self.visit(from, to, order, max, &mut |key, value| {
+                add([key, value].map(Bytes::copy_from_slice).into())
+            })
+        })
     }
 
     /// Calls `read` with the top layer and the table visible below it; `None` without layers.
@@ -449,17 +317,45 @@ impl Table for Layered<'_> {
     }
 
     fn range(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, ReadError> {
-        let entries = self.over_others(|layer, below| {
-            range_over(below, |from, to| layer.range(from, to), (from, to), max)
-        });
-        entries.unwrap_or_else(|| self.stored.range(from, to, max))
+        self.page((from, to), Order::Ascending, max)
     }
 
     fn range_back(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, ReadError> {
-        let entries = self.over_others(|layer, below| {
-            range_back_over(below, |from, to| layer.range(from, to), (from, to), max)
+        self.page((from, to), Order::Descending, max)
+    }
+
+    fn visit(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        order: Order,
+        expected: usize,
+        visitor: &mut Visitor<'_>,
+    ) -> Result<(), ReadError> {
+        let visited = self.over_others(|layer, below| {
+            visit_over(
+                below,
+                layer.range(from, to),
+                (from, to),
+                order,
+                expected,
+                visitor,
+            )
         });
-        entries.unwrap_or_else(|| self.stored.range_back(from, to, max))
+        visited.unwrap_or_else(|| self.stored.visit(from, to, order, expected, visitor))
+    }
+
+    fn visit_heads(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        expected: usize,
+        visitor: &mut Visitor<'_>,
+    ) -> Result<(), ReadError> {
+        let visited = self.over_others(|layer, below| {
+            visit_heads_over(below, layer.range(from, to), (from, to), expected, visitor)
+        });
+        visited.unwrap_or_else(|| self.stored.visit_heads(from, to, expected, visitor))
     }
 
     fn next_slot(&self, key_prefix: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
@@ -479,13 +375,119 @@ impl Table for Layered<'_> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::ops::ControlFlow;
 
     use proptest::prelude::*;
-    use rkv_storage::Faults;
     use rkv_storage::engines::memory::Memory;
     use rkv_storage::store::direct::Direct;
+    use rkv_storage::{Faults, Store};
+    use rkv_types::store::key_layout::replot;
 
     use super::*;
+    use crate::store::prefix_map::PrefixMap;
+
+    /// Returns the first `max` metadata records from a slot and hash onwards.
+    fn heads(
+        table: &dyn Table,
+        (slot, hash): (u16, u64),
+        max: usize,
+    ) -> Result<Vec<Entry>, ReadError> {
+        let (from, _) = KeyPrefix::default().heads(slot, hash);
+        let (_, to) = KeyPrefix::default().heads(rkv_ring::slot::SLOTS - 1, 0);
+        let mut entries = Vec::new();
+        table.visit_heads(&from, &to, max / 2, &mut |key, value| {
+            entries.push([key, value].map(Bytes::copy_from_slice).into());
+            match entries.len() < max {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        })?;
+        Ok(entries)
+    }
+
+    #[test]
+    fn reads_match_ordered_map_among_elements_and_other_prefixes() {
+        let key = |slot: u16, hash: u64, is_element: bool| {
+            let mut key = KeyPrefix::default().heads(slot, hash).0.to_vec();
+            key[4] |= u8::from(is_element) << 7;
+            Bytes::from(key)
+        };
+        let mut prefix_map = PrefixMap::new(2..20, 4);
+        prefix_map.extend(38, 3);
+        for seed in 0..20 {
+            let mut rng = rkv_testkit::Rng(seed);
+            let store = Direct::new(Arc::new(Memory::new()), Faults::default());
+            let (mut model, mut batch) = (BTreeMap::new(), rkv_storage::Batch::default());
+            for _ in 0..*rng.pick(&[20, 300, 8_000]) {
+                let (slot, prefix) = (rng.below(40) as u16, 3 + rng.below(3) as u32);
+                let key = key(slot, rng.below(50), rng.chance(500));
+                batch.put(replot(&key, prefix), key.clone());
+                if prefix_map.prefix_at(slot) == Some(prefix) {
+                    model.insert(key.clone(), key);
+                }
+            }
+            store.apply(&batch).unwrap();
+            let mut layers = [Layer::default(), Layer::default()];
+            for index in 0..200 {
+                let key = key(2 + rng.below(36) as u16, rng.below(50), rng.chance(500));
+                let write = (key, rng.chance(400).then(|| index.to_string().into()));
+                rkv_types::apply(&mut model, [write.clone()]);
+                layers[index / 100].write(index as u64, vec![write]);
+            }
+            let (layers, stored) = (
+                &[&layers[1], &layers[0]],
+                StoredTable::new(&store, &prefix_map),
+            );
+            let table = Layered { layers, stored };
+            for _ in 0..50 {
+                let (slot, hash, max) =
+                    (rng.below(40) as u16, rng.below(50), *rng.pick(&[1, 9, 999]));
+                let expected = heads(&model, (slot, hash), max).unwrap();
+                assert_eq!(heads(&table, (slot, hash), max).unwrap(), expected);
+                if let Some((first, _)) = expected.first() {
+                    let used = table.next_slot(KeyPrefix::default(), slot).unwrap();
+                    assert!((slot..=slot_of(first).0).contains(&used.unwrap()));
+                }
+                let (from, to) = (&key(slot, hash, true), &key(slot, 45, true));
+                assert_eq!(
+                    table.range(from, to, max),
+                    Table::range(&model, from, to, max)
+                );
+                assert_eq!(
+                    table.range_back(from, to, max),
+                    model.range_back(from, to, max)
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn key_scan_charges_deleted_keys_to_its_budget() {
+        use rkv_storage::{Backend, Batch};
+        let (dir, engine) = (tempfile::tempdir().unwrap(), Memory::new());
+        let (mut puts, mut deletes) = (Batch::default(), Batch::default());
+        for n in 0..10_000u32 {
+            let key = KeyPrefix::default().head(&n.to_be_bytes());
+            puts.put(key.clone(), Bytes::new());
+            deletes.delete(key);
+        }
+        engine.apply(&puts).unwrap();
+        let wal = rkv_storage::wal::Wal::open(engine, dir.path()).unwrap();
+        wal.apply(&deletes).unwrap();
+        let store = Direct::new(Arc::new(wal), Faults::default());
+        let prefix_map = PrefixMap::new(0..rkv_ring::slot::SLOTS, 0);
+        let scan = |steps| {
+            let budget = crate::evaluate::budget::inline(&Default::default(), steps);
+            heads(
+                &StoredTable::new(&store, &prefix_map).metered(&budget),
+                (0, 0),
+                9,
+            )
+        };
+        assert!(scan(1_000).is_err());
+        assert_eq!(scan(u64::MAX), Ok(Vec::new()));
+        assert_eq!(scan(1_000), Ok(Vec::new()), "they are passed only once");
+    }
 
     #[test]
     fn search_for_a_used_slot_is_bounded_among_other_prefixes() {

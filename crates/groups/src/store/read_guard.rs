@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use rkv_storage::{Batch, Done, Error, Job, Snapshot, Stats, Store};
+use rkv_storage::{Batch, Done, Error, Job, Snapshot, Span, SpanRequest, Stats, Store};
 
 /// A store whose reads all fail once one has met corruption.
 pub(crate) struct ReadGuard {
@@ -115,6 +115,10 @@ impl Store for ReadGuard {
         bytes: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
         self.watch(self.store.page_back(start, end, entries, bytes))
+    }
+
+    fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
+        self.watch(self.store.read_span(request, span))
     }
 
     fn expect(&self, keys: &[&[u8]]) {

@@ -6,12 +6,13 @@
 //! handler never sees inconsistent data.
 
 use std::cell::Cell;
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use rkv_ring::slot::SLOTS;
 use rkv_types::store::key_layout::slot_of;
-use rkv_types::{Entry, KeyPrefix, ReadError, Table};
+use rkv_types::{Entry, KeyPrefix, Order, ReadError, Table, Visitor};
 
 /// The slots that have been written since a view was opened, one bit each.
 pub(crate) struct WrittenSlots([AtomicU64; SLOTS as usize / 64]);
@@ -113,6 +114,47 @@ impl Table for ReadView<'_> {
         self.check(self.is_written(from), false).and(page)
     }
 
+    fn visit(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        order: Order,
+        expected: usize,
+        visitor: &mut Visitor<'_>,
+    ) -> Result<(), ReadError> {
+        let mut checked = |key: &[u8], value: &[u8]| match self.is_written(from) {
+            true => ControlFlow::Break(()),
+            false => visitor(key, value),
+        };
+        let visited = self.table.visit(from, to, order, expected, &mut checked);
+        self.check(self.is_written(from), false).and(visited)
+    }
+
+    fn visit_heads(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        expected: usize,
+        visitor: &mut Visitor<'_>,
+    ) -> Result<(), ReadError> {
+        // Each entry validates the slots that the read has passed since the previous one.
+        let (mut slot, mut end_slot) = (slot_of(from).0, slot_of(to).0);
+        let mut checked = |key: &[u8], value: &[u8]| {
+            let (reached, _) = slot_of(key);
+            if !(slot..=reached).any(|slot| self.written.has(slot)) {
+                slot = reached;
+                if visitor(key, value).is_continue() {
+                    return ControlFlow::Continue(());
+                }
+            }
+            end_slot = reached;
+            ControlFlow::Break(())
+        };
+        let visited = self.table.visit_heads(from, to, expected, &mut checked);
+        let is_written = (slot..=end_slot).any(|slot| self.written.has(slot));
+        self.check(is_written, false).and(visited)
+    }
+
     fn next_slot(&self, key_prefix: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
         let next = self.table.next_slot(key_prefix, slot)?;
         let mut passed = slot..=next.unwrap_or(SLOTS - 1);
@@ -148,6 +190,23 @@ mod tests {
         assert!(view.get(&head("a")).is_err() && view.has_conflict());
         let view = ReadView::new(&EmptyTable, &written, true);
         assert!(view.next_slot(KeyPrefix::default(), 0).is_err());
+    }
+
+    #[test]
+    fn key_scan_conflicts_only_once_it_passes_a_written_slot() {
+        // The slots are in the order b, c, a.
+        let table =
+            std::collections::BTreeMap::from(["b", "a"].map(|key| (head(key), Bytes::new())));
+        let (written, prefix) = (written_to("c"), KeyPrefix::default());
+        let (from, to) = (prefix.heads(0, 0).0, prefix.heads(SLOTS - 1, 0).1);
+        for flow in [ControlFlow::Break(()), ControlFlow::Continue(())] {
+            let view = ReadView::new(&table, &written, true);
+            let visited = view.visit_heads(&from, &to, 1, &mut |key, _| {
+                assert_eq!(key, head("b"));
+                flow
+            });
+            assert_eq!(visited.is_ok(), flow.is_break());
+        }
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub(super) fn scan(on: &mut Evaluation<'_>, args: &[Bytes], kind: Type) -> Resul
     };
     let members = Members::open(on, &args[1], kind)?;
     if members.len() == 0 {
-        return Ok(page(0, Vec::new()));
+        return Ok(page(0, Reply::Array(Vec::new())));
     }
     let scanned = match kind {
         Type::Set => Scanned::Set,
@@ -41,12 +41,9 @@ pub(super) fn scan(on: &mut Evaluation<'_>, args: &[Bytes], kind: Type) -> Resul
             _ => {}
         }
     }
-    Ok(Reply::Array(vec![
-        Reply::bulk(next.to_string()),
-        reply.finish(),
-    ]))
+    Ok(page(next, reply.finish()))
 }
 
-pub(super) fn page(next: u64, parts: Vec<Bytes>) -> Reply {
-    Reply::Array(vec![Reply::bulk(next.to_string()), Reply::bulks(parts)])
+pub(super) fn page(next: u64, elements: Reply) -> Reply {
+    Reply::Array(vec![Reply::bulk(next.to_string()), elements])
 }

@@ -263,13 +263,22 @@ impl Head {
     }
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Head, ReadError> {
-        parse(bytes).ok_or_else(|| {
-            ReadError("a key's metadata record is corrupt or from a later version".into())
-        })
+        parse(bytes).ok_or_else(unreadable)
+    }
+
+    /// Like [`Head::decode`], but leaves the body empty.
+    pub(crate) fn decode_header(mut bytes: &[u8]) -> Result<Head, ReadError> {
+        Ok(parse_header(&mut bytes).ok_or_else(unreadable)?.0)
     }
 }
 
-fn parse(mut bytes: Bytes) -> Option<Head> {
+fn unreadable() -> ReadError {
+    ReadError("a key's metadata record is corrupt or from a later version".into())
+}
+
+/// Consumes all but the body. Returns a record with an empty body, and its flags.
+#[inline]
+fn parse_header(bytes: &mut impl Buf) -> Option<(Head, u8)> {
     if bytes.try_get_u8().ok()? != FORMAT {
         return None;
     }
@@ -283,19 +292,26 @@ fn parse(mut bytes: Bytes) -> Option<Head> {
         _ => Some(bytes.try_get_u64().ok()?),
     };
     let field_expiry = match flags & TYPE {
-        EXPIRING_HASH => Some(FieldExpiry::decode(&mut bytes)?),
+        EXPIRING_HASH => Some(FieldExpiry::decode(bytes)?),
         _ => None,
     };
-    let body = match flags & IS_SPLIT {
-        0 => Body::Inline(bytes),
-        _ => Body::Split(Split::decode(kind, flags, bytes)?),
-    };
-    Some(Head {
+    let body = Body::Inline(Bytes::new());
+    let head = Head {
         kind,
         expires_at_ms,
         field_expiry,
         body,
-    })
+    };
+    Some((head, flags))
+}
+
+fn parse(mut bytes: Bytes) -> Option<Head> {
+    let (head, flags) = parse_header(&mut bytes)?;
+    let body = match flags & IS_SPLIT {
+        0 => Body::Inline(bytes),
+        _ => Body::Split(Split::decode(head.kind, flags, bytes)?),
+    };
+    Some(Head { body, ..head })
 }
 
 impl Split {

@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::store::key_layout::slot_of;
 use crate::store::table::between;
+use crate::store::visit::visit_heads_over;
 use crate::{Budget, Entry, KeyPrefix, Order, ReadError, Table, Visitor, WriteIndex, visit_over};
 
 /// The size of the allocations that short keys and values share.
@@ -263,6 +264,24 @@ impl Table for Changes<'_> {
                 visit_over(self.table, written, (from, to), order, expected, visitor)
             }),
             None => visit_over(self.table, written, (from, to), order, expected, visitor),
+        }
+    }
+
+    fn visit_heads(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        expected: usize,
+        visitor: &mut Visitor<'_>,
+    ) -> Result<(), ReadError> {
+        let sorted = self.sorted();
+        let written = self.within(&sorted, between(from, to));
+        let read = |visitor: &mut Visitor<'_>| {
+            visit_heads_over(self.table, written, (from, to), expected, visitor)
+        };
+        match self.meter() {
+            Some(budget) => budget.visit(visitor, read),
+            None => read(visitor),
         }
     }
 

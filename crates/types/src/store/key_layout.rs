@@ -240,9 +240,14 @@ pub(crate) fn hash_of(head: &[u8]) -> &[u8] {
 
 /// Extracts the user key and its hash from the store key of a metadata record.
 pub fn key_of(head: &Bytes) -> (Bytes, u64) {
+    (head.slice(PLOT.end + HASH_BYTES..), split_head(head).1)
+}
+
+/// Like [`key_of`], for a borrowed store key.
+pub(crate) fn split_head(head: &[u8]) -> (&[u8], u64) {
     let hash = head[PLOT.end..PLOT.end + HASH_BYTES].iter();
     let hash = hash.fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-    (head.slice(PLOT.end + HASH_BYTES..), hash)
+    (&head[PLOT.end + HASH_BYTES..], hash)
 }
 
 /// Returns `key` with its plot (storage ID) replaced. A replica uses this to apply writes that
@@ -274,8 +279,9 @@ pub fn put_replotted(buffer: &mut Vec<u8>, key: &[u8], plot: u32) {
     set_plot(&mut buffer[begin..], plot);
 }
 
+/// Like [`replot`], in place.
 #[inline]
-fn set_plot(key: &mut [u8], plot: u32) {
+pub fn set_plot(key: &mut [u8], plot: u32) {
     if let Some(number) = key.get_mut(PLOT) {
         let mark = number[0] & 0x80;
         number.copy_from_slice(&plot.to_be_bytes());

@@ -1,7 +1,7 @@
 //! The read interface to the store: an ordered key-value table.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use rkv_ring::slot::SLOTS;
@@ -55,6 +55,34 @@ pub trait Table {
         visitor: &mut Visitor<'_>,
     ) -> Result<(), ReadError> {
         visit_in_pages(self, (from, to), order, expected, visitor)
+    }
+
+    /// Like an ascending [`Table::visit`] of the metadata records alone, in any number of slots.
+    /// `from` is a start and `to` a later end of [`KeyPrefix::heads`].
+    fn visit_heads(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        expected: usize,
+        visitor: &mut Visitor<'_>,
+    ) -> Result<(), ReadError> {
+        let (key_prefix, last_slot) = (KeyPrefix::of(from), key_layout::slot_of(to).0);
+        let (mut slot, mut left) = (key_layout::slot_of(from).0, expected);
+        let mut flow = ControlFlow::Continue(());
+        while flow.is_continue()
+            && slot <= last_slot
+            && let Some(used) = self.next_slot(key_prefix, slot)?
+        {
+            let (start, end) = key_prefix.heads(used, 0);
+            let (start, end) = (from.max(&start), to.min(&end));
+            self.visit(start, end, Order::Ascending, left, &mut |key, value| {
+                left = left.saturating_sub(1);
+                flow = visitor(key, value);
+                flow
+            })?;
+            slot = used.saturating_add(1);
+        }
+        Ok(())
     }
 
     /// Returns the first slot at or after `slot` that may have keys, or `None` if there is none.

@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::store::changes::after;
+use crate::store::key_layout::slot_of;
 use crate::{ReadError, Table};
 
 /// Maximum number of entries per range read of [`visit_in_pages`].
@@ -56,10 +57,34 @@ pub(crate) fn visit_in_pages<T: Table + ?Sized>(
 /// `from..to`, one per key, in ascending order.
 pub fn visit_over<'a>(
     table: &dyn Table,
-    mut written: impl DoubleEndedIterator<Item = (&'a Bytes, &'a Option<Bytes>)>,
+    written: impl DoubleEndedIterator<Item = (&'a Bytes, &'a Option<Bytes>)>,
     (from, to): (&[u8], &[u8]),
     order: Order,
     expected: usize,
+    visitor: &mut Visitor<'_>,
+) -> Result<(), ReadError> {
+    let below = |visitor: &mut Visitor<'_>| table.visit(from, to, order, expected, visitor);
+    visit_merged(below, written, order, visitor)
+}
+
+/// Like [`visit_over`], for [`Table::visit_heads`].
+pub fn visit_heads_over<'a>(
+    table: &dyn Table,
+    written: impl DoubleEndedIterator<Item = (&'a Bytes, &'a Option<Bytes>)>,
+    (from, to): (&[u8], &[u8]),
+    expected: usize,
+    visitor: &mut Visitor<'_>,
+) -> Result<(), ReadError> {
+    let below = |visitor: &mut Visitor<'_>| table.visit_heads(from, to, expected, visitor);
+    let heads = written.filter(|(key, _)| slot_of(key).1);
+    visit_merged(below, heads, Order::Ascending, visitor)
+}
+
+/// Merges the entries that `below` visits with writes, which take precedence.
+fn visit_merged<'a>(
+    below: impl FnOnce(&mut Visitor<'_>) -> Result<(), ReadError>,
+    mut written: impl DoubleEndedIterator<Item = (&'a Bytes, &'a Option<Bytes>)>,
+    order: Order,
     visitor: &mut Visitor<'_>,
 ) -> Result<(), ReadError> {
     let mut next_write = || match order {
@@ -68,7 +93,7 @@ pub fn visit_over<'a>(
     };
     let mut pending = next_write();
     if pending.is_none() {
-        return table.visit(from, to, order, expected, visitor);
+        return below(visitor);
     }
     let mut merge = |key: &[u8], value: &[u8]| -> ControlFlow<()> {
         while let Some((written_key, written_value)) = pending {
@@ -90,7 +115,7 @@ pub fn visit_over<'a>(
         visitor(key, value)
     };
     let mut flow = ControlFlow::Continue(());
-    table.visit(from, to, order, expected, &mut |key, value| {
+    below(&mut |key, value| {
         flow = merge(key, value);
         flow
     })?;
