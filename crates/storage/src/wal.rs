@@ -508,6 +508,15 @@ impl<B: Backend> Backend for Wal<B> {
         }
     }
 
+    fn look(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
+        let tables = self.shared.tables.read();
+        if tables.active.look(key, see) || tables.sealed.iter().any(|it| it.look(key, see)) {
+            return Ok(());
+        }
+        drop(tables);
+        self.shared.engine.look(key, see)
+    }
+
     /// Prefetches from the active memtable only.
     fn expect(&self, keys: &[&[u8]]) {
         self.shared.tables.read().active.expect(keys);

@@ -372,7 +372,8 @@ impl ReplicaStore {
         key: &[u8],
         see: &mut dyn FnMut(Option<&[u8]>),
     ) -> Result<(), Error> {
-        if self.mask.is_on() || self.is_leaving(key) {
+        // A disk store would hold its memtable lock, and the closure of a service may read again.
+        if self.mask.is_on() || self.is_leaving(key) || !store.is_volatile() {
             see(self.get(store, key)?.as_deref());
             return Ok(());
         }

@@ -151,6 +151,20 @@ impl<B: Backend> Backend for Fenced<B> {
         })
     }
 
+    fn look(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
+        let (changes, mut is_seen) = (self.losses.changes(), false);
+        self.engine.look(key, &mut |value| {
+            is_seen = self.losses.is_empty() && self.losses.changes() == changes;
+            if is_seen {
+                see(value);
+            }
+        })?;
+        if !is_seen {
+            see(self.get(key)?.as_deref());
+        }
+        Ok(())
+    }
+
     fn scan(&self, start: &[u8], end: &[u8]) -> Scan {
         if start >= end {
             return Box::new(std::iter::empty());
@@ -282,6 +296,13 @@ mod tests {
     fn read_fails_only_if_it_covers_a_lost_range() {
         let fenced = damaged();
         assert!(fenced.get(b"c").is_err() && fenced.get(b"e").is_ok());
+        let mut seen = Vec::new();
+        let results =
+            [b"c", b"f"].map(|key| fenced.look(key, &mut |value| seen.push(value.is_some())));
+        assert_eq!(
+            (results.map(|it| it.is_ok()), seen),
+            ([false, true], vec![true])
+        );
         for (entries, is_ok) in [(2, true), (3, false)] {
             assert_eq!(fenced.page(b"a", b"z", entries, 99).is_ok(), is_ok);
             assert_eq!(fenced.page_back(b"a", b"z", entries, 99).is_ok(), is_ok);

@@ -6,7 +6,7 @@
 //! closes and reopens it. Meanwhile reads and writes fail immediately, so that coordinators use
 //! other replicas. An engine that turns out to be corrupt stays closed.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -382,6 +382,15 @@ impl Backend for Reopening {
         self.shared.watch(guard, |engine| engine.get(key))
     }
 
+    fn look(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
+        // A panic of the caller is no failure of the engine.
+        let (guard, mut seen) = (self.shared.engine()?, Ok(()));
+        let mut contained =
+            |value: Option<&[u8]>| seen = catch_unwind(AssertUnwindSafe(|| see(value)));
+        let result = (self.shared).watch(guard, |engine| engine.look(key, &mut contained));
+        seen.map_or_else(|panic| resume_unwind(panic), |()| result)
+    }
+
     fn expect(&self, keys: &[&[u8]]) {
         if let Ok(guard) = self.shared.engine() {
             guard.engine.expect(keys);
@@ -593,6 +602,15 @@ mod tests {
         let mut batch = Batch::default();
         batch.put(Bytes::from(key), Bytes::from("v"));
         batch
+    }
+
+    #[test]
+    fn panic_of_a_reader_does_not_fail_the_engine() {
+        let opener: Opener = Box::new(|_| Ok(Box::new(Memory::new())));
+        let engine = Reopening::open(opener, Box::new(|| None)).unwrap();
+        let read = || engine.look(b"a", &mut |_| panic!("injected panic"));
+        assert!(catch_unwind(AssertUnwindSafe(read)).is_err());
+        assert!(engine.problems().is_empty() && engine.life() == 1);
     }
 
     #[test]

@@ -213,7 +213,7 @@ impl Store for Writer {
     forward! {
         [backend]
         get, page, page_back, expect, life, compact, layout, upgrade_layout, take_damaged, losses,
-        read_span, scrub, stats, is_congested, is_lost, is_volatile
+        look, read_span, scrub, stats, is_congested, is_lost, is_volatile
     }
 
     fn submit(&self, job: Job) {

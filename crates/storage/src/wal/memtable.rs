@@ -118,6 +118,12 @@ impl Memtable {
         }
     }
 
+    /// Like [`Backend::look`]. Returns `false`, without calling `see`, if the key was not written.
+    pub(super) fn look(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> bool {
+        let seen = self.values.seen(key, |value| see(Some(value)));
+        (seen.or_else(|| self.has_tombstone(key).then(|| see(None)))).is_some()
+    }
+
     /// See [`Backend::expect`].
     pub(super) fn expect(&self, keys: &[&[u8]]) {
         self.values.expect(keys);

@@ -184,6 +184,10 @@ fn assert_matches(logged: &Wal<Disk>, model: &BTreeMap<Bytes, Bytes>) {
     }
     for n in 0..300 {
         assert_eq!(logged.get(&key(n)).unwrap().as_ref(), model.get(&key(n)));
+        let mut seen = Vec::new();
+        let mut see = |value: Option<&[u8]>| seen.push(value.map(Bytes::copy_from_slice));
+        logged.look(&key(n), &mut see).unwrap();
+        assert_eq!(seen, [model.get(&key(n)).cloned()]);
     }
 }
 
