@@ -57,6 +57,10 @@ pub(crate) struct Coordinator {
     /// Requests that arrived since the last settle.
     new_requests: Vec<PendingRequest>,
     open: BTreeMap<u64, OpenRequest>,
+    /// The open requests that share this node's session: all but probes and blocking ones.
+    in_session: BTreeSet<u64>,
+    /// The numbers of the open blocking requests.
+    blocking: BTreeMap<RequestId, u64>,
     /// The next wake-up time of each request.
     dues: BTreeSet<(u64, u64)>,
     leaders: BTreeMap<GroupId, NodeName>,
@@ -171,6 +175,8 @@ impl Coordinator {
             last: 0,
             new_requests: Vec::new(),
             open: BTreeMap::new(),
+            in_session: BTreeSet::new(),
+            blocking: BTreeMap::new(),
             dues: BTreeSet::new(),
             leaders: BTreeMap::new(),
             routes: Routes::default(),
@@ -241,8 +247,6 @@ impl Coordinator {
             true => until_ms.saturating_add(SCRIPT_MS),
             false => until_ms,
         };
-        self.last += 1;
-        self.dues.insert((now, self.last));
         let waits = request.waits_ms.map(|waits_ms| {
             let lane = self.free_lanes.pop_first().unwrap_or_else(|| {
                 self.lanes += 1;
@@ -266,7 +270,20 @@ impl Coordinator {
             batch,
             ..OpenRequest::default()
         };
+        self.insert(open);
+    }
+
+    /// Opens a request, and returns its number.
+    fn insert(&mut self, open: OpenRequest) -> u64 {
+        self.last += 1;
+        self.dues.insert((open.due, self.last));
+        if open.waits.is_some() {
+            self.blocking.insert(open.request_id, self.last);
+        } else if open.probes.is_none() {
+            self.in_session.insert(self.last);
+        }
         self.open.insert(self.last, open);
+        self.last
     }
 
     /// Discards learned routes, which the new ring may supersede.
@@ -334,7 +351,11 @@ impl Coordinator {
     fn remove(&mut self, number: u64) -> Option<OpenRequest> {
         let open = self.open.remove(&number)?;
         self.dues.remove(&(open.due, number));
-        self.free_lanes.extend(open.waits.map(|waits| waits.lane));
+        self.in_session.remove(&number);
+        if let Some(waits) = open.waits {
+            self.free_lanes.insert(waits.lane);
+            self.blocking.remove(&open.request_id);
+        }
         for part in open.parts.keys() {
             self.remove(*part);
         }
@@ -354,10 +375,7 @@ impl Coordinator {
         let (node, lowest_open) = match waits {
             Some(Waits { lane, .. }) => (format!("{}~{lane}", self.life).as_str().into(), number),
             None => {
-                let is_in_session =
-                    |open: &OpenRequest| open.waits.is_none() && open.probes.is_none();
-                let mut open = self.open.iter().filter(|(_, open)| is_in_session(open));
-                let lowest = open.next().map_or(number, |(number, _)| *number);
+                let lowest = self.in_session.first().copied().unwrap_or(number);
                 (self.life.clone(), lowest)
             }
         };

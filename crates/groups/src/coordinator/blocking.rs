@@ -73,12 +73,6 @@ impl Coordinator {
         GroupMessage::Claim { group, id, token }
     }
 
-    fn find_blocking(&self, request_id: RequestId) -> Option<u64> {
-        let mut open = self.open.iter();
-        let blocking = open.find(|(_, open)| open.waits.is_some() && open.request_id == request_id);
-        blocking.map(|(number, _)| *number)
-    }
-
     /// Cancels a blocking request whose client has disconnected. A pop that is already in flight
     /// can still complete it, because the client may only have closed its sending side.
     pub(crate) fn forget(&mut self, now: u64, request_id: RequestId, out: &mut Outbox) {
@@ -93,7 +87,7 @@ impl Coordinator {
                 result,
             });
         }
-        let Some(number) = self.find_blocking(request_id) else {
+        let Some(&number) = self.blocking.get(&request_id) else {
             return;
         };
         self.cancel_at_leader(number, out);
@@ -125,7 +119,7 @@ impl Coordinator {
         {
             new.request.waits_ms = new.request.waits_ms.map(|_| 0);
         }
-        let Some(number) = self.find_blocking(request_id) else {
+        let Some(&number) = self.blocking.get(&request_id) else {
             return;
         };
         if let Some(open) = self.open.get_mut(&number) {

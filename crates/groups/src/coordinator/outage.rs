@@ -8,9 +8,8 @@
 use rkv_raft::{Fault, GroupId};
 use rkv_ring::NodeName;
 
-use super::Coordinator;
-use super::request_batch::PendingRequest;
-use crate::event::{Failure, ListedGroup, RequestId};
+use super::{Coordinator, OpenRequest};
+use crate::event::{Failure, ListedGroup};
 use crate::outbox::Outbox;
 use crate::request::Request;
 
@@ -118,19 +117,16 @@ impl Coordinator {
     }
 
     fn begin_probe(&mut self, now: u64, ring_group: &ListedGroup) {
-        let ping = Request::single(vec!["ping".into()]);
-        let pending = PendingRequest {
-            request_id: RequestId(0),
+        let number = self.insert(OpenRequest {
             keyspace: ring_group.keyspace.clone(),
-            request: ping.into(),
+            body: Request::single(vec!["ping".into()]).encode(),
             until_ms: u64::MAX,
-        };
-        self.begin(now, pending.request.clone(), vec![pending]);
-        if let Some(open) = self.open.get_mut(&self.last) {
-            open.probes = Some(ring_group.group);
-        }
+            due: now,
+            probes: Some(ring_group.group),
+            ..OpenRequest::default()
+        });
         if let Some(outage) = self.outages.get_mut(&ring_group.group) {
-            outage.probe = Some(self.last);
+            outage.probe = Some(number);
         }
     }
 

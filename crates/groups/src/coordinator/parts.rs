@@ -29,11 +29,9 @@ impl Coordinator {
         };
         let parts: Vec<OpenRequest> = parts.into_iter().map(part).collect();
         for part in parts {
-            self.last += 1;
-            self.dues.insert((now, self.last));
-            self.open.insert(self.last, part);
+            let number = self.insert(part);
             if let Some(open) = self.open.get_mut(&parent) {
-                open.parts.insert(self.last, None);
+                open.parts.insert(number, None);
             }
         }
         self.wake(parent, u64::MAX);

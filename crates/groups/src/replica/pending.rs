@@ -9,11 +9,11 @@
 mod client_sessions;
 pub(super) mod presence;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rkv_messages::groups::GroupReply;
-use rkv_raft::{CommandId, Fault, Rejection, RequestId};
+use rkv_raft::{CommandId, Fault, Rejection, RequestId, WriteId};
 use rkv_ring::NodeName;
 
 use super::context::ReplicaContext;
@@ -255,10 +255,17 @@ impl LeaderRequest {
     }
 }
 
-/// The requests that await their replies, in the order in which they were added.
+/// The requests that await their replies, in the order in which they were added. Thousands of them
+/// may be blocked, so the path of a request uses only the indexes.
 #[derive(Default)]
 pub(crate) struct PendingRequests {
     requests: BTreeMap<RequestId, LeaderRequest>,
+    /// Their IDs by the numbers that their coordinators have given them.
+    by_number: BTreeSet<(u64, RequestId)>,
+    /// The IDs of their client writes. A request that repeats one is rejected on arrival.
+    client_writes: BTreeSet<WriteId>,
+    /// The sum of [`LeaderRequest::writes`].
+    logged_commands: usize,
     last_id: u64,
 }
 
@@ -267,6 +274,10 @@ impl PendingRequests {
     pub(super) fn add(&mut self, request: LeaderRequest) -> RequestId {
         self.last_id += 1;
         let id = RequestId(self.last_id);
+        self.by_number.insert((request.id.number, id));
+        let writes = request.client_writes.iter();
+        self.client_writes.extend(writes.map(|(write, _)| *write));
+        self.logged_commands += request.writes;
         self.requests.insert(id, request);
         id
     }
@@ -280,13 +291,29 @@ impl PendingRequests {
     }
 
     pub(super) fn remove(&mut self, id: RequestId) -> Option<LeaderRequest> {
-        self.requests.remove(&id)
+        let request = self.requests.remove(&id)?;
+        self.by_number.remove(&(request.id.number, id));
+        for (write, _) in &request.client_writes {
+            self.client_writes.remove(write);
+        }
+        self.logged_commands -= request.writes;
+        Some(request)
+    }
+
+    fn id_of(&self, command: &CommandId) -> Option<RequestId> {
+        let number = command.number;
+        let candidates = self
+            .by_number
+            .range((number, RequestId(0))..=(number, RequestId(u64::MAX)));
+        candidates
+            .map(|(_, id)| *id)
+            .find(|id| self.requests[id].is(command))
     }
 
     /// Returns the request to which its coordinator has given this ID.
     pub(super) fn find(&mut self, id: &CommandId) -> Option<(RequestId, &mut LeaderRequest)> {
-        let mut requests = self.requests.iter_mut();
-        requests.find_map(|(key, request)| request.is(id).then_some((*key, request)))
+        let id = self.id_of(id)?;
+        Some((id, self.get_mut(id)?))
     }
 
     /// Returns the requests that `node` coordinates.
@@ -299,7 +326,7 @@ impl PendingRequests {
     }
 
     pub(crate) fn contains(&self, id: &CommandId) -> bool {
-        self.requests.values().any(|request| request.is(id))
+        self.id_of(id).is_some()
     }
 
     /// Returns whether some write has not been appended yet.
@@ -310,7 +337,7 @@ impl PendingRequests {
 
     /// Returns the number of commands that are logged, or about to be.
     pub(super) fn logged_commands(&self) -> usize {
-        self.requests.values().map(|request| request.writes).sum()
+        self.logged_commands
     }
 
     /// Completes a request with a reply that has no body, if it is still pending.
@@ -349,8 +376,8 @@ impl PendingRequests {
 
     /// Completes all requests with an unknown outcome, because the replica has stopped serving.
     pub(super) fn abandon_all(&mut self, env: &mut ReplicaContext<'_>) {
-        for (_, request) in std::mem::take(&mut self.requests) {
-            request.reject(GroupReply::Unsure, env);
+        while let Some((&id, _)) = self.requests.first_key_value() {
+            self.reject(id, GroupReply::Unsure, env);
         }
     }
 }

@@ -8,7 +8,7 @@
 //! `reservations`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{Bound, Range};
 
 use bytes::Bytes;
 use rkv_messages::groups::GroupMessage;
@@ -30,12 +30,22 @@ const TIMEOUT_RETRY_MS: u64 = 10;
 #[derive(Default)]
 pub(crate) struct BlockedClients {
     all: BTreeMap<RequestId, Waits>,
-    by_key: BTreeMap<Bytes, BTreeSet<RequestId>>,
+    by_key: BTreeMap<Bytes, Queue>,
+    /// The requests that may have a wake-up or a claim.
+    woken: BTreeSet<RequestId>,
     /// The next wake-up time of each request.
     dues: BTreeSet<(u64, RequestId)>,
     /// Changed keys on which a request is blocked.
     changed: BTreeSet<Bytes>,
     reservations: Reservations,
+}
+
+/// The requests that are blocked on one key.
+#[derive(Default)]
+struct Queue {
+    all: BTreeSet<RequestId>,
+    /// Those of XREAD and XREADGROUP.
+    stream_readers: BTreeSet<RequestId>,
 }
 
 struct Waits {
@@ -72,7 +82,17 @@ impl BlockedClients {
             return;
         };
         request.presence.revoke();
+        let is_group = request
+            .body
+            .as_ref()
+            .is_some_and(Request::is_of_stream_group);
+        let reads_stream = is_group || !request.traits.is_write;
         let id = pending.add(request);
+        for key in &keys {
+            let queue = self.by_key.entry(key.clone()).or_default();
+            queue.all.insert(id);
+            queue.stream_readers.extend(reads_stream.then_some(id));
+        }
         self.add(now, id, keys, waits_ms);
         if have_data {
             self.revisit(id);
@@ -80,9 +100,6 @@ impl BlockedClients {
     }
 
     fn add(&mut self, now: u64, request: RequestId, keys: Vec<Bytes>, waits_ms: u64) {
-        for key in &keys {
-            self.by_key.entry(key.clone()).or_default().insert(request);
-        }
         let until_ms = now.saturating_add(waits_ms);
         let waits = Waits {
             keys,
@@ -94,9 +111,21 @@ impl BlockedClients {
         self.all.insert(request, waits);
     }
 
-    /// Returns the requests that are blocked on `key`, in order.
-    pub(super) fn queue(&self, key: &Bytes) -> impl Iterator<Item = RequestId> {
-        self.by_key.get(key).into_iter().flatten().copied()
+    /// Returns the first request that is blocked on `key`, or the one that follows `after`. With
+    /// `skips_pops`, only the readers of streams count.
+    pub(super) fn next_in_queue(
+        &self,
+        key: &Bytes,
+        after: Option<RequestId>,
+        skips_pops: bool,
+    ) -> Option<RequestId> {
+        let queue = self.by_key.get(key)?;
+        let ids = match skips_pops {
+            true => &queue.stream_readers,
+            false => &queue.all,
+        };
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        ids.range((start, Bound::Unbounded)).next().copied()
     }
 
     /// Returns whether the request was blocked here.
@@ -106,10 +135,12 @@ impl BlockedClients {
             return false;
         };
         self.dues.remove(&(waits.due, request));
+        self.woken.remove(&request);
         for key in &waits.keys {
-            if let Some(others) = self.by_key.get_mut(key) {
-                others.remove(&request);
-                if others.is_empty() {
+            if let Some(queue) = self.by_key.get_mut(key) {
+                queue.all.remove(&request);
+                queue.stream_readers.remove(&request);
+                if queue.all.is_empty() {
                     self.by_key.remove(key);
                 }
             }
@@ -269,6 +300,7 @@ impl BlockedClients {
         let Some(token) = request.presence.wake(env.now) else {
             return false;
         };
+        self.woken.insert(id);
         self.reservations.record_wake_up(token, id);
         let (to, id) = (request.coordinator().clone(), request.id().clone());
         env.out
@@ -286,10 +318,18 @@ impl BlockedClients {
     }
 
     /// Discards the claims for which `key` had no element, unless another key may have one.
-    pub(super) fn revoke_unused_claims(&self, key: &Bytes, pending: &mut PendingRequests) {
-        for id in self.queue(key).filter(|id| !self.is_undecided(*id)) {
+    pub(super) fn revoke_unused_claims(&mut self, key: &Bytes, pending: &mut PendingRequests) {
+        let Some(queue) = self.by_key.get(key) else {
+            return;
+        };
+        let woken = queue.all.intersection(&self.woken).copied();
+        for id in Vec::from_iter(woken.filter(|id| !self.is_undecided(*id))) {
             if let Some(request) = pending.get_mut(id) {
                 request.presence.revoke();
+                // The claim of an unresponsive node may still arrive.
+                if !request.presence.is_unresponsive() {
+                    self.woken.remove(&id);
+                }
             }
         }
     }
@@ -324,7 +364,7 @@ mod tests {
         let mut pop = LeaderRequest::decode(arrival(1, "blpop q 0", Some(waits_ms)), 0);
         pop.presence = Presence::Unknown;
         blocked.block(0, pop, false, &mut pending);
-        let id = blocked.queue(&"q".into()).next().unwrap();
+        let id = blocked.next_in_queue(&"q".into(), None, false).unwrap();
         (blocked, pending, id)
     }
 

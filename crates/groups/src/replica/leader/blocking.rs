@@ -30,6 +30,16 @@ struct Pass {
     spare_wake_ups: usize,
 }
 
+impl Pass {
+    /// Returns whether no later pop can be served or woken.
+    fn skips_pops(&self) -> bool {
+        match self.is_reserved {
+            true => self.spare_wake_ups == 0,
+            false => self.is_missing,
+        }
+    }
+}
+
 impl Leader {
     pub(crate) fn blocked_clients(&mut self) -> &mut BlockedClients {
         &mut self.blocked
@@ -110,11 +120,12 @@ impl Leader {
     fn serve_from(
         &mut self,
         key: &Bytes,
-        after: Option<RequestId>,
+        mut after: Option<RequestId>,
         mut pass: Pass,
         cx: &mut RequestContext<'_, '_>,
     ) {
-        for id in Vec::from_iter(self.blocked.queue(key).filter(|id| Some(*id) > after)) {
+        while let Some(id) = self.blocked.next_in_queue(key, after, pass.skips_pops()) {
+            after = Some(id);
             let Some(request) = cx.pending.get_mut(id) else {
                 continue;
             };

@@ -97,14 +97,13 @@ impl PendingRequests {
     /// Returns the reply to a new request if another attempt of one of its writes is pending.
     pub(crate) fn duplicate_reply(&self, request: &LeaderRequest) -> Option<GroupReply> {
         let writes = &request.client_writes;
-        let pending = self.requests.values().flat_map(|it| &it.client_writes);
-        let mut pending = pending.map(|(id, _)| id);
+        let is_pending = |id: &WriteId| self.client_writes.contains(id);
         match &writes[..] {
             [] => None,
-            [(id, _)] => pending.any(|it| it == id).then_some(GroupReply::Busy),
+            [(id, _)] => is_pending(id).then_some(GroupReply::Busy),
             _ => {
                 let ids: BTreeSet<&WriteId> = writes.iter().map(|(id, _)| id).collect();
-                let is_repeated = ids.len() < writes.len() || pending.any(|it| ids.contains(it));
+                let is_repeated = ids.len() < writes.len() || ids.into_iter().any(is_pending);
                 is_repeated.then(|| rejection("the batch repeats a pending write"))
             }
         }
