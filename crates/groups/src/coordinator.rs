@@ -101,6 +101,8 @@ struct OpenRequest {
     is_unsure: bool,
     /// Whether an unanswered attempt went to another node than the latest one.
     has_moved: bool,
+    /// Whether any attempt has been sent to another node.
+    has_left_node: bool,
     /// What the lack of a reply to the latest attempt means.
     silence: Silence,
     /// The group whose leader this request looks for, if it is a probe and has no client.
@@ -385,6 +387,20 @@ impl Coordinator {
             number,
             lowest_open,
         }
+    }
+
+    /// Returns whether `id` is an open request of this node, and a local reply that is sent now
+    /// cannot complete it after an attempt has gone to another node.
+    pub(crate) fn is_confined(&self, now: u64, id: &CommandId) -> bool {
+        self.open.get(&id.number).is_some_and(|open| {
+            // An attempt that is due is sent before the reply arrives. A blocking request then
+            // ignores the reply.
+            !open.has_left_node
+                && match open.waits {
+                    Some(_) => self.has_client(id),
+                    None => now < open.due && (&id.node, id.boot) == (&self.life, self.boot),
+                }
+        })
     }
 
     /// Returns the presumed leader of a group.

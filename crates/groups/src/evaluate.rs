@@ -133,6 +133,14 @@ pub(crate) struct Evaluated {
     pub(crate) script_calls: ScriptCalls,
 }
 
+impl Evaluated {
+    /// Returns whether the request has any effect besides its replies.
+    pub(crate) fn has_effects(&self) -> bool {
+        self.outcome.changes()
+            || !(self.changed.is_empty() && self.events.is_empty() && self.messages.is_empty())
+    }
+}
+
 /// The data that an evaluation reads.
 pub(crate) struct Source<'a> {
     pub(crate) table: &'a dyn Table,

@@ -64,7 +64,7 @@ pub(crate) struct RequestTraits {
     pub(crate) is_write: bool,
     /// Whether it contains a script or KEYS.
     pub(crate) is_long: bool,
-    /// Whether it becomes a log entry.
+    /// Whether it is evaluated in log order, and may become a log entry.
     pub(crate) is_logged: bool,
     /// Whether any replica may serve it.
     pub(crate) is_stale: bool,

@@ -31,8 +31,8 @@ impl Coordinator {
         // Any node may report that, so it does not show that the group has a leader.
         let is_lost = reply == GroupReply::Lost;
         match reply {
-            // A leader of an older version does not record that a blocked request timed out, so a
-            // later attempt could still take an element.
+            // A leader may not have recorded that a blocked request timed out, so a later attempt
+            // could still take an element.
             GroupReply::Done if open.waits.is_some() && !is_latest => {}
             GroupReply::Done => self.end(number, Ok(body)),
             // The failure of an earlier attempt says nothing about the latest one.

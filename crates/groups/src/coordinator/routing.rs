@@ -122,6 +122,7 @@ impl Coordinator {
             false => Silence::Failure,
         };
         open.tries += 1;
+        open.has_left_node |= to != me.node;
         open.at = Some(to.clone());
         let attempt = open.tries as u64;
         let message = GroupMessage::Ask {

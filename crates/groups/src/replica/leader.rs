@@ -13,6 +13,7 @@
 //! The components:
 //!
 //! - `proposal_batch`: group commit.
+//! - `unlogged`: the replies to requests that have changed nothing.
 //! - `background_eval`: the requests that wait for a worker.
 //! - `blocked_clients` and `reservations`: the queues of blocking commands.
 //! - `change_polls`: reports changed keys to nodes whose clients cache them.
@@ -36,6 +37,7 @@ mod reservations;
 mod shard_entries;
 pub(super) mod shard_stats;
 mod sweep;
+mod unlogged;
 mod writes;
 
 use std::collections::BTreeMap;
@@ -72,6 +74,7 @@ use proposal_batch::ProposalBatch;
 use relocation::Relocation;
 use shard_stats::{CountTask, ShardStats};
 use sweep::Sweep;
+use unlogged::UnloggedReplies;
 
 /// A replica's leadership. It begins once all entries of earlier leaders have been applied.
 pub(crate) struct Leader {
@@ -94,6 +97,7 @@ pub(crate) struct Leader {
     /// Whether all writes are deferred for a [snapshot](crate::export::frozen).
     is_held: bool,
     proposal_batch: ProposalBatch,
+    unlogged: UnloggedReplies,
     background: BackgroundEval,
     blocked: BlockedClients,
     change_polls: ChangePolls,
@@ -125,6 +129,7 @@ impl Leader {
             drains_until: 0,
             is_held: false,
             proposal_batch: ProposalBatch::default(),
+            unlogged: UnloggedReplies::default(),
             background: BackgroundEval::default(),
             blocked: BlockedClients::default(),
             change_polls: ChangePolls::default(),
@@ -143,6 +148,7 @@ impl Leader {
     pub(super) fn end(self, pending: &mut PendingRequests, env: &mut ReplicaContext<'_>) {
         let ids = self.background.into_all().chain(self.blocked.into_all());
         let ids = ids.chain(self.proposal_batch.into_all());
+        let ids = ids.chain(self.unlogged.into_all());
         for id in ids.chain(self.change_polls.into_all()) {
             pending.redirect(id, env);
         }
@@ -201,6 +207,10 @@ impl Leader {
 
     pub(super) fn proposal_batch(&mut self) -> &mut ProposalBatch {
         &mut self.proposal_batch
+    }
+
+    pub(super) fn unlogged(&mut self) -> &mut UnloggedReplies {
+        &mut self.unlogged
     }
 
     // ---- appended entries -----------------------------------------------------------------------

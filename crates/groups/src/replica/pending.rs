@@ -48,6 +48,8 @@ pub(crate) struct LeaderRequest {
     pub(super) body: Option<Request>,
     pub(super) traits: RequestTraits,
     pub(super) presence: Presence,
+    /// The latest expiry time of the keys that a blocked request has treated as missing.
+    pub(super) expired_ms: Option<u64>,
     /// The replies, if they are not logged.
     replies: Option<Bytes>,
     /// Its number of commands if they are logged without delay, otherwise 0.
@@ -83,6 +85,7 @@ impl LeaderRequest {
                 true => Presence::on_arrival(now, arrival.attempt),
                 false => Presence::Assumed,
             },
+            expired_ms: None,
             replies: None,
         }
     }
@@ -108,6 +111,13 @@ impl LeaderRequest {
             || evaluated.is_error
             || env.coordinator.has_client(self.id())
             || env.fault == Fault::PopWithoutClaim)
+    }
+
+    /// Returns whether the request may complete without a record in its session, because no other
+    /// attempt of it can write.
+    pub(super) fn may_skip_log(&self, env: &ReplicaContext<'_>) -> bool {
+        !self.traits.is_write
+            || self.client_writes.is_empty() && env.coordinator.is_confined(env.now, &self.id)
     }
 
     /// Sets the replies of a request whose log entry does not have them.

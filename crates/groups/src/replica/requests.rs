@@ -109,6 +109,13 @@ impl Replica {
     /// Serves a request that has passed the read barrier: this replica is the leader and has
     /// applied everything acknowledged before the request arrived.
     pub(super) fn may_serve(&mut self, id: RequestId, env: &mut ReplicaContext<'_>) {
+        if self
+            .leader
+            .as_mut()
+            .is_some_and(|it| it.unlogged().pass_barrier(id))
+        {
+            return;
+        }
         let Some(request) = self.pending.remove(id) else {
             return;
         };

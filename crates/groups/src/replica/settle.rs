@@ -75,6 +75,7 @@ impl Replica {
                 .report_role(self.leads(), &self.raft, &self.state, env);
         }
 
+        self.with_leader(env, |leader, cx| leader.unlogged().send_ready(cx));
         self.make_space_for_snapshot(env);
         self.raft.read_archive(env);
         self.with_leader(env, Leader::publish_changes);

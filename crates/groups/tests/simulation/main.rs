@@ -22,6 +22,7 @@ mod scrub;
 mod sessions;
 mod stalls;
 mod tracking;
+mod unlogged;
 mod world;
 
 use clients::request;

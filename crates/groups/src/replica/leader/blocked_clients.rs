@@ -1,8 +1,8 @@
 //! The queue of blocked clients, as of BLPOP: first come, first served.
 //!
 //! The queue is not replicated. Coordinators poll their blocked requests and resend them to a new
-//! leader; a request that is no longer polled is dropped. Every reply goes through the log, a
-//! timeout too: that proves leadership and keeps a delayed duplicate from taking an element.
+//! leader; a request that is no longer polled is dropped. A timeout goes through the log or
+//! `unlogged`: both prove leadership and keep a delayed duplicate from taking an element.
 //!
 //! A request of another node is woken and must claim its element (`pending/presence` and
 //! `reservations`).

@@ -7,6 +7,7 @@ use rkv_resp::Reply;
 
 use super::Leader;
 use super::blocked_clients::BlockedClients;
+use super::unlogged::UnloggedReplies;
 use crate::evaluate::Evaluated;
 use crate::evaluate::outcome::Outcome;
 use crate::replica::evaluator::EvalResult;
@@ -48,7 +49,7 @@ impl Leader {
     /// Queues a blocking request that has found nothing.
     pub(super) fn block(
         &mut self,
-        request: LeaderRequest,
+        mut request: LeaderRequest,
         mut evaluated: Evaluated,
         cx: &mut RequestContext<'_, '_>,
     ) {
@@ -59,6 +60,7 @@ impl Leader {
             return request.retry_later(cx.env);
         }
         let is_group = body.is_some_and(Request::is_of_stream_group);
+        request.expired_ms = evaluated.ended_ms;
         self.blocked.block(cx.env.now, request, false, cx.pending);
         // XREADGROUP creates its consumer, or updates its seen time. No key counts as changed,
         // because there is no new data.
@@ -82,7 +84,7 @@ impl Leader {
                     Some(request) if request.presence.is_unresponsive() => {
                         request.retry_later(cx.env)
                     }
-                    Some(request) => Leader::time_out(request, cx),
+                    Some(request) => self.time_out(request, cx),
                     None => tracing::debug!(
                         target: "rkv_groups::replica::blocked_clients",
                         "dropped a blocked request that is no longer polled"
@@ -99,7 +101,7 @@ impl Leader {
         }
     }
 
-    fn time_out(request: LeaderRequest, cx: &mut RequestContext<'_, '_>) {
+    fn time_out(&mut self, request: LeaderRequest, cx: &mut RequestContext<'_, '_>) {
         let mut replies = ReplyBuffer::default();
         if let Some(body) = &request.body {
             replies.push(&Reply::NullArray, body.protocol);
@@ -107,6 +109,9 @@ impl Leader {
         let replies = replies.encode();
         if cx.env.fault == Fault::EmptyWaitWithoutBarrier {
             return request.reply(GroupReply::Done, replies, cx.env);
+        }
+        if UnloggedReplies::accepts(&request, request.expired_ms, cx) {
+            return self.unlogged.add(request, replies, cx);
         }
         let mut outcome = Outcome {
             replies,
@@ -181,6 +186,9 @@ impl Leader {
         let Some(request) = cx.pending.get_mut(id) else {
             return;
         };
+        if let Ok(evaluated) = &result {
+            request.expired_ms = request.expired_ms.max(evaluated.ended_ms);
+        }
         // Reads consume nothing, and each stream consumer group has its own position.
         let is_group = (request.body.as_ref()).is_some_and(Request::is_of_stream_group);
         match &result {

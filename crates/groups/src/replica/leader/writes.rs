@@ -15,6 +15,7 @@ use rkv_types::Budget;
 
 use super::Leader;
 use super::background_eval::RunningJob;
+use super::unlogged::UnloggedReplies;
 use crate::evaluate::outcome::Outcome;
 use crate::evaluate::{EvalContext, Evaluated, Source, budget, evaluate_within};
 use crate::job::{JobRequest, JobResult, Visibility};
@@ -267,7 +268,8 @@ impl Leader {
     // ---- appending ------------------------------------------------------------------------------
 
     /// Appends the outcome of a request; returns `false` if it cannot be appended. A blocking
-    /// request that found nothing, or whose client may be gone, is queued instead.
+    /// request that found nothing, or whose client may be gone, is queued instead. A request that
+    /// has changed nothing may need no entry.
     pub(super) fn append(
         &mut self,
         request: LeaderRequest,
@@ -280,6 +282,12 @@ impl Leader {
         }
         if evaluated.is_nothing && request.body.as_ref().and_then(Request::waits_for).is_some() {
             self.block(request, evaluated, cx);
+            return true;
+        }
+        if !evaluated.has_effects() && UnloggedReplies::accepts(&request, evaluated.ended_ms, cx) {
+            cx.count(&evaluated);
+            self.blocks = evaluated.blocks;
+            self.unlogged.add(request, evaluated.outcome.replies, cx);
             return true;
         }
         let rejection = cx.space.rejection().filter(|_| evaluated.adds_data);

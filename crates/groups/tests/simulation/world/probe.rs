@@ -222,13 +222,19 @@ impl World {
 
     /// Delivers the held-back messages and restores all links.
     pub(crate) fn resume_links(&mut self) {
-        for ((from, to), queue) in std::mem::take(&mut self.probe.stalled) {
-            let is_bulk = self.probe.only_bulk.remove(&(from.clone(), to.clone()));
-            for (message, body) in queue {
-                self.send(&from, &to, message, body);
-                // Wait out the network's delay, because a connection preserves the order.
-                self.run(3 * MS * u64::from(is_bulk));
-            }
+        for (from, to) in Vec::from_iter(self.probe.stalled.keys().cloned()) {
+            self.resume_link(&from, &to);
+        }
+    }
+
+    /// Like [`World::resume_links`], for one direction of one link.
+    pub(crate) fn resume_link(&mut self, from: &str, to: &str) {
+        let link = (from.to_owned(), to.to_owned());
+        let is_bulk = self.probe.only_bulk.remove(&link);
+        for (message, body) in self.probe.stalled.remove(&link).unwrap_or_default() {
+            self.send(from, to, message, body);
+            // Wait out the network's delay, because a connection preserves the order.
+            self.run(3 * MS * u64::from(is_bulk));
         }
     }
 
