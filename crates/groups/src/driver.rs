@@ -8,7 +8,7 @@
 //! node with an in-memory store nothing blocks, and the caller does all the work.
 //!
 //! - `event_loop`: one turn of the driver.
-//! - `inbox`: the queue of pending work.
+//! - `scheduler`: the queue of pending work, and which thread runs it. `inbox` shares it.
 //! - `inline`: execution on the caller's thread, and the events that qualify for it.
 //! - `tasks`: user code and large reads, and the watchdog that keeps them from blocking the driver.
 //! - `longest_turn`: a metric.
@@ -16,10 +16,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering, fence};
-use std::sync::{Arc, Mutex, PoisonError, TryLockError, Weak};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rkv_messages::clock::ClockReading;
@@ -40,14 +40,16 @@ mod event_loop;
 mod inbox;
 mod inline;
 mod longest_turn;
+mod scheduler;
 mod tasks;
 mod workers;
 
 use event_loop::EventLoop;
 use inbox::Inbox;
 pub use inline::InlineGuard;
-use inline::{GuardFlags, Work};
+use inline::Work;
 use longest_turn::LongestTurn;
+use scheduler::Scheduler;
 use tasks::{Ran, Tasks};
 use workers::Workers;
 
@@ -104,8 +106,6 @@ struct Shared {
     allows_small_inline: AtomicBool,
     /// The number of batches that the store has yet to complete.
     pending_writes: AtomicUsize,
-    /// The time at which the driver thread wakes up next.
-    sleeps_until: AtomicU64,
     longest_turn: Mutex<LongestTurn>,
 }
 
@@ -164,7 +164,6 @@ impl Driver {
                 inbox: inbox.clone(),
                 shared: shared.clone(),
                 tasks: tasks.clone(),
-                hands: GuardFlags::default(),
             }
         });
         driver.spawn(0)?;
@@ -217,8 +216,7 @@ impl Driver {
             self.inbox.send(order);
             return None;
         }
-        self.inbox.leave(order);
-        InlineGuard::new(&self.work)
+        InlineGuard::queue(&self.work, order)
     }
 
     /// Reports a change of the ring or of node liveness.
@@ -548,12 +546,11 @@ impl Drop for Ended {
 
 /// The state shared by the driver thread and inline callers.
 struct DriverState<S> {
-    /// `None` after shutdown.
+    /// `None` after shutdown. Only the thread that has the turn locks it.
     run: Mutex<Option<EventLoop<S>>>,
     inbox: Arc<Inbox<Order>>,
     shared: Arc<Shared>,
     tasks: Arc<Tasks>,
-    hands: GuardFlags,
 }
 
 impl<S: Environment> DriverState<S> {
@@ -571,73 +568,68 @@ impl<S: Environment> DriverState<S> {
 
     /// The main loop of a driver thread. Returns at shutdown, or when the thread was replaced.
     fn run(&self, number: u64) {
-        // A poisoned lock ends the loop: after a panic the state may be inconsistent.
-        while let Ok(mut driver) = self.run.lock() {
+        // A new thread has no reading of the clock, so it begins with a turn.
+        let mut clock = (0, Instant::now());
+        self.inbox.schedule(Scheduler::request_thread);
+        loop {
+            self.inbox.await_turn(clock);
+            // After a panic the state may be inconsistent.
+            let Ok(mut driver) = self.run.lock() else {
+                return;
+            };
             let Some(run) = driver.as_mut() else {
                 return;
             };
-            rkv_yielding::came(run.turn(self.inbox.take(MAX_EVENTS_PER_TURN)));
+            let orders = self
+                .inbox
+                .schedule(|it| it.take_if_all(MAX_EVENTS_PER_TURN, |_| true));
+            rkv_yielding::came(run.turn(orders.unwrap_or_default()));
             if run.is_over {
                 *driver = None;
                 return;
             }
-            let now = run.env.now_ms();
-            let wakes_at = run.wakes_at(now);
-            let sleeps_until = &self.shared.sleeps_until;
-            sleeps_until.store(wakes_at, Ordering::Relaxed);
+            clock = (run.env.now_ms(), Instant::now());
+            let due = run.wakes_at(clock.0);
             drop(driver);
+            let is_idle = self.inbox.schedule(|it| {
+                it.end_turn(due);
+                it.is_empty()
+            });
             match self.tasks.run_queued(number) {
-                Ran::Nothing => {}
-                Ran::Tasks => continue,
+                Ran::Nothing if is_idle => rkv_yielding::yield_before_park(),
+                Ran::Nothing | Ran::Tasks => {}
                 Ran::Replaced => return,
             }
-            // A caller that found the lock taken has queued its order before trying it.
-            fence(Ordering::SeqCst);
-            if self.inbox.is_empty() {
-                rkv_yielding::yield_before_park();
-                let wait = Duration::from_millis(wakes_at.saturating_sub(now));
-                self.inbox.wait(wait);
-            }
         }
+    }
+
+    /// Uses a caller's turn for `work`, which returns `None` to hand over to the driver thread.
+    /// Returns whether the caller has the next turn too.
+    fn inline_turn(&self, work: impl FnOnce(&mut EventLoop<S>) -> Option<()>) -> bool {
+        let turn = || {
+            let mut driver = self.run.lock().ok()?;
+            let run = driver.as_mut()?;
+            work(run)?;
+            // User code may block, so it never runs on a caller's thread.
+            (!run.is_over && !self.tasks.has_queued()).then(|| run.wakes_at(run.env.now_ms()))
+        };
+        // A panic has already been reported. It has poisoned the lock, which ends the driver.
+        let due = catch_unwind(AssertUnwindSafe(turn)).unwrap_or(None);
+        self.inbox.schedule(|it| it.end_inline(due))
     }
 }
 
 impl<S: Environment> Work for DriverState<S> {
-    fn help(&self) {
-        while !self.inbox.is_empty() {
-            fence(Ordering::SeqCst);
-            let mut driver = match self.run.try_lock() {
-                Ok(driver) => driver,
-                // The lock holder checks the inbox again after unlocking.
-                Err(TryLockError::WouldBlock) => return,
-                Err(TryLockError::Poisoned(_)) => return self.call(),
-            };
-            let Some(run) = driver.as_mut() else {
-                return;
-            };
-            let Some(orders) = run.take_inline_orders() else {
-                drop(driver);
-                return self.call();
-            };
-            run.turn(orders);
-            let wakes_at = run.wakes_at(run.env.now_ms());
-            let is_due = wakes_at < self.shared.sleeps_until.load(Ordering::Relaxed);
-            // User code may block, so it never runs on a caller's thread.
-            if run.is_over || is_due || self.tasks.has_queued() {
-                drop(driver);
-                return self.call();
-            }
-            drop(driver);
-            fence(Ordering::SeqCst);
-        }
+    fn inbox(&self) -> &Inbox<Order> {
+        &self.inbox
     }
 
-    fn call(&self) {
-        self.inbox.call();
-    }
-
-    fn hands(&self) -> &GuardFlags {
-        &self.hands
+    fn run_inline(&self) {
+        let turn = |run: &mut EventLoop<S>| {
+            run.turn(run.take_inline_orders()?);
+            Some(())
+        };
+        while self.inline_turn(turn) {}
     }
 }
 

@@ -34,8 +34,9 @@ const IDLE_STATUS_INTERVAL_MS: u64 = 5_000;
 fn complete(inbox: &Inbox<Order>, work: Option<Arc<dyn Work>>, order: Order) {
     match work {
         Some(work) => {
-            inbox.leave(order);
-            work.help();
+            if inbox.schedule(|it| it.send_and_begin(order)) {
+                work.run_inline();
+            }
         }
         None => inbox.send(order),
     }
@@ -160,7 +161,8 @@ impl<S: Environment> EventLoop<S> {
             return None;
         }
         let may_run = |order: &Order| self.shared.may_run_inline(order);
-        self.inbox.take_if_all(MAX_EVENTS_PER_TURN, may_run)
+        self.inbox
+            .schedule(|it| it.take_if_all(MAX_EVENTS_PER_TURN, may_run))
     }
 
     /// Returns when the status is next due for a refresh.

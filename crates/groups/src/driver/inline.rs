@@ -5,11 +5,14 @@
 //! while.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use rkv_messages::groups::GroupMessage;
 use rkv_raft::Message;
 
+use super::Order;
+use super::inbox::Inbox;
+use super::scheduler::GUARD_SLOTS;
 use crate::event::Event;
 
 /// Maximum number of commands in a small request. Larger requests gain from being evaluated while
@@ -53,20 +56,11 @@ impl Suspension {
     }
 }
 
-/// Number of threads that can each hold a guard. Further threads share an index and wait for each
-/// other.
-const MAX_GUARDS: usize = 32;
-
-/// One flag per thread, set while the thread holds an unused guard.
-pub(super) type GuardFlags = [AtomicBool; MAX_GUARDS];
-
 /// The driver's work, which its thread or a caller can perform.
 pub(super) trait Work: Send + Sync {
-    /// Processes the queued orders, unless another thread is already doing so.
-    fn help(&self);
-    /// Wakes the driver thread to process them.
-    fn call(&self);
-    fn hands(&self) -> &GuardFlags;
+    fn inbox(&self) -> &Inbox<Order>;
+    /// Processes the queued orders on a caller that has got the turn.
+    fn run_inline(&self);
 }
 
 /// A guard that obliges its holder to run the driver inline; see
@@ -75,41 +69,36 @@ pub(super) trait Work: Send + Sync {
 pub struct InlineGuard {
     /// `None` once the guard has been used.
     work: Option<Arc<dyn Work>>,
-    slot: usize,
+    slot: u32,
 }
 
 impl InlineGuard {
-    /// Returns a guard, or `None` if this thread already holds an unused one.
-    pub(super) fn new(work: &Arc<dyn Work>) -> Option<InlineGuard> {
-        static NEXT: AtomicUsize = AtomicUsize::new(0);
-        thread_local!(static HERE: usize = NEXT.fetch_add(1, Ordering::Relaxed) % MAX_GUARDS);
-        let slot = HERE.with(|here| *here);
-        if work.hands()[slot].swap(true, Ordering::SeqCst) {
-            return None;
-        }
-        let work = Some(work.clone());
-        Some(InlineGuard { work, slot })
+    /// Queues an order. Returns a guard, or `None` if this thread already holds an unused one.
+    pub(super) fn queue(work: &Arc<dyn Work>, order: Order) -> Option<InlineGuard> {
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        thread_local!(static SLOT: u32 = NEXT.fetch_add(1, Ordering::Relaxed) % GUARD_SLOTS);
+        let slot = SLOT.with(|slot| *slot);
+        let is_new = work.inbox().schedule(|it| it.send_guarded(order, slot));
+        is_new.then(|| InlineGuard {
+            work: Some(work.clone()),
+            slot,
+        })
     }
 
     /// Processes the queued orders on the calling thread.
     pub fn help(mut self) {
-        if let Some(work) = self.begin() {
-            work.help();
+        if let Some(work) = self.work.take()
+            && work.inbox().schedule(|it| it.use_guard(self.slot))
+        {
+            work.run_inline();
         }
-    }
-
-    fn begin(&mut self) -> Option<Arc<dyn Work>> {
-        let work = self.work.take()?;
-        // Requests submitted from now on need a new guard.
-        work.hands()[self.slot].store(false, Ordering::SeqCst);
-        Some(work)
     }
 }
 
 impl Drop for InlineGuard {
     fn drop(&mut self) {
-        if let Some(work) = self.begin() {
-            work.call();
+        if let Some(work) = self.work.take() {
+            work.inbox().schedule(|it| it.drop_guard(self.slot));
         }
     }
 }

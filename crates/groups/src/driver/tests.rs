@@ -134,13 +134,6 @@ fn requests_from_one_thread_share_an_inline_guard() {
     }
     let hand = ask(told.clone());
     assert!(ask(told).is_none());
-    assert!(
-        carrier
-            .work
-            .hands()
-            .iter()
-            .any(|has| has.load(Ordering::SeqCst))
-    );
     hand.unwrap().help();
     heard.recv_timeout(long).unwrap();
     heard.recv_timeout(long).unwrap();
