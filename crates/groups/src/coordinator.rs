@@ -213,22 +213,15 @@ impl Coordinator {
         self.new_requests.push(pending);
     }
 
-    /// Starts the new requests. They are batched only in keyspaces with a single group.
+    /// Starts the new requests, in batches by shard.
     fn start_new_requests(&mut self, now: u64, view: Option<&View>) {
-        let mut new_requests = std::mem::take(&mut self.new_requests);
-        let mut last: Option<(&str, bool)> = None;
-        for PendingRequest {
-            keyspace, request, ..
-        } in &mut new_requests
-        {
-            let is_one = match last {
-                Some((name, is_one)) if name == keyspace => is_one,
-                _ => view.is_some_and(|view| self.routes.only(view, keyspace).is_some()),
-            };
-            request.is_alone |= !is_one;
-            last = Some((keyspace, is_one));
-        }
-        for batch in RequestBatch::of(new_requests) {
+        let new_requests = std::mem::take(&mut self.new_requests);
+        let view = view.filter(|_| new_requests.len() > 1);
+        let routed = new_requests.into_iter().map(|it| {
+            let group = view.and_then(|view| self.group_of(view, &it.keyspace, &it.request));
+            (group, it)
+        });
+        for batch in RequestBatch::of(routed) {
             let request = batch.request();
             self.begin(now, request, batch.all);
         }

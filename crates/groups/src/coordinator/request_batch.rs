@@ -1,10 +1,11 @@
-//! Combines concurrent requests of several clients into one request and one log entry.
+//! Combines concurrent requests of several clients to a shard into one request and one log entry.
 //!
 //! The batch takes effect atomically, which is a valid order for concurrent requests. Each client
 //! receives the replies to its own commands. If the leader rejects the batch, none of it was
 //! applied, and each request is retried individually.
 
 use bytes::BytesMut;
+use rkv_raft::GroupId;
 
 use crate::event::RequestId;
 use crate::request::EncodedRequest;
@@ -29,7 +30,6 @@ impl PendingRequest {
     fn can_batch_with(&self, other: &PendingRequest) -> bool {
         self.request.can_batch_with(&other.request)
             && self.until_ms.abs_diff(other.until_ms) <= MAX_DEADLINE_SPREAD_MS
-            && self.keyspace == other.keyspace
     }
 }
 
@@ -37,20 +37,26 @@ impl PendingRequest {
 #[derive(Debug, Default)]
 pub(crate) struct RequestBatch {
     pub(crate) all: Vec<PendingRequest>,
+    group: Option<GroupId>,
     commands: usize,
     bytes: usize,
 }
 
 impl RequestBatch {
-    /// Groups compatible requests into batches.
-    pub(crate) fn of(all: impl IntoIterator<Item = PendingRequest>) -> Vec<RequestBatch> {
+    /// Groups compatible requests into batches. A request without a group stays on its own.
+    pub(crate) fn of(
+        all: impl IntoIterator<Item = (Option<GroupId>, PendingRequest)>,
+    ) -> Vec<RequestBatch> {
         let mut batches: Vec<RequestBatch> = Vec::new();
-        for pending in all {
-            let mut fitting = batches.iter_mut().rev();
-            match fitting.find(|batch| batch.has_room_for(&pending)) {
+        for (group, pending) in all {
+            let mut fitting = batches.iter_mut().rev().filter(|it| it.group == group);
+            match group.and_then(|_| fitting.find(|batch| batch.has_room_for(&pending))) {
                 Some(batch) => batch.add(pending),
                 None => {
-                    batches.push(RequestBatch::default());
+                    batches.push(RequestBatch {
+                        group,
+                        ..RequestBatch::default()
+                    });
                     batches.last_mut().expect("just pushed").add(pending);
                 }
             }
@@ -135,7 +141,12 @@ mod tests {
             pending(7, &["get a"]),
             pending(99, &["set a 1"]),
         ];
-        let batches = RequestBatch::of(all);
+        let group = GroupId {
+            cluster: rkv_ring::ClusterId(1),
+            number: 1,
+            generation: 1,
+        };
+        let batches = RequestBatch::of(all.map(|it| (Some(group), it)));
         let asks = |batch: &RequestBatch| batch.all.iter().map(|it| it.request_id.0).collect();
         let found: Vec<Vec<u64>> = batches.iter().map(asks).collect();
         assert_eq!(

@@ -9,8 +9,8 @@ use super::{ATTEMPT_TIMEOUT_MS, Coordinator, OpenRequest, RETRY_MS, Silence};
 use crate::coordinator::routes::Routes;
 use crate::event::{Effect, Failure, View};
 use crate::outbox::Outbox;
-use crate::request::Request;
 use crate::request::slots::SlotSpan;
+use crate::request::{EncodedRequest, Request};
 
 /// Interval between requests to the ring to list a group.
 const BEGIN_MS: u64 = 500;
@@ -28,6 +28,27 @@ pub(super) enum Destination {
 }
 
 impl Coordinator {
+    /// Returns the group that has all keys of an ordinary request, according to the known routes.
+    /// `None` if there is none, or if the request must be sent on its own.
+    pub(crate) fn group_of(
+        &self,
+        view: &View,
+        keyspace: &str,
+        request: &EncodedRequest,
+    ) -> Option<GroupId> {
+        if request.is_alone {
+            return None;
+        }
+        self.routes.only(view, keyspace).or_else(|| {
+            let SlotSpan::Slots(first, last) = Request::decode(request.body.clone())?.reach()
+            else {
+                return None;
+            };
+            let (group, (_, end)) = self.routes.find(view, keyspace, first)?;
+            (last < end).then_some(group)
+        })
+    }
+
     /// Returns the destination of a request according to the known routes.
     pub(super) fn destination(&mut self, view: &View, number: u64) -> Destination {
         let Some(open) = self.open.get_mut(&number) else {

@@ -265,3 +265,22 @@ fn blocked_request_ignores_replies_to_earlier_attempts() {
     assert!(!hears(1));
     assert!(hears(2));
 }
+
+#[test]
+fn requests_are_batched_by_shard() {
+    let mut coordinator = Coordinator::new("a".into(), 1, Fault::None);
+    let lower = view().groups[0].group;
+    let upper = GroupId { number: 2, ..lower };
+    let split = view_of(&[(0, SLOTS / 2, lower), (SLOTS / 2, SLOTS, upper)]);
+    // The keys b and c are in the lower shard.
+    for (number, command) in (0..).zip(["get a", "get b", "dbsize", "get c", "mget a b", "get d"]) {
+        let request = Request::single(command.split(' ').map(Bytes::from).collect());
+        ask(&mut coordinator, number, request, 5_000);
+    }
+    coordinator.start_new_requests(0, Some(&split));
+    let ids = |open: &OpenRequest| Vec::from_iter(open.batch.iter().map(|it| it.request_id.0));
+    assert_eq!(
+        Vec::from_iter(coordinator.open.values().map(ids)),
+        [vec![0, 5], vec![1, 3], vec![], vec![]]
+    );
+}
