@@ -58,6 +58,8 @@ pub use crate::compat::driver_names::*;
 
 /// Maximum number of events that are taken before the groups are settled.
 const MAX_EVENTS_PER_TURN: usize = 512;
+/// Maximum number of consecutive turns on a caller's thread, whose own clients wait meanwhile.
+const MAX_INLINE_TURNS: usize = 8;
 
 /// The services that the driver needs from its node.
 pub trait Environment: Send + 'static {
@@ -162,7 +164,6 @@ impl Driver {
             DriverState {
                 run: Mutex::new(Some(run)),
                 inbox: inbox.clone(),
-                shared: shared.clone(),
                 tasks: tasks.clone(),
             }
         });
@@ -344,6 +345,15 @@ impl Driver {
         let guard = self.queue_inline(order);
         self.give_up_if_over();
         (request_id, guard)
+    }
+
+    /// Calls [`Groups::read_locally`] on this thread if the driver is idle. After `None`, the caller
+    /// submits `request`.
+    pub fn read_locally(&self, keyspace: &str, request: &mut EncodedRequest) -> Option<Bytes> {
+        let has_turn = !request.is_write
+            && self.shared.allows_small_inline.load(Ordering::Relaxed)
+            && self.inbox.schedule(Scheduler::begin_if_idle);
+        has_turn.then(|| self.work.read_locally(keyspace, request))?
     }
 
     fn pending(
@@ -549,7 +559,6 @@ struct DriverState<S> {
     /// `None` after shutdown. Only the thread that has the turn locks it.
     run: Mutex<Option<EventLoop<S>>>,
     inbox: Arc<Inbox<Order>>,
-    shared: Arc<Shared>,
     tasks: Arc<Tasks>,
 }
 
@@ -629,7 +638,21 @@ impl<S: Environment> Work for DriverState<S> {
             run.turn(run.take_inline_orders()?);
             Some(())
         };
-        while self.inline_turn(turn) {}
+        if (0..MAX_INLINE_TURNS).all(|_| self.inline_turn(turn)) {
+            self.inbox.schedule(|it| it.end_inline(None));
+        }
+    }
+
+    fn read_locally(&self, keyspace: &str, request: &mut EncodedRequest) -> Option<Bytes> {
+        let mut replies = None;
+        let read = |run: &mut EventLoop<S>| {
+            replies = run.read_locally(keyspace, request);
+            Some(())
+        };
+        if self.inline_turn(read) {
+            self.run_inline();
+        }
+        replies
     }
 }
 

@@ -8,6 +8,7 @@
 //! - `stale_generation`: replicas of superseded generations.
 //! - `shards` and `policy`: how and when shards are split and merged.
 //! - `force_recovery`: groups that have permanently lost their majority.
+//! - `local_reads`: reads that bypass the coordinator.
 //! - `relay`: detours around broken links.
 //! - `large_messages`: large requests and replies.
 //! - `log_memory`: the limit on all logs together.
@@ -21,6 +22,7 @@ mod balance;
 mod digests;
 mod force_recovery;
 mod large_messages;
+mod local_reads;
 mod log_memory;
 mod losses;
 mod policy;
@@ -510,8 +512,7 @@ impl Groups {
     /// Processes an event. [`Groups::settle`] produces the resulting effects.
     pub fn take(&mut self, now: u64, event: Event) {
         if !matches!(event, Event::Clock(_) | Event::ClockReading(_)) {
-            self.has_activity = true;
-            self.maintenance_at = self.maintenance_at.min(now + MAINTENANCE_MS);
+            self.record_activity(now);
         }
         match event {
             Event::Heard {
@@ -604,6 +605,12 @@ impl Groups {
                 self.coordinator.cannot_begin(&keyspace, &text);
             }
         }
+    }
+
+    /// Returns to the maintenance interval of a busy node.
+    fn record_activity(&mut self, now: u64) {
+        self.has_activity = true;
+        self.maintenance_at = self.maintenance_at.min(now + MAINTENANCE_MS);
     }
 
     /// Calls `run` on a replica and marks it for settling. `None` if there is no such replica.

@@ -66,7 +66,7 @@ pub(crate) mod log_writer;
 mod machine;
 pub(crate) mod pending;
 mod raft_node;
-mod reads;
+pub(crate) mod reads;
 pub(crate) mod request_context;
 mod requests;
 mod settle;

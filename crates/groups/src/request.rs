@@ -40,6 +40,8 @@ const WAITS: u8 = 2;
 const BATCH: u8 = 4;
 /// See [`Request::supports_claims`]. Older versions ignore this flag.
 const CLAIMS: u8 = 8;
+/// See [`RequestTraits::needs_worker`]. Older versions ignore this flag.
+const NEEDS_WORKER: u8 = 16;
 /// See [`EncodedRequest::without_touching`]. Older versions ignore this flag.
 const NO_TOUCH: u8 = 64;
 /// See [`EncodedRequest::with_origin`]. The origin ends the header.
@@ -76,6 +78,8 @@ pub(crate) struct RequestTraits {
     pub(crate) is_batch: bool,
     /// See [`EncodedRequest::without_touching`].
     pub(crate) is_no_touch: bool,
+    /// Whether it has already exceeded the inline budget as a local read.
+    pub(crate) needs_worker: bool,
     /// See [`EncodedRequest::with_origin`].
     pub(crate) origin: Option<u64>,
 }
@@ -259,6 +263,13 @@ impl EncodedRequest {
             self.body = body.freeze();
         }
         self
+    }
+
+    /// Sets [`RequestTraits::needs_worker`].
+    pub(crate) fn require_worker(&mut self) {
+        let mut body = BytesMut::from(std::mem::take(&mut self.body));
+        body[0] |= NEEDS_WORKER;
+        self.body = body.freeze();
     }
 
     /// Returns whether a command may write.
@@ -461,6 +472,13 @@ impl Request {
     /// Returns whether the coordinator of an encoded blocking request answers wake-ups.
     pub(crate) fn supports_claims(encoded: &[u8]) -> bool {
         encoded.first().is_some_and(|flags| flags & CLAIMS != 0)
+    }
+
+    /// See [`RequestTraits::needs_worker`].
+    pub(crate) fn needs_worker(encoded: &[u8]) -> bool {
+        encoded
+            .first()
+            .is_some_and(|flags| flags & NEEDS_WORKER != 0)
     }
 
     /// Returns whether an encoded blocking request has no time left.

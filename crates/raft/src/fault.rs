@@ -13,6 +13,8 @@ pub enum Fault {
     EntryNotSynced,
     /// A leader serves reads without confirming its leadership.
     ReadWithoutBarrier,
+    /// A leader serves local reads without a lease.
+    LocalReadWithoutLease,
     /// A new leader does not wait for its predecessor's lease to expire.
     LeaseNotAwaited,
     /// The driver keeps no tombstone of a removed replica, so the next message recreates it.

@@ -85,7 +85,7 @@ const EVENTS: [&str; 65] = [
 const REMOVALS: [&str; 2] = ["RemoveDead", "RemoveLive"];
 
 /// Partial and long faults, full stores, blocking commands and scans.
-const SERVICE: [&str; 30] = [
+const SERVICE: [&str; 31] = [
     "all stores full",
     "blocked client disconnected",
     "blocked client woken",
@@ -100,6 +100,7 @@ const SERVICE: [&str; 30] = [
     "graceful shutdown",
     "job for a departed worker",
     "lease acquired",
+    "local read",
     "link throttled",
     "long crash",
     "long cut of one pair",

@@ -70,7 +70,8 @@ pub const STRONG_FAULTS: [Fault; 6] = [
 ];
 
 /// Faults of strong groups that the checks must catch in runs with long outages.
-pub const OUTAGE_FAULTS: [rkv_raft::Fault; 5] = [
+pub const OUTAGE_FAULTS: [rkv_raft::Fault; 6] = [
+    rkv_raft::Fault::LocalReadWithoutLease,
     rkv_raft::Fault::EmptyWaitWithoutBarrier,
     rkv_raft::Fault::BlockedStayWithOldLeader,
     rkv_raft::Fault::PopWithoutClaim,

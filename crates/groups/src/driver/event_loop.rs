@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use bytes::Bytes;
 use rkv_storage::{Batch, DeferredWakeup, Job, Store, defer_wakeup};
 
 use super::inbox::Inbox;
@@ -15,6 +16,7 @@ use super::{Environment, GroupsStatus, Keys, MAX_EVENTS_PER_TURN, Order, Shared,
 use crate::event::{Effect, Event, Writer};
 use crate::groups::Groups;
 use crate::job;
+use crate::request::EncodedRequest;
 
 /// An in-memory write is applied inline, and its effects are processed before other events. This is
 /// the maximum number of such rounds before other events get a turn.
@@ -144,13 +146,31 @@ impl<S: Environment> EventLoop<S> {
                 rebuild: groups.rebuild_status(),
             };
         }
-        let ended_at = self.env.now_ms();
-        if ended_at > now {
-            lock(&shared.longest_turn).record(ended_at, ended_at - now);
-        }
-        let is_suspended = self.suspension.after_turn(now, ended_at);
-        (shared.allows_small_inline).store(!is_suspended, Ordering::Relaxed);
+        self.record_turn(now);
         requests
+    }
+
+    /// See [`Groups::read_locally`].
+    pub(super) fn read_locally(
+        &mut self,
+        keyspace: &str,
+        request: &mut EncodedRequest,
+    ) -> Option<Bytes> {
+        let now = self.env.now_ms();
+        let replies = self.groups.read_locally(now, keyspace, request);
+        (self.news_at, self.is_counted) = (now, false);
+        self.record_turn(now);
+        replies
+    }
+
+    /// Records the duration of the turn that is ending.
+    fn record_turn(&mut self, started_at: u64) {
+        let (shared, ended_at) = (&self.shared, self.env.now_ms());
+        if ended_at > started_at {
+            lock(&shared.longest_turn).record(ended_at, ended_at - started_at);
+        }
+        let is_suspended = self.suspension.after_turn(started_at, ended_at);
+        (shared.allows_small_inline).store(!is_suspended, Ordering::Relaxed);
     }
 
     /// Takes the queued orders if they may all run inline. Timers may read a lot from disk, so they

@@ -15,7 +15,7 @@ use rkv_types::Budget;
 
 use super::context::ReplicaContext;
 use crate::evaluate::{Evaluated, budget};
-use crate::request::Request;
+use crate::request::{Request, RequestTraits};
 
 /// The interpreter's limits. One of its steps is about 10 ns of computation. Their number also
 /// bounds the call depth to what any thread's stack can hold. Each attempt sets the time limit.
@@ -102,21 +102,24 @@ impl Evaluator {
     }
 
     /// Returns whether a request with scripts must go to a worker without an inline attempt.
-    pub(super) fn has_long_scripts(&self, request: &Request) -> bool {
+    fn has_long_scripts(&self, request: &Request) -> bool {
         let is_long =
             |text: &Bytes| text.len() > MAX_SOURCE_BYTES || self.long_scripts.contains(text);
         request.commands.len() > MAX_SCRIPT_COMMANDS || request.scripts().any(is_long)
     }
 
-    /// Calls `evaluate` with the inline budget for `request`, and with an interpreter if it
-    /// `has_scripts`. Returns `None` if the request must be evaluated on a worker.
+    /// Calls `evaluate` with the inline budget for `request`, and with an interpreter if it has
+    /// scripts. Returns `None` if the request must be evaluated on a worker.
     pub(super) fn attempt(
         &mut self,
         request: &Request,
-        has_scripts: bool,
+        traits: RequestTraits,
         env: &ReplicaContext<'_>,
         evaluate: impl FnOnce(Option<&mut Scripts>, &Budget) -> EvalResult,
     ) -> Option<EvalResult> {
+        if traits.needs_worker || traits.is_long && self.has_long_scripts(request) {
+            return None;
+        }
         let (turn, spent) = self.spent;
         let spent = if turn == env.now { spent } else { 0 };
         let mut steps = env.limits.inline_steps;
@@ -125,7 +128,7 @@ impl Evaluator {
         }
         let ordinary = budget::ordinary_steps(&env.limits, request);
         let budget = budget::inline(&env.limits, steps.saturating_add(ordinary));
-        let mut result = match has_scripts {
+        let mut result = match traits.is_long {
             true => SCRIPTS.with_borrow_mut(|scripts| {
                 scripts.set_time_limit(env.limits.inline_time);
                 self.run_scripts(scripts, &budget, evaluate)
@@ -178,10 +181,11 @@ mod tests {
         let mut allowance = |spent_at| {
             evaluator.spent = (spent_at, u64::MAX / 2);
             let mut steps = 0;
-            let result = evaluator.attempt(&body, false, &node.env(), |_, budget| {
-                steps = budget.allowance().steps;
-                Err(String::new())
-            });
+            let result =
+                evaluator.attempt(&body, RequestTraits::default(), &node.env(), |_, budget| {
+                    steps = budget.allowance().steps;
+                    Err(String::new())
+                });
             assert!(result.is_some());
             steps
         };

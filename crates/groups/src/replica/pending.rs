@@ -61,11 +61,13 @@ impl LeaderRequest {
         let encoded = arrival.body;
         let (is_batch, origin) = (Request::is_batch(&encoded), Request::origin(&encoded));
         let is_no_touch = Request::is_no_touch(&encoded);
+        let needs_worker = Request::needs_worker(&encoded);
         let supports_claims = Request::supports_claims(&encoded);
         let body = Request::decode(encoded);
         let traits = RequestTraits {
             is_batch,
             is_no_touch,
+            needs_worker,
             origin,
             ..body.as_ref().map(Request::traits).unwrap_or_default()
         };
@@ -248,20 +250,28 @@ impl LeaderRequest {
 
     /// Returns a redirect if `shard` lacks the request's keys, whether or not it is sealed.
     pub(super) fn outside(&self, shard: &Shard, part: Option<(u16, u16)>) -> Option<GroupReply> {
-        if shard.is_whole() && part.is_none() {
-            return None;
-        }
-        let has = |slot: &u16| shard.slots().contains(slot);
-        let is_here = match self.body.as_ref().map(Request::reach) {
-            None | Some(SlotSpan::Anywhere) => true,
-            Some(SlotSpan::Slots(first, last)) => has(&first) && has(&last),
-            // The shard must match the slots that the coordinator expects.
-            Some(SlotSpan::All) => part == Some(shard.bounds()),
-        };
+        let is_here = self
+            .body
+            .as_ref()
+            .is_none_or(|it| has_keys(shard, it, part));
         (!is_here).then(|| GroupReply::WrongShard {
             slots: shard.bounds(),
             others: shard.gone.clone(),
         })
+    }
+}
+
+/// Returns whether `shard` has the keys of `request`. See [`LeaderRequest::part`] for `part`.
+pub(super) fn has_keys(shard: &Shard, request: &Request, part: Option<(u16, u16)>) -> bool {
+    if shard.is_whole() && part.is_none() {
+        return true;
+    }
+    let has = |slot: &u16| shard.slots().contains(slot);
+    match request.reach() {
+        SlotSpan::Anywhere => true,
+        SlotSpan::Slots(first, last) => has(&first) && has(&last),
+        // The shard must match the slots that the coordinator expects.
+        SlotSpan::All => part == Some(shard.bounds()),
     }
 }
 

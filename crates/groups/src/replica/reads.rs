@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rkv_messages::groups::GroupReply;
 use rkv_raft::RequestId;
 use rkv_types::Write;
@@ -15,11 +16,12 @@ use rkv_types::store::key_layout::slot_of;
 
 use super::evaluator::EvalResult;
 use super::leader::Leader;
-use super::pending::LeaderRequest;
+use super::pending::{LeaderRequest, has_keys};
 use super::request_context::RequestContext;
 use crate::evaluate::notifications::Notification;
 use crate::evaluate::{EvalContext, Source, evaluate_within};
 use crate::job::{JobRequest, JobResult, Visibility};
+use crate::request::{EncodedRequest, Request, RequestTraits};
 use crate::state::State;
 use crate::store::overlay::Layered;
 use crate::store::prefix_map::PrefixMap;
@@ -63,6 +65,88 @@ pub(super) fn read_context(
     context
 }
 
+/// Evaluates a read of the applied state; `None` if it needs a worker.
+fn evaluate_inline(
+    body: &Request,
+    traits: RequestTraits,
+    mut leader: Option<&mut Leader>,
+    cx: &mut RequestContext<'_, '_>,
+) -> Option<EvalResult> {
+    let mut context = read_context(traits.is_stale, leader.as_deref(), cx);
+    context.is_no_touch = traits.is_no_touch;
+    // WATCH conditions must be resolved again if the request is evaluated again.
+    let resolved = traits.is_conditional.then(|| {
+        let mut body = body.clone();
+        match &leader {
+            Some(leader) => leader.resolve_watches(&mut body, cx.raft.group_id(), context.now_ms),
+            None => body.resolve_watches(|_, _| true),
+        }
+        body
+    });
+    let (body, state) = (resolved.as_ref().unwrap_or(body), cx.state);
+    // The leader's cache of sorted set blocks is usable only if it reflects the applied state.
+    let is_applied = cx.raft.last() == state.applied.index;
+    let cached = leader.as_mut().filter(|_| is_applied);
+    let blocks = cached.map(|it| std::mem::take(it.blocks()));
+    let accesses = leader.as_ref().and_then(|it| it.accesses());
+    let mut result = cx
+        .evaluator
+        .attempt(body, traits, cx.env, |scripts, budget| {
+            let (layers, stored) = (&[&state.fresh], state.table().metered(budget));
+            let table = Layered { layers, stored };
+            let source = Source::of(&table, blocks.unwrap_or_default());
+            let source = source.recording(accesses.map(|it| &**it));
+            evaluate_within(body, source, context, scripts, budget)
+        });
+    if let (Some(Ok(read)), Some(leader)) = (&mut result, &mut leader)
+        && is_applied
+        && !read.outcome.changes()
+    {
+        *leader.blocks() = std::mem::take(&mut read.blocks);
+    }
+    result
+}
+
+/// See [`Groups::read_locally`](crate::Groups::read_locally).
+pub(crate) fn read_locally(
+    request: &mut EncodedRequest,
+    leader: &mut Leader,
+    cx: &mut RequestContext<'_, '_>,
+) -> Option<Bytes> {
+    let (now, state) = (cx.env.now, cx.state);
+    if !cx.raft.may_read_locally(now)
+        || cx.raft.has_ended()
+        || cx.raft.awaits_second_voter(now)
+        || cx.timeline.awaits_clock()
+        || state.applied.index < cx.raft.commit()
+        || state.shard.sealed.is_some()
+    {
+        return None;
+    }
+    let body =
+        Request::decode(request.body.clone()).filter(|it| has_keys(&state.shard, it, None))?;
+    let traits = RequestTraits {
+        is_long: request.is_long,
+        is_no_touch: Request::is_no_touch(&request.body),
+        ..RequestTraits::default()
+    };
+    let Some(result) = evaluate_inline(&body, traits, Some(leader), cx) else {
+        request.require_worker();
+        return None;
+    };
+    let read = result.ok()?;
+    if read.has_effects()
+        || read.ended_ms > Some(state.applied.time_ms)
+        || cx.env.guard.is_tainted()
+    {
+        return None;
+    }
+    cx.count(&read);
+    cx.stats.add_load(body.commands.len() as u64);
+    leader.record_arrival(now, &body, false);
+    Some(read.outcome.replies)
+}
+
 impl ReadPath {
     /// Returns whether a long read is running.
     pub(super) fn is_busy(&self) -> bool {
@@ -78,39 +162,7 @@ impl ReadPath {
         cx: &mut RequestContext<'_, '_>,
     ) -> Option<LeaderRequest> {
         let (body, traits) = (request.body.as_ref()?, request.traits);
-        let mut context = read_context(traits.is_stale, leader.as_deref(), cx);
-        context.is_no_touch = traits.is_no_touch;
-        // WATCH conditions must be resolved again if the request is evaluated again.
-        let resolved = traits.is_conditional.then(|| {
-            let mut body = body.clone();
-            match &leader {
-                Some(leader) => {
-                    leader.resolve_watches(&mut body, cx.raft.group_id(), context.now_ms)
-                }
-                None => body.resolve_watches(|_, _| true),
-            }
-            body
-        });
-        let (body, state) = (resolved.as_ref().unwrap_or(body), cx.state);
-        // The leader's cache of sorted set blocks is usable only if it reflects the applied state.
-        let is_applied = cx.raft.last() == state.applied.index;
-        let cached = leader.as_mut().filter(|_| is_applied);
-        let blocks = cached.map(|it| std::mem::take(it.blocks()));
-        let accesses = leader.as_ref().and_then(|it| it.accesses());
-        let mut result = cx.evaluator.attempt(body, false, cx.env, |_, budget| {
-            let (layers, stored) = (&[&state.fresh], state.table().metered(budget));
-            let table = Layered { layers, stored };
-            let source = Source::of(&table, blocks.unwrap_or_default());
-            let source = source.recording(accesses.map(|it| &**it));
-            evaluate_within(body, source, context, None, budget)
-        });
-        if let (Some(Ok(read)), Some(leader)) = (&mut result, &mut leader)
-            && is_applied
-            && !read.outcome.changes()
-        {
-            *leader.blocks() = std::mem::take(&mut read.blocks);
-        }
-        match result {
+        match evaluate_inline(body, traits, leader.as_deref_mut(), cx) {
             Some(result) => return complete(request, result, cx),
             None if traits.is_conditional => return Some(request),
             None if self.queue.len() >= MAX_QUEUED_READS => request.retry_later(cx.env),

@@ -14,6 +14,7 @@ mod full_store;
 mod import;
 mod jobs;
 mod large;
+mod local_reads;
 mod machine_keys;
 mod machine_states;
 mod partitions;

@@ -563,8 +563,9 @@ impl World {
                     true => self.jobs.ask(self.rng.random()),
                     false => self.clients.ask(self.rng.random()),
                 };
-                let event = self.asks(ask, request);
+                let mut event = self.asks(ask, request);
                 match left {
+                    _ if self.read_locally(&name, &mut event) => self.flush(&name),
                     0 => self.step(&name, event),
                     _ => self.take(&name, event),
                 }
@@ -588,6 +589,24 @@ impl World {
             request: request.into(),
             until_ms,
         }
+    }
+
+    /// Offers a request to the path for local reads, and returns whether that has completed it.
+    fn read_locally(&mut self, name: &str, event: &mut Event) -> bool {
+        if let Event::Ask {
+            ask,
+            keyspace,
+            request,
+            ..
+        } = event
+            && let Some(groups) = &mut self.nodes.get_mut(name).unwrap().groups
+            && let Some(replies) = groups.read_locally(self.now / MS, keyspace, request)
+        {
+            let (ask, result) = (*ask, Ok(replies));
+            self.execute(name, Effect::Answer { ask, result });
+            return true;
+        }
+        false
     }
 
     /// Delivers an event without settling, so its effects follow with the next one.

@@ -95,18 +95,29 @@ impl Group {
 
     /// Returns whether this replica is a leader that may serve reads without a round.
     pub(super) fn has_lease(&self) -> bool {
-        self.remaining_lease_ms() > 0
+        self.remaining_lease_ms(self.now) > 0
     }
 
     /// Returns whether a read should start a round, so that later reads still find a lease.
     pub(super) fn must_renew_lease(&self) -> bool {
-        self.remaining_lease_ms() < self.options.lease_ms / 2
+        self.remaining_lease_ms(self.now) < self.options.lease_ms / 2
     }
 
-    fn remaining_lease_ms(&self) -> u64 {
+    /// Returns whether a read at `now` is linearizable without an [`Event::Read`](crate::Event),
+    /// on a state that has applied [`Group::commit`]. That holds on a leader that is the sole voter,
+    /// or whose lease is not yet due for renewal.
+    pub fn may_read_locally(&self, now: u64) -> bool {
+        let is_ready = self.leading.as_ref().is_some_and(|it| it.is_ready);
+        let is_confirmed = self.log.members().has_majority(|id| *id == self.me)
+            || self.remaining_lease_ms(now.max(self.now)) > self.options.lease_ms / 2
+            || self.options.fault == Fault::LocalReadWithoutLease;
+        is_ready && is_confirmed && !self.has_lost_state && !self.has_ended
+    }
+
+    fn remaining_lease_ms(&self, now: u64) -> u64 {
         let lease = self.leading.as_ref().map(|leading| &leading.lease);
         let lease = lease.filter(|it| it.members_index == self.log.members_index());
-        lease.map_or(0, |it| it.expires_at.saturating_sub(self.now))
+        lease.map_or(0, |it| it.expires_at.saturating_sub(now))
     }
 
     /// Extends the lease after a majority has acknowledged `round`.

@@ -108,6 +108,7 @@ impl Observation {
     }
 
     /// Sends the request, and calls `done` with its result once that may be passed to the client.
+    /// Returns its ID unless it has already completed.
     #[inline]
     pub(crate) fn submit(
         self,
@@ -121,6 +122,12 @@ impl Observation {
             |request: EncodedRequest| RaftCall::new(keyspace, request, Deadline::AtMs(until_ms));
         let holds_reply = request.is_write() && server.tracking.has_clients();
         if !holds_reply && self.traced_commands.is_none() {
+            if !server.tracking.has_clients()
+                && let Some(replies) = gateway.read_locally(keyspace, &mut request)
+            {
+                done(Ok(replies));
+                return None;
+            }
             return Some(gateway.submit(call(request), done));
         }
         if let Some(origin) = self.origin.filter(|_| request.is_write()) {

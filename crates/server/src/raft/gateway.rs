@@ -126,6 +126,13 @@ impl RaftGateway {
         request_id
     }
 
+    /// Serves a read on this thread, if this node leads its shard and needs no round trip. After
+    /// `None`, the caller submits `request`.
+    pub fn read_locally(&self, keyspace: &str, request: &mut EncodedRequest) -> Option<Bytes> {
+        let is_open = !self.awaits_join.load(Ordering::Acquire);
+        is_open.then(|| self.driver.read_locally(keyspace, request))?
+    }
+
     /// Submits a call and waits for its result, which is unknown if the node stops first.
     pub async fn execute(&self, call: RaftCall<'_>) -> Result<Bytes, Failure> {
         let (sender, receiver) = oneshot::channel();

@@ -301,13 +301,25 @@ impl World {
             timeout_ms,
         };
         self.pending.insert(number, pending);
+        let (mut request, now_ms) = (request.into(), self.now());
+        // The other commands find the driver busy.
+        if number % 4 != 0
+            && let Some(strong) = self.strong(node)
+            && let Some(replies) = strong
+                .groups
+                .read_locally(now_ms, STRONG_NAME, &mut request)
+        {
+            self.count("local read");
+            self.answered(number, &Ok(replies));
+            self.plan_groups(node);
+            return Some(number);
+        }
         let event = Event::Ask {
             ask: RequestId(number as u64),
             keyspace: STRONG_NAME.to_owned(),
-            request: request.into(),
+            request,
             until_ms,
         };
-        let now_ms = self.now();
         if let Some(strong) = self.strong(node) {
             strong.groups.take(now_ms, event);
             self.plan_disconnect(number);

@@ -140,15 +140,12 @@ impl Leader {
         traits: RequestTraits,
         cx: &mut RequestContext<'_, '_>,
     ) -> Option<EvalResult> {
-        if traits.is_long && cx.evaluator.has_long_scripts(request) {
-            return None;
-        }
         self.resolve_watches(request, cx.raft.group_id(), cx.log_time_ms());
         let mut context = self.next_eval_context(cx);
         context.is_no_touch = traits.is_no_touch;
         let (state, env) = (cx.state, &*cx.env);
         cx.evaluator
-            .attempt(request, traits.is_long, env, |scripts, budget| {
+            .attempt(request, traits, env, |scripts, budget| {
                 self.evaluate(request, context, scripts, budget, state, env)
             })
     }
