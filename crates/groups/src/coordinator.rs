@@ -49,6 +49,9 @@ const SCRIPT_MS: u64 = 5_000;
 const RETRY_MS: u64 = 25;
 /// The same for a probe, which no client waits for.
 const PROBE_RETRY_MS: u64 = 250;
+/// Maximum time before its deadline in which a rejected write is not sent again.
+const MAX_QUIET_MS: u64 = 250;
+
 /// The requests of this node's clients.
 pub(crate) struct Coordinator {
     life: NodeName,
@@ -149,6 +152,13 @@ impl OpenRequest {
 
     fn may_have_written(&self) -> bool {
         self.is_write && self.may_be_logged()
+    }
+
+    /// Returns whether the reply to another attempt might miss the deadline, which would make the
+    /// outcome of a rejected write unknown. The margin is about a tenth of the time spent so far.
+    fn is_too_late_to_retry(&self, now: u64) -> bool {
+        let margin_ms = (self.tries as u64 * RETRY_MS / 10).min(MAX_QUIET_MS);
+        self.is_write && !self.may_be_logged() && now + margin_ms > self.until_ms
     }
 
     /// Abandons the latest attempt, whose outcome stays unknown. Returns its target.
@@ -455,7 +465,7 @@ impl Coordinator {
                 self.end(number, Err(failure));
                 continue;
             }
-            let Some(view) = view else {
+            let Some(view) = view.filter(|_| !open.is_too_late_to_retry(now)) else {
                 self.wake(number, now + RETRY_MS);
                 continue;
             };

@@ -282,12 +282,16 @@ fn raft_keyspace_fails_instead_of_restarting_empty_if_every_wal_is_corrupt() -> 
         for command in [&["GET", "key0"][..], &["SETNX", "key1", "new"]] {
             let mut redis = connect(node, "strong")?;
             redis.send(command)?;
-            connections.push(redis);
+            connections.push((command[0], redis));
         }
     }
-    for mut redis in connections {
-        let reply = redis.reply()?;
-        ensure!(matches!(reply, Reply::Error(_)), "{reply:?}");
+    for (command, mut redis) in connections {
+        match redis.reply() {
+            Ok(Reply::Error(_)) => {}
+            // The outcome is unknown if an attempt is lost while the nodes are still connecting.
+            Err(error) if command == "SETNX" && error.to_string().contains("closed") => {}
+            other => anyhow::bail!("{command} returned {other:?}"),
+        }
     }
     for node in &running {
         let status = node.document("status")?;

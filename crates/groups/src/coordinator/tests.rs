@@ -284,3 +284,32 @@ fn requests_are_batched_by_shard() {
         [vec![0, 5], vec![1, 3], vec![], vec![]]
     );
 }
+
+#[test]
+fn write_that_every_node_rejects_fails_with_a_known_outcome() {
+    for round_trip_ms in 1..60 {
+        let (mut coordinator, mut now) = (asked(), 0);
+        let result = loop {
+            if let Some(Effect::Answer { result, .. }) = settle(&mut coordinator, now).pop() {
+                break result;
+            }
+            let open = &coordinator.open[&1];
+            if let Some(node) = open
+                .at
+                .clone()
+                .filter(|_| now + round_trip_ms < open.until_ms)
+            {
+                let (attempt, reply) = (open.tries as u64, GroupReply::NotLeader { leader: None });
+                coordinator.answered(
+                    now + round_trip_ms,
+                    &node,
+                    ((1, 1), attempt),
+                    reply,
+                    Bytes::new(),
+                );
+            }
+            now = coordinator.due().unwrap();
+        };
+        assert_eq!(result, Err(Failure::NoLeader), "{round_trip_ms} ms");
+    }
+}
