@@ -139,14 +139,17 @@ fn within(range: &std::ops::Range<usize>, offset: usize, piece: &[u8]) -> std::o
 
 /// Returns the number of set bits in a bit range of `value`.
 fn count_ones(value: &[u8], range: std::ops::Range<usize>) -> usize {
-    // Count whole bytes, then the partial bytes at both ends.
+    // Count whole words, then the bits at both ends.
     let (begin, end) = (range.start.div_ceil(8), range.end / 8);
     if begin >= end {
         return range.filter(|at| is_set(value, *at)).count();
     }
-    let in_full_bytes = value[begin..end].iter().map(|b| b.count_ones() as usize);
-    let edges = (range.start..begin * 8).chain(end * 8..range.end);
-    in_full_bytes.sum::<usize>() + edges.filter(|at| is_set(value, *at)).count()
+    let (words, rest) = value[begin..end].as_chunks();
+    let in_words = words
+        .iter()
+        .map(|word| u64::from_ne_bytes(*word).count_ones() as usize);
+    let edges = (range.start..begin * 8).chain((end - rest.len()) * 8..range.end);
+    in_words.sum::<usize>() + edges.filter(|at| is_set(value, *at)).count()
 }
 
 /// Returns the first position of `bit` in a bit range of `value`.
@@ -155,7 +158,9 @@ fn find_bit(value: &[u8], range: std::ops::Range<usize>, bit: bool) -> Option<us
     let passed = if bit { 0 } else { u8::MAX };
     let mut at = range.start;
     while at < range.end {
-        if at.is_multiple_of(8) && value[at / 8] == passed {
+        if at.is_multiple_of(8) && value[at / 8..].first_chunk() == Some(&[passed; 16]) {
+            at += 128;
+        } else if at.is_multiple_of(8) && value[at / 8] == passed {
             at += 8;
         } else if is_set(value, at) == bit {
             return Some(at);
@@ -212,11 +217,11 @@ pub(super) fn bitpos(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 }
 
 pub(super) fn bitop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let join: fn(u8, u8) -> u8 = match args[1].to_ascii_lowercase().as_slice() {
-        b"and" => |a, b| a & b,
-        b"or" => |a, b| a | b,
-        b"xor" => |a, b| a ^ b,
-        b"not" if args.len() == 4 => |a, _| a,
+    let join: fn(&mut [u8], &[u8]) = match args[1].to_ascii_lowercase().as_slice() {
+        b"and" => |value, other| combine_bytes(value, other, |a, b| a & b),
+        b"or" => |value, other| combine_bytes(value, other, |a, b| a | b),
+        b"xor" => |value, other| combine_bytes(value, other, |a, b| a ^ b),
+        b"not" if args.len() == 4 => |_, _| {},
         b"not" => return reject("ERR BITOP NOT must be called with a single source key."),
         _ => return Err(CommandError::Syntax.into()),
     };
@@ -235,12 +240,7 @@ pub(super) fn bitop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         value.resize(range.len(), 0);
         for source in &sources[1..] {
             on.spend(range.len() as u64 / 128, 0)?;
-            let other = source.read(on, range.clone())?;
-            let other = other.iter().chain(std::iter::repeat(&0));
-            value
-                .iter_mut()
-                .zip(other)
-                .for_each(|(a, b)| *a = join(*a, *b));
+            join(&mut value, &source.read(on, range.clone())?);
         }
         if is_not {
             value.iter_mut().for_each(|byte| *byte = !*byte);
@@ -282,6 +282,16 @@ pub(super) fn bitop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     }
     result.save(on);
     Ok(Reply::count(length))
+}
+
+/// Combines `value` with `other`, which is padded with zeros, in loops that can be vectorised.
+fn combine_bytes(value: &mut [u8], other: &[u8], operation: impl Fn(u8, u8) -> u8) {
+    let (common, rest) = value.split_at_mut(other.len());
+    common
+        .iter_mut()
+        .zip(other)
+        .for_each(|(a, b)| *a = operation(*a, *b));
+    rest.iter_mut().for_each(|a| *a = operation(*a, 0));
 }
 
 /// Returns the first offset from `start` on at which some source may have a set bit.

@@ -39,14 +39,29 @@ struct Bounds {
     latitudes: [f64; 2],
 }
 
-/// Spreads the bits of `number` to the even positions. The maximum coordinate needs one bit more
-/// than [`BITS`].
+/// The bits of a coordinate. The maximum one needs one more than [`BITS`].
+const COORDINATE: u64 = (2 << BITS) - 1;
+/// Masks of every other group of 1, 2, 4, 8, 16 and 32 bits.
+const GROUPS: [u64; 6] = [
+    0x5555_5555_5555_5555,
+    0x3333_3333_3333_3333,
+    0x0f0f_0f0f_0f0f_0f0f,
+    0x00ff_00ff_00ff_00ff,
+    0x0000_ffff_0000_ffff,
+    0x0000_0000_ffff_ffff,
+];
+
+/// Spreads the bits of `number` to the even positions.
 fn spread(number: u64) -> u64 {
-    (0..=BITS).fold(0, |all, bit| all | (number >> bit & 1) << (2 * bit))
+    (0..5).rev().fold(number & COORDINATE, |all, step| {
+        (all | all << (1 << step)) & GROUPS[step]
+    })
 }
 
 fn gathered(bits: u64) -> u64 {
-    (0..=BITS).fold(0, |all, bit| all | (bits >> (2 * bit) & 1) << bit)
+    (0..5).fold(bits & GROUPS[0], |all, step| {
+        (all | all >> (1 << step)) & GROUPS[step + 1]
+    }) & COORDINATE
 }
 
 /// Returns the index of the cell that contains a coordinate, at a precision of `bits` bits.
