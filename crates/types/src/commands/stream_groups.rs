@@ -8,7 +8,7 @@ use super::streams::{bound, entry, id_of, id_reply};
 use super::{help, number, subcommand_syntax_error};
 use crate::Evaluation;
 use crate::error::{Result, reject};
-use crate::values::consumers::{Group, Pending};
+use crate::values::consumers::{Group, POLL_INTERVAL_MS, Pending};
 use crate::values::stream::{Id, Stream};
 
 const HELP: &[&str] = &[
@@ -385,9 +385,17 @@ pub(super) fn xautoclaim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
         return no_group(&args[1], &args[2], "");
     };
     let now_ms = on.context.now_ms;
+    let is_recent = group.was_seen_within(on, &stream, &args[3], POLL_INTERVAL_MS)?;
     group.seen(on, &stream, &args[3])?;
     let attempts = max_count.saturating_mul(ATTEMPTS_FACTOR);
-    let pending = group.pending_of(on, &stream, (from, Id::MAX), attempts + 1, None)?;
+    let (mut pending, mut idle) = (Vec::new(), 0);
+    // The entry after the last candidate is the next cursor.
+    group.each_pending(on, &stream, (from, Id::MAX), |id, entry| {
+        let is_candidate = pending.len() < attempts && idle < max_count;
+        idle += usize::from(entry.idle_ms(now_ms) >= idle_ms);
+        pending.push((id, entry));
+        is_candidate
+    })?;
     let (mut claimed, mut deleted, mut next) = (Vec::new(), Vec::new(), 0);
     for (at, (id, before)) in pending.into_iter().enumerate() {
         if at == attempts || claimed.len() + deleted.len() == max_count {
@@ -414,7 +422,9 @@ pub(super) fn xautoclaim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
             false => entry((id, fields))?,
         });
     }
-    group.save(on, &stream);
+    if !is_recent || claimed.len() + deleted.len() > 0 {
+        group.save(on, &stream);
+    }
     let parts = [id_reply(next), Reply::Array(claimed), Reply::Array(deleted)];
     Ok(Reply::Array(parts.into()))
 }

@@ -7,7 +7,7 @@ use rkv_resp::{CommandError, Reply, integer};
 use super::number;
 use super::streams::{entries, entry, id_of, id_reply, range_reply};
 use crate::error::{Result, reject};
-use crate::values::consumers::{Group, Pending};
+use crate::values::consumers::{Group, POLL_INTERVAL_MS, Pending};
 use crate::values::stream::{Id, Stream};
 use crate::{Evaluation, Order};
 
@@ -173,16 +173,19 @@ pub(super) fn xreadgroup(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
         let Some((stream, mut group)) = open(on, key, group)? else {
             continue;
         };
-        let seen_ms = group.consumer(on, &stream, consumer)?.map(|it| it.seen_ms);
+        on.is_bookkeeping &= group.consumer(on, &stream, consumer)?.is_some();
+        let interval_ms = match (read.waits_ms, from) {
+            (Some(_), None) => SEEN_INTERVAL_MS,
+            _ => POLL_INTERVAL_MS,
+        };
+        let is_recent = group.was_seen_within(on, &stream, consumer, interval_ms)?;
         group.seen(on, &stream, consumer)?;
-        on.is_bookkeeping &= seen_ms.is_some();
         let all = match from {
             Some(tail) => history(on, (&stream, &mut group), consumer, tail, read.max_count)?,
             None => {
                 let new = deliver(on, (&stream, &mut group), consumer, &read)?;
                 if new.is_empty() {
-                    let is_recent = |ms| on.context.now_ms.saturating_sub(ms) < SEEN_INTERVAL_MS;
-                    if read.waits_ms.is_none() || !seen_ms.is_some_and(is_recent) {
+                    if !is_recent {
                         group.save(on, &stream);
                     }
                     continue;
@@ -191,7 +194,9 @@ pub(super) fn xreadgroup(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
                 entries(on, new)?
             }
         };
-        group.save(on, &stream);
+        if !is_recent || all != Reply::EMPTY {
+            group.save(on, &stream);
+        }
         per_stream.push((Reply::Bulk(key.clone()), all));
     }
     Ok(match per_stream.is_empty() {

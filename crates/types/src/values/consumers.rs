@@ -18,6 +18,10 @@ use crate::{Evaluation, ReadError, Table};
 /// The number of pending entries that a search reads first.
 const FIRST_PAGE: u64 = 16;
 
+/// The age of a consumer's seen time from which a poll that finds nothing updates it. XINFO
+/// reports milliseconds, so a longer interval would be visible.
+pub(crate) const POLL_INTERVAL_MS: u64 = 1;
+
 /// The stored active time of a consumer that has never received an entry.
 const NEVER_ACTIVE: u64 = u64::MAX;
 
@@ -248,6 +252,18 @@ impl Group {
         Ok(())
     }
 
+    /// Returns whether a consumer exists and was seen less than `interval_ms` ago.
+    pub(crate) fn was_seen_within(
+        &mut self,
+        on: &Evaluation<'_>,
+        stream: &Stream,
+        name: &Bytes,
+        interval_ms: u64,
+    ) -> Result<bool> {
+        let consumer = self.consumer(on, stream, name)?;
+        Ok(consumer.is_some_and(|it| on.context.now_ms.saturating_sub(it.seen_ms) < interval_ms))
+    }
+
     /// Records that a consumer has received an entry. The caller must have called [`Group::seen`].
     pub(crate) fn mark_active(&mut self, name: &Bytes) {
         if let Some(consumer) = self.consumers.get_mut(name) {
@@ -266,7 +282,8 @@ impl Group {
         let Some(consumer) = self.consumer(on, stream, name)?.copied() else {
             return Ok(None);
         };
-        let consumer_pending = self.pending_of(on, stream, (0, Id::MAX), usize::MAX, Some(name))?;
+        let count = usize::try_from(consumer.pending).unwrap_or(usize::MAX);
+        let consumer_pending = self.pending_of(on, stream, (0, Id::MAX), count, Some(name))?;
         for (id, _) in consumer_pending {
             self.acknowledge(on, stream, id)?;
         }

@@ -10,3 +10,4 @@ mod lists;
 mod order;
 mod random;
 mod replies;
+mod unchanged;
