@@ -15,6 +15,7 @@
 
 pub(crate) mod clock_offset;
 pub(crate) mod counts;
+pub(crate) mod peek;
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -625,6 +626,13 @@ impl<'t> Evaluation<'t> {
         self.flush_cached();
         let store_key = self.head_key(key);
         let contents = self.changes.get(&store_key)?;
+        self.cache(store_key, contents);
+        Ok(())
+    }
+
+    /// Puts a record that has just been read into the empty cache.
+    #[inline]
+    fn cache(&mut self, store_key: Bytes, contents: Option<Bytes>) {
         self.cached = Some(CachedHead {
             store_key,
             exists: contents.is_some(),
@@ -633,7 +641,6 @@ impl<'t> Evaluation<'t> {
             contents: contents.map_or(CachedValue::Unknown, CachedValue::Bytes),
             is_dirty: false,
         });
-        Ok(())
     }
 
     /// Empties the cache, writing the record to `changes` if it is dirty.
@@ -656,7 +663,8 @@ impl<'t> Evaluation<'t> {
         }
     }
 
-    /// Returns whether a key is missing or satisfies [`Head::is_plain`], without copying its value.
+    /// Returns whether a key is known to need no removal before it is overwritten, without copying
+    /// its value.
     fn is_plain(&mut self, key: &[u8]) -> Result<bool, ReadError> {
         if let Some(cached) = self.cached.as_ref().filter(|_| self.is_cached(key)) {
             return Ok(match &cached.contents {
@@ -667,7 +675,12 @@ impl<'t> Evaluation<'t> {
                 CachedValue::Unknown => !cached.exists,
             });
         }
-        self.seen(key, |contents| contents.is_none_or(Head::is_plain))
+        let now_ms = self.context.expiry_clock_ms();
+        let is_live_string =
+            |record: &[u8]| Head::plain_string(record).is_some_and(|(_, ms)| ms > Some(now_ms));
+        self.seen(key, |record| {
+            record.is_none_or(|it| Head::is_plain(it) || is_live_string(it))
+        })
     }
 
     /// Calls `see` on a key's encoded metadata record without copying it, and returns the result.

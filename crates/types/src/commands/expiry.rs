@@ -82,19 +82,13 @@ fn set_expiry(on: &mut Evaluation<'_>, key: &Bytes, head: Head, expires_at_ms: O
     if is_past(on, expires_at_ms) {
         on.remove(key, &head);
     } else {
-        on.put_head(
-            key,
-            Head {
-                expires_at_ms,
-                ..head
-            },
-        );
+        on.put_expiry(key, head, expires_at_ms);
     }
 }
 
 /// Replies with the result of `to_number` for the key's expiry time and remaining TTL.
 fn time(on: &mut Evaluation<'_>, args: &[Bytes], to_number: fn(u64, u64) -> u64) -> Result<Reply> {
-    Ok(match on.head(&args[1])?.map(|head| head.expires_at_ms) {
+    Ok(match on.describe(&args[1])?.map(|(_, ms)| ms) {
         None => Reply::Integer(-2),
         Some(None) => Reply::Integer(-1),
         Some(Some(expires_at)) => {

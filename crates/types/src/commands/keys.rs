@@ -24,14 +24,14 @@ pub(super) fn del(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 pub(super) fn exists(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let mut there = 0;
     for key in &args[1..] {
-        there += i64::from(on.head(key)?.is_some());
+        there += i64::from(on.describe(key)?.is_some());
     }
     Ok(Reply::Integer(there))
 }
 
 pub(super) fn kind(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let head = on.head(&args[1])?;
-    Ok(Reply::simple(head.map_or("none", |head| head.kind.name())))
+    let name = on.describe(&args[1])?.map(|(kind, _)| kind.name());
+    Ok(Reply::simple(name.unwrap_or("none")))
 }
 
 pub(super) fn rename(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {

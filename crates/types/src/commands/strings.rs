@@ -8,9 +8,11 @@ use rkv_resp::{Reply, integer};
 
 use super::comparisons::is_satisfied;
 use super::expiry::is_past;
+use super::reply_writer::{ReplyWriter, Shape};
 use super::{number, pairs};
 use crate::Evaluation;
 use crate::error::{Result, reject};
+use crate::evaluation::peek::Peeked;
 use crate::values::string::StringValue;
 
 pub(super) fn get(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -146,15 +148,15 @@ pub(super) fn getdel(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 }
 
 pub(super) fn mget(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let mut values = Vec::with_capacity(args.len() - 1);
+    let mut reply = ReplyWriter::new(on, Shape::Array);
     for key in &args[1..] {
-        let value = match on.head(key)? {
-            Some(head) => on.value_of(key, head)?,
-            None => None,
-        };
-        values.push(value.map_or(Reply::Null, Reply::Bulk));
+        match on.peek(key, |value, _| reply.bulk(value))? {
+            Peeked::Missing => reply.optional(None)?,
+            Peeked::Plain(added) => added?,
+            Peeked::Other(head) => reply.optional(on.value_of(key, head)?.as_deref())?,
+        }
     }
-    Ok(Reply::Array(values))
+    Ok(reply.finish())
 }
 
 pub(super) fn mset(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -198,7 +200,13 @@ fn overwrite(
 }
 
 pub(super) fn strlen(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    Ok(Reply::count(StringValue::open(on, &args[1])?.len()))
+    Ok(Reply::count(
+        match on.peek(&args[1], |value, _| value.len())? {
+            Peeked::Missing => 0,
+            Peeked::Plain(length) => length,
+            Peeked::Other(head) => StringValue::of(args[1].clone(), Some(head))?.len(),
+        },
+    ))
 }
 
 pub(super) fn getrange(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {

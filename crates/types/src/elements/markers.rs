@@ -38,7 +38,12 @@ impl Evaluation<'_> {
     pub(crate) fn drop_collection(&mut self, key: &[u8], split: &Split) {
         let slot = Elements::of(key, split).slot;
         let collection = self.context.place.collection(slot, split.id);
-        self.drop_elements(&collection, split.has_hidden);
+        if split.is_detached_string() && !split.is_extended() {
+            let segment = Elements::of(key, split).key(self, Tag::Segment, &[&[0; 4]]);
+            self.changes.delete(segment);
+        } else {
+            self.drop_elements(&collection, split.has_hidden);
+        }
         if split.home.is_some()
             && let Err(error) = self.forget_displaced(&collection)
         {

@@ -236,16 +236,22 @@ impl Head {
 
     /// Returns the value and expiry time if an encoded record is an integer string.
     pub(crate) fn number(bytes: &[u8]) -> Option<(i64, Option<u64>)> {
-        const ENDS: u8 = Type::String as u8 | HAS_EXPIRY;
-        let (expires_at_ms, text) = match bytes {
-            [FORMAT, 0, text @ ..] => (None, text),
-            [FORMAT, ENDS, rest @ ..] => {
-                let (expires_at, text) = rest.split_first_chunk()?;
-                (Some(u64::from_be_bytes(*expires_at)), text)
-            }
-            _ => return None,
-        };
+        let (text, expires_at_ms) = Head::plain_string(bytes)?;
         Some((integer::parse(text)?, expires_at_ms))
+    }
+
+    /// Returns the value and expiry time if an encoded record holds a string.
+    #[inline]
+    pub(crate) fn plain_string(bytes: &[u8]) -> Option<(&[u8], Option<u64>)> {
+        const EXPIRING: u8 = Type::String as u8 | HAS_EXPIRY;
+        match bytes {
+            [FORMAT, 0, value @ ..] => Some((value, None)),
+            [FORMAT, EXPIRING, rest @ ..] => {
+                let (expires_at, value) = rest.split_first_chunk()?;
+                Some((value, Some(u64::from_be_bytes(*expires_at))))
+            }
+            _ => None,
+        }
     }
 
     /// Encodes the record of an integer string.
@@ -318,6 +324,11 @@ impl Split {
     /// Returns whether the collection is displaced or has hidden ranges.
     pub(crate) fn is_extended(&self) -> bool {
         self.home.is_some() || self.has_hidden
+    }
+
+    /// Returns whether this is a string whose only segment spans it. See [`crate::values::string`].
+    pub(crate) fn is_detached_string(&self) -> bool {
+        matches!(self.ends, Ends::Segments { length, segment_bytes } if length == segment_bytes)
     }
 
     /// Returns the encoded size.

@@ -135,6 +135,11 @@ impl KeyPrefix {
         bytes.into()
     }
 
+    /// Like [`KeyPrefix::head`], for one lookup.
+    pub(crate) fn short_head(self, key: &[u8]) -> Short {
+        joined(&[&self.first_bytes(Slot::of(key).0, 0), &hash(key), key])
+    }
+
     /// Appends [`KeyPrefix::head`] to a shared buffer.
     #[inline]
     pub fn put_head(self, buffer: &mut Vec<u8>, key: &[u8]) {

@@ -3,23 +3,33 @@
 //! A *plain* string is stored in its metadata record. Under [`Format::V2`], a partial write to a
 //! long string converts it to *segments* of a fixed size, each a separate entry keyed by its number.
 //! Trailing zeros of a segment are not stored, and neither is a segment of only zeros, so bitmaps
-//! are sparse. A command that replaces the whole value makes it plain again, unless the value is so
-//! large that storing it in one piece would delay the other writes of the node.
+//! are sparse.
+//!
+//! A long string can also be *detached*: it then has a single segment, so that commands on
+//! its metadata neither read nor write the value. Replacing it leaves nothing to the sweeper. A value
+//! so large that one entry would delay the other writes of the node has several large segments.
 
-use std::ops::Range;
+use std::cell::OnceCell;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::{Bytes, BytesMut};
 
 use crate::elements::{Elements, Order};
-use crate::encoding::head::{Body, Ends, Head, Type};
+use crate::encoding::head::{Body, Ends, Head, Split, Type};
 use crate::error::{Result, TOO_LONG, WRONG_TYPE, reject};
+use crate::evaluation::peek::Peeked;
 use crate::store::key_layout::Tag;
-use crate::{Evaluation, Format};
+use crate::{Evaluation, Format, ReadError};
 
 /// Redis's limit on the length of a string, which applies to segmented strings.
 const MAX_BYTES: usize = 512 << 20;
 /// A string stays plain while it would have at most this many segments.
 const MAX_PLAIN_SEGMENTS: usize = 4;
+/// A plain string is detached above this multiple of the segment size, 8 KiB, when its TTL changes.
+const MAX_REWRITTEN_SEGMENTS: usize = 8;
+/// A string that is written whole is detached within these multiples: 64 to 256 KiB. A longer one
+/// is often read on a worker thread, where only a single point read cannot conflict with a write.
+const DETACHED_SEGMENTS: RangeInclusive<usize> = 65..=256;
 /// A string that is written whole is segmented above this multiple of the segment size: 8 MiB.
 const MAX_WHOLE_SEGMENTS: usize = 8 << 10;
 /// Its segments are larger by this factor, because it is usually read whole too.
@@ -37,6 +47,8 @@ pub(crate) struct StringValue {
 
 enum Contents {
     Plain(Bytes),
+    /// The descriptor, the length, and the value once it has been read.
+    Detached(Split, usize, OnceCell<Bytes>),
     Segmented(Segments),
 }
 
@@ -70,12 +82,16 @@ impl StringValue {
                 else {
                     unreachable!("a string's metadata has its length");
                 };
-                Contents::Segmented(Segments {
-                    elements: Elements::of(&key, &split),
-                    count: split.count,
-                    length: length as usize,
-                    segment_bytes: segment_bytes as usize,
-                })
+                if split.is_detached_string() {
+                    Contents::Detached(split, length as usize, OnceCell::new())
+                } else {
+                    Contents::Segmented(Segments {
+                        elements: Elements::of(&key, &split),
+                        count: split.count,
+                        length: length as usize,
+                        segment_bytes: segment_bytes as usize,
+                    })
+                }
             }
             _ => return reject(WRONG_TYPE),
         };
@@ -95,6 +111,7 @@ impl StringValue {
         }
         let body = match self.contents {
             Contents::Plain(value) => Body::Inline(value),
+            Contents::Detached(split, ..) => Body::Split(split),
             Contents::Segmented(segments) => segments.body(),
         };
         let head = Head {
@@ -117,14 +134,35 @@ impl StringValue {
     pub(crate) fn len(&self) -> usize {
         match &self.contents {
             Contents::Plain(value) => value.len(),
+            Contents::Detached(_, length, _) => *length,
             Contents::Segmented(segments) => segments.length,
         }
+    }
+
+    /// Returns the value, unless the string is segmented.
+    fn unsegmented(&self, on: &Evaluation<'_>) -> Result<Option<&Bytes>> {
+        let (split, length, cell) = match &self.contents {
+            Contents::Plain(value) => return Ok(Some(value)),
+            Contents::Segmented(_) => return Ok(None),
+            Contents::Detached(_, _, cell) if cell.get().is_some() => return Ok(cell.get()),
+            Contents::Detached(split, length, cell) => (split, *length, cell),
+        };
+        let elements = Elements::of(&self.key, split);
+        let stored = elements.get(on, &elements.key(on, Tag::Segment, &[&[0; 4]]))?;
+        if stored.is_none() && split.count > 0 {
+            return Err(ReadError("the value of a string is missing".into()).into());
+        }
+        let value = match stored.unwrap_or_default() {
+            value if value.len() >= length => value,
+            value => on.allocate(length, || Ok(padded(&value, length)))?,
+        };
+        Ok(Some(cell.get_or_init(|| value)))
     }
 
     /// Returns the bytes in `range`, which is clamped to the string's length.
     pub(crate) fn read(&self, on: &Evaluation<'_>, range: Range<usize>) -> Result<Bytes> {
         let range = range.start.min(self.len())..range.end.min(self.len());
-        if let Contents::Plain(value) = &self.contents {
+        if let Some(value) = self.unsegmented(on)? {
             return Ok(value.slice(range));
         }
         check_in_memory(on, range.len())?;
@@ -140,7 +178,8 @@ impl StringValue {
     }
 
     /// Passes the stored pieces within `range` and their offsets to `visit`, in order, until it
-    /// returns `false`. All other bytes are zero. About `expected_bytes` will be visited.
+    /// returns `false`. All other bytes are zero. About `expected_bytes` will be visited. The
+    /// callback must not read the table.
     pub(crate) fn visit(
         &self,
         on: &Evaluation<'_>,
@@ -155,8 +194,8 @@ impl StringValue {
         let segments = match &self.contents {
             _ if range.is_empty() => return Ok(()),
             Contents::Segmented(segments) => segments,
-            Contents::Plain(value) => {
-                clipped(0, value);
+            _ => {
+                clipped(0, self.unsegmented(on)?.map_or(&[], |value| value));
                 return Ok(());
             }
         };
@@ -169,9 +208,9 @@ impl StringValue {
         }
         let bounds = (&from[..], &segments.key(on, end)[..]);
         let expected = (expected_bytes / size + 2) as u64;
-        elements.walk(on, bounds, Order::Ascending, expected, |(key, segment)| {
+        elements.visit(on, bounds, Order::Ascending, expected, |key, segment| {
             let number = key.last_chunk().copied().map_or(0, u32::from_be_bytes);
-            Ok(clipped(number as usize * size, &segment))
+            Ok(clipped(number as usize * size, segment))
         })
     }
 
@@ -187,6 +226,11 @@ impl StringValue {
         if !may_segment {
             on.spend(0, length)?;
         }
+        if let Contents::Detached(split, ..) = &self.contents {
+            let value = self.read(on, 0..length)?;
+            on.drop_collection(&self.key, split);
+            (self.contents, self.is_changed) = (Contents::Plain(value), true);
+        }
         self.is_changed |= length > self.len() || !self.exists;
         match &mut self.contents {
             Contents::Segmented(segments) => segments.length = length,
@@ -194,12 +238,8 @@ impl StringValue {
                 let segments = Segments::create(on, &self.key, value, length, segment_bytes);
                 (self.contents, self.is_changed) = (Contents::Segmented(segments), true);
             }
-            Contents::Plain(value) if length > value.len() => {
-                let mut padded = BytesMut::zeroed(length);
-                padded[..value.len()].copy_from_slice(value);
-                *value = padded.freeze();
-            }
-            Contents::Plain(_) => {}
+            Contents::Plain(value) if length > value.len() => *value = padded(value, length),
+            Contents::Plain(_) | Contents::Detached(..) => {}
         }
         Ok(())
     }
@@ -213,6 +253,7 @@ impl StringValue {
     ) -> Result<()> {
         let segments = match &mut self.contents {
             Contents::Segmented(segments) => segments,
+            Contents::Detached(..) => unreachable!("`grow` converts a detached string"),
             Contents::Plain(value) => {
                 // Only the first write copies the value; later ones find it unshared.
                 let mut changed = BytesMut::from(std::mem::take(value));
@@ -293,6 +334,13 @@ impl Segments {
     }
 }
 
+/// Returns `value`, extended with zeros to `length` bytes.
+fn padded(value: &[u8], length: usize) -> Bytes {
+    let mut padded = BytesMut::zeroed(length);
+    padded[..value.len()].copy_from_slice(value);
+    padded.freeze()
+}
+
 /// Fails if a string of `length` bytes cannot be stored.
 fn check_length(on: &Evaluation<'_>, length: usize, may_segment: bool) -> Result<()> {
     let max_bytes = on.context.limits.value_bytes;
@@ -330,20 +378,100 @@ impl Evaluation<'_> {
         value: Bytes,
         expires_at_ms: Option<u64>,
     ) -> Result<()> {
-        let unit = self.context.limits.segment_bytes.max(1);
-        let is_large = value.len() > unit.saturating_mul(MAX_WHOLE_SEGMENTS);
-        let body = if is_large && self.context.format >= Format::V2 {
-            Segments::create(self, key, &value, value.len(), unit * LARGE_SEGMENT_FACTOR).body()
-        } else {
-            Body::Inline(value)
-        };
-        let head = Head {
+        let head = |body| Head {
             kind: Type::String,
             expires_at_ms,
             field_expiry: None,
             body,
         };
-        self.replace(key, head)
+        let segments = self.segments_for(&value);
+        let body = if segments > MAX_WHOLE_SEGMENTS {
+            self.in_large_segments(key, &value)
+        } else if !DETACHED_SEGMENTS.contains(&segments) {
+            Body::Inline(value)
+        } else if let Some(Body::Split(split)) = self.head(key)?.map(|head| head.body)
+            && split.is_detached_string()
+        {
+            // Overwriting the segment leaves no tombstone.
+            let body = self.detach(Elements::of(key, &split), value);
+            self.put_head(key, head(body));
+            return Ok(());
+        } else {
+            let elements = Elements::create(self, key);
+            self.detach(elements, value)
+        };
+        self.replace(key, head(body))
+    }
+
+    /// Writes a key's metadata record with another expiry time. Detaches a long plain string, so
+    /// that the next change does not write the value again.
+    pub(crate) fn put_expiry(&mut self, key: &[u8], head: Head, expires_at_ms: Option<u64>) {
+        let body = match (head.kind, head.body) {
+            (Type::String, Body::Inline(value)) => match self.segments_for(&value) {
+                ..=MAX_REWRITTEN_SEGMENTS => Body::Inline(value),
+                segments if segments > MAX_WHOLE_SEGMENTS => self.in_large_segments(key, &value),
+                _ => {
+                    let elements = Elements::create(self, key);
+                    self.detach(elements, value)
+                }
+            },
+            (_, body) => body,
+        };
+        self.put_head(
+            key,
+            Head {
+                expires_at_ms,
+                body,
+                ..head
+            },
+        );
+    }
+
+    /// Returns a value's length in segments, or 0 if the format has none.
+    #[inline]
+    fn segments_for(&self, value: &[u8]) -> usize {
+        match self.context.format >= Format::V2 {
+            true => value
+                .len()
+                .div_ceil(self.context.limits.segment_bytes.max(1)),
+            false => 0,
+        }
+    }
+
+    /// Stores a value in large segments, and returns the body of its record.
+    fn in_large_segments(&mut self, key: &[u8], value: &Bytes) -> Body {
+        let segment_bytes = self.context.limits.segment_bytes.max(1) * LARGE_SEGMENT_FACTOR;
+        Segments::create(self, key, value, value.len(), segment_bytes).body()
+    }
+
+    /// Stores a value as one segment, and returns the body of its record.
+    fn detach(&mut self, elements: Elements, value: Bytes) -> Body {
+        let segments = Segments {
+            elements,
+            count: 1,
+            length: value.len(),
+            segment_bytes: value.len(),
+        };
+        // Trailing zeros are stored too, so that a read needs no padded copy.
+        elements.put(self, segments.key(self, 0), value);
+        segments.body()
+    }
+
+    /// Lends a string's value to `see`, which must not read the table. Returns `None` if the key is
+    /// missing, and fails if it has another type.
+    pub(crate) fn see_string<T>(
+        &mut self,
+        key: &[u8],
+        mut see: impl FnMut(&[u8]) -> T,
+    ) -> Result<Option<T>> {
+        match self.peek(key, |value, _| see(value))? {
+            Peeked::Missing => Ok(None),
+            Peeked::Plain(seen) => Ok(Some(seen)),
+            Peeked::Other(head) => match self.value_of(key, head)? {
+                Some(value) => Ok(Some(see(&value))),
+                None => reject(WRONG_TYPE),
+            },
+        }
     }
 
     /// Returns the whole value of the key with this metadata record, or `None` for a collection.

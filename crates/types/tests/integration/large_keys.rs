@@ -269,3 +269,66 @@ fn popping_many_members_reads_the_set_at_most_once() {
         assert_eq!(keyspace.run("SCARD k"), Reply::Integer(20_000 - count));
     }
 }
+
+#[test]
+fn metadata_commands_do_not_touch_a_detached_value() {
+    for (bytes, entries) in [(16_000, 1), (100_000, 2)] {
+        let (mut keyspace, value) = (Metered::new(Format::V2, limits()), "x".repeat(bytes));
+        keyspace.run(&format!("SET k {value}"));
+        assert_eq!(keyspace.sweep(), entries);
+        keyspace.run("EXPIRE k 100");
+        for line in [
+            "TTL k",
+            "EXPIRE k 200",
+            "TYPE k",
+            "EXISTS k",
+            "STRLEN k",
+            "PERSIST k",
+            "RENAME k other",
+        ] {
+            let (_, cost) = keyspace.measure(line);
+            assert!(cost.bytes < 400, "{line}: {cost:?}");
+        }
+        assert_eq!(keyspace.run("GET other"), Reply::bulk(value.clone()));
+        keyspace.run("APPEND other y");
+        assert!(keyspace.measure("APPEND other z").1.bytes < 4 << 10);
+        assert_eq!(keyspace.run("GETDEL other"), Reply::bulk(value + "yz"));
+        assert_eq!(keyspace.sweep(), 0);
+    }
+}
+
+#[test]
+fn replacing_a_detached_value_leaves_nothing_to_sweep() {
+    let set = format!("SET k {}", "x".repeat(100_000));
+    for (line, entries) in [
+        (&*set, 2),
+        ("SET k v", 1),
+        ("GETSET k v", 1),
+        ("DEL k", 0),
+        ("EXPIRE k 0", 0),
+    ] {
+        let mut keyspace = Keyspace::new(limits());
+        keyspace.context.format = Format::V2;
+        keyspace.run(&[words(&set)]);
+        keyspace.run(&[words(line)]);
+        assert_eq!((keyspace.table.len(), keyspace.dropped.len()), (entries, 0));
+    }
+}
+
+#[test]
+fn detached_value_can_be_overwritten_during_its_relocation() {
+    for pages in 0..3 {
+        let mut keyspace = Keyspace::new(limits());
+        (keyspace.context.format, keyspace.context.is_unsharded) = (Format::V2, true);
+        let (old, new) = ("x".repeat(100_000), "y".repeat(70_000));
+        keyspace.run(&[words(&format!("SET a {old}")), words("RENAME a b")]);
+        for _ in 0..pages {
+            keyspace.relocate_page(1);
+        }
+        keyspace.run(&[words(&format!("SET b {new}"))]);
+        while keyspace.relocate_page(1) {}
+        assert!(keyspace.run(&[words("GETDEL b")]) == [Reply::bulk(new)]);
+        while keyspace.sweep_page(1) {}
+        assert!(keyspace.table.is_empty());
+    }
+}

@@ -408,7 +408,7 @@ fn memory_is_refused_before_it_is_allocated() {
 fn data_that_is_read_and_dropped_does_not_count() {
     let data = Data::of(
         Format::V2,
-        &["mset 100*k#,x^100000; rpush list 30000*x^200"],
+        &["mset 100*k#,x^60000; rpush list 30000*x^200"],
     );
     for line in [
         "exists 100*k#",
@@ -433,7 +433,8 @@ fn script_is_charged_for_its_final_writes_and_its_messages() {
         data.run(&script(&source), &budget(u64::MAX, MIB))
     };
     let overwritten = run("redis.call('set', 'k' .. i % 8, i < 100 and s or i)").unwrap();
-    assert_eq!(overwritten.outcome.writes.len(), 8);
+    // Each key has a head, and deletes the segment of its long value.
+    assert_eq!(overwritten.outcome.writes.len(), 2 * 8);
     assert!(overwritten.changed.len() < 4_096);
     for body in [
         "redis.call('set', i, s)",
