@@ -550,7 +550,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         docs("2.8.9", "key [element [element ...]]", "Adds elements to a HyperLogLog.").event("pfadd");
     "pfcount" -2 [readonly] [read hyperloglog slow] keys(All, [RW access]) rejected(READ_MODIFY_WRITE) raft(hyperloglog::pfcount)
         docs("2.8.9", "key [key ...]", "Returns the approximate number of distinct elements.")
-        .differs_on_raft("The count is recomputed on every call.");
+        .differs_on_raft("PFADD and PFMERGE cache the count; PFCOUNT never writes.");
     "pfmerge" -2 [write denyoom] [write hyperloglog slow] keys(All, [RW access insert], [RO access]) rejected(READ_MODIFY_WRITE) raft(hyperloglog::pfmerge)
         docs("2.8.9", "destkey sourcekey [sourcekey ...]", "Merges HyperLogLogs.").event("pfadd");
     "pfdebug" 3 [write denyoom admin] [write hyperloglog admin slow dangerous] keys(Second, [RW access]) rejected(HLL_DEBUG)

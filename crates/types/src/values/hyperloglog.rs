@@ -1,27 +1,139 @@
 //! HyperLogLog: estimates the number of distinct elements with an error of about 0.8%.
 //!
-//! The value is a string in Redis's format: `HYLL`, an encoding byte, 11 bytes that mark the cached
-//! count as invalid, and 16,384 registers. The registers take 6 bits each (dense), or are
-//! run-length encoded while few are set (sparse).
+//! The value is a string in Redis's format: `HYLL`, an encoding byte, 3 unused bytes, the cached
+//! count, and 16,384 registers. These take 6 bits each (dense), or are run-length encoded while few
+//! are set (sparse). PFCOUNT cannot write, so the commands that change a register cache the count.
 
-use bytes::{BufMut, Bytes, BytesMut};
+mod dense;
+mod sparse;
 
-use crate::error::{Result, reject};
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use crate::error::{Result, Stop, reject};
 
 const MAGIC: &[u8] = b"HYLL";
 const HEAD_BYTES: usize = 16;
+/// The bit that marks the cached count as invalid.
+const STALE: u64 = 1 << 63;
 /// The number of hash bits that select a register.
 const REGISTER_BITS: u32 = 14;
 const REGISTERS: usize = 1 << REGISTER_BITS;
 /// The remaining hash bits, in which trailing zeros are counted.
 const COUNTED_BITS: u32 = 64 - REGISTER_BITS;
-const DENSE_BYTES: usize = REGISTERS * 6 / 8;
-/// The limits of the sparse encoding: its size, and the largest register value.
-const MAX_SPARSE_BYTES: usize = 3_000;
-const MAX_SPARSE_VALUE: u8 = 32;
+/// The size up to which a body gets no cached count. Counting it is fast, and also validates it.
+const MAX_UNCOUNTED_BYTES: usize = 128;
+/// The number of elements above which decoding a sparse body is faster than a search for each.
+const MAX_SEARCHES: usize = 16;
 
-/// For each register, the longest run of trailing zeros among its elements' hashes, plus one.
-#[derive(Clone, PartialEq, Eq)]
+/// The number of registers with each value.
+type Histogram = [u32; 64];
+
+/// A HyperLogLog in its stored encoding.
+pub(crate) struct HyperLogLog<'a> {
+    is_sparse: bool,
+    cached_count: Option<u64>,
+    body: Cow<'a, [u8]>,
+}
+
+impl<'a> HyperLogLog<'a> {
+    pub(crate) const EMPTY: HyperLogLog<'a> = HyperLogLog {
+        is_sparse: true,
+        cached_count: None,
+        body: Cow::Borrowed(&[0x7f, 0xff]),
+    };
+
+    /// Fails if the string is not a HyperLogLog. Sparse registers are validated when they are read.
+    pub(crate) fn parse(value: &'a [u8]) -> Result<HyperLogLog<'a>> {
+        let parts = value
+            .split_first_chunk::<HEAD_BYTES>()
+            .filter(|_| value.starts_with(MAGIC));
+        let Some((&[_, _, _, _, encoding @ 0..=1, _, _, _, ref count @ ..], body)) = parts else {
+            return reject("WRONGTYPE Key is not a valid HyperLogLog string value.");
+        };
+        if encoding == 0 && body.len() != dense::BYTES {
+            return Err(corrupt());
+        }
+        Ok(HyperLogLog {
+            is_sparse: encoding == 1,
+            cached_count: Some(u64::from_le_bytes(*count)).filter(|count| count & STALE == 0),
+            body: Cow::Borrowed(body),
+        })
+    }
+
+    /// Returns the string to store.
+    pub(crate) fn encode(&self) -> Result<Bytes> {
+        let count = self.count()?;
+        let cached = if self.body.len() > MAX_UNCOUNTED_BYTES {
+            count
+        } else {
+            STALE
+        };
+        let encoding = [self.is_sparse.into(), 0, 0, 0];
+        Ok([MAGIC, &encoding, &cached.to_le_bytes(), &self.body]
+            .concat()
+            .into())
+    }
+
+    /// Returns the number of bytes that [`HyperLogLog::count`] decodes.
+    pub(crate) fn bytes_to_count(&self) -> usize {
+        self.cached_count.map_or(self.body.len(), |_| 0)
+    }
+
+    pub(crate) fn count(&self) -> Result<u64> {
+        if let Some(count) = self.cached_count {
+            return Ok(count);
+        } else if !self.is_sparse {
+            return Ok(estimate(&dense::histogram(&self.body)));
+        }
+        let mut histogram = [0; 64];
+        let add =
+            |run: &sparse::Run| histogram[usize::from(run.value)] += run.registers.len() as u32;
+        sparse::visit(&self.body, add).ok_or_else(corrupt)?;
+        Ok(estimate(&histogram))
+    }
+
+    /// Adds elements. Returns whether a register changed; otherwise the body is not copied.
+    pub(crate) fn add(&mut self, elements: &[Bytes]) -> Result<bool> {
+        if self.is_sparse && elements.len() > MAX_SEARCHES {
+            return self.add_decoded(elements);
+        }
+        let mut is_changed = false;
+        for (index, value) in elements.iter().map(|element| register_of(element)) {
+            if self.is_sparse {
+                let run = sparse::find(&self.body, index).ok_or_else(corrupt)?;
+                if run.value >= value {
+                    continue;
+                } else if !sparse::set(self.body.to_mut(), run, index, value) {
+                    return self.add_decoded(elements);
+                }
+            } else if dense::get(&self.body, index) < value {
+                dense::set(self.body.to_mut(), index, value);
+            } else {
+                continue;
+            }
+            (is_changed, self.cached_count) = (true, None);
+        }
+        Ok(is_changed)
+    }
+
+    /// Like [`HyperLogLog::add`], and chooses the encoding again.
+    fn add_decoded(&mut self, elements: &[Bytes]) -> Result<bool> {
+        let (mut registers, mut is_changed) = (Registers::default(), false);
+        registers.merge(self)?;
+        for (index, value) in elements.iter().map(|element| register_of(element)) {
+            is_changed |= value > registers.0[index];
+            registers.0[index] = value.max(registers.0[index]);
+        }
+        if is_changed {
+            *self = registers.pack();
+        }
+        Ok(is_changed)
+    }
+}
+
+/// The decoded registers of a union.
 pub(crate) struct Registers(Vec<u8>);
 
 impl Default for Registers {
@@ -31,141 +143,58 @@ impl Default for Registers {
 }
 
 impl Registers {
-    /// Decodes a string. Fails if it is not a valid HyperLogLog.
-    pub(crate) fn decode(value: &[u8]) -> Result<Registers> {
-        let is_one = value.len() >= HEAD_BYTES && value.starts_with(MAGIC) && value[4] <= 1;
-        if !is_one {
-            return reject("WRONGTYPE Key is not a valid HyperLogLog string value.");
-        }
-        let body = &value[HEAD_BYTES..];
-        let registers = match value[4] {
-            0 => dense(body),
-            _ => runs(body),
-        };
-        registers.map_or_else(
-            || reject("INVALIDOBJ Corrupted HLL object detected"),
-            |registers| Ok(Registers(registers)),
-        )
-    }
-
-    pub(crate) fn encode(&self) -> Bytes {
-        let runs = self.runs();
-        let mut value = BytesMut::with_capacity(HEAD_BYTES + DENSE_BYTES);
-        value.put_slice(MAGIC);
-        value.put_u8(runs.is_some().into());
-        value.put_bytes(0, 10);
-        value.put_u8(0x80);
-        match runs {
-            Some(runs) => value.put_slice(&runs),
-            None => {
-                let mut body = vec![0_u8; DENSE_BYTES + 1];
-                for (at, register) in self.0.iter().enumerate() {
-                    let (byte, bit) = (at * 6 / 8, at * 6 % 8);
-                    let both = u16::from(*register) << bit;
-                    body[byte] |= both as u8;
-                    body[byte + 1] |= (both >> 8) as u8;
-                }
-                value.put_slice(&body[..DENSE_BYTES]);
-            }
-        }
-        value.freeze()
-    }
-
-    /// Returns the sparse encoding, or `None` if it would be too long or a value is too large.
-    ///
-    /// - `ZERO` (`00zzzzzz`): 1 to 64 zero registers.
-    /// - `XZERO` (`01zzzzzz zzzzzzzz`): up to 16,384 zero registers.
-    /// - `VAL` (`1vvvvvzz`): 1 to 4 registers with the same value.
-    fn runs(&self) -> Option<Vec<u8>> {
-        let mut runs = Vec::new();
-        for run in self.0.chunk_by(|a, b| a == b) {
-            let value = run[0];
-            let mut length = run.len();
-            match value {
-                0 if length > 64 => {
-                    let [high, low] = u16::try_from(length - 1).ok()?.to_be_bytes();
-                    runs.extend([0x40 | high, low]);
-                }
-                0 => runs.push((length - 1) as u8),
-                1..=MAX_SPARSE_VALUE => {
-                    while length > 0 {
-                        let some = length.min(4);
-                        runs.push(0x80 | (value - 1) << 2 | (some - 1) as u8);
-                        length -= some;
-                    }
-                }
-                _ => return None,
-            }
-            if runs.len() > MAX_SPARSE_BYTES {
-                return None;
-            }
-        }
-        Some(runs)
-    }
-
-    /// Adds an element. Returns whether a register changed.
-    pub(crate) fn add(&mut self, element: &[u8]) -> bool {
-        let hash = murmur(element);
-        let register = &mut self.0[hash as usize % REGISTERS];
-        let rest = hash >> REGISTER_BITS | 1 << COUNTED_BITS;
-        let zeros = rest.trailing_zeros() as u8 + 1;
-        let is_new = zeros > *register;
-        *register = zeros.max(*register);
-        is_new
-    }
-
     /// Merges `other` in, so that this counts the union.
-    pub(crate) fn merge(&mut self, other: &Registers) {
-        let pairs = self.0.iter_mut().zip(&other.0);
-        pairs.for_each(|(mine, theirs)| *mine = (*theirs).max(*mine));
-    }
-
-    /// Estimates the cardinality with Ertl's method, as Redis does.
-    pub(crate) fn count(&self) -> u64 {
-        let mut histogram = [0_u32; 64];
-        self.0
-            .iter()
-            .for_each(|it| histogram[usize::from(*it)] += 1);
-        let all = REGISTERS as f64;
-        let highest = histogram[COUNTED_BITS as usize + 1];
-        let mut sum = all * tau((all - f64::from(highest)) / all);
-        for current in (1..=COUNTED_BITS as usize).rev() {
-            sum = (sum + f64::from(histogram[current])) * 0.5;
+    pub(crate) fn merge(&mut self, other: &HyperLogLog<'_>) -> Result<()> {
+        if !other.is_sparse {
+            let pairs = self.0.iter_mut().zip(dense::decode(&other.body));
+            pairs.for_each(|(register, value)| *register = value.max(*register));
+            return Ok(());
         }
-        sum += all * sigma(f64::from(histogram[0]) / all);
-        (std::f64::consts::LN_2.recip() * 0.5 * all * all / sum).round() as u64
-    }
-}
-
-fn dense(body: &[u8]) -> Option<Vec<u8>> {
-    let register = |at: usize| {
-        let (byte, bit) = (at * 6 / 8, at * 6 % 8);
-        let next = body.get(byte + 1).copied().unwrap_or(0);
-        let both = u16::from_le_bytes([body[byte], next]);
-        (both >> bit) as u8 & 0x3f
-    };
-    (body.len() == DENSE_BYTES).then(|| (0..REGISTERS).map(register).collect())
-}
-
-fn runs(body: &[u8]) -> Option<Vec<u8>> {
-    let (mut registers, mut rest) = (Vec::with_capacity(REGISTERS), body);
-    while let [first, tail @ ..] = rest {
-        let (value, length);
-        (value, length, rest) = match (first >> 6, tail) {
-            (0, tail) => (0, usize::from(first & 0x3f) + 1, tail),
-            (1, [low, tail @ ..]) => {
-                let length = usize::from(first & 0x3f) << 8 | usize::from(*low);
-                (0, length + 1, tail)
+        let raise = |run: &sparse::Run| {
+            if run.value > 0 {
+                let registers = self.0[run.registers.clone()].iter_mut();
+                registers.for_each(|register| *register = run.value.max(*register));
             }
-            (1, []) => return None,
-            (_, tail) => ((first >> 2 & 0x1f) + 1, usize::from(first & 3) + 1, tail),
         };
-        registers.resize(registers.len() + length, value);
-        if registers.len() > REGISTERS {
-            return None;
+        sparse::visit(&other.body, raise).ok_or_else(corrupt)
+    }
+
+    /// Returns the registers in the sparse encoding if they fit, or else in the dense one.
+    pub(crate) fn pack(&self) -> HyperLogLog<'static> {
+        let sparse = sparse::encode(&self.0);
+        HyperLogLog {
+            is_sparse: sparse.is_some(),
+            cached_count: None,
+            body: Cow::Owned(sparse.unwrap_or_else(|| dense::encode(&self.0))),
         }
     }
-    (registers.len() == REGISTERS).then_some(registers)
+
+    pub(crate) fn count(&self) -> u64 {
+        estimate(&dense::histogram_of(self.0.as_chunks().0.iter().copied()))
+    }
+}
+
+fn corrupt() -> Stop {
+    Stop::Rejected("INVALIDOBJ Corrupted HLL object detected".into())
+}
+
+/// Returns an element's register, and the number of trailing zeros in the rest of its hash plus one.
+fn register_of(element: &[u8]) -> (usize, u8) {
+    let hash = murmur(element);
+    let rest = hash >> REGISTER_BITS | 1 << COUNTED_BITS;
+    (hash as usize % REGISTERS, rest.trailing_zeros() as u8 + 1)
+}
+
+/// Estimates the cardinality with Ertl's method, as Redis does.
+fn estimate(histogram: &Histogram) -> u64 {
+    let all = REGISTERS as f64;
+    let highest = histogram[COUNTED_BITS as usize + 1];
+    let mut sum = all * tau((all - f64::from(highest)) / all);
+    for current in (1..=COUNTED_BITS as usize).rev() {
+        sum = (sum + f64::from(histogram[current])) * 0.5;
+    }
+    sum += all * sigma(f64::from(histogram[0]) / all);
+    (std::f64::consts::LN_2.recip() * 0.5 * all * all / sum).round() as u64
 }
 
 fn sigma(mut x: f64) -> f64 {
@@ -225,25 +254,55 @@ mod tests {
     use super::*;
 
     #[test]
-    fn estimates_are_accurate_in_sparse_and_dense_encodings() {
-        let mut all = Registers::default();
-        let mut half = Registers::default();
-        for number in 0..100_000_u32 {
-            all.add(&number.to_le_bytes());
-            if number % 2 == 0 {
-                half.add(&number.to_le_bytes());
+    fn updates_in_place_match_plain_registers_and_estimates_are_accurate() {
+        let (mut model, mut added) = (Registers::default(), 0_u64);
+        let mut value = HyperLogLog::EMPTY.encode().unwrap();
+        assert_eq!(value, model.pack().encode().unwrap());
+        for count in (0..400).map(|round| round % 19).chain([50_000, 1, 50_000]) {
+            let elements =
+                Vec::from_iter((added..added + count).map(|it| Bytes::from(it.to_string())));
+            added += count;
+            let before = model.0.clone();
+            for (index, value) in elements.iter().map(|element| register_of(element)) {
+                model.0[index] = value.max(model.0[index]);
             }
-            if [1, 100, 3_000, 99_999].contains(&number) {
-                let wrong = all.count().abs_diff(u64::from(number) + 1);
-                assert!(wrong * 40 <= u64::from(number) + 1, "{number}: {wrong}");
-                let read = Registers::decode(&all.encode()).ok();
-                assert!(read == Some(all.clone()), "{number}");
-            }
+            let mut stored = HyperLogLog::parse(&value).unwrap();
+            assert_eq!(stored.add(&elements).unwrap(), before != model.0);
+            assert!(!stored.add(&elements).unwrap());
+            value = stored.encode().unwrap();
+            let (stored, mut decoded) = (HyperLogLog::parse(&value).unwrap(), Registers::default());
+            decoded.merge(&stored).unwrap();
+            assert!(decoded.0 == model.0, "{added}");
+            assert!(stored.bytes_to_count() <= MAX_UNCOUNTED_BYTES);
+            assert_eq!(stored.count().unwrap(), model.count());
+            assert!(model.count().abs_diff(added) * 40 <= added, "{added}");
+            decoded.merge(&HyperLogLog::EMPTY).unwrap();
+            assert!(decoded.0 == model.0, "{added}");
         }
-        half.merge(&all);
-        assert!(half == all);
-        assert_eq!(Registers::default().encode().len(), HEAD_BYTES + 2);
-        assert!(Registers::decode(&all.encode()[..1_000]).is_err());
-        assert!(Registers::decode(b"text").is_err());
+        assert!(HyperLogLog::parse(&value[..1_000]).is_err());
+        assert!(HyperLogLog::parse(b"text").is_err());
+    }
+
+    #[test]
+    fn corrupt_sparse_registers_are_errors() {
+        let empty = HyperLogLog::EMPTY.encode().unwrap();
+        for body in [
+            &b""[..],
+            b"\x7f",
+            b"\x7f\xfe",
+            b"\x7f\xff\x80",
+            b"\x7f\xff\x40",
+        ] {
+            let value = [&empty[..HEAD_BYTES], body].concat();
+            let mut stored = HyperLogLog::parse(&value).unwrap();
+            assert!(stored.count().is_err());
+            assert!(Registers::default().merge(&stored).is_err());
+            assert!(
+                stored
+                    .add(&["a".into()])
+                    .and_then(|_| stored.encode())
+                    .is_err()
+            );
+        }
     }
 }
