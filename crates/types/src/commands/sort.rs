@@ -143,10 +143,19 @@ impl Query {
             };
             weighted.push((weight, element));
         }
-        weighted.sort_by(|a, b| match self.is_reverse {
+        let compare = |a: &(Weight, Bytes), b: &(Weight, Bytes)| match self.is_reverse {
             true => order(b, a),
             false => order(a, b),
-        });
+        };
+        // Different elements can tie only under BY with ALPHA, and then keep their order.
+        if let Some((skip, count @ 0..)) = self.limit.filter(|_| !is_alpha || self.by.is_none())
+            && let Ok(end) = usize::try_from(skip.max(0).saturating_add(count))
+            && end < weighted.len()
+        {
+            weighted.select_nth_unstable_by(end, compare);
+            weighted.truncate(end);
+        }
+        weighted.sort_by(compare);
         Ok(weighted.into_iter().map(|(_, element)| element).collect())
     }
 }

@@ -109,6 +109,17 @@ impl Blocks {
         Ok(stored)
     }
 
+    /// Returns whether one cached block contains both rank keys.
+    pub(crate) fn share_cached_block(
+        &self,
+        on: &mut Evaluation<'_>,
+        one: &[u8],
+        other: &[u8],
+    ) -> bool {
+        let block = on.blocks.get_mut().of(&self.stem, one);
+        block.is_some_and(|block| block.start[..] <= *other && *other < block.end[..])
+    }
+
     /// Adjusts the count of the block that contains `rank`, if the block is cached and would need
     /// neither a split nor a merge. Otherwise does nothing and returns `false`.
     pub(crate) fn recount(&self, on: &mut Evaluation<'_>, rank: &[u8], by: i64) -> bool {

@@ -110,6 +110,14 @@ impl Ranking {
         old: &[u8],
         new: &[u8],
     ) -> Result<()> {
+        let (lowest, highest) = ends(split);
+        let is_inner = |rank: &[u8]| lowest[..] < *rank && *rank < highest[..];
+        if is_inner(old) && is_inner(new) && self.blocks.share_cached_block(on, old, new) {
+            let [old, new] = [old, new].map(|rank| on.changes.join(&[&self.members, rank]));
+            self.elements.put(on, new, Bytes::new());
+            on.changes.delete(old);
+            return Ok(());
+        }
         // Insert first. If the member stays at its end of the set, the removal then need not
         // search for the next one among the tombstones of its earlier scores.
         split.count += 1;
