@@ -9,7 +9,7 @@
 //! **Invariant:** after a crash the tree contains a prefix of the applied batches, including all
 //! synced ones.
 //!
-//! - `flush`: writes the tables of level 0.
+//! - `flush`: writes the tables of level 0. `writeback` spreads out the syncs of new files.
 //! - `compaction`: the background threads. `partial_files` cleans up after an aborted compaction.
 //! - `reclaim`: full compactions. `stepwise` and `blobs` have their steps for a disk with little room.
 //! - `filter`: the compaction filter, which drops discarded entries.
@@ -34,6 +34,7 @@ mod scrub;
 mod span;
 mod stepwise;
 pub(crate) mod view;
+mod writeback;
 
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};

@@ -1,10 +1,9 @@
 //! The compaction filter. It drops discarded entries, reports progress, and aborts on shutdown and
 //! before the disk is full.
 
-use std::fs::File;
 use std::io;
 use std::panic::AssertUnwindSafe;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -13,14 +12,12 @@ use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Verdict};
 use parking_lot::Mutex;
 
 use super::TABLES;
+use super::writeback::Writeback;
 use crate::backend::discard::Discard;
 use crate::disk::headroom::Headroom;
 
 /// Number of entries between progress reports and checks for an abort.
 const REPORT_EVERY: u64 = 256;
-
-/// Number of files that are likely to include a compaction's last, as flushes create files too.
-const NEWEST_FILES: usize = 3;
 
 /// State shared by the filters of all compactions of a tree.
 pub(super) struct Filters {
@@ -98,6 +95,7 @@ impl Factory for FilterFactory {
             discard: self.0.discard.lock().clone(),
             floor: Headroom::of(&self.0.dir, || 0).floor(),
             seen: 0,
+            writeback: Writeback::new(self.0.dir.join(TABLES)),
         })
     }
 }
@@ -108,12 +106,13 @@ struct Filter {
     /// The free space at which the compaction aborts.
     floor: u64,
     seen: u64,
+    writeback: Writeback,
 }
 
 impl CompactionFilter for Filter {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
         let discard = self.discard.as_deref();
-        if self.seen.is_multiple_of(REPORT_EVERY) || item.is_indirection() {
+        if self.seen.is_multiple_of(REPORT_EVERY) {
             self.shared.progress.fetch_add(1, Ordering::Relaxed);
             *self.shared.position.lock() = Some(item.key().clone());
             let is_cancelled = discard.is_some_and(|discard| discard.check().is_err())
@@ -121,46 +120,29 @@ impl CompactionFilter for Filter {
             if is_cancelled || self.shared.is_closing() {
                 return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
             }
-        }
-        if self.seen.is_multiple_of(REPORT_EVERY)
-            && Headroom::of(&self.shared.dir, || 0).free < self.floor
-        {
-            return Err(io::Error::from(io::ErrorKind::StorageFull).into());
+            if Headroom::of(&self.shared.dir, || 0).free < self.floor {
+                return Err(io::Error::from(io::ErrorKind::StorageFull).into());
+            }
         }
         self.seen += 1;
         // An older version may reappear from a lower level, but it is discarded too.
-        Ok(
-            match discard.is_some_and(|discard| discard.set.contains(item.key())) {
-                true => Verdict::Destroy,
-                false => Verdict::Keep,
-            },
-        )
+        if discard.is_some_and(|discard| discard.set.contains(item.key())) {
+            return Ok(Verdict::Destroy);
+        }
+        let value_bytes = match item.is_indirection() {
+            true => 0,
+            false => item.value()?.len(),
+        };
+        self.writeback.advance(item.key().len() + value_bytes)?;
+        Ok(Verdict::Keep)
     }
 
     /// Runs after the compaction has created its files and before a manifest refers to them.
-    fn finish(self: Box<Self>) {
+    fn finish(mut self: Box<Self>) {
         self.shared.finished.fetch_add(1, Ordering::Relaxed);
+        // lsm-tree would sync the last table under the lock that reads need.
+        let synced = self.writeback.sync_newest();
         // This method cannot return an error. The panic fails the tree before the manifest changes.
-        sync_output(&self.shared.dir).expect("a compaction's files can be synced");
+        synced.expect("a compaction's files can be synced");
     }
-}
-
-/// Syncs the newest tables, because lsm-tree syncs a compaction's last one under the lock that reads
-/// need.
-fn sync_output(dir: &Path) -> io::Result<()> {
-    let dir = dir.join(TABLES);
-    let names = std::fs::read_dir(&dir)?
-        .flatten()
-        .map(|file| file.file_name());
-    let mut numbers: Vec<u64> = names
-        .filter_map(|name| name.to_str()?.parse().ok())
-        .collect();
-    numbers.sort_unstable();
-    for number in numbers.iter().rev().take(NEWEST_FILES) {
-        // Another compaction may have deleted the file.
-        if let Ok(file) = File::open(dir.join(number.to_string())) {
-            file.sync_data()?;
-        }
-    }
-    Ok(())
 }

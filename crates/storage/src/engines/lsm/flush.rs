@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering;
 
 use lsm_tree::{AbstractTree as _, InternalValue, MemtableId, SeqNo, Slice, ValueType};
 
-use super::{BLOBS, Shared, convert};
+use super::writeback::Writeback;
+use super::{BLOB_BYTES, BLOBS, Shared, TABLES, convert};
 use crate::backend::ingest::{Ingest, Write};
 use crate::disk::files::sync_dir;
 use crate::error::Error;
@@ -107,6 +108,8 @@ impl Shared {
         let (mut tables, mut blobs) = (Vec::new(), Vec::new());
         while entries.peek().is_some() {
             let mut bytes = 0;
+            let [mut to_table, mut to_blob] =
+                [TABLES, BLOBS].map(|it| Writeback::new(self.dir.join(it)));
             let part = std::iter::from_fn(|| {
                 let entry = entries.next_if(|_| bytes < file_bytes)?;
                 Some(entry.and_then(|entry| {
@@ -115,7 +118,12 @@ impl Shared {
                     if previous.replace(key.clone()).as_ref() >= Some(key) {
                         return Err(io::Error::other("the flushed keys are not sorted").into());
                     }
-                    bytes += (key.len() + entry.value.len()) as u64;
+                    let entry_bytes = key.len() + entry.value.len();
+                    match entry.value.len() < BLOB_BYTES as usize {
+                        true => to_table.advance(entry_bytes)?,
+                        false => to_blob.advance(entry_bytes)?,
+                    }
+                    bytes += entry_bytes as u64;
                     Ok(entry)
                 }))
             });
