@@ -22,6 +22,10 @@ use crate::error::at;
 const CHUNK_BYTES: usize = 256 << 10;
 const PAUSE_FACTOR: u32 = 3;
 
+/// Size of the writes within a chunk. Linux caches a file in units as large as the writes that
+/// created them, and each later sync of a small record has to process its whole unit.
+const WRITE_BYTES: usize = 32 << 10;
+
 const LOG: &str = "log";
 const SPARE: &str = "spare";
 const DRAFT: &str = "draft";
@@ -121,9 +125,11 @@ pub(super) fn prepare(
             }
             let next = &chunk[..chunk.len().min((bytes - written) as usize)];
             let begun = Instant::now();
-            file.write_all_at(next, written)?;
+            for part in next.chunks(WRITE_BYTES) {
+                file.write_all_at(part, written)?;
+                written += part.len() as u64;
+            }
             file.sync_data()?;
-            written += next.len() as u64;
             std::thread::sleep(begun.elapsed() * PAUSE_FACTOR);
         }
         std::fs::rename(&temporary, numbered_path(dir, UNUSED, SPARE))?;
