@@ -2,9 +2,9 @@
 //!
 //! The WAL already holds every write until the engine has synced it. Its memtables are written
 //! directly to tables. Other writes go to the tree's own memtable, which [`Backend::sync`] flushes.
-//! Large values are stored in blob files, so that they share no
-//! block with small ones and compactions do not rewrite them. Filters and indexes are partitioned
-//! and read through the block cache, so memory does not grow with the data.
+//! Large values are stored in blob files, so that they share no block with small ones and
+//! compactions do not rewrite them. Filters and indexes are partitioned and read through the block
+//! cache, so memory does not grow with the data.
 //!
 //! **Invariant:** after a crash the tree contains a prefix of the applied batches, including all
 //! synced ones.
@@ -14,12 +14,14 @@
 //! - `reclaim`: full compactions. `stepwise` and `blobs` have their steps for a disk with little room.
 //! - `filter`: the compaction filter, which drops discarded entries.
 //! - `garbage`: decides when a full compaction is worth its cost.
+//! - `bursts`: decides which compactions can wait during a burst of writes.
 //! - `manifest`, `view`: verify and read a closed tree.
 //! - `files`, `read`: access to single files, and reads that name a corrupt one.
 //! - `span`: range reads that pass a bounded number of tombstones.
 //! - `repair`, `scrub`: remove corruption, and search for it.
 
 mod blobs;
+mod bursts;
 mod compaction;
 pub(crate) mod files;
 mod filter;
@@ -364,6 +366,7 @@ impl Backend for Lsm {
     fn ingest(&self, ingest: Ingest<'_>) -> Result<(), Error> {
         self.shared.throttle()?;
         let writing = self.shared.writing.lock();
+        self.shared.compactions.extend_burst(bursts::BURST_GAP);
         self.shared.ingest(ingest)?;
         drop(writing);
         self.sync()

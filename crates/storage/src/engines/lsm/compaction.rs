@@ -8,13 +8,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use lsm_tree::compaction::{Choice, CompactionStrategy, Leveled, PullDown};
 use lsm_tree::{AbstractTree as _, SeqNo};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::Shared;
+use super::bursts::{L0_BURST_FACTOR, L0_TABLES, Level0};
 use super::garbage::Garbage;
 use super::partial_files::Published;
 use crate::backend::CompactionStats;
@@ -22,10 +23,6 @@ use crate::engines::fjall::{MAX_L0_RUNS, POLL_INTERVAL, STALL_TIMEOUT};
 use crate::error::Error;
 
 pub(super) const LAST_LEVEL: u8 = 6;
-
-/// Number of level-0 tables that start a compaction. A WAL segment yields two or three. The first
-/// level below level 0 holds as many tables.
-const L0_TABLES: u8 = 8;
 
 /// The limit on the runs of level 0 while its compaction does not fit. A manifest can list 255.
 const MAX_BLOCKED_L0_RUNS: usize = 200;
@@ -56,6 +53,10 @@ struct Signals {
     tables_changed: bool,
     check_garbage: bool,
     is_closing: bool,
+    /// The end of the last burst of writes.
+    burst_end: Option<Instant>,
+    /// Whether a compaction waits for `burst_end`.
+    has_postponed: bool,
 }
 
 impl Compactions {
@@ -72,6 +73,20 @@ impl Compactions {
         self.signal(|signals| signals.check_garbage = true);
     }
 
+    /// Records a burst of writes that ends after `gap`, unless it is extended again.
+    pub(super) fn extend_burst(&self, gap: Duration) {
+        self.signal(|signals| signals.burst_end = Some(Instant::now() + gap));
+    }
+
+    /// Returns whether a burst is in progress. If so, both threads run again when it ends. Only they
+    /// may call this.
+    pub(super) fn postpone(&self) -> bool {
+        let mut signals = self.signals.lock();
+        let is_burst = signals.burst_end.is_some_and(|end| Instant::now() < end);
+        signals.has_postponed |= is_burst;
+        is_burst
+    }
+
     pub(super) fn is_blocked(&self) -> bool {
         self.is_blocked.load(Ordering::Relaxed)
     }
@@ -84,7 +99,17 @@ impl Compactions {
     fn wait(&self, signal: Signal) -> bool {
         let mut signals = self.signals.lock();
         while !signals.is_closing && !std::mem::take(signal(&mut signals)) {
-            self.signalled.wait(&mut signals);
+            match signals.burst_end.filter(|_| signals.has_postponed) {
+                None => self.signalled.wait(&mut signals),
+                Some(end) if Instant::now() < end => {
+                    _ = self.signalled.wait_until(&mut signals, end)
+                }
+                Some(_) => {
+                    signals.has_postponed = false;
+                    (signals.tables_changed, signals.check_garbage) = (true, true);
+                    self.signalled.notify_all();
+                }
+            }
         }
         !signals.is_closing
     }
@@ -222,9 +247,7 @@ impl Shared {
         let is_full_running = self.compactions.upper.lock();
         let version = self.tree.current_version().id();
         let result = if !*is_full_running {
-            let leveled = Leveled::default().with_l0_threshold(L0_TABLES);
-            match self.run_if_it_fits(leveled.with_table_target_size(self.headroom().table_bytes()))
-            {
+            match self.run_if_it_fits(self.leveled()) {
                 Err(Error::Full) => self.push_any_level(),
                 result => result,
             }
@@ -244,6 +267,23 @@ impl Shared {
             self.compactions.tables_changed();
         }
         result
+    }
+
+    /// Returns the strategy of the next ordinary compaction.
+    fn leveled(&self) -> Leveled {
+        let headroom = self.headroom();
+        let level0 = Level0 {
+            tables: self.tree.level_table_count(0).unwrap_or(0),
+            bytes: self.level_bytes(0..1),
+            next_level_bytes: self.level_bytes(1..self.level_below(0) + 1),
+        };
+        let factor = match level0.can_wait(headroom) && self.compactions.postpone() {
+            true => L0_BURST_FACTOR,
+            false => 1,
+        };
+        // The product of the two settings determines the sizes of the levels, so it must not change.
+        let leveled = Leveled::default().with_l0_threshold(L0_TABLES * factor);
+        leveled.with_table_target_size(headroom.table_bytes() / u64::from(factor))
     }
 
     fn run_if_it_fits(&self, strategy: impl CompactionStrategy + 'static) -> Result<(), Error> {

@@ -55,7 +55,7 @@ impl Usage {
     }
 
     /// Returns whether a full compaction is due on a disk with plenty of space.
-    fn is_due(&self) -> bool {
+    pub(super) fn is_due(&self) -> bool {
         let has_many_tombstones = self.tombstones >= MIN_TOMBSTONES
             && self.dead_entries() >= self.entries / GARBAGE_SHARE;
         has_many_tombstones || self.is_much(self.deleted_bytes.max(self.stale_blob_bytes))

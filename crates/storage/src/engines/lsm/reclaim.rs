@@ -23,7 +23,7 @@ use lsm_tree::compaction::{MoveDown, PullDown};
 use parking_lot::MutexGuard;
 
 use super::compaction::LAST_LEVEL;
-use super::{Shared, blobs};
+use super::{Shared, blobs, bursts};
 use crate::backend::discard::Discard;
 use crate::engines::fjall::MAX_L0_RUNS;
 use crate::error::Error;
@@ -38,6 +38,10 @@ impl Shared {
         let is_stuck = self.compactions.is_blocked() && self.tree.l0_run_count() > MAX_L0_RUNS / 2;
         let (usage, headroom) = (self.usage(), self.headroom());
         let is_due = (self.compactions.garbage.lock()).is_due(usage, headroom, is_stuck);
+        let can_wait = !is_stuck && bursts::can_blobs_wait(usage, headroom);
+        if is_due && can_wait && self.compactions.postpone() {
+            return Ok(());
+        }
         match is_due.then(|| self.compact_locked(&full)) {
             Some(Err(Error::Full)) => {
                 tracing::warn!("failed to reclaim disk space: too little is free; will retry");
