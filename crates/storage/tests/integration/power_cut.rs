@@ -36,6 +36,7 @@ fn workload(kind: BackendKind, seed: u64) -> Workload {
         value_bytes,
         acknowledged: 1,
         upgrade_after: u64::MAX,
+        fatal_flush_sync: None,
     }
 }
 
@@ -125,6 +126,37 @@ fn synced_writes_survive_power_cut() {
 #[test]
 fn synced_writes_survive_power_cut_during_and_after_migration() {
     cut_power(BackendKind::Fjall, 1, true);
+}
+
+/// A flush syncs about ten times: a blob file, a table, the manifest, their directories and the WAL's.
+#[test]
+fn synced_writes_survive_power_cut_at_each_sync_of_a_flush() {
+    let scratch = tempfile::tempdir().unwrap();
+    let library = disk::recorder(scratch.path());
+    for fatal_sync in 12..26 {
+        let run = tempfile::tempdir_in(&scratch).unwrap();
+        let workload = Workload {
+            durability: Durability::Always,
+            value_bytes: 12_000,
+            acknowledged: 10_000,
+            fatal_flush_sync: Some(fatal_sync),
+            ..workload(BackendKind::Fjall, 4 * fatal_sync)
+        };
+        let (dir, synced) = (run.path().join("0"), Synced(run.path().join("synced")));
+        let opened = open_sized(workload.kind, &dir.join("store"), workload.sizes).unwrap();
+        opened.backend.upgrade_layout().unwrap();
+        drop(opened);
+        std::fs::create_dir(&synced.0).unwrap();
+        synced.all(&dir);
+        let last_synced = workload.run(0, &dir.join("store"), &library, &synced);
+        let mut random = rng(fatal_sync);
+        for cut in 0..2 {
+            let left = run.path().join(format!("left{cut}"));
+            synced.cut(&dir, &left, &mut random);
+            let case = format!("sync {fatal_sync} cut {cut}");
+            check(&workload, &left.join("store"), last_synced, &case);
+        }
+    }
 }
 
 #[test]

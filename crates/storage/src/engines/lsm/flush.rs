@@ -140,3 +140,6 @@ impl Shared {
         self.release_versions()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -3,12 +3,15 @@
  * "INODE NAME" per entry, with a slash after the name of a subdirectory. A synced file also gets a
  * hard link INODE.now, so that its inode number is not reused during the recording.
  *
+ * If $FATAL_FLUSH_SYNC is N > 0, the process is killed before the Nth sync of its flush thread.
+ *
  * sync_file_range is not recorded: it waits for neither the drive's cache nor the file's length. */
 #define _GNU_SOURCE
 #include <dirent.h>
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -50,6 +53,14 @@ static void list_directory(int from, int to) {
   closedir(directory);
 }
 
+static void kill_if_due(void) {
+  static int flush_syncs;
+  const char *fatal = getenv("FATAL_FLUSH_SYNC");
+  char thread[16];
+  if (!fatal || pthread_getname_np(pthread_self(), thread, sizeof thread)) return;
+  if (!strcmp(thread, "rkv-drain") && ++flush_syncs == atoi(fatal)) raise(SIGKILL);
+}
+
 static int record(int fd, const char *name) {
   int (*sync)(int) = (int (*)(int))dlsym(RTLD_NEXT, name);
   const char *synced = getenv("SYNCED");
@@ -61,6 +72,7 @@ static int record(int fd, const char *name) {
   snprintf(now, sizeof now, "%s/%lu.now", synced, (unsigned long)is.st_ino);
   snprintf(own, sizeof own, "/proc/self/fd/%d", fd);
   pthread_mutex_lock(&one_at_a_time);
+  kill_if_due();
   /* Another thread may have extended and recorded the file meanwhile. */
   if (fstat(fd, &is)) fails("record: size");
   /* Copy before the sync, which may not cover concurrent writes. */

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
@@ -41,6 +42,9 @@ pub(crate) struct Workload {
     pub(crate) acknowledged: u64,
     /// Number of writes after which the process starts the migration to layout 2.
     pub(crate) upgrade_after: u64,
+    /// The sync of the flush thread before which the process is killed, instead of after
+    /// `acknowledged` writes.
+    pub(crate) fatal_flush_sync: Option<u64>,
 }
 
 impl Workload {
@@ -118,6 +122,10 @@ impl Workload {
             .env(CHILD, words)
             .env("LD_PRELOAD", library)
             .env("SYNCED", &synced.0)
+            .env(
+                "FATAL_FLUSH_SYNC",
+                self.fatal_flush_sync.unwrap_or(0).to_string(),
+            )
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -133,7 +141,8 @@ impl Workload {
             }
         }
         assert!(
-            !child.wait().unwrap().success() && acks >= self.acknowledged,
+            child.wait().unwrap().signal() == Some(9)
+                && (acks >= self.acknowledged) == self.fatal_flush_sync.is_none(),
             "the child should have been killed"
         );
         last
@@ -159,6 +168,7 @@ fn child() {
         value_bytes: number(5),
         acknowledged: 0,
         upgrade_after: number(7),
+        fatal_flush_sync: None,
     };
     let opened = open_sized(workload.kind, Path::new(words[8]), workload.sizes).unwrap();
     let interval = Duration::from_millis(20);
