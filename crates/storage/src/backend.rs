@@ -245,6 +245,13 @@ pub trait Backend: Send + Sync + 'static {
         page.map(|page| span.fill_from(request, page))
     }
 
+    /// Allows reads to omit `key` until its next write, which must not have begun. The caller hides
+    /// the stored entry until then, so a cache need not keep passing it on.
+    #[doc(hidden)]
+    fn mark_shadowed(&self, key: &[u8]) {
+        let _ = key;
+    }
+
     /// Returns `false` only if nothing is stored under `key`, not even a corrupt value.
     fn may_contain(&self, key: &[u8]) -> Result<bool, Error> {
         let _ = key;

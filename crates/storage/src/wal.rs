@@ -33,7 +33,7 @@
 //! - `files`: names and reuses the segments' files.
 //! - `shared_values`: finds values that a segment already contains.
 //! - `number`: tracks which segments the engine contains.
-//! - `memtable`: the writes of one segment, in memory.
+//! - `memtable`: the writes of one segment, in memory. `key_filter` summarises its deletes.
 //! - `layers`: merges memtables and engine for range reads.
 //! - `gaps`: ranges that those reads can skip.
 //! - `flush`: writes a memtable to the engine.
@@ -44,6 +44,7 @@ mod carryover;
 mod files;
 mod flush;
 mod gaps;
+mod key_filter;
 mod layers;
 mod log;
 mod memtable;
@@ -517,9 +518,10 @@ impl<B: Backend> Backend for Wal<B> {
         self.shared.engine.look(key, see)
     }
 
-    /// Prefetches from the active memtable only.
+    /// Prefetches from the active memtable and the entry cache.
     fn expect(&self, keys: &[&[u8]]) {
         self.shared.tables.read().active.expect(keys);
+        self.shared.engine.expect(keys);
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
@@ -627,15 +629,14 @@ impl<B: Backend> Backend for Wal<B> {
         // Hold the lock across all layers, so that an entry that is being flushed is seen in at
         // least one of them.
         let tables = self.shared.tables.read();
-        layers::read_span(
-            &tables.active,
-            request,
-            span,
-            &|request, span| match &tables.sealed {
-                Some(sealed) => layers::read_span(sealed, request, span, &stored),
-                None => stored(request, span),
-            },
-        )
+        let below_active = |request: SpanRequest<'_>, span: &mut Span| match &tables.sealed {
+            Some(sealed) => layers::read_span(sealed, request, span, &stored, &|_| {}),
+            None => stored(request, span),
+        };
+        // The lock also keeps the active memtable from being flushed. The sealed one's writes may
+        // have begun.
+        let on_shadowed = |key: &[u8]| engine.mark_shadowed(key);
+        layers::read_span(&tables.active, request, span, &below_active, &on_shadowed)
     }
 
     fn tidy(&self, live: u64, prepare: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {

@@ -6,11 +6,12 @@
 //! a reopened engine may have lost writes that its predecessor accepted. They are invalidated after
 //! damaged data was removed from the engine.
 //!
-//! - `entries`: the entry cache, for point reads.
+//! - `entries`: the entry cache, for point reads. `entry_table` is its data structure.
 //! - `intervals`: the interval cache, for spans and for point reads that miss the entry cache. Pages,
 //!   scans and scrubs bypass it. `interval_map` is its data structure.
 
 mod entries;
+mod entry_table;
 mod interval_map;
 mod intervals;
 
@@ -30,7 +31,8 @@ use crate::integrity::corruption::CorruptionLog;
 use crate::integrity::scrub::ScrubStep;
 use crate::memory_limits::{CACHE_BYTES, MemoryUse};
 
-use entries::EntryCache;
+use entries::{EntryCache, Miss};
+use entry_table::CachedEntry;
 use interval_map::Change;
 use intervals::IntervalCache;
 
@@ -80,18 +82,29 @@ impl<B: Backend> Cached<B> {
         &self.intervals
     }
 
+    /// Reads a key that the entry cache lacks, and caches the result.
+    fn fetch(&self, key: &[u8], miss: Miss) -> Result<Option<Bytes>, Error> {
+        let value = match self.current_intervals().get(key) {
+            Some(value) => value,
+            None => self.engine.get(key)?,
+        };
+        self.entries.fill(miss, key, value.as_deref());
+        Ok(value)
+    }
+
     /// Updates the caches after a write to the engine. `removals` is from before that write.
     fn record(&self, key: &[u8], change: Change<'_>, removals: u64) {
         // Intervals first, because the entry cache is filled from them.
         self.intervals.write(key, change);
-        match change {
-            Change::Put(value) => self.entries.put(key, value, removals),
-            Change::Delete | Change::Unknown => self.entries.remove(key),
-        }
+        let value = match change {
+            Change::Put(value) => Some(value),
+            Change::Delete | Change::Unknown => None,
+        };
+        self.entries.write(key, value, removals);
         // A removal may have taken the new value, and a fill may have followed it.
         if self.corruption.removals() != removals {
             self.intervals.write(key, Change::Unknown);
-            self.entries.remove(key);
+            self.entries.write(key, None, removals);
         }
     }
 
@@ -118,11 +131,23 @@ impl<B: Backend> Backend for Cached<B> {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let fetch = || match self.current_intervals().get(key) {
-            Some(value) => Ok(value),
-            None => self.engine.get(key),
-        };
-        (self.entries).get_or_fetch(key, self.corruption.removals(), fetch)
+        let removals = self.corruption.removals();
+        let cached = self.entries.read(key, removals, CachedEntry::owned_value);
+        cached.or_else(|miss| self.fetch(key, miss))
+    }
+
+    fn look(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
+        let removals = self.corruption.removals();
+        let cached = self.entries.read(key, removals, |entry| see(entry.value()));
+        cached.or_else(|miss| self.fetch(key, miss).map(|value| see(value.as_deref())))
+    }
+
+    fn expect(&self, keys: &[&[u8]]) {
+        self.entries.prefetch(keys);
+    }
+
+    fn mark_shadowed(&self, key: &[u8]) {
+        self.intervals.write(key, Change::Delete);
     }
 
     fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {

@@ -2,11 +2,10 @@
 //!
 //! A read takes a span from below, drops the deleted entries, and merges the rest with the
 //! memtable's values in the same range. The ranges in which it found nothing are remembered as gaps
-//! (see `gaps`), so deleted entries are passed only once.
+//! (see `gaps`), and scattered deleted entries are taken out of the interval cache. Both are
+//! therefore passed only once.
 
-use std::cmp::Ordering;
 use std::iter::Peekable;
-use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -25,18 +24,17 @@ const MAX_STOPS_AT_GAPS: usize = 2;
 /// Minimum number of deleted entries for which a gap between two entries of a span is remembered.
 const MIN_INNER_GAP_ENTRIES: usize = 16;
 
-/// Minimum number of entries for which one range read of the tombstones is faster than lookups.
-const MIN_MERGED_ENTRIES: usize = 8;
-
 /// Reads a span from the layers below a memtable.
 pub(super) type ReadBelow<'a> = &'a dyn Fn(SpanRequest<'_>, &mut Span) -> Result<(), Error>;
 
-/// Reads a span as seen through `table`.
+/// Reads a span as seen through `table`. Calls `on_shadowed` with the deleted keys that a cache
+/// should drop.
 pub(super) fn read_span(
     table: &Memtable,
     request: SpanRequest<'_>,
     span: &mut Span,
     below: ReadBelow<'_>,
+    on_shadowed: &dyn Fn(&[u8]),
 ) -> Result<(), Error> {
     let has_read_below = read_between_gaps(table, request, span, below)?;
     let (direction, stored) = (request.direction, span.len());
@@ -48,6 +46,10 @@ pub(super) fn read_span(
         true => drop_deleted(table, request, span, stored),
         false => 0,
     };
+    // A span without live entries has become a gap.
+    if live > 0 && request.caching != Caching::Bypass {
+        (live..stored).for_each(|at| on_shadowed(span.key(at)));
+    }
     if has_more_values {
         let last = span.key(values.end - 1);
         while live > 0 && direction.compare(span.key(live - 1), last).is_gt() {
@@ -102,8 +104,10 @@ fn drop_deleted(
     // A gap without deleted entries only saves a seek, which the interval cache does too.
     let min_outer_run = usize::from(request.caching != Caching::Bypass && span.skipped() == 0);
     let (covered, entries) = (request.until(span.boundary.as_deref()), &mut span.entries);
-    let mut tombstones = Tombstones::read(table, covered, entries, stored);
-    if min_outer_run > 0 && tombstones.is_empty() {
+    if min_outer_run > 0
+        && table.tombstones_near(covered.start).is_none()
+        && Memory::is_one_shard(covered.start, covered.end)
+    {
         return stored;
     }
     let add_gap = |entries: &PackedEntries, live: usize, next: Option<usize>| {
@@ -118,7 +122,7 @@ fn drop_deleted(
     };
     let (mut live, mut run) = (0, 0);
     for at in 0..stored {
-        if tombstones.has(entries, at) {
+        if table.has_tombstone(entries.key(at)) {
             run += 1;
             continue;
         }
@@ -133,58 +137,6 @@ fn drop_deleted(
     }
     span.hidden += stored - live;
     live
-}
-
-/// Finds a memtable's tombstones for the entries of a span, in the order of the read.
-struct Tombstones<'a> {
-    table: &'a Memtable,
-    direction: Direction,
-    /// The indexes of the next tombstones, which follow the span's entries in their list.
-    next: Range<usize>,
-    /// Whether there may be further ones, which must be looked up.
-    has_more: bool,
-}
-
-impl<'a> Tombstones<'a> {
-    /// Appends the first tombstones for the first `count` of `entries`. There may be far more
-    /// tombstones than entries, so their number is limited.
-    fn read(
-        table: &'a Memtable,
-        mut covered: SpanRequest<'_>,
-        entries: &mut PackedEntries,
-        count: usize,
-    ) -> Tombstones<'a> {
-        let first = entries.len();
-        let is_one_shard = Memory::is_one_shard(covered.start, covered.end);
-        covered.limit.entries = 2 * count;
-        let has_more = match table.tombstones_near(covered.start) {
-            _ if !is_one_shard || count < MIN_MERGED_ENTRIES => true,
-            Some(tombstones) => tombstones.append_to(covered, entries),
-            None => false,
-        };
-        Tombstones {
-            table,
-            direction: covered.direction,
-            next: first..entries.len(),
-            has_more,
-        }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.next.is_empty() && !self.has_more
-    }
-
-    /// Returns whether there is a tombstone for the entry `at`.
-    fn has(&mut self, entries: &PackedEntries, at: usize) -> bool {
-        let key = entries.key(at);
-        while !self.next.is_empty() {
-            match self.direction.compare(entries.key(self.next.start), key) {
-                Ordering::Less => self.next.start += 1,
-                order => return order.is_eq(),
-            }
-        }
-        self.has_more && self.table.has_tombstone(key)
-    }
 }
 
 /// An engine scan merged with a copy of the memtables' writes.

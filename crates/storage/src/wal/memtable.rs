@@ -1,7 +1,7 @@
 //! The writes of one WAL segment, in memory.
 //!
-//! Values and tombstones are in separate tables, so a range read reads only the few tombstones
-//! that it needs for the entries of the lower layers.
+//! Values and tombstones are in separate tables, so a range read iterates over values only. It
+//! looks up a tombstone only for an entry that a lower layer returned.
 //!
 //! A value takes precedence over a tombstone for the same key, and a tombstone is never removed. A
 //! delete adds the tombstone before it removes the value, and a read looks for the value first. A
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::gaps::Gaps;
+use super::key_filter::KeyFilter;
 use super::sequential::SlotOrder;
 use crate::backend::page::Direction;
 use crate::backend::{Backend, Op};
@@ -31,6 +32,7 @@ pub(super) struct Memtable {
     pub(super) values: Memory,
     /// Allocated by the first delete.
     tombstones: OnceLock<Memory>,
+    tombstone_filter: KeyFilter,
     pub(super) gaps: Mutex<Gaps>,
     pub(super) slot_order: Mutex<SlotOrder>,
 }
@@ -47,6 +49,7 @@ impl Memtable {
         Memtable {
             values: Memory::new(),
             tombstones: OnceLock::new(),
+            tombstone_filter: KeyFilter::new(),
             gaps: Mutex::default(),
             slot_order: Mutex::default(),
         }
@@ -92,6 +95,7 @@ impl Memtable {
     /// Returns the change in memory use.
     fn delete(&self, key: &[u8]) -> i64 {
         let tombstones = self.tombstones.get_or_init(Memory::new);
+        self.tombstone_filter.insert(key);
         match self.values.seen(key, |_| ()) {
             Some(()) => tombstones.put(key, REPLACED_PUT) + self.values.delete(key),
             None => tombstones.put(key, &[]),
@@ -107,6 +111,7 @@ impl Memtable {
     /// Returns whether the key was deleted in this memtable. It may have been put again since.
     pub(super) fn has_tombstone(&self, key: &[u8]) -> bool {
         let tombstones = self.tombstones_near(key);
+        let tombstones = tombstones.filter(|_| self.tombstone_filter.may_contain(key));
         tombstones.is_some_and(|tombstones| tombstones.seen(key, |_| ()).is_some())
     }
 

@@ -1,153 +1,134 @@
 //! The entry cache: the values of recently used keys, and the keys that were recently missing.
+//!
+//! A write reaches the cache after the engine. A value that was read from the engine is cached only
+//! if its shard has had no write since before that read, so it is never stale.
 
-use std::hash::{BuildHasher, Hasher, RandomState};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::hash::{BuildHasher, RandomState};
 
-use bytes::Bytes;
-use quick_cache::sync::{Cache, DefaultLifecycle, GuardResult};
-use quick_cache::{OptionsBuilder, Weighter};
+use parking_lot::RwLock;
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::error::Error;
+use super::entry_table::{CachedEntry, EntryTable};
 
-/// Estimated overhead per entry, in bytes.
-const ENTRY_COST: usize = 128;
+/// Maximum capacity of a shard, which bounds the time for which any operation holds a lock.
+const SHARD_BYTES: usize = 2 << 20;
+const MIN_SHARDS: usize = 8;
+const MAX_SHARDS: usize = 1 << 16;
 
-/// Larger entries are not cached, because they would evict too many others.
-const MAX_ENTRY_BYTES: usize = 64 << 10;
+/// Number of keys to prefetch together.
+const PREFETCH_KEYS: usize = 16;
 
-/// Maximum capacity of a shard. [`EntryCache::evict`] locks one at a time, for about a millisecond.
-const SHARD_BYTES: u64 = 2 << 20;
-const MIN_SHARDS: u64 = 8;
-const MAX_SHARDS: u64 = 1 << 16;
-
-/// Sizes each shard's memory of evicted keys.
-const EXPECTED_SHARD_ENTRIES: usize = 4_096;
-
-#[derive(Clone)]
-struct CachedValue {
-    /// `None` if the engine has no value.
-    value: Option<Bytes>,
-    /// The caller's generation from before it accessed the engine.
-    generation: u64,
-}
-
-#[derive(Clone)]
-struct Cost;
-
-impl Weighter<Vec<u8>, CachedValue> for Cost {
-    fn weight(&self, key: &Vec<u8>, cached: &CachedValue) -> u64 {
-        (key.len() + cached.value.as_ref().map_or(0, Bytes::len) + ENTRY_COST) as u64
-    }
-}
-
-/// Hashes a key with a random seed, several times as fast as the standard library.
-#[derive(Clone)]
-struct KeyHasher(u64);
-
-impl BuildHasher for KeyHasher {
-    type Hasher = KeyHasher;
-
-    fn build_hasher(&self) -> KeyHasher {
-        self.clone()
-    }
-}
-
-impl Hasher for KeyHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = xxh3_64_with_seed(bytes, self.0);
-    }
-
-    /// Ignores the key's length, which its hash covers.
-    fn write_usize(&mut self, _: usize) {}
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
-
-/// A cache of single keys. An entry is valid only in its *generation*, so a new one invalidates all
-/// entries without visiting them.
+/// A cache of single keys. Callers pass the *generation* from before their access to the engine. A
+/// new generation invalidates all entries without visiting them.
 pub(super) struct EntryCache {
-    entries: Cache<Vec<u8>, CachedValue, Cost, KeyHasher>,
-    /// The number of calls of [`EntryCache::evict`].
-    evictions: AtomicU64,
+    /// A power of two.
+    shards: Box<[RwLock<Shard>]>,
+    shard_bytes: usize,
+    seed: u64,
+}
+
+#[derive(Default)]
+struct Shard {
+    table: EntryTable,
+    generation: u64,
+    writes: u64,
+}
+
+/// The state of a shard when it lacked a key.
+pub(super) struct Miss {
+    generation: u64,
+    writes: u64,
+}
+
+impl Shard {
+    /// Advances to `generation`. Returns `false` if that is outdated.
+    fn enter(&mut self, generation: u64) -> bool {
+        if self.generation < generation {
+            (self.table, self.generation) = (EntryTable::default(), generation);
+        }
+        self.generation == generation
+    }
 }
 
 impl EntryCache {
     pub(super) fn new(max_bytes: u64) -> EntryCache {
-        let shards = (max_bytes / SHARD_BYTES).clamp(MIN_SHARDS, MAX_SHARDS) as usize;
-        let options = OptionsBuilder::new()
-            .shards(shards)
-            .estimated_items_capacity(shards * EXPECTED_SHARD_ENTRIES)
-            .weight_capacity(max_bytes)
-            .build()
-            .expect("both capacities are set");
-        let hasher = KeyHasher(RandomState::new().hash_one(()));
+        let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX);
+        let shards = max_bytes.div_ceil(SHARD_BYTES).next_power_of_two();
+        let shards = shards.clamp(MIN_SHARDS, MAX_SHARDS);
         EntryCache {
-            entries: Cache::with_options(options, Cost, hasher, DefaultLifecycle::default()),
-            evictions: AtomicU64::new(0),
+            shards: (0..shards).map(|_| RwLock::default()).collect(),
+            shard_bytes: max_bytes / shards,
+            seed: RandomState::new().hash_one(()),
         }
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.entries.weight()
+        let shards = self.shards.iter();
+        shards.map(|shard| shard.read().table.bytes() as u64).sum()
     }
 
-    /// Returns the cached value, or else caches the result of `fetch`. A concurrent write
-    /// invalidates the placeholder, so a stale value is never cached.
-    pub(super) fn get_or_fetch(
+    /// Returns the key's shard, and its hash there.
+    fn locate(&self, key: &[u8]) -> (&RwLock<Shard>, u32) {
+        let hash = xxh3_64_with_seed(key, self.seed);
+        let shard = (hash >> 32) as usize & (self.shards.len() - 1);
+        (&self.shards[shard], hash as u32)
+    }
+
+    /// Calls `see` with the key's entry, while its shard is locked.
+    pub(super) fn read<T>(
         &self,
         key: &[u8],
         generation: u64,
-        fetch: impl FnOnce() -> Result<Option<Bytes>, Error>,
-    ) -> Result<Option<Bytes>, Error> {
-        let placeholder = match self.entries.get_value_or_guard(key, Some(Duration::ZERO)) {
-            GuardResult::Value(cached) if cached.generation == generation => {
-                return Ok(cached.value);
-            }
-            GuardResult::Value(_) => {
-                self.remove(key);
-                return fetch();
-            }
-            GuardResult::Guard(placeholder) => placeholder,
-            GuardResult::Timeout => return fetch(),
-        };
-        let evictions = self.evictions.load(Ordering::SeqCst);
-        let fetched = fetch()?;
-        if is_cacheable(key, fetched.as_deref().unwrap_or_default()) {
-            // Copy the value: the engine's may be a slice that keeps a whole block alive.
-            let value = fetched.as_deref().map(Bytes::copy_from_slice);
-            let _ = placeholder.insert(CachedValue { value, generation });
-            // An eviction passes over placeholders.
-            if self.evictions.load(Ordering::SeqCst) != evictions {
-                self.remove(key);
-            }
-        }
-        Ok(fetched)
+        see: impl FnOnce(&CachedEntry) -> T,
+    ) -> Result<T, Miss> {
+        let (shard, hash) = self.locate(key);
+        let shard = shard.read();
+        let (entry, writes) = (shard.table.get(hash, key), shard.writes);
+        let entry = entry.filter(|_| shard.generation == generation);
+        entry.map(see).ok_or(Miss { generation, writes })
     }
 
-    /// Caches a value that the engine has received.
-    pub(super) fn put(&self, key: &[u8], value: &[u8], generation: u64) {
-        if !is_cacheable(key, value) {
-            return self.remove(key);
+    /// Caches the result of a read of the engine that began after `miss`.
+    pub(super) fn fill(&self, miss: Miss, key: &[u8], value: Option<&[u8]>) {
+        let (shard, hash) = self.locate(key);
+        if let Some(entry) = CachedEntry::new(hash, key, value) {
+            let mut shard = shard.write();
+            if shard.writes == miss.writes && shard.enter(miss.generation) {
+                shard.table.insert(entry, self.shard_bytes);
+            }
         }
-        let value = Some(Bytes::copy_from_slice(value));
-        (self.entries).insert(key.to_vec(), CachedValue { value, generation });
     }
 
-    pub(super) fn remove(&self, key: &[u8]) {
-        self.entries.remove(key);
+    /// Caches a value that the engine has received, or for `None` evicts the key.
+    pub(super) fn write(&self, key: &[u8], value: Option<&[u8]>, generation: u64) {
+        let (shard, hash) = self.locate(key);
+        let entry = value.and_then(|value| CachedEntry::new(hash, key, Some(value)));
+        let mut shard = shard.write();
+        shard.writes += 1;
+        match entry.filter(|_| shard.enter(generation)) {
+            Some(entry) => shard.table.insert(entry, self.shard_bytes),
+            None => drop(shard.table.remove(hash, key)),
+        }
     }
 
     /// Evicts each key that `is_removed` from the engine. Visits all entries, shard by shard.
     pub(super) fn evict(&self, is_removed: impl Fn(&[u8]) -> bool) {
-        self.evictions.fetch_add(1, Ordering::SeqCst);
-        self.entries.retain(|key, _| !is_removed(key));
+        for mut shard in self.shards.iter().map(RwLock::write) {
+            shard.writes += 1;
+            shard.table.retain(|key| !is_removed(key));
+        }
     }
-}
 
-fn is_cacheable(key: &[u8], value: &[u8]) -> bool {
-    key.len() + value.len() <= MAX_ENTRY_BYTES
+    /// See [`Backend::expect`](crate::Backend::expect).
+    pub(super) fn prefetch(&self, keys: &[&[u8]]) {
+        for keys in keys.chunks(PREFETCH_KEYS) {
+            // `try_read` never blocks, so lock order does not matter.
+            let shards = keys.iter().map(|key| self.locate(key));
+            let shards = shards.filter_map(|(shard, hash)| Some((shard.try_read()?, hash)));
+            let shards: SmallVec<[_; PREFETCH_KEYS]> = shards.collect();
+            (shards.iter()).for_each(|(shard, hash)| shard.table.prefetch_slot(*hash));
+            (shards.iter()).for_each(|(shard, hash)| shard.table.prefetch_entry(*hash));
+        }
+    }
 }

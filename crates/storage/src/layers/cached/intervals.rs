@@ -1,6 +1,7 @@
 //! The interval cache: fills an [`IntervalMap`] from range reads, concurrently with writes.
 //!
-//! **Invariant:** an interval equals the engine's contents, apart from a write that is in progress.
+//! **Invariant:** an interval equals the engine's contents, apart from a write that is in progress
+//! and the keys that a memtable [shadows](Backend::mark_shadowed).
 //!
 //! A *fill* registers its range before it reads the engine. A write reaches the cache after the
 //! engine. It then either finds the fill and cancels it, or finds the interval and updates it. A

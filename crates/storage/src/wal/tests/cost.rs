@@ -30,7 +30,7 @@ fn log_entry(index: u64) -> Bytes {
         .into()
 }
 
-fn write(wal: &Wal<Disk>, ops: impl Iterator<Item = Op>) {
+fn write(wal: &impl Backend, ops: impl Iterator<Item = Op>) {
     let batch = Batch {
         ops: ops.collect(),
         ..Batch::default()
@@ -38,11 +38,11 @@ fn write(wal: &Wal<Disk>, ops: impl Iterator<Item = Op>) {
     wal.apply(&batch).unwrap();
 }
 
-fn put_all(wal: &Wal<Disk>, keys: impl Iterator<Item = Bytes>) {
+fn put_all(wal: &impl Backend, keys: impl Iterator<Item = Bytes>) {
     write(wal, keys.map(|key| Op::Put(key, Bytes::from("v"))));
 }
 
-fn delete_all(wal: &Wal<Disk>, keys: impl Iterator<Item = Bytes>) {
+fn delete_all(wal: &impl Backend, keys: impl Iterator<Item = Bytes>) {
     write(wal, keys.map(Op::Delete));
 }
 
@@ -100,6 +100,34 @@ fn moving_range_end_does_not_rescan_engine_tombstones() {
     }
     let passed = disk.0.passed.load(Ordering::Relaxed) as u64;
     assert!(passed <= 4 * ELEMENTS, "{passed} entries");
+}
+
+#[test]
+fn scattered_deletes_are_passed_once_and_later_puts_survive_the_flush() {
+    let dir = tempfile::tempdir().unwrap();
+    let wal = Wal::with_logs_of(1 << 30, Cached::new(Disk::default()), dir.path()).unwrap();
+    let read = || {
+        let (start, end) = (element(0), element(ELEMENTS));
+        let mut cursor =
+            crate::RangeCursor::new(&start, &end, Direction::Forward, crate::Caching::Fill);
+        let (mut entries, mut skipped) = (0, 0);
+        while let Some(span) = cursor
+            .read(999, |it, span| wal.read_span(it, span))
+            .unwrap()
+        {
+            (entries, skipped) = (entries + span.len(), skipped + span.skipped());
+        }
+        (entries, skipped)
+    };
+    put_all(&wal, (0..900).map(element));
+    wal.flush_all().unwrap();
+    delete_all(&wal, (0..900).filter(|n| n % 3 > 0).map(element));
+    put_all(&wal, [element(1)].into_iter());
+    assert_eq!([read(), read()], [(301, 600), (301, 0)]);
+    put_all(&wal, [element(2)].into_iter());
+    wal.flush_all().unwrap();
+    assert_eq!(read(), (302, 0));
+    assert_eq!(wal.scan(&[], &[9]).count(), 302);
 }
 
 #[test]
