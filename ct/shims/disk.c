@@ -3,6 +3,7 @@
  *
  *   slow MS PART           an fsync of a file whose path contains PART takes MS longer
  *   fail 0 PART            such an fsync fails
+ *   count 0 PART           such an fsync appends a byte to the file DISK_FAULTS.syncs
  *   lose 0 PART            the unsynced pwrites to such files are tracked
  *   lose 1 PART            the same, and one fsync per process fails and undoes them
  *   free BYTES PART        such paths report BYTES of free space; with 0, writes to them fail
@@ -29,12 +30,12 @@
 
 /* The faults that apply to one path: the argument of each, or -1. */
 struct faults {
-    long long slow, fail, lose, free, size, unreadable;
+    long long slow, fail, count, lose, free, size, unreadable;
     /* The DIRECTORY of `size`. */
     char directory[512];
 };
 
-static const struct faults NO_FAULTS = {-1, -1, -1, -1, -1, -1, ""};
+static const struct faults NO_FAULTS = {-1, -1, -1, -1, -1, -1, -1, ""};
 
 static struct faults faults_at(const char *path) {
     struct faults faults = NO_FAULTS;
@@ -47,6 +48,7 @@ static struct faults faults_at(const char *path) {
         if (!strstr(path, part)) continue;
         if (!strcmp(kind, "slow")) faults.slow = number;
         if (!strcmp(kind, "fail")) faults.fail = number;
+        if (!strcmp(kind, "count")) faults.count = number;
         if (!strcmp(kind, "lose")) faults.lose = number;
         if (!strcmp(kind, "free")) faults.free = number;
         if (!strcmp(kind, "unreadable")) faults.unreadable = number;
@@ -147,8 +149,18 @@ static int tracked_sync(int fd, int (*sync)(int), int is_armed) {
     return result;
 }
 
+static void count_sync(void) {
+    char path[1024];
+    snprintf(path, sizeof path, "%s.syncs", getenv("DISK_FAULTS"));
+    FILE *file = fopen(path, "ae");
+    if (!file) abort();
+    fputc('.', file);
+    fclose(file);
+}
+
 static int faulty_sync(int fd, int (*sync)(int)) {
     struct faults faults = faults_of(fd);
+    if (faults.count >= 0) count_sync();
     /* Sleep in steps, so that clearing the fault ends the wait. */
     for (long long waited = 0, ms = faults.slow; waited < ms && faults.slow > 0; waited += 20) {
         usleep(20000);

@@ -12,18 +12,25 @@
 //! - [`benchmark`]: runs redis-benchmark
 //! - [`client`]: an asynchronous Redis connection
 //! - `load` and `peers`: a load generator, and the startup of Valkey and Kvrocks
+//! - `connection_pool`: sends a fixed list of requests
 //! - the cases: `one_node` (1, 2), `three_nodes` (4), `replicated_write` (5), `memory` (6),
 //!   `handoff` (7, 8), `strong` (9), `types` (10), `large` (11), `groups` (12), `tls` (13),
 //!   `engines` (15), `node_failure` (16), `latency` (17), `thousand` (18), `ageing` (19),
-//!   `on_disk` (20 to 22), `scale_out` (23), `distant` (24), `scrub` (25)
+//!   `on_disk` (20 to 22), `scale_out` (23), `distant` (24), `scrub` (25), `goals` (26),
+//!   `tail_latency` (27), `beyond_memory` (28)
+//! - [`commands`]: compares every data command with Valkey instead
 //! - [`before`]: compares with an older rkv binary instead
 
 mod ageing;
 pub mod before;
 pub mod benchmark;
+mod beyond_memory;
 pub mod client;
+pub mod commands;
+mod connection_pool;
 mod distant;
 mod engines;
+mod goals;
 mod groups;
 mod handoff;
 mod large;
@@ -41,6 +48,7 @@ pub mod servers;
 pub mod spread;
 mod strong;
 pub mod table;
+mod tail_latency;
 mod thousand;
 mod three_nodes;
 mod tls;
@@ -56,7 +64,7 @@ use self::table::{Case, Line};
 pub struct RunSize {
     /// Rounds of each case.
     pub rounds: usize,
-    /// Whether this is a smoke test, whose results are meaningless.
+    /// Whether this is a smoke test, whose results are too rough to publish.
     pub is_quick: bool,
 }
 
@@ -93,12 +101,15 @@ pub fn run(case: u8, extent: RunSize) -> Result<Vec<Line>> {
         23 => scale_out::busiest_node(case, extent),
         24 => distant::reads_against_writes(case, extent),
         25 => scrub::against_no_scrub(case, extent),
+        26 => goals::against_valkey(extent),
+        27 => tail_latency::at_half_load(case, extent),
+        28 => beyond_memory::against_kvrocks(case, extent),
         _ => anyhow::bail!("there is no case {case}"),
     }
 }
 
 /// The cases, in the order in which they run. The first three make up the main table.
-pub const CASES: [Case; 23] = [
+pub const CASES: [Case; 26] = [
     Case {
         number: 20,
         what: "one node, database 0, against Valkey and Kvrocks without syncs",
@@ -190,6 +201,18 @@ pub const CASES: [Case; 23] = [
     Case {
         number: 25,
         what: "database 1 during a scrub at the default rate, three nodes, on disk",
+    },
+    Case {
+        number: 26,
+        what: "the goals for CPU time and disk writes in standalone mode, against Valkey",
+    },
+    Case {
+        number: 27,
+        what: "p99 at half of the saturating load in standalone mode, against Valkey",
+    },
+    Case {
+        number: 28,
+        what: "data larger than memory in standalone mode, against Kvrocks",
     },
 ];
 

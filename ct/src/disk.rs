@@ -26,6 +26,7 @@ impl BadDisk {
             .context("these tests need a C compiler, `cc`")?;
         ensure!(compiled.success(), "{source} does not compile");
         disk.mend()?;
+        std::fs::write(disk.syncs(), "")?;
         Ok(disk)
     }
 
@@ -35,6 +36,10 @@ impl BadDisk {
 
     fn faults(&self) -> PathBuf {
         self.directory.path().join("faults")
+    }
+
+    fn syncs(&self) -> PathBuf {
+        self.faults().with_extension("syncs")
     }
 
     /// Returns the environment variables that load the library into a node.
@@ -57,6 +62,11 @@ impl BadDisk {
         let draft = self.directory.path().join("draft");
         std::fs::write(&draft, format!("{faults}\n"))?;
         Ok(std::fs::rename(draft, self.faults())?)
+    }
+
+    /// Returns the number of syncs that a `count` line has matched.
+    pub fn counted_syncs(&self) -> Result<u64> {
+        Ok(self.syncs().metadata()?.len())
     }
 
     /// Clears all faults.

@@ -3,6 +3,7 @@
 //! In reading order:
 //!
 //! - [`processes`]: starts and stops nodes
+//! - `usage`: their CPU time and disk writes
 //! - [`redis`]: connects to them
 //! - [`sentinel`]: nodes in standalone mode, and their master
 //! - [`prometheus`]: a server that scrapes them
@@ -35,5 +36,6 @@ pub mod replies;
 pub mod sentinel;
 pub mod stalls;
 pub mod template;
+mod usage;
 
 pub use compat::*;

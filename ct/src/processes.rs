@@ -18,6 +18,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 pub use crate::redis::{Redis, Reply};
+pub use crate::usage::processor_seconds;
 
 /// The default timeout of every wait. Generous, because test hosts are busy.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -294,22 +295,24 @@ impl Node {
         Ok(stdout)
     }
 
+    /// Returns the process ID. Fails if the node is not running.
+    pub fn pid(&self) -> Result<u32> {
+        Ok(self.child.as_ref().context("the node is not running")?.id())
+    }
+
     /// Returns the resident memory of the process in bytes.
     pub fn resident_bytes(&self) -> Result<u64> {
-        let child = self.child.as_ref().context("the node is not running")?;
-        resident_bytes(child.id())
+        resident_bytes(self.pid()?)
     }
 
     /// Returns the highest resident memory since the process started, in bytes.
     pub fn peak_resident_bytes(&self) -> Result<u64> {
-        let child = self.child.as_ref().context("the node is not running")?;
-        status_bytes(child.id(), "VmHWM:")
+        status_bytes(self.pid()?, "VmHWM:")
     }
 
     /// Returns the CPU time that the process has used.
     pub fn processor_seconds(&self) -> Result<f64> {
-        let child = self.child.as_ref().context("the node is not running")?;
-        processor_seconds(child.id())
+        processor_seconds(self.pid()?)
     }
 
     /// Returns `host:port` of its peer listener.
@@ -482,18 +485,6 @@ impl Drop for Node {
     fn drop(&mut self) {
         let _ = self.kill();
     }
-}
-
-/// Returns the CPU time that a process and its finished children have used.
-pub fn processor_seconds(process: u32) -> Result<f64> {
-    let stat = std::fs::read_to_string(format!("/proc/{process}/stat"))?;
-    // The process name may contain any character. It is followed by the state, ten numbers, and the
-    // user and kernel times in ticks, of the process and then of its children.
-    let fields = stat.rsplit(") ").next().unwrap_or_default();
-    let ticks = fields.split(' ').skip(11).take(4);
-    let ticks: Vec<f64> = ticks.map(str::parse).collect::<Result<_, _>>()?;
-    // Linux reports ticks of 1/100 s regardless of its timer frequency.
-    Ok(ticks.iter().sum::<f64>() / 100.0)
 }
 
 /// Returns the resident memory of a process in bytes.

@@ -42,9 +42,7 @@ impl Template {
                 continue;
             }
             for word in part.split_whitespace() {
-                let repeated = word.rsplit_once('*');
-                let repeated = repeated.and_then(|(word, count)| Some((word, count.parse().ok()?)));
-                let (word, count) = repeated.unwrap_or((word, 1));
+                let (word, count) = repetitions(word);
                 let pieces = pieces(word).with_context(|| format!("invalid word {word:?}"))?;
                 words.extend(std::iter::repeat_n(pieces, count));
             }
@@ -80,6 +78,13 @@ impl Template {
         };
         self.0.iter().map(word).collect()
     }
+}
+
+/// Splits `word*N` into the word and N, which is 1 without that suffix.
+pub(crate) fn repetitions(word: &str) -> (&str, usize) {
+    let repeated = word.rsplit_once('*');
+    let repeated = repeated.and_then(|(word, count)| Some((word, count.parse().ok()?)));
+    repeated.unwrap_or((word, 1))
 }
 
 fn pieces(mut word: &str) -> Option<Vec<Piece>> {

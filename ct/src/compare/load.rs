@@ -1,4 +1,4 @@
-//! A closed-loop load generator for Redis commands that runs for a fixed time on one thread.
+//! A load generator for Redis commands that runs for a fixed time on one thread.
 //!
 //! Unlike redis-benchmark, it can follow each pipeline with another command, such as WAITAOF, and
 //! send each server only the keys that it owns.
@@ -10,12 +10,20 @@ use anyhow::{Result, ensure};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use rkv_resp::Reply;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::client::{Connection, command};
 
 /// Stands for a random number of as many digits, anywhere in a command.
 pub(super) const NUMBER: &str = "############";
+
+/// Returns random characters, which LZ4 cannot compress.
+pub(super) fn text(length: usize) -> String {
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
+    let mut letter = || char::from(rng.random_range(b'0'..=b'z'));
+    (0..length).map(|_| letter()).collect()
+}
 
 /// A server, and the part of the load that it gets.
 #[derive(Debug, Clone)]
@@ -25,6 +33,17 @@ pub(super) struct Target {
     pub(super) prologue: Option<Vec<String>>,
     /// The values of [`NUMBER`].
     pub(super) numbers: Arc<[u32]>,
+}
+
+impl Target {
+    async fn connect(&self) -> Result<Connection> {
+        let mut connection = Connection::open(self.port).await?;
+        if let Some(words) = &self.prologue {
+            let words = Vec::from_iter(words.iter().map(String::as_str));
+            connection.ask(&command(&words), 1).await?;
+        }
+        Ok(connection)
+    }
 }
 
 /// The requests of a run.
@@ -84,10 +103,62 @@ impl Load<'_> {
         self.connections == 1
     }
 
-    /// Loads all targets concurrently. Fails at the first error reply.
+    /// Loads all targets concurrently, in a closed loop. Fails at the first error reply.
     pub(super) fn run(&self, targets: &[Target]) -> Result<Completed> {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         runtime.enable_all().build()?.block_on(self.drive(targets))
+    }
+
+    /// Loads one target in an open loop, with `rate` pipelines per second and no epilogue. Returns
+    /// the latencies in seconds. Each counts from when its pipeline was due, so a stall of the server
+    /// shows in all requests that it delays.
+    pub(super) fn run_at(&self, rate: f64, target: &Target) -> Result<Vec<f64>> {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime
+            .enable_all()
+            .build()?
+            .block_on(self.drive_at(rate, target))
+    }
+
+    async fn drive_at(&self, rate: f64, target: &Target) -> Result<Vec<f64>> {
+        let count = (rate * self.duration.as_secs_f64()) as usize;
+        let (mut queues, mut tasks) = (Vec::new(), JoinSet::new());
+        let first_seed = UNIX_EPOCH.elapsed()?.as_micros() as u64;
+        for seed in (first_seed..).take(self.connections) {
+            let (mut connection, numbers) = (target.connect().await?, target.numbers.clone());
+            let mut pipeline = Pipeline::new(&Load {
+                epilogue: None,
+                ..*self
+            });
+            let (mut rng, replies) = (ChaCha8Rng::seed_from_u64(seed), self.pipeline);
+            let (queue, mut due_times) = mpsc::channel::<Instant>(count.max(1));
+            queues.push(queue);
+            tasks.spawn(async move {
+                let mut latencies = Vec::new();
+                while let Some(due) = due_times.recv().await {
+                    let bytes = pipeline.fill(|| numbers[rng.random_range(0..numbers.len())]);
+                    connection.ask(bytes, replies).await?;
+                    latencies.push(due.elapsed().as_secs_f64());
+                }
+                anyhow::Ok(latencies)
+            });
+        }
+        // Tokio's timers round up to a millisecond, so a thread keeps the schedule.
+        std::thread::spawn(move || {
+            let started = Instant::now();
+            for (number, queue) in (0..count).zip(queues.iter().cycle()) {
+                let due = started + Duration::from_secs_f64(number as f64 / rate);
+                std::thread::sleep(due.saturating_duration_since(Instant::now()));
+                if queue.try_send(due).is_err() {
+                    break;
+                }
+            }
+        });
+        let mut all = Vec::with_capacity(count);
+        while let Some(latencies) = tasks.join_next().await {
+            all.extend(latencies??);
+        }
+        Ok(all)
     }
 
     async fn drive(&self, targets: &[Target]) -> Result<Completed> {
@@ -95,12 +166,7 @@ impl Load<'_> {
         for target in targets {
             ensure!(!target.numbers.is_empty(), "a server owns no key");
             for _ in 0..self.connections {
-                let mut connection = Connection::open(target.port).await?;
-                if let Some(words) = &target.prologue {
-                    let words = Vec::from_iter(words.iter().map(String::as_str));
-                    connection.ask(&command(&words), 1).await?;
-                }
-                connections.push((connection, target.numbers.clone()));
+                connections.push((target.connect().await?, target.numbers.clone()));
             }
         }
         let (template, duration) = (Pipeline::new(self), self.duration);

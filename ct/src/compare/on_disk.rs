@@ -5,16 +5,16 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use rand::{RngExt, SeedableRng};
-use rand_chacha::ChaCha8Rng;
+use anyhow::{Context, Result, ensure};
 
-use super::load::{Load, NUMBER, Target};
+use super::load::{Load, NUMBER, Target, text};
 use super::peers::Peer;
+use super::spread::quantile;
 use super::table::Line;
 use super::{RunSize, lines, servers};
-use crate::processes::{Processes, binary};
+use crate::processes::{Processes, Redis, binary};
 use crate::replies::server::RedisServer;
+use crate::template::send_all;
 
 /// Adds a job to a queue and completes the oldest one, in ten commands.
 const JOB_QUEUE: &str = "local id = redis.call('INCR', KEYS[1]) \
@@ -27,6 +27,9 @@ const JOB_QUEUE: &str = "local id = redis.call('INCR', KEYS[1]) \
     redis.call('HDEL', KEYS[2], job) \
     redis.call('HINCRBY', KEYS[5], 'completed', 1) \
     return redis.call('LLEN', KEYS[3])";
+
+/// The number of keys of the GET and SET rows.
+const KEYS: u32 = 100_000;
 
 /// Waits until the primary and one replica have synced, as a Raft majority has.
 const WAITAOF: &[&str] = &["WAITAOF", "1", "1", "5000"];
@@ -42,7 +45,8 @@ pub(super) enum Deployment {
     Replicated,
 }
 
-struct Row {
+/// A workload.
+pub(super) struct Row {
     name: &'static str,
     command: Vec<String>,
     keys: u32,
@@ -51,6 +55,14 @@ struct Row {
 }
 
 impl Row {
+    /// Returns the row of case 21 with this name.
+    pub(super) fn named(name: &str) -> Result<Row> {
+        let row = rows(Deployment::Synced)
+            .into_iter()
+            .find(|row| row.name == name);
+        row.with_context(|| format!("there is no row {name:?}"))
+    }
+
     fn is_read(&self) -> bool {
         self.command[0] == "GET"
     }
@@ -61,7 +73,7 @@ fn rows(deployment: Deployment) -> Vec<Row> {
     let row = |name, command: &[&str], connections, pipeline| Row {
         name,
         command: command.iter().map(|word| (*word).to_owned()).collect(),
-        keys: 100_000,
+        keys: KEYS,
         connections,
         pipeline,
     };
@@ -90,15 +102,8 @@ fn rows(deployment: Deployment) -> Vec<Row> {
     rows
 }
 
-/// Returns random characters, which LZ4 cannot compress.
-fn text(length: usize) -> String {
-    let mut rng = ChaCha8Rng::seed_from_u64(1);
-    let mut letter = || char::from(rng.random_range(b'0'..=b'z'));
-    (0..length).map(|_| letter()).collect()
-}
-
 /// One side of a comparison.
-struct System<'a> {
+pub(super) struct System<'a> {
     name: String,
     port: u16,
     database: u8,
@@ -107,7 +112,7 @@ struct System<'a> {
 }
 
 impl<'a> System<'a> {
-    fn of_peer(name: &str, servers: &'a [RedisServer]) -> System<'a> {
+    pub(super) fn of_peer(name: &str, servers: &'a [RedisServer]) -> System<'a> {
         System {
             name: name.to_owned(),
             port: servers[0].port,
@@ -117,8 +122,38 @@ impl<'a> System<'a> {
         }
     }
 
-    /// Returns the requests per second, and the CPU time per request in microseconds.
-    fn measure(&self, row: &Row, duration: Duration) -> Result<[f64; 2]> {
+    fn of_nodes(nodes: &'a Processes, port: u16, database: u8) -> System<'a> {
+        System {
+            name: "rkv".to_owned(),
+            port,
+            database,
+            epilogue: None,
+            cpu_seconds: Box::new(|| nodes.nodes.iter().map(|it| it.processor_seconds()).sum()),
+        }
+    }
+
+    /// Returns database 0 of a cluster in standalone mode, through its leader.
+    pub(super) fn standalone(nodes: &'a Processes) -> Result<System<'a>> {
+        let (_, _, port) = servers::leaders(nodes, "redis-0")?[0];
+        Ok(System::of_nodes(nodes, port, 0))
+    }
+
+    /// Writes all keys of the GET rows.
+    pub(super) fn fill(&self) -> Result<()> {
+        let (mut redis, value) = (Redis::connect(self.port)?, text(100));
+        redis.call(&["SELECT", &self.database.to_string()])?;
+        let set = |number| vec!["SET".to_owned(), format!("key:{number:012}"), value.clone()];
+        let error = send_all(&mut redis, (0..KEYS).map(set))?;
+        ensure!(error.is_none(), "failed to fill {}: {error:?}", self.name);
+        Ok(())
+    }
+
+    fn with_load<T>(
+        &self,
+        row: &Row,
+        duration: Duration,
+        run: impl FnOnce(Load<'_>, Target) -> T,
+    ) -> T {
         let target = Target {
             port: self.port,
             prologue: Some(vec!["SELECT".to_owned(), self.database.to_string()]),
@@ -131,8 +166,20 @@ impl<'a> System<'a> {
             epilogue: self.epilogue,
             duration,
         };
+        run(load, target)
+    }
+
+    /// Returns the 99th percentile of the latency at `rate` requests per second.
+    pub(super) fn p99_ms(&self, row: &Row, rate: f64, duration: Duration) -> Result<f64> {
+        let mut latencies =
+            self.with_load(row, duration, |load, target| load.run_at(rate, &target))?;
+        Ok(1e3 * quantile(&mut latencies, 0.99).context("no request was sent")?)
+    }
+
+    /// Returns the requests per second, and the CPU time per request in microseconds.
+    pub(super) fn measure(&self, row: &Row, duration: Duration) -> Result<[f64; 2]> {
         let before = (self.cpu_seconds)()?;
-        let completed = load.run(&[target]);
+        let completed = self.with_load(row, duration, |load, target| load.run(&[target]));
         let completed = completed.with_context(|| format!("{} on {}", row.name, self.name))?;
         let cpu_us = 1e6 * ((self.cpu_seconds)()? - before);
         let requests = completed.requests;
@@ -145,14 +192,13 @@ pub(super) fn compare(case: u8, deployment: Deployment, size: RunSize) -> Result
     let is_replicated = deployment == Deployment::Replicated;
     let mut servers = Vec::new();
     for peer in [Peer::Valkey, Peer::Kvrocks] {
-        if peer.is_installed() {
-            let replicas = if is_replicated { 2 } else { 0 };
-            let syncs = deployment != Deployment::Unsynced;
-            servers.push((peer, peer.start(syncs, replicas)?));
-        } else {
-            let why = format!("{} is not installed", peer.program());
-            all.push(Line::Skipped { case, why });
+        if let Some(skipped) = peer.missing(case) {
+            all.extend(skipped);
+            continue;
         }
+        let replicas = if is_replicated { 2 } else { 0 };
+        let syncs = deployment != Deployment::Unsynced;
+        servers.push((peer, peer.start(syncs, replicas)?));
     }
     let mut peers = Vec::new();
     for (peer, servers) in &servers {
@@ -194,13 +240,7 @@ fn rkv(nodes: &Processes, deployment: Deployment) -> Result<System<'_>> {
         nodes.settle()?;
         (_, _, port) = servers::leaders(nodes, "strong")?[0];
     }
-    Ok(System {
-        name: "rkv".to_owned(),
-        port,
-        database,
-        epilogue: None,
-        cpu_seconds: Box::new(|| nodes.nodes.iter().map(|it| it.processor_seconds()).sum()),
-    })
+    Ok(System::of_nodes(nodes, port, database))
 }
 
 /// Measures one row on all systems, in an order that rotates with each round.

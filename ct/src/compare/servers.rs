@@ -97,6 +97,32 @@ pub(super) fn three_nodes_with_faults() -> Result<Processes> {
     Ok(nodes)
 }
 
+/// Starts a cluster in standalone mode with the default storage settings and further environment
+/// variables, and waits until it accepts writes.
+pub(super) fn standalone(count: usize, settings: &[(&str, &str)]) -> Result<Processes> {
+    let environment = [
+        &DEFAULTS[..],
+        &[("RKV_REDIS__MODE", "standalone")],
+        settings,
+    ]
+    .concat();
+    let nodes = start(
+        count,
+        crate::processes::binary(),
+        ("fjall", "batch"),
+        &environment,
+    )?;
+    if count > 1 {
+        nodes.join()?;
+    }
+    let write = || nodes.nodes[0].redis()?.call(&["SET", "first", "x"]);
+    eventually("the first write succeeds", || {
+        write().is_ok_and(|reply| reply.text() == "OK")
+    })?;
+    nodes.settle()?;
+    Ok(nodes)
+}
+
 fn start(
     count: usize,
     binary: &Path,

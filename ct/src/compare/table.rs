@@ -71,8 +71,13 @@ pub fn markdown(lines: &[Line]) -> String {
         .map(str::to_owned),
     ];
     rows.extend(lines.iter().map(row));
-    let mut widths = [0; 7];
-    for row in &rows {
+    aligned(&rows)
+}
+
+/// Renders a header and rows as a Markdown table with aligned columns.
+pub(super) fn aligned<const N: usize>(rows: &[[String; N]]) -> String {
+    let mut widths = [0; N];
+    for row in rows {
         for (width, field) in widths.iter_mut().zip(row) {
             *width = (*width).max(field.chars().count());
         }

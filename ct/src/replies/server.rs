@@ -17,7 +17,7 @@ pub struct RedisServer {
     /// Its port.
     pub port: u16,
     child: Child,
-    _folder: TempDir,
+    folder: TempDir,
 }
 
 impl RedisServer {
@@ -84,7 +84,7 @@ impl RedisServer {
         let server = RedisServer {
             port,
             child,
-            _folder: folder,
+            folder,
         };
         eventually("redis-server listens", || {
             TcpStream::connect(("127.0.0.1", port)).is_ok()
@@ -100,6 +100,16 @@ impl RedisServer {
             let info = connection.say(b"CLUSTER INFO\r\n").unwrap_or_default();
             String::from_utf8_lossy(&info).contains("cluster_state:ok")
         })
+    }
+
+    /// Returns the data directory.
+    pub fn data(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// Returns the process ID.
+    pub fn pid(&self) -> u32 {
+        self.child.id()
     }
 
     /// Returns the resident memory of the process in bytes.

@@ -16,7 +16,7 @@ pub(crate) struct Options {
     /// Rounds per case; each round measures both sides
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: u16,
-    /// Run a smoke test: one short round, with meaningless results
+    /// Run a smoke test: one short round, with rough results
     #[arg(long)]
     quick: bool,
     /// Run only this case; may be repeated
@@ -26,6 +26,9 @@ pub(crate) struct Options {
     /// 17 if named
     #[arg(long, value_name = "BINARY")]
     before: Option<PathBuf>,
+    /// Compare the CPU time of all data commands with Valkey's, or of these commands and @groups
+    #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',', conflicts_with_all = ["cases", "before"])]
+    commands: Option<Vec<String>>,
     /// Directory for results.json and table.md
     #[arg(long, value_name = "FOLDER", overrides_with = "out")]
     out: Option<PathBuf>,
@@ -58,6 +61,18 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         },
         is_quick: options.quick,
     };
+    if let Some(names) = &options.commands {
+        let report = compare::commands::sweep(names, extent)?;
+        let table = report.markdown();
+        println!("{table}\n{}", machine_line());
+        write(&out, options, ("commands", json!(report)), &table, started)?;
+        ensure!(
+            report.failures.is_empty(),
+            "{} workloads failed",
+            report.failures.len()
+        );
+        return Ok(());
+    }
     let mut lines = Vec::new();
     for case in CASES {
         let is_wanted = match &options.cases[..] {
@@ -87,12 +102,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         }
         lines.extend(results);
         // Save the results so far, in case the next case fails.
-        write(&out, options, &lines, started)?;
+        let results = ("cases", table::document(&lines));
+        write(&out, options, results, &table::markdown(&lines), started)?;
     }
     print!("{}", table::markdown(&lines));
     println!("\n{}", machine_line());
     if options.quick {
-        println!("quick run: all cases work, but the results are meaningless");
+        println!("quick run: all cases work, but the results are too rough to publish");
     }
     println!(
         "{} and {}",
@@ -102,7 +118,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-fn write(out: &Path, options: &Options, lines: &[table::Line], started: u64) -> Result<()> {
+fn write(
+    out: &Path,
+    options: &Options,
+    (name, results): (&str, Value),
+    table: &str,
+    started: u64,
+) -> Result<()> {
     let folder = || {
         format!(
             "cannot write results to {}; choose another directory with --out",
@@ -116,11 +138,11 @@ fn write(out: &Path, options: &Options, lines: &[table::Line], started: u64) -> 
         "quick": options.quick,
         "rounds": options.rounds,
         "machine": machine(),
-        "cases": table::document(lines),
+        name: results,
     });
     let text = serde_json::to_string_pretty(&document)?;
     std::fs::write(out.join("results.json"), text + "\n").with_context(folder)?;
-    let table = format!("{}\n{}\n", table::markdown(lines), machine_line());
+    let table = format!("{table}\n{}\n", machine_line());
     std::fs::write(out.join("table.md"), table).with_context(folder)
 }
 
