@@ -175,15 +175,14 @@ impl Shared {
         let (mut seen, mut since) = (progress(), Instant::now());
         loop {
             self.check()?;
-            let max_runs = match self.compactions.is_blocked() {
-                true => MAX_BLOCKED_L0_RUNS,
-                // Level 0 is compacted as a whole, so it must stay small enough to fit.
-                false if self.is_low.load(Ordering::Relaxed) => L0_TABLES.into(),
-                false => MAX_L0_RUNS,
+            let is_l0_full = match self.compactions.is_blocked() {
+                true => self.tree.l0_run_count() > MAX_BLOCKED_L0_RUNS,
+                false if self.is_low.load(Ordering::Relaxed) => self.is_l0_overdue(),
+                false => self.tree.l0_run_count() > MAX_L0_RUNS,
             };
             let is_crowding = self.compactions.is_reclaiming.load(Ordering::Relaxed)
                 && self.level_bytes(0..2) > self.headroom().room() / 3;
-            if self.tree.l0_run_count() <= max_runs && !is_crowding {
+            if !is_l0_full && !is_crowding {
                 return Ok(());
             }
             if progress() != seen {
@@ -194,6 +193,14 @@ impl Shared {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
+    }
+
+    /// Returns whether level 0 is too large for a low disk. It is compacted as a whole, so it must stay
+    /// small enough to fit.
+    fn is_l0_overdue(&self) -> bool {
+        // Fewer runs would not be merged during a full compaction.
+        self.tree.l0_run_count() >= L0_MERGE_RUNS
+            && self.tree.level_table_count(0) > Some(L0_TABLES.into())
     }
 
     /// Runs one compaction. See [`Shared::compact_repairing`] for its errors.
@@ -293,7 +300,7 @@ impl Shared {
             || match self.input_bytes(&strategy) {
                 Some(bytes) => bytes <= headroom.room(),
                 // The strategy also does nothing if it considers its best choice too large.
-                None => !headroom.is_low() || self.tree.l0_run_count() <= L0_TABLES.into(),
+                None => !headroom.is_low() || !self.is_l0_overdue(),
             };
         match fits {
             true => self.run(strategy),
