@@ -152,7 +152,8 @@ fn configure(config: Config, cache: Arc<Cache>) -> Config {
         .use_cache(cache)
         .use_descriptor_table(Some(Arc::new(DescriptorTable::new(MAX_OPEN_FILES))))
         .with_kv_separation(Some(blobs))
-        .data_block_compression_policy(CompressionPolicy::new([none, none, lz4]))
+        // Every compaction compresses. Otherwise its output could exceed its input, and the disk.
+        .data_block_compression_policy(CompressionPolicy::new([none, lz4]))
         .filter_policy(FilterPolicy::new([bloom(16.0), bloom(FILTER_BITS_PER_KEY)]))
         // Also on level 0, because a table keeps its pinned blocks when it moves down unchanged.
         .filter_block_partitioning_policy(PinningPolicy::all(true))

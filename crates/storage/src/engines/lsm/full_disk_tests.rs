@@ -2,6 +2,7 @@
 
 use rkv_testkit::eventually;
 
+use super::flush::tests::ingest;
 use super::tests::{discard, key, noise};
 use super::*;
 use crate::disk::headroom::simulated::Disk;
@@ -122,6 +123,24 @@ fn replaced_small_values_are_freed_in_steps() {
     filled.lsm.compact().unwrap();
     assert!(filled.freed_percent() >= 50);
     filled.check(Some(b"gone"));
+}
+
+#[test]
+fn whole_segments_of_compressible_values_fit_a_full_disk() {
+    let filled = Filled::new(|_| SMALL);
+    let (headroom, value) = (|| filled.lsm.shared.headroom(), noise(0, SMALL / 2));
+    let segment_bytes = headroom().fit(MemoryLimits::default()).sizes.log_bytes;
+    let numbers = (0..filled.entries).filter(|n| prefix(*n) == 1);
+    let mut changes = Vec::from_iter(numbers.map(|n| (key(1, scatter(n)), Some(value.clone()))));
+    for segment in changes.chunks_mut(segment_bytes as usize / (value.len() + 32)) {
+        segment.sort();
+        // The store would reject puts long before this.
+        eventually(|| headroom().free > headroom().reserve / 2);
+        ingest(&filled.lsm, segment).unwrap();
+    }
+    filled.lsm.compact().unwrap();
+    assert!(filled.freed_percent() >= 20);
+    filled.check(Some(&value));
 }
 
 #[test]

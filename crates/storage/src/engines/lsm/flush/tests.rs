@@ -39,7 +39,7 @@ fn with_stream<T>(changes: &[Change], consume: impl FnOnce(Ingest<'_>) -> T) -> 
     })
 }
 
-fn ingest(backend: &impl Backend, changes: &[Change]) -> Result<(), Error> {
+pub(crate) fn ingest(backend: &impl Backend, changes: &[Change]) -> Result<(), Error> {
     with_stream(changes, |stream| backend.ingest(stream))
 }
 
