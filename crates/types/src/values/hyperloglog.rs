@@ -85,7 +85,7 @@ impl<'a> HyperLogLog<'a> {
         if let Some(count) = self.cached_count {
             return Ok(count);
         } else if !self.is_sparse {
-            return Ok(estimate(&dense::histogram(&self.body)));
+            return Ok(estimate(&dense::histogram(&dense::decode(&self.body))));
         }
         let mut histogram = [0; 64];
         let add =
@@ -146,8 +146,9 @@ impl Registers {
     /// Merges `other` in, so that this counts the union.
     pub(crate) fn merge(&mut self, other: &HyperLogLog<'_>) -> Result<()> {
         if !other.is_sparse {
-            let pairs = self.0.iter_mut().zip(dense::decode(&other.body));
-            pairs.for_each(|(register, value)| *register = value.max(*register));
+            for (register, value) in self.0.iter_mut().zip(&dense::decode(&other.body)) {
+                *register = (*value).max(*register);
+            }
             return Ok(());
         }
         let raise = |run: &sparse::Run| {
@@ -170,7 +171,7 @@ impl Registers {
     }
 
     pub(crate) fn count(&self) -> u64 {
-        estimate(&dense::histogram_of(self.0.as_chunks().0.iter().copied()))
+        estimate(&dense::histogram(&self.0))
     }
 }
 

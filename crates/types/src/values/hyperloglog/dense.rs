@@ -4,27 +4,32 @@ use super::{Histogram, REGISTERS};
 
 pub(super) const BYTES: usize = REGISTERS * 6 / 8;
 
-/// Returns the four registers in three bytes.
+/// Returns the eight registers in six bytes.
 #[inline]
-fn unpack(&[a, b, c]: &[u8; 3]) -> [u8; 4] {
-    let bits = u32::from_le_bytes([a, b, c, 0]);
-    (bits & 0x3f | bits << 2 & 0x3f00 | bits << 4 & 0x3f_0000 | bits << 6 & 0x3f00_0000)
-        .to_le_bytes()
+fn unpack(&[a, b, c, d, e, f]: &[u8; 6]) -> [u8; 8] {
+    let bits = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
+    let bits = bits & 0xff_ffff | bits >> 24 << 32;
+    let bits = bits & 0x0fff_0000_0fff | bits << 4 & 0x0fff_0000_0fff_0000;
+    (bits & 0x003f_003f_003f_003f | bits << 2 & 0x3f00_3f00_3f00_3f00).to_le_bytes()
 }
 
 #[inline]
-fn pack(&[a, b, c, d]: &[u8; 4]) -> [u8; 3] {
-    [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2]
+fn pack(registers: &[u8; 8]) -> [u8; 6] {
+    let bits = u64::from_le_bytes(*registers);
+    let bits = bits & 0x003f_003f_003f_003f | (bits & 0x3f00_3f00_3f00_3f00) >> 2;
+    let bits = bits & 0x0fff_0000_0fff | (bits & 0x0fff_0000_0fff_0000) >> 4;
+    let [packed @ .., _, _] = (bits & 0xff_ffff | bits >> 32 << 24).to_le_bytes();
+    packed
 }
 
 pub(super) fn get(body: &[u8], index: usize) -> u8 {
-    unpack(&body.as_chunks().0[index / 4])[index % 4]
+    unpack(&body.as_chunks().0[index / 8])[index % 8]
 }
 
 pub(super) fn set(body: &mut [u8], index: usize, value: u8) {
-    let group = &mut body.as_chunks_mut().0[index / 4];
+    let group = &mut body.as_chunks_mut().0[index / 8];
     let mut registers = unpack(group);
-    registers[index % 4] = value;
+    registers[index % 8] = value;
     *group = pack(&registers);
 }
 
@@ -36,18 +41,30 @@ pub(super) fn decode(body: &[u8]) -> Vec<u8> {
     Vec::from_iter(body.as_chunks().0.iter().map(unpack)).into_flattened()
 }
 
-pub(super) fn histogram(body: &[u8]) -> Histogram {
-    histogram_of(body.as_chunks().0.iter().map(unpack))
-}
-
-/// Counts groups of registers.
-pub(super) fn histogram_of(groups: impl Iterator<Item = [u8; 4]>) -> Histogram {
+/// Counts decoded registers by value.
+pub(super) fn histogram(registers: &[u8]) -> Histogram {
     // Neighbours are often equal, and separate counters let their increments overlap.
-    let mut lanes = [[0; 64]; 4];
-    for group in groups {
-        for (lane, value) in lanes.iter_mut().zip(group) {
-            lane[usize::from(value & 0x3f)] += 1;
-        }
+    let mut lanes = [[0; 256]; 4];
+    for &[a, b, c, d] in registers.as_chunks().0 {
+        lanes[0][usize::from(a)] += 1;
+        lanes[1][usize::from(b)] += 1;
+        lanes[2][usize::from(c)] += 1;
+        lanes[3][usize::from(d)] += 1;
     }
     std::array::from_fn(|value| lanes.iter().map(|lane| lane[value]).sum())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn registers_have_the_bit_positions_of_redis() {
+        for bit in 0..96 {
+            let (mut body, mut registers) = ([0; 12], [0; 16]);
+            (body[bit / 8], registers[bit / 6]) = (1 << (bit % 8), 1 << (bit % 6));
+            assert_eq!(decode(&body), registers);
+            assert_eq!(encode(&registers), body);
+        }
+    }
 }
