@@ -585,11 +585,18 @@ impl<'t> Evaluation<'t> {
         self.table().get(&store_key)?.map(Head::decode).transpose()
     }
 
-    /// Deletes a key if it has expired. Returns whether it had, and the size of its record.
+    /// Deletes a key if it has expired. Returns whether it had, and the size of its record and of
+    /// a detached value.
     pub(crate) fn expire(&mut self, key: &[u8]) -> Result<(bool, usize)> {
         self.writes = true;
         self.load(key)?;
-        let (keys, bytes) = (self.keys, self.cached.as_ref().map_or(0, CachedHead::bytes));
+        let (keys, mut bytes) = (self.keys, self.cached.as_ref().map_or(0, CachedHead::bytes));
+        if let Some(CachedValue::Bytes(record)) = self.cached.as_ref().map(|it| &it.contents)
+            && Head::is_split(record)
+            && let Body::Split(split) = Head::decode(record.clone())?.body
+        {
+            bytes += split.detached_bytes();
+        }
         self.head(key)?;
         Ok((self.keys < keys, bytes))
     }

@@ -27,6 +27,10 @@ use sampler::{Ranking, Sampler};
 
 /// Maximum number of keys that one step evicts.
 const MAX_VICTIMS: usize = 512;
+/// Maximum number of bytes that one step reads to measure its victims.
+const MAX_MEASURED_BYTES: u64 = 8 << 20;
+/// The most that is read of one victim besides its head: a detached string, or sampled elements.
+const MAX_VICTIM_BYTES: u64 = 256 << 10;
 /// Eviction continues to this fraction below the limit, so that not every write needs it.
 const HEADROOM_DIVISOR: u64 = 200;
 const MAX_HEADROOM_BYTES: u64 = 16 << 10;
@@ -135,13 +139,15 @@ impl Evictor {
         };
         let candidates = self.candidates(keys).unwrap_or(0);
         let (mut victims, mut budget) = (Vec::<Victim>::new(), sampler::STEP_BUDGET);
-        while excess > 0 && (victims.len() as u64) < candidates.min(MAX_VICTIMS as u64) {
+let mut measured_bytes = 0;
+        while excess > 0 && measured_bytes < MAX_MEASURED_BYTES && (victims.len() as u64) < candidates.min(MAX_VICTIMS as u64) {
             let sampler = &mut self.sampler;
             let Some(victim) = sampler.next(table, &ranking, candidates, &victims, &mut budget)?
             else {
                 break;
             };
             excess = excess.saturating_sub(victim.bytes);
+measured_bytes += victim.bytes.min(MAX_VICTIM_BYTES);
             victims.push(victim);
         }
         Ok(victims)

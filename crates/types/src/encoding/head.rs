@@ -328,7 +328,15 @@ impl Split {
 
     /// Returns whether this is a string whose only segment spans it. See [`crate::values::string`].
     pub(crate) fn is_detached_string(&self) -> bool {
-        matches!(self.ends, Ends::Segments { length, segment_bytes } if length == segment_bytes)
+        self.detached_bytes() > 0
+    }
+
+    /// Returns the length of a detached string, and otherwise 0.
+    pub(crate) fn detached_bytes(&self) -> usize {
+        match self.ends {
+            Ends::Segments { length, segment_bytes } if length == segment_bytes => length as usize,
+            _ => 0,
+        }
     }
 
     /// Returns the encoded size.
