@@ -13,8 +13,6 @@ pub enum Fault {
     EntryNotSynced,
     /// A leader serves reads without confirming its leadership.
     ReadWithoutBarrier,
-    /// A leader serves local reads without a lease.
-    LocalReadWithoutLease,
     /// A new leader does not wait for its predecessor's lease to expire.
     LeaseNotAwaited,
     /// The driver keeps no tombstone of a removed replica, so the next message recreates it.
@@ -42,4 +40,6 @@ pub enum Fault {
     NoRelay,
     /// A full store rejects the group's log writes, and the leader accepts new data regardless.
     FullStoreBlocksGroup,
+    /// A leader serves local reads without a lease.
+    LocalReadWithoutLease,
 }

@@ -204,7 +204,7 @@ fn every_known_fault_of_outages_is_caught() {
     for group_fault in OUTAGE_FAULTS {
         // The seed that showed the fault last is tried first.
         let (last_seen, check) = match group_fault {
-            GroupFault::LocalReadWithoutLease => (5, "14 linear"),
+            GroupFault::LocalReadWithoutLease => (70, "14 linear"),
             GroupFault::EmptyWaitWithoutBarrier => (5, "14 linear"),
             GroupFault::BlockedStayWithOldLeader => (345, "23 unblocked"),
             GroupFault::PopWithoutClaim => (5, "26 departed"),
