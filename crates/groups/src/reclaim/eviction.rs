@@ -139,15 +139,18 @@ impl Evictor {
         };
         let candidates = self.candidates(keys).unwrap_or(0);
         let (mut victims, mut budget) = (Vec::<Victim>::new(), sampler::STEP_BUDGET);
-let mut measured_bytes = 0;
-        while excess > 0 && measured_bytes < MAX_MEASURED_BYTES && (victims.len() as u64) < candidates.min(MAX_VICTIMS as u64) {
+        let mut measured_bytes = 0;
+        while excess > 0
+            && measured_bytes < MAX_MEASURED_BYTES
+            && (victims.len() as u64) < candidates.min(MAX_VICTIMS as u64)
+        {
             let sampler = &mut self.sampler;
             let Some(victim) = sampler.next(table, &ranking, candidates, &victims, &mut budget)?
             else {
                 break;
             };
             excess = excess.saturating_sub(victim.bytes);
-measured_bytes += victim.bytes.min(MAX_VICTIM_BYTES);
+            measured_bytes += victim.bytes.min(MAX_VICTIM_BYTES);
             victims.push(victim);
         }
         Ok(victims)

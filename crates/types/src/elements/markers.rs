@@ -42,7 +42,11 @@ impl Evaluation<'_> {
             let segment = Elements::of(key, split).key(self, Tag::Segment, &[&[0; 4]]);
             self.changes.delete(segment);
             // With `maxmemory`, the deleted value is read for its size.
-            if let Some(Err(error)) = self.changes.budget.map(|it| it.spend_on(0, split.detached_bytes())) {
+            if let Some(Err(error)) = self
+                .changes
+                .budget
+                .map(|it| it.spend_on(0, split.detached_bytes()))
+            {
                 self.fail_later(error);
             }
         } else {

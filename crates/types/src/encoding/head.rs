@@ -334,7 +334,10 @@ impl Split {
     /// Returns the length of a detached string, and otherwise 0.
     pub(crate) fn detached_bytes(&self) -> usize {
         match self.ends {
-            Ends::Segments { length, segment_bytes } if length == segment_bytes => length as usize,
+            Ends::Segments {
+                length,
+                segment_bytes,
+            } if length == segment_bytes => length as usize,
             _ => 0,
         }
     }

@@ -410,7 +410,7 @@ impl Evaluation<'_> {
             (Type::String, Body::Inline(value)) => match self.segments_for(&value) {
                 ..=MAX_REWRITTEN_SEGMENTS => Body::Inline(value),
                 segments if segments > MAX_WHOLE_SEGMENTS => self.in_large_segments(key, &value),
-segments if segments > *DETACHED_SEGMENTS.end() => Body::Inline(value),
+                segments if segments > *DETACHED_SEGMENTS.end() => Body::Inline(value),
                 _ => {
                     let elements = Elements::create(self, key);
                     self.detach(elements, value)

@@ -406,10 +406,7 @@ fn memory_is_refused_before_it_is_allocated() {
 
 #[test]
 fn data_that_is_read_and_dropped_does_not_count() {
-    let data = Data::of(
-        Format::V2,
-        &["mset 100*k#,x^60000; rpush list 30000*x^200"],
-    );
+    let data = Data::of(Format::V2, &["mset 100*k#,x^60000; rpush list 30000*x^200"]);
     for line in [
         "exists 100*k#",
         "del 100*k#",

@@ -197,11 +197,16 @@ fn fields_of_one_hash_and_time_expire_in_bounded_steps_without_rereads() {
 fn step_ends_after_large_values() {
     // The shorter values are detached from their heads.
     for keys_per_step in [1, 8] {
-    let mut leader = Leader::new(Format::V2);
-    let value = "v".repeat(MAX_STEP_BYTES / keys_per_step);
-    (0..3 * keys_per_step).for_each(|at| leader.run(&format!("set {at} {value} px 10")));
-    assert!(leader.advance(10).iter().all(|keys| keys.len() <= keys_per_step));
-    assert_eq!(leader.live(), (0, 0));
+        let mut leader = Leader::new(Format::V2);
+        let value = "v".repeat(MAX_STEP_BYTES / keys_per_step);
+        (0..3 * keys_per_step).for_each(|at| leader.run(&format!("set {at} {value} px 10")));
+        assert!(
+            leader
+                .advance(10)
+                .iter()
+                .all(|keys| keys.len() <= keys_per_step)
+        );
+        assert_eq!(leader.live(), (0, 0));
     }
 }
 
