@@ -47,7 +47,7 @@ impl Evaluation<'_> {
                 .budget
                 .map(|it| it.spend_on(0, split.detached_bytes()))
             {
-                self.fail_later(error);
+                self.fail_later(error.into());
             }
         } else {
             self.drop_elements(&collection, split.has_hidden);
