@@ -97,7 +97,7 @@ fn every_known_bug_of_storage_faults_is_caught() {
         let last_seen = match bug {
             StorageBug::CorruptionReadAsMissing => 0,
             StorageBug::SoleCopyDiscarded => 0,
-            StorageBug::FailedSyncIgnored => 37,
+            StorageBug::FailedSyncIgnored => 100,
         };
         let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
         let runs = seeds.map(|seed| Options::of_seed(seed).with_storage_faults());
@@ -142,25 +142,25 @@ fn last_seen(fault: Fault) -> u64 {
     match fault {
         Fault::OverwriteInsteadOfMerge => 2,
         Fault::AckBeforeForward => 2,
-        Fault::DeleteSourceEarly => 78,
-        Fault::HintToOldOwner => 4,
-        Fault::ExpireRewritesValue => 1,
+        Fault::DeleteSourceEarly => 13,
+        Fault::HintToOldOwner => 7,
+        Fault::ExpireRewritesValue => 11,
         Fault::FloorNotAppliedAtOpening => 8,
         Fault::MajoritySkipped => 2,
-        Fault::HintAckedBeforeSync => 25,
-        Fault::ReapByAgeAlone => 2,
-        Fault::FallbackAbsenceVotes => 11,
+        Fault::HintAckedBeforeSync => 23,
+        Fault::ReapByAgeAlone => 3,
+        Fault::FallbackAbsenceVotes => 6,
         Fault::MergeIntoLeftover => 4,
         Fault::DeadIdentityReused => 23,
         Fault::ReapDespiteHints => 52,
-        Fault::UntriedTakenForDead => 2,
+        Fault::UntriedTakenForDead => 7,
         Fault::OwnClockAlone => 40,
-        Fault::ReadyByGossip => 48,
-        Fault::FirstClockTrusted => 96,
-        Fault::PartsOutliveDelete => 17,
+        Fault::ReadyByGossip => 26,
+        Fault::FirstClockTrusted => 16,
+        Fault::PartsOutliveDelete => 40,
         Fault::NewReplicasCountAtOnce => 18,
         Fault::NumberReused => 3,
-        Fault::EntryNotSynced => 288,
+        Fault::EntryNotSynced => 177,
         Fault::NoStones => 12,
         _ => 0,
     }
@@ -205,9 +205,9 @@ fn every_known_fault_of_outages_is_caught() {
         // The seed that showed the fault last is tried first.
         let (last_seen, check) = match group_fault {
             GroupFault::LocalReadWithoutLease => (70, "14 linear"),
-            GroupFault::EmptyWaitWithoutBarrier => (5, "14 linear"),
-            GroupFault::BlockedStayWithOldLeader => (345, "23 unblocked"),
-            GroupFault::PopWithoutClaim => (5, "26 departed"),
+            GroupFault::EmptyWaitWithoutBarrier => (158, "14 linear"),
+            GroupFault::BlockedStayWithOldLeader => (38, "23 unblocked"),
+            GroupFault::PopWithoutClaim => (26, "26 departed"),
             _ => (26, "22 available"),
         };
         let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);

@@ -125,7 +125,7 @@ impl Coordinator {
         // that does not help, all replicas in turn.
         let is_there = |node: &&NodeName| **node == me.node || view.others.contains_key(*node);
         let cached = self.leaders.get(&group).filter(is_there).cloned();
-        let polled = previous.as_ref().filter(|_| !has_failed && !stays);
+        let polled = previous.as_ref().filter(|_| !has_failed);
         let polled = polled.filter(is_there).cloned();
         let is_poll = polled.is_some();
         let to = polled.or(open.named.take()).or(cached);

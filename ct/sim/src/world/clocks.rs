@@ -50,6 +50,8 @@ impl World {
             return (wrong.into_iter()).for_each(|node| self.set_clock(node, ACCURATE_MS));
         }
         match self.rng.random_range(0..5) {
+            // Storage faults restart nodes, and a cluster of one has to trust its clock at boot.
+            _ if self.options.storage_faults && !self.is_joined(0) => {}
             0..3 if self.options.strong && self.all_run() && self.may_crash() => {
                 self.crash(node, Crash::Kill);
                 self.set_clock(node, HOUR_MS);
