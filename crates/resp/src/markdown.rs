@@ -211,6 +211,33 @@ Apart from the entries in the tables below, these are the differences from Redis
 | Redis bugs | Geo searches find members at the highest longitude and latitude. MEMORY USAGE of an expired key is null. SORT does not fail because of an earlier number out of range. |
 | SORT | With several shards, a BY or GET pattern needs the key's hashtag before its `*`. |
 
+## Complexity
+
+On database 1, the store reads and writes of a command grow no faster with the size of its key than
+Redis documents. A test compares keys of 2,000 and 10,000 elements, and strings of 20 and 100 kB, in
+data format 2. These are the exceptions:
+
+| commands | grows with the key | reason |
+|---|---|---|
+| GETRANGE, SUBSTR | bytes read | A string that SET wrote is read whole, until a partial write divides it into segments. |
+| XGROUP DELCONSUMER | entries read, bytes read | Pending entries are indexed by ID only, so the command searches those of the whole group. |
+
+Two more do not show at these sizes. A string below 64 KiB or above 256 KiB may share a record with
+its TTL; EXISTS, TTL, STRLEN and the like then read the value, and RENAME rewrites it. An access to a
+sorted set by rank may read one entry per 256 members. See
+[large keys](../types/README.md#large-keys).
+
+On large keys, these commands can take over ten times Valkey's CPU time in
+[the sweep](../../ct/README.md#the-command-sweep):
+
+| commands | reason |
+|---|---|
+| DEL, UNLINK | The reply is immediate, but each element is then deleted through the Raft log. |
+| COPY, RESTORE, SORT with STORE, ZUNIONSTORE and the like | The result is logged and stored element by element. Valkey logs only the command. |
+| BITCOUNT, BITOP | A bitmap has one store entry per KiB, and BITOP logs its result. |
+| FLUSHDB, FLUSHALL | The keys are removed from the caches and the disk in the background. |
+| XGROUP DELCONSUMER | It searches the pending entries of the whole group. |
+
 ## Field TTLs
 
     redis-cli -n 1 hsetex session:7 ex 60 fields 1 token abc

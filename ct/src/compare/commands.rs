@@ -7,8 +7,11 @@
 //! - `pattern` and `catalogue`: the requests
 //! - `testbed`: the measurement
 //! - `report`: the results
+//! - `complexity`: a test that counts the store accesses of the same requests
 
 mod catalogue;
+#[cfg(test)]
+mod complexity;
 mod fixtures;
 mod pattern;
 mod report;
