@@ -46,14 +46,15 @@ impl<'a> HyperLogLog<'a> {
 
     /// Fails if the string is not a HyperLogLog. Sparse registers are validated when they are read.
     pub(crate) fn parse(value: &'a [u8]) -> Result<HyperLogLog<'a>> {
+        const INVALID: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
         let parts = value
             .split_first_chunk::<HEAD_BYTES>()
             .filter(|_| value.starts_with(MAGIC));
         let Some((&[_, _, _, _, encoding @ 0..=1, _, _, _, ref count @ ..], body)) = parts else {
-            return reject("WRONGTYPE Key is not a valid HyperLogLog string value.");
+            return reject(INVALID);
         };
         if encoding == 0 && body.len() != dense::BYTES {
-            return Err(corrupt());
+            return reject(INVALID);
         }
         Ok(HyperLogLog {
             is_sparse: encoding == 1,
