@@ -54,6 +54,12 @@ pub enum AlarmKind {
     LogTimeAhead,
     /// A Redis database number selects another keyspace than on a majority of the members.
     DatabaseConflict,
+    /// A change log reached its size limit and lost changes that were still needed.
+    ChangesDropped,
+    /// The continuous backup is far behind a keyspace.
+    BackupLag,
+    /// A standby cluster is far behind a keyspace of its primary.
+    StandbyLag,
     /// A cause that was added in a newer version.
     #[serde(other)]
     Other,
@@ -61,7 +67,7 @@ pub enum AlarmKind {
 
 impl AlarmKind {
     /// All causes known to this version, most urgent first.
-    pub const ALL: [AlarmKind; 23] = [
+    pub const ALL: [AlarmKind; 26] = [
         AlarmKind::NoLeader,
         AlarmKind::NoMajority,
         AlarmKind::ReplicaStopped,
@@ -82,6 +88,9 @@ impl AlarmKind {
         AlarmKind::RingNotSaved,
         AlarmKind::CutLinks,
         AlarmKind::DiskSlow,
+        AlarmKind::ChangesDropped,
+        AlarmKind::BackupLag,
+        AlarmKind::StandbyLag,
         AlarmKind::Address,
         AlarmKind::Certificate,
         AlarmKind::Other,
@@ -109,6 +118,9 @@ impl AlarmKind {
             AlarmKind::StateDiverged => "state_diverged",
             AlarmKind::ServiceConflict => "service_conflict",
             AlarmKind::DatabaseConflict => "database_conflict",
+            AlarmKind::ChangesDropped => "changes_dropped",
+            AlarmKind::BackupLag => "backup_lag",
+            AlarmKind::StandbyLag => "standby_lag",
             AlarmKind::CutLinks => "cut_links",
             AlarmKind::Address => "address",
             AlarmKind::Certificate => "certificate",

@@ -20,10 +20,12 @@
 //! - [`alarm`]: the alarms that a node reports
 //! - [`clock`]: a wall clock reading and the evidence for it
 //! - [`scrub`]: the state of a node's scrubber
+//! - [`change_report`]: the state of a change log and of its consumers
 //! - [`codec`]: framing; `compact` is a fixed layout for the most frequent messages
 
 pub mod alarm;
 pub mod batch;
+pub mod change_report;
 pub mod clock;
 pub mod codec;
 mod compact;

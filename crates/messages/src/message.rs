@@ -753,6 +753,9 @@ pub struct StoreReport {
     /// The state of the scrubber. `None` if the node's version has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrub: Option<crate::scrub::ScrubReport>,
+    /// The change logs of the keyspaces whose first shard the node leads.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub change_logs: Vec<crate::change_report::ChangeLogReport>,
 }
 
 /// A compaction that an operator requested.

@@ -14,6 +14,7 @@
 //! - [`names`]: fast lookup by command name.
 //! - [`acl`]: access control rules.
 //! - [`arguments`]: the input of a command handler, and the parsers for specific commands.
+//! - [`change_feed`]: the names of the streams that watches read.
 //! - [`integer`], [`glob`]: Redis's integer syntax and glob patterns.
 //! - [`error`]: errors for invalid requests.
 //! - [`describe`], [`markdown`]: the COMMAND replies and the command reference.
@@ -23,6 +24,7 @@
 
 pub mod acl;
 pub mod arguments;
+pub mod change_feed;
 pub mod client;
 pub mod command;
 mod compat;
