@@ -7,6 +7,7 @@
 //! - [`request_metrics`]: classifies commands and their results.
 //! - `environment`: performs the effects of the groups.
 //! - `alarms`: raises alarms about the groups.
+//! - [`consumer_health`]: the errors and progress of the consumers of change logs.
 //! - [`control`]: inspects the groups, chooses their members and forces elections.
 //! - `shard_placement`, `local_roles`: where the shards and their leaders are.
 //! - `join_data`: the data that keeps a node from joining a cluster.
@@ -14,6 +15,7 @@
 
 pub(crate) mod admission;
 mod alarms;
+pub mod consumer_health;
 pub mod control;
 mod diverged_export;
 mod environment;
@@ -43,6 +45,7 @@ use rkv_vnode::World;
 use tokio::runtime::Handle;
 
 use crate::clock::{MonotonicClock, TICK};
+use crate::raft::consumer_health::ConsumerHealth;
 use crate::raft::environment::GroupsEnvironment;
 use crate::raft::gateway::run_inline;
 use crate::services::led;
@@ -67,6 +70,7 @@ pub struct Strong {
     clock: Mutex<Option<ClockReading>>,
     alarms_updated_at: AtomicU64,
     listener: OnceLock<Listener>,
+    consumer_health: ConsumerHealth,
 }
 
 /// The time from which a request that waits for the disk moves to a worker thread.
@@ -133,6 +137,7 @@ impl Strong {
             clock: Mutex::new(None),
             alarms_updated_at: AtomicU64::new(0),
             listener: OnceLock::new(),
+            consumer_health: ConsumerHealth::default(),
         });
         strong.driver.limit_workers(memory.workers);
         let _ = myself.set(Arc::downgrade(&strong));
@@ -189,6 +194,11 @@ impl Strong {
     /// Returns the entry for requests to the keyspaces.
     pub fn gateway(&self) -> &RaftGateway {
         &self.gateway
+    }
+
+    /// Returns the registry in which backups and standbys record their errors and progress.
+    pub fn consumer_health(&self) -> &ConsumerHealth {
+        &self.consumer_health
     }
 
     /// See [`Driver::leader`].
