@@ -110,6 +110,7 @@ fn header(ring: &Ring, before: Option<&Ring>) -> Header {
             resized: ring.resized,
             shrinks_to: ring.shrinks_to,
             format_2: ring.format_2,
+            change_log: ring.change_log.clone(),
         },
         gone: members_before.keys().filter(is_gone).cloned().collect(),
         members: BTreeMap::new(),

@@ -166,6 +166,19 @@ pub enum AdminError {
         /// A description of each possible loss.
         losses: Vec<String>,
     },
+    /// The change log needs data format 2. This and the following errors are sent only to nodes
+    /// that support the change log.
+    #[serde(rename = "needs_format_2")]
+    NeedsFormat2,
+    /// The cluster is a standby, or is becoming one.
+    ReadOnly,
+    /// The standby record has changed since the caller read it.
+    RoleChanged,
+    /// The ring's record of the change log would exceed a limit.
+    ChangeLogLimit {
+        /// The limit, with its unit.
+        limit: String,
+    },
 }
 
 /// Returns the error for an invalid or inapplicable keyspace property.
@@ -208,6 +221,10 @@ impl AdminError {
             AdminError::RingNotSaved { .. } => "ring_not_saved",
             AdminError::MajorityIsThere => "majority_is_there",
             AdminError::DataLoss { .. } => "data_loss",
+            AdminError::NeedsFormat2 => "needs_format_2",
+            AdminError::ReadOnly => "read_only",
+            AdminError::RoleChanged => "role_changed",
+            AdminError::ChangeLogLimit { .. } => "change_log_limit",
         }
     }
 
@@ -356,6 +373,23 @@ impl AdminError {
                  lost nodes with `rkv cluster remove`"
                     .into()
             }
+            AdminError::NeedsFormat2 => {
+                "the change log needs data format 2: run `rkv cluster upgrade` first".into()
+            }
+            AdminError::ReadOnly => {
+                "this cluster is a read-only standby: make the change on the primary, which `rkv \
+                 standby status` shows"
+                    .into()
+            }
+            AdminError::RoleChanged => {
+                "the cluster's standby state changed concurrently: see `rkv standby status` and \
+                 retry"
+                    .into()
+            }
+            AdminError::ChangeLogLimit { limit } => format!(
+                "the change log allows at most {limit}: `rkv standby drop` removes an unused \
+                 standby"
+            ),
             AdminError::DataLoss { losses } => format!(
                 "this may lose data: {}. If these nodes are permanently lost, retry with \
                  `--accept-data-loss`",

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{AdminError, bad_property};
 use crate::member::NodeName;
 use crate::ring::{
-    WITH_COUNTERS, WITH_EVICTION, WITH_RAFT_CONTROL, WITH_REGISTERED_KEYSPACES,
+    WITH_CHANGE_LOG, WITH_COUNTERS, WITH_EVICTION, WITH_RAFT_CONTROL, WITH_REGISTERED_KEYSPACES,
     WITH_REPLICA_CHANGES, WITH_SERVER_STATE, WITH_STRICT_QUORUMS,
 };
 
@@ -216,6 +216,11 @@ impl KeyspaceChange {
     /// Returns the ring version that a node must support to handle this change.
     pub(crate) fn version(&self) -> u16 {
         match self {
+            KeyspaceChange::Create { settings, .. } | KeyspaceChange::Set { settings, .. }
+                if settings.0.contains_key("change_retention_s") =>
+            {
+                WITH_CHANGE_LOG
+            }
             KeyspaceChange::EndStage { .. } => WITH_REPLICA_CHANGES,
             KeyspaceChange::Create { name, .. } if name == USERS_NAME => WITH_SERVER_STATE,
             KeyspaceChange::Members { .. } => WITH_RAFT_CONTROL,
@@ -304,6 +309,7 @@ impl Keyspaces {
         let is_changing = |keyspace: &Keyspace| keyspace.replica_change.is_some();
         match self.is_plain() {
             true => 1,
+            false if self.retains_changes() => WITH_CHANGE_LOG,
             false if self.has_users() => WITH_SERVER_STATE,
             false if self.0.values().any(is_changing) => WITH_REPLICA_CHANGES,
             false if self.0.values().any(is_controlled) => WITH_RAFT_CONTROL,
@@ -314,6 +320,12 @@ impl Keyspaces {
             false if self.0.values().any(is_new) => SHARDS_VERSION,
             false => TABLE_VERSION,
         }
+    }
+
+    /// Returns whether a keyspace has the property `change_retention_s`.
+    pub(crate) fn retains_changes(&self) -> bool {
+        self.all()
+            .any(|(_, keyspace)| keyspace.policy.change_retention_s.is_some())
     }
 
     fn floor_of_default(&self) -> u64 {

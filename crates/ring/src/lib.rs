@@ -12,6 +12,7 @@
 //! - `delta`: delta encoding of a ring relative to its predecessor.
 //! - [`keyspace`]: keyspaces, their flush watermarks and their shards.
 //! - [`handoff`]: cluster-wide transfer settings.
+//! - [`change_log`]: the consumers of the change log, and the role of a standby.
 //! - [`walk`]: the order in which a partition considers nodes.
 //! - [`mod@claim`]: assigns partitions to members.
 //! - [`mod@preflist`]: preference lists.
@@ -30,6 +31,7 @@
 
 pub mod boot;
 pub mod change;
+pub mod change_log;
 pub mod claim;
 pub mod claimant;
 pub mod cluster;
@@ -50,6 +52,7 @@ pub mod slot;
 pub mod walk;
 
 pub use change::{Change, Removed};
+pub use change_log::{ChangeLog, ChangeLogChange};
 pub use claim::{Claimable, claim};
 pub use claimant::{Accepted, Acceptor, Ballot, Decree};
 pub use cluster::Cluster;
@@ -62,6 +65,7 @@ pub use member::{Addresses, Incarnation, Member, NodeName, Status};
 pub use moves::Transfer;
 pub use plan::{MemberShare, Plan};
 pub use preflist::{Preflist, ReplicaPosition, preflist};
+pub use ring::WITH_CHANGE_LOG;
 pub use ring::WITH_DATABASE_CHECK;
 pub use ring::WITH_LISTENER_QUERIES;
 pub use ring::WITH_ORDERED_PUBSUB;

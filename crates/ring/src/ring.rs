@@ -18,6 +18,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::change::{Change, Removed};
+use crate::change_log::ChangeLog;
 use crate::handoff::Handoff;
 use crate::keyspace::{DEFAULT_KEYSPACE, Keyspaces};
 use crate::member::{Incarnation, Member, NodeName, Status};
@@ -39,7 +40,10 @@ pub use crate::compat::ring_names::*;
 /// 9. Data format 2 ([`WITH_FORMAT_2`]); Raft options and chosen members ([`WITH_RAFT_CONTROL`]).
 /// 10. Changes of a keyspace's n in stages ([`WITH_REPLICA_CHANGES`]); stored Redis users
 ///     ([`WITH_SERVER_STATE`]).
-pub const RING_VERSION: u16 = WITH_REPLICA_CHANGES;
+/// 11. The change log, its consumers and standbys ([`WITH_CHANGE_LOG`]).
+pub const RING_VERSION: u16 = WITH_CHANGE_LOG;
+/// The first version that keeps a change log, and can mirror or fence a keyspace.
+pub const WITH_CHANGE_LOG: u16 = 11;
 /// The first version that stores Redis users in the cluster. Older releases would admit revoked
 /// ones.
 pub const WITH_SERVER_STATE: u16 = 10;
@@ -253,6 +257,9 @@ pub struct Ring {
     /// and never cleared.
     #[serde(default, skip_serializing_if = "is_false")]
     pub format_2: bool,
+    /// The consumers of the change log, and the cluster's role as a standby.
+    #[serde(default, skip_serializing_if = "ChangeLog::is_default")]
+    pub change_log: ChangeLog,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
@@ -301,6 +308,7 @@ impl Ring {
             resized: false,
             shrinks_to: None,
             format_2: false,
+            change_log: ChangeLog::default(),
         }
     }
 
@@ -316,6 +324,9 @@ impl Ring {
     /// Returns the ring version that a node must support to read this ring. An older node would
     /// drop the unknown fields and compute a different digest.
     pub fn version(&self) -> u16 {
+        if !self.change_log.is_default() {
+            return WITH_CHANGE_LOG;
+        }
         if self.format_2 {
             return WITH_FORMAT_2.max(self.keyspaces.version());
         }
@@ -324,6 +335,11 @@ impl Ring {
             true => WITH_RESIZE.max(self.keyspaces.version()),
             false => self.keyspaces.version(),
         }
+    }
+
+    /// Returns whether the cluster rejects writes, because it is a standby or is becoming one.
+    pub fn is_read_only(&self) -> bool {
+        self.change_log.standby.read_only
     }
 
     /// Encodes the ring for disk and network, as MessagePack with named fields.

@@ -47,6 +47,7 @@ Properties of rule=strong, which replace the above:
   cooldown_s         Leave a shard unchanged for this long after a split or merge (default 10)
   stats_interval_s   Measure a shard's size at most this often (default 1). check_interval_s
                      does the same for the decision to split or merge
+  change_retention_s Keep changes for this many seconds, so that clients can watch them
   stale_reads=false  Serve reads from leaders only, even to clients that accept stale data
   min_election_timeout_ms, max_election_timeout_ms
                      How long a follower waits for a silent leader (default 1000, and twice the

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::change_log::ChangeLogChange;
 use crate::claimant::{Ballot, Decree};
 use crate::delta;
 use crate::handoff::HandoffChange;
@@ -323,6 +324,9 @@ pub enum AdminRequest {
     /// Switches the cluster to data format 2. Not staged, and sent only to a claimant that supports
     /// it.
     Upgrade,
+    /// Changes the consumers of the change log or the cluster's role. Not staged, and sent only to
+    /// a claimant that supports it.
+    ChangeLog(ChangeLogChange),
 }
 
 /// The result of a successful operator request.

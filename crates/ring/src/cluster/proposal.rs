@@ -79,9 +79,13 @@ impl Operation {
         matches!(self, Operation::Admin(AdminRequest::Commit { .. }))
     }
 
-    /// Returns whether this changes the transfer settings, which should take effect without delay.
-    fn is_about_handoff(&self) -> bool {
-        matches!(self, Operation::Admin(AdminRequest::Handoff(_)))
+    /// Returns whether this changes the transfer settings or the change log's state, which should
+    /// take effect without delay.
+    fn is_urgent(&self) -> bool {
+        matches!(
+            self,
+            Operation::Admin(AdminRequest::Handoff(_) | AdminRequest::ChangeLog(_))
+        )
     }
 
     /// Returns whether this creates a Redis database, for which a client's command is waiting.
@@ -143,14 +147,13 @@ impl Cluster {
     /// Returns whether there is no point in waiting to batch more into the next epoch. That is so
     /// if:
     ///
-    /// - a change of the transfer settings or the creation of a Redis database is pending;
+    /// - an urgent change or the creation of a Redis database is pending;
     /// - handoffs are in progress and all of them have been reported; or
     /// - no handoff is in progress, and a commit or a drained member is pending.
     pub(super) fn is_all_ready(&self) -> bool {
         let moves = &self.stored.ring.moves;
         let is_commit = |pending: &Pending| pending.operation.is_commit();
-        let is_urgent =
-            |it: &Pending| it.operation.is_about_handoff() || it.operation.creates_database();
+        let is_urgent = |it: &Pending| it.operation.is_urgent() || it.operation.creates_database();
         if self.backlog.pending.iter().any(is_urgent) {
             return true;
         }
@@ -500,6 +503,7 @@ impl Cluster {
             AdminRequest::Commit { plan, wall_ms } => plan::commit(ring, plan.as_deref(), *wall_ms),
             AdminRequest::Clear => Ok(plan::clear(ring)),
             AdminRequest::Cancel => Ok(plan::cancel(ring)),
+            AdminRequest::Flush { .. } if ring.is_read_only() => Err(AdminError::ReadOnly),
             AdminRequest::Flush { keyspace, floor } => {
                 let mut proposed = ring.clone();
                 if proposed.keyspaces.raise(*keyspace, *floor) {
@@ -510,6 +514,7 @@ impl Cluster {
                 }
             }
             AdminRequest::Keyspace(change) => self.change_keyspaces(ring, change),
+            AdminRequest::ChangeLog(change) => self.update_change_log(ring, change),
             AdminRequest::Upgrade => self.upgrade(ring),
             AdminRequest::Handoff(change) => {
                 let mut proposed = ring.clone();

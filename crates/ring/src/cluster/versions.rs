@@ -7,10 +7,11 @@
 
 use super::Cluster;
 use super::message::{AdminRequest, JoinRequest};
+use crate::change_log::ChangeLogChange;
 use crate::keyspace::KeyspaceChange;
 use crate::member::{Incarnation, NodeName, Status};
 use crate::plan::{self, AdminError};
-use crate::ring::{RING_VERSION, Ring, WITH_FORMAT_2, WITH_RESIZE};
+use crate::ring::{RING_VERSION, Ring, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_RESIZE};
 use crate::slot::PartitionCount;
 
 impl Cluster {
@@ -58,6 +59,7 @@ impl Cluster {
         ring: &Ring,
         change: &KeyspaceChange,
     ) -> Result<Ring, AdminError> {
+        ring.change_log.check_writable(&ring.keyspaces, change)?;
         let mut proposed = ring.clone();
         proposed.keyspaces = ring.keyspaces.after(change, ring.replicas)?;
         // A single node holds every position, so all of its quorums intersect.
@@ -66,8 +68,37 @@ impl Cluster {
                 .keyspaces
                 .begin_replica_changes(&ring.keyspaces, ring.epoch)?;
         }
+        proposed.change_log.enabled |= proposed.keyspaces.retains_changes();
+        self.check_support(ring, proposed)
+    }
+
+    /// Returns `ring` with `change` applied to its record of the change log.
+    pub(super) fn update_change_log(
+        &self,
+        ring: &Ring,
+        change: &ChangeLogChange,
+    ) -> Result<Ring, AdminError> {
+        let mut proposed = ring.clone();
+        proposed.change_log = ring.change_log.after(change)?;
+        if let ChangeLogChange::Standby(change) = change {
+            for change in &change.keyspaces {
+                proposed.keyspaces = proposed.keyspaces.after(change, ring.replicas)?;
+            }
+        }
+        self.check_support(ring, proposed)
+    }
+
+    /// Returns `proposed` if the members of `ring` are ready for the features that it uses.
+    fn check_support(&self, ring: &Ring, proposed: Ring) -> Result<Ring, AdminError> {
         if let Some(rejection) = self.cannot_read(ring, proposed.version()) {
             return Err(rejection);
+        }
+        if proposed.change_log.enabled && !ring.change_log.enabled {
+            if !ring.format_2 {
+                return Err(AdminError::NeedsFormat2);
+            }
+            // A member that is down may have been downgraded since it last reported its version.
+            self.check_all_reachable(ring)?;
         }
         // A member that missed this ring would restart without looking for stored users.
         if proposed.keyspaces.has_users() && !ring.keyspaces.has_users() {
@@ -160,6 +191,7 @@ fn version_of(request: &AdminRequest) -> Option<u16> {
     match request {
         AdminRequest::Keyspace(change) => Some(change.version()),
         AdminRequest::Resize { .. } => Some(WITH_RESIZE),
+        AdminRequest::ChangeLog(_) => Some(WITH_CHANGE_LOG),
         AdminRequest::Upgrade => Some(WITH_FORMAT_2),
         _ => None,
     }

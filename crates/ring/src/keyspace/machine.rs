@@ -44,6 +44,10 @@ impl Keyspace {
             let reason = "the states of a state machine are never evicted";
             return Err(Eviction::unsupported("eviction", reason));
         }
+        if self.policy.change_retention_s.is_some() {
+            let reason = "change_retention_s needs rule=strong: a state machine has no change log";
+            return Err(bad_property(reason));
+        }
         let rest = Policy {
             stale_reads: None,
             raft: Default::default(),

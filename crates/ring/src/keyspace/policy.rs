@@ -19,6 +19,8 @@ const MERGE_PERCENT: u8 = 50;
 const COOLDOWN_S: u32 = 10;
 /// Maximum of the intervals and the cooldown: one day.
 const MAX_INTERVAL_S: u32 = 86_400;
+/// Maximum of [`Policy::change_retention_s`]: a year.
+const MAX_RETENTION_S: u32 = 365 * 86_400;
 
 /// The sharding policy of a strong keyspace. `None` means no limit or the default value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -60,6 +62,9 @@ pub struct Policy {
     /// The size limit and the eviction policy.
     #[serde(skip_serializing_if = "Eviction::is_default")]
     pub eviction: Eviction,
+    /// How long changes are retained for watches. Never 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub change_retention_s: Option<u32>,
 }
 
 /// The size and load of a shard.
@@ -172,6 +177,10 @@ impl Policy {
                 "stats_interval_s" => self.stats_interval_s = seconds(name, text)?,
                 "check_interval_s" => self.check_interval_s = seconds(name, text)?,
                 "cooldown_s" => self.cooldown_s = seconds(name, text)?,
+                "change_retention_s" => {
+                    let retention_s = within(name, text, 0, MAX_RETENTION_S)?;
+                    self.change_retention_s = retention_s.filter(|seconds| *seconds > 0);
+                }
                 "stale_reads" => self.stale_reads = text.map(boolean).transpose()?,
                 name if RaftOptions::PROPERTIES.contains(&name) => self.raft.change(name, value)?,
                 name if Eviction::PROPERTIES.contains(&name) => {
@@ -187,7 +196,7 @@ impl Policy {
                         "a strong keyspace has no property {name:?}: it always uses a \
                          majority; its properties are shards, keys_per_shard, bytes_per_shard, \
                          load_per_shard, merge_ratio, missing_key_load, stats_interval_s, \
-                         check_interval_s, cooldown_s, stale_reads, {}, {}",
+                         check_interval_s, cooldown_s, stale_reads, change_retention_s, {}, {}",
                         Eviction::PROPERTIES.join(", "),
                         RaftOptions::PROPERTIES.join(", ")
                     )));
@@ -219,6 +228,7 @@ impl Policy {
             ("stats_interval_s", small(self.stats_interval_s)),
             ("check_interval_s", small(self.check_interval_s)),
             ("cooldown_s", small(self.cooldown_s)),
+            ("change_retention_s", small(self.change_retention_s)),
             ("stale_reads", self.stale_reads.map(|it| it.to_string())),
         ];
         let raft = self.raft.properties().map(|(name, it)| (name, number(it)));
@@ -305,6 +315,7 @@ mod tests {
             ("stats_interval_s", "60"),
             ("check_interval_s", "5"),
             ("cooldown_s", "1"),
+            ("change_retention_s", "600"),
             ("stale_reads", "false"),
         ];
         let mut policy = Policy::default();

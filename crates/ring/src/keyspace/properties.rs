@@ -53,7 +53,7 @@ impl Rule {
     }
 
     /// Splits `settings` into the rule and the remaining settings. Fails if the rule is unknown.
-    pub(super) fn taken_from(settings: &Settings) -> Result<(Rule, Settings), AdminError> {
+    pub(crate) fn taken_from(settings: &Settings) -> Result<(Rule, Settings), AdminError> {
         let mut rest = settings.clone();
         let rule = match rest.0.remove("rule").as_deref() {
             None | Some("lww") => Rule::Lww,
@@ -182,6 +182,11 @@ impl Properties {
                     let text = "counters can only be set to true: once enabled, the keyspace may contain \
                      counters";
                     return Err(bad_property(text.to_owned()));
+                }
+                "change_retention_s" => {
+                    let text = "change_retention_s needs a Raft keyspace (rule=strong): a quorum \
+                     keyspace has no change log";
+                    return Err(bad_property(text));
                 }
                 name if Eviction::PROPERTIES.contains(&name) => {
                     let reason = "in an eventually consistent keyspace, repair would bring evicted \

@@ -1,6 +1,7 @@
 //! Membership tests, one guarantee per file. They share one binary to save build time.
 
 mod addresses;
+mod change_log;
 mod claim;
 mod claimant_liveness;
 mod cluster;

@@ -1,0 +1,84 @@
+//! Scenario tests of the ring's record of the change log.
+
+use rkv_ring::change_log::{MAX_CONSUMERS, StandbyChange, StandbyRecord};
+use rkv_ring::cluster::{AdminRequest, Fault};
+use rkv_ring::keyspace::Settings;
+use rkv_ring::{AdminError, ChangeLog, ChangeLogChange, KeyspaceChange, WITH_CHANGE_LOG};
+
+use crate::members::network::{Network, name};
+
+fn started() -> Network {
+    let mut network = Network::of_cluster(&["a", "b", "c"], 1, Fault::None);
+    network.run(2_000);
+    network
+}
+
+fn create(rule: &str) -> KeyspaceChange {
+    KeyspaceChange::Create {
+        name: "orders".to_owned(),
+        settings: Settings::of(&[("rule", rule), ("change_retention_s", "600")]),
+    }
+}
+
+fn drop_orders() -> AdminRequest {
+    let name = "orders".to_owned();
+    AdminRequest::Keyspace(KeyspaceChange::Drop { name })
+}
+
+#[test]
+fn change_log_needs_format_2_and_support_from_all_members() {
+    for request in [
+        AdminRequest::Keyspace(create("strong")),
+        AdminRequest::ChangeLog(ChangeLogChange::Enable),
+    ] {
+        let mut network = started();
+        network.old.insert(name("b"));
+        network.run(2_000);
+        let rejected = network.answer("a", request.clone());
+        assert_eq!(rejected, Err(AdminError::TooOld { node: name("b") }));
+        network.old.clear();
+        network.run(2_000);
+        let rejected = network.answer("a", request.clone());
+        assert_eq!(rejected, Err(AdminError::NeedsFormat2));
+        network.answer("a", AdminRequest::Upgrade).unwrap();
+        network.answer("c", request).unwrap();
+        assert_eq!(network.ring("c").version(), WITH_CHANGE_LOG);
+        assert!(network.ring("c").change_log.enabled);
+        assert!(!network.ring("c").is_read_only());
+    }
+}
+
+#[test]
+fn only_the_standby_protocol_redefines_keyspaces_of_a_read_only_cluster() {
+    let mut network = started();
+    network.answer("a", AdminRequest::Upgrade).unwrap();
+    let rejected = network.answer("a", AdminRequest::Keyspace(create("lww")));
+    assert!(rejected.unwrap_err().message().contains("rule=strong"));
+    let request = AdminRequest::ChangeLog(ChangeLogChange::Standby(Box::new(StandbyChange {
+        record: StandbyRecord {
+            version: 1,
+            read_only: true,
+            state: vec![7],
+        },
+        keyspaces: vec![create("strong")],
+        ..StandbyChange::default()
+    })));
+    network.answer("b", request.clone()).unwrap();
+    assert_eq!(network.answer("c", request), Err(AdminError::RoleChanged));
+    assert_eq!(
+        network.answer("c", drop_orders()),
+        Err(AdminError::ReadOnly)
+    );
+}
+
+#[test]
+fn consumers_are_bounded() {
+    let add = |number: usize| ChangeLogChange::AddConsumer(number.to_string());
+    let full = (0..MAX_CONSUMERS).fold(ChangeLog::default(), |log, number| {
+        log.after(&add(number)).unwrap()
+    });
+    assert_eq!(full.after(&add(0)).as_ref(), Ok(&full));
+    assert!(full.after(&add(MAX_CONSUMERS)).is_err());
+    let fewer = full.after(&ChangeLogChange::RemoveConsumer("0".to_owned()));
+    assert!(fewer.unwrap().after(&add(MAX_CONSUMERS)).is_ok());
+}
