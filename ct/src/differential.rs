@@ -59,7 +59,7 @@ pub struct Report {
     pub errors: u64,
     /// Keys whose final type, contents and expiry time were compared.
     pub keys: u64,
-    /// Replies that differ only in a way that COMMANDS.md lists.
+    /// Replies that differ only in a way that DIFFERENCES.md lists.
     pub listed: BTreeMap<Listed, u64>,
     /// Sequences with any other difference.
     pub failures: u64,
@@ -116,7 +116,7 @@ pub fn run(redis: u16, rkv: u16, first_seed: u64, commands: u64) -> Result<Repor
     Ok(report)
 }
 
-/// A difference that COMMANDS.md does not list.
+/// A difference that DIFFERENCES.md does not list.
 struct Difference {
     command: Command,
     redis: Value,

@@ -1,4 +1,4 @@
-//! Decides whether two replies to a command agree, apart from the differences that COMMANDS.md
+//! Decides whether two replies to a command agree, apart from the differences that DIFFERENCES.md
 //! lists.
 
 use bytes::Bytes;
@@ -24,7 +24,7 @@ const LATER_STREAM_FIELDS: &[&str] = &[
     "nacked-count",
 ];
 
-/// A difference that the section "Differences from Redis on database 1" of COMMANDS.md lists.
+/// A difference that the section "Differences from Redis on database 1" of DIFFERENCES.md lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Listed {
     /// The order of elements, where Redis specifies none.

@@ -359,7 +359,7 @@ impl<'a> Episode<'a> {
             node.cli(&["raft", "elect", "redis-0", &node.name]).is_ok()
         })?;
         self.leadership = leadership(self.nodes)?;
-        // The change aborts the transactions of watching clients, which COMMANDS.md lists.
+        // The change aborts the transactions of watching clients, which DIFFERENCES.md lists.
         for connection in &mut self.connections {
             connection.must_unwatch = true;
         }

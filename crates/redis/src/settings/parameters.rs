@@ -1,7 +1,7 @@
 //! The table of parameters that CONFIG GET and CONFIG SET know.
 //!
 //! A parameter may be `remembered` only if no value of it would make an application expect
-//! different behaviour. The section Configuration of `COMMANDS.md` lists them for users.
+//! different behaviour. The section Configuration of `DIFFERENCES.md` lists them for users.
 
 use rkv_ring::keyspace::{Eviction, EvictionPolicy};
 use rkv_types::{EventClasses, Limits};

@@ -586,10 +586,10 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "multi" 1 [noscript loading stale fast allow_busy] [fast transaction] transaction(Step::Multi)
         docs("1.2.0", "", "Starts a transaction: later commands are queued until EXEC.")
         .differs("The queue is limited to `limits.request_bytes`. CLIENT REPLY is rejected inside a transaction.")
-        .differs_on_raft("The queue is limited to `limits.request_bytes`. Connection and server commands are rejected inside a transaction.");
+        .differs_on_raft("The queue is limited to `limits.request_bytes`. [Some commands](DIFFERENCES.md#transactions) are rejected in it.");
     "exec" 1 [noscript loading stale skip_slowlog] [slow transaction] transaction(Step::Exec)
         docs("1.2.0", "", "Executes the queued commands.")
-        .differs("Not isolated: see Transactions above.");
+        .differs("Not isolated: see [transactions](DIFFERENCES.md#transactions).");
     "discard" 1 [noscript loading stale fast allow_busy] [fast transaction] transaction(Step::Discard)
         docs("2.0.0", "", "Discards the queued commands.");
     "watch" -2 [noscript loading stale fast allow_busy] [fast transaction] keys(All, [RO]) transaction(Step::Watch) raft_group(Watch)
@@ -606,7 +606,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "function|load" -3 [write denyoom noscript] [write slow scripting] node(functions::load)
         docs("7.0.0", "[REPLACE] function-code", "Creates a library and returns its name.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .differs("Applies to all nodes. See Functions above.")
+        .differs("Applies to all nodes. See [functions](DIFFERENCES.md#functions).")
         .differs_on_raft("the same");
     "function|delete" 3 [write noscript] [write slow scripting] node(functions::delete)
         docs("7.0.0", "library-name", "Deletes a library.")
@@ -663,17 +663,17 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         .differs_on_raft("the same");
     "eval" -3 [noscript stale skip_monitor no_mandatory_keys] [slow scripting] keys(Counted(2), [RW access update]) rejected(SCRIPTS) raft_group(EVAL)
         docs("2.6.0", "script numkeys [key [key ...]] [arg [arg ...]]", "Runs a script.")
-        .differs_on_raft("See Scripts above.");
+        .differs_on_raft("See [scripts](DIFFERENCES.md#scripts).");
     "eval_ro" -3 [readonly noscript stale skip_monitor no_mandatory_keys] [slow scripting] keys(Counted(2), [RO access]) rejected(SCRIPTS) raft_group(EVAL_RO)
         docs("7.0.0", "script numkeys [key [key ...]] [arg [arg ...]]", "Runs a read-only script.");
     "evalsha" -3 [noscript stale skip_monitor no_mandatory_keys] [slow scripting] keys(Counted(2), [RW access update]) rejected(SCRIPTS) raft_group(EVALSHA)
         docs("2.6.0", "sha1 numkeys [key [key ...]] [arg [arg ...]]", "Runs a script by its digest.")
-        .differs_on_raft("See Scripts above.");
+        .differs_on_raft("See [scripts](DIFFERENCES.md#scripts).");
     "evalsha_ro" -3 [readonly noscript stale skip_monitor no_mandatory_keys] [slow scripting] keys(Counted(2), [RO access]) rejected(SCRIPTS) raft_group(EVALSHA_RO)
         docs("7.0.0", "sha1 numkeys [key [key ...]] [arg [arg ...]]", "Runs a read-only script by its digest.");
     "fcall" -3 [noscript stale skip_monitor no_mandatory_keys] [slow scripting] keys(Counted(2), [RW access update]) rejected(SCRIPTS) raft_group(FCALL)
         docs("7.0.0", "function numkeys [key [key ...]] [arg [arg ...]]", "Calls a function.")
-        .differs_on_raft("See Functions above.");
+        .differs_on_raft("See [functions](DIFFERENCES.md#functions).");
     "fcall_ro" -3 [readonly noscript stale skip_monitor no_mandatory_keys] [slow scripting] keys(Counted(2), [RO access]) rejected(SCRIPTS) raft_group(FCALL_RO)
         docs("7.0.0", "function numkeys [key [key ...]] [arg [arg ...]]", "Calls a read-only function.");
 }
@@ -703,7 +703,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "config|set" -4 [admin noscript loading stale] [admin slow dangerous] node(server::config_set)
         docs("2.0.0", "parameter value [parameter value ...]", "Changes settings of the running node.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .differs("See Configuration above.");
+        .differs("See [configuration](DIFFERENCES.md#configuration).");
     "config|resetstat" 2 [admin noscript loading stale] [admin slow dangerous] session(server::reset_stats)
         docs("2.0.0", "", "Sets INFO's counters to 0.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]);

@@ -24,7 +24,7 @@ const TIMEOUT_S: &str = "600";
 pub(crate) struct Options {
     /// Source directory of Redis or Valkey
     source: PathBuf,
-    /// Files below tests/unit, without the extension [default: those that COMMANDS.md lists]
+    /// Files below tests/unit, without the extension [default: those that DIFFERENCES.md lists]
     files: Vec<String>,
     /// Test one node instead of three
     #[arg(long)]

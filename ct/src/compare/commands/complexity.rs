@@ -1,5 +1,5 @@
 //! Tests that store reads and writes grow no faster with the size of a key than Redis documents,
-//! unless `COMMANDS.md` lists the exception.
+//! unless `DIFFERENCES.md` lists the exception.
 //!
 //! The workloads are evaluated directly over a table that counts its reads, so the results are
 //! deterministic. `--nocapture` prints them. The ageing tests of `rkv-types` cover tombstones, and
@@ -237,12 +237,12 @@ fn store_access_grows_as_documented() {
         let fresh = scope.spawn(|| excessive_growth(&workloads, Age::Fresh));
         &excessive_growth(&workloads, Age::Churned) | &fresh.join().unwrap()
     });
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/redis/COMMANDS.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/redis/DIFFERENCES.md");
     let page = std::fs::read_to_string(path).unwrap();
     let documented = documented_exceptions(&page);
     assert!(
         excessive == documented,
-        "the section Complexity of COMMANDS.md (crates/resp/src/markdown.rs) lacks {:?}, and needlessly lists {:?}",
+        "the section Complexity of DIFFERENCES.md lacks {:?}, and needlessly lists {:?}",
         &excessive - &documented,
         &documented - &excessive,
     );
