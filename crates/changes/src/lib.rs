@@ -1,0 +1,36 @@
+//! The consumer's side of a Raft keyspace's change log, for watches, backups and standby clusters.
+//!
+//! **Invariant:** a reader returns exactly the committed changes after its position, in increasing
+//! positions, or [`Error::Compacted`].
+//!
+//! The crate performs no I/O and needs no runtime. Its futures wait only for a [`Transport`], so
+//! the simulator runs them unchanged.
+//!
+//! Modules in reading order:
+//!
+//! - `position`: a place in the log of a keyspace.
+//! - `record`: the store writes of one log entry.
+//! - `change`: the effect of an entry on one key.
+//! - `transport` and `error`: the way to a keyspace's shards.
+//! - [`protocol`]: the requests to one shard.
+//! - `fan_out`: sends a request to all shards while they split and merge.
+//! - `reader`: merges their replies.
+//! - `status`: retention and the consumers' lag.
+
+mod change;
+mod error;
+mod position;
+pub mod protocol;
+mod reader;
+mod record;
+mod status;
+mod fan_out;
+mod transport;
+
+pub use change::{Change, ChangeKind, KeyFilter};
+pub use error::Error;
+pub use position::{InvalidPosition, Position};
+pub use reader::{BasePage, Page, Reader};
+pub use record::{Cause, ChangedKeys, Record, RecordContents, RecordHeader, Write};
+pub use status::{ConsumerStatus, Status};
+pub use transport::{Endpoint, Transport};

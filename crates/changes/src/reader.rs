@@ -1,0 +1,311 @@
+//! Reads the change log of a keyspace, by merging its shards up to their lowest frontier.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::fan_out::{Cut, MAX_ATTEMPTS, Shards};
+use crate::protocol::{Op, Output, Read, ShardRequest, cursor_slot};
+use crate::{Change, Error, KeyFilter, Position, Record, Status, Transport};
+
+/// Interval at which a waiting reader probes a keyspace with several shards.
+const PROBE_INTERVAL_MS: u64 = 50;
+/// The pause after a page in which no change matched the filter.
+const NO_MATCH_PAUSE_MS: u64 = 10;
+/// A shard's page is at least this fraction of the reader's page, however many shards there are.
+const MAX_PAGE_SHARES: usize = 8;
+
+/// Consecutive records or changes. A page never divides a log entry, unless it starts within one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Page<T> {
+    /// All items after the requested position and up to `through`, in order.
+    pub items: Vec<T>,
+    /// The position from which to continue. It also advances while nothing changes.
+    pub through: Position,
+    /// Whether later records were already committed. The page may be empty nevertheless.
+    pub has_more: bool,
+    /// The current log time minus Unix time. Each record has that of its own time.
+    pub clock_offset_ms: i64,
+}
+
+/// A page of a *base*: a scan of the live store entries of a keyspace.
+///
+/// Take [`Reader::latest`], scan all pages, and apply the records after that position. The result
+/// is exact from the highest `position` of the pages onwards.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BasePage {
+    /// Store entries under prefix 0, in key order and from one shard.
+    pub entries: Vec<(Bytes, Bytes)>,
+    /// The cursor of the next page; `None` after the last.
+    pub next: Option<Bytes>,
+    /// The entries reflect no later record.
+    pub position: Position,
+    /// The highest collection ID that the shard has allocated.
+    pub last_id: u64,
+    /// The shard's log time minus Unix time.
+    pub clock_offset_ms: i64,
+}
+
+/// A reader of one keyspace. It caches only the shards' bounds, so any call can be cancelled or
+/// repeated, and a new reader on any node can continue from a position.
+pub struct Reader {
+    shards: Shards,
+    max_age_ms: u64,
+    page_bytes: usize,
+    /// The span of log time to request from several shards. It keeps quiet shards from returning
+    /// much that lies beyond the page of a busy one.
+    window_ms: u64,
+    /// The timeline of the last cut.
+    timeline: Option<u32>,
+}
+
+/// A [`Record`] or a [`Change`].
+trait Item: Sized {
+    fn select(records: Vec<Record>, changes: Vec<Change>) -> Vec<Self>;
+    fn position(&self) -> Position;
+    fn set_timeline(&mut self, timeline: u32);
+}
+
+impl Item for Record {
+    fn select(records: Vec<Record>, _: Vec<Change>) -> Vec<Record> {
+        records
+    }
+
+    fn position(&self) -> Position {
+        self.position
+    }
+
+    fn set_timeline(&mut self, timeline: u32) {
+        self.position = self.position.with_timeline(timeline);
+    }
+}
+
+impl Item for Change {
+    fn select(_: Vec<Record>, changes: Vec<Change>) -> Vec<Change> {
+        changes
+    }
+
+    fn position(&self) -> Position {
+        self.position
+    }
+
+    fn set_timeline(&mut self, timeline: u32) {
+        self.position = self.position.with_timeline(timeline);
+    }
+}
+
+fn unexpected_reply() -> Error {
+    Error::Failed("unexpected reply from the change log".to_owned())
+}
+
+impl Reader {
+    /// Returns a reader with pages of about 1 MiB and a maximum age of 5 seconds.
+    pub fn new(transport: Arc<dyn Transport>) -> Reader {
+        Reader {
+            shards: Shards::new(transport),
+            max_age_ms: 5_000,
+            page_bytes: 1 << 20,
+            window_ms: u64::MAX,
+            timeline: None,
+        }
+    }
+
+    /// Sets by how much [`Page::through`] may trail the present while nothing changes. Each idle
+    /// shard logs an entry at that interval. Changes are never delayed by it.
+    pub fn with_max_age_ms(self, max_age_ms: u64) -> Reader {
+        Reader { max_age_ms, ..self }
+    }
+
+    /// Sets the approximate size of the records that one page covers. A shard returns at most
+    /// 4 MiB, or one record.
+    pub fn with_page_bytes(self, page_bytes: usize) -> Reader {
+        Reader { page_bytes, ..self }
+    }
+
+    async fn call_all(&mut self, op: Op, close_ms: u64, max_age_ms: u64) -> Result<Cut, Error> {
+        let cut = self.shards.call_all(ShardRequest { close_ms, max_age_ms, op }).await?;
+        self.timeline = Some(cut.timeline());
+        Ok(cut)
+    }
+
+    /// Returns a position that includes all writes acknowledged before the call, and none that
+    /// starts after it returns.
+    pub async fn latest(&mut self) -> Result<Position, Error> {
+        let mut cut = self.call_all(Op::Probe, 0, self.max_age_ms).await?;
+        let last = cut.last();
+        for _ in 0..MAX_ATTEMPTS {
+            if cut.frontier() >= last {
+                return Ok(cut.frontier().with_timeline(cut.timeline()));
+            }
+            cut = self.call_all(Op::Probe, last.ms, self.max_age_ms).await?;
+        }
+        Err(cut.behind(last.ms))
+    }
+
+    /// Returns the next records after a position, waiting up to `wait_ms` for one.
+    pub async fn read_records(&mut self, after: Position, wait_ms: u64) -> Result<Page<Record>, Error> {
+        self.read(after, None, wait_ms).await
+    }
+
+    /// Returns the next matching changes after a position, waiting up to `wait_ms` for one.
+    pub async fn read_changes(
+        &mut self,
+        after: Position,
+        filter: &KeyFilter,
+        wait_ms: u64,
+    ) -> Result<Page<Change>, Error> {
+        self.read(after, Some(filter), wait_ms).await
+    }
+
+    async fn read<T: Item>(
+        &mut self,
+        mut after: Position,
+        filter: Option<&KeyFilter>,
+        wait_ms: u64,
+    ) -> Result<Page<T>, Error> {
+        let transport = self.shards.transport.clone();
+        let deadline = transport.now_ms().saturating_add(wait_ms);
+        let remaining_ms = || deadline.saturating_sub(transport.now_ms());
+        loop {
+            let page = self.read_page(after, filter, remaining_ms()).await?;
+            if !page.items.is_empty() || remaining_ms() == 0 {
+                return Ok(page);
+            }
+            after = page.through;
+            let pause_ms = match self.shards.count() {
+                1 => NO_MATCH_PAUSE_MS,
+                _ => PROBE_INTERVAL_MS,
+            };
+            if !page.has_more {
+                transport.sleep(pause_ms.min(remaining_ms())).await;
+            }
+        }
+    }
+
+    async fn read_page<T: Item>(
+        &mut self,
+        after: Position,
+        filter: Option<&KeyFilter>,
+        wait_ms: u64,
+    ) -> Result<Page<T>, Error> {
+        let mut read = Read {
+            after: after.with_timeline(0),
+            until: Position::at_ms(u64::MAX),
+            filter: filter.cloned(),
+            max_bytes: self.page_bytes,
+            wait_ms,
+        };
+        let mut last = Position::default();
+        if self.shards.count() > 1 || self.timeline.is_none() {
+            let cut = self.call_all(Op::Probe, 0, self.max_age_ms).await?;
+            cut.check(after)?;
+            if self.shards.count() > 1 {
+                last = cut.last();
+                if last <= read.after {
+                    return Ok(Page::of(&cut, Vec::new(), cut.frontier().max(read.after)));
+                }
+                read.until = Position::at_ms(after.ms.saturating_add(self.window_ms));
+                read.max_bytes /= self.shards.count().min(MAX_PAGE_SHARES);
+                read.wait_ms = 0;
+            }
+        }
+        let mut attempts = 0;
+        loop {
+            let mut cut = self.call_all(Op::Read(read.clone()), last.ms, self.max_age_ms).await?;
+            cut.check(after)?;
+            let (items, through) = merge(std::mem::take(&mut cut.outputs))?;
+            let is_partial = through < cut.frontier();
+            if is_partial || !items.is_empty() || through >= last {
+                self.window_ms = match is_partial && !items.is_empty() {
+                    true => 2 * (through.ms.saturating_sub(after.ms) + 1),
+                    false => u64::MAX,
+                };
+                return Ok(Page::of(&cut, items, through.max(read.after)));
+            }
+            attempts += 1;
+            if attempts == MAX_ATTEMPTS {
+                return Err(cut.behind(last.ms));
+            }
+        }
+    }
+
+    /// Returns a page of a base. The first cursor is empty.
+    pub async fn scan(&mut self, cursor: Bytes) -> Result<BasePage, Error> {
+        let timeline = match self.timeline {
+            Some(timeline) => timeline,
+            None => self.call_all(Op::Probe, 0, u64::MAX).await?.timeline(),
+        };
+        let slot = cursor_slot(&cursor);
+        let request = ShardRequest { close_ms: 0, max_age_ms: u64::MAX, op: Op::Scan(cursor) };
+        let (view, Output::Entries(entries, next)) = self.shards.call(slot, &request).await? else {
+            return Err(unexpected_reply());
+        };
+        Ok(BasePage {
+            entries,
+            next,
+            position: view.frontier.with_timeline(timeline),
+            last_id: view.last_id,
+            clock_offset_ms: view.clock_offset_ms,
+        })
+    }
+
+    /// Releases the records up to `position` on behalf of a consumer that the ring lists. A new
+    /// leader may have forgotten the last acknowledgement, so repeat it while nothing changes.
+    pub async fn acknowledge(&mut self, consumer: &str, position: Position) -> Result<(), Error> {
+        if self.timeline != Some(position.timeline()) {
+            self.call_all(Op::Probe, 0, u64::MAX).await?.check(position)?;
+        }
+        let op = Op::Acknowledge(consumer.to_owned(), position.with_timeline(0));
+        self.call_all(op, 0, u64::MAX).await.map(drop)
+    }
+
+    /// Returns the retention and the consumers' lag.
+    pub async fn status(&mut self) -> Result<Status, Error> {
+        let cut = self.call_all(Op::Status, 0, u64::MAX).await?;
+        let mut status = Status {
+            oldest: cut.floor().with_timeline(cut.timeline()),
+            last: cut.last().with_timeline(cut.timeline()),
+            clock_offset_ms: cut.clock_offset_ms(),
+            ..Status::default()
+        };
+        for output in cut.outputs {
+            let Output::Status(shard) = output else {
+                return Err(unexpected_reply());
+            };
+            status.add(shard);
+        }
+        Ok(status)
+    }
+}
+
+/// Merges the shards' pages up to the end of the shortest.
+fn merge<T: Item>(outputs: Vec<Output>) -> Result<(Vec<T>, Position), Error> {
+    let (mut items, mut end) = (Vec::new(), Position::at_ms(u64::MAX));
+    for output in outputs {
+        let Output::Page { records, changes, through } = output else {
+            return Err(unexpected_reply());
+        };
+        items.extend(T::select(records, changes));
+        end = end.min(through);
+    }
+    items.retain(|item| item.position() <= end);
+    items.sort_by_key(T::position);
+    Ok((items, end))
+}
+
+impl<T> Page<T> {
+    fn of(cut: &Cut, mut items: Vec<T>, through: Position) -> Page<T>
+    where
+        T: Item,
+    {
+        let timeline = cut.timeline();
+        items.iter_mut().for_each(|item| item.set_timeline(timeline));
+        Page {
+            items,
+            through: through.with_timeline(timeline),
+            has_more: through < cut.last(),
+            clock_offset_ms: cut.clock_offset_ms(),
+        }
+    }
+}
