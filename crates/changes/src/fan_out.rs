@@ -32,7 +32,10 @@ pub(crate) struct Cut {
 
 impl Shards {
     pub(crate) fn new(transport: Arc<dyn Transport>) -> Shards {
-        Shards { transport, first_slots: vec![0] }
+        Shards {
+            transport,
+            first_slots: vec![0],
+        }
     }
 
     /// Returns the number of shards, according to the last replies.
@@ -41,7 +44,12 @@ impl Shards {
     }
 
     pub(crate) async fn call(&self, slot: u16, request: &ShardRequest) -> ShardReply {
-        decode(&self.transport.call(Endpoint::Log, slot, encode(request)).await?)?
+        decode(
+            &self
+                .transport
+                .call(Endpoint::Log, slot, encode(request))
+                .await?,
+        )?
     }
 
     /// Sends `request` to all shards, and repeats it until the replies form a cut.
@@ -64,7 +72,10 @@ impl Shards {
 
     /// Returns replies that cover each slot once; `None` if they overlap.
     async fn cover(&self, request: &ShardRequest) -> Result<Option<Cut>, Error> {
-        let calls = self.first_slots.iter().map(|slot| self.call(*slot, request));
+        let calls = self
+            .first_slots
+            .iter()
+            .map(|slot| self.call(*slot, request));
         let mut replies = try_join_all(calls).await?;
         let (mut views, mut outputs, mut slot) = (Vec::new(), Vec::new(), 0);
         while slot < SLOTS {
@@ -129,7 +140,9 @@ impl Cut {
 
     /// Returns the error for a shard whose log time does not reach `time_ms`.
     pub(crate) fn behind(&self, time_ms: u64) -> Error {
-        let ShardView { slots, frontier, .. } = self.slowest();
+        let ShardView {
+            slots, frontier, ..
+        } = self.slowest();
         Error::Unavailable(format!(
             "the log of slots {}-{} is {} ms behind that of another shard; check its leader and the clocks",
             slots.0,

@@ -19,12 +19,12 @@
 
 mod change;
 mod error;
+mod fan_out;
 mod position;
 pub mod protocol;
 mod reader;
 mod record;
 mod status;
-mod fan_out;
 mod transport;
 
 pub use change::{Change, ChangeKind, KeyFilter};

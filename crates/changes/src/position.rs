@@ -19,7 +19,9 @@ const TIMELINE_SHIFT: u32 = 46;
 pub(crate) const TIMELINES: u32 = (1 << 17) - 1;
 
 /// A position, written as `ms-seq`. Positions of one timeline are ordered like their changes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
 pub struct Position {
     /// The log time, which is Unix time in milliseconds unless the clocks have been stepped.
@@ -54,7 +56,8 @@ impl Position {
 
     /// Returns the Unix time in milliseconds, given the log time minus Unix time.
     pub fn unix_ms(self, clock_offset_ms: i64) -> u64 {
-        self.ms.saturating_add_signed(clock_offset_ms.saturating_neg())
+        self.ms
+            .saturating_add_signed(clock_offset_ms.saturating_neg())
     }
 }
 

@@ -108,7 +108,9 @@ pub type ShardReply = Result<(ShardView, Output), Error>;
 
 /// Encodes a message as MessagePack with named fields.
 pub fn encode(message: &impl Serialize) -> Bytes {
-    rmp_serde::to_vec_named(message).expect("a plain structure").into()
+    rmp_serde::to_vec_named(message)
+        .expect("a plain structure")
+        .into()
 }
 
 /// Decodes the output of [`encode`].

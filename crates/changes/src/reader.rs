@@ -124,7 +124,14 @@ impl Reader {
     }
 
     async fn call_all(&mut self, op: Op, close_ms: u64, max_age_ms: u64) -> Result<Cut, Error> {
-        let cut = self.shards.call_all(ShardRequest { close_ms, max_age_ms, op }).await?;
+        let cut = self
+            .shards
+            .call_all(ShardRequest {
+                close_ms,
+                max_age_ms,
+                op,
+            })
+            .await?;
         self.timeline = Some(cut.timeline());
         Ok(cut)
     }
@@ -144,7 +151,11 @@ impl Reader {
     }
 
     /// Returns the next records after a position, waiting up to `wait_ms` for one.
-    pub async fn read_records(&mut self, after: Position, wait_ms: u64) -> Result<Page<Record>, Error> {
+    pub async fn read_records(
+        &mut self,
+        after: Position,
+        wait_ms: u64,
+    ) -> Result<Page<Record>, Error> {
         self.read(after, None, wait_ms).await
     }
 
@@ -212,7 +223,9 @@ impl Reader {
         }
         let mut attempts = 0;
         loop {
-            let mut cut = self.call_all(Op::Read(read.clone()), last.ms, self.max_age_ms).await?;
+            let mut cut = self
+                .call_all(Op::Read(read.clone()), last.ms, self.max_age_ms)
+                .await?;
             cut.check(after)?;
             let (items, through) = merge(std::mem::take(&mut cut.outputs))?;
             let is_partial = through < cut.frontier();
@@ -237,7 +250,11 @@ impl Reader {
             None => self.call_all(Op::Probe, 0, u64::MAX).await?.timeline(),
         };
         let slot = cursor_slot(&cursor);
-        let request = ShardRequest { close_ms: 0, max_age_ms: u64::MAX, op: Op::Scan(cursor) };
+        let request = ShardRequest {
+            close_ms: 0,
+            max_age_ms: u64::MAX,
+            op: Op::Scan(cursor),
+        };
         let (view, Output::Entries(entries, next)) = self.shards.call(slot, &request).await? else {
             return Err(unexpected_reply());
         };
@@ -254,7 +271,9 @@ impl Reader {
     /// leader may have forgotten the last acknowledgement, so repeat it while nothing changes.
     pub async fn acknowledge(&mut self, consumer: &str, position: Position) -> Result<(), Error> {
         if self.timeline != Some(position.timeline()) {
-            self.call_all(Op::Probe, 0, u64::MAX).await?.check(position)?;
+            self.call_all(Op::Probe, 0, u64::MAX)
+                .await?
+                .check(position)?;
         }
         let op = Op::Acknowledge(consumer.to_owned(), position.with_timeline(0));
         self.call_all(op, 0, u64::MAX).await.map(drop)
@@ -283,7 +302,12 @@ impl Reader {
 fn merge<T: Item>(outputs: Vec<Output>) -> Result<(Vec<T>, Position), Error> {
     let (mut items, mut end) = (Vec::new(), Position::at_ms(u64::MAX));
     for output in outputs {
-        let Output::Page { records, changes, through } = output else {
+        let Output::Page {
+            records,
+            changes,
+            through,
+        } = output
+        else {
             return Err(unexpected_reply());
         };
         items.extend(T::select(records, changes));
@@ -300,7 +324,9 @@ impl<T> Page<T> {
         T: Item,
     {
         let timeline = cut.timeline();
-        items.iter_mut().for_each(|item| item.set_timeline(timeline));
+        items
+            .iter_mut()
+            .for_each(|item| item.set_timeline(timeline));
         Page {
             items,
             through: through.with_timeline(timeline),

@@ -149,7 +149,8 @@ impl RecordContents {
 
     fn decode(body: &Bytes) -> Option<RecordContents> {
         let header = RecordHeader::decode(body)?;
-        let (mut items, mut changed, mut writes) = (body.slice(RecordHeader::BYTES..), None, Vec::new());
+        let (mut items, mut changed, mut writes) =
+            (body.slice(RecordHeader::BYTES..), None, Vec::new());
         while let Ok(tag) = items.try_get_u8() {
             let first = take(&mut items)?;
             match tag {
@@ -159,7 +160,11 @@ impl RecordContents {
                 _ => return None,
             }
         }
-        Some(RecordContents { header, changed, writes })
+        Some(RecordContents {
+            header,
+            changed,
+            writes,
+        })
     }
 }
 
@@ -180,7 +185,10 @@ impl Record {
     }
 
     fn malformed(&self) -> Error {
-        Error::Failed(format!("the change record {} is corrupt or from a newer release", self.position))
+        Error::Failed(format!(
+            "the change record {} is corrupt or from a newer release",
+            self.position
+        ))
     }
 }
 

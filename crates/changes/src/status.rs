@@ -43,11 +43,19 @@ impl Status {
     pub(crate) fn add(&mut self, shard: ShardStatus) {
         self.keys += shard.keys;
         self.retained_bytes += shard.retained_bytes;
-        self.dropped_ago_ms = self.dropped_ago_ms.into_iter().chain(shard.dropped_ago_ms).min();
+        self.dropped_ago_ms = self
+            .dropped_ago_ms
+            .into_iter()
+            .chain(shard.dropped_ago_ms)
+            .min();
         for mut consumer in shard.consumers {
             let timeline = self.oldest.timeline();
             consumer.acknowledged = consumer.acknowledged.map(|it| it.with_timeline(timeline));
-            match self.consumers.iter_mut().find(|it| it.name == consumer.name) {
+            match self
+                .consumers
+                .iter_mut()
+                .find(|it| it.name == consumer.name)
+            {
                 Some(total) => {
                     total.acknowledged = total.acknowledged.min(consumer.acknowledged);
                     total.lag_ms = total.lag_ms.max(consumer.lag_ms);

@@ -21,7 +21,12 @@ pub enum Endpoint {
 pub trait Transport: Send + Sync {
     /// Sends `body` to the leader of the shard that has `slot`, and returns its reply. Must complete
     /// within a timeout, with [`Error::Unavailable`] if no reply arrives.
-    fn call(&self, endpoint: Endpoint, slot: u16, body: Bytes) -> BoxFuture<'_, Result<Bytes, Error>>;
+    fn call(
+        &self,
+        endpoint: Endpoint,
+        slot: u16,
+        body: Bytes,
+    ) -> BoxFuture<'_, Result<Bytes, Error>>;
 
     /// Completes after `ms` milliseconds.
     fn sleep(&self, ms: u64) -> BoxFuture<'_, ()>;

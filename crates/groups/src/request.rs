@@ -6,10 +6,10 @@
 //! - `slots`: the slots that a request touches.
 //! - `script_call`: the arguments of scripts and functions.
 //! - `client_writes`: the IDs by which a client can retry a write through another coordinator.
-//! - `change_log`: the polls for changed keys, and the log that answers them.
+//! - `invalidations`: the polls for changed keys, and the log that answers them.
 
-pub(crate) mod change_log;
 pub(crate) mod client_writes;
+pub(crate) mod invalidations;
 pub(crate) mod keyspace_commands;
 pub(crate) mod script_call;
 pub(crate) mod slots;

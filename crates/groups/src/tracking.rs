@@ -32,7 +32,7 @@ use rkv_ring::SLOTS;
 
 pub use crate::request::ClientId;
 use crate::request::EncodedRequest;
-use crate::request::change_log::{Change, Page};
+use crate::request::invalidations::{Change, Page};
 use feed::Feed;
 pub use feed::{LEASE_MS, PollId};
 pub use queue::{Invalidation, InvalidationQueue};

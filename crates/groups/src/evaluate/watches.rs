@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::evaluate::watched_keys::{KeyHash, WatchedKeys};
-use crate::request::change_log::ChangeLog;
+use crate::request::invalidations::InvalidationLog;
 
 const CELLS: usize = 4_096;
 
@@ -23,7 +23,7 @@ pub(crate) struct Changed {
     cells: Vec<u64>,
     watched: WatchedKeys,
     /// The exact changes, while some node's clients cache keys.
-    pub(crate) log: Option<ChangeLog>,
+    pub(crate) log: Option<InvalidationLog>,
 }
 
 impl Changed {

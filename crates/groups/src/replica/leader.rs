@@ -16,7 +16,7 @@
 //! - `unlogged`: the replies to requests that have changed nothing.
 //! - `background_eval`: the requests that wait for a worker.
 //! - `blocked_clients` and `reservations`: the queues of blocking commands.
-//! - `change_polls`: reports changed keys to nodes whose clients cache them.
+//! - `invalidation_polls`: reports changed keys to nodes whose clients cache them.
 //! - `indexed_expiry` and `expiry_scan`: find expired keys, in format 2 and in format 1.
 //! - `eviction`: enforces `maxmemory`.
 //! - `sweep`: purges deleted collections.
@@ -26,10 +26,10 @@
 mod background_eval;
 mod blocked_clients;
 mod blocking;
-mod change_polls;
 mod eviction;
 mod expiry_scan;
 mod indexed_expiry;
+mod invalidation_polls;
 mod proposal_batch;
 mod reclaim;
 mod relocation;
@@ -59,17 +59,17 @@ use crate::evaluate::watches::{Changed, have_changed};
 use crate::evaluate::{EvalContext, Evaluated};
 use crate::job::Unapplied;
 use crate::request::Request;
-use crate::request::change_log::{ChangeLog, Cursor, Poll};
+use crate::request::invalidations::{Cursor, InvalidationLog, Poll};
 use crate::shard::Shard;
 use crate::state::State;
 use crate::stats::hot_keys::HotKeys;
 use crate::store::overlay::{LargeRuns, Layer, Layered};
 use background_eval::BackgroundEval;
 use blocked_clients::BlockedClients;
-use change_polls::ChangePolls;
 use eviction::LeaderEviction;
 use expiry_scan::KeyScan;
 use indexed_expiry::IndexedExpiry;
+use invalidation_polls::InvalidationPolls;
 use proposal_batch::ProposalBatch;
 use relocation::Relocation;
 use shard_stats::{CountTask, ShardStats};
@@ -100,7 +100,7 @@ pub(crate) struct Leader {
     unlogged: UnloggedReplies,
     background: BackgroundEval,
     blocked: BlockedClients,
-    change_polls: ChangePolls,
+    invalidation_polls: InvalidationPolls,
     indexed_expiry: IndexedExpiry,
     expiry_scan: KeyScan,
     eviction: LeaderEviction,
@@ -132,7 +132,7 @@ impl Leader {
             unlogged: UnloggedReplies::default(),
             background: BackgroundEval::default(),
             blocked: BlockedClients::default(),
-            change_polls: ChangePolls::default(),
+            invalidation_polls: InvalidationPolls::default(),
             indexed_expiry: IndexedExpiry::default(),
             expiry_scan: KeyScan::default(),
             eviction: LeaderEviction::default(),
@@ -149,7 +149,7 @@ impl Leader {
         let ids = self.background.into_all().chain(self.blocked.into_all());
         let ids = ids.chain(self.proposal_batch.into_all());
         let ids = ids.chain(self.unlogged.into_all());
-        for id in ids.chain(self.change_polls.into_all()) {
+        for id in ids.chain(self.invalidation_polls.into_all()) {
             pending.redirect(id, env);
         }
     }
@@ -195,7 +195,7 @@ impl Leader {
     /// Returns when the leader next has work of its own.
     pub(super) fn due(&self) -> Option<u64> {
         let timers = [
-            self.change_polls.due(),
+            self.invalidation_polls.due(),
             // The end of a job or of a snapshot's hold settles the replica.
             self.blocked.due().filter(|_| self.may_append()),
             self.proposal_batch.due(),
@@ -314,8 +314,10 @@ impl Leader {
         cx: &mut RequestContext<'_, '_>,
     ) {
         let last = cx.raft.last();
-        self.changed.log.get_or_insert_with(|| ChangeLog::new(last));
-        self.change_polls
+        self.changed
+            .log
+            .get_or_insert_with(|| InvalidationLog::new(last));
+        self.invalidation_polls
             .add(cx.env.now, cx.pending.add(request), poll);
     }
 
@@ -327,7 +329,7 @@ impl Leader {
             index: cx.state.applied.index,
         };
         let (log, slots) = (&mut self.changed.log, cx.state.shard.bounds());
-        self.change_polls
+        self.invalidation_polls
             .reply(log, slots, applied, cx.pending, cx.env);
         self.changed.advance(cx.env.now, applied.index);
     }

@@ -22,7 +22,7 @@ use crate::machine::Machine;
 use crate::machine::calls::Call;
 use crate::machine::request::{MachineRequest, encode_reply};
 use crate::request::Request;
-use crate::request::change_log::Poll;
+use crate::request::invalidations::Poll;
 use crate::request::keyspace_commands::MachineOp;
 
 impl Replica {

@@ -39,7 +39,7 @@ pub(crate) enum KeyspaceCommand {
     Watched,
     /// GET from any replica's applied state.
     Stale,
-    /// Reads the changed keys; see [`crate::request::change_log::Poll`].
+    /// Reads the changed keys; see [`crate::request::invalidations::Poll`].
     Changes,
     /// Returns the calls of the request's scripts; see [`crate::ScriptTrace`].
     Trace,

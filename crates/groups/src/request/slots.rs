@@ -43,8 +43,8 @@ impl SlotSpan {
                 return SlotSpan::of_keys(&args[1..]);
             }
             Some(KeyspaceCommand::Changes) => {
-                let slot =
-                    crate::request::change_log::Poll::decode(args).map_or(0, |poll| poll.slots.0);
+                let slot = crate::request::invalidations::Poll::decode(args)
+                    .map_or(0, |poll| poll.slots.0);
                 return SlotSpan::Slots(slot, slot);
             }
             Some(KeyspaceCommand::ImportStep | KeyspaceCommand::ImportPosition) => {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::{Effect, WaitId};
-use crate::request::change_log::{Cursor, Page, Poll};
+use crate::request::invalidations::{Cursor, Page, Poll};
 
 /// A reply proves that no change was missed until its poll was sent. Cached keys are kept for at
 /// most this long after that moment.

@@ -7,7 +7,7 @@ use rkv_raft::RequestId;
 
 use crate::replica::context::ReplicaContext;
 use crate::replica::pending::PendingRequests;
-use crate::request::change_log::{ChangeLog, Cursor, Poll};
+use crate::request::invalidations::{Cursor, InvalidationLog, Poll};
 
 /// How long a poll waits for a change. Less than the coordinator's timeout for one attempt.
 const WAIT_MS: u64 = 400;
@@ -17,14 +17,14 @@ const RETENTION_MS: u64 = 5_000;
 
 /// The polls that wait at a leader.
 #[derive(Default)]
-pub(super) struct ChangePolls {
+pub(super) struct InvalidationPolls {
     waiting: Vec<(RequestId, Poll, u64)>,
     polled_at: u64,
     /// A time and the applied index then. Older changes are discarded [`RETENTION_MS`] later.
     checkpoint: (u64, u64),
 }
 
-impl ChangePolls {
+impl InvalidationPolls {
     pub(super) fn due(&self) -> Option<u64> {
         self.waiting.iter().map(|(_, _, until)| *until).min()
     }
@@ -41,13 +41,13 @@ impl ChangePolls {
     /// Replies to the polls that need not wait any longer, and discards old changes.
     pub(super) fn reply(
         &mut self,
-        change_log: &mut Option<ChangeLog>,
+        invalidations: &mut Option<InvalidationLog>,
         slots: (u16, u16),
         applied: Cursor,
         pending: &mut PendingRequests,
         env: &mut ReplicaContext<'_>,
     ) {
-        let Some(log) = change_log else {
+        let Some(log) = invalidations else {
             return;
         };
         // Entries that were appended before the log began must be applied first.
@@ -64,7 +64,7 @@ impl ChangePolls {
             }
         }
         if now >= self.polled_at + RETENTION_MS {
-            *change_log = None;
+            *invalidations = None;
         } else if now >= self.checkpoint.0 + RETENTION_MS {
             let (_, index) = std::mem::replace(&mut self.checkpoint, (now, applied.index));
             log.discard_through(index);
@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn poll_waits_for_a_change_and_an_unpolled_log_is_dropped() {
         let (mut node, mut pending) = (TestNode::new(), PendingRequests::default());
-        let (mut polls, mut log) = (ChangePolls::default(), Some(ChangeLog::new(1)));
+        let (mut polls, mut log) = (InvalidationPolls::default(), Some(InvalidationLog::new(1)));
         let (slots, at) = ((0, 100), |index| Cursor {
             group: (1, 1),
             index,

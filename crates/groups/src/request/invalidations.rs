@@ -59,7 +59,7 @@ pub(crate) struct Change {
 
 /// The changes of the entries that a leader has appended after some index.
 #[derive(Debug)]
-pub(crate) struct ChangeLog {
+pub(crate) struct InvalidationLog {
     since: u64,
     entries: VecDeque<Entry>,
     bytes: usize,
@@ -74,10 +74,10 @@ struct Entry {
     keys: Vec<u8>,
 }
 
-impl ChangeLog {
+impl InvalidationLog {
     /// Returns a log that starts after the entry `since`.
-    pub(crate) fn new(since: u64) -> ChangeLog {
-        ChangeLog {
+    pub(crate) fn new(since: u64) -> InvalidationLog {
+        InvalidationLog {
             since,
             entries: VecDeque::new(),
             bytes: 0,
@@ -150,7 +150,7 @@ impl ChangeLog {
         from.is_none_or(|from| self.between(from, applied.index).next().is_some())
     }
 
-    /// Returns the encoded [`Page`] for a poll. `applied` must not be below [`ChangeLog::since`].
+    /// Returns the encoded [`Page`] for a poll. `applied` must not be below [`InvalidationLog::since`].
     pub(crate) fn page(&self, poll: &Poll, slots: (u16, u16), applied: Cursor) -> Bytes {
         let from = self.continues(poll, slots, applied);
         let from = from.unwrap_or(applied.index);
@@ -217,7 +217,7 @@ impl Poll {
 }
 
 impl Page {
-    /// Decodes the output of [`ChangeLog::page`]. `None` if it is anything else.
+    /// Decodes the output of [`InvalidationLog::page`]. `None` if it is anything else.
     pub(crate) fn decode(mut bytes: Bytes) -> Option<Page> {
         bytes.try_get_u8().ok().filter(|tag| *tag == PAGE_TAG)?;
         let mut page = Page {
@@ -251,7 +251,7 @@ mod tests {
         Cursor { group, index }
     }
 
-    fn read(log: &ChangeLog, after: Cursor, applied: u64) -> Page {
+    fn read(log: &InvalidationLog, after: Cursor, applied: u64) -> Page {
         let poll = Poll {
             slots: SLOTS,
             waits: true,
@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn page_has_only_applied_changes_after_the_cursor() {
-        let mut log = ChangeLog::new(10);
+        let mut log = InvalidationLog::new(10);
         log.record(11, Some(b"a"));
         log.record(12, Some(b"b"));
         log.record(12, Some(b"c"));
@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn reader_behind_the_log_or_of_another_group_sees_a_gap() {
-        let mut log = ChangeLog::new(10);
+        let mut log = InvalidationLog::new(10);
         assert_eq!(read(&log, at(10), 12).from, 10);
         assert_eq!(read(&log, at(9), 12).from, 12);
         let group = (7, 1);
