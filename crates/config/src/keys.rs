@@ -140,6 +140,7 @@ pub const KEYS: &[Key] = &[
             i64::MAX,
         ),
     ),
+    optional("limits.change_log_bytes", Kind::Bytes(1_048_576, i64::MAX)),
     optional("limits.memory_bytes", Kind::Bytes(1_048_576, i64::MAX)),
     required("limits.connections", Kind::Number(1, 1_000_000)),
     required("transfers.limit", Kind::Number(1, 1024)),

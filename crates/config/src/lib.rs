@@ -468,6 +468,8 @@ pub struct Limits {
     /// The memory for caches, memtables, Raft logs, queues and requests. See
     /// [`Config::memory_budget_bytes`] for the default.
     pub memory_budget_bytes: Option<u64>,
+    /// The space for change logs. Default: a tenth of the disk, or of `memory_bytes`.
+    pub change_log_bytes: Option<u64>,
     /// The capacity of `storage.backend = "memory"`. See [`Config::memory_bytes`] for the default.
     pub memory_bytes: Option<u64>,
     /// The maximum number of client connections. Default 10000, as in Redis.
@@ -482,6 +484,7 @@ impl Default for Limits {
             request_bytes: None,
             request_ms: 5_000,
             memory_budget_bytes: None,
+            change_log_bytes: None,
             memory_bytes: None,
             connections: 10_000,
         }

@@ -267,6 +267,11 @@ impl Driver {
         self.tell(Event::TrimBatch(entries));
     }
 
+    /// See [`Event::ChangeLogSpace`].
+    pub fn set_change_log_space(&self, max_bytes: u64, is_low: bool) {
+        self.tell(Event::ChangeLogSpace { max_bytes, is_low });
+    }
+
     /// See [`Event::Scrub`].
     pub fn scrub(&self, request: crate::ScrubRequest) {
         self.tell(Event::Scrub(request));

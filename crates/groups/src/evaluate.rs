@@ -373,6 +373,7 @@ fn run_commands(
         last_id: made.last_id,
         replies: replies.encode(),
         writes: made.writes,
+        ..Outcome::default()
     };
     // `finish` has released the writes, and may have added some.
     budget.add_output(outcome.bytes() - HEAD_BYTES - outcome.replies.len())?;
@@ -520,6 +521,7 @@ impl<'a> Run<'a> {
             KeyspaceCommand::Ping | KeyspaceCommand::Echo => Reply::Bulk(args[1].clone()),
             KeyspaceCommand::Machine(_) => Reply::error("ERR this keyspace has no state machine"),
             KeyspaceCommand::Snapshot(_) => Reply::error("ERR a snapshot needs its own request"),
+            KeyspaceCommand::Endpoint(_) => Reply::error("ERR this command needs its own request"),
             KeyspaceCommand::Stale => Reply::error("ERR stale reads must be sent to a replica"),
             KeyspaceCommand::Unwatch | KeyspaceCommand::Watch | KeyspaceCommand::Script { .. } => {
                 Reply::OK

@@ -91,6 +91,8 @@ pub struct View {
     pub retired: BTreeSet<u64>,
     /// Whether this node owns nothing and is about to exit. It then accepts no new replicas.
     pub lets_go: bool,
+    /// The backups and standby clusters for which the shards retain their changes.
+    pub change_consumers: BTreeSet<String>,
     /// The cluster's data format.
     pub format: Format,
 }
@@ -183,6 +185,13 @@ pub enum Event {
     Delivered(Vec<(NodeName, GroupMessage, Bytes)>),
     /// Sets [`rkv_types::Limits::trim_batch`] for the leaders on this node.
     TrimBatch(u64),
+    /// Sets the space for change logs, which is initially unlimited.
+    ChangeLogSpace {
+        /// The limit on their total size.
+        max_bytes: u64,
+        /// Whether the store is almost full, which lowers that limit.
+        is_low: bool,
+    },
     /// This node is about to stop and lose its store, so its groups should remove it first.
     Leave,
     /// This node is shutting down gracefully, so its state machines are told that they stop.

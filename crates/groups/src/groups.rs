@@ -50,6 +50,7 @@ use rkv_ring::NodeName;
 use rkv_storage::{Error, Store};
 use rkv_types::{EventClasses, Limits};
 
+use crate::changes::space::ChangeSpace;
 use crate::coordinator::Coordinator;
 use crate::coordinator::request_batch::PendingRequest;
 use crate::event::{Effect, Event, ListedGroup, View, Writer};
@@ -146,6 +147,7 @@ pub struct Groups {
     loss_watch: LossWatch,
     log_memory: LogMemory,
     log_archives: LogMemory,
+    change_space: ChangeSpace,
     /// See [`Groups::archive_logs`].
     min_archive_bytes: Option<usize>,
     /// Whether the store rejects new data.
@@ -247,6 +249,7 @@ impl Groups {
             relays: Relays::default(),
             log_memory: LogMemory::new(usize::MAX),
             log_archives: LogMemory::new(0),
+            change_space: ChangeSpace::default(),
             min_archive_bytes: None,
             is_full: false,
             told: Vec::new(),
@@ -559,6 +562,10 @@ impl Groups {
                 }
             }
             Event::TrimBatch(entries) => self.limits.trim_batch = entries,
+            Event::ChangeLogSpace { max_bytes, is_low } => {
+                (self.change_space.max_bytes, self.change_space.is_low) = (max_bytes, is_low);
+                self.review_change_space();
+            }
             Event::Forget(request_id) => self.coordinator.forget(now, request_id, &mut self.out),
             Event::Unblock(request_id) => self.coordinator.unblock(now, request_id),
             Event::Worked { by, worked } => {
@@ -640,6 +647,8 @@ impl Groups {
             stats: &self.stats,
             recorder: &mut self.recorder,
             ring_groups: self.view.as_ref().map_or(&[], |view| &view.groups),
+            view: self.view.as_deref(),
+            change_bytes: self.change_space.share(),
             hellos: &self.hellos,
             coordinator: &self.coordinator,
             guard: replica.state().guard.clone(),
@@ -992,6 +1001,7 @@ impl Groups {
         self.review_space(now);
         self.step_down_if_full(now);
         self.review_log_limits();
+        self.review_change_space();
         let before = std::mem::replace(&mut self.maintained_at, now);
         let is_due = |(group_id, replica): &(&GroupId, &Replica)| {
             let turn = |at: u64| (group_id.number + at / 1_000) / IDLE_REPLICA_MAINTENANCE_S;

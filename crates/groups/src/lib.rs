@@ -20,6 +20,7 @@
 //! - `state` and `shard`: a replica's applied state, and its slots.
 //! - `store`: the layout in the store, and the reads and writes of a replica.
 //! - `reclaim`: chooses the keys to expire and to evict.
+//! - `changes`: the change log.
 //! - [`machine`]: custom replicated state machines.
 //! - [`tracking`]: client-side caching.
 //! - [`export`]: snapshots for backups, and the data of a stale generation.
@@ -28,6 +29,7 @@
 //! - `outbox`: collects effects and batches messages.
 //! - [`driver`]: the driver.
 
+mod changes;
 mod compat;
 mod coordinator;
 pub mod driver;
@@ -50,6 +52,7 @@ mod store;
 pub mod task;
 pub mod tracking;
 
+pub use changes::endpoint_result;
 #[doc(hidden)]
 pub use compat::*;
 pub use coordinator::CLIENT_DISCONNECTED;

@@ -102,6 +102,7 @@ use digests::{Digests, HashedWindow};
 use evaluator::Evaluator;
 use frozen_reads::{Contents, FrozenReads};
 use leader::Leader;
+use leader::change_reads::ChangePage;
 use leader::shard_stats::CountStep;
 use log_writer::LogWriter;
 use machine::MachineHost;
@@ -165,6 +166,7 @@ enum TaskOutput {
     /// The ID of a frozen state, the request that has read it, and the reply.
     FrozenRead(u64, RequestId, Result<Bytes, String>),
     Export(ExportedPage),
+    ChangePage(Box<ChangePage>),
 }
 
 /// The output of a task during which the applied state has not changed.

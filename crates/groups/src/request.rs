@@ -611,6 +611,7 @@ pub fn serves(args: &[Bytes], is_in_multi: bool) -> Result<bool, CommandError> {
             | KeyspaceCommand::ImportStep
             | KeyspaceCommand::ImportPosition
             | KeyspaceCommand::Changes
+            | KeyspaceCommand::Endpoint(_)
             | KeyspaceCommand::Trace
             | KeyspaceCommand::Machine(_)
             | KeyspaceCommand::Snapshot(_)

@@ -18,6 +18,8 @@ use rkv_ring::slot::SLOTS;
 use rkv_types::Format;
 use serde::{Deserialize, Serialize};
 
+use crate::changes::retention::Retention;
+
 /// Maximum number of remembered merge decisions. The ring has forgotten older merges too.
 const MAX_MERGE_DECISIONS: usize = 1_000;
 
@@ -48,6 +50,9 @@ pub(crate) struct Shard {
     /// `None` in format 1. In format 2, the expiry index is complete for all slots below this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     indexed_to: Option<u16>,
+    /// `None` if it has never kept a change log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) retention: Option<Box<Retention>>,
     /// The relation of its log time, and thus of its stored expiry times, to Unix time.
     #[serde(default, skip_serializing_if = "LoggedClock::is_unix")]
     pub(crate) clock: LoggedClock,
@@ -83,6 +88,7 @@ impl Shard {
             fates: BTreeMap::new(),
             was: BTreeSet::new(),
             indexed_to: None,
+            retention: None,
             clock: LoggedClock::default(),
         }
     }

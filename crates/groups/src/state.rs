@@ -19,6 +19,8 @@ use rkv_types::{ClockOffset, Format};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::changes::retention::Tail;
+use crate::changes::rows::RecentRows;
 use crate::machine::Machines;
 use crate::machine::running::{Found, Running, SingleState};
 use crate::machine::stop::Stop;
@@ -45,6 +47,9 @@ pub(crate) struct Applied {
     pub(crate) keys: i64,
     /// See [`rkv_types::Outcome::last_id`].
     pub(crate) last_id: u64,
+    /// The end of the change log.
+    #[serde(default, skip_serializing_if = "Tail::is_unused")]
+    pub(crate) changes: Tail,
 }
 
 /// The cause of a loss that is no sign of corruption.
@@ -72,6 +77,8 @@ pub(crate) struct State {
     pub(crate) sessions: Sessions,
     /// Applied writes that may not have reached the store yet.
     pub(crate) fresh: Layer,
+    /// The same for the change log.
+    pub(crate) recent_changes: RecentRows,
     /// The state machines of this program.
     pub(crate) machines: Machines,
     /// The group's state machine; `None` if it serves Redis commands or has applied no command yet.
@@ -148,6 +155,7 @@ impl State {
             shard,
             sessions,
             fresh: Layer::default(),
+            recent_changes: RecentRows::default(),
             machines,
             running,
             lacks,

@@ -246,6 +246,7 @@ fn settings(config: &Config, addresses: Addresses) -> anyhow::Result<Settings> {
             ..NodeLimits::default()
         },
         memory_bytes: config.memory_bytes(),
+        change_log_bytes: config.limits.change_log_bytes,
         memory: config.memory_budget(),
         transfers: config.transfers.limit as usize,
         bytes_per_s: config.transfers.bytes_per_s.unwrap_or(0),

@@ -42,4 +42,14 @@ pub enum Fault {
     FullStoreBlocksGroup,
     /// A leader serves local reads without a lease.
     LocalReadWithoutLease,
+    /// A merge drops the change records of the absorbed shard.
+    MergeDropsChanges,
+    /// A leader tells readers of the change log that a time is closed without committing an entry.
+    TimeClosedInMemory,
+    /// A leader trims the change log regardless of its consumers.
+    UnacknowledgedTrimmed,
+    /// A mirror applies a step without comparing its position.
+    MirrorPositionIgnored,
+    /// A fenced shard accepts writes.
+    FenceIgnored,
 }

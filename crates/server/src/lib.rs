@@ -17,6 +17,7 @@
 //! - [`clients`]: admits and executes the requests of Rust clients.
 //! - `maintenance`: scrubs, repairs, compacts and migrates the store.
 //! - [`membership`]: joins a cluster, and detects clones and wrong addresses.
+//! - [`changes`]: access to the change logs, and their space.
 //! - `env`: the sockets and clocks behind the state machines.
 //! - [`raft`]: the Raft keyspaces, and the one entry for requests to them.
 //! - [`settings`]: a node's settings and its memory budget.
@@ -29,6 +30,7 @@
 //! - `clock` and `stop_reason`: the monotonic clock, and why a node stops on its own.
 
 pub mod access;
+pub mod changes;
 pub mod clients;
 mod clock;
 mod compat;

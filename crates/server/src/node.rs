@@ -67,6 +67,7 @@ pub struct Node {
     telemetry: Arc<TelemetryPeers>,
     ticker: JoinHandle<()>,
     join_task: JoinHandle<Option<()>>,
+    space_task: tokio::task::JoinHandle<Option<()>>,
     probe_task: JoinHandle<()>,
     membership_task: JoinHandle<()>,
     repair_task: JoinHandle<()>,
@@ -137,6 +138,12 @@ impl Node {
             components.is_rejoining,
         );
         let membership_task = tokio::spawn(membership);
+        let space_task = tokio::spawn(crate::changes::watch_space(
+            settings,
+            Arc::downgrade(&components.store),
+            Arc::downgrade(node_core),
+            Arc::downgrade(strong),
+        ));
         let repair_watch = RepairWatch {
             storage_dir: settings.data_dir.join("storage"),
             store: Arc::downgrade(&components.store),
@@ -159,6 +166,7 @@ impl Node {
             ticker,
             join_task,
             probe_task,
+            space_task,
             membership_task,
             repair_task,
             stop_reason,
@@ -373,6 +381,7 @@ impl Node {
         self.ticker.abort();
         self.join_task.abort();
         self.probe_task.abort();
+        self.space_task.abort();
         self.membership_task.abort();
         self.repair_task.abort();
         let _ = (self.membership_task.await, self.repair_task.await);

@@ -292,6 +292,11 @@ impl Strong {
         self.driver.notify_of(classes);
     }
 
+    /// See [`Driver::set_change_log_space`].
+    pub(crate) fn set_change_log_space(&self, max_bytes: u64, is_low: bool) {
+        self.driver.set_change_log_space(max_bytes, is_low);
+    }
+
     /// See [`Driver::set_trim_batch`].
     pub fn set_trim_batch(&self, entries: u64) {
         self.driver.set_trim_batch(entries);

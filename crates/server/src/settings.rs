@@ -80,6 +80,8 @@ pub struct Settings {
     pub bounds: NodeLimits,
     /// `limits.memory_bytes`. `None` means no limit.
     pub memory_bytes: Option<u64>,
+    /// `limits.change_log_bytes`. `None` means a tenth of the store's capacity.
+    pub change_log_bytes: Option<u64>,
     /// `limits.memory_budget_bytes` and its parts.
     pub memory: MemoryBudget,
     /// `transfers.limit`
@@ -135,6 +137,7 @@ impl Settings {
             defaults: Defaults::default(),
             bounds: NodeLimits::default(),
             memory_bytes: None,
+            change_log_bytes: None,
             memory: MemoryBudget::default(),
             transfers: 8,
             bytes_per_s: 0,

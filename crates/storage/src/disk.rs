@@ -19,3 +19,5 @@ pub(crate) mod page_cache;
 pub mod set_aside;
 pub(crate) mod strays;
 pub(crate) mod watch;
+
+pub use headroom::capacity;

@@ -55,6 +55,7 @@ pub use commands::sorted_ranges::shortlist::Shortlist;
 pub use compat::*;
 pub use elements::displaced::{has_displaced, relocate};
 pub use encoding::format::Format;
+pub use encoding::head::plain_string;
 pub use encoding::score::number as parse_score;
 pub use evaluation::clock_offset::ClockOffset;
 pub use evaluation::counts::Counts;

@@ -4,6 +4,7 @@
 //! version differences therefore cannot make replicas diverge.
 
 use bytes::{Buf, Bytes};
+use rkv_changes::ChangedKeys;
 use rkv_types::Write;
 
 use crate::request::{put, take};
@@ -25,6 +26,8 @@ pub(crate) struct Outcome {
     pub(crate) last_id: u64,
     /// See [`crate::Replies`].
     pub(crate) replies: Bytes,
+    /// The encoded [`ChangedKeys`]; empty unless the shard keeps a change log.
+    pub(crate) changed: Bytes,
     /// The writes, with keys under prefix 0.
     pub(crate) writes: Vec<Write>,
 }
@@ -39,7 +42,12 @@ impl Outcome {
     pub(crate) fn bytes(&self) -> usize {
         let write = |(key, value): &Write| 9 + key.len() + value.as_ref().map_or(0, Bytes::len);
         let writes: usize = self.writes.iter().map(write).sum();
-        HEAD_BYTES + self.replies.len() + writes
+        let changed = if self.changed.is_empty() {
+            0
+        } else {
+            5 + self.changed.len()
+        };
+        HEAD_BYTES + self.replies.len() + changed + writes
     }
 
     /// Returns whether the outcome changes the state.
@@ -53,6 +61,11 @@ impl Outcome {
         out.extend_from_slice(&self.keys.to_be_bytes());
         out.extend_from_slice(&self.last_id.to_be_bytes());
         put(&mut out, &self.replies);
+        // The remainder is also that of the entry's change record.
+        if !self.changed.is_empty() {
+            out.push(ChangedKeys::TAG);
+            put(&mut out, &self.changed);
+        }
         for (key, value) in &self.writes {
             out.push(if value.is_some() { PUT } else { DELETE });
             put(&mut out, key);
@@ -74,8 +87,12 @@ impl Outcome {
             keys: bytes.get_i64(),
             last_id: bytes.get_u64(),
             replies: take(&mut bytes)?,
-            writes: Vec::new(),
+            ..Outcome::default()
         };
+        if bytes.first() == Some(&ChangedKeys::TAG) {
+            bytes.advance(1);
+            outcome.changed = take(&mut bytes)?;
+        }
         if let Some(writes) = writes {
             outcome.writes = writes;
             return Some(outcome);
@@ -106,6 +123,7 @@ mod tests {
             empties: true,
             keys: -3,
             last_id: 9,
+            changed: Bytes::from_static(&[0]),
             replies: Bytes::from_static(b":1\r\n"),
             writes: vec![
                 (Bytes::from_static(b"a"), Some(Bytes::new())),

@@ -22,6 +22,8 @@ const FRESH_MS: u64 = 3_000;
 /// Maximum size of a shard that can be merged into another. A larger one would be unavailable for
 /// too long.
 pub const MAX_MERGE_BYTES: u64 = 8 << 20;
+/// The same for its change log, which moves with it.
+const MAX_MERGE_CHANGE_BYTES: u64 = 4 << 20;
 
 /// The inputs and status of split and merge decisions.
 #[derive(Default)]
@@ -221,7 +223,8 @@ impl Groups {
         by: GroupId,
     ) -> Option<(ShardMessage, Bytes)> {
         let usage = self.replicas.get(&group_id)?.leader()?.usage()?;
-        let has_rested = self.has_rested(now, group_id);
+        let change_bytes = self.replicas.get(&group_id)?.state().change_bytes(group_id);
+        let has_rested = self.has_rested(now, group_id) && change_bytes <= MAX_MERGE_CHANGE_BYTES;
         let message = ShardMessage::Measured {
             of: group_id,
             by,

@@ -43,6 +43,25 @@ impl Groups {
         }
     }
 
+    /// Divides the space for change logs anew.
+    pub(super) fn review_change_space(&mut self) {
+        let is_up = |node| {
+            self.view
+                .as_ref()
+                .is_some_and(|it| it.others.get(node) == Some(&true))
+        };
+        let is_any_full = self.is_full
+            || self
+                .hellos
+                .iter()
+                .any(|(node, it)| it.is_full && is_up(node));
+        let sizes = self
+            .replicas
+            .iter()
+            .map(|(id, it)| it.state().change_bytes(*id));
+        self.change_space.review(sizes, is_any_full);
+    }
+
     fn has_space(&self, id: &ReplicaId) -> bool {
         let node = &id.site.node;
         let is_down = |view: &crate::View| view.others.get(node) == Some(&false);

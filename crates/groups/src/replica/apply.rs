@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::groups::LARGE_BODY_BYTES;
-use rkv_raft::{CommandId, Content, Effect, Entry, LoggedClock, Proposal, RequestId};
+use rkv_raft::{CommandId, Content, Effect, Entry, Fault, LoggedClock, Proposal, RequestId};
 use rkv_storage::Batch;
 use rkv_types::Write;
 
@@ -15,7 +15,7 @@ use super::context::ReplicaContext;
 use super::digests::Window;
 use super::shard_changes::merge::{Head, SealedState};
 use crate::evaluate::notifications;
-use crate::evaluate::outcome::Outcome;
+use crate::evaluate::outcome::{HEAD_BYTES, Outcome};
 use crate::request::client_writes;
 use crate::shard::entry::ShardEntry;
 use crate::store::detached;
@@ -85,8 +85,6 @@ impl Replica {
                 let Some((change, entries)) = ShardEntry::decode(body) else {
                     return self.raft.stop_at(index);
                 };
-                self.frozen_reads.record_change(index);
-                self.apply_queue.reject_calls(&mut self.pending, env);
                 self.apply_shard_entry(change, entries, &mut batch, env);
             }
             Content::Proposal(Proposal::Command { body, .. }) if Window::is_in(&body) => {
@@ -146,6 +144,7 @@ impl Replica {
     ) -> Option<Bytes> {
         let (index, bytes) = (self.state.applied.index, body.len());
         let (client_writes, body) = client_writes::decode(body)?;
+        let encoded = body.clone();
         let outcome = match self.apply_queue.take_prepared() {
             Some(Prepared::Writes(outcome, writes, mut batches)) => {
                 self.before_writing(writes.writes(), env);
@@ -170,7 +169,15 @@ impl Replica {
             self.state
                 .record_reply(id, kept, &client_writes, &replies, batch);
         }
+        let (flushes, items) = (outcome.empties, &encoded[HEAD_BYTES + replies.len()..]);
         self.apply_outcome(outcome, batch, env);
+        self.state.record_changes(
+            self.raft.group_id(),
+            flushes,
+            items,
+            batch,
+            &mut self.write_queue,
+        );
         Some(replies)
     }
 
@@ -239,12 +246,17 @@ impl Replica {
         batch: &mut Batch,
         env: &mut ReplicaContext<'_>,
     ) {
-        tracing::info!(
-            target: "rkv_groups::replica::split",
-            group = self.raft.group_id().number,
-            step = ?change,
-            "applying a shard change of a strong keyspace"
-        );
+        let is_routine = matches!(change, ShardEntry::Retain(_));
+        if !is_routine {
+            self.frozen_reads.record_change(self.state.applied.index);
+            self.apply_queue.reject_calls(&mut self.pending, env);
+            tracing::info!(
+                target: "rkv_groups::replica::split",
+                group = self.raft.group_id().number,
+                step = ?change,
+                "applying a shard change of a strong keyspace"
+            );
+        }
         let state = &mut self.state;
         match change {
             ShardEntry::Split {
@@ -262,6 +274,7 @@ impl Replica {
             }
             ShardEntry::Unseal { wish } => state.shard.unseal(wish, state.applied.time_ms),
             ShardEntry::Decline { wish } => state.shard.decide(wish, false),
+            ShardEntry::Retain(retain) => state.retain_changes(self.raft.group_id(), retain, batch),
             ShardEntry::Upgrade { indexed_to } => state.shard.upgrade(indexed_to),
             ShardEntry::Absorb {
                 wish,
@@ -270,19 +283,21 @@ impl Replica {
                 keys,
                 last_id,
                 machine,
+                changes,
             } => {
                 let head = Head {
                     shard,
                     keys,
                     last_id,
                     time_ms: 0,
+                    changes,
                     machine,
                 };
                 self.absorb(wish, right, &SealedState { head, entries }, batch, env);
             }
         }
         self.state.write_location(batch);
-        if self.leads() {
+        if self.leads() && !is_routine {
             // Let the followers learn of the commit now, and not with the next heartbeat.
             self.raft.contact_followers(env.now);
         }
@@ -298,7 +313,7 @@ impl Replica {
         env: &mut ReplicaContext<'_>,
     ) {
         let (index, shard) = (self.state.applied.index, &sealed.head.shard);
-        let Some((outcome, sessions)) = sealed.contents() else {
+        let Some((outcome, sessions, rows)) = sealed.contents() else {
             return self.raft.stop_at(index);
         };
         if !self.state.shard.can_absorb(plan_id, shard.first) {
@@ -318,6 +333,11 @@ impl Replica {
         let mut prefix_map = (*state.prefix_map).clone();
         prefix_map.extend(shard.end, env.prefixes.allocate());
         state.prefix_map = Arc::new(prefix_map);
+        let mut log = sealed.head.changes.as_deref().cloned();
+        if env.fault == Fault::MergeDropsChanges {
+            log.iter_mut().for_each(|log| log.tracks.clear());
+        }
+        state.absorb_changes(log, rows, batch);
         let changes = state.sessions.take_in(sessions);
         state.write_sessions(changes, batch);
         self.apply_outcome(outcome, batch, env);

@@ -12,7 +12,7 @@ use super::TaskOutput;
 use super::timeline::Timeline;
 use crate::coordinator::Coordinator;
 use crate::evaluate::notifications::Subscribers;
-use crate::event::{ListedGroup, Writer};
+use crate::event::{ListedGroup, View, Writer};
 use crate::outbox::Outbox;
 use crate::state::frozen::FrozenStates;
 use crate::stats::leader::LeaderStats;
@@ -45,6 +45,9 @@ pub(crate) struct ReplicaContext<'a> {
     pub(crate) recorder: &'a mut RaftRecorder,
     /// The groups that the ring lists.
     pub(crate) ring_groups: &'a [ListedGroup],
+    pub(crate) view: Option<&'a View>,
+    /// The limit on each change log.
+    pub(crate) change_bytes: u64,
     /// The latest hello from each node.
     pub(crate) hellos: &'a BTreeMap<NodeName, Hello>,
     /// The requests of this node's clients.

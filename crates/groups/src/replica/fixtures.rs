@@ -137,6 +137,8 @@ impl TestNode {
             format: Format::V1,
             classes: EventClasses::default(),
             subscribers: None,
+            view: None,
+            change_bytes: u64::MAX,
             expiry: &mut self.expiry,
             eviction: &mut self.eviction,
             stats: &self.stats,

@@ -17,6 +17,7 @@
 //! - `background_eval`: the requests that wait for a worker.
 //! - `blocked_clients` and `reservations`: the queues of blocking commands.
 //! - `invalidation_polls`: reports changed keys to nodes whose clients cache them.
+//! - `change_retention` and `change_reads`: trim the change log, and serve its readers.
 //! - `indexed_expiry` and `expiry_scan`: find expired keys, in format 2 and in format 1.
 //! - `eviction`: enforces `maxmemory`.
 //! - `sweep`: purges deleted collections.
@@ -26,6 +27,8 @@
 mod background_eval;
 mod blocked_clients;
 mod blocking;
+pub(super) mod change_reads;
+mod change_retention;
 mod eviction;
 mod expiry_scan;
 mod indexed_expiry;
@@ -43,6 +46,7 @@ mod writes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rkv_changes::protocol::ShardRequest;
 use rkv_messages::groups::HotKey;
 use rkv_raft::GroupId;
 use rkv_ring::keyspace::Usage;
@@ -66,6 +70,8 @@ use crate::stats::hot_keys::HotKeys;
 use crate::store::overlay::{LargeRuns, Layer, Layered};
 use background_eval::BackgroundEval;
 use blocked_clients::BlockedClients;
+use change_reads::{ChangePage, ChangeReads};
+use change_retention::ChangeRetention;
 use eviction::LeaderEviction;
 use expiry_scan::KeyScan;
 use indexed_expiry::IndexedExpiry;
@@ -101,6 +107,8 @@ pub(crate) struct Leader {
     background: BackgroundEval,
     blocked: BlockedClients,
     invalidation_polls: InvalidationPolls,
+    change_retention: ChangeRetention,
+    change_reads: ChangeReads,
     indexed_expiry: IndexedExpiry,
     expiry_scan: KeyScan,
     eviction: LeaderEviction,
@@ -133,6 +141,8 @@ impl Leader {
             background: BackgroundEval::default(),
             blocked: BlockedClients::default(),
             invalidation_polls: InvalidationPolls::default(),
+            change_retention: ChangeRetention::new(state),
+            change_reads: ChangeReads::default(),
             indexed_expiry: IndexedExpiry::default(),
             expiry_scan: KeyScan::default(),
             eviction: LeaderEviction::default(),
@@ -149,6 +159,7 @@ impl Leader {
         let ids = self.background.into_all().chain(self.blocked.into_all());
         let ids = ids.chain(self.proposal_batch.into_all());
         let ids = ids.chain(self.unlogged.into_all());
+        let ids = ids.chain(self.change_reads.into_all());
         for id in ids.chain(self.invalidation_polls.into_all()) {
             pending.redirect(id, env);
         }
@@ -198,6 +209,8 @@ impl Leader {
             self.invalidation_polls.due(),
             // The end of a job or of a snapshot's hold settles the replica.
             self.blocked.due().filter(|_| self.may_append()),
+            self.change_retention.due(),
+            self.change_reads.due(),
             self.proposal_batch.due(),
             self.indexed_expiry.due(),
             self.eviction.due(),
@@ -321,7 +334,21 @@ impl Leader {
             .add(cx.env.now, cx.pending.add(request), poll);
     }
 
-    /// Reports the applied changes to the polls that need not wait any longer, and to the watches.
+    /// Accepts a request to the change log that has passed the read barrier.
+    pub(super) fn accept_change_read(
+        &mut self,
+        request: LeaderRequest,
+        read: ShardRequest,
+        cx: &mut RequestContext<'_, '_>,
+    ) {
+        self.change_reads.add(cx.pending.add(request), read, cx);
+    }
+
+    pub(super) fn finish_change_read(&mut self, page: ChangePage, cx: &mut RequestContext<'_, '_>) {
+        self.change_reads.finish(page, cx);
+    }
+
+    /// Reports the applied changes to the polls and readers that wait for them, and to WATCH.
     pub(super) fn publish_changes(&mut self, cx: &mut RequestContext<'_, '_>) {
         let group_id = cx.raft.group_id();
         let applied = Cursor {
@@ -332,6 +359,9 @@ impl Leader {
         self.invalidation_polls
             .reply(log, slots, applied, cx.pending, cx.env);
         self.changed.advance(cx.env.now, applied.index);
+        let may_write = self.may_write();
+        self.change_reads
+            .step(&mut self.change_retention, may_write, cx);
     }
 
     // ---- statistics -----------------------------------------------------------------------------

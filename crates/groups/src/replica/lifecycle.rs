@@ -45,10 +45,12 @@ impl Replica {
             return false;
         }
         self.snapshot_receiver.discard(&mut self.write_queue);
+        let map = &self.state.prefix_map;
+        let has_lost_changes = self.state.shard.retention.is_some() && map.overlaps_changes(loss);
         // A single state is stored with the metadata, whose loss is that of the whole store.
         if self.raft.last() == 0
             || self.state.is_in_memory()
-            || !self.state.prefix_map.overlaps(loss)
+            || !(map.overlaps(loss) || has_lost_changes)
         {
             return true;
         }

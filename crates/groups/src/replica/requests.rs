@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_changes::{Endpoint, protocol};
 use rkv_raft::{Event, Fault, RequestId};
 
 use super::Replica;
@@ -49,7 +50,7 @@ impl Replica {
             return request.fail("ERR malformed request", env);
         };
         // A state machine reports the load of a request when it has run.
-        if self.state.running.is_none() {
+        if self.state.running.is_none() && body.endpoint_body(Endpoint::Log).is_none() {
             self.stats.add_load(body.commands.len() as u64);
         }
         if let Some(leader) = &mut self.leader {
@@ -130,6 +131,14 @@ impl Replica {
             match &mut self.leader {
                 Some(leader) => leader.accept_poll(request, poll, request_context!(self, env)),
                 None => request.redirect(env),
+            }
+        } else if let Some(body) = body.endpoint_body(Endpoint::Log) {
+            match (&mut self.leader, protocol::decode(body)) {
+                (Some(leader), Ok(read)) => {
+                    leader.accept_change_read(request, read, request_context!(self, env))
+                }
+                (_, Err(error)) => request.fail(format!("ERR {error}"), env),
+                (None, _) => request.redirect(env),
             }
         } else if let Some(op) = body.snapshot() {
             let cx = request_context!(self, env);

@@ -242,6 +242,7 @@ impl Replica {
                 After::Applied { index, prefix_map } => {
                     self.progress.record_stored(index, prefix_map, is_synced);
                     env.free_runs(state.fresh.drop_through(index));
+                    state.recent_changes.record_stored(index);
                     if is_synced {
                         raft.take(now, Event::Synced { index });
                     }
@@ -315,6 +316,9 @@ impl Replica {
                 if let Some(request) = self.pending.remove(request_id) {
                     self.frozen_reads.finish_read(id, request, result, env);
                 }
+            }
+            TaskOutput::ChangePage(page) => {
+                self.with_leader(env, |leader, cx| leader.finish_change_read(*page, cx))
             }
             TaskOutput::Export(page) => page.reply(state, &mut self.pending, env),
         }

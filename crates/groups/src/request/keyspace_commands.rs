@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use rkv_changes::Endpoint;
 use rkv_resp::names::Names;
 use rkv_resp::{CommandError, Name};
 
@@ -41,6 +42,8 @@ pub(crate) enum KeyspaceCommand {
     Stale,
     /// Reads the changed keys; see [`crate::request::invalidations::Poll`].
     Changes,
+    /// A request of a change log's consumer; see [`crate::Request::to_endpoint`].
+    Endpoint(Endpoint),
     /// Returns the calls of the request's scripts; see [`crate::ScriptTrace`].
     Trace,
     /// A request about a snapshot; see [`crate::export::frozen`].
@@ -118,6 +121,23 @@ impl MachineOp {
     const fn row(self) -> (&'static str, i32, KeyspaceCommand) {
         (self.name(), 4, KeyspaceCommand::Machine(self))
     }
+}
+
+/// Returns the internal command name of an endpoint.
+pub(crate) const fn endpoint_name(endpoint: Endpoint) -> &'static str {
+    match endpoint {
+        Endpoint::Log => "changes|log",
+        Endpoint::MirrorRead => "mirror|read",
+        Endpoint::MirrorWrite => "mirror|write",
+    }
+}
+
+const fn endpoint_row(endpoint: Endpoint) -> Row {
+    (
+        endpoint_name(endpoint),
+        3,
+        KeyspaceCommand::Endpoint(endpoint),
+    )
 }
 
 const EVAL: KeyspaceCommand = script(false, false);
@@ -207,6 +227,9 @@ const INTERNAL: &[Row] = &[
     ),
     (KeyspaceCommand::CHANGES, 2, KeyspaceCommand::Changes),
     (KeyspaceCommand::TRACE, 2, KeyspaceCommand::Trace),
+    endpoint_row(Endpoint::Log),
+    endpoint_row(Endpoint::MirrorRead),
+    endpoint_row(Endpoint::MirrorWrite),
     SnapshotOp::Locate.row(),
     SnapshotOp::Open.row(),
     SnapshotOp::HoldAndOpen.row(),
@@ -262,7 +285,7 @@ impl KeyspaceCommand {
     pub(crate) fn writes(self) -> bool {
         match self {
             KeyspaceCommand::Flush | KeyspaceCommand::Machine(MachineOp::Restore) => true,
-            KeyspaceCommand::ImportStep => true,
+            KeyspaceCommand::ImportStep | KeyspaceCommand::Endpoint(Endpoint::MirrorWrite) => true,
             KeyspaceCommand::Script { only_reads, .. } => !only_reads,
             KeyspaceCommand::Machine(op) => matches!(op, MachineOp::Write | MachineOp::WriteAll),
             _ => false,
@@ -282,6 +305,7 @@ impl KeyspaceCommand {
                 | KeyspaceCommand::ImportStep
                 | KeyspaceCommand::ImportPosition
                 | KeyspaceCommand::Changes
+                | KeyspaceCommand::Endpoint(_)
                 | KeyspaceCommand::Snapshot(_)
                 | KeyspaceCommand::Trace
                 | KeyspaceCommand::Machine(_)

@@ -51,7 +51,11 @@ impl SlotSpan {
                 return SlotSpan::Slots(0, 0);
             }
             Some(KeyspaceCommand::Snapshot(_)) => {
-                let slot = snapshot_slot(args);
+                let slot = encoded_slot(args.get(2));
+                return SlotSpan::Slots(slot, slot);
+            }
+            Some(KeyspaceCommand::Endpoint(_)) => {
+                let slot = encoded_slot(args.get(1));
                 return SlotSpan::Slots(slot, slot);
             }
             Some(KeyspaceCommand::Watched) => return SlotSpan::of_keys(args.iter().skip(3)),
@@ -155,9 +159,9 @@ pub fn slot_of(commands: &[Vec<Bytes>]) -> Option<u16> {
 /// The error for commands that cross slots.
 pub const CROSSES_SLOTS: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
-/// Returns the slot by which a snapshot request to a leader is routed.
-fn snapshot_slot(args: &[Bytes]) -> u16 {
-    let slot = args.get(2).and_then(|it| (&it[..]).try_get_u16().ok());
+/// Decodes the slot by which an internal command is routed.
+fn encoded_slot(argument: Option<&Bytes>) -> u16 {
+    let slot = argument.and_then(|it| (&it[..]).try_get_u16().ok());
     slot.unwrap_or(0)
 }
 

@@ -139,7 +139,7 @@ impl Replay<'_, '_> {
             ShardEntry::Unseal { wish } => state.shard.unseal(wish, time_ms),
             ShardEntry::Decline { wish } => state.shard.decide(wish, false),
             ShardEntry::Upgrade { indexed_to } => state.shard.upgrade(indexed_to),
-            ShardEntry::Split { .. } => {}
+            ShardEntry::Split { .. } | ShardEntry::Retain(_) => {}
         }
         Ok(true)
     }

@@ -140,7 +140,7 @@ impl Unclaimed {
     }
 
     fn claim(&mut self, map: &PrefixMap) {
-        self.take(map.notes, |slot| slot == METADATA_SLOT);
+        self.take(map.notes, |slot| slot >= layout::CHANGES_SLOT);
         for (slots, prefix) in map.parts() {
             self.take(prefix, |slot| slots.contains(&slot));
         }

@@ -1,10 +1,11 @@
-//! The log entries of splits, merges and format upgrades. The leader validates and proposes an
-//! entry, and all replicas apply it.
+//! The log entries of splits, merges, format upgrades and retention. The leader validates and
+//! proposes an entry, and all replicas apply it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkv_raft::{GroupId, ReplicaId};
 use serde::{Deserialize, Serialize};
 
+use crate::changes::retention::{Retain, SealedLog};
 use crate::shard::Shard;
 
 /// The first byte of the entry. Command entries start with a smaller value.
@@ -37,9 +38,14 @@ pub(crate) enum ShardEntry {
         /// Its state machine and the highest command version so far.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         machine: Option<(String, u32)>,
+        /// Its change log.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        changes: Option<Box<SealedLog>>,
     },
     /// Declines to absorb the right neighbour.
     Decline { wish: u32 },
+    /// Starts, stops or trims the change log.
+    Retain(Retain),
     /// Switches to format 2, and records that the expiry index is complete below this slot.
     Upgrade { indexed_to: u16 },
 }
@@ -86,6 +92,7 @@ mod tests {
             shard: Shard::default(),
             keys: 5,
             last_id: 7,
+            changes: None,
             machine: Some(("stock".to_owned(), 2)),
         };
         let entries = Bytes::from_static(b"entries");

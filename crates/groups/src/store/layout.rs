@@ -15,6 +15,11 @@ use rkv_types::KeyPrefix;
 const GROUP_BYTES: usize = 1 + 16 + 8 + 4;
 /// The pseudo-slot for metadata. No user key maps to it.
 pub(crate) const METADATA_SLOT: u16 = u16::MAX;
+/// The pseudo-slot for the rows of the change log, which use the prefix of the metadata. Unlike
+/// damaged metadata, a damaged row costs only the state of its own replica.
+pub(crate) const CHANGES_SLOT: u16 = METADATA_SLOT - 1;
+/// Length of the key of such a row.
+pub(crate) const CHANGE_ROW_KEY_BYTES: usize = 24;
 
 /// The records under a group's ID, in key order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,6 +143,18 @@ pub(crate) fn notes(prefix: u32, kind: Note) -> (Bytes, Bytes) {
     let mut end = start.to_vec();
     *end.last_mut().expect("the key is not empty") += 1;
     (start, end.into())
+}
+
+/// Returns the key of a row of the change log, in the track of the group with this number.
+pub(crate) fn change_row(prefix: u32, group: u64, row: u64) -> Bytes {
+    let key_prefix = KeyPrefix::default();
+    let mut key = Vec::with_capacity(CHANGE_ROW_KEY_BYTES);
+    key.put_slice(&[key_prefix.space, key_prefix.service]);
+    key.put_u16(CHANGES_SLOT);
+    key.put_u32(prefix | PARTS);
+    key.put_u64(group);
+    key.put_u64(row);
+    key.into()
 }
 
 /// Returns the key of the marker for a lost state whose metadata is under `prefix`. Its value is

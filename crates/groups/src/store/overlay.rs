@@ -259,7 +259,9 @@ impl Layered<'_> {
     /// [`u16::MAX`]. The entries of other replicas in the store count too.
     pub(crate) fn next_used_slot(&self, slot: u16) -> Result<u16, ReadError> {
         let (from, _) = KeyPrefix::default().heads(slot, 0);
-        let stored = self.stored.first_used(slot..u16::MAX, None)?;
+        let stored = self
+            .stored
+            .first_used(slot..super::layout::CHANGES_SLOT, None)?;
         let runs = self.layers.iter().flat_map(|layer| &layer.runs);
         let written = runs.filter_map(|run| Some(&run.from(&from).next()?.0));
         let slots = written.map(|key| slot_of(key).0).chain(stored);

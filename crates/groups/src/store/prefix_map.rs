@@ -11,7 +11,7 @@ use rkv_ring::slot::SLOTS;
 use rkv_storage::Loss;
 use serde::{Deserialize, Serialize};
 
-use crate::store::layout::{self, METADATA_SLOT};
+use crate::store::layout::{self, CHANGES_SLOT, METADATA_SLOT};
 
 /// An inclusive slot range within a prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,7 +80,7 @@ impl PrefixMap {
         let (slot, _) = rkv_types::store::key_layout::slot_of(key);
         let prefix = match slot {
             METADATA_SLOT if layout::is_of_place(key) => None,
-            METADATA_SLOT => Some(self.notes),
+            CHANGES_SLOT | METADATA_SLOT => Some(self.notes),
             slot => self.prefix_at(slot),
         };
         prefix.is_some() && prefix == layout::prefix_of(key)
@@ -95,6 +95,12 @@ impl PrefixMap {
             let mut ranges = slots.flat_map(|slot| layout::slot_ranges(slot, prefix));
             loss.overlaps(start, end) && ranges.any(|(start, end)| loss.overlaps(&start, &end))
         })
+    }
+
+    /// Returns whether `loss` may have removed rows of the change log.
+    pub(crate) fn overlaps_changes(&self, loss: &Loss) -> bool {
+        let [_, (start, end)] = layout::slot_ranges(CHANGES_SLOT, self.notes);
+        loss.overlaps(&start, &end)
     }
 
     /// Returns the map after a flush: new keys use another prefix, and the metadata stays.
@@ -142,7 +148,7 @@ impl PrefixMap {
         }
         let notes = PrefixRange {
             prefix: self.notes,
-            first: METADATA_SLOT,
+            first: CHANGES_SLOT,
             last: METADATA_SLOT,
         };
         let mut all = self.keys();
@@ -173,7 +179,7 @@ mod tests {
             first,
             last,
         };
-        let notes = |prefix| piece(prefix, METADATA_SLOT, METADATA_SLOT);
+        let notes = |prefix| piece(prefix, CHANGES_SLOT, METADATA_SLOT);
         assert_eq!(left.all(), [piece(3, 0, 99), notes(3)]);
         assert_eq!(right.all(), [piece(3, 100, SLOTS - 1), notes(4)]);
         let third = right.split_off(200, 5);

@@ -332,6 +332,7 @@ impl World {
                 .collect(),
             retired: self.retired(),
             lets_go: self.removed.contains(name),
+            change_consumers: Default::default(),
             format: self.format,
         }
     }

@@ -46,6 +46,13 @@ pub(crate) fn reserve(total: u64) -> u64 {
     RESERVE_BYTES.min(total / 16)
 }
 
+/// Returns the size of the disk that contains `dir`, and whether less than twice the reserve of a
+/// store of `store_bytes` is free.
+pub fn capacity(dir: &Path, store_bytes: u64) -> (u64, bool) {
+    let headroom = Headroom::of(dir, || store_bytes);
+    (headroom.total, headroom.free < 2 * headroom.reserve)
+}
+
 /// The free space of a store's disk at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Headroom {

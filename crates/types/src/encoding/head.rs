@@ -278,6 +278,11 @@ impl Head {
     }
 }
 
+/// Returns the value in a metadata record, if it is that of a string without segments.
+pub fn plain_string(head: &Bytes) -> Option<Bytes> {
+    Head::plain_string(head).map(|(value, _)| head.slice_ref(value))
+}
+
 fn unreadable() -> ReadError {
     ReadError("a key's metadata record is corrupt or from a later version".into())
 }

@@ -66,7 +66,7 @@ impl Leader {
         // because there is no new data.
         if is_group && evaluated.outcome.changes() {
             evaluated.changed.clear();
-            self.append_internal(evaluated, cx);
+            self.append_internal(evaluated, rkv_changes::Cause::Command, cx);
         }
     }
 

@@ -3,6 +3,7 @@
 //! Each component computes a bounded step. It is appended like any other entry, and the next one
 //! waits until it has been applied.
 
+use rkv_changes::Cause;
 use rkv_messages::groups::MemoryReport;
 use rkv_ring::keyspace::Eviction;
 use rkv_types::{Context, Format, KeyEvent, ReadError};
@@ -31,6 +32,7 @@ impl Leader {
     /// Takes the background steps that are due.
     pub(crate) fn step_background(&mut self, cx: &mut RequestContext<'_, '_>) {
         self.follow_format(cx);
+        self.change_retention.step(self.may_write(), cx);
         self.purge(cx);
         self.step_expiry(cx);
         self.step_eviction(cx);
@@ -41,6 +43,7 @@ impl Leader {
     pub(crate) fn schedule_background(&mut self, cx: &mut RequestContext<'_, '_>) {
         self.schedule_expiry(cx);
         self.schedule_eviction(cx);
+        self.change_retention.schedule(self.may_write(), cx);
     }
 
     /// Runs the periodic scans of a Redis keyspace: for unfinished purges, and in format 1 for
@@ -62,7 +65,7 @@ impl Leader {
             }
             let evaluated = self.evaluate_unlink(keys, cx);
             if evaluated
-                .and_then(|it| self.append_internal(it, cx))
+                .and_then(|it| self.append_internal(it, Cause::Expiry, cx))
                 .is_none()
                 || !continues
             {
@@ -190,7 +193,7 @@ impl Leader {
 
     /// Appends the writes of a step, if it has any. Returns `false` if they cannot be appended now.
     fn log_expiry_step(&mut self, mut step: Step, cx: &mut RequestContext<'_, '_>) -> bool {
-        let outcome = Outcome {
+        let mut outcome = Outcome {
             keys: step.outcome.moved.iter().map(|(_, change)| change).sum(),
             last_id: step.outcome.last_id,
             writes: std::mem::take(&mut step.outcome.writes),
@@ -200,6 +203,8 @@ impl Leader {
             self.indexed_expiry.index_mut().commit(&mut step);
             return true;
         }
+        self.change_retention
+            .describe(&mut outcome, Cause::Expiry, &step.keys);
         let Some(index) = cx.raft.propose_internal(cx.env.now, outcome.encode()) else {
             return false;
         };
@@ -328,7 +333,7 @@ impl Leader {
             let events = evicted.into_iter().map(|key| KeyEvent { name, key });
             evaluated.events.extend(events);
         }
-        let index = self.append_internal(evaluated, cx)?;
+        let index = self.append_internal(evaluated, Cause::Eviction, cx)?;
         self.eviction.record_step(index);
         cx.stats.count_evicted(count, cx.env);
         Some(())

@@ -162,7 +162,8 @@ impl Leader {
             return;
         }
         let head = &sealed.head;
-        let is_behind = cx.log_time_ms() < head.time_ms;
+        // Within a millisecond, the changes of this shard sort before the neighbour's.
+        let is_behind = cx.log_time_ms() < head.time_ms + u64::from(head.changes.is_some());
         // Stored expiry times of one timeline would be wrong in another.
         let is_other_timeline = head.shard.clock.is_detached
             || cx.clock_offset().0.abs_diff(head.shard.clock.offset_ms) > MAX_SKEW_MS;
@@ -173,7 +174,7 @@ impl Leader {
         } else if is_other_timeline || !self.shard.can_absorb(plan_id, head.shard.first) {
             return self.decline(plan_id, cx);
         }
-        let Some((mut outcome, _)) = sealed.contents() else {
+        let Some((mut outcome, ..)) = sealed.contents() else {
             return;
         };
         outcome.last_id = outcome.last_id.max(self.unapplied.last_id);
@@ -184,6 +185,7 @@ impl Leader {
             keys: head.keys,
             last_id: head.last_id,
             machine: head.machine.clone(),
+            changes: head.changes.clone(),
         };
         if let Some(index) = cx
             .raft

@@ -7,6 +7,7 @@
 //! ```
 
 use bytes::Bytes;
+use rkv_changes::Cause;
 use rkv_messages::MAX_BODY;
 use rkv_messages::groups::{GroupReply, LARGE_BODY_BYTES};
 use rkv_raft::{CommandId, DedupResult, Fault, Proposal, RequestId};
@@ -295,6 +296,13 @@ impl Leader {
             request.reject(rejection, cx.env);
             return false;
         }
+        if self.change_retention.describe(
+            &mut evaluated.outcome,
+            Cause::Command,
+            &evaluated.changed,
+        ) {
+            evaluated.encoded = None;
+        }
         let (encoded, origin) = (evaluated.encoded.take(), request.traits.origin);
         let Some(index) = Leader::propose(request, &mut evaluated.outcome, encoded, cx) else {
             return false;
@@ -335,9 +343,12 @@ impl Leader {
     /// Appends an outcome for which no client waits, and returns its index.
     pub(super) fn append_internal(
         &mut self,
-        evaluated: Evaluated,
+        mut evaluated: Evaluated,
+        cause: Cause,
         cx: &mut RequestContext<'_, '_>,
     ) -> Option<u64> {
+        self.change_retention
+            .describe(&mut evaluated.outcome, cause, &evaluated.changed);
         let index = cx
             .raft
             .propose_internal(cx.env.now, evaluated.outcome.encode())?;

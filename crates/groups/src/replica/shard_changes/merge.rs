@@ -15,17 +15,18 @@ use rkv_raft::message::transfer_allowance_ms;
 use rkv_raft::{GroupId, Sessions};
 use rkv_ring::NodeName;
 use rkv_types::store::key_layout::{replot, slot_of};
-use rkv_types::{KeyPrefix, Table as _};
+use rkv_types::{Entry, KeyPrefix, Table as _};
 use serde::{Deserialize, Serialize};
 
 use super::ShardChanges;
+use crate::changes::retention::SealedLog;
 use crate::evaluate::outcome::Outcome;
 use crate::replica::TaskOutput;
 use crate::replica::context::ReplicaContext;
 use crate::replica::raft_node::RaftNode;
 use crate::shard::Shard;
 use crate::state::State;
-use crate::store::layout::{self, METADATA_KEY_BYTES, METADATA_SLOT, Note};
+use crate::store::layout::{self, CHANGES_SLOT, METADATA_KEY_BYTES, METADATA_SLOT, Note};
 use crate::store::overlay::StoredTable;
 use crate::store::prefix_map::PrefixMap;
 use crate::store::to_msgpack;
@@ -55,6 +56,9 @@ pub(crate) struct Head {
     /// Its state machine and the highest command version so far.
     #[serde(default)]
     pub(crate) machine: Option<(String, u32)>,
+    /// Its change log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) changes: Option<Box<SealedLog>>,
 }
 
 /// The output of the task that reads a sealed group's state.
@@ -81,15 +85,16 @@ impl SealedState {
         Some(SealedState { head, entries })
     }
 
-    /// Returns the state's writes and its sessions; `None` if it is corrupt.
-    pub(crate) fn contents(&self) -> Option<(Outcome, Sessions)> {
-        let (mut writes, mut sessions) = (Vec::new(), Sessions::default());
+    /// Returns the state's writes, sessions and change log; `None` if it is corrupt.
+    pub(crate) fn contents(&self) -> Option<(Outcome, Sessions, Vec<Entry>)> {
+        let (mut writes, mut sessions, mut rows) = (Vec::new(), Sessions::default(), Vec::new());
         for (key, value) in read_items(self.entries.clone()).ok()? {
             match slot_of(&key).0 {
                 METADATA_SLOT if !sessions.load(key.get(METADATA_KEY_BYTES..)?, value.clone()) => {
                     return None;
                 }
                 METADATA_SLOT => {}
+                CHANGES_SLOT => rows.push((key, value)),
                 _ => writes.push((key, Some(value))),
             }
         }
@@ -99,7 +104,7 @@ impl SealedState {
             writes,
             ..Outcome::default()
         };
-        Some((outcome, sessions))
+        Some((outcome, sessions, rows))
     }
 }
 
@@ -129,6 +134,7 @@ impl ShardChanges {
             keys: state.applied.keys,
             last_id: state.applied.last_id,
             time_ms: state.applied.time_ms,
+            changes: state.sealed_log(right).map(Box::new),
             machine: state
                 .running
                 .as_ref()
@@ -138,7 +144,7 @@ impl ShardChanges {
         let sessions = state.sessions.clone();
         env.spawn(TaskLength::Long, move |_| {
             let stored = StoredTable::new(&*store, &location);
-            let entries = read_entries(right, stored, head.shard.first, &sessions);
+            let entries = read_entries(right, stored, &head, &sessions);
             let body = entries.map(|entries| SealedState { head, entries }.encode());
             TaskOutput::SealedState(SealedRead {
                 to,
@@ -174,20 +180,18 @@ impl ShardChanges {
     }
 }
 
-/// Reads the keys from `slot` onwards and adds the sessions. `None` if they cannot be read or are
+/// Reads the keys and the change log, and adds the sessions. `None` if they cannot be read or are
 /// too large.
 fn read_entries(
     group: GroupId,
     stored: StoredTable<'_>,
-    mut slot: u16,
+    head: &Head,
     sessions: &Sessions,
 ) -> Option<Bytes> {
     let mut entries = ItemsWriter::new();
-    while let Some(next) = stored.next_slot(KeyPrefix::default(), slot).ok()? {
-        for (from, to) in layout::slot_ranges(next, stored.prefix_map.prefix_at(next)?) {
-            for (key, value) in stored.store.page(&from, &to, usize::MAX, MAX_BYTES).ok()? {
-                entries.push(&replot(&key, 0), &value);
-            }
+    let mut add = |(from, to): (Bytes, Bytes)| {
+        for (key, value) in stored.store.page(&from, &to, usize::MAX, MAX_BYTES).ok()? {
+            entries.push(&replot(&key, 0), &value);
         }
         if entries.bytes() > MAX_BYTES {
             tracing::warn!(
@@ -197,7 +201,17 @@ fn read_entries(
             );
             return None;
         }
+        Some(())
+    };
+    let mut slot = head.shard.first;
+    while let Some(next) = stored.next_slot(KeyPrefix::default(), slot).ok()? {
+        let ranges = layout::slot_ranges(next, stored.prefix_map.prefix_at(next)?);
+        ranges.into_iter().try_for_each(&mut add)?;
         slot = next + 1;
+    }
+    for track in head.changes.iter().flat_map(|log| &log.tracks) {
+        let key = |row| layout::change_row(stored.prefix_map.notes, track.group, row);
+        add((key(track.start.row), key(track.tail.end.row)))?;
     }
     for (key, value) in sessions.rows() {
         entries.push(&layout::note(0, Note::Session, &key), &value);

@@ -12,6 +12,8 @@ use rkv_ring::NodeName;
 use rkv_storage::{Batch, Op};
 
 use super::ShardChanges;
+use crate::changes::retention::Tail;
+use crate::changes::rows::RecentRows;
 use crate::machine::running::Running;
 use crate::replica::context::ReplicaContext;
 use crate::replica::raft_node::RaftNode;
@@ -58,7 +60,9 @@ impl ShardChanges {
         }
         let nodes: Vec<NodeName> = founders.iter().map(|id| id.site.node.clone()).collect();
         let time_ms = state.applied.time_ms;
-        let upper = state.shard.split_off(at, time_ms, group, nodes);
+        let mut upper = state.shard.split_off(at, time_ms, group, nodes);
+        upper.retention = (state.shard.retention.as_ref())
+            .map(|it| Box::new(it.for_child(raft.group_id().generation, group.generation)));
         state.applied.keys -= keys;
         state.fresh.cut(at);
         let mut prefix_map = (*state.prefix_map).clone();
@@ -81,11 +85,13 @@ impl ShardChanges {
                 applied: Applied {
                     index: 1,
                     keys,
+                    changes: Tail::default(),
                     ..state.applied
                 },
                 shard: upper,
                 sessions,
                 fresh: Layer::default(),
+                recent_changes: RecentRows::default(),
                 machines: state.machines.clone(),
                 running: state.running.as_ref().and_then(Running::for_another),
                 lacks: None,

@@ -1,0 +1,23 @@
+//! A shard's part of the change log, which `rkv_changes` reads.
+//!
+//! Applying an entry with writes also stores its record, in the same batch and as part of the
+//! replicated state. Snapshots therefore carry the log, and any leader can serve it.
+//!
+//! - `retention`: the replicated metadata, and the entry that changes it.
+//! - `rows`: the stored records.
+//! - `writer`: applies entries to the log.
+//! - `trim` and `space`: decide which records to release.
+//! - `page`: reads records and bases.
+//! - `key_changes`: turns a record into the changes that a watch reports.
+//! - `request`: carries the requests of a `Transport`.
+
+mod key_changes;
+pub(crate) mod page;
+mod request;
+pub(crate) mod retention;
+pub(crate) mod rows;
+pub(crate) mod space;
+pub(crate) mod trim;
+pub(crate) mod writer;
+
+pub use request::endpoint_result;
