@@ -16,10 +16,12 @@
 //! - `fan_out`: sends a request to all shards while they split and merge.
 //! - `reader`: merges their replies.
 //! - `status`: retention and the consumers' lag.
+//! - [`mirror`]: applies a base and records to another keyspace.
 
 mod change;
 mod error;
 mod fan_out;
+pub mod mirror;
 mod position;
 pub mod protocol;
 mod reader;

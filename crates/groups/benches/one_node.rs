@@ -82,6 +82,7 @@ impl SingleNode {
             groups: listed,
             retired: Default::default(),
             lets_go: false,
+            read_only: false,
             change_consumers: Default::default(),
             format: rkv_types::Format::V2,
         };

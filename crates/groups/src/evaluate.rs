@@ -5,11 +5,13 @@
 //! - `watches` and `watched_keys`: the conditions of EXEC.
 //! - `scripts`, `script_slots` and `script_trace`: Lua scripts.
 //! - `import`: a keyspace that mirrors a running Redis server.
+//! - `mirror`: a keyspace that is being restored, follows another cluster or is fenced.
 //! - `memory_status`: a shard's usage of `maxmemory`.
 
 pub(crate) mod budget;
 pub(crate) mod import;
 pub(crate) mod memory_status;
+pub(crate) mod mirror;
 pub(crate) mod notifications;
 pub(crate) mod outcome;
 pub(crate) mod script_slots;
@@ -37,6 +39,7 @@ pub use self::scripts::ScriptNode;
 use crate::evaluate::budget::reply_size;
 use crate::evaluate::import::{ImportRole, READ_ONLY};
 use crate::evaluate::memory_status::{MemoryStatus, OUT_OF_MEMORY};
+use crate::evaluate::mirror::{MirrorContext, MirrorRequest};
 use crate::evaluate::notifications::Subscribers;
 use crate::evaluate::outcome::{HEAD_BYTES, Outcome};
 use crate::evaluate::script_trace::Tracer;
@@ -75,13 +78,22 @@ pub(crate) struct EvalContext {
     /// See [`crate::EncodedRequest::without_touching`].
     pub(crate) is_no_touch: bool,
     pub(crate) import: ImportRole,
+    pub(crate) mirror: MirrorContext,
 }
 
 impl EvalContext {
+    /// Returns the error for a client's write; `None` if the shard accepts it.
+    #[inline]
+    fn write_error(&self) -> Option<&'static str> {
+        let import_error = (self.import == ImportRole::Reader).then_some(READ_ONLY);
+        import_error.or(self.mirror.write_error())
+    }
+
+    /// Returns the context of the commands, whose times are data times.
     fn context(&self) -> Context {
         Context {
-            now_ms: self.now_ms,
-            clock_offset: self.clock_offset,
+            now_ms: self.mirror.state.data_ms(self.now_ms),
+            clock_offset: self.clock_offset.shifted(self.mirror.state.shift_ms),
             seed: self.seed,
             last_id: self.last_id,
             limits: self.limits,
@@ -137,6 +149,7 @@ impl Evaluated {
     /// Returns whether the request has any effect besides its replies.
     pub(crate) fn has_effects(&self) -> bool {
         self.outcome.changes()
+            || self.outcome.mirror.is_some()
             || !(self.changed.is_empty() && self.events.is_empty() && self.messages.is_empty())
     }
 }
@@ -282,6 +295,16 @@ pub(crate) fn evaluate_within(
     scripts: Option<&mut Scripts>,
     budget: &Budget,
 ) -> Result<Evaluated, String> {
+    if let Some(mirror_request) = MirrorRequest::of(request) {
+        return mirror_request
+            .evaluate(source, &setting, budget)
+            .map_err(|error| {
+                budget
+                    .exceeded()
+                    .map_or(error, |it| budget::error(it, budget.allowance(), request))
+            });
+    }
+    setting.mirror.admit(request)?;
     let import = import::admit(request, source.table, &setting)?;
     let setting = EvalContext { import, ..setting };
     // The whole request fails, so a transaction stays atomic. The sender splits a batch.
@@ -388,7 +411,10 @@ fn run_commands(
         is_error: matches!(last, Reply::Error(_)),
         ready,
         outcome,
-        ended_ms: made.ended_ms.max(done.ended_ms),
+        ended_ms: made
+            .ended_ms
+            .max(done.ended_ms)
+            .map(|ms| setting.mirror.state.log_ms(ms)),
         dropped: made.dropped,
         changed: done.changed,
         adds_data: done.adds_data,
@@ -479,10 +505,10 @@ impl<'a> Run<'a> {
         args: &[Bytes],
     ) -> Result<Reply, ReadError> {
         Ok(match command {
-            KeyspaceCommand::Flush if self.setting.import == ImportRole::Reader => {
-                Reply::error(READ_ONLY)
-            }
-            KeyspaceCommand::Flush => self.flush(args),
+            KeyspaceCommand::Flush => match self.setting.write_error() {
+                Some(error) => Reply::error(error),
+                None => self.flush(args),
+            },
             KeyspaceCommand::ImportStep if self.at == Some(0) => Reply::OK,
             KeyspaceCommand::ImportStep => Reply::error("ERR a step must begin its request"),
             KeyspaceCommand::ImportPosition => import::position_reply(self.on.table())?,
@@ -538,8 +564,10 @@ impl<'a> Run<'a> {
         if self.is_elsewhere(spec, args) {
             return Ok(Reply::error(CROSSES_SLOTS));
         }
-        if self.setting.import == ImportRole::Reader && spec.writes {
-            return Ok(Reply::error(READ_ONLY));
+        if spec.writes
+            && let Some(error) = self.setting.write_error()
+        {
+            return Ok(Reply::error(error));
         }
         if self.setting.memory.is_out_of_memory && self.at.is_none() && spec.writes {
             if spec.adds_data(args) {
@@ -634,6 +662,7 @@ impl<'a> Run<'a> {
             let end = self.evaluate(&[Bytes::from_static(b"pexpiretime"), key.clone()])?;
             // A field that expires changes its key too.
             let field_end = self.on.next_field_expiry_ms(key)?;
+            let field_end = field_end.map(|ms| self.setting.mirror.state.log_ms(ms));
             ends_ms.push(match end {
                 Reply::Integer(end @ 1..) => {
                     let end_ms = self.setting.clock_offset.to_log(end.unsigned_abs());
@@ -737,6 +766,7 @@ mod tests {
             memory: MemoryStatus::default(),
             is_no_touch: false,
             import: ImportRole::None,
+            mirror: MirrorContext::default(),
         };
         let prefix_map = PrefixMap::new(0..SLOTS, 1);
         let stored = StoredTable::new(&store, &prefix_map);

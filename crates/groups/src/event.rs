@@ -91,6 +91,9 @@ pub struct View {
     pub retired: BTreeSet<u64>,
     /// Whether this node owns nothing and is about to exit. It then accepts no new replicas.
     pub lets_go: bool,
+    /// Whether the cluster is a standby. Its leaders then reject the writes of clients, also to a
+    /// keyspace that is not a mirror yet.
+    pub read_only: bool,
     /// The backups and standby clusters for which the shards retain their changes.
     pub change_consumers: BTreeSet<String>,
     /// The cluster's data format.
@@ -350,6 +353,7 @@ pub(crate) mod tests {
             keyspaces: BTreeSet::from([1 << 32]),
             retired: BTreeSet::new(),
             lets_go: false,
+            read_only: false,
             format: Format::V2,
         }
     }

@@ -117,6 +117,9 @@ impl Job {
             {
                 above.add(u64::MAX, evaluated.outcome.clone());
                 (self.setting.keys, self.setting.last_id) = (above.keys, above.last_id);
+                if let Some(state) = &evaluated.outcome.mirror {
+                    self.setting.mirror.state = **state;
+                }
                 if let Some(is_importing) = evaluated.is_importing {
                     self.setting.import = ImportRole::of_client(is_importing);
                 }

@@ -68,14 +68,14 @@ impl SalvagedShard {
         self.horizon.is_some()
     }
 
-    /// Returns the difference between the log's time and Unix time.
+    /// Returns the difference between stored times and Unix time.
     pub fn clock_offset(&self) -> rkv_types::ClockOffset {
-        rkv_types::ClockOffset(self.shard.clock.offset_ms)
+        rkv_types::ClockOffset(self.shard.clock.offset_ms).shifted(self.shard.mirror.shift_ms)
     }
 
-    /// Returns the log's time in milliseconds.
+    /// Returns the time of the last entry, as it compares with stored times.
     pub fn time_ms(&self) -> u64 {
-        self.time_ms
+        self.shard.mirror.data_ms(self.time_ms)
     }
 
     /// Evaluates a command that only reads, and returns its RESP2 reply. Fails if the key's entries

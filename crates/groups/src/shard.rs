@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
+use rkv_changes::mirror::protocol::MirrorState;
 use rkv_messages::groups::SlotOwner;
 use rkv_raft::{GroupId, LoggedClock};
 use rkv_ring::NodeName;
@@ -56,6 +57,9 @@ pub(crate) struct Shard {
     /// The relation of its log time, and thus of its stored expiry times, to Unix time.
     #[serde(default, skip_serializing_if = "LoggedClock::is_unix")]
     pub(crate) clock: LoggedClock,
+    /// Whether it is a mirror or fenced, and the shift of its stored times.
+    #[serde(default, skip_serializing_if = "MirrorState::is_unused")]
+    pub(crate) mirror: MirrorState,
 }
 
 /// The pending merge for which a group is sealed.
@@ -90,6 +94,7 @@ impl Shard {
             indexed_to: None,
             retention: None,
             clock: LoggedClock::default(),
+            mirror: MirrorState::default(),
         }
     }
 
@@ -150,6 +155,7 @@ impl Shard {
             changed_ms: time_ms,
             indexed_to: self.indexed_to,
             clock: self.clock,
+            mirror: self.mirror,
             ..Shard::of(at..self.end)
         };
         self.gone.push(SlotOwner {
@@ -177,6 +183,7 @@ impl Shard {
         self.gone.retain(|gone| is_behind(&gone));
         self.gone
             .extend(shard.gone.iter().filter(is_behind).cloned());
+        self.mirror.absorb(&shard.mirror);
         self.was.insert(right);
         self.was.extend(&shard.was);
         self.fates.extend(&shard.fates);

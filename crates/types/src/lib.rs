@@ -34,6 +34,7 @@
 //! - `events`: keyspace events.
 //! - [`reclaim`]: expiry, eviction and the deletion of dropped collections.
 //! - `import_position`: the replication position of a keyspace that is being imported.
+//! - [`replay`]: applies the store writes of another keyspace.
 
 pub mod command;
 mod commands;
@@ -46,6 +47,7 @@ mod events;
 mod import_position;
 mod key_scan;
 pub mod reclaim;
+pub mod replay;
 pub mod store;
 pub mod values;
 

@@ -133,6 +133,15 @@ impl State {
         self.applied.changes.last
     }
 
+    /// Ends the history in place of recording an entry. A consumer must not take the partial states
+    /// of an incomplete mirror for those of the keyspace.
+    pub(crate) fn skip_changes(&mut self) {
+        if let Some(mut retention) = self.shard.retention.take() {
+            retention.floor = retention.floor.max(self.restart_floor());
+            self.shard.retention = Some(retention);
+        }
+    }
+
     /// Applies a [`Retain`] entry.
     pub(crate) fn retain_changes(&mut self, group_id: GroupId, retain: Retain, batch: &mut Batch) {
         let floor = match self.recording(group_id) {

@@ -110,7 +110,7 @@ impl Request {
     }
 
     /// Returns whether a command, other than one in a script, may write.
-    fn writes_outside_scripts(&self) -> bool {
+    pub(super) fn writes_outside_scripts(&self) -> bool {
         self.commands
             .iter()
             .any(|args| match KeyspaceCommand::find(args) {

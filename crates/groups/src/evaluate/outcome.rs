@@ -5,13 +5,18 @@
 
 use bytes::{Buf, Bytes};
 use rkv_changes::ChangedKeys;
+use rkv_changes::mirror::protocol::MirrorState;
 use rkv_types::Write;
 
 use crate::request::{put, take};
 
 const EMPTIES: u8 = 1;
+/// The flag for a [`MirrorState`] after the replies.
+const HAS_MIRROR: u8 = 4;
 const PUT: u8 = 1;
 const DELETE: u8 = 0;
+/// An upper bound of the size of an encoded [`MirrorState`].
+const MAX_MIRROR_BYTES: usize = 256;
 /// The size of an encoded outcome without replies or writes.
 pub(crate) const HEAD_BYTES: usize = 1 + 8 + 8 + 4;
 
@@ -26,6 +31,8 @@ pub(crate) struct Outcome {
     pub(crate) last_id: u64,
     /// See [`crate::Replies`].
     pub(crate) replies: Bytes,
+    /// The state after a step of a mirror.
+    pub(crate) mirror: Option<Box<MirrorState>>,
     /// The encoded [`ChangedKeys`]; empty unless the shard keeps a change log.
     pub(crate) changed: Bytes,
     /// The writes, with keys under prefix 0.
@@ -35,7 +42,19 @@ pub(crate) struct Outcome {
 impl Outcome {
     /// Returns whether an entry's body is an outcome.
     pub(crate) fn is_in(body: &[u8]) -> bool {
-        body.first().is_some_and(|tag| *tag <= EMPTIES)
+        body.first()
+            .is_some_and(|tag| tag & !(EMPTIES | HAS_MIRROR) == 0)
+    }
+
+    /// Returns the changed keys and the writes of an encoded outcome; `None` if it is corrupt.
+    pub(crate) fn items(mut body: Bytes) -> Option<Bytes> {
+        let flags = *body.first().filter(|_| body.len() >= HEAD_BYTES)?;
+        body.advance(HEAD_BYTES - size_of::<u32>());
+        take(&mut body)?;
+        if flags & HAS_MIRROR != 0 {
+            take(&mut body)?;
+        }
+        Some(body)
     }
 
     /// Returns an upper bound of the encoded size.
@@ -47,7 +66,8 @@ impl Outcome {
         } else {
             5 + self.changed.len()
         };
-        HEAD_BYTES + self.replies.len() + changed + writes
+        let mirror = self.mirror.as_ref().map_or(0, |_| MAX_MIRROR_BYTES);
+        HEAD_BYTES + self.replies.len() + mirror + changed + writes
     }
 
     /// Returns whether the outcome changes the state.
@@ -57,10 +77,14 @@ impl Outcome {
 
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.bytes());
-        out.push(if self.empties { EMPTIES } else { 0 });
+        let has_mirror = self.mirror.as_ref().map_or(0, |_| HAS_MIRROR);
+        out.push(has_mirror | if self.empties { EMPTIES } else { 0 });
         out.extend_from_slice(&self.keys.to_be_bytes());
         out.extend_from_slice(&self.last_id.to_be_bytes());
         put(&mut out, &self.replies);
+        if let Some(state) = &self.mirror {
+            put(&mut out, &rkv_changes::protocol::encode(state));
+        }
         // The remainder is also that of the entry's change record.
         if !self.changed.is_empty() {
             out.push(ChangedKeys::TAG);
@@ -82,13 +106,17 @@ impl Outcome {
         if bytes.len() < HEAD_BYTES || !Outcome::is_in(&bytes) {
             return None;
         }
+        let flags = bytes.get_u8();
         let mut outcome = Outcome {
-            empties: bytes.get_u8() == EMPTIES,
+            empties: flags & EMPTIES != 0,
             keys: bytes.get_i64(),
             last_id: bytes.get_u64(),
             replies: take(&mut bytes)?,
             ..Outcome::default()
         };
+        if flags & HAS_MIRROR != 0 {
+            outcome.mirror = Some(rmp_serde::from_slice(&take(&mut bytes)?).ok()?);
+        }
         if bytes.first() == Some(&ChangedKeys::TAG) {
             bytes.advance(1);
             outcome.changed = take(&mut bytes)?;
@@ -123,6 +151,7 @@ mod tests {
             empties: true,
             keys: -3,
             last_id: 9,
+            mirror: Some(Box::default()),
             changed: Bytes::from_static(&[0]),
             replies: Bytes::from_static(b":1\r\n"),
             writes: vec![

@@ -162,7 +162,13 @@ impl Groups {
         let usage = leader.usage()?;
         let need = need(ring_group, usage);
         let wait = |text: &str| Some(Err(text.to_owned()));
-        if need == Need::Nothing || ring_group.wish.is_some() {
+        let mirror = self.replicas.get(&group_id)?.state().shard.mirror;
+        let is_allowed = match need {
+            Need::Nothing => false,
+            Need::Split => mirror.allows_split(),
+            Need::Merge => mirror.is_writable(),
+        };
+        if !is_allowed || ring_group.wish.is_some() {
             return None;
         } else if !self.has_rested(now, group_id) {
             return match need {

@@ -44,6 +44,7 @@ impl View {
             keyspaces: strong.iter().map(|(it, _)| group_number(*it)).collect(),
             retired: retired.collect(),
             lets_go: member.is_none_or(|me| me.status == Status::Exiting),
+            read_only: ring.is_read_only(),
             change_consumers: ring.change_log.consumers.clone(),
             format: match ring.format_2 {
                 true => Format::V2,

@@ -15,7 +15,7 @@ use super::context::ReplicaContext;
 use super::digests::Window;
 use super::shard_changes::merge::{Head, SealedState};
 use crate::evaluate::notifications;
-use crate::evaluate::outcome::{HEAD_BYTES, Outcome};
+use crate::evaluate::outcome::Outcome;
 use crate::request::client_writes;
 use crate::shard::entry::ShardEntry;
 use crate::store::detached;
@@ -144,7 +144,7 @@ impl Replica {
     ) -> Option<Bytes> {
         let (index, bytes) = (self.state.applied.index, body.len());
         let (client_writes, body) = client_writes::decode(body)?;
-        let encoded = body.clone();
+        let items = Outcome::items(body.clone())?;
         let outcome = match self.apply_queue.take_prepared() {
             Some(Prepared::Writes(outcome, writes, mut batches)) => {
                 self.before_writing(writes.writes(), env);
@@ -169,12 +169,23 @@ impl Replica {
             self.state
                 .record_reply(id, kept, &client_writes, &replies, batch);
         }
-        let (flushes, items) = (outcome.empties, &encoded[HEAD_BYTES + replies.len()..]);
+        let (flushes, mirror) = (outcome.empties, outcome.mirror.clone());
         self.apply_outcome(outcome, batch, env);
+        if let Some(mirror) = mirror {
+            let before = std::mem::replace(&mut self.state.shard.mirror, *mirror);
+            let is_partial = before.is_incomplete() || mirror.is_incomplete();
+            if is_partial {
+                self.state.skip_changes();
+            }
+            self.state.write_location(batch);
+            if is_partial {
+                return Some(replies);
+            }
+        }
         self.state.record_changes(
             self.raft.group_id(),
             flushes,
-            items,
+            &items,
             batch,
             &mut self.write_queue,
         );

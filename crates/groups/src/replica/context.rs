@@ -63,6 +63,11 @@ impl<'a> ReplicaContext<'a> {
         self.ring_groups.iter().find(|it| it.group == group_id)
     }
 
+    /// See [`View::read_only`].
+    pub(super) fn is_standby(&self) -> bool {
+        self.view.is_some_and(|view| view.read_only)
+    }
+
     /// Runs `work` in a task. The replica receives its output, unless it is gone by then.
     pub(super) fn spawn(
         &mut self,

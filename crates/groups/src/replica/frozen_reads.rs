@@ -279,8 +279,8 @@ fn position(id: u64, cx: &RequestContext<'_, '_>) -> Position {
         holder: Holder { group, node },
         slots: cx.state.shard.bounds(),
         index: cx.state.applied.index,
-        time_ms: cx.log_time_ms(),
-        clock_offset_ms: cx.clock_offset().0,
+        time_ms: cx.state.shard.mirror.data_ms(cx.log_time_ms()),
+        clock_offset_ms: cx.clock_offset().shifted(cx.state.shard.mirror.shift_ms).0,
     }
 }
 
@@ -296,6 +296,9 @@ fn freeze(
             ExclusiveOutput::Frozen(id, single_page(single.serialize()))
         });
         return Contents::Serializing;
+    }
+    if cx.state.shard.mirror.is_loading() {
+        return Contents::Lost("the keyspace is still being loaded".to_owned());
     }
     match cx.env.frozen.freeze(cx.state) {
         Ok(state) => Contents::Keys(state, read_context(false, leader, cx)),

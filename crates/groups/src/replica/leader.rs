@@ -46,6 +46,7 @@ mod writes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rkv_changes::mirror::protocol::MirrorState;
 use rkv_changes::protocol::ShardRequest;
 use rkv_messages::groups::HotKey;
 use rkv_raft::GroupId;
@@ -203,6 +204,12 @@ impl Leader {
         self.may_append() && self.shard.sealed.is_none()
     }
 
+    /// Returns whether the leader may delete or move data. A mirror receives such writes from its
+    /// source, and a fenced shard must stay equal to its mirror.
+    fn owns_data(&self) -> bool {
+        self.shard.mirror.is_writable()
+    }
+
     /// Returns when the leader next has work of its own.
     pub(super) fn due(&self) -> Option<u64> {
         let timers = [
@@ -237,6 +244,9 @@ impl Leader {
             self.indexed_expiry.index_mut().clear();
         }
         self.is_importing = evaluated.is_importing.unwrap_or(self.is_importing);
+        if let Some(state) = &evaluated.outcome.mirror {
+            self.record_mirror_step(**state);
+        }
         // Blocks that the evaluation did not return may be stale.
         self.blocks = evaluated.blocks;
         self.eviction
@@ -253,6 +263,18 @@ impl Leader {
         self.sweep.add(evaluated.dropped);
         self.stats.record(&evaluated.moved);
         self.indexed_expiry.index_mut().record(&evaluated.ttls);
+    }
+
+    fn record_mirror_step(&mut self, state: MirrorState) {
+        let before = std::mem::replace(&mut self.shard.mirror, state);
+        if before.role != state.role {
+            // Steps do not report drop markers, so the shard is searched once it is writable.
+            self.sweep = Sweep::default();
+        }
+        if before.shift_ms != state.shift_ms {
+            // The recorded accesses are in data time.
+            self.eviction = LeaderEviction::default();
+        }
     }
 
     /// Records appended writes that come from no evaluation.

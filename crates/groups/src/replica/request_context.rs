@@ -14,6 +14,7 @@ use super::stats::ReplicaStats;
 use super::timeline::Timeline;
 use crate::evaluate::import::ImportRole;
 use crate::evaluate::memory_status::MemoryStatus;
+use crate::evaluate::mirror::MirrorContext;
 use crate::evaluate::{EvalContext, Evaluated};
 use crate::event::ListedGroup;
 use crate::job::{Job, JobRequest, Visibility};
@@ -46,6 +47,7 @@ impl RequestContext<'_, '_> {
     pub(super) fn next_eval_context(&mut self) -> EvalContext {
         let (group_id, env) = (self.raft.group_id(), &*self.env);
         let may_split = |it: &ListedGroup| it.group == group_id && it.policy.most() > 1;
+        let applied = EvalContext::at(self.state, group_id, self.clock_offset(), env.limits);
         EvalContext {
             now_ms: self.log_time_ms(),
             seed: self.evaluator.next_seed(),
@@ -55,7 +57,12 @@ impl RequestContext<'_, '_> {
                 settings: self.evaluator.eviction(),
                 ..MemoryStatus::default()
             },
-            ..EvalContext::at(self.state, group_id, self.clock_offset(), env.limits)
+            mirror: MirrorContext {
+                is_standby: env.is_standby(),
+                fault: env.fault,
+                ..applied.mirror
+            },
+            ..applied
         }
     }
 
@@ -116,6 +123,11 @@ impl EvalContext {
             memory: MemoryStatus::default(),
             is_no_touch: false,
             import: ImportRole::None,
+            mirror: MirrorContext {
+                state: state.shard.mirror,
+                is_upgraded: state.shard.first_unindexed().is_none(),
+                ..MirrorContext::default()
+            },
         }
     }
 }

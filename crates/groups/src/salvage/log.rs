@@ -101,6 +101,9 @@ impl Replay<'_, '_> {
                 let Some(outcome) = body.and_then(|(_, body)| Outcome::decode(body, None)) else {
                     return Ok(false);
                 };
+                if let Some(mirror) = outcome.mirror {
+                    state.shard.mirror = *mirror;
+                }
                 if outcome.empties {
                     state.prefix_map = state.prefix_map.emptied(self.prefixes.allocate());
                 }

@@ -17,6 +17,7 @@ mod large;
 mod local_reads;
 mod machine_keys;
 mod machine_states;
+mod mirror;
 mod partitions;
 mod renamed;
 mod scrub;

@@ -65,6 +65,8 @@ pub(crate) struct World {
     keyspaces: Keyspaces,
     epoch: u64,
     format: Format,
+    is_standby: bool,
+    consumers: BTreeSet<String>,
     row: Vec<String>,
     /// Overrides `row` for the shards whose home is in each quarter of the slots.
     rows: [Option<Vec<String>>; 4],
@@ -129,6 +131,8 @@ impl World {
             keyspaces: Keyspaces::default(),
             epoch: 1,
             format: Format::V2,
+            is_standby: false,
+            consumers: BTreeSet::new(),
             rows: Default::default(),
             fault: Fault::None,
             row: row.iter().map(|&node| node.to_owned()).collect(),
@@ -332,7 +336,8 @@ impl World {
                 .collect(),
             retired: self.retired(),
             lets_go: self.removed.contains(name),
-            change_consumers: Default::default(),
+            read_only: self.is_standby,
+            change_consumers: self.consumers.clone(),
             format: self.format,
         }
     }
@@ -370,6 +375,12 @@ impl World {
     /// Sets the ring's data format.
     pub(crate) fn set_format(&mut self, format: Format) {
         self.format = format;
+        self.list();
+    }
+
+    /// Sets the consumer of the change log, and whether the cluster is a standby.
+    pub(crate) fn set_change_log(&mut self, consumer: &str, is_standby: bool) {
+        (self.consumers, self.is_standby) = ([consumer.to_owned()].into(), is_standby);
         self.list();
     }
 

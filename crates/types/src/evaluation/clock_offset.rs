@@ -10,6 +10,11 @@ use crate::Context;
 pub struct ClockOffset(pub i64);
 
 impl ClockOffset {
+    /// Returns the offset of a time that is `shift_ms` ahead of the log time.
+    pub fn shifted(self, shift_ms: i64) -> ClockOffset {
+        ClockOffset(self.0.saturating_add(shift_ms))
+    }
+
     /// Converts a Unix time to log time.
     pub fn to_log(self, unix_ms: u64) -> u64 {
         unix_ms.saturating_add_signed(self.0)

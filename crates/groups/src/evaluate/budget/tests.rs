@@ -136,6 +136,7 @@ impl Data {
             memory: Default::default(),
             is_no_touch: false,
             import: crate::evaluate::import::ImportRole::None,
+            mirror: Default::default(),
         };
         let prefix_map = PrefixMap::new(0..SLOTS, 1);
         let stored = StoredTable::new(&self.store, &prefix_map).metered(budget);

@@ -182,6 +182,9 @@ impl ChangeReads {
                     read_records(&rows.map_err(read_failed)?, &read, view.frontier)
                 });
             }
+            Op::Scan(_) if state.shard.mirror.is_incomplete() => Err(Error::Unavailable(
+                "the keyspace is still being loaded".to_owned(),
+            )),
             Op::Scan(cursor) => {
                 let scan = StateScan::of(state);
                 return self.spawn(request, None, cx, move || {

@@ -26,7 +26,7 @@ pub(super) struct Pressure {
     pub(super) keys: u64,
     /// Whether deleted collections are about to free space.
     pub(super) is_purging: bool,
-    /// Nothing is evicted during an import.
+    /// Nothing is evicted during an import, from a mirror or behind a fence.
     pub(super) is_importing: bool,
 }
 

@@ -49,7 +49,7 @@ impl Leader {
     /// Runs the periodic scans of a Redis keyspace: for unfinished purges, and in format 1 for
     /// expired keys.
     pub(crate) fn scan(&mut self, cx: &mut RequestContext<'_, '_>) {
-        if self.has_machine || cx.state.running.is_some() {
+        if self.has_machine || cx.state.running.is_some() || !self.owns_data() {
             return;
         }
         self.sweep.find_unfinished(self.shard.slots(), cx.state);
@@ -80,7 +80,7 @@ impl Leader {
             Format::V1 => self.expiry_scan.is_idle(last_index, log_ms),
             Format::V2 => self.expiry_delay(log_ms).is_none(),
         };
-        self.sweep.is_idle(&self.shard) && is_expiry_idle
+        (self.sweep.is_idle(&self.shard) || !self.owns_data()) && is_expiry_idle
     }
 
     // ---- purges and relocations -----------------------------------------------------------------
@@ -110,7 +110,8 @@ impl Leader {
     }
 
     fn relocate(&mut self, cx: &mut RequestContext<'_, '_>) {
-        let is_due = self.relocation.is_due(cx.state.applied.index) && self.may_write();
+        let is_due =
+            self.relocation.is_due(cx.state.applied.index) && self.may_write() && self.owns_data();
         // The copy needs space on the replicas.
         if !is_due || cx.space.rejection().is_some() {
             return;
@@ -128,9 +129,21 @@ impl Leader {
 
     // ---- expiry in format 2 ---------------------------------------------------------------------
 
+    /// Returns the data time up to which keys are deleted. Without that right, the leader still loads
+    /// and counts the index.
+    fn expiry_clock_ms(&self, log_ms: u64) -> u64 {
+        match self.owns_data() {
+            true => self.shard.mirror.data_ms(log_ms),
+            false => 0,
+        }
+    }
+
     fn expiry_delay(&self, log_ms: u64) -> Option<u64> {
         let is_indexed = self.format() >= Format::V2 && !self.has_machine && !self.is_importing;
-        is_indexed.then(|| self.indexed_expiry.delay(&self.shard, log_ms))?
+        is_indexed.then(|| {
+            self.indexed_expiry
+                .delay(&self.shard, self.expiry_clock_ms(log_ms))
+        })?
     }
 
     fn schedule_expiry(&mut self, cx: &mut RequestContext<'_, '_>) {
@@ -166,7 +179,7 @@ impl Leader {
     /// Takes one step and returns the pause before the next.
     fn take_expiry_step(&mut self, cx: &mut RequestContext<'_, '_>) -> Result<u64, ReadError> {
         let context = Context {
-            now_ms: cx.log_time_ms(),
+            now_ms: self.expiry_clock_ms(cx.log_time_ms()),
             last_id: self.unapplied.last_id,
             format: Format::V2,
             ..Context::default()
@@ -235,7 +248,8 @@ impl Leader {
 
     /// Returns the mean expiry time of the keys with a TTL, once they have been counted.
     pub(crate) fn mean_expiry_ms(&self) -> Option<u64> {
-        self.indexed_expiry.index().totals()?.mean_expiry_ms()
+        let data_ms = self.indexed_expiry.index().totals()?.mean_expiry_ms()?;
+        Some(self.shard.mirror.log_ms(data_ms))
     }
 
     /// Returns the progress of the index's backfill, while it is incomplete.
@@ -252,7 +266,7 @@ impl Leader {
         Pressure {
             keys: self.key_count(),
             is_purging: self.sweep.backlog() > 0,
-            is_importing: self.is_importing,
+            is_importing: self.is_importing || !self.owns_data(),
         }
     }
 
@@ -270,9 +284,9 @@ impl Leader {
         let (slots, keys) = (self.shard.slots(), self.key_count());
         match self.has_machine {
             true => self.eviction = LeaderEviction::default(),
-            false => self
-                .eviction
-                .follow(settings, slots, keys, || raft.log_time_ms(now)),
+            false => self.eviction.follow(settings, slots, keys, || {
+                self.shard.mirror.data_ms(raft.log_time_ms(now))
+            }),
         }
     }
 
@@ -300,7 +314,10 @@ impl Leader {
     }
 
     fn take_eviction_step(&mut self, cx: &mut RequestContext<'_, '_>) {
-        let (keys, now_ms) = (self.key_count(), cx.log_time_ms());
+        let (keys, now_ms) = (
+            self.key_count(),
+            self.shard.mirror.data_ms(cx.log_time_ms()),
+        );
         let choose = |table: &Layered<'_>| self.eviction.choose_victims(table, keys, now_ms);
         let pause = match cx.state.read_under(&self.unapplied.layer, choose) {
             Ok(victims) if victims.is_empty() => return,

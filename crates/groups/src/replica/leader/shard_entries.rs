@@ -53,7 +53,8 @@ impl Leader {
         // A single-state machine cannot be split.
         let is_settled = cx.raft.is_settled() && !cx.state.is_in_memory();
         let is_valid = self.shard.can_split(at) && !self.shard.has_founded(group);
-        is_settled && is_valid && self.may_change_shard(cx.raft) && !self.is_importing
+        let is_allowed = !self.is_importing && self.shard.mirror.allows_split();
+        is_settled && is_valid && self.may_change_shard(cx.raft) && is_allowed
     }
 
     /// Proposes to move the slots from `at` onwards, which have `keys` keys, to `group`. With
@@ -116,6 +117,7 @@ impl Leader {
     pub(crate) fn seal(&mut self, left: u64, plan_id: u32, cx: &mut RequestContext<'_, '_>) {
         if self.may_change_shard(cx.raft)
             && self.shard.sealed.is_none()
+            && self.owns_data()
             && let Some(index) = append(
                 &ShardEntry::Seal {
                     left,
@@ -161,11 +163,17 @@ impl Leader {
         if !self.may_change_shard(cx.raft) {
             return;
         }
+        if !self.owns_data() {
+            return self.decline(plan_id, cx);
+        }
         let head = &sealed.head;
+        let (left_mirror, right_mirror) = (self.shard.mirror, head.shard.mirror);
         // Within a millisecond, the changes of this shard sort before the neighbour's.
-        let is_behind = cx.log_time_ms() < head.time_ms + u64::from(head.changes.is_some());
+        let is_behind = cx.log_time_ms() < head.time_ms + u64::from(head.changes.is_some())
+            || left_mirror.data_ms(cx.log_time_ms()) < right_mirror.data_ms(head.time_ms);
         // Stored expiry times of one timeline would be wrong in another.
         let is_other_timeline = head.shard.clock.is_detached
+            || left_mirror.shift_ms.abs_diff(right_mirror.shift_ms) > MAX_SKEW_MS
             || cx.clock_offset().0.abs_diff(head.shard.clock.offset_ms) > MAX_SKEW_MS;
         if self.shard.fates.contains_key(&plan_id) || is_behind && !is_other_timeline {
             // Time must not go back for its keys. The clock soon catches up, and the state is

@@ -97,10 +97,11 @@ impl Sweep {
     pub(super) fn find_unfinished(&mut self, slots: Range<u16>, state: &State) {
         let first = self.slot.max(slots.start);
         let (layers, stored) = (&[&state.fresh], state.table());
-        let next_used = |slot| Layered { layers, stored }.next_used_slot(slot);
+        let table = Layered { layers, stored };
+        let next_used = |slot| table.next_used_slot(slot);
         let end = visit_used(first..slots.end, MAX_SLOTS_PER_STEP, next_used, |slot| {
             let (from, to) = rkv_types::notes(KeyPrefix::default(), slot);
-            for (marker, _) in stored.range(&from, &to, PAGE)? {
+            for (marker, _) in table.range(&from, &to, PAGE)? {
                 if !self.markers.contains(&marker) {
                     self.markers.push_back(marker);
                 }

@@ -17,6 +17,7 @@ use rkv_types::Budget;
 use super::Leader;
 use super::background_eval::RunningJob;
 use super::unlogged::UnloggedReplies;
+use crate::evaluate::mirror::STANDBY;
 use crate::evaluate::outcome::Outcome;
 use crate::evaluate::{EvalContext, Evaluated, Source, budget, evaluate_within};
 use crate::job::{JobRequest, JobResult, Visibility};
@@ -130,6 +131,7 @@ impl Leader {
         let mut context = cx.next_eval_context();
         self.complete_context(&mut context);
         (context.index, context.slots) = (cx.raft.last(), self.shard.bounds());
+        context.mirror.state = self.shard.mirror;
         (context.keys, context.last_id) = (self.unapplied.keys, self.unapplied.last_id);
         context
     }
@@ -307,8 +309,13 @@ impl Leader {
         let Some(index) = Leader::propose(request, &mut evaluated.outcome, encoded, cx) else {
             return false;
         };
+        let owned_data = self.owns_data();
         cx.count(&evaluated);
         self.record_appended(index, evaluated);
+        if owned_data && !self.owns_data() {
+            // Blocked pops can no longer succeed. Their retries fail, and reads block again.
+            self.blocked.redirect_outside(&(0..0), cx.pending, cx.env);
+        }
         if let (Some(log), Some(origin)) = (&mut self.changed.log, origin) {
             log.set_origin(index, origin);
         }
@@ -388,6 +395,9 @@ impl Leader {
         // Another leader may have executed the command during the check.
         if let Some((reply, body)) = self.session_reply(&request, cx) {
             return request.reply(reply, body, cx.env);
+        }
+        if cx.env.is_standby() {
+            return request.fail(STANDBY, cx.env);
         }
         let version = match version {
             Ok(Some(version)) => version,

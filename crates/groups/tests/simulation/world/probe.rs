@@ -146,8 +146,13 @@ impl World {
 
     /// Reports the wall clock to all nodes, as the server does once a second.
     pub(crate) fn report_clocks(&mut self) {
+        self.report_wrong_clocks(0);
+    }
+
+    /// Like [`World::report_clocks`], with clocks that are ahead by `error_ms`.
+    pub(crate) fn report_wrong_clocks(&mut self, error_ms: i64) {
         for name in NODES {
-            let unix_ms = 1_700_000_000_000 + self.now / MS;
+            let unix_ms = self.unix_ms().saturating_add_signed(error_ms);
             self.step(name, Event::Clock(Some(unix_ms)));
         }
     }

@@ -1,0 +1,309 @@
+//! Keeps a mirror up to date with a running keyspace, one bounded round at a time.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkv_ring::slot::SLOTS;
+use serde::{Deserialize, Serialize};
+
+use super::applier::{Mirror, Owner};
+use super::error::MirrorError;
+use super::protocol::MirrorState;
+use super::shards::{Status, conflict, status};
+use super::source::Source;
+use super::switchover::Fence;
+use crate::protocol::cursor_slot;
+use crate::{Error, Position, Reader, Transport};
+
+/// Approximate size of the records of one round.
+const PAGE_BYTES: usize = 4 << 20;
+/// Interval between acknowledgements, and between reads of records while a base is copied.
+const ACKNOWLEDGE_INTERVAL_MS: u64 = 1_000;
+/// Interval at which the source's clocks and sharding are compared with the mirror's.
+const ALIGN_INTERVAL_MS: u64 = 10_000;
+
+/// The state of a mirror after a round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The source's position that all shards have reached.
+    pub position: Position,
+    /// Whether some shard still rejects reads.
+    pub is_loading: bool,
+    /// The share of the slots that has been copied, while a base is.
+    pub copied_percent: Option<u8>,
+    /// An estimate of how long ago the source was at `position`.
+    pub lag_ms: u64,
+}
+
+impl Progress {
+    /// Returns whether the mirror has all changes of a fenced source.
+    pub fn has_reached(&self, fence: &Fence) -> bool {
+        !self.is_loading && fence.is_reached_at(self.position)
+    }
+}
+
+/// Follows one keyspace. A new follower resumes from the positions that the mirror has stored, but
+/// starts an unfinished base again.
+pub struct Follower {
+    owner: Owner,
+    consumer: String,
+    /// The reader, and the transport that it was created for.
+    reader: Option<(Arc<dyn Transport>, Reader)>,
+    session: Option<Session>,
+}
+
+/// The work on one base and the records after it. Times are those of the target's transport.
+struct Session {
+    mirror: Mirror,
+    /// `None` once the base has ended.
+    scan: Option<BaseScan>,
+    /// The source's shards, and when they were read.
+    source: (Status, u64),
+    /// Whether the last read has left records behind.
+    has_more: bool,
+    /// When the source was last at the mirror's position.
+    current_at: u64,
+    acknowledge_at: u64,
+    align_at: u64,
+}
+
+struct BaseScan {
+    /// `None` after the last page.
+    cursor: Option<Bytes>,
+    end: Position,
+}
+
+impl Follower {
+    /// Returns a follower that acknowledges as `consumer`. With `replaces_data`, it also takes over
+    /// a keyspace that has keys of its own, and deletes them.
+    pub fn new(epoch: u64, consumer: impl Into<String>, replaces_data: bool) -> Follower {
+        Follower {
+            owner: Owner::Follower {
+                epoch,
+                replaces_data,
+            },
+            consumer: consumer.into(),
+            reader: None,
+            session: None,
+        }
+    }
+
+    /// Copies a page of the base if one is needed, and applies the next records, waiting up to
+    /// `wait_ms` for one. Begins a new base if the source no longer retains the mirror's position.
+    /// A call may be cancelled, and repeated after any error.
+    pub async fn advance(
+        &mut self,
+        source: &Arc<dyn Transport>,
+        target: &Arc<dyn Transport>,
+        wait_ms: u64,
+    ) -> Result<Progress, MirrorError> {
+        match self.run_round(source, target, wait_ms).await {
+            Err(MirrorError::Replaced | MirrorError::Gap { .. }) => {
+                self.session = None;
+                Err(conflict())
+            }
+            result => result,
+        }
+    }
+
+    async fn run_round(
+        &mut self,
+        source: &Arc<dyn Transport>,
+        target: &Arc<dyn Transport>,
+        wait_ms: u64,
+    ) -> Result<Progress, MirrorError> {
+        self.reader
+            .take_if(|(transport, _)| !Arc::ptr_eq(transport, source));
+        let new_reader = || {
+            (
+                source.clone(),
+                Reader::new(source.clone()).with_page_bytes(PAGE_BYTES),
+            )
+        };
+        let (_, reader) = self.reader.get_or_insert_with(new_reader);
+        let session = match &mut self.session {
+            Some(session) => session,
+            empty => empty.insert(Session::open(self.owner, None, reader, source, target).await?),
+        };
+        session.align(source, target).await?;
+        session.copy_page(reader, target).await?;
+        match session
+            .apply_page(reader, target, &self.consumer, wait_ms)
+            .await
+        {
+            Err(MirrorError::Request(Error::Compacted { .. })) => {
+                let compacted = Some(session.mirror.position());
+                *session = Session::open(self.owner, compacted, reader, source, target).await?;
+            }
+            result => result?,
+        }
+        Ok(session.progress(target.now_ms()))
+    }
+}
+
+impl Session {
+    /// Resumes the mirror, or begins a base if there is none or it is at the `compacted` position.
+    /// Another follower may have advanced it and released that position, which needs no base.
+    async fn open(
+        owner: Owner,
+        compacted: Option<Position>,
+        reader: &mut Reader,
+        source: &Arc<dyn Transport>,
+        target: &Arc<dyn Transport>,
+    ) -> Result<Session, MirrorError> {
+        let source = (status(source).await?, target.now_ms());
+        let status = status(target).await?;
+        let resumed = Mirror::resume(owner, &status).filter(|it| Some(it.position()) != compacted);
+        let (mirror, scan) = match resumed {
+            Some(mirror) => (mirror, None),
+            None => {
+                let (description, start) = (Source::of(&source.0)?, reader.latest().await?);
+                let mirror = Mirror::begin_as(owner, status, target, &description, start).await?;
+                (
+                    mirror,
+                    Some(BaseScan {
+                        cursor: Some(Bytes::new()),
+                        end: start,
+                    }),
+                )
+            }
+        };
+        Ok(Session {
+            mirror,
+            scan,
+            source,
+            has_more: true,
+            current_at: 0,
+            acknowledge_at: 0,
+            align_at: 0,
+        })
+    }
+
+    /// Returns the source's log time when its shards were last read.
+    fn source_log_ms(&self) -> u64 {
+        self.source
+            .0
+            .shards
+            .iter()
+            .map(|it| it.log_ms)
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Follows changes of the source's clocks and sharding, if that is due.
+    async fn align(
+        &mut self,
+        source: &Arc<dyn Transport>,
+        target: &Arc<dyn Transport>,
+    ) -> Result<(), MirrorError> {
+        if target.now_ms() < self.align_at {
+            return Ok(());
+        }
+        // Records may span slots until the mirror has reached a time at which the source did not.
+        let may_span_slots = self.source.0.shards.iter().any(|it| it.spans_slots)
+            || self.mirror.position().ms < self.source_log_ms();
+        let before = self.mirror.status.read_again(target).await?;
+        self.source = (self.source.0.read_again(source).await?, target.now_ms());
+        self.mirror.status.refresh(target).await?;
+        let (source, after) = (Source::of(&self.source.0)?, &self.mirror.status.shards);
+        if source.needs_single_shard && after.len() > 1 {
+            return Err(MirrorError::NeedsSingleShard);
+        }
+        let mut shifts = Vec::new();
+        for (before, after) in before
+            .shards
+            .iter()
+            .zip(after)
+            .filter(|(a, b)| a.slots == b.slots)
+        {
+            shifts.extend(
+                source
+                    .corrected_shift(before, after)
+                    .map(|ms| (after.slots, ms)),
+            );
+        }
+        self.mirror
+            .converge(target, |shard, state| {
+                let shift = shifts.iter().find(|(slots, _)| *slots == shard.slots);
+                Ok(shard.step_to(MirrorState {
+                    shift_ms: shift.map_or(state.shift_ms, |(_, ms)| *ms),
+                    is_single_shard: source.needs_single_shard
+                        || state.is_single_shard && may_span_slots,
+                    ..state
+                }))
+            })
+            .await?;
+        self.align_at = target.now_ms() + ALIGN_INTERVAL_MS;
+        Ok(())
+    }
+
+    /// Copies the next page of the base, if there is one.
+    async fn copy_page(
+        &mut self,
+        reader: &mut Reader,
+        target: &Arc<dyn Transport>,
+    ) -> Result<(), MirrorError> {
+        let Some(scan) = &mut self.scan else {
+            return Ok(());
+        };
+        if let Some(cursor) = scan.cursor.clone() {
+            let page = reader.scan(cursor).await?;
+            // The page counts even if its step fails, because that may have been applied.
+            scan.end = scan.end.max(page.position);
+            self.mirror.load(target, &page.entries).await?;
+            scan.cursor = page.next;
+        }
+        if scan.cursor.is_none() {
+            self.mirror.end_base(target, scan.end).await?;
+            self.scan = None;
+        }
+        Ok(())
+    }
+
+    /// Applies and acknowledges the next records. It also does so during a base, which could
+    /// otherwise outlast the source's retention.
+    async fn apply_page(
+        &mut self,
+        reader: &mut Reader,
+        target: &Arc<dyn Transport>,
+        consumer: &str,
+        wait_ms: u64,
+    ) -> Result<(), MirrorError> {
+        if self.scan.is_some() && !self.has_more && target.now_ms() < self.acknowledge_at {
+            return Ok(());
+        }
+        let after = self.mirror.position();
+        let wait_ms = if self.mirror.status.is_loading() {
+            0
+        } else {
+            wait_ms
+        };
+        let page = reader.read_records(after, wait_ms).await?;
+        let read_at = target.now_ms();
+        self.mirror
+            .apply(target, after, &page.items, page.through)
+            .await?;
+        (self.has_more, self.current_at) = (page.has_more, read_at);
+        if read_at >= self.acknowledge_at {
+            self.acknowledge_at = read_at + ACKNOWLEDGE_INTERVAL_MS;
+            reader.acknowledge(consumer, self.mirror.position()).await?;
+        }
+        Ok(())
+    }
+
+    fn progress(&self, now_ms: u64) -> Progress {
+        let position = self.mirror.position();
+        let slot = |scan: &BaseScan| scan.cursor.as_deref().map_or(SLOTS, cursor_slot);
+        let percent = |scan| (100 * u32::from(slot(scan)) / u32::from(SLOTS)) as u8;
+        let source_ms = self.source_log_ms() + now_ms.saturating_sub(self.source.1);
+        Progress {
+            position,
+            is_loading: self.mirror.status.is_loading(),
+            copied_percent: self.scan.as_ref().map(percent),
+            lag_ms: match self.has_more {
+                true => source_ms.saturating_sub(position.ms),
+                false => now_ms.saturating_sub(self.current_at),
+            },
+        }
+    }
+}
