@@ -6,10 +6,12 @@
 //! - [`scrub`]: those of scrubs and rebuilds
 //! - [`live_import`]: those that mirror a running Redis server
 //! - [`raft`]: those that inspect and control Raft groups
+//! - [`backup`]: those of continuous backup
 //! - [`snapshot`]: the point in time of a backup
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
+pub mod backup;
 mod compat;
 pub mod databases;
 #[cfg(feature = "json")]

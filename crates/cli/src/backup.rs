@@ -5,7 +5,7 @@
 //! backup. All layers are sorted in the same key order, so both writing and restoring are streaming
 //! merges.
 //!
-//! - [`directory`]: the on-disk format and the manifest
+//! - [`directory`]: the on-disk format and the manifest; [`bucket`] keeps them on S3
 //! - [`writer`]: writes a new layer
 //! - [`layers`]: reads all layers as one
 //! - [`digest`]: the count and the digest of the keys; [`contents`] verifies them
@@ -14,8 +14,11 @@
 //! - [`user_state`]: machines and services
 //! - [`offline`]: writes a backup without a node
 //! - [`omitted`]: the data that a backup does not include
+//! - [`continuous`]: continuous backups, which have another format
 
+mod bucket;
 mod contents;
+pub(crate) mod continuous;
 mod digest;
 mod directory;
 mod layers;
@@ -27,13 +30,15 @@ mod user_state;
 mod writer;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::ffi::OsString;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use rkv_api::databases::Databases;
 use rkv_api::documents::{Keyspace, KeyspaceRequest, Keyspaces};
 use rkv_api::live_import::ImportPosition;
+use rkv_backup::time;
+use rkv_config::backup::Location;
 use rkv_records::RequiredLimits;
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
 use rkv_ring::keyspace::{Eviction, STRONG_NAME};
@@ -48,17 +53,26 @@ use crate::import::sender::{ImportTotals, Sender};
 use crate::output::progress::Progress;
 use crate::output::{table, time_format};
 use crate::{Global, Outcome, now_ms};
+use continuous::ContinuousBackup;
+use continuous::restore::RestoreOptions;
 use directory::{BackupDir, KeyspaceBackup};
 use layers::{KeyOrder, Layers};
 use omitted::Omission;
 use user_state::is_user_state;
 use writer::{BackupWriter, CheckpointInterval};
 
+/// How far `--at` may be ahead of the local clock.
+const MAX_CLOCK_SKEW_MS: u64 = 5_000;
+
 /// The arguments of `rkv backup`.
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
-    /// Backup directory: empty, new, or containing an earlier backup
-    dir: PathBuf,
+    /// Backup directory or s3://BUCKET/PREFIX: empty, new, or containing an earlier backup
+    #[arg(required_unless_present = "continuous")]
+    dir: Option<OsString>,
+    /// Control the continuous backup to the nodes' backup.url
+    #[arg(long, value_name = "ACTION", ignore_case = true, conflicts_with_all = ["dir", "keyspace", "rate", "no_snapshot", "check"])]
+    continuous: Option<continuous::Action>,
     /// Back up only this keyspace [default: all]
     #[arg(long, value_name = "K")]
     keyspace: Option<String>,
@@ -82,8 +96,18 @@ impl BackupArgs {
 /// The arguments of `rkv restore`.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// Backup directory
-    dir: PathBuf,
+    /// Backup directory or s3://BUCKET/PREFIX
+    #[arg(required_unless_present = "abandon")]
+    dir: Option<OsString>,
+    /// Time in a continuous backup, such as 2026-12-27T09:30:00Z or "10m ago" [default: the latest]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    at: Option<String>,
+    /// Delete the current keys of the keyspaces that a continuous backup restores
+    #[arg(long)]
+    replace: bool,
+    /// End the interrupted restore of a continuous backup, leaving keyspace K empty and writable
+    #[arg(long, value_name = "K", conflicts_with_all = ["dir", "at", "replace", "keyspace", "name", "overwrite", "rate"])]
+    abandon: Option<String>,
     /// Restore only this keyspace [default: all]
     #[arg(long, value_name = "K")]
     keyspace: Option<String>,
@@ -155,11 +179,50 @@ fn no_such_keyspace(name: &str, among: &str) -> Failure {
     )
 }
 
-/// `rkv backup DIR`.
-pub(crate) fn backup(global: &Global, args: &BackupArgs) -> Result<Outcome, Failure> {
-    if args.check {
-        return check(global, args);
+/// Parses the argument DIR. An error of clap would quote it, including a password in a URL.
+fn parse_location(dir: Option<&OsString>) -> Result<Location, Failure> {
+    let location = Location::parse(dir.cloned().unwrap_or_default());
+    location.map_err(|problem| Failure::usage(format!("DIR {problem}")))
+}
+
+/// Parses `--at`.
+fn parse_time(text: &str) -> Result<u64, Failure> {
+    let now_ms = now_ms();
+    match time::parse(text, now_ms).map_err(Failure::usage)? {
+        at_ms if at_ms > now_ms + MAX_CLOCK_SKEW_MS => {
+            let (at, now) = (time::format(at_ms), time::format(now_ms));
+            Err(Failure::usage(format!(
+                "the time {at} is in the future; it is now {now}"
+            )))
+        }
+        at_ms => Ok(at_ms),
     }
+}
+
+/// `rkv backup`.
+pub(crate) fn backup(global: &Global, args: &BackupArgs) -> Result<Outcome, Failure> {
+    if let Some(action) = args.continuous {
+        return continuous::control(global, action);
+    }
+    let location = parse_location(args.dir.as_ref())?;
+    match (ContinuousBackup::open(&location)?, args.check) {
+        (None, false) => take_backup(global, args, &location),
+        (None, true) => check(global, args, &location),
+        (Some(backup), true) => {
+            continuous::check::run(global.output(), &backup, args.keyspace.as_deref())
+        }
+        (Some(_), false) => {
+            let text = format!("{location} contains a continuous backup: specify another location");
+            Err(Failure::new(Kind::Refused, "no_backup", text))
+        }
+    }
+}
+
+fn take_backup(
+    global: &Global,
+    args: &BackupArgs,
+    location: &Location,
+) -> Result<Outcome, Failure> {
     let node = global.node()?;
     let all: Keyspaces = node.get_json("/v1/keyspaces")?;
     let omitted = match args.keyspace {
@@ -171,7 +234,7 @@ pub(crate) fn backup(global: &Global, args: &BackupArgs) -> Result<Outcome, Fail
     if let Some(name) = args.keyspace.as_ref().filter(|_| keyspaces.is_empty()) {
         return Err(no_such_keyspace(name, "that could be backed up"));
     }
-    let mut dir = BackupDir::open_for_writing(&args.dir)?;
+    let mut dir = BackupDir::write_to(location)?;
     if args.keyspace.is_none() {
         dir.manifest.omitted.clone_from(&omitted);
     }
@@ -215,18 +278,18 @@ pub(crate) fn backup(global: &Global, args: &BackupArgs) -> Result<Outcome, Fail
         ));
         results.push(json!({"name": name, "keys": keys, "taken_at_ms": taken_at_ms, "written_bytes": written, "point_in_time": is_point_in_time}));
     }
-    report(global, &args.dir, (results, text), &omitted)
+    report(global, location, (results, text), &omitted)
 }
 
 /// Prints the result of a backup, check or restore: the keyspaces as JSON or text, then the
 /// omissions.
 fn report(
     global: &Global,
-    dir: &Path,
+    location: &Location,
     (keyspaces, text): (Vec<Value>, String),
     omitted: &[Omission],
 ) -> Result<Outcome, Failure> {
-    let document = json!({"ok": true, "folder": dir, "keyspaces": keyspaces, "omitted": omitted});
+    let document = json!({"ok": true, "folder": location.to_string(), "keyspaces": keyspaces, "omitted": omitted});
     let text = || text + &omitted::describe(omitted);
     global.output().result(&document.to_string(), text)?;
     Ok(Outcome::Done)
@@ -324,8 +387,8 @@ fn verify(global: &Global, dir: &BackupDir, name: &str) -> Result<(u64, Required
     Ok((read, required))
 }
 
-fn check(global: &Global, args: &BackupArgs) -> Result<Outcome, Failure> {
-    let dir = BackupDir::open_for_reading(&args.dir)?;
+fn check(global: &Global, args: &BackupArgs, location: &Location) -> Result<Outcome, Failure> {
+    let dir = BackupDir::read_from(location)?;
     let (mut text, mut results) = (String::new(), Vec::new());
     for (name, stored) in selected_keyspaces(&dir, args.keyspace.as_ref())? {
         let (bytes, required) = verify(global, &dir, &name)?;
@@ -338,13 +401,45 @@ fn check(global: &Global, args: &BackupArgs) -> Result<Outcome, Failure> {
         results.push(json!({"name": name, "taken_at_ms": taken_at_ms, "bytes": bytes, "point_in_time": stored.is_point_in_time(), "required_key_bytes": required.key_bytes, "required_value_bytes": required.value_bytes}));
     }
     let omitted = dir.omitted(args.keyspace.as_ref());
-    report(global, &args.dir, (results, text), omitted)
+    report(global, location, (results, text), omitted)
 }
 
 /// `rkv restore DIR`.
 pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Failure> {
+    if let Some(keyspace) = &args.abandon {
+        return continuous::restore::abandon(global, keyspace);
+    }
+    let at_ms = args.at.as_deref().map(parse_time).transpose()?;
+    let location = parse_location(args.dir.as_ref())?;
+    let Some(backup) = ContinuousBackup::open(&location)? else {
+        return restore_layers(global, args, &location);
+    };
+    if args.overwrite {
+        let text = "a continuous backup cannot be merged with existing keys: use --replace or --as";
+        return Err(Failure::usage(text));
+    }
+    let options = RestoreOptions {
+        at_ms,
+        keyspace: args.keyspace.as_deref(),
+        new_name: args.name.as_deref(),
+        replace: args.replace,
+        bytes_per_s: args.rate,
+    };
+    continuous::restore::run(global.output(), &global.node()?, &backup, options)?
+        .print(global.output())
+}
+
+fn restore_layers(
+    global: &Global,
+    args: &RestoreArgs,
+    location: &Location,
+) -> Result<Outcome, Failure> {
+    if args.at.is_some() || args.replace {
+        let text = format!("{location} has no continuous backup, which --at and --replace need");
+        return Err(Failure::new(Kind::Refused, "no_backup", text));
+    }
     let node = global.node()?;
-    let dir = BackupDir::open_for_reading(&args.dir)?;
+    let dir = BackupDir::read_from(location)?;
     let keyspaces = selected_keyspaces(&dir, args.keyspace.as_ref())?;
     if args.name.is_some() && keyspaces.len() > 1 {
         let names: Vec<&str> = keyspaces.iter().map(|(name, _)| name.as_str()).collect();
@@ -387,7 +482,7 @@ pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Fa
     for (name, stored) in &keyspaces {
         let (to, taken_at_ms) = (to(name), stored.taken_at_ms().unwrap_or(0));
         let sent = restore_keyspace(global, &node, &dir, stored, &to, &mut rate)?;
-        restore_properties(&node, &to, stored)?;
+        restore_properties(&node, &to, &stored.properties)?;
         if sent.keys > 0 && catalog.keyspaces.iter().all(|it| it.name != to) {
             user_state::restore_policy(&node, &to, stored)?;
         }
@@ -402,7 +497,7 @@ pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Fa
         );
     }
     let omitted = dir.omitted(args.keyspace.as_ref());
-    report(global, &args.dir, (results, text), omitted)
+    report(global, location, (results, text), omitted)
 }
 
 /// Creates the keyspace if it does not exist. Fails if it contains keys, unless `overwrite` is set.
@@ -466,7 +561,11 @@ fn ensure_empty(node: &Node, name: &str) -> Result<(), Failure> {
 
 /// Applies `quorum=strict` and the memory limit to a keyspace that existed before the restore and
 /// lacks them, as a built-in one does. Its applications would otherwise silently lose them.
-fn restore_properties(node: &Node, name: &str, stored: &KeyspaceBackup) -> Result<(), Failure> {
+fn restore_properties(
+    node: &Node,
+    name: &str,
+    stored: &BTreeMap<String, String>,
+) -> Result<(), Failure> {
     let all: Keyspaces = node.get_json("/v1/keyspaces")?;
     let Some(existing) = all.keyspaces.iter().find(|it| it.name == name) else {
         return Ok(());
@@ -475,7 +574,7 @@ fn restore_properties(node: &Node, name: &str, stored: &KeyspaceBackup) -> Resul
         true => &Eviction::PROPERTIES,
         false => &["quorum"],
     };
-    let mut properties = stored.properties.clone();
+    let mut properties = stored.clone();
     properties
         .retain(|it, _| names.contains(&it.as_str()) && !existing.properties.contains_key(it));
     if !properties.is_empty() {

@@ -156,7 +156,7 @@ Examples:
     /// Inspect the Raft groups of a keyspace, choose their members, or force an election
     #[command(subcommand)]
     Raft(raft::Command),
-    /// Take a full or incremental backup of a running cluster
+    /// Take a full, incremental or continuous backup of a running cluster
     #[command(after_help = "\
 The backup contains every write acknowledged before the time that it reports. All Raft keyspaces
 are read at one point in time. If DIR contains an earlier backup, only the changes are written. An
@@ -164,7 +164,8 @@ interrupted backup leaves that one intact. Every file has a checksum.
 
 Examples:
   rkv backup /mnt/backup/rkv
-  rkv backup /mnt/backup/rkv --rate 20M
+  rkv backup s3://acme/daily --rate 20M   Uses the AWS_* environment variables
+  rkv backup --continuous start           Upload all changes of Raft keyspaces to backup.url
   rkv backup /mnt/backup/rkv --check      Verify the backup and report a corrupt file")]
     Backup {
         #[command(flatten)]
@@ -173,10 +174,11 @@ Examples:
     /// Restore a backup into a cluster of any size
     #[command(after_help = "\
 Expiry times are preserved, and keys that have already expired are skipped. If a restore is
-interrupted, run it again with --overwrite.
+interrupted, run it again with --overwrite, or with --replace for a continuous backup.
 
 Examples:
   rkv restore /mnt/backup/rkv
+  rkv restore s3://acme/rkv --at '10m ago'
   rkv restore /mnt/backup/rkv --keyspace orders --as orders-of-monday")]
     Restore {
         #[command(flatten)]

@@ -8,6 +8,7 @@ mod corruption;
 mod load;
 mod nodes;
 mod resp;
+mod undo;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -136,6 +137,8 @@ impl Demo<'_> {
             self.section("Corrupting a Raft replica on disk");
             self.corrupt_and_repair()?;
         }
+        self.section("Undoing a FLUSHALL");
+        self.undo_flushall(dir)?;
         self.section("Shutting down");
         self.stop_nodes()
     }
@@ -601,7 +604,16 @@ impl Demo<'_> {
         fetch: impl Fn() -> Result<T, Failure>,
         passed: impl Fn(&T) -> bool,
     ) -> Result<T, Failure> {
-        let until = Instant::now() + POLL_TIMEOUT;
+        self.poll_within(POLL_TIMEOUT, fetch, passed)
+    }
+
+    fn poll_within<T>(
+        &self,
+        timeout: Duration,
+        fetch: impl Fn() -> Result<T, Failure>,
+        passed: impl Fn(&T) -> bool,
+    ) -> Result<T, Failure> {
+        let until = Instant::now() + timeout;
         loop {
             let observed = fetch()?;
             if passed(&observed) || Instant::now() >= until {

@@ -8,7 +8,7 @@ use rkv_ring::PartitionCount;
 use toml::Value;
 
 use super::{coerce, user};
-use crate::duration;
+use crate::{backup, duration};
 
 /// The value of `listen.sentinel` that disables the listener.
 pub(crate) const OFF: &str = "off";
@@ -33,6 +33,8 @@ pub enum Kind {
     Text,
     /// The path of a file or directory.
     Path,
+    /// An `s3://` URL or an absolute path.
+    BackupUrl,
     /// `host:port`.
     Address,
     /// `host:port`, or `off`.
@@ -148,6 +150,8 @@ pub const KEYS: &[Key] = &[
     required("transfers.grace_s", Kind::Seconds(0, 31_536_000)),
     required("clock.max_drift_ms", Kind::Millis(1, 86_400_000)),
     required("delete.grace_s", Kind::Seconds(0, 3_153_600_000)),
+    optional("backup.url", Kind::BackupUrl),
+    required("backup.retention_s", Kind::Seconds(10, 3_153_600_000)),
     required("log.format", Kind::Word(&["text", "json"])),
     required("log.level", Kind::Filter),
 ];
@@ -216,6 +220,7 @@ impl Kind {
             (Kind::Text | Kind::Path | Kind::Secret, Value::String(it)) if !it.is_empty() => {
                 Ok(Value::String(it))
             }
+            (Kind::BackupUrl, Value::String(it)) => backup::check_url(&it).map(|()| it.into()),
             (Kind::Address, Value::String(it)) => {
                 address(&it)?;
                 Ok(Value::String(it))
@@ -299,6 +304,7 @@ impl Kind {
             Kind::Name => "a name of letters, digits and `-_.@`, at most 64".into(),
             Kind::Text => "a non-empty string".into(),
             Kind::Path => "a path".into(),
+            Kind::BackupUrl => backup::ALLOWED_URLS.into(),
             Kind::Address => "`host:port`, such as \"127.0.0.1:6379\"".into(),
             Kind::AddressOrOff => "`host:port` or `off`".into(),
             Kind::Addresses => "a list of `host:port`, such as [\"10.0.0.1:7379\"]".into(),

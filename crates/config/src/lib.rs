@@ -10,6 +10,7 @@
 //! - [`layers`]: merges defaults, file, environment and `--set`
 //! - `coerce`, [`duration`], [`text`]: accepted spellings of values, and file encodings
 //! - [`url`]: URLs in place of paths
+//! - [`backup`]: continuous backup, and the locations of backups
 //! - [`secret`], `user`: secrets and Redis users
 //! - [`listener_auth`], `strength`, `exposure`, `tls`, `certificates`: security checks of the
 //!   listeners
@@ -20,6 +21,7 @@
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
+pub mod backup;
 #[cfg(feature = "tls")]
 mod certificates;
 mod coerce;
@@ -90,6 +92,8 @@ pub struct Config {
     pub clock: Clock,
     /// Deleted keys.
     pub delete: Delete,
+    /// Continuous backup.
+    pub backup: backup::Backup,
     /// Logging.
     pub log: Log,
 }

@@ -2,9 +2,11 @@
 //!
 //! - `export`, `import`: all keys of a keyspace, read and written through `records`
 //! - `live_import`: the replication stream of a Redis server
+//! - `backup`: continuous backup, and the steps of its restore
 //! - `databases`: the keyspaces of the Redis databases, and the function libraries
 //! - `rdb_export`: a snapshot of the Redis databases as an RDB file, for the Redis listener
 
+pub(crate) mod backup;
 pub(crate) mod databases;
 pub(crate) mod export;
 pub(crate) mod import;

@@ -57,7 +57,7 @@ pub use listener::{Timeouts, serve};
 pub use metrics::NodeParts;
 pub use telemetry::run_telemetry;
 
-use bulk::{databases, export, import, live_import};
+use bulk::{backup, databases, export, import, live_import};
 use cluster::{
     bootstrap, can_stop, change, compact, handoff, members, plan, repair, ring, scrub, settled,
     transfers, upgrade,
@@ -187,6 +187,11 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
             "/functions",
             get(databases::libraries).post(databases::load_library),
         )
+        .route("/backup", get(backup::show))
+        .route("/backup/start", post(backup::start))
+        .route("/backup/stop", post(backup::stop))
+        .route("/restore/prepare", post(backup::prepare_restore))
+        .route("/restore/step", post(backup::restore_step))
         .route("/export", get(export::show))
         .route("/snapshot", get(export::snapshot))
         .route("/import", post(import::import))

@@ -37,6 +37,8 @@ pub struct NodeParts {
     pub redis_handle: rkv_redis::RedisHandle,
     /// The Raft groups that serve strong keyspaces.
     pub strong: Option<Arc<Strong>>,
+    /// Continuous backup.
+    pub backup: Option<Arc<rkv_backup::service::BackupService>>,
     /// Starts compactions.
     pub compactor: Option<Arc<rkv_server::Compactor>>,
     /// Starts scrubs.

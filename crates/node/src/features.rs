@@ -20,6 +20,11 @@ pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
             "http",
             !listen.http.is_empty() && !cfg!(feature = "http"),
         ),
+        (
+            "backup.url",
+            "http",
+            config.backup.url.is_some() && !cfg!(feature = "http"),
+        ),
         ("tls.cert_file", "tls", has_tls && !cfg!(feature = "tls")),
     ];
     let missing = is_missing

@@ -119,6 +119,7 @@ impl Listeners {
             &context,
             &mut tasks,
         );
+        http::run_backup(&context, &mut tasks);
         let http = self.http;
         let health = http.map(|it| http::serve(it, &context, metrics, &mut tasks));
         Serving {

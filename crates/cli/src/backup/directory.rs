@@ -3,17 +3,24 @@
 //! The manifest lists every file with its length and checksum, and ends with its own checksum. It
 //! is replaced atomically, after the files that it lists have been synced. An interrupted backup
 //! therefore leaves the previous one intact, and the manifest records where to resume.
+//!
+//! A bucket has the same files. Each data file is written to a temporary directory, and moved to the
+//! bucket when it is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rkv_api::snapshot::ShardPosition;
+use rkv_config::backup::Location;
 use rkv_server::data_dir::permissions;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tempfile::TempDir;
 
+use super::bucket::Bucket;
 use super::digest::Contents;
 use super::omitted::Omission;
 use crate::failure::{Failure, Kind};
@@ -112,11 +119,38 @@ impl KeyspaceBackup {
 /// An open backup directory. If opened for writing, it is locked until dropped.
 #[derive(Debug)]
 pub(super) struct BackupDir {
+    /// The directory, or the URL of `bucket`.
     path: PathBuf,
+    bucket: Option<Arc<Bucket>>,
+    staging: Option<Staging>,
     pub(super) manifest: Manifest,
     /// Whether changes to the manifest stay in memory. See [`BackupDir::atomically`].
     is_deferred: bool,
     _lock: Option<Lock>,
+}
+
+/// The state of a writer to a bucket.
+#[derive(Debug)]
+struct Staging {
+    dir: TempDir,
+    /// A random number that distinguishes its manifests and files from those of other writers.
+    writer: u32,
+}
+
+/// A data file that has not been opened yet.
+pub(super) struct FileSource {
+    /// Its path or URL.
+    pub(super) path: PathBuf,
+    object: Option<(Arc<Bucket>, String)>,
+}
+
+impl FileSource {
+    pub(super) fn open(&self) -> io::Result<Box<dyn Read>> {
+        Ok(match &self.object {
+            Some((bucket, name)) => Box::new(bucket.reader(name)?),
+            None => Box::new(File::open(&self.path)?),
+        })
+    }
 }
 
 /// A locked file, which is unlocked when dropped. Closing it would not suffice while a child
@@ -153,7 +187,77 @@ pub(super) fn corrupt(path: &Path, problem: &str) -> Failure {
     failure("damaged", text)
 }
 
+fn unrelated_contents(path: &Path) -> Failure {
+    let text = format!(
+        "{} is not empty and contains no backup: specify an empty directory",
+        path.display()
+    );
+    failure("no_backup", text)
+}
+
+fn no_manifest(path: &Path) -> Failure {
+    let text = format!(
+        "{} contains no backup: {MANIFEST} is missing",
+        path.display()
+    );
+    failure("no_backup", text)
+}
+
 impl BackupDir {
+    /// Like [`BackupDir::open_for_writing`], for a directory or a bucket.
+    pub(super) fn write_to(location: &Location) -> Result<BackupDir, Failure> {
+        if let Location::Directory(path) = location {
+            return BackupDir::open_for_writing(path);
+        }
+        let mut dir = BackupDir::open_bucket(location, |bucket, path| {
+            let listing = bucket.list()?;
+            match listing.objects.is_empty() && listing.prefixes.is_empty() {
+                true => Ok(Manifest {
+                    format: FORMAT,
+                    ..Manifest::default()
+                }),
+                false => Err(unrelated_contents(path)),
+            }
+        })?;
+        dir.staging = Some(Staging {
+            dir: TempDir::with_prefix("rkv-backup-")
+                .map_err(|error| io_failure(&std::env::temp_dir(), &error))?,
+            writer: getrandom::u32().map_err(|error| Failure::internal(error.to_string()))?,
+        });
+        dir.save()?;
+        dir.delete_unlisted_files()?;
+        Ok(dir)
+    }
+
+    /// Like [`BackupDir::open_for_reading`], for a directory or a bucket.
+    pub(super) fn read_from(location: &Location) -> Result<BackupDir, Failure> {
+        match location {
+            Location::Directory(path) => BackupDir::open_for_reading(path),
+            Location::S3 { .. } => {
+                BackupDir::open_bucket(location, |_, path| Err(no_manifest(path)))
+            }
+        }
+    }
+
+    fn open_bucket(
+        location: &Location,
+        without_manifest: impl FnOnce(&Bucket, &Path) -> Result<Manifest, Failure>,
+    ) -> Result<BackupDir, Failure> {
+        let (bucket, path) = (Bucket::open(location)?, PathBuf::from(location.to_string()));
+        let manifest = match bucket.read_manifest(MANIFEST)? {
+            Some(text) => parse(path.join(MANIFEST), &text)?,
+            None => without_manifest(&bucket, &path)?,
+        };
+        Ok(BackupDir {
+            path,
+            bucket: Some(bucket),
+            staging: None,
+            manifest,
+            is_deferred: false,
+            _lock: None,
+        })
+    }
+
     /// Opens and locks a directory for writing, creating it if necessary. Fails if it is locked or
     /// contains something other than a backup.
     pub(super) fn open_for_writing(path: &Path) -> Result<BackupDir, Failure> {
@@ -164,11 +268,7 @@ impl BackupDir {
             .next()
             .is_none();
         if !is_empty && !lock.exists() && !path.join(MANIFEST).exists() {
-            let text = format!(
-                "{} is not empty and contains no backup: specify an empty directory",
-                path.display()
-            );
-            return Err(failure("no_backup", text));
+            return Err(unrelated_contents(path));
         }
         // This fails on a mount point of another user; the files in it are private all the same.
         let _ = permissions::restrict(path);
@@ -190,6 +290,8 @@ impl BackupDir {
         };
         let dir = BackupDir {
             path: path.to_owned(),
+            bucket: None,
+            staging: None,
             manifest,
             is_deferred: false,
             _lock: Some(Lock(file)),
@@ -201,14 +303,12 @@ impl BackupDir {
     /// Opens an existing backup for reading.
     pub(super) fn open_for_reading(path: &Path) -> Result<BackupDir, Failure> {
         if !path.join(MANIFEST).exists() {
-            let text = format!(
-                "{} contains no backup: {MANIFEST} is missing",
-                path.display()
-            );
-            return Err(failure("no_backup", text));
+            return Err(no_manifest(path));
         }
         Ok(BackupDir {
             path: path.to_owned(),
+            bucket: None,
+            staging: None,
             manifest: read(path)?,
             is_deferred: false,
             _lock: None,
@@ -225,6 +325,37 @@ impl BackupDir {
 
     pub(super) fn path_of(&self, name: &str) -> PathBuf {
         self.path.join(name)
+    }
+
+    pub(super) fn source(&self, name: &str) -> FileSource {
+        FileSource {
+            path: self.path_of(name),
+            object: self.bucket.clone().map(|bucket| (bucket, name.to_owned())),
+        }
+    }
+
+    /// Returns the local path and the name for the next file of `layer`.
+    pub(super) fn new_file(&self, keyspace: &str, layer: &Layer) -> (PathBuf, String) {
+        let (dir, first) = match &self.staging {
+            Some(staging) => (staging.dir.path(), staging.writer as usize),
+            None => (self.path.as_path(), 0),
+        };
+        // An earlier backup may have the same timestamp, and other keyspaces the same file names.
+        let mut names = (first + layer.files.len()..)
+            .map(|number| file_name(keyspace, layer.taken_at_ms, number));
+        let name = names.find(|name| !dir.join(name).exists());
+        let name = name.expect("the range is unbounded");
+        (dir.join(&name), name)
+    }
+
+    /// Moves a complete file to the bucket, if there is one. An empty file keeps its name reserved.
+    pub(super) fn publish(&self, path: &Path, name: &str) -> Result<(), Failure> {
+        if let Some(bucket) = &self.bucket {
+            let failed = |error| io_failure(path, &error);
+            bucket.upload(name, File::open(path).map_err(failed)?)?;
+            fs::write(path, []).map_err(failed)?;
+        }
+        Ok(())
     }
 
     /// Runs `change`, and then saves the manifest once. If `change` fails, the backup stays as it was.
@@ -251,7 +382,12 @@ impl BackupDir {
         let mut text = serde_json::to_string(&self.manifest)
             .map_err(|error| Failure::internal(error.to_string()))?;
         text.push('\n');
-        let trailer = json!({"blake3": blake3::hash(text.as_bytes()).to_hex().as_str()});
+        let mut trailer = json!({"blake3": blake3::hash(text.as_bytes()).to_hex().as_str()});
+        if let (Some(bucket), Some(staging)) = (&self.bucket, &self.staging) {
+            // An object's version is a hash of its contents.
+            trailer["writer"] = staging.writer.into();
+            return bucket.write_manifest(MANIFEST, format!("{text}{trailer}\n").into());
+        }
         let (path, new) = (self.path_of(MANIFEST), self.path_of("manifest.new"));
         let write = || {
             let mut file = permissions::create_file(&new)?;
@@ -280,6 +416,11 @@ impl BackupDir {
             .flat_map(|it| &it.files)
             .map(|it| it.name.as_str())
             .collect();
+        if let Some(bucket) = &self.bucket {
+            let mut names = bucket.list()?.objects;
+            names.retain(|name| is_data_file(name) && !named.contains(name.as_str()));
+            return bucket.delete(MANIFEST, &names);
+        }
         let entries = fs::read_dir(&self.path).map_err(|error| io_failure(&self.path, &error))?;
         for entry in entries.flatten() {
             let name = entry.file_name();
@@ -309,7 +450,7 @@ impl BackupDir {
         });
         for data_file in layers.flat_map(|layer| &layer.files) {
             let path = self.path_of(&data_file.name);
-            match checksum(&path) {
+            match self.source(&data_file.name).open().and_then(hash) {
                 Ok((bytes, _)) if bytes != data_file.bytes => {
                     let problem = format!("found {bytes} bytes, expected {}", data_file.bytes);
                     return Err(corrupt(&path, &problem));
@@ -329,7 +470,7 @@ impl BackupDir {
 }
 
 /// Returns the name of a data file.
-pub(super) fn file_name(keyspace: &str, taken_at_ms: u64, number: usize) -> String {
+fn file_name(keyspace: &str, taken_at_ms: u64, number: usize) -> String {
     // The name of a service may contain any character.
     let is_portable = |c: char| c.is_alphanumeric() || "._-".contains(c);
     let keyspace = keyspace.replace(|c| !is_portable(c), "_");
@@ -349,7 +490,11 @@ fn is_data_file(name: &str) -> bool {
 
 /// Returns the length and the BLAKE3 hash of a file.
 pub(super) fn checksum(path: &Path) -> io::Result<(u64, String)> {
-    let (mut file, mut hasher) = (File::open(path)?, blake3::Hasher::new());
+    hash(File::open(path)?)
+}
+
+fn hash(mut file: impl Read) -> io::Result<(u64, String)> {
+    let mut hasher = blake3::Hasher::new();
     let (mut chunk, mut bytes) = (vec![0; 1 << 20], 0);
     loop {
         match file.read(&mut chunk)? {
@@ -363,6 +508,12 @@ pub(super) fn checksum(path: &Path) -> io::Result<(u64, String)> {
 }
 
 fn read(dir: &Path) -> Result<Manifest, Failure> {
+    let path = dir.join(MANIFEST);
+    let text = fs::read(&path).map_err(|error| io_failure(&path, &error))?;
+    parse(path, &text)
+}
+
+fn parse(path: PathBuf, text: &[u8]) -> Result<Manifest, Failure> {
     #[derive(Deserialize)]
     struct Trailer {
         blake3: String,
@@ -371,8 +522,6 @@ fn read(dir: &Path) -> Result<Manifest, Failure> {
     struct Format {
         format: u32,
     }
-    let path = dir.join(MANIFEST);
-    let text = fs::read(&path).map_err(|error| io_failure(&path, &error))?;
     let end = text
         .iter()
         .position(|byte| *byte == b'\n')

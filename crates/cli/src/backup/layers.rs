@@ -3,14 +3,13 @@
 //! All layers are in the same [`KeyOrder`], so only one line per layer is kept in memory.
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
 
 use bytes::Bytes;
 use rkv_records::{json, position, service};
 
-use super::directory::{BackupDir, DataFile, Layer, SERVICE_RULE, io_failure};
+use super::directory::{BackupDir, DataFile, FileSource, Layer, SERVICE_RULE, io_failure};
 use crate::failure::Failure;
 
 /// Converts between the keys of an export and the sort keys that it is ordered by.
@@ -90,8 +89,8 @@ impl Layers {
 /// A cursor over the lines of one layer.
 pub(super) struct Lines {
     /// The files that have not been opened yet.
-    files: VecDeque<PathBuf>,
-    file: Option<(PathBuf, BufReader<File>)>,
+    files: VecDeque<FileSource>,
+    file: Option<(PathBuf, BufReader<Box<dyn Read>>)>,
     line: Vec<u8>,
     /// The sort key of `line`, or `None` at the end of the layer.
     sort_key: Option<Bytes>,
@@ -103,9 +102,7 @@ impl Lines {
         let is_before = |data_file: &&DataFile| data_file.until.is_some_and(|until| until <= from);
         let files = layer.files.iter().skip_while(is_before);
         let mut lines = Lines {
-            files: files
-                .map(|data_file| dir.path_of(&data_file.name))
-                .collect(),
+            files: files.map(|data_file| dir.source(&data_file.name)).collect(),
             file: None,
             line: Vec::new(),
             sort_key: None,
@@ -127,13 +124,15 @@ impl Lines {
             let (path, file) = match &mut self.file {
                 Some(file) => file,
                 None => {
-                    let Some(path) = self.files.pop_front() else {
+                    let Some(source) = self.files.pop_front() else {
                         self.sort_key = None;
                         return Ok(());
                     };
-                    let file = File::open(&path).map_err(|error| io_failure(&path, &error))?;
+                    let file = source
+                        .open()
+                        .map_err(|error| io_failure(&source.path, &error))?;
                     self.file
-                        .insert((path, BufReader::with_capacity(256 << 10, file)))
+                        .insert((source.path, BufReader::with_capacity(256 << 10, file)))
                 }
             };
             self.line.clear();

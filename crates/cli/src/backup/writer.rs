@@ -16,7 +16,7 @@ use rkv_server::data_dir::permissions;
 
 use super::digest::{Contents, KeyDigest};
 use super::directory::{
-    BackupDir, Checkpoint, DataFile, KeyspaceBackup, Layer, checksum, file_name, io_failure,
+    BackupDir, Checkpoint, DataFile, KeyspaceBackup, Layer, checksum, io_failure,
 };
 use super::layers::{KeyOrder, Layers};
 use crate::failure::Failure;
@@ -325,13 +325,8 @@ impl<'a> BackupWriter<'a> {
 
     fn write(&mut self, line: &[u8]) -> Result<(), Failure> {
         if self.out.is_none() {
-            let layer = &self.begun.layer;
-            // An earlier backup may have the same timestamp.
-            let mut names = (layer.files.len()..)
-                .map(|number| file_name(&self.keyspace, layer.taken_at_ms, number));
-            let is_free = |name: &String| !self.dir.path_of(name).exists();
-            let name = names.find(is_free).expect("the range is unbounded");
-            self.out = Some(OutputFile::create(self.dir.path_of(&name), name)?);
+            let (path, name) = self.dir.new_file(&self.keyspace, &self.begun.layer);
+            self.out = Some(OutputFile::create(path, name)?);
         }
         let out = self.out.as_mut().expect("the file was created above");
         out.write(line)
@@ -354,6 +349,7 @@ impl<'a> BackupWriter<'a> {
         let flushed = out.flush().and_then(|()| out.file.sync_all());
         let summed = flushed.and_then(|()| checksum(&out.path));
         let (bytes, blake3) = summed.map_err(|error| io_failure(&out.path, &error))?;
+        self.dir.publish(&out.path, &out.name)?;
         self.written += bytes;
         self.marked = 0;
         self.begun.layer.files.push(DataFile {

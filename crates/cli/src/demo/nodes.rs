@@ -22,6 +22,9 @@ use crate::failure::Failure;
 /// The number of nodes in the demo.
 pub(super) const COUNT: usize = 3;
 
+/// The directory of the continuous backup, beside the data directories.
+pub(super) const BACKUP_DIR: &str = "backup";
+
 /// Timeout for a node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -233,10 +236,12 @@ impl NodeInfo {
             ..
         } = self;
         // A JSON string is a valid TOML string, including its escapes.
+        let backup = serde_json::Value::from(data.with_file_name(BACKUP_DIR).to_string_lossy());
         let data = serde_json::Value::from(data.to_string_lossy());
         format!(
             "[node]\nname = \"{name}\"\ndata_dir = {data}\n\n[ring]\npartitions = 16\n\n[listen]\nredis = \"{redis}\"\n\
-             peer = \"{peer}\"\nhttp = \"{http}\"\n\n[storage]\nbackend = \"{backend}\"\n\n[transfers]\ngrace_s = 1\n"
+             peer = \"{peer}\"\nhttp = \"{http}\"\n\n[storage]\nbackend = \"{backend}\"\n\n[transfers]\ngrace_s = 1\n\n\
+             [backup]\nurl = {backup}\n"
         )
     }
 

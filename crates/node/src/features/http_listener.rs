@@ -18,6 +18,8 @@ impl NodeState {
     pub(crate) fn set_let_go(&self) {}
 }
 
+pub(crate) fn run_backup(_: &ListenerContext<'_>, _: &mut JoinSet<()>) {}
+
 pub(crate) fn serve<RedisMetrics>(
     _: TcpListener,
     _: &ListenerContext<'_>,

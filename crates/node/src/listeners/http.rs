@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rkv_backup::service::BackupService;
 pub(crate) use rkv_http::NodeState;
 use rkv_http::{AllowedHosts, FaultsHandle, Http, NodeParts, Timeouts};
 use rkv_redis::{RedisHandle, RedisMetrics};
@@ -10,6 +11,26 @@ use tokio::task::JoinSet;
 
 use crate::listeners::ListenerContext;
 use crate::tls;
+
+fn backup_service(context: &ListenerContext<'_>) -> Arc<BackupService> {
+    let (node_core, strong) = (context.node.node_core(), context.node.strong());
+    BackupService::new(
+        context.config.backup.clone(),
+        node_core.clone(),
+        strong.clone(),
+    )
+}
+
+/// Adds the task of continuous backup to `tasks`. It also runs if the listener is disabled.
+pub(crate) fn run_backup(context: &ListenerContext<'_>, tasks: &mut JoinSet<()>) {
+    let (service, mut stopped) = (backup_service(context), context.stopped.clone());
+    tasks.spawn(async move {
+        tokio::select! {
+            () = service.run() => {}
+            _ = stopped.wait_for(|stop| *stop) => {}
+        }
+    });
+}
 
 /// Adds the listener's task to `tasks`, and returns the state that its health checks report.
 pub(crate) fn serve(
@@ -27,6 +48,7 @@ pub(crate) fn serve(
         redis_handle,
         strong: Some(node.strong().clone()),
         memory: config.memory_budget(),
+        backup: Some(backup_service(context)),
         compactor: Some(node.compactor().clone()),
         scrubber: Some(node.scrubber().clone()),
         telemetry: Some(node.telemetry_peers().clone()),

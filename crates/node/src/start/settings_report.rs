@@ -18,6 +18,9 @@ pub(crate) fn publish(config: &Config, settings: &Settings, node_core: &NodeCore
         names.sort_unstable();
         values.insert("sentinel.names".to_owned(), names.join(","));
     }
+    let (url, retention_s) = (config.backup.url.as_deref(), config.backup.retention_s);
+    values.insert("backup.url".to_owned(), url.unwrap_or("unset").to_owned());
+    values.insert("backup.retention_s".to_owned(), retention_s.to_string());
     let view = node_core.view();
     for warning in drift::ignored_values(view.ring(), view.me(), &values) {
         tracing::warn!("{warning}");

@@ -17,7 +17,7 @@ pub type Values = BTreeMap<String, String>;
 const UNSET: &str = "unset";
 
 /// The keys that should be equal on all members, each with the consequence of a difference.
-const SHARED_KEYS: [(&str, &str); 9] = [
+const SHARED_KEYS: [(&str, &str); 11] = [
     ("default.n", "reads may miss writes"),
     ("default.r", "reads may miss writes"),
     ("default.w", "reads may miss writes"),
@@ -42,6 +42,8 @@ const SHARED_KEYS: [(&str, &str); 9] = [
         "delete.grace_s",
         "a node that returns late may bring deleted keys back",
     ),
+    ("backup.url", "continuous backup fails on some nodes"),
+    ("backup.retention_s", "the shortest retention may apply"),
 ];
 
 /// Returns the values of `settings` that this module compares. The front ends add their own.

@@ -1,0 +1,45 @@
+//! The documents of continuous backup.
+
+use serde::{Deserialize, Serialize};
+
+/// The response of `GET /v1/backup`, and of starting and stopping.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupStatus {
+    /// Whether continuous backup has been started.
+    pub enabled: bool,
+    /// The node's `backup.url`.
+    pub url: Option<String>,
+    /// The node's `backup.retention_s`.
+    pub retention_s: u64,
+    /// The node's Unix time.
+    pub now_ms: u64,
+    /// The covered keyspaces that have been used. Only `GET` lists them, and only while enabled.
+    pub keyspaces: Vec<KeyspaceSpan>,
+    /// The quorum keyspaces and state machines, which are not covered.
+    pub omitted: Vec<String>,
+}
+
+/// The Unix times of a keyspace's backup since its last gap. Both are null until it has a base.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyspaceSpan {
+    /// The keyspace.
+    pub name: String,
+    /// The first restorable time.
+    pub from_ms: Option<u64>,
+    /// The last restorable time.
+    pub to_ms: Option<u64>,
+}
+
+/// The response of `POST /v1/restore/prepare`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestorePrepared {
+    /// The cluster's ID.
+    pub cluster: String,
+}
+
+/// The response of `POST /v1/restore/step`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreStepReply {
+    /// The shard's encoded status.
+    pub status_base64: String,
+}

@@ -1,0 +1,172 @@
+//! Applies a [`Plan`] to a keyspace, which rejects writes meanwhile.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use rkv_changes::mirror::{self, Mirror, MirrorError, Source};
+use rkv_changes::{Position, Record, Transport};
+
+use crate::chain::CONCURRENT_READS;
+use crate::history::{OnProgress, Plan};
+use crate::names::SegmentId;
+use crate::{BackupError, Store, object};
+
+/// The time for which a step is repeated while the keyspace is unavailable.
+const RETRY_TIMEOUT_MS: u64 = 60_000;
+const RETRY_DELAY_MS: u64 = 300;
+/// The size of the base entries that one log entry loads.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// The failure of a restore.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplayError {
+    /// Reading the backup failed.
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    /// Writing the keyspace failed.
+    #[error(transparent)]
+    Target(#[from] MirrorError),
+}
+
+/// Repeats an operation on `target` while it fails transiently, for at most a minute.
+pub async fn retry<T>(
+    target: &Arc<dyn Transport>,
+    mut operation: impl AsyncFnMut() -> Result<T, MirrorError>,
+) -> Result<T, MirrorError> {
+    let deadline_ms = target.now_ms() + RETRY_TIMEOUT_MS;
+    loop {
+        match operation().await {
+            Err(error) if error.is_transient() && target.now_ms() < deadline_ms => {
+                target.sleep(RETRY_DELAY_MS).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn begin(
+    target: &Arc<dyn Transport>,
+    source: &Source,
+    start: Position,
+    replaces: bool,
+) -> Result<Mirror, MirrorError> {
+    retry(target, async || match replaces {
+        true => Mirror::replace(target, source, start).await,
+        false => Mirror::begin(target, source, start).await,
+    })
+    .await
+}
+
+/// Restores a keyspace that had never been used.
+pub async fn restore_empty(target: &Arc<dyn Transport>, replaces: bool) -> Result<(), MirrorError> {
+    begin(target, &Source::default(), Position::default(), replaces).await?;
+    retry(target, async || mirror::abandon(target).await).await
+}
+
+/// Restores a keyspace, and returns its number of keys. It must be empty, unless `replaces` is set
+/// or it holds an unfinished restore.
+pub async fn restore(
+    store: &Store,
+    plan: &Plan,
+    target: &Arc<dyn Transport>,
+    replaces: bool,
+    progress: OnProgress<'_>,
+) -> Result<u64, ReplayError> {
+    let (scan, manifest) = (plan.base.scan, &plan.manifest);
+    let mut mirror = begin(target, &manifest.source, scan.start, replaces).await?;
+    for index in 0..manifest.parts {
+        let name = plan.chain.part(scan, index);
+        let (entries, bytes) = object::read(store, &name, object::decode_entries).await?;
+        for page in pages(&entries) {
+            retry(target, async || mirror.load(target, page).await).await?;
+        }
+        progress(bytes);
+    }
+    retry(target, async || {
+        mirror.end_base(target, plan.base.end).await
+    })
+    .await?;
+    let mut cursor = LogCursor::new(plan);
+    while let Some(batch) = cursor.next(store).await? {
+        let Batch { after, through, .. } = batch;
+        retry(target, async || {
+            mirror.apply(target, after, &batch.records, through).await
+        })
+        .await?;
+        progress(batch.bytes);
+    }
+    retry(target, async || mirror.finish(target).await).await?;
+    Ok(mirror.keys())
+}
+
+fn pages(entries: &[(Bytes, Bytes)]) -> impl Iterator<Item = &[(Bytes, Bytes)]> {
+    let mut bytes = 0;
+    entries.split_inclusive(move |(key, value)| {
+        bytes += key.len() + value.len();
+        let is_full = bytes >= PAGE_BYTES;
+        if is_full {
+            bytes = 0;
+        }
+        is_full
+    })
+}
+
+/// All records after one position and up to another.
+pub(crate) struct Batch {
+    after: Position,
+    through: Position,
+    pub(crate) records: Vec<Record>,
+    bytes: u64,
+}
+
+/// Reads the records of a plan, each once, up to its time.
+pub(crate) struct LogCursor<'a> {
+    plan: &'a Plan,
+    remaining: &'a [SegmentId],
+    position: Position,
+}
+
+impl LogCursor<'_> {
+    pub(crate) fn new(plan: &Plan) -> LogCursor<'_> {
+        LogCursor {
+            plan,
+            remaining: &plan.segments,
+            position: plan.base.scan.start,
+        }
+    }
+
+    pub(crate) async fn next(&mut self, store: &Store) -> Result<Option<Batch>, BackupError> {
+        let (plan, after) = (self.plan, self.position);
+        let (segments, remaining) = self
+            .remaining
+            .split_at(CONCURRENT_READS.min(self.remaining.len()));
+        let Some(mut through) = segments.last().map(|it| it.through) else {
+            return Ok(None);
+        };
+        self.remaining = remaining;
+        let read = async |segment| {
+            object::read(store, &plan.chain.segment(segment), object::decode_records).await
+        };
+        let objects = try_join_all(segments.iter().filter(|it| !it.is_idle).map(read)).await?;
+        let (bytes, mut records) = (objects.iter().map(|it| it.1).sum(), Vec::new());
+        for record in objects.into_iter().flat_map(|it| it.0) {
+            // The base needs all records up to its end. Decoding has validated the headers.
+            if record.position > plan.base.end && record.unix_ms().is_ok_and(|it| it >= plan.at_ms)
+            {
+                (through, self.remaining) = (self.position.max(plan.base.end), &[]);
+                break;
+            } else if record.position > self.position {
+                self.position = record.position;
+                records.push(record);
+            }
+        }
+        self.position = through;
+        Ok(Some(Batch {
+            after,
+            through,
+            records,
+            bytes,
+        }))
+    }
+}

@@ -1,0 +1,271 @@
+//! The objects at a [`Location`]. Writes are atomic and durable, and every request has a timeout.
+
+#[cfg(feature = "s3")]
+mod s3;
+
+use std::error::Error;
+use std::io::Read;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload, UpdateVersion};
+use rkv_config::backup::Location;
+
+use crate::error::{BackupError, Result};
+
+/// Timeout of an operation with its retries. S3 requests time out earlier; a directory may hang.
+const TIMEOUT: Duration = Duration::from_secs(300);
+/// The size of the parts of a multipart upload.
+const UPLOAD_PART_BYTES: u64 = 8 << 20;
+/// The number of objects that one request deletes.
+const DELETE_BATCH: usize = 1_000;
+
+/// A directory or a prefix in a bucket. Object names are relative to it, and separated by `/`.
+#[derive(Debug, Clone)]
+pub struct Store {
+    objects: Arc<dyn ObjectStore>,
+    location: Location,
+}
+
+/// The version of an object, for conditional writes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Version(Option<String>);
+
+/// The direct children of a prefix, by their last name component, in ascending order.
+#[derive(Debug, Default)]
+pub struct Listing {
+    /// The objects.
+    pub objects: Vec<String>,
+    /// The prefixes of deeper objects.
+    pub prefixes: Vec<String>,
+}
+
+impl Store {
+    /// Opens a location without sending a request. A directory must exist. S3 is configured by the
+    /// `AWS_*` environment variables.
+    pub fn open(location: &Location) -> Result<Store> {
+        let failed = |cause: &dyn Error| BackupError::Store {
+            operation: "open",
+            object: location.to_string(),
+            cause: describe(cause),
+        };
+        let objects: Arc<dyn ObjectStore> = match location {
+            Location::Directory(path) => {
+                let files = LocalFileSystem::new_with_prefix(path).map_err(|it| failed(&it))?;
+                Arc::new(files.with_fsync(true).with_automatic_cleanup(true))
+            }
+            Location::S3 { bucket, prefix } => {
+                let prefix = Path::parse(prefix).map_err(|it| failed(&it))?;
+                let bucket = s3::open(bucket).map_err(|it| failed(&it))?;
+                Arc::new(PrefixStore::new(bucket, prefix))
+            }
+        };
+        let location = location.clone();
+        Ok(Store { objects, location })
+    }
+
+    /// Returns the location.
+    pub fn location(&self) -> &Location {
+        &self.location
+    }
+
+    /// Returns the URL or path of an object.
+    pub fn url(&self, name: &str) -> String {
+        format!("{}/{name}", self.location.to_string().trim_end_matches('/'))
+    }
+
+    /// Creates or replaces an object with the concatenation of `chunks`.
+    pub async fn put(&self, name: &str, chunks: &[Bytes]) -> Result<()> {
+        let payload = PutPayload::from_iter(chunks.iter().cloned());
+        let request = async { self.objects.put(&Path::parse(name)?, payload).await };
+        self.run("write", name, request).await.map(drop)
+    }
+
+    /// Replaces the `expected` version of an S3 object, or creates it if that is `None`.
+    pub async fn put_if(
+        &self,
+        name: &str,
+        bytes: Bytes,
+        expected: Option<Version>,
+    ) -> Result<Version> {
+        let mode = expected.map_or(PutMode::Create, |Version(e_tag)| {
+            PutMode::Update(UpdateVersion {
+                e_tag,
+                version: None,
+            })
+        });
+        let request = async {
+            let path = Path::parse(name)?;
+            self.objects
+                .put_opts(&path, bytes.into(), mode.into())
+                .await
+        };
+        Ok(Version(self.run("write", name, request).await?.e_tag))
+    }
+
+    /// Writes an object of any size. Blocks while it reads `source`.
+    pub async fn upload(&self, name: &str, mut source: impl Read) -> Result<()> {
+        let mut next_part = || {
+            let mut part = Vec::new();
+            match source
+                .by_ref()
+                .take(UPLOAD_PART_BYTES)
+                .read_to_end(&mut part)
+            {
+                Ok(_) => Ok(Bytes::from(part)),
+                Err(error) => Err(self.failure("write", name, &error)),
+            }
+        };
+        let mut part = next_part()?;
+        if (part.len() as u64) < UPLOAD_PART_BYTES {
+            return self.put(name, &[part]).await;
+        }
+        let request = async { self.objects.put_multipart(&Path::parse(name)?).await };
+        let mut upload = self.run("write", name, request).await?;
+        let parts = async {
+            while !part.is_empty() {
+                self.run("write", name, upload.put_part(part.into()))
+                    .await?;
+                part = next_part()?;
+            }
+            self.run("write", name, upload.complete()).await.map(drop)
+        };
+        let result = parts.await;
+        if result.is_err() {
+            // The first error is the one to report.
+            let _ = self.run("abort", name, upload.abort()).await;
+        }
+        result
+    }
+
+    /// Reads an object.
+    pub async fn get(&self, name: &str) -> Result<(Bytes, Version)> {
+        let request = async {
+            let response = self.objects.get(&Path::parse(name)?).await?;
+            let version = Version(response.meta.e_tag.clone());
+            Ok((response.bytes().await?, version))
+        };
+        self.run(READ, name, request).await
+    }
+
+    /// Reads a part of an object.
+    pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
+        let request = async { self.objects.get_range(&Path::parse(name)?, range).await };
+        self.run(READ, name, request).await
+    }
+
+    /// Returns the size of an object in bytes, and its version.
+    pub async fn head(&self, name: &str) -> Result<(u64, Version)> {
+        let request = async { self.objects.head(&Path::parse(name)?).await };
+        let meta = self.run(READ, name, request).await?;
+        Ok((meta.size, Version(meta.e_tag)))
+    }
+
+    /// Lists the direct children of `prefix`.
+    pub async fn list(&self, prefix: &str) -> Result<Listing> {
+        let request = async {
+            let path = Path::parse(prefix)?;
+            self.objects.list_with_delimiter(Some(&path)).await
+        };
+        let children = self.run("list", prefix, request).await?;
+        let names = |paths: Vec<Path>| {
+            let names = paths.iter().filter_map(Path::filename);
+            let mut names = Vec::from_iter(names.map(str::to_owned));
+            names.sort_unstable();
+            names
+        };
+        Ok(Listing {
+            objects: names(children.objects.into_iter().map(|it| it.location).collect()),
+            prefixes: names(children.common_prefixes),
+        })
+    }
+
+    /// Deletes objects. Those that do not exist are ignored.
+    pub async fn delete(&self, names: &[String]) -> Result<()> {
+        for batch in names.chunks(DELETE_BATCH) {
+            let paths = Vec::from_iter(batch.iter().map(|name| Ok(Path::parse(name)?)));
+            let results = self.objects.delete_stream(stream::iter(paths).boxed());
+            let results = results.map(|result| match result {
+                Ok(_) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+                Err(error) => Err(error),
+            });
+            self.run("delete", &batch[0], results.try_collect::<()>())
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn run<T>(
+        &self,
+        operation: &'static str,
+        name: &str,
+        request: impl Future<Output = object_store::Result<T>>,
+    ) -> Result<T> {
+        use object_store::Error::{AlreadyExists, NotFound, Precondition};
+        match tokio::time::timeout(TIMEOUT, request).await {
+            Ok(Ok(value)) => Ok(value),
+            Ok(Err(NotFound { .. })) if operation == READ => {
+                Err(BackupError::Missing(self.url(name)))
+            }
+            Ok(Err(AlreadyExists { .. } | Precondition { .. })) => {
+                Err(BackupError::Conflict(self.url(name)))
+            }
+            Ok(Err(error)) => Err(self.failure(operation, name, &error)),
+            Err(elapsed) => Err(self.failure(operation, name, &elapsed)),
+        }
+    }
+
+    fn failure(&self, operation: &'static str, name: &str, error: &dyn Error) -> BackupError {
+        BackupError::Store {
+            operation,
+            object: self.url(name),
+            cause: describe(error),
+        }
+    }
+}
+
+/// The only operation for which "not found" refers to the object, rather than to the bucket.
+const READ: &str = "read";
+
+/// Describes an error in one line. The library's text omits the root cause, and quotes entire XML
+/// responses.
+fn describe(error: &dyn Error) -> String {
+    let mut text = error.to_string();
+    let element = |name: &str| {
+        let (_, rest) = text.split_once(&format!("<{name}>"))?;
+        Some(rest.split_once('<')?.0)
+    };
+    if let (Some(code), Some(message)) = (element("Code"), element("Message")) {
+        return format!("{code}: {message}");
+    }
+    let root = std::iter::successors(error.source(), |&it| it.source()).last();
+    if let Some(root) = root
+        .map(|it| it.to_string())
+        .filter(|it| !text.contains(it))
+    {
+        text = format!("{root} ({text})");
+    }
+    if text.contains("/latest/api/token") {
+        text = format!(
+            "no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use an instance \
+             role: {text}"
+        );
+    }
+    text.replace('\n', " ")
+}
+
+#[cfg(not(feature = "s3"))]
+mod s3 {
+    use std::io;
+
+    pub(super) fn open(_: &str) -> io::Result<Box<dyn object_store::ObjectStore>> {
+        let text = "this program was built without the feature `s3` of rkv-node";
+        Err(io::Error::other(text))
+    }
+}

@@ -1,0 +1,275 @@
+//! Plans, damage and retention, on chains that have one record in every millisecond.
+
+#[path = "../fuzz/entry.rs"]
+mod fuzz;
+
+use std::fs;
+
+use bytes::Bytes;
+use rkv_changes::{Position, Record, RecordContents, RecordHeader};
+use rkv_config::backup::Location;
+use rkv_testkit::Rng;
+use tempfile::TempDir;
+
+use crate::chain::BaseManifest;
+use crate::history::History;
+use crate::names::{self, BaseId, ChainId, ScanId, SegmentId};
+use crate::replay::LogCursor;
+use crate::{Store, object, retention, time};
+
+/// The log time minus Unix time.
+const OFFSET_MS: u64 = 3_599_950;
+
+fn position(unix_ms: u64) -> Position {
+    Position::at_ms(unix_ms + OFFSET_MS)
+}
+
+struct Fixture {
+    store: Store,
+    chain: ChainId,
+    dir: TempDir,
+}
+
+impl Fixture {
+    fn empty() -> Fixture {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(&Location::Directory(dir.path().to_owned())).unwrap();
+        let chain = ChainId::parse("1_1_0_orders").unwrap();
+        Fixture { store, chain, dir }
+    }
+
+    /// Has bases at 0..5 and 62..65, and segments of 10 ms up to 100, whose paths it returns.
+    async fn with_two_bases() -> (Fixture, Vec<String>) {
+        let (fixture, mut segments) = (Fixture::empty(), Vec::new());
+        fixture.base(0, 5).await;
+        fixture.base(62, 65).await;
+        for index in 0..10 {
+            segments.push(fixture.segment(10 * index, 10 * index + 10).await);
+        }
+        (fixture, segments)
+    }
+
+    async fn write(&self, name: &str, payload: Bytes) -> String {
+        object::write(&self.store, name, payload).await.unwrap();
+        self.store.url(name)
+    }
+
+    /// Returns the path of the base's only part.
+    async fn base(&self, start_ms: u64, unix_ms: u64) -> String {
+        let scan = ScanId {
+            start: position(start_ms),
+            nonce: 7,
+        };
+        let base = BaseId {
+            scan,
+            end: position(unix_ms),
+            unix_ms,
+        };
+        let manifest = BaseManifest {
+            keyspace: Default::default(),
+            source: Default::default(),
+            parts: 1,
+        };
+        self.write(&self.chain.base(&base), object::encode_json(&manifest))
+            .await;
+        self.write(&self.chain.part(scan, 0), Bytes::new()).await
+    }
+
+    async fn segment(&self, after_ms: u64, unix_ms: u64) -> String {
+        let header = RecordHeader {
+            clock_offset_ms: OFFSET_MS.cast_signed(),
+            ..RecordHeader::default()
+        };
+        let body = RecordContents {
+            header,
+            ..RecordContents::default()
+        }
+        .encode();
+        let record = |ms| {
+            Record::from((
+                Position {
+                    seq: 1,
+                    ..position(ms)
+                },
+                body.clone(),
+            ))
+        };
+        let mut payload = Vec::new();
+        object::encode_records(
+            &mut payload,
+            &Vec::from_iter((after_ms..unix_ms).map(record)),
+        );
+        let id = SegmentId {
+            after: position(after_ms),
+            through: position(unix_ms),
+            unix_ms,
+            is_idle: false,
+        };
+        self.write(&self.chain.segment(&id), payload.into()).await
+    }
+
+    /// Returns the verified ranges and the number of problems.
+    async fn check(&self) -> (Vec<(u64, u64)>, usize) {
+        let mut history = History::list(&self.store, "orders").await.unwrap();
+        history.verify(&mut |_| {}).await.unwrap();
+        (history.ranges(), history.problems().len())
+    }
+
+    /// Returns the times of the records that a restore applies.
+    async fn replay(&self, at_ms: Option<u64>) -> Result<Vec<u64>, String> {
+        let mut history = History::list(&self.store, "orders").await.unwrap();
+        let plan = history
+            .plan(at_ms, &mut |_| {})
+            .await
+            .map_err(|it| it.to_string())?;
+        let (mut cursor, mut times) = (LogCursor::new(&plan), Vec::new());
+        while let Some(batch) = cursor.next(&self.store).await.unwrap() {
+            times.extend(batch.records.iter().map(|it| it.unix_ms().unwrap()));
+        }
+        Ok(times)
+    }
+}
+
+fn latest(unix_ms: u64) -> String {
+    format!(
+        "latest restorable time before it is {}",
+        time::format(unix_ms)
+    )
+}
+
+#[tokio::test]
+async fn overlapping_segments_yield_each_record_before_the_time_once() {
+    for seed in 0..5 {
+        let (fixture, mut rng, mut end_ms) = (Fixture::empty(), Rng(seed), 0_u64);
+        fixture.base(3, 5).await;
+        while end_ms < 100 {
+            let after_ms = end_ms.saturating_sub(rng.below(8));
+            let through_ms = after_ms + 1 + rng.below(20);
+            fixture.segment(after_ms, through_ms).await;
+            end_ms = end_ms.max(through_ms);
+        }
+        for at_ms in [6, 6 + rng.below(90), 6 + rng.below(90), end_ms] {
+            assert_eq!(
+                fixture.replay(Some(at_ms)).await,
+                Ok(Vec::from_iter(3..at_ms))
+            );
+        }
+        assert!(
+            fixture
+                .replay(Some(5))
+                .await
+                .unwrap_err()
+                .contains("starts later")
+        );
+        assert!(
+            fixture
+                .replay(Some(end_ms + 1))
+                .await
+                .unwrap_err()
+                .contains(&latest(end_ms))
+        );
+    }
+}
+
+#[tokio::test]
+async fn damaged_segment_is_named_with_the_latest_restorable_time() {
+    let (fixture, segments) = Fixture::with_two_bases().await;
+    let (path, intact) = (&segments[8], fs::read(&segments[8]).unwrap());
+    let mut versions = vec![
+        Vec::new(),
+        intact[..100].to_vec(),
+        fs::read(&segments[7]).unwrap(),
+    ];
+    for offset in (0..intact.len()).step_by(7) {
+        versions.push(intact.clone());
+        versions.last_mut().unwrap()[offset] ^= 2;
+    }
+    for version in versions {
+        fs::write(path, version).unwrap();
+        let error = fixture.replay(None).await.unwrap_err();
+        assert!(
+            error.contains(path) && error.contains(&latest(80)),
+            "{error}"
+        );
+    }
+    assert_eq!(fixture.replay(Some(80)).await, Ok(Vec::from_iter(62..80)));
+    assert_eq!(fixture.check().await, (vec![(6, 80)], 1));
+}
+
+#[tokio::test]
+async fn missing_segment_costs_the_times_up_to_the_next_base() {
+    let (fixture, segments) = Fixture::with_two_bases().await;
+    fs::rename(&segments[3], format!("{}.bak", segments[3])).unwrap();
+    assert_eq!(fixture.check().await, (vec![(6, 30), (66, 100)], 1));
+    let error = fixture.replay(Some(50)).await.unwrap_err();
+    let name = format!("*_{}_* is missing", position(40));
+    assert!(
+        error.contains(&name) && error.contains(&latest(30)),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn older_base_replaces_one_with_a_missing_part() {
+    let (fixture, _) = Fixture::with_two_bases().await;
+    fs::remove_file(fixture.base(90, 92).await).unwrap();
+    assert_eq!(fixture.replay(None).await, Ok(Vec::from_iter(62..100)));
+    assert_eq!(fixture.check().await, (vec![(6, 100)], 1));
+}
+
+#[tokio::test]
+async fn chain_under_a_clock_that_ran_ahead_does_not_cover_the_future() {
+    let (mut fixture, _) = Fixture::with_two_bases().await;
+    fixture.chain.generation += 1;
+    fixture.base(20, 21).await;
+    fixture.segment(20, 30).await;
+    assert_eq!(fixture.replay(None).await, Ok(Vec::from_iter(20..30)));
+    assert!(
+        fixture
+            .replay(Some(40))
+            .await
+            .unwrap_err()
+            .contains(&latest(30))
+    );
+}
+
+#[tokio::test]
+async fn retention_keeps_its_period_and_the_last_state_of_an_existing_keyspace() {
+    let (mut fixture, segments) = Fixture::with_two_bases().await;
+    fixture.chain.generation += 1;
+    fixture.segment(200, 210).await;
+    let remaining = async |cutoff_ms, is_dropped| {
+        retention::enforce(&fixture.store, cutoff_ms, |_| is_dropped)
+            .await
+            .unwrap();
+        let (ranges, problems) = fixture.check().await;
+        assert_eq!(problems, 0);
+        ranges
+    };
+    assert_eq!(remaining(65, false).await, [(6, 100)]);
+    assert_eq!(remaining(66, false).await, [(66, 100)]);
+    assert!(!fs::exists(&segments[5]).unwrap());
+    assert_eq!(remaining(999, false).await, [(66, 100)]);
+    fixture.base(200, 201).await;
+    assert!(fixture.replay(Some(150)).await.unwrap_err().contains("gap"));
+    assert_eq!(remaining(100, true).await, [(66, 100), (202, 210)]);
+    assert_eq!(remaining(999, false).await, [(202, 210)]);
+    assert_eq!(remaining(999, true).await, []);
+    assert_eq!(fs::read_dir(&fixture.dir).unwrap().count(), 0);
+}
+
+#[test]
+fn mutations_of_the_fuzz_corpus_round_trip_or_are_rejected() {
+    for file in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/backup")).unwrap() {
+        let (input, mut rng) = (fs::read(file.unwrap().path()).unwrap(), Rng(1));
+        for _ in 0..1_000 {
+            let mut data = input.clone();
+            for _ in 0..rng.below(4) {
+                let start = rng.below(data.len() as u64 + 1) as usize;
+                let end = data.len().min(start + rng.below(3) as usize);
+                data.splice(start..end, [*rng.pick(b"\0\x01\xc3\xff0199:+-_. TZMy")]);
+            }
+            fuzz::backup(&data);
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Copies bases. A copy outlasts failed requests, but starts again on a new leader.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use rkv_changes::mirror;
+use tokio::time::{Instant, sleep};
+
+use super::health::{Job, RETRY_DELAY};
+use super::{Interruption, OBJECT_BYTES, Uploader};
+use crate::chain::BaseManifest;
+use crate::names::{BaseId, ChainId, ScanId};
+use crate::object;
+
+/// Maximum time between two checks that the store has the chain and a recent base.
+const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+
+/// Copies a base whenever the chain has no recent one.
+pub(super) async fn keep_recent(uploader: &Uploader, id: &ChainId) -> Interruption {
+    loop {
+        let newest = uploader.newest_chain(Job::Bases).await;
+        let Some(chain) = newest.filter(|it| it.id == *id) else {
+            return Interruption::Replaced;
+        };
+        let ends = chain.head.zip(chain.bases.last());
+        let age_ms = ends.map(|(head, base)| head.through.ms.saturating_sub(base.end.ms));
+        if age_ms.is_none_or(|it| Duration::from_millis(it) >= uploader.base_interval) {
+            copy(uploader, id).await;
+            uploader.health.set_activity(None);
+        }
+        sleep(CHECK_INTERVAL.min(uploader.base_interval / 4)).await;
+    }
+}
+
+async fn copy(uploader: &Uploader, chain: &ChainId) {
+    let health = &uploader.health;
+    let latest = || async { uploader.current_reader().latest().await };
+    let source = health
+        .retry(Job::Bases, || mirror::describe(&uploader.transport))
+        .await;
+    let scan = ScanId {
+        start: health.retry(Job::Bases, latest).await,
+        nonce: health
+            .retry(Job::Bases, || async { getrandom::u32() })
+            .await,
+    };
+    let mut manifest = BaseManifest {
+        keyspace: uploader.keyspace.clone(),
+        source,
+        parts: 0,
+    };
+    let mut base = BaseId {
+        scan,
+        end: scan.start,
+        unix_ms: 0,
+    };
+    let (mut reader, mut next) = (uploader.current_reader(), Some(Bytes::new()));
+    let (mut payload, mut copied_bytes) = (Vec::new(), 0);
+    while let Some(cursor) = next.clone() {
+        health.set_activity(Some(format!(
+            "copying a base, {} MiB so far",
+            copied_bytes >> 20
+        )));
+        let started_at = Instant::now();
+        let Some(page) = health.record(Job::Bases, reader.scan(cursor).await) else {
+            sleep(RETRY_DELAY).await;
+            continue;
+        };
+        // Leaves at least half of the leader's time to clients.
+        sleep(started_at.elapsed().min(RETRY_DELAY)).await;
+        object::encode_entries(&mut payload, &page.entries);
+        base.end = base.end.max(page.position);
+        base.unix_ms = base.end.unix_ms(page.clock_offset_ms);
+        next = page.next;
+        if next.is_none() || payload.len() >= OBJECT_BYTES {
+            copied_bytes += payload.len();
+            let part = std::mem::take(&mut payload).into();
+            uploader
+                .put(Job::Bases, &chain.part(scan, manifest.parts), part)
+                .await;
+            manifest.parts += 1;
+        }
+    }
+    // After a forced recovery, the pages may be from two histories. The chain then ends too.
+    if health.retry(Job::Bases, latest).await.timeline() == scan.start.timeline() {
+        uploader
+            .put(
+                Job::Bases,
+                &chain.base(&base),
+                object::encode_json(&manifest),
+            )
+            .await;
+        tracing::info!(keyspace = %chain.keyspace, bytes = copied_bytes, "uploaded a base");
+    }
+}

@@ -1,0 +1,128 @@
+//! Collects a keyspace's records into segments, uploads them, and then acknowledges them.
+
+use std::time::Duration;
+
+use rkv_changes::{Error, Reader};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::health::{Job, RETRY_DELAY};
+use super::{Interruption, OBJECT_BYTES, Uploader};
+use crate::names::{ChainId, SegmentId};
+use crate::{CONSUMER, object, time};
+
+/// Maximum time between two segments.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The time until an uploader's first segment. Its predecessor's last records are still to ship.
+const FIRST_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause between reads. Waiting for records instead would cost a read for every write.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a small page that has left records behind.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
+/// The size of a page after which the next one is read immediately.
+const LARGE_PAGE_BYTES: usize = 100 << 10;
+/// A larger step back of the Unix time ends a chain, whose times would no longer be in order.
+const MAX_STEP_BACK_MS: u64 = 2_000;
+
+/// Continues a chain after `head`.
+pub(super) async fn ship(
+    uploader: &Uploader,
+    chain: &ChainId,
+    mut head: SegmentId,
+) -> Interruption {
+    let mut readers = Readers {
+        polling: Reader::new(uploader.transport.clone()).with_max_age_ms(u64::MAX),
+        closing: uploader.current_reader(),
+    };
+    let mut deadline = Instant::now() + FIRST_INTERVAL;
+    loop {
+        let mut segment = SegmentId {
+            after: head.through,
+            ..head
+        };
+        let mut payload = Vec::new();
+        let gap = readers
+            .collect(uploader, &mut segment, &mut payload, deadline)
+            .await;
+        deadline = Instant::now() + INTERVAL;
+        if segment.through > head.through {
+            segment.is_idle = payload.is_empty();
+            // An idle period keeps one object, however long it lasts.
+            let replaces_head = segment.is_idle && head.is_idle;
+            if replaces_head {
+                segment.after = head.after;
+            }
+            uploader
+                .put(Job::Segments, &chain.segment(&segment), payload.into())
+                .await;
+            if replaces_head {
+                // A leftover is harmless, and retention reports it if deletes keep failing.
+                let _ = uploader.store.delete(&[chain.segment(&head)]).await;
+            }
+            head = segment;
+        }
+        if let Some(cause) = gap {
+            return Interruption::Gap(format!("{cause} after {}", time::format(head.unix_ms)));
+        }
+        let result = readers.closing.acknowledge(CONSUMER, head.through).await;
+        uploader.health.record(Job::Acknowledgements, result);
+    }
+}
+
+struct Readers {
+    /// Makes no idle shard log an entry.
+    polling: Reader,
+    /// Reads the last page of a segment, which ends at the present.
+    closing: Reader,
+}
+
+impl Readers {
+    /// Extends a segment until it is full or due. Returns the cause if the chain ends with it.
+    async fn collect(
+        &mut self,
+        uploader: &Uploader,
+        segment: &mut SegmentId,
+        payload: &mut Vec<u8>,
+        deadline: Instant,
+    ) -> Option<&'static str> {
+        loop {
+            let is_due = Instant::now() >= deadline;
+            let reader = if is_due {
+                &mut self.closing
+            } else {
+                &mut self.polling
+            };
+            let page = match reader.read_records(segment.through, 0).await {
+                Err(Error::Compacted { .. }) => return Some("the log lacks the changes"),
+                result => uploader.health.record(Job::Segments, result),
+            };
+            let Some(page) = page else {
+                if !payload.is_empty() {
+                    return None;
+                }
+                sleep(RETRY_DELAY).await;
+                continue;
+            };
+            // A page of a backlog may be older than the current clock offset.
+            let last = page.items.last().filter(|_| page.has_more);
+            let header = last.and_then(|record| record.header().ok());
+            let unix_ms = page
+                .through
+                .unix_ms(header.map_or(page.clock_offset_ms, |it| it.clock_offset_ms));
+            if unix_ms.saturating_add(MAX_STEP_BACK_MS) < segment.unix_ms {
+                return Some("the clocks were set back");
+            }
+            let length = payload.len();
+            object::encode_records(payload, &page.items);
+            (segment.through, segment.unix_ms) = (page.through, unix_ms);
+            if is_due || payload.len() >= OBJECT_BYTES {
+                return None;
+            }
+            let pause = match page.has_more {
+                true if payload.len() - length >= LARGE_PAGE_BYTES => continue,
+                true => CATCH_UP_INTERVAL,
+                false => POLL_INTERVAL,
+            };
+            sleep_until(deadline.min(Instant::now() + pause)).await;
+        }
+    }
+}

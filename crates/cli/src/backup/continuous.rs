@@ -1,0 +1,131 @@
+//! The commands of continuous backup. The nodes upload it, and the command line reads it.
+//!
+//! - [`check`]: `rkv backup --check`
+//! - [`restore`]: `rkv restore --at`; `selection` chooses its keyspaces, and `transport` writes them
+
+pub(super) mod check;
+pub(crate) mod restore;
+mod selection;
+mod transport;
+
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum;
+use rkv_api::backup::BackupStatus;
+use rkv_backup::{Store, catalog, time};
+use rkv_config::backup::Location;
+use serde_json::json;
+use tokio::runtime::Runtime;
+
+use super::directory::MANIFEST;
+use crate::failure::Failure;
+use crate::output::{Output, table, time_format};
+use crate::{Global, Outcome};
+
+/// Timeout of a request for which the node accesses the store and changes the ring.
+const TIMEOUT: Duration = Duration::from_secs(90);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// The age of a keyspace's last segment from which `status` fails.
+const MAX_AGE_MS: u64 = 60_000;
+
+/// The value of `--continuous`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Action {
+    Start,
+    Stop,
+    Status,
+}
+
+/// A continuous backup, with the runtime for its requests.
+pub(crate) struct ContinuousBackup {
+    store: Store,
+    runtime: Runtime,
+}
+
+impl ContinuousBackup {
+    /// Returns `None` if the location has no continuous backup.
+    pub(crate) fn open(location: &Location) -> Result<Option<ContinuousBackup>, Failure> {
+        if matches!(location, Location::Directory(it) if !it.is_dir() || it.join(MANIFEST).exists())
+        {
+            return Ok(None);
+        }
+        let (store, runtime) = (Store::open(location)?, super::bucket::runtime()?);
+        let exists = runtime.block_on(catalog::is_continuous(&store))?;
+        Ok(exists.then_some(ContinuousBackup { store, runtime }))
+    }
+}
+
+/// `rkv backup --continuous ACTION`.
+pub(super) fn control(global: &Global, action: Action) -> Result<Outcome, Failure> {
+    let node = global.node()?;
+    let response = match action {
+        Action::Start => node.post("/v1/backup/start", &json!({}), TIMEOUT),
+        Action::Stop => node.post("/v1/backup/stop", &json!({}), TIMEOUT),
+        Action::Status => node.get_within("/v1/backup", TIMEOUT),
+    };
+    let status = response?.print(global.output(), |status| describe(status, action))?;
+    let is_recent = |to_ms| status.now_ms.saturating_sub(to_ms) < MAX_AGE_MS;
+    let is_current = status.enabled
+        && status
+            .keyspaces
+            .iter()
+            .all(|it| it.to_ms.is_some_and(is_recent));
+    Ok(if is_current || action != Action::Status {
+        Outcome::Done
+    } else {
+        Outcome::No
+    })
+}
+
+fn describe(status: &BackupStatus, action: Action) -> String {
+    if !status.enabled {
+        return "continuous backup is stopped; uploaded objects are kept\n".to_owned();
+    }
+    let mut text = format!(
+        "continuous backup to {} is enabled, with a retention of {}\n",
+        status.url.as_deref().unwrap_or_default(),
+        time_format::span(status.retention_s * 1_000)
+    );
+    for keyspace in &status.keyspaces {
+        let state = match keyspace.from_ms.zip(keyspace.to_ms) {
+            Some(range) => {
+                let age = time_format::span(status.now_ms.saturating_sub(range.1));
+                format!("{} ({age} ago)", describe_range(range))
+            }
+            None => "no complete base yet; `rkv status` shows its progress or error".to_owned(),
+        };
+        text += &format!("{}: {state}\n", keyspace.name);
+    }
+    if action == Action::Start {
+        text += "`rkv backup --continuous status` shows when the keyspaces can be restored\n";
+    }
+    text + &describe_omitted(&status.omitted)
+}
+
+fn describe_range((from_ms, to_ms): (u64, u64)) -> String {
+    format!(
+        "restorable from {} to {}",
+        time::format(from_ms),
+        time::format(to_ms)
+    )
+}
+
+fn describe_omitted(names: &[String]) -> String {
+    format!(
+        "not covered: quorum keyspaces, state machines and services ({}); they need `rkv backup DIR`\n",
+        names.join(", ")
+    )
+}
+
+/// Returns a callback that adds up bytes, and periodically prints their sum.
+fn progress(output: Output, label: String, total_bytes: Option<u64>) -> impl FnMut(u64) {
+    let (mut sum, mut printed_at) = (0, Instant::now());
+    let total = total_bytes.map_or(String::new(), |it| format!(" of {}", table::bytes(it)));
+    move |bytes| {
+        sum += bytes;
+        if printed_at.elapsed() >= PROGRESS_INTERVAL {
+            printed_at = Instant::now();
+            output.inform(&format!("{label}: {}{total}", table::bytes(sum)));
+        }
+    }
+}

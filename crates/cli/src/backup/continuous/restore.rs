@@ -1,0 +1,321 @@
+//! Restores keyspaces from a continuous backup.
+//!
+//! All targets are checked, and all objects verified, before any keyspace is changed.
+
+use rkv_api::backup::RestorePrepared;
+use rkv_api::documents::{KeyspaceRequest, Keyspaces};
+use rkv_backup::catalog::{self, Definition};
+use rkv_backup::history::{History, Plan};
+use rkv_backup::replay::{self, ReplayError};
+use rkv_backup::{Store, time};
+use rkv_changes::mirror::{self, MirrorError};
+use rkv_resp::acl::FUNCTIONS_KEYSPACE;
+use rkv_server::access::internal_keyspaces::is_internal;
+use serde::Serialize;
+use serde_json::json;
+
+use super::{ContinuousBackup, describe_omitted, progress, selection, transport};
+use crate::api::{Node, RESPONSE_TIMEOUT, libraries};
+use crate::backup::{RateLimiter, bucket, ensure_not_importing, restore_properties};
+use crate::failure::{Failure, Kind};
+use crate::output::Output;
+use crate::{Global, Outcome};
+
+/// The parameters of a restore.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct RestoreOptions<'a> {
+    /// `None` restores each keyspace to its latest time.
+    pub(crate) at_ms: Option<u64>,
+    pub(crate) keyspace: Option<&'a str>,
+    pub(crate) new_name: Option<&'a str>,
+    pub(crate) replace: bool,
+    pub(crate) bytes_per_s: Option<u64>,
+}
+
+/// The result of a restore.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct RestoreReport {
+    ok: bool,
+    keyspaces: Vec<RestoredKeyspace>,
+    /// The internal keyspaces that were left as they are.
+    kept: Vec<String>,
+    absent: Vec<String>,
+    omitted: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct RestoredKeyspace {
+    name: String,
+    keys: u64,
+    /// `None` for a keyspace that had never been used.
+    at_ms: Option<u64>,
+}
+
+/// The treatment of a target keyspace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Treatment {
+    Create,
+    Fill,
+    Replace,
+    Keep,
+}
+
+struct Restore<'a> {
+    output: Output,
+    node: &'a Node,
+    store: &'a Store,
+    options: RestoreOptions<'a>,
+}
+
+impl From<MirrorError> for Failure {
+    fn from(error: MirrorError) -> Failure {
+        let (kind, reason) = match error {
+            MirrorError::NotEmpty => (Kind::Refused, "has_keys"),
+            _ if error.is_transient() => (Kind::Busy, "unavailable"),
+            _ => (Kind::Refused, "rejected"),
+        };
+        Failure::new(kind, reason, error.to_string())
+    }
+}
+
+/// `rkv restore URL`.
+pub(crate) fn run(
+    output: Output,
+    node: &Node,
+    backup: &ContinuousBackup,
+    options: RestoreOptions<'_>,
+) -> Result<RestoreReport, Failure> {
+    let restore = Restore {
+        output,
+        node,
+        store: &backup.store,
+        options,
+    };
+    backup
+        .runtime
+        .block_on(restore.run())
+        .map_err(Failure::nothing_written)
+}
+
+/// `rkv restore --abandon KEYSPACE`.
+pub(crate) fn abandon(global: &Global, keyspace: &str) -> Result<Outcome, Failure> {
+    let target = transport::to(&global.node()?, keyspace);
+    let runtime = bucket::runtime()?;
+    let was_unfinished = runtime.block_on(mirror::status(&target))?.is_mirror();
+    runtime.block_on(replay::retry(&target, async || {
+        mirror::abandon(&target).await
+    }))?;
+    let document = json!({"ok": true, "abandoned": was_unfinished});
+    global
+        .output()
+        .result(&document.to_string(), || match was_unfinished {
+            true => format!("{keyspace} accepts writes again\n"),
+            false => format!("{keyspace} has no unfinished restore\n"),
+        })?;
+    Ok(Outcome::Done)
+}
+
+impl Restore<'_> {
+    async fn run(&self) -> Result<RestoreReport, Failure> {
+        let RestoreOptions {
+            at_ms,
+            keyspace,
+            new_name,
+            ..
+        } = self.options;
+        self.node.check_reachable()?;
+        let selection = selection::select(self.output, self.store, at_ms, keyspace).await?;
+        if new_name.is_some() && selection.keyspaces.len() > 1 {
+            return Err(Failure::usage(
+                "the backup contains several keyspaces: select one with --keyspace",
+            ));
+        } else if selection.keyspaces.is_empty() {
+            let text = "the backup has no Raft keyspace at that time: `rkv backup --check` lists the restorable times";
+            return Err(Failure::new(Kind::Refused, "not_restorable", text));
+        }
+        let prepared: RestorePrepared = self
+            .node
+            .post("/v1/restore/prepare", &json!({}), RESPONSE_TIMEOUT)?
+            .read()?;
+        let owner = catalog::owner(self.store).await?;
+        let is_same_cluster = owner.is_some_and(|it| it.to_string() == prepared.cluster);
+        let existing: Keyspaces = self.node.get_json("/v1/keyspaces")?;
+        let (mut report, mut targets, mut jobs) =
+            (RestoreReport::default(), Vec::new(), Vec::new());
+        for (name, history) in selection.keyspaces {
+            match self
+                .treatment(&existing, new_name.unwrap_or(&name), is_same_cluster)
+                .await?
+            {
+                Treatment::Keep => report.kept.push(name),
+                treatment => targets.push((name, history, treatment)),
+            }
+        }
+        for (name, history, treatment) in targets {
+            let plan = self.plan(&name, history).await?;
+            let in_base = plan.as_ref().map(Plan::keyspace);
+            let in_catalog = selection.catalog.named(&name);
+            let in_catalog =
+                in_catalog.filter(|it| in_base.is_none_or(|base| base.number == it.number));
+            let definition = Definition {
+                name: new_name.map_or(name, str::to_owned),
+                ..in_catalog.or(in_base).cloned().unwrap_or_default()
+            };
+            jobs.push((definition, plan, treatment));
+        }
+        for (definition, ..) in jobs.iter().filter(|it| it.2 == Treatment::Create) {
+            let Definition {
+                name,
+                mut properties,
+                ..
+            } = definition.clone();
+            properties.insert("rule".to_owned(), "strong".to_owned());
+            self.node.post(
+                "/v1/keyspaces/create",
+                &KeyspaceRequest { name, properties },
+                RESPONSE_TIMEOUT,
+            )?;
+        }
+        for (definition, plan, treatment) in jobs {
+            let result = self.write(&definition, plan.as_ref(), treatment).await;
+            let name = definition.name;
+            let remedy =
+                format!("run the restore again with --replace, or `rkv restore --abandon {name}`");
+            let keys = result.map_err(|it| it.about(&name, None).partly_written(&remedy))?;
+            report.keyspaces.push(RestoredKeyspace {
+                name,
+                keys,
+                at_ms: plan.map(|it| it.at_ms),
+            });
+        }
+        Ok(RestoreReport {
+            ok: true,
+            absent: selection.absent,
+            omitted: selection.catalog.omitted,
+            ..report
+        })
+    }
+
+    async fn treatment(
+        &self,
+        existing: &Keyspaces,
+        name: &str,
+        is_same_cluster: bool,
+    ) -> Result<Treatment, Failure> {
+        let Some(keyspace) = existing.keyspaces.iter().find(|it| it.name == name) else {
+            return Ok(Treatment::Create);
+        };
+        if keyspace.rule != "strong" {
+            let text = format!(
+                "keyspace {name} has rule={}, not strong: choose another name with --as",
+                keyspace.rule
+            );
+            return Err(Failure::new(Kind::Refused, "wrong_rule", text));
+        }
+        let target = transport::to(self.node, name);
+        let status = replay::retry(&target, async || mirror::status(&target).await).await?;
+        if !status.is_mirror() {
+            ensure_not_importing(self.node, existing, name)?;
+        }
+        if self.options.replace {
+            Ok(Treatment::Replace)
+        } else if status.keys() == 0 || status.is_mirror() {
+            Ok(Treatment::Fill)
+        } else if name == FUNCTIONS_KEYSPACE
+            && !is_same_cluster
+            && libraries::fetch(self.node)?.is_empty()
+        {
+            // It has only the scripts and parameters that clients set when they connect.
+            Ok(Treatment::Replace)
+        } else if is_internal(name) && self.options.keyspace.is_none() {
+            Ok(Treatment::Keep)
+        } else {
+            let text = format!(
+                "keyspace {name} is not empty: use --replace to delete its {} keys, or choose \
+                 another keyspace with --keyspace and --as",
+                status.keys()
+            );
+            Err(Failure::new(Kind::Refused, "has_keys", text))
+        }
+    }
+
+    async fn plan(
+        &self,
+        name: &str,
+        history: Option<History<'_>>,
+    ) -> Result<Option<Plan>, Failure> {
+        let Some(mut history) = history else {
+            return Ok(None);
+        };
+        let mut progress = progress(self.output, format!("checked {name}"), None);
+        let plan = history.plan(self.options.at_ms, &mut progress).await?;
+        for problem in history.problems().into_iter().chain(history.missing_base()) {
+            self.output.warn(&format!(
+                "{problem}; restoring {} without it",
+                time::format(plan.at_ms)
+            ));
+        }
+        Ok(Some(plan))
+    }
+
+    /// Restores one keyspace, and returns its number of keys.
+    async fn write(
+        &self,
+        keyspace: &Definition,
+        plan: Option<&Plan>,
+        treatment: Treatment,
+    ) -> Result<u64, Failure> {
+        let (name, replaces) = (&keyspace.name, treatment == Treatment::Replace);
+        let target = transport::to(self.node, name);
+        let mut rate = RateLimiter::of(self.options.bytes_per_s);
+        let mut report = progress(
+            self.output,
+            format!("restored {name}"),
+            plan.map(|it| it.bytes),
+        );
+        let mut on_progress = |bytes| {
+            rate.spend(bytes as usize);
+            report(bytes);
+        };
+        let keys = match plan {
+            None if treatment == Treatment::Create => 0,
+            None => replay::restore_empty(&target, replaces).await.map(|()| 0)?,
+            Some(plan) => {
+                match replay::restore(self.store, plan, &target, replaces, &mut on_progress).await {
+                    Ok(keys) => keys,
+                    Err(ReplayError::Backup(error)) => return Err(error.into()),
+                    Err(ReplayError::Target(error)) => return Err(error.into()),
+                }
+            }
+        };
+        restore_properties(self.node, name, &keyspace.properties)?;
+        Ok(keys)
+    }
+}
+
+impl RestoreReport {
+    pub(crate) fn print(&self, output: Output) -> Result<Outcome, Failure> {
+        let mut text = String::new();
+        for RestoredKeyspace { name, keys, at_ms } in &self.keyspaces {
+            text += &match at_ms {
+                Some(at_ms) => format!("{name}: {keys} keys as of {}\n", time::format(*at_ms)),
+                None => format!("{name}: empty, because it had not been used\n"),
+            };
+        }
+        for name in &self.kept {
+            text += &format!(
+                "{name}: not empty, so left unchanged; --keyspace {name} --replace restores it\n"
+            );
+        }
+        if !self.absent.is_empty() {
+            text += &format!(
+                "left unchanged, because the backup has them only for other times: {}\n",
+                self.absent.join(", ")
+            );
+        }
+        output.result(&json!(self).to_string(), || {
+            text + &describe_omitted(&self.omitted)
+        })?;
+        Ok(Outcome::Done)
+    }
+}

@@ -1,0 +1,103 @@
+//! Chooses the keyspaces of a continuous backup that a restore covers.
+
+use std::time::{Duration, Instant};
+
+use rkv_backup::catalog::Catalog;
+use rkv_backup::history::{self, History};
+use rkv_backup::{Store, time};
+
+use crate::backup::no_such_keyspace;
+use crate::failure::Failure;
+use crate::now_ms;
+use crate::output::Output;
+
+/// For this long after a time, a restore waits for the segments that cover it.
+const UPLOAD_WAIT_MS: u64 = 30_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// The keyspaces at the time of a restore.
+pub(super) struct Selection<'a> {
+    pub(super) catalog: Catalog,
+    /// Each name with its history, or `None` if the keyspace had never been used.
+    pub(super) keyspaces: Vec<(String, Option<History<'a>>)>,
+    /// The keyspaces that the backup has only for other times.
+    pub(super) absent: Vec<String>,
+}
+
+/// Selects the keyspace `only`, or all that existed at the time.
+pub(super) async fn select<'a>(
+    output: Output,
+    store: &'a Store,
+    at_ms: Option<u64>,
+    only: Option<&str>,
+) -> Result<Selection<'a>, Failure> {
+    let catalog = match Catalog::at(store, at_ms.unwrap_or(u64::MAX)).await {
+        // A base has its keyspace's definition too.
+        Err(error) if error.is_damage() && only.is_some() => {
+            output.warn(&error.to_string());
+            Catalog::default()
+        }
+        Err(error) if error.is_damage() => {
+            return Err(Failure::from(error).about("restore each keyspace with --keyspace", None));
+        }
+        result => result?,
+    };
+    let mut names = history::keyspace_names(store).await?;
+    names.extend(catalog.keyspaces.iter().map(|it| it.name.clone()));
+    if let Some(name) = only.filter(|it| !names.contains(*it)) {
+        let names = Vec::from_iter(names).join(", ");
+        let among =
+            format!("in this continuous backup, which covers only Raft keyspaces ({names})");
+        return Err(no_such_keyspace(name, &among));
+    }
+    let (mut keyspaces, mut absent) = (Vec::new(), Vec::new());
+    for name in names
+        .into_iter()
+        .filter(|name| only.is_none_or(|it| it == name))
+    {
+        let (history, definition) = (History::list(store, &name).await?, catalog.named(&name));
+        // The catalog may trail the chains.
+        let has_chain = match at_ms {
+            Some(at_ms) => history.existed_at(at_ms),
+            None => history.number().is_some_and(|it| catalog.may_have(it)),
+        };
+        match definition {
+            Some(definition) if !definition.is_used && !has_chain => keyspaces.push((name, None)),
+            None if only.is_none() && !has_chain => absent.push(name),
+            _ => {
+                let history = await_upload(output, store, (&name, history), at_ms).await?;
+                keyspaces.push((name, Some(history)));
+            }
+        }
+    }
+    Ok(Selection {
+        catalog,
+        keyspaces,
+        absent,
+    })
+}
+
+/// Lists a keyspace again while the time is so recent that its segment may be on the way.
+async fn await_upload<'a>(
+    output: Output,
+    store: &'a Store,
+    (name, mut history): (&str, History<'a>),
+    at_ms: Option<u64>,
+) -> Result<History<'a>, Failure> {
+    let wait_ms = at_ms.map_or(0, |it| (it + UPLOAD_WAIT_MS).saturating_sub(now_ms()));
+    let deadline = Instant::now() + Duration::from_millis(wait_ms);
+    let mut notice = at_ms.map(|it| {
+        format!(
+            "{name}: waiting for the backup to reach {}",
+            time::format(it)
+        )
+    });
+    while history.latest_ms() < at_ms && Instant::now() < deadline {
+        if let Some(notice) = notice.take() {
+            output.inform(&notice);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        history = History::list(store, name).await?;
+    }
+    Ok(history)
+}

@@ -1,0 +1,175 @@
+//! Starts, stops and shows continuous backup, and passes the steps of a restore to the shards.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Request, State};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rkv_api::backup::{BackupStatus, KeyspaceSpan, RestorePrepared, RestoreStepReply};
+use rkv_backup::catalog::Catalog;
+use rkv_backup::service::BackupService;
+use rkv_backup::{BackupError, CONSUMER};
+use rkv_changes::{Endpoint, Error, Transport};
+use rkv_kv::KvError;
+use rkv_ring::cluster::AdminRequest;
+use rkv_ring::keyspace::Rule;
+use rkv_ring::{AdminError, ChangeLogChange, SLOTS};
+use rkv_server::changes::LocalTransport;
+use rkv_server::membership::await_ring_adoption;
+use serde::Deserialize;
+
+use crate::Http;
+use crate::awaited::change;
+use crate::error::ApiError;
+use crate::input::{Params, Raw};
+
+/// Timeout of a handler's requests to the object store.
+const STORE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The size that a step may have in addition to twice the largest request.
+const STEP_MARGIN_BYTES: usize = 16 << 20;
+
+fn unsupported() -> ApiError {
+    ApiError::refused("no_raft", "this node has no Raft keyspaces")
+}
+
+fn service(http: &Http) -> Result<&BackupService, ApiError> {
+    http.node_core.join_gate().check_joined()?;
+    http.parts.backup.as_deref().ok_or_else(unsupported)
+}
+
+async fn within_timeout<T>(
+    request: impl Future<Output = Result<T, BackupError>>,
+) -> Result<T, ApiError> {
+    match tokio::time::timeout(STORE_TIMEOUT, request).await {
+        Ok(result) => result.map_err(|error| ApiError::refused("backup_url", error.to_string())),
+        Err(_) => Err(ApiError::timeout(
+            "the store at backup.url did not reply",
+            false,
+        )),
+    }
+}
+
+async fn change_ring(http: &Http, request: ChangeLogChange) -> Result<(), ApiError> {
+    change(&http.node_core, AdminRequest::ChangeLog(request)).await?;
+    await_ring_adoption(&http.node_core).await;
+    Ok(())
+}
+
+fn status(http: &Http, service: &BackupService, enabled: bool) -> Json<BackupStatus> {
+    Json(BackupStatus {
+        enabled,
+        url: service.settings().url.clone(),
+        retention_s: service.settings().retention_s,
+        now_ms: http.node_core.wall_ms(),
+        keyspaces: Vec::new(),
+        omitted: Catalog::of(http.node_core.view().ring()).omitted,
+    })
+}
+
+/// `GET /v1/backup`
+pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<BackupStatus>, ApiError> {
+    let service = service(&http)?;
+    let mut status = status(&http, service, service.is_enabled());
+    if status.enabled {
+        for (name, span) in within_timeout(service.spans()).await? {
+            let (from_ms, to_ms) = span.unzip();
+            status.keyspaces.push(KeyspaceSpan {
+                name,
+                from_ms,
+                to_ms,
+            });
+        }
+    }
+    Ok(status)
+}
+
+/// `POST /v1/backup/start`
+pub(crate) async fn start(State(http): State<Arc<Http>>) -> Result<Json<BackupStatus>, ApiError> {
+    let service = service(&http)?;
+    within_timeout(service.claim_location()).await?;
+    change_ring(&http, ChangeLogChange::AddConsumer(CONSUMER.to_owned())).await?;
+    Ok(status(&http, service, true))
+}
+
+/// `POST /v1/backup/stop`
+pub(crate) async fn stop(State(http): State<Arc<Http>>) -> Result<Json<BackupStatus>, ApiError> {
+    let service = service(&http)?;
+    // The change would otherwise raise the ring's version, and so prevent a downgrade.
+    if http.node_core.view().ring().change_log.enabled {
+        change_ring(&http, ChangeLogChange::RemoveConsumer(CONSUMER.to_owned())).await?;
+    }
+    Ok(status(&http, service, false))
+}
+
+/// `POST /v1/restore/prepare`
+pub(crate) async fn prepare_restore(
+    State(http): State<Arc<Http>>,
+) -> Result<Json<RestorePrepared>, ApiError> {
+    http.node_core.join_gate().check_joined()?;
+    let ring = http.node_core.view().ring().clone();
+    if ring.is_read_only() {
+        return Err(AdminError::ReadOnly.into());
+    } else if !ring.change_log.enabled {
+        change_ring(&http, ChangeLogChange::Enable).await?;
+    }
+    Ok(Json(RestorePrepared {
+        cluster: ring.cluster.to_string(),
+    }))
+}
+
+/// The shard that a step is for.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StepTarget {
+    keyspace: String,
+    slot: u16,
+}
+
+/// `POST /v1/restore/step`. An empty body only reads the shard's status.
+pub(crate) async fn restore_step(
+    State(http): State<Arc<Http>>,
+    Params(StepTarget { keyspace, slot }): Params<StepTarget>,
+    request: Request,
+) -> Result<Json<RestoreStepReply>, ApiError> {
+    let max_bytes = 2 * http.node_core.bounds().request_bytes + STEP_MARGIN_BYTES;
+    let Raw(body) = Raw::up_to(max_bytes, request, &http).await?;
+    let ring = http.node_core.view().ring().clone();
+    if ring.is_read_only() {
+        return Err(AdminError::ReadOnly.into());
+    } else if !ring.change_log.enabled {
+        return Err(ApiError::busy(
+            "not_prepared",
+            "the restore has not been prepared",
+        ));
+    } else if slot >= SLOTS {
+        return Err(ApiError::usage(
+            "bad_query",
+            format!("slot must be below {SLOTS}"),
+        ));
+    } else if ring
+        .keyspaces
+        .named(&keyspace)
+        .is_none_or(|(_, it)| it.rule != Rule::Strong)
+    {
+        return Err(KvError::Keyspace(keyspace).into());
+    }
+    let endpoint = match body.is_empty() {
+        true => Endpoint::MirrorRead,
+        false => Endpoint::MirrorWrite,
+    };
+    let transport = LocalTransport::new(
+        http.parts.strong.clone().ok_or_else(unsupported)?,
+        &keyspace,
+    );
+    match transport.call(endpoint, slot, body.freeze()).await {
+        Ok(status) => Ok(Json(RestoreStepReply {
+            status_base64: STANDARD.encode(status),
+        })),
+        Err(error @ (Error::Unavailable(_) | Error::Disabled)) => {
+            Err(ApiError::busy("unavailable", error.to_string()))
+        }
+        Err(error) => Err(ApiError::refused("rejected", error.to_string())),
+    }
+}
