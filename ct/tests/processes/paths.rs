@@ -27,7 +27,7 @@ fn url_is_never_taken_for_a_path() -> Result<()> {
         "config check --set node.data_dir=URL",
         "config check --set listen.redis_socket=URL",
     ] {
-        let words = line.replace("URL", "s3://ann:hunter2@bucket/prod");
+        let words = line.replace("URL", "gs://ann:hunter2@bucket/prod");
         let node = format!("http://127.0.0.1:{}", cluster.nodes[0].http);
         let mut command = Command::new(binary());
         command.args(words.split(' ')).env("RKV_NODE", node);

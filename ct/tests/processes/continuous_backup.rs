@@ -1,0 +1,243 @@
+//! Continuous backup, and restores to a point in time.
+
+mod bank;
+mod s3;
+mod sample;
+
+use std::fs;
+use std::thread::sleep;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use rkv_ct::processes::{Node, Processes, Redis, eventually};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::redis_users::expect;
+use bank::Bank;
+
+fn now_ms() -> u64 {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
+    elapsed.unwrap_or_default().as_millis() as u64
+}
+
+fn connect(node: &Node, keyspace: &str) -> Result<Redis> {
+    let mut redis = node.redis()?;
+    expect(&mut redis, &format!("RKV.USE {keyspace}"), "OK")?;
+    Ok(redis)
+}
+
+/// Waits until all keyspaces have been uploaded up to the present, and returns a restorable time.
+fn await_backup(node: &Node) -> Result<u64> {
+    let (start_ms, mut restorable_ms) = (now_ms(), None);
+    eventually("the backup to reach the present", || {
+        let status = node.document("backup").unwrap_or_default();
+        let keyspaces = status["keyspaces"].as_array().into_iter().flatten();
+        restorable_ms = keyspaces
+            .clone()
+            .map(|it| it["to_ms"].as_u64())
+            .min()
+            .flatten();
+        let from_ms = keyspaces.filter_map(|it| it["from_ms"].as_u64()).max();
+        restorable_ms > Some(start_ms) && restorable_ms >= from_ms
+    })?;
+    restorable_ms.context("no keyspace")
+}
+
+fn expect_refusal(node: &Node, args: &[&str], text: &str) -> Result<String> {
+    let (code, document) = node.cli_raw(args)?;
+    let message = document["error"]["message"].as_str().unwrap_or_default();
+    ensure!(
+        code == Some(4) && message.contains(text),
+        "{args:?}: {document}"
+    );
+    Ok(message.to_owned())
+}
+
+/// A cluster that backs up to a directory.
+struct Site {
+    cluster: Processes,
+    url: String,
+    _dir: TempDir,
+}
+
+impl Site {
+    fn start(nodes: usize, settings: &[(&str, &str)]) -> Result<Site> {
+        let dir = tempfile::tempdir()?;
+        let url = dir.path().join("backup").display().to_string();
+        let settings = [&[("RKV_BACKUP__URL", url.as_str())], settings].concat();
+        let cluster = Processes::start_with(nodes, "fjall", "batch", &settings)?;
+        if nodes > 1 {
+            cluster.join()?;
+        }
+        cluster.nodes[0].cli(&["backup", "--continuous", "start"])?;
+        Ok(Site {
+            cluster,
+            url,
+            _dir: dir,
+        })
+    }
+
+    /// Verifies the backup, and returns the restorable ranges of a keyspace.
+    fn ranges(&self, keyspace: &str) -> Result<Vec<Value>> {
+        let check =
+            self.cluster.nodes[0].cli(&["backup", "--check", &self.url, "--keyspace", keyspace])?;
+        check["keyspaces"][0]["restorable"]
+            .as_array()
+            .cloned()
+            .context("no ranges")
+    }
+
+    /// Restores a keyspace as `copy`, and connects to that.
+    fn copy_at(&self, keyspace: &str, at_ms: u64) -> Result<Redis> {
+        let (node, at) = (&self.cluster.nodes[0], at_ms.to_string());
+        node.cli(&[
+            "restore",
+            &self.url,
+            "--at",
+            &at,
+            "--keyspace",
+            keyspace,
+            "--as",
+            "copy",
+            "--replace",
+        ])?;
+        connect(node, "copy")
+    }
+
+    /// Runs `during` while the directory is missing, as if it were not mounted.
+    fn with_outage<T>(&self, during: impl FnOnce() -> Result<T>) -> Result<T> {
+        let elsewhere = format!("{}.away", self.url);
+        fs::rename(&self.url, &elsewhere)?;
+        let result = during()?;
+        fs::rename(&elsewhere, &self.url)?;
+        Ok(result)
+    }
+}
+
+fn has_alarm(node: &Node, name: &str) -> bool {
+    node.document("status")
+        .is_ok_and(|it| it.to_string().contains(&format!("\"{name}\"")))
+}
+
+#[test]
+fn flushall_is_undone_and_the_backup_outlives_all_nodes() -> Result<()> {
+    let mut site = Site::start(3, &[("RKV_REDIS__MODE", "standalone")])?;
+    let (node, url) = (&site.cluster.nodes[0], site.url.as_str());
+    sample::write_server_state(node)?;
+    let database = "redis-0";
+    let mut bank = Bank::open(node, database)?;
+    bank.during(node, || {
+        await_backup(node).map(|_| sleep(Duration::from_secs(2)))
+    })?;
+    let at_ms = now_ms() - 1_000;
+    let restore = ["restore", url, "--at", &at_ms.to_string()];
+    expect(&mut node.redis()?, "FLUSHALL", "OK")?;
+    let report = site.cluster.nodes[1].cli(&restore)?;
+    ensure!(
+        report["omitted"][0] == "default" && report["kept"][1] == "redis:users",
+        "{report}"
+    );
+    bank.verify(&mut node.redis()?, at_ms)?;
+    expect_refusal(node, &restore, "--replace")?;
+
+    // The backup resumes after the restore.
+    bank.forget_undone(&mut node.redis()?)?;
+    let uploaded_ms = bank.during(node, || await_backup(node))?;
+    site.cluster.nodes.iter_mut().try_for_each(Node::kill)?;
+    let fresh = site.cluster.another("fresh")?;
+    expect_refusal(
+        &fresh,
+        &["backup", "--continuous", "start"],
+        "another cluster",
+    )?;
+    let report = fresh.cli(&["restore", url])?;
+    let mut keyspaces = report["keyspaces"].as_array().into_iter().flatten();
+    let at_ms = keyspaces
+        .find(|it| it["name"] == database)
+        .and_then(|it| it["at_ms"].as_u64());
+    ensure!(at_ms >= Some(uploaded_ms), "{report}");
+    bank.verify(&mut fresh.redis()?, at_ms.context("no time")?)?;
+    sample::verify_server_state(&fresh)
+}
+
+#[test]
+#[ignore = "waits a minute for the alarm; RKV_CT_OUTAGE_S sets the length of the outage"]
+fn outage_of_the_store_raises_an_alarm_and_leaves_no_gap() -> Result<()> {
+    let seconds = std::env::var("RKV_CT_OUTAGE_S").map_or(Ok(60), |it| it.parse())?;
+    let site = Site::start(3, &[])?;
+    let node = &site.cluster.nodes[0];
+    let mut bank = Bank::open(node, "strong")?;
+    await_backup(node)?;
+    let middle_ms = now_ms() + seconds * 500;
+    let outage = || {
+        sleep(Duration::from_secs(seconds));
+        eventually("the alarm", || has_alarm(node, "backup_lag"))
+    };
+    bank.during(node, || site.with_outage(outage))?;
+    let end_ms = await_backup(node)?;
+    eventually("the end of the alarm", || !has_alarm(node, "backup_lag"))?;
+    ensure!(site.ranges("strong")?.len() == 1);
+    for at_ms in [middle_ms, end_ms] {
+        bank.verify(&mut site.copy_at("strong", at_ms)?, at_ms)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "takes most of a minute"]
+fn chain_continues_through_splits_kills_and_retention() -> Result<()> {
+    let mut site = Site::start(3, &[("RKV_BACKUP__RETENTION_S", "15")])?;
+    let node = &site.cluster.nodes[0];
+    node.cli(&["keyspace", "create", "bank", "rule=strong", "shards=1..4"])?;
+    let mut bank = Bank::open(node, "bank")?;
+    let first_ms = await_backup(node)?;
+    node.cli(&["keyspace", "set", "bank", "shards=4"])?;
+    for victim in [0, 1, 2] {
+        site.cluster.nodes[victim].kill()?;
+        let survivor = &site.cluster.nodes[(victim + 1) % 3];
+        bank.during(survivor, || await_backup(survivor))?;
+        site.cluster.nodes[victim].start()?;
+    }
+    let node = &site.cluster.nodes[0];
+    let has_expired = || {
+        node.document("backup")
+            .is_ok_and(|it| it["keyspaces"][0]["from_ms"].as_u64() > Some(first_ms))
+    };
+    bank.during(node, || eventually("retention", has_expired))?;
+    let at_ms = now_ms() - 500;
+    await_backup(node)?;
+    node.cli(&["backup", "--continuous", "stop"])?;
+    let chains = Vec::from_iter(fs::read_dir(format!("{}/chains", site.url))?.flatten());
+    let is_first = |it: &fs::DirEntry| it.file_name().to_string_lossy().starts_with("1_1_");
+    ensure!(chains.iter().all(is_first), "{chains:?}");
+    ensure!(node.document("keyspaces/bank")?["shards"][1].is_object());
+    bank.verify(&mut site.copy_at("bank", at_ms)?, at_ms)
+}
+
+#[test]
+fn time_in_a_gap_is_refused_and_a_dropped_keyspace_is_restored() -> Result<()> {
+    let site = Site::start(1, &[])?;
+    let node = &site.cluster.nodes[0];
+    node.cli(&["keyspace", "create", "orders", "rule=strong"])?;
+    let mut redis = connect(node, "orders")?;
+    expect(&mut redis, "SET state before", "OK")?;
+    let before_ms = await_backup(node)?;
+    node.cli(&["backup", "--continuous", "stop"])?;
+    ensure!(node.cli_raw(&["backup", "--continuous", "status"])?.0 == Some(4));
+    sleep(Duration::from_secs(2));
+    expect(&mut redis, "SET state after", "OK")?;
+    let gap = now_ms().to_string();
+    node.cli(&["backup", "--continuous", "start"])?;
+    await_backup(node)?;
+    node.cli(&["keyspace", "drop", "orders", "--yes"])?;
+    ensure!(site.ranges("orders")?.len() == 2);
+    expect_refusal(node, &["restore", &site.url, "--at", &gap], "has a gap")?;
+    expect(
+        &mut site.copy_at("orders", before_ms)?,
+        "GET state",
+        "before",
+    )?;
+    node.cli(&["restore", &site.url, "--keyspace", "orders"])?;
+    expect(&mut connect(node, "orders")?, "GET state", "after")
+}
