@@ -184,3 +184,76 @@ pub fn flush_page(
     }
     Ok((deletes, None))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::time::Duration;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::{Allowance, Context, EmptyTable, Evaluation, Format};
+
+    fn unlimited() -> Budget {
+        let allowance = Allowance {
+            steps: u64::MAX,
+            time: Duration::MAX,
+            bytes: usize::MAX,
+        };
+        Budget::new(allowance, Duration::default)
+    }
+
+    #[test]
+    fn replay_reports_what_the_evaluation_did_and_only_once() {
+        let mut table = BTreeMap::new();
+        let context = Context {
+            now_ms: 77,
+            format: Format::V2,
+            ..Context::default()
+        };
+        for (line, last_id) in [
+            ("set a 1 px 9", 0),
+            ("pexpire a 20", 0),
+            ("hsetex h px 9 fields 1 f v", 0),
+            ("xadd s * f v", 77),
+            ("del a h s", 77),
+        ] {
+            let mut evaluation = Evaluation::new(&table, context);
+            evaluation
+                .run(&Vec::from_iter(line.split(' ').map(Bytes::from)))
+                .unwrap();
+            evaluation.set_import_position("1".into());
+            let outcome = evaluation.finish();
+            let first = replay(&table, outcome.writes.clone(), &unlimited()).unwrap();
+            assert_eq!(
+                (first.moved, first.ttls, first.last_id),
+                (outcome.moved, outcome.ttls, last_id),
+                "{line}"
+            );
+            crate::apply(&mut table, first.writes);
+            let second = replay(&table, outcome.writes, &unlimited()).unwrap();
+            assert!(second.moved.is_empty() && second.ttls.is_empty(), "{line}");
+        }
+        assert_eq!(crate::import_position(&table), Ok(None));
+    }
+
+    proptest! {
+        #[test]
+        fn write_with_a_valid_key_is_replayed_or_rejected(
+            mark in prop::sample::select(&[0_u8, 0x80][..]),
+            suffix in prop::collection::vec(0..16_u8, 0..24),
+            value in prop::option::of(prop::collection::vec(any::<u8>(), 0..40)),
+        ) {
+            let key = Bytes::from([&[1, 2, 0, 5, mark, 0, 0, 0][..], &suffix].concat());
+            prop_assert!(!is_valid_key(&key, &(0..5)));
+            if is_valid_key(&key, &(5..6)) {
+                let writes = vec![(key, value.map(Bytes::from))];
+                match replay(&EmptyTable, writes.clone(), &unlimited()) {
+                    Ok(replayed) => prop_assert_eq!(replayed.writes, writes),
+                    Err(_) => prop_assert_eq!(mark, 0),
+                }
+            }
+        }
+    }
+}

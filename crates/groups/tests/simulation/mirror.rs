@@ -483,3 +483,43 @@ fn switchovers_lose_nothing_under_faults_splits_and_competing_followers() {
         );
     }
 }
+
+#[test]
+fn base_of_several_pages_is_exact_despite_writes_and_a_flush() {
+    let [source, target] = sites(6, [Some(&[8_000]), Some(&[])]);
+    let fill = |round: usize| {
+        for key in 0..12 {
+            source.write(&format!("set k{key} {}", round.to_string().repeat(300_000)));
+        }
+    };
+    fill(0);
+    let (mut follower, mut rounds) = (Follower::new(1, CONSUMER, false), 0);
+    while advance(&mut follower, &source, &target).unwrap().is_loading {
+        target.assert_fails("get k0", "LOADING");
+        rounds += 1;
+        if rounds == 1 {
+            flush_first_shard(&source);
+            fill(1);
+        }
+        source.write(&format!("del k{rounds}"));
+        source.run(600);
+    }
+    assert!(rounds > 2);
+    catch_up(&mut follower, &source, &target);
+    target.assert_equals(&source);
+}
+
+#[test]
+#[ignore = "takes about 1 GiB: cargo test -p rkv-groups --test simulation largest_record -- --ignored"]
+fn largest_record_is_one_step() {
+    let [source, target] = sites(6, [None, None]);
+    let mut follower = follow(&source, &target);
+    let value = "v".repeat(rkv_types::Limits::default().request_bytes / 8 - 35);
+    source.write(&format!(
+        "mset {}",
+        words(8, |key| format!("{key} {value}"))
+    ));
+    target.with(|it| it.steps_left = 1);
+    catch_up(&mut follower, &source, &target);
+    target.assert_equals(&source);
+}
