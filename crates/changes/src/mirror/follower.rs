@@ -63,6 +63,8 @@ struct Session {
     has_more: bool,
     /// When the source was last at the mirror's position.
     current_at: u64,
+    /// Converts positions to Unix time; `None` before the first page of records.
+    clock_offset_ms: Option<i64>,
     acknowledge_at: u64,
     align_at: u64,
 }
@@ -174,20 +176,25 @@ impl Session {
             source,
             has_more: true,
             current_at: 0,
+            clock_offset_ms: None,
             acknowledge_at: 0,
             align_at: 0,
         })
     }
 
-    /// Returns the source's log time when its shards were last read.
-    fn source_log_ms(&self) -> u64 {
+    /// Returns the source's Unix time when its shards were last read.
+    fn source_unix_ms(&self) -> u64 {
         self.source
             .0
             .shards
             .iter()
-            .map(|it| it.log_ms)
+            .map(|it| it.log_ms.saturating_sub_signed(it.clock_offset_ms))
             .max()
             .unwrap_or(0)
+    }
+
+    fn position_unix_ms(&self) -> Option<u64> {
+        Some(self.mirror.position().unix_ms(self.clock_offset_ms?))
     }
 
     /// Follows changes of the source's clocks and sharding, if that is due.
@@ -201,7 +208,7 @@ impl Session {
         }
         // Records may span slots until the mirror has reached a time at which the source did not.
         let may_span_slots = self.source.0.shards.iter().any(|it| it.spans_slots)
-            || self.mirror.position().ms < self.source_log_ms();
+            || self.position_unix_ms() < Some(self.source_unix_ms());
         let before = self.mirror.status.read_again(target).await?;
         self.source = (self.source.0.read_again(source).await?, target.now_ms());
         self.mirror.status.refresh(target).await?;
@@ -284,6 +291,7 @@ impl Session {
             .apply(target, after, &page.items, page.through)
             .await?;
         (self.has_more, self.current_at) = (page.has_more, read_at);
+        self.clock_offset_ms = Some(page.clock_offset_ms);
         if read_at >= self.acknowledge_at {
             self.acknowledge_at = read_at + ACKNOWLEDGE_INTERVAL_MS;
             reader.acknowledge(consumer, self.mirror.position()).await?;
@@ -295,13 +303,13 @@ impl Session {
         let position = self.mirror.position();
         let slot = |scan: &BaseScan| scan.cursor.as_deref().map_or(SLOTS, cursor_slot);
         let percent = |scan| (100 * u32::from(slot(scan)) / u32::from(SLOTS)) as u8;
-        let source_ms = self.source_log_ms() + now_ms.saturating_sub(self.source.1);
+        let source_ms = self.source_unix_ms() + now_ms.saturating_sub(self.source.1);
         Progress {
             position,
             is_loading: self.mirror.status.is_loading(),
             copied_percent: self.scan.as_ref().map(percent),
             lag_ms: match self.has_more {
-                true => source_ms.saturating_sub(position.ms),
+                true => source_ms.saturating_sub(self.position_unix_ms().unwrap_or(position.ms)),
                 false => now_ms.saturating_sub(self.current_at),
             },
         }
