@@ -297,7 +297,7 @@ impl Replica {
                 changes,
             } => {
                 let head = Head {
-                    shard,
+                    shard: *shard,
                     keys,
                     last_id,
                     time_ms: 0,

@@ -47,7 +47,7 @@ struct Snapshot {
 
 #[derive(Clone)]
 pub(super) enum Contents {
-    Keys(Arc<FrozenState>, EvalContext),
+    Keys(Arc<FrozenState>, Box<EvalContext>),
     /// A task is serializing a single state.
     Serializing,
     /// The only page of a single state.
@@ -230,7 +230,7 @@ impl FrozenReads {
         cx: &mut RequestContext<'_, '_>,
     ) {
         let (state, context) = match self.renew(id, cx.env.now) {
-            Ok(Contents::Keys(state, context)) => (state, context),
+            Ok(Contents::Keys(state, context)) => (state, *context),
             Ok(Contents::Single(page)) => return request.done(page, cx.env),
             Ok(_) => return request.retry_later(cx.env),
             Err(text) => return request.fail(text, cx.env),
@@ -301,7 +301,7 @@ fn freeze(
         return Contents::Lost("the keyspace is still being loaded".to_owned());
     }
     match cx.env.frozen.freeze(cx.state) {
-        Ok(state) => Contents::Keys(state, read_context(false, leader, cx)),
+        Ok(state) => Contents::Keys(state, Box::new(read_context(false, leader, cx))),
         Err(error) => Contents::Lost(error.to_string()),
     }
 }

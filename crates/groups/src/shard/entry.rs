@@ -32,7 +32,7 @@ pub(crate) enum ShardEntry {
     Absorb {
         wish: u32,
         right: u64,
-        shard: Shard,
+        shard: Box<Shard>,
         keys: i64,
         last_id: u64,
         /// Its state machine and the highest command version so far.
@@ -89,7 +89,7 @@ mod tests {
         let step = ShardEntry::Absorb {
             wish: 3,
             right: 1 << 40,
-            shard: Shard::default(),
+            shard: Box::default(),
             keys: 5,
             last_id: 7,
             changes: None,

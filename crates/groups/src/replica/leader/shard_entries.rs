@@ -189,7 +189,7 @@ impl Leader {
         let entry = ShardEntry::Absorb {
             wish: plan_id,
             right,
-            shard: head.shard.clone(),
+            shard: Box::new(head.shard.clone()),
             keys: head.keys,
             last_id: head.last_id,
             machine: head.machine.clone(),
