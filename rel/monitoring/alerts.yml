@@ -99,7 +99,7 @@ groups:
       # All alarms that no other rule covers, including those of later versions.
       - alert: RkvNodeAlarm
         expr: |
-          rkv_trouble{cause!~"no_leader|data_corrupt|disk_full|disk_failing|memory_full|replica_stopped|machine_missing|state_diverged"} == 1
+          rkv_trouble{cause!~"changes_dropped|backup_lag|standby_lag|no_leader|data_corrupt|disk_full|disk_failing|memory_full|replica_stopped|machine_missing|state_diverged"} == 1
           unless (
             rkv_trouble{cause="certificate"}
               and on (job, instance) rkv_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -144,6 +144,26 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found corrupt data in the last 6 hours."
           remedy: Check its disk and memory, and run `rkv cluster scrub`. `rkv status` shows the repair.
+
+      # These alarms move between nodes with the leader of a keyspace.
+      - alert: RkvBackupOrStandbyLagging
+        expr: |
+          max by (job, cause) (max_over_time(rkv_trouble{cause=~"backup_lag|standby_lag"}[1m])) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The continuous backup or a standby is over a minute behind: {{ $labels.cause }}."
+          remedy: "`rkv status` names the keyspace and the last error. Check the object store or the standby."
+
+      - alert: RkvChangesDropped
+        expr: |
+          max by (job) (max_over_time(rkv_trouble{cause="changes_dropped"}[1h])) == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: In the last hour, a change log dropped changes that a watch, backup or standby may need.
+          remedy: Repair the lagging consumer, raise limits.change_log_bytes or lower change_retention_s.
 
       - alert: RkvScrubOverdue
         expr: |

@@ -138,6 +138,21 @@ tests:
         exp_samples:
           - {labels: '{alertname="RkvScrubOverdue",severity="warning"}', value: 1}
 
+  - name: a lag warns across a leader change, and dropped changes warn immediately
+    interval: 1m
+    input_series:
+      - {series: 'up{job="rkv",instance="a"}', values: 1x10}
+      - {series: 'rkv_trouble{job="rkv",instance="a",cause="backup_lag"}', values: 1x3 0x6}
+      - {series: 'rkv_trouble{job="rkv",instance="b",cause="backup_lag"}', values: 0x3 1x6}
+      - {series: 'rkv_trouble{job="rkv",instance="b",cause="changes_dropped"}', values: 0x4 1 0x4}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="RkvBackupOrStandbyLagging",severity="warning"}', value: 1}
+          - {labels: '{alertname="RkvChangesDropped",severity="warning"}', value: 1}
+
   - name: sustained problems warn, but not in their first minutes
     interval: 1m
     input_series:

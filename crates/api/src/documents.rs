@@ -921,6 +921,9 @@ pub struct Status {
     /// The members that are rebuilding replicas.
     #[serde(default)]
     pub rebuilding: Vec<crate::scrub::Rebuilding>,
+    /// The change log of each keyspace that has one.
+    #[serde(default)]
+    pub change_logs: Vec<rkv_messages::change_report::ChangeLogReport>,
     /// Conditions to check, such as quarantined directories, a configuration that differs from the
     /// ring, or a full disk.
     #[serde(default)]

@@ -5,6 +5,7 @@
 //! - [`maintenance`]: those of format upgrades and compactions
 //! - [`scrub`]: those of scrubs and rebuilds
 //! - [`live_import`]: those that mirror a running Redis server
+//! - [`watch`]: those of `rkv watch`
 //! - [`raft`]: those that inspect and control Raft groups
 //! - [`backup`]: those of continuous backup
 //! - [`snapshot`]: the point in time of a backup
@@ -21,6 +22,7 @@ pub mod maintenance;
 pub mod raft;
 pub mod scrub;
 pub mod snapshot;
+pub mod watch;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -7,6 +7,7 @@
 //! - [`repair`], [`scrub`]: check and repair replicas
 //! - [`maintenance`]: format upgrades and compactions
 
+mod change_logs;
 pub(crate) mod cluster;
 pub(crate) mod keyspace;
 pub(crate) mod maintenance;

@@ -22,6 +22,7 @@ use crate::admin::{cluster, keyspace, maintenance, raft, repair, show, top};
 use crate::api::target::Target;
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::watch;
 use crate::{Global, Outcome, backup, bench, configuration, demo, export, import, kv, salvage};
 
 /// A distributed key-value store with a Dynamo-style ring and Raft-backed keyspaces
@@ -149,6 +150,12 @@ Examples:
         key: OsString,
         #[command(flatten)]
         args: kv::WriteArgs,
+    },
+    /// Print the changes of a strong keyspace as they commit
+    #[command(after_help = watch::HELP)]
+    Watch {
+        #[command(flatten)]
+        args: watch::WatchArgs,
     },
     /// Manage keyspaces: sets of keys with their own properties
     #[command(subcommand)]
@@ -596,6 +603,7 @@ fn run(cli: Cli, services: &Services, run_node: RunNode) -> Result<Outcome, Fail
         Command::Get { key, args } => kv::get(global, key, &args),
         Command::Put { key, value, args } => kv::put(global, key, value, &args),
         Command::Delete { key, args } => kv::delete(global, key, &args),
+        Command::Watch { args } => watch::run(global, args),
         Command::Keyspace(command) => keyspace::run(global, command),
         Command::Raft(command) => raft::run(global, command),
         Command::Backup { args } => backup::backup(global, &args),

@@ -11,7 +11,7 @@
 //! - `output`: JSON or text output
 //! - [`api`]: the HTTP client
 //! - `admin`: `status`, `top`, `ping`, `cluster`, `keyspace` and `raft`
-//! - `kv`: `get`, `put` and `delete`
+//! - `kv`: `get`, `put` and `delete`; `watch`: the command of that name
 //! - `export`, `import`, `backup`, `salvage`: the commands that transfer records
 //! - `configuration`, `bench`, `demo`: the remaining commands
 //!
@@ -34,6 +34,7 @@ mod output;
 #[cfg(test)]
 mod packaging_tests;
 mod salvage;
+mod watch;
 
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -74,6 +74,10 @@ pub enum Error {
     /// The lease of a [`Lock`](crate::Lock) has ended, so another caller may hold the lock.
     #[error("the lease of the lock has ended")]
     LockLost,
+    /// The changes after a watch's token are no longer retained. Take a new token, reload the keys,
+    /// and watch from that token.
+    #[error("{0}")]
+    Compacted(String),
     /// A node sent a reply that this client cannot interpret. Their versions may be too far apart.
     #[error("unexpected reply: {0}")]
     Protocol(String),

@@ -12,6 +12,7 @@
 //! - [`scan`] streams the keys of a keyspace
 //! - [`strong`], [`keyspaces`] add strongly consistent values and their sharding
 //! - [`lock`], [`redis`], [`blocking`] add locks, Redis commands and a blocking facade
+//! - [`changes`] watches a strong keyspace
 //! - [`raft`] inspects and controls their Raft groups
 //! - [`machine`] calls user-defined state machines
 //! - [`registry`] registers and lists keyspaces, and changes their policies
@@ -67,7 +68,7 @@ pub use outcome::{Outcome, ReadOptions, Reason, WriteOptions};
 #[doc(inline)]
 pub use raft::{Raft, RaftError, RaftOptions};
 #[doc(inline)]
-pub use redis::Redis;
+pub use redis::{Redis, changes};
 #[doc(inline)]
 pub use registry::{KeyspaceError, KeyspaceInfo};
 #[doc(inline)]

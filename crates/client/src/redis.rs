@@ -25,6 +25,7 @@ use crate::client::{Client, unexpected_reply};
 use crate::error::Result;
 use crate::strong::Strong;
 
+pub mod changes;
 mod command;
 mod subscription;
 mod transaction;

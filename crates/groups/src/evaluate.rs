@@ -73,6 +73,8 @@ pub(crate) struct EvalContext {
     pub(crate) slots: (u16, u16),
     /// Whether the keyspace's policy allows more than one shard.
     pub(crate) may_split: bool,
+    /// Whether the names of the `__changes__` streams are reserved.
+    pub(crate) has_feeds: bool,
     /// The shard's usage of `maxmemory` before the request.
     pub(crate) memory: MemoryStatus,
     /// See [`crate::EncodedRequest::without_touching`].
@@ -763,6 +765,7 @@ mod tests {
             index: 0,
             slots: (0, SLOTS),
             may_split: false,
+            has_feeds: false,
             memory: MemoryStatus::default(),
             is_no_touch: false,
             import: ImportRole::None,

@@ -258,7 +258,12 @@ pub(crate) fn key_of(text: Option<String>, base64: Option<String>) -> Result<Vec
     bytes_of("key", text, base64)
 }
 
-fn bytes_of(name: &str, text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, ApiError> {
+/// Decodes the field `name`, which is given either as text or in base64.
+pub(crate) fn bytes_of(
+    name: &str,
+    text: Option<String>,
+    base64: Option<String>,
+) -> Result<Vec<u8>, ApiError> {
     match (text, base64) {
         (Some(text), None) => Ok(text.into_bytes()),
         (None, Some(base64)) => BASE64.decode(base64).map_err(|error| {

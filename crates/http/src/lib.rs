@@ -13,7 +13,7 @@
 //! - `report`: collects the members' reports, and derives shard status and alarms from them
 //! - `cluster`: membership, the ring, transfers and maintenance
 //! - `status`, `health`: the summary of the cluster, and the health checks
-//! - `kv`, `keyspaces`, `raft`, `ping`, `faults`: the routes of those names
+//! - `kv`, `watch`, `keyspaces`, `raft`, `ping`, `faults`: the routes of those names
 //! - `bulk`: export and import, through `records`
 //! - `telemetry`: the last hour and the slow commands of all members
 //! - `metrics`, `dashboard`: Prometheus metrics and the web page
@@ -40,6 +40,7 @@ mod status;
 mod telemetry;
 #[cfg(test)]
 mod tests;
+mod watch;
 
 use std::sync::Arc;
 
@@ -176,6 +177,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/raft/elect", post(raft::elect))
         .route("/raft/correct-time", post(raft::correct_time))
         .route("/ping", post(ping::ping))
+        .route("/watch", post(watch::poll))
         .route("/kv/get", post(kv::get))
         .route("/kv/put", post(kv::put))
         .route("/kv/delete", post(kv::delete))

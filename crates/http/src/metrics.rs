@@ -2,8 +2,10 @@
 //!
 //! A scrape reads existing local counters and never waits for other nodes. Labels contain fixed
 //! words and the names of members and keyspaces, never keys. `requests`, `cluster`, `memory`,
-//! `raft`, `integrity` and `node` each write one group of metrics with the encoder in `text`.
+//! `raft`, `integrity`, `change_logs` and `node` each write one group of metrics with the encoder
+//! in `text`.
 
+mod change_logs;
 mod cluster;
 mod integrity;
 mod memory;
@@ -66,6 +68,7 @@ fn render(http: &Http) -> String {
     node::write_storage(node_core, &http.parts.backend, &report, &mut text);
     node::write_keyspaces(node_core, &report, &mut text);
     integrity::write(view.me(), &report, &mut text);
+    change_logs::write(&report, &mut text);
     raft::write(&view, &report, &mut text);
     if let Some(strong) = &http.parts.strong {
         raft::write_totals(node_core, strong, &mut text);

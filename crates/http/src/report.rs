@@ -15,6 +15,7 @@
 
 pub(crate) mod alarms;
 pub(crate) mod busiest;
+pub(crate) mod change_logs;
 pub(crate) mod hot_keys;
 pub(crate) mod redis_settings;
 pub(crate) mod settings_drift;

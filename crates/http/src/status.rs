@@ -11,6 +11,7 @@ use axum::extract::State;
 use rkv_api::maintenance::FormatStatus;
 use rkv_api::scrub::{NodeScrub, Rebuilding};
 use rkv_messages::alarm::AlarmKind;
+use rkv_messages::change_report::ChangeLogReport;
 use rkv_quorum::policy::majority;
 use rkv_ring::{Epoch, NodeName, Partition};
 use serde::Serialize;
@@ -24,7 +25,7 @@ use super::error::ApiError;
 use super::report::alarms::{self, NodeAlarm, alarms};
 use super::report::busiest::PartitionRate;
 use super::report::shards::Shards;
-use super::report::{ClusterReport, hot_keys, redis_settings, settings_drift};
+use super::report::{ClusterReport, change_logs, hot_keys, redis_settings, settings_drift};
 
 /// The health of a partition or of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -127,6 +128,7 @@ pub(crate) struct Overview {
     scrubs: Vec<NodeScrub>,
     /// The members that are rebuilding replicas.
     rebuilding: Vec<Rebuilding>,
+    change_logs: Vec<ChangeLogReport>,
     /// The partitions with the highest request rates.
     busiest: Vec<PartitionRate>,
     /// The keys of quorum keyspaces with the most Redis commands.
@@ -181,6 +183,7 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
             .chain(scrub::warnings(&scrubs))
             .collect(),
         scrubs,
+        change_logs: change_logs::all(cluster_report),
         rebuilding: scrub::rebuilding(cluster_report),
     }
 }

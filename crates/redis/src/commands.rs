@@ -219,7 +219,18 @@ pub(crate) fn check_permissions(
         Some(keys) if keys.access != ["not_key"] => spec.layout.keys_of(args),
         _ => Vec::new(),
     };
-    rules.check_command(spec, args, &keys)?;
+    check_key_permissions(rules, spec, args, &keys, keyspace)
+}
+
+/// Like [`check_permissions`], for a request that accesses `keys`.
+pub(crate) fn check_key_permissions(
+    rules: &Rules,
+    spec: &'static Spec,
+    args: &[Bytes],
+    keys: &[&Bytes],
+    keyspace: &str,
+) -> Result<(), Denied> {
+    rules.check_command(spec, args, keys)?;
     let uses_data = !keys.is_empty() || uses_keyspace(spec);
     isolation::check(rules, spec, args, uses_data, keyspace)
 }

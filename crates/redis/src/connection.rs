@@ -33,6 +33,7 @@ use crate::session::{Continuation, Session};
 
 mod acl;
 mod dispatch;
+mod feeds;
 mod observed;
 mod sync;
 pub(crate) mod traffic_pattern;

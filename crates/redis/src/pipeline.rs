@@ -35,6 +35,7 @@ use crate::quorum::collections::batch::WriteBatch;
 use crate::quorum::multi_key::{Each, MultiKeyRequest};
 use crate::quorum::operation::{KeyOp, Operation};
 use crate::raft::batch::{Batchable, Kind, PipelineBatch};
+use crate::raft::feed::FeedRead;
 use crate::raft::queue::{self, Next, Queue};
 use crate::raft::request::StrongRequest;
 use crate::raft::send;
@@ -114,6 +115,7 @@ pub(crate) struct Pipeline {
     has_shards: bool,
     pub(crate) blocking: BlockingCommand,
     pub(crate) unblocking: Unblocking,
+    feed_read: FeedRead,
     flush_state: FlushState,
     // Empty between calls.
     results: Vec<(Ticket, OpResult)>,
@@ -189,6 +191,7 @@ impl Pipeline {
             has_shards: false,
             blocking: BlockingCommand::default(),
             unblocking: Unblocking::None,
+            feed_read: FeedRead::default(),
             flush_state: FlushState::None,
             results: Vec::new(),
             begin: Vec::new(),
@@ -646,7 +649,11 @@ impl Pipeline {
                 }
                 let all = all.into_iter();
                 let all = all.map(|(ticket, request)| (handle(ticket), request));
-                let id = send::begin(&self.server, all.collect());
+                let mut all = Vec::from_iter(all);
+                let id = match all.pop_if(|(_, request)| request.is_feed_read()) {
+                    Some((handle, request)) => self.feed_read.begin(&self.server, handle, request),
+                    None => send::begin(&self.server, all),
+                };
                 let interrupted = self.blocking.sent(id);
                 self.time_out(interrupted);
             }
@@ -682,9 +689,10 @@ impl Pipeline {
         self.time_out(interrupted);
     }
 
-    fn time_out(&self, request: Option<RequestId>) {
+    fn time_out(&mut self, request: Option<RequestId>) {
         if let (Some(id), Some(strong)) = (request, &self.server.config.strong) {
             strong.unblock(id);
+            self.feed_read.time_out();
         }
     }
 
@@ -692,6 +700,7 @@ impl Pipeline {
     pub(crate) fn stop_waiting(&mut self) {
         if let (Some(id), Some(strong)) = (self.blocking.disconnect(), &self.server.config.strong) {
             strong.forget(id);
+            self.feed_read.cancel();
         }
     }
 

@@ -4,10 +4,12 @@
 //! - `request`: one client request. `batch` combines consecutive plain commands more cheaply.
 //! - `queue`: the requests of one connection that wait for earlier ones.
 //! - `send`: resolves scripts, splits requests by shard and sends them.
+//! - `feed`: serves the `__changes__` streams from the change log instead.
 //! - `watches`: the state of WATCH.
 //! - `observer`: reports requests to client-side caching and to monitors.
 
 pub(crate) mod batch;
+pub(crate) mod feed;
 pub(crate) mod observer;
 pub(crate) mod queue;
 pub(crate) mod request;

@@ -15,7 +15,8 @@
 //! - [`salvage`]: reads the data directory of a stopped node.
 //! - `peers`: messages between the front ends of different nodes.
 //! - [`clients`]: admits and executes the requests of Rust clients.
-//! - `maintenance`: scrubs, repairs, compacts and migrates the store.
+//! - [`watch`]: reads the changes of a keyspace for a client.
+//! - `maintenance`: scrubs, repairs, compacts and migrates the store, and monitors change logs.
 //! - [`membership`]: joins a cluster, and detects clones and wrong addresses.
 //! - [`changes`]: access to the change logs, and their space.
 //! - `env`: the sockets and clocks behind the state machines.
@@ -48,9 +49,11 @@ pub mod salvage;
 mod services;
 pub mod settings;
 mod stop_reason;
+pub mod watch;
 
 #[doc(hidden)]
 pub use compat::*;
+pub use maintenance::change_monitor::logged_keyspaces;
 pub use maintenance::compaction::Compactor;
 pub use maintenance::scrubber::Scrubber;
 pub use node::Node;

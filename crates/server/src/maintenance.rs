@@ -2,9 +2,11 @@
 //!
 //! - `scrubber`: verifies all stored data, periodically and on request.
 //! - `repair_watch`: follows the repair of corrupt data.
+//! - `change_monitor`: reports the size of change logs and the lag of their consumers.
 //! - `compaction`: compacts the store on request.
 //! - `layout_upgrade`: migrates the store to format 2.
 
+pub(crate) mod change_monitor;
 pub(crate) mod compaction;
 pub(crate) mod layout_upgrade;
 pub(crate) mod repair_watch;

@@ -24,6 +24,7 @@ use tokio::task::JoinHandle;
 
 use crate::clients::Clients;
 use crate::clock::TICK;
+use crate::maintenance::change_monitor;
 use crate::maintenance::compaction::Compactor;
 use crate::maintenance::repair_watch::RepairWatch;
 use crate::maintenance::scrubber::Scrubber;
@@ -71,6 +72,7 @@ pub struct Node {
     probe_task: JoinHandle<()>,
     membership_task: JoinHandle<()>,
     repair_task: JoinHandle<()>,
+    change_monitor: JoinHandle<()>,
     stop_reason: watch::Receiver<Option<StopReason>>,
 }
 
@@ -153,6 +155,7 @@ impl Node {
             lost_at_open: components.lost_at_open.clone(),
         };
         let repair_task = tokio::spawn(repair_watch.run());
+        let change_monitor = change_monitor::run(Arc::downgrade(node_core), Arc::downgrade(strong));
         // The bootstrap node of a new cluster should serve its very first request. After the
         // timeout the node starts anyway, and rejects requests until the seeds are probed.
         let _ = tokio::time::timeout(FIRST_SEED_CHOICE, chosen).await;
@@ -169,6 +172,7 @@ impl Node {
             space_task,
             membership_task,
             repair_task,
+            change_monitor: tokio::spawn(change_monitor),
             stop_reason,
         })
     }
@@ -385,6 +389,8 @@ impl Node {
         self.membership_task.abort();
         self.repair_task.abort();
         let _ = (self.membership_task.await, self.repair_task.await);
+        self.change_monitor.abort();
+        let _ = self.change_monitor.await;
         tokio::task::spawn_blocking(move || self.scrubber.stop()).await?;
         // The ring driver exits once all senders of its events are dropped.
         drop((self.clients, self.redis));

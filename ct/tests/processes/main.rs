@@ -95,3 +95,4 @@ mod tracking;
 mod truth;
 mod upgrade;
 mod user_state;
+mod watches;

@@ -48,7 +48,7 @@ impl Certificate {
     }
 }
 
-/// Starts three nodes that offer TLS, with a `maxmemory` on database 1.
+/// Starts three nodes that offer TLS, with a `maxmemory` and a change log on database 1.
 fn start(certificate: &Certificate, mut environment: Vec<(String, String)>) -> Result<Processes> {
     let path = |name: &str| {
         certificate
@@ -80,6 +80,7 @@ fn start(certificate: &Certificate, mut environment: Vec<(String, String)>) -> R
         })?;
     }
     cluster.settle()?;
+    cluster.nodes[0].cli(&["keyspace", "set", "strong", "change_retention_s=600"])?;
     Ok(cluster)
 }
 

@@ -9,7 +9,7 @@ use rkv_ring::handoff::PAUSED;
 use rkv_storage::BackendKind;
 
 use super::maintenance::format_rows;
-use super::scrub;
+use super::{change_logs, scrub};
 use crate::output::table::{WIDTH, bytes, rule, title, wrapped};
 use crate::output::time_format::{span, timestamp};
 
@@ -81,6 +81,9 @@ pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> Stri
     }
     for member in &status.rebuilding {
         row("Rebuilding", scrub::rebuilding_row(member));
+    }
+    for (name, text) in change_logs::status_rows(&status.change_logs) {
+        row(name, text);
     }
     if let Some(transfers) = transfers(status) {
         row("Transfers", transfers);

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use rkv_resp::acl::Rules;
 use rkv_resp::arguments::node;
+use rkv_resp::change_feed::{NOT_ATOMIC, is_reserved};
 use rkv_resp::command::by_text;
 use rkv_resp::{CommandError, Reply, Spec, integer, table};
 use rkv_scripts::{Aborted, Host, RunOptions, Script, Scripts};
@@ -176,6 +177,13 @@ impl Host for ScriptHost<'_> {
     }
 }
 
+/// Returns whether a key of the command has a name that is reserved for change feeds.
+fn names_feed(args: &[Bytes]) -> bool {
+    // Finding the keys allocates, so rule out most commands first.
+    args.iter().any(|arg| is_reserved(arg))
+        && keys_of(args).is_ok_and(|keys| keys.iter().any(|key| is_reserved(key)))
+}
+
 impl ScriptHost<'_> {
     /// Checks that the script may run a command. Fails with the error reply.
     fn admit(&self, args: &[Bytes]) -> Result<Executor, Reply> {
@@ -216,6 +224,7 @@ impl ScriptHost<'_> {
         let has_effect = writes || matches!(command, Some(Publish { .. }));
         let text = match command {
             None | Some(Flush | Count) if self.has_left_database => OTHER_DATABASE,
+            None if self.run.setting.has_feeds && names_feed(args) => NOT_ATOMIC,
             None | Some(Flush | Count | Publish { .. } | Time | Ping | Echo) => {
                 if !(has_effect && self.call.only_reads) {
                     return self.denial(args);

@@ -120,6 +120,7 @@ impl EvalContext {
             index: state.applied.index,
             slots: state.shard.bounds(),
             may_split: false,
+            has_feeds: (state.shard.retention.as_ref()).is_some_and(|it| it.demand.retention_s > 0),
             memory: MemoryStatus::default(),
             is_no_touch: false,
             import: ImportRole::None,

@@ -46,6 +46,16 @@
  */
 
 /**
+ * @typedef {object} ChangeLog
+ * @property {string} keyspace
+ * @property {number | null} bytes
+ * @property {number | null} retained_ms
+ * @property {boolean} is_truncated
+ * @property {{name: string, lag_ms: number, has_gap: boolean, activity: string | null, error: string | null}[]} consumers
+ * @property {string | null} error
+ */
+
+/**
  * @typedef {object} Status
  * @property {string} health
  * @property {{node: string, what: string, remedy: string, since_ms: number | null}[]} troubles
@@ -61,6 +71,7 @@
  * @property {Transfer[]} transfers
  * @property {Scrub[]} scrubs
  * @property {{node: string, partitions: number, raft_replicas: number}[]} rebuilding
+ * @property {ChangeLog[]} change_logs
  * @property {string | null} joining
  * @property {string[]} warnings
  */

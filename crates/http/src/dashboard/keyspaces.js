@@ -1,9 +1,9 @@
 // Shows the quorum and Raft keyspaces, with the leaders of their shards.
 
-/** @import { Keyspace, Shard } from './api.js' */
+/** @import { ChangeLog, Keyspace, Shard } from './api.js' */
 /** @import { State } from './main.js' */
 import { find, html, known, tableHead, unknown, update } from './dom.js'
-import { count, plural } from './format.js'
+import { bytes, count, duration, plural } from './format.js'
 import { nodeLabel } from './nodes.js'
 
 /** @type {Record<string, string | undefined>} */
@@ -42,6 +42,23 @@ const shardRow = (state, shard) => html('tr', {},
   html('td', { class: 'number' }, keys(shard)))
 
 /**
+ * @param {(string | false | null)[]} facts
+ * @param {(string | false | null)[]} problems
+ */
+const detail = (facts, problems) =>
+  html('div', { class: `small ${problems.some(Boolean) ? 'warn' : 'dim'}` }, [...facts, ...problems].filter(Boolean).join(' · '))
+
+/**
+ * Returns a line for a change log, and one for each of its consumers.
+ * @param {ChangeLog} log
+ */
+const changeLog = log => [
+  detail(['change log', log.bytes !== null && bytes(log.bytes), log.retained_ms !== null && `covers ${duration(log.retained_ms)}`],
+    [log.is_truncated && 'cut short by its size limit', log.error]),
+  ...log.consumers.map(it => detail([`${it.name} is ${duration(it.lag_ms)} behind`, it.activity], [it.has_gap && 'has a gap', it.error])),
+]
+
+/**
  * @param {State} state
  * @param {Keyspace} keyspace
  */
@@ -52,7 +69,8 @@ function rows(state, keyspace) {
   const replicas = shards.length === 1 && shards[0].nodes.length > 0 && `Replicas on ${shards[0].nodes.join(', ')}`
   return html('tbody', { 'data-keyspace': name },
     html('tr', {},
-      html('td', {}, html('b', {}, name), ' ', html('span', { class: 'small dim' }, [RULES[rule], ...settings].filter(Boolean).join(' · '))),
+      html('td', {}, html('b', {}, name), ' ', html('span', { class: 'small dim' }, [RULES[rule], ...settings].filter(Boolean).join(' · ')),
+        state.status?.change_logs.filter(log => log.keyspace === name).flatMap(changeLog)),
       html('td', {}, html('span', { class: `badge ${isRaft ? 'is-info' : 'is-plain'}` }, isRaft ? 'Raft' : 'Quorum')),
       html('td', { title: replicas }, shards.length > 0 ? leaders(state, shards)
         : html('span', { class: 'small dim' }, isRaft ? 'not used yet' : 'not needed')),

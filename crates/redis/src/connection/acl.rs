@@ -23,12 +23,15 @@ impl Connection {
             return Ok(());
         };
         let keyspace = &self.session.scope().keyspace.name;
-        check_permissions(rules, spec, args, keyspace).map_err(|denied| {
-            if !matches!(denied, Denied::Unknown(_)) {
-                self.session.log_denial(&denied, self.transaction.is_some());
-            }
-            denied.reply()
-        })
+        check_permissions(rules, spec, args, keyspace).map_err(|denied| self.deny(&denied))
+    }
+
+    /// Logs a denial and returns its error reply.
+    pub(super) fn deny(&self, denied: &Denied) -> Reply {
+        if !matches!(denied, Denied::Unknown(_)) {
+            self.session.log_denial(denied, self.transaction.is_some());
+        }
+        denied.reply()
     }
 
     /// Returns whether any user has changed since [`Connection::follow_user`] last ran.

@@ -15,6 +15,7 @@ use rkv_resp::frame::MAX_PEEKED_ARGS;
 use rkv_resp::{Arguments, CommandError, Name, Reply, Request, Spec, integer, table};
 
 use super::Connection;
+use super::feeds::may_name_feed;
 use super::transactions::is_queued;
 use crate::acl::isolation;
 use crate::commands::{self, Handler, SessionHandler, Work};
@@ -48,9 +49,10 @@ impl Connection {
         };
         self.command = spec.text;
         let raft_keyspace = self.raft_keyspace().cloned();
-        if let Err(reply) = self.admit(spec, &request.args, raft_keyspace.is_some()) {
-            return self.reject(reply_options, Some(spec.name), reply);
-        }
+        let feed_read = match self.admit(spec, &request.args, raft_keyspace.is_some()) {
+            Ok(feed_read) => feed_read,
+            Err(reply) => return self.reject(reply_options, Some(spec.name), reply),
+        };
         if self.is_observed()
             && let Err(reply) = self.observe(spec, &request.args, raft_keyspace.is_some())
         {
@@ -62,9 +64,14 @@ impl Connection {
                 Err(reply) => self.reject(reply_options, Some(spec.name), reply),
             };
         }
-        match raft_keyspace {
-            Some(keyspace) => self.execute_on_raft(reply_options, &keyspace, spec, request),
-            None => {
+        match (raft_keyspace, feed_read) {
+            (Some(keyspace), None) => self.execute_on_raft(reply_options, &keyspace, spec, request),
+            (Some(keyspace), Some(kind)) => {
+                self.pipeline.record_command(spec.name, &request.args);
+                let commands = [(spec.name, request.args.into_vec())];
+                self.submit_to_raft(reply_options, &keyspace, commands, kind);
+            }
+            (None, _) => {
                 hot_keys::record(self.session.scope(), &request.args);
                 self.execute(reply_options, spec.name, request, located);
             }
@@ -102,7 +109,7 @@ impl Connection {
             self.pipeline
                 .submit_batched(session.reply_options(), keyspace, command, args)
         };
-        if !is_valid || !Batchable::of(spec.name).is_some_and(submit) {
+        if !is_valid || may_name_feed(args) || !Batchable::of(spec.name).is_some_and(submit) {
             return false;
         }
         self.command = spec.text;
@@ -121,8 +128,14 @@ impl Connection {
     }
 
     /// Checks the arity, the client's permissions and the size limit. Fails with the error reply.
+    /// Returns the kind of the request if it reads a change feed.
     #[inline]
-    fn admit(&mut self, spec: &'static Spec, args: &[Bytes], is_raft: bool) -> Result<(), Reply> {
+    fn admit(
+        &mut self,
+        spec: &'static Spec,
+        args: &[Bytes],
+        is_raft: bool,
+    ) -> Result<Option<RequestKind>, Reply> {
         if let Err(error) = spec.check_arity(args) {
             if error == CommandError::ExecArity {
                 self.forget_transaction();
@@ -135,7 +148,10 @@ impl Connection {
         if let Some(login) = self.login {
             login.check(spec)?;
         }
-        self.check_acl(spec, args)?;
+        let feed_read = match may_name_feed(args) {
+            true => self.admit_feed(spec, args)?,
+            false => self.check_acl(spec, args).map(|()| None)?,
+        };
         // A login or a Rust client can select a keyspace without SELECT or RKV.USE.
         let scope = self.session.scope();
         if scope.is_internal && commands::uses_keyspace(spec) {
@@ -163,7 +179,7 @@ impl Connection {
                 return Err(self.value_too_large(length));
             }
         }
-        Ok(())
+        Ok(feed_read)
     }
 
     /// Returns the reply to a request with invalid arguments. If the keyspace rejects the command

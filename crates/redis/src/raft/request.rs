@@ -54,6 +54,12 @@ pub(crate) enum RequestKind {
     },
     /// A WATCH. Its result is stored for EXEC.
     Watch(Arc<Watches>),
+    /// A read of `__changes__` streams.
+    Feed {
+        /// Whether the keyspace retained changes. If not, the request is authorised for ordinary keys
+        /// of those names.
+        is_retained: bool,
+    },
 }
 
 /// Who observes a client's request.
@@ -97,19 +103,23 @@ impl StrongRequest {
         match &self.kind {
             RequestKind::Command => self.is_exclusive(),
             RequestKind::Transaction { watches, .. } => watches.is_some(),
-            RequestKind::Watch(_) => true,
+            RequestKind::Watch(_) | RequestKind::Feed { .. } => true,
         }
     }
 
     /// Returns whether the request must not be combined with any other.
     pub(super) fn is_exclusive(&self) -> bool {
-        self.spans_shards || self.waits_ms().is_some()
+        self.spans_shards || self.is_feed_read() || self.waits_ms().is_some()
+    }
+
+    pub(crate) fn is_feed_read(&self) -> bool {
+        matches!(self.kind, RequestKind::Feed { .. })
     }
 
     /// Returns the timeout of a blocking command, or `None` if the request does not block.
     pub(crate) fn waits_ms(&self) -> Option<u64> {
         match self.kind {
-            RequestKind::Command => waits_ms(&self.commands[0]),
+            RequestKind::Command | RequestKind::Feed { .. } => waits_ms(&self.commands[0]),
             _ => None,
         }
     }
@@ -135,7 +145,9 @@ impl StrongRequest {
     pub(super) fn reply(&self, replies: &mut impl Iterator<Item = Bytes>) -> Reply {
         let mut share = replies.take(self.commands.len());
         let (conditions, partial) = match &self.kind {
-            RequestKind::Command => return command_reply(share.next().unwrap_or_default()),
+            RequestKind::Command | RequestKind::Feed { .. } => {
+                return command_reply(share.next().unwrap_or_default());
+            }
             RequestKind::Watch(watches) => {
                 let reply = share.next().unwrap_or_default();
                 return watches.record(&reply, &self.commands[0][1..]);

@@ -29,7 +29,7 @@ type Fault = (
     fn(&mut Scenario) -> Result<()>,
 );
 
-const FAULTS: [Fault; 15] = [
+const FAULTS: [Fault; 17] = [
     ("all nodes are killed", &["RkvClusterDown"], |it| it.kill(3)),
     (
         "two nodes are killed",
@@ -66,6 +66,16 @@ const FAULTS: [Fault; 15] = [
         "a scrub outlasts its interval",
         &["RkvScrubOverdue"],
         scrub_slowly,
+    ),
+    (
+        "a change log fills up",
+        &["RkvChangesDropped"],
+        fill_change_log,
+    ),
+    (
+        "the backup's directory is replaced by a file",
+        &["RkvBackupOrStandbyLagging"],
+        break_backup,
     ),
     ("each fsync takes 700 ms", &["RkvCommitsSlow"], |it| {
         it.disk.set(&format!("{SPACIOUS_DISKS}\nslow 700 node"))
@@ -109,6 +119,7 @@ struct Scenario {
     cluster: Processes,
     certificate: Certificate,
     disk: BadDisk,
+    backups: tempfile::TempDir,
 }
 
 impl Scenario {
@@ -116,13 +127,18 @@ impl Scenario {
     fn start() -> Result<Scenario> {
         let (certificate, disk) = (Certificate::new(90 * DAY_S)?, BadDisk::new()?);
         disk.set(SPACIOUS_DISKS)?;
-        let cluster = start(&certificate, disk.environment())?;
+        let (backups, mut environment) = (tempfile::tempdir()?, disk.environment());
+        let backup_url = backups.path().join("backup").display().to_string();
+        environment.push(("RKV_BACKUP__URL".into(), backup_url));
+        environment.push(("RKV_LIMITS__CHANGE_LOG_BYTES".into(), "4MiB".into()));
+        let cluster = start(&certificate, environment)?;
         cluster.nodes[0].cli(&["raft", "elect", "strong", "node1"])?;
         Ok(Scenario {
             prometheus: Prometheus::start(&cluster.nodes, &queries::path("alerts.yml"))?,
             cluster,
             certificate,
             disk,
+            backups,
         })
     }
 
@@ -225,6 +241,20 @@ fn scrub_slowly(scenario: &mut Scenario) -> Result<()> {
     node.start()
 }
 
+fn fill_change_log(scenario: &mut Scenario) -> Result<()> {
+    let write = format!("SET large {}", "x".repeat(20_000));
+    (0..300).try_for_each(|_| call(&scenario.cluster.nodes[0], &write).map(drop))
+}
+
+fn break_backup(scenario: &mut Scenario) -> Result<()> {
+    scenario.cluster.nodes[0].cli(&["backup", "--continuous", "start"])?;
+    scenario.await_series("rkv_backup_lag_seconds")?;
+    let path = scenario.backups.path().join("backup");
+    std::fs::rename(&path, path.with_extension("moved"))?;
+    std::fs::write(&path, "")?;
+    scenario.await_series("rkv_backup_lag_seconds > 30")
+}
+
 fn hang_leaders(scenario: &mut Scenario) -> Result<()> {
     let nodes = &scenario.cluster.nodes;
     let leader_seen_by = |at: usize| {
@@ -316,7 +346,13 @@ fn every_rule_is_loaded_and_every_panel_has_data() -> Result<()> {
     let loaded = scenario.prometheus.alerts()?.into_keys();
     assert_eq!(BTreeSet::from_iter(loaded), covered_alerts());
     scenario.cluster.nodes[0].cli(&["cluster", "scrub"])?;
-    for query in queries::panels()? {
+    let mut panels = queries::panels()?;
+    panels.retain(|it| {
+        !queries::LAG_METRICS
+            .iter()
+            .any(|name| it.expr.contains(name))
+    });
+    for query in panels {
         // The panel of alarms hides the inactive ones.
         scenario.await_series(query.expr.trim_end_matches(" > 0"))?;
     }

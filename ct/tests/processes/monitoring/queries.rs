@@ -12,6 +12,9 @@ const TARGET_LABELS: [&str; 2] = ["job", "instance"];
 const GROUPINGS: [&str; 4] = ["by", "without", "on", "ignoring"];
 const OPERATORS: [&str; 4] = ["and", "or", "unless", "bool"];
 
+/// The metrics that have samples, by keyspace, only while a backup or a standby is configured.
+pub(super) const LAG_METRICS: [&str; 2] = ["rkv_backup_lag_seconds", "rkv_standby_lag_seconds"];
+
 /// An alert rule, or one query of a panel.
 #[derive(Debug, Default)]
 pub(super) struct Query {
@@ -157,8 +160,15 @@ fn check(query: &Query, metrics: &Metrics<'_>) -> Result<()> {
 }
 
 /// Checks all rules and panels against the concatenated `/metrics` of a cluster's nodes.
-pub(super) fn check_all(metrics: &str) -> Result<()> {
-    let metrics = parse_metrics(metrics);
+pub(super) fn check_all(text: &str) -> Result<()> {
+    let mut metrics = parse_metrics(text);
+    for name in LAG_METRICS {
+        ensure!(
+            text.contains(&format!("# TYPE {name} ")),
+            "no metric {name}"
+        );
+        metrics.insert(name, [("keyspace", BTreeSet::new())].into());
+    }
     for query in rules()?.iter().chain(&panels()?) {
         check(query, &metrics).with_context(|| query.name.clone())?;
     }

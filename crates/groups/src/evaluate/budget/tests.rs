@@ -133,6 +133,7 @@ impl Data {
             index: 0,
             slots: (0, SLOTS),
             may_split: false,
+            has_feeds: false,
             memory: Default::default(),
             is_no_touch: false,
             import: crate::evaluate::import::ImportRole::None,

@@ -1,0 +1,239 @@
+//! Measures the change logs of the keyspaces whose first shard this node leads.
+//!
+//! The lag comes from the shards and not from the consumers, so it also grows if a backup or a
+//! standby stops silently. `alarms` evaluates the reports.
+
+mod alarms;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::future::{OptionFuture, join_all};
+use rkv_changes::{Reader, Status};
+use rkv_kv::NodeCore;
+use rkv_messages::change_report::{ChangeLogReport, ConsumerReport};
+use rkv_ring::Ring;
+use rkv_ring::keyspace::Rule;
+
+use crate::changes::LocalTransport;
+use crate::raft::Strong;
+use crate::raft::consumer_health::ConsumerHealth;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Limits the time for which an unavailable keyspace delays the reports of the others.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a log counts as truncated after it has dropped changes.
+const TRUNCATED_MS: u64 = 300_000;
+/// The name under which a standby cluster reports its own progress.
+const STANDBY: &str = "standby";
+
+/// Returns the name and `change_retention_s` of each keyspace that keeps or follows a change log.
+pub fn logged_keyspaces(ring: &Ring) -> impl Iterator<Item = (&str, u64)> {
+    let includes_all = !ring.change_log.consumers.is_empty() || ring.is_read_only();
+    ring.keyspaces.all().filter_map(move |(_, keyspace)| {
+        let retention_s = u64::from(keyspace.policy.change_retention_s.unwrap_or(0));
+        let is_logged = keyspace.rule == Rule::Strong && (includes_all || retention_s > 0);
+        is_logged.then_some((keyspace.name.as_str(), retention_s))
+    })
+}
+
+/// Updates this node's reports and alarms until the node stops.
+pub(crate) async fn run(node_core: Weak<NodeCore>, strong: Weak<Strong>) {
+    let mut logs = BTreeMap::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some((node_core, strong)) = node_core.upgrade().zip(strong.upgrade()) else {
+            return;
+        };
+        if !logs.is_empty() || logged_keyspaces(node_core.view().ring()).next().is_some() {
+            measure_all(&mut logs, &node_core, &strong).await;
+        }
+    }
+}
+
+async fn measure_all(
+    logs: &mut BTreeMap<String, MonitoredLog>,
+    node_core: &NodeCore,
+    strong: &Arc<Strong>,
+) {
+    let view = node_core.view();
+    let (ring, health) = (view.ring(), strong.consumer_health());
+    let mut roles = strong.local_roles(node_core);
+    roles.retain(|it| it.slots.0 == 0 && it.leader.as_ref() == Some(view.me()));
+    let mut led = BTreeMap::from_iter(logged_keyspaces(ring));
+    led.retain(|name, _| roles.iter().any(|it| it.keyspace == *name));
+    logs.retain(|name, _| led.contains_key(name.as_str()));
+    health.retain(|name| led.contains_key(name));
+
+    let consumers = &ring.change_log.consumers;
+    let mut reads = Vec::new();
+    for (name, retention_s) in &led {
+        let has_log = *retention_s > 0 || !consumers.is_empty();
+        reads.push(OptionFuture::from(
+            has_log.then(|| read_status(strong, name)),
+        ));
+    }
+    let statuses = join_all(reads).await;
+    let (now_ms, mut reports) = (node_core.now_ms(), Vec::new());
+    for ((name, retention_s), status) in led.into_iter().zip(statuses) {
+        let log = logs.entry(name.to_owned()).or_default();
+        let mut report = match status {
+            Some(status) => log.report(status, consumers, now_ms, node_core.wall_ms()),
+            None => ChangeLogReport::default(),
+        };
+        (report.keyspace, report.retention_s) = (name.to_owned(), retention_s);
+        let current_at_ms = health.get(STANDBY, name).current_at_ms;
+        (report.consumers).extend(log.mirror(ring.is_read_only(), current_at_ms, now_ms));
+        log.add_consumer_states(&mut report, health, now_ms);
+        reports.push(report);
+    }
+    alarms::update(node_core.host(), &reports);
+    (node_core.host()).update_store_report(|it| it.change_logs = reports);
+}
+
+async fn read_status(strong: &Arc<Strong>, keyspace: &str) -> Result<Status, String> {
+    let mut reader = Reader::new(Arc::new(LocalTransport::new(strong.clone(), keyspace)));
+    match tokio::time::timeout(STATUS_TIMEOUT, reader.status()).await {
+        Ok(status) => status.map_err(|error| error.to_string()),
+        Err(_) => Err("a shard's leader did not reply in time".to_owned()),
+    }
+}
+
+/// The last known state of one log. Times are on the node's monotonic clock.
+#[derive(Default)]
+struct MonitoredLog {
+    /// Each consumer's last measurement, and its time.
+    consumers: BTreeMap<String, (ConsumerReport, u64)>,
+    /// The time since which each failing consumer has reported errors.
+    failing_since_ms: BTreeMap<String, u64>,
+    truncated_until_ms: u64,
+    /// The time since which the keyspace has been monitored as a mirror.
+    mirror_since_ms: Option<u64>,
+}
+
+impl MonitoredLog {
+    /// Records a measurement. A consumer in `names` that it lacks counts as having made no progress.
+    fn report(
+        &mut self,
+        status: Result<Status, String>,
+        names: &BTreeSet<String>,
+        now_ms: u64,
+        wall_ms: u64,
+    ) -> ChangeLogReport {
+        let (error, status) = (status.as_ref().err().cloned(), status.as_ref().ok());
+        if let Some(ago_ms) = status.and_then(|it| it.dropped_ago_ms) {
+            self.truncated_until_ms = now_ms + TRUNCATED_MS.saturating_sub(ago_ms);
+        }
+        self.consumers.retain(|name, _| names.contains(name));
+        let consumers = names.iter().map(|name| {
+            let entry = self.consumers.entry(name.clone());
+            let (last, at_ms) = entry.or_insert((ConsumerReport::default(), now_ms));
+            let mut measured = status.iter().flat_map(|it| &it.consumers);
+            if let Some(consumer) = measured.find(|it| it.name == *name) {
+                (last.lag_ms, last.has_gap, *at_ms) = (consumer.lag_ms, consumer.has_gap, now_ms);
+            }
+            ConsumerReport {
+                name: name.clone(),
+                lag_ms: last.lag_ms + (now_ms - *at_ms),
+                ..last.clone()
+            }
+        });
+        let oldest_ms = status.map(|it| it.oldest.unix_ms(it.clock_offset_ms));
+        ChangeLogReport {
+            consumers: consumers.collect(),
+            bytes: status.map(|it| it.retained_bytes),
+            retained_ms: oldest_ms.map(|it| wall_ms.saturating_sub(it)),
+            is_truncated: now_ms < self.truncated_until_ms,
+            error,
+            ..ChangeLogReport::default()
+        }
+    }
+
+    /// Adds the consumers' own reports. A failing consumer lags at least since its first error, so
+    /// that it also raises its alarm while the keyspace is idle.
+    fn add_consumer_states(
+        &mut self,
+        report: &mut ChangeLogReport,
+        health: &ConsumerHealth,
+        now_ms: u64,
+    ) {
+        let previous = std::mem::take(&mut self.failing_since_ms);
+        for consumer in &mut report.consumers {
+            let state = health.get(&consumer.name, &report.keyspace);
+            if state.error.is_some() {
+                let since_ms = *previous.get(&consumer.name).unwrap_or(&now_ms);
+                self.failing_since_ms
+                    .insert(consumer.name.clone(), since_ms);
+                consumer.lag_ms = consumer.lag_ms.max(now_ms - since_ms);
+            }
+            (consumer.error, consumer.activity) = (state.error, state.activity);
+        }
+    }
+
+    /// Returns the lag of this cluster behind its primary, or `None` if it is no standby.
+    fn mirror(
+        &mut self,
+        is_standby: bool,
+        current_at_ms: Option<u64>,
+        now_ms: u64,
+    ) -> Option<ConsumerReport> {
+        self.mirror_since_ms = is_standby.then(|| self.mirror_since_ms.unwrap_or(now_ms));
+        Some(ConsumerReport {
+            lag_ms: now_ms.saturating_sub(current_at_ms.unwrap_or(self.mirror_since_ms?)),
+            name: STANDBY.to_owned(),
+            ..ConsumerReport::default()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_changes::ConsumerStatus;
+
+    use super::*;
+
+    #[test]
+    fn lag_grows_and_gaps_remain_while_the_log_cannot_be_read() {
+        let (mut log, names) = (MonitoredLog::default(), ["backup".to_owned()].into());
+        let status = Status {
+            dropped_ago_ms: Some(0),
+            consumers: vec![ConsumerStatus {
+                name: "backup".to_owned(),
+                acknowledged: None,
+                lag_ms: 4_000,
+                has_gap: true,
+            }],
+            ..Status::default()
+        };
+        assert_eq!(log.report(Ok(status), &names, 1_000, 0).bytes, Some(0));
+        let report = log.report(Err("no leader".to_owned()), &names, 61_000, 0);
+        assert_eq!((report.bytes, report.consumers[0].lag_ms), (None, 64_000));
+        assert!(report.is_truncated && report.consumers[0].has_gap && report.error.is_some());
+        let report = log.report(Ok(Status::default()), &BTreeSet::new(), 301_000, 0);
+        assert!(!report.is_truncated && report.consumers.is_empty());
+    }
+
+    #[test]
+    fn failing_consumer_of_an_idle_keyspace_lags() {
+        let (mut log, health) = (MonitoredLog::default(), ConsumerHealth::default());
+        for (now_ms, fails, lag_ms) in [(1, true, 0), (8, true, 7), (9, false, 0), (20, true, 0)] {
+            health.update("", "", |it| it.error = fails.then(String::new));
+            let mut report = ChangeLogReport::default();
+            report.consumers.push(ConsumerReport::default());
+            log.add_consumer_states(&mut report, &health, now_ms);
+            assert_eq!(report.consumers[0].lag_ms, lag_ms);
+        }
+    }
+
+    #[test]
+    fn standby_that_never_reports_lags() {
+        let mut log = MonitoredLog::default();
+        let mut lag_ms =
+            |is_standby, at_ms, now_ms| Some(log.mirror(is_standby, at_ms, now_ms)?.lag_ms);
+        assert_eq!(lag_ms(true, None, 10), Some(0));
+        assert_eq!(lag_ms(true, None, 90), Some(80));
+        assert_eq!(lag_ms(true, Some(95), 100), Some(5));
+        assert_eq!(lag_ms(false, Some(95), 110), None);
+    }
+}
