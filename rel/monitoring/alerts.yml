@@ -155,6 +155,7 @@ groups:
         annotations:
           summary: "The continuous backup or a standby is over a minute behind: {{ $labels.cause }}."
           remedy: "`rkv status` names the keyspace and the last error. Check the object store or the standby."
+          runbook: "TROUBLESHOOTING.md#backup_lag"
 
       - alert: RkvChangesDropped
         expr: |
@@ -164,6 +165,7 @@ groups:
         annotations:
           summary: In the last hour, a change log dropped changes that a watch, backup or standby may need.
           remedy: Repair the lagging consumer, raise limits.change_log_bytes or lower change_retention_s.
+          runbook: "TROUBLESHOOTING.md#changes_dropped"
 
       - alert: RkvScrubOverdue
         expr: |

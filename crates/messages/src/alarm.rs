@@ -60,6 +60,8 @@ pub enum AlarmKind {
     BackupLag,
     /// A standby cluster is far behind a keyspace of its primary.
     StandbyLag,
+    /// A keyspace rejects requests until its restore is completed or abandoned.
+    Restoring,
     /// A cause that was added in a newer version.
     #[serde(other)]
     Other,
@@ -67,7 +69,7 @@ pub enum AlarmKind {
 
 impl AlarmKind {
     /// All causes known to this version, most urgent first.
-    pub const ALL: [AlarmKind; 26] = [
+    pub const ALL: [AlarmKind; 27] = [
         AlarmKind::NoLeader,
         AlarmKind::NoMajority,
         AlarmKind::ReplicaStopped,
@@ -88,6 +90,7 @@ impl AlarmKind {
         AlarmKind::RingNotSaved,
         AlarmKind::CutLinks,
         AlarmKind::DiskSlow,
+        AlarmKind::Restoring,
         AlarmKind::ChangesDropped,
         AlarmKind::BackupLag,
         AlarmKind::StandbyLag,
@@ -121,6 +124,7 @@ impl AlarmKind {
             AlarmKind::ChangesDropped => "changes_dropped",
             AlarmKind::BackupLag => "backup_lag",
             AlarmKind::StandbyLag => "standby_lag",
+            AlarmKind::Restoring => "restoring",
             AlarmKind::CutLinks => "cut_links",
             AlarmKind::Address => "address",
             AlarmKind::Certificate => "certificate",

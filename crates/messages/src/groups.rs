@@ -441,6 +441,9 @@ pub struct LeaderReport {
     /// How far the log time is ahead of the clocks, if that is far and has not been corrected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_ahead_ms: Option<u64>,
+    /// Whether the restore of a continuous backup has begun and not ended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restoring: bool,
 }
 
 /// The progress of a snapshot transfer. Keys are sent in slot order, so those that were stored are

@@ -157,7 +157,9 @@ impl Strong {
         let now = node_core.now_ms();
         if now >= self.alarms_updated_at.load(Ordering::Relaxed) + ALARM_INTERVAL_MS {
             self.alarms_updated_at.store(now, Ordering::Relaxed);
-            alarms::report_log_time(node_core, &self.reports());
+            let reports = self.reports();
+            alarms::report_log_time(node_core, &reports);
+            alarms::report_restoring(node_core, &reports);
             let silent = node_core.peers().silent();
             if !silent.is_empty() {
                 self.driver.silent_peers(silent);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use rkv_changes::mirror::protocol::Role;
 use rkv_messages::groups::{GroupReport, Hello, LeaderReport};
 use rkv_raft::{GroupId, ReplicaId, Status};
 use rkv_ring::{Epoch, NodeName};
@@ -75,6 +76,7 @@ impl Replica {
                 hot_keys: leader.hot_keys(now),
                 snapshots: self.snapshot_sender.reports(now),
                 log_ahead_ms: self.timeline.ahead_ms(),
+                is_restoring: self.state.shard.mirror.role == Role::Restoring,
             }
         });
         GroupReport {

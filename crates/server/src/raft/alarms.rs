@@ -104,6 +104,24 @@ pub(super) fn report_diverged(host: &Host, comparisons: &[Comparison]) {
     host.troubled(AlarmKind::StateDiverged, problem, remedy);
 }
 
+/// Raises or clears the alarm for an unfinished restore, given the reports of all local replicas.
+pub(super) fn report_restoring(node_core: &NodeCore, reports: &[GroupReport]) {
+    let keyspace = reports.iter().find_map(|report| {
+        report.led.as_ref().filter(|led| led.is_restoring)?;
+        let mut groups = seen_by_groups(&node_core.view()).groups.into_iter();
+        Some(groups.find(|it| it.group == report.group)?.keyspace)
+    });
+    let Some(name) = keyspace else {
+        node_core.host().recovered(AlarmKind::Restoring);
+        return;
+    };
+    let problem = format!("keyspace {name} is being restored and rejects writes");
+    let remedy = format!(
+        "if no restore is running, repeat it with --replace, or run: rkv restore --abandon {name}"
+    );
+    (node_core.host()).troubled(AlarmKind::Restoring, problem, &remedy);
+}
+
 /// Raises or clears the alarm for a log time that is far ahead of the clocks, given the reports of
 /// all local replicas.
 pub(super) fn report_log_time(node_core: &NodeCore, reports: &[GroupReport]) {
