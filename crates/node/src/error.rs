@@ -18,8 +18,8 @@ pub enum NodeError {
     /// The configuration is invalid. There is one message for each error. Nothing has changed.
     #[error("{}", .0.join("\n"))]
     Config(Vec<String>),
-    /// A service, state machine or storage backend has an invalid name, number or policy. Nothing
-    /// has changed.
+    /// A service, state machine or storage backend has an invalid name, number or policy, or a
+    /// command has an invalid declaration. Nothing has changed.
     #[error("{0}")]
     Program(String),
     /// An address cannot be bound. Nothing has changed.

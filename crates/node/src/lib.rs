@@ -12,10 +12,13 @@
 //! - `listeners`: binds its sockets, and serves Redis and HTTP on them; `tls` secures them
 //! - `features`: rejects the settings of parts that the program has left out
 //! - `machines`: hosts user-defined state machines and services
+//! - `commands`: runs user-defined Redis commands
 
 // Shared code has fields and helpers that only the optional parts use.
 #![cfg_attr(not(feature = "cli"), allow(dead_code))]
 
+#[cfg(feature = "redis")]
+pub mod commands;
 mod compat;
 mod config;
 mod error;
@@ -89,6 +92,8 @@ use machines::raft::{Advertisement, RaftMachine};
 #[derive(Debug, Default)]
 pub struct Node {
     services: Services,
+    #[cfg(feature = "redis")]
+    commands: commands::Registry,
 }
 
 impl Node {

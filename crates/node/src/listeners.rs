@@ -15,6 +15,7 @@ use std::time::Duration;
 use rkv_config::Config;
 use rkv_ring::Addresses;
 use rkv_server::{FaultSwitches, Settings};
+use rkv_wire::local::LocalListener;
 use tokio::net::{TcpListener, UdpSocket, UnixListener};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -39,6 +40,15 @@ pub(crate) struct Listeners {
     pub(crate) addresses: Addresses,
 }
 
+/// The parts of the application that the listeners use.
+pub(crate) struct Embedding<'a> {
+    pub(crate) program: &'a crate::Node,
+    /// The endpoint of in-process clients.
+    pub(crate) local: &'a LocalListener,
+    /// The runtimes for pipelining Redis clients.
+    pub(crate) pipelines: &'a [Handle],
+}
+
 /// What a client listener needs to serve a node.
 pub(crate) struct ListenerContext<'a> {
     pub(crate) config: &'a Config,
@@ -47,8 +57,7 @@ pub(crate) struct ListenerContext<'a> {
     pub(crate) certificates: Option<&'a Arc<Certificates>>,
     /// Set if the HTTP listener allows fault injection.
     pub(crate) faults: Option<FaultSwitches>,
-    /// The runtimes for pipelining Redis clients.
-    pub(crate) pipelines: &'a [Handle],
+    pub(crate) embedding: Embedding<'a>,
     /// Becomes true when the listener must close.
     pub(crate) stopped: watch::Receiver<bool>,
 }
@@ -98,7 +107,7 @@ impl Listeners {
         node: &rkv_server::Node,
         certificates: Option<&Arc<Certificates>>,
         faults: Option<FaultSwitches>,
-        pipelines: &[Handle],
+        embedding: Embedding<'_>,
     ) -> Serving {
         let (stop, stopped) = watch::channel(false);
         let context = ListenerContext {
@@ -107,7 +116,7 @@ impl Listeners {
             node,
             certificates,
             faults,
-            pipelines,
+            embedding,
             stopped,
         };
         let mut tasks = JoinSet::new();

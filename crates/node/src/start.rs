@@ -18,7 +18,7 @@ use rkv_wire::local::LocalListener;
 use tokio::runtime::Handle;
 
 use crate::error::NodeError;
-use crate::listeners::{Listeners, Serving};
+use crate::listeners::{Embedding, Listeners, Serving};
 use crate::{Node, tls};
 
 /// Maximum wait for in-flight requests during shutdown.
@@ -64,6 +64,8 @@ impl Launch {
     }
 
     async fn open(mut self) -> Result<Running, NodeError> {
+        #[cfg(feature = "redis")]
+        self.program.commands.check()?;
         let certificates = tls::load(&self.config)?;
         let (peer, listeners) = Listeners::bind(&mut self.config).await?;
         let (config, addresses) = (&self.config, listeners.addresses.clone());
@@ -95,7 +97,11 @@ impl Launch {
             &node,
             certificates.as_ref(),
             faults,
-            &self.pipelines,
+            Embedding {
+                program: &self.program,
+                local: &self.local,
+                pipelines: &self.pipelines,
+            },
         );
         if let Some(certificates) = certificates {
             let node_core = Arc::downgrade(node.node_core());

@@ -238,7 +238,9 @@ pub(crate) fn check_key_permissions(
 /// Returns whether a command accesses the data of the selected keyspace.
 pub(crate) fn uses_keyspace(spec: &Spec) -> bool {
     // ACL categories are not enough: CLUSTER GETKEYSINSLOT is only `@slow`, for example.
-    matches!(handler(spec.name), Some(Handler::Quorum(_))) || spec.is_about_keys()
+    spec.is_custom()
+        || matches!(handler(spec.name), Some(Handler::Quorum(_)))
+        || spec.is_about_keys()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use rkv_tls::gate::TlsGate;
 use rkv_types::EventClasses;
 
 use crate::clients::client::DEFAULT_USER;
+use crate::custom::CustomCommands;
 use crate::handle::RedisHandle;
 use crate::net::slow_clients::ClientTimeouts;
 use crate::sentinel::Sentinel;
@@ -51,6 +52,8 @@ pub struct RedisConfig {
     pub peers: Option<Arc<RedisPeers>>,
     /// The node's Sentinel. `None` unless it is in standalone mode.
     pub sentinel: Option<Arc<Sentinel>>,
+    /// The commands that the application has added.
+    pub custom_commands: CustomCommands,
     /// The counters that the listener updates for metrics.
     pub figures: RedisMetrics,
 }
@@ -74,6 +77,7 @@ impl Default for RedisConfig {
             strong: None,
             peers: None,
             sentinel: None,
+            custom_commands: CustomCommands::default(),
             figures: RedisMetrics::default(),
         }
     }

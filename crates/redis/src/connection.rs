@@ -32,6 +32,7 @@ use crate::server::{Admitted, FREE_BYTES};
 use crate::session::{Continuation, Session};
 
 mod acl;
+mod custom;
 mod dispatch;
 mod feeds;
 mod observed;

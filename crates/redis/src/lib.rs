@@ -9,7 +9,7 @@
 //! - `front_end` starts the front end and accepts connections; `net` has their byte streams.
 //! - `connection` drives one connection, and chooses the executor of each command.
 //! - `session` holds the state of a connection, and `acl` authenticates and authorises its user.
-//! - `commands` has the handlers, with one file per command family.
+//! - `commands` has the handlers, with one file per command family; `custom` has an application's.
 //! - `pipeline` tracks the requests in flight.
 //! - `quorum` executes them on quorum keyspaces, and `raft` on strong keyspaces.
 //! - `replies` collects the results, and orders and buffers the replies.
@@ -36,6 +36,7 @@ mod cluster;
 mod commands;
 mod config;
 mod connection;
+mod custom;
 mod front_end;
 mod handle;
 #[cfg(test)]
@@ -59,6 +60,7 @@ mod tests;
 mod tracking;
 
 pub use config::RedisConfig;
+pub use custom::{CustomCommands, CustomHandler};
 pub use front_end::FrontEnd;
 pub use front_end::listener::{Listeners, serve};
 pub use front_end::threads::Runtimes;

@@ -16,7 +16,7 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 
 use crate::glob::matches;
-use crate::{CommandError, Reply, Spec, table};
+use crate::{CommandError, Reply, Spec, custom, table};
 
 pub use account::{Account, PasswordHash};
 pub use modifiers::HashFn;
@@ -354,7 +354,7 @@ impl Selector {
             // `@all` overrides every earlier command rule.
             self.commands.clear();
         }
-        if named.is_empty() && !unserved::contains(&name) {
+        if named.is_empty() && !unserved::contains(&name) && !custom::is_valid_name(&name) {
             let first_arg = with_first_arg(&name).filter(|_| sign == "+");
             let first_arg = first_arg.ok_or(UNKNOWN)?;
             self.first_args.retain(|existing| *existing != first_arg);
@@ -413,6 +413,18 @@ impl Selector {
         self.allows.get(index) == Some(&true)
     }
 
+    /// A custom command has no index, so the last rule that covers it decides.
+    fn allows_custom(&self, command: &Spec) -> bool {
+        let covers = |rule: &&String| match rule[1..].strip_prefix('@') {
+            Some(category) => category == "all" || command.is_in_category(category.as_bytes()),
+            None => rule[1..] == *command.text,
+        };
+        self.commands
+            .iter()
+            .rfind(covers)
+            .is_some_and(|rule| rule.starts_with('+'))
+    }
+
     fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.channels.iter().any(|existing| match is_pattern {
             // Like Redis, compare patterns literally instead of testing containment.
@@ -429,7 +441,9 @@ impl Selector {
                     .get(1)
                     .is_some_and(|it| it.eq_ignore_ascii_case(arg.as_bytes()))
         };
-        let is_allowed = self.allows_command(at) || self.first_args.iter().any(allows_first_arg);
+        let is_allowed = self.allows_command(at)
+            || self.first_args.iter().any(allows_first_arg)
+            || command.is_custom() && self.allows_custom(command);
         if !command.is_free_of_auth() && !is_allowed {
             return Err(Denied::Command(command.text));
         }

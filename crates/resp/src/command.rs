@@ -31,6 +31,9 @@ impl Name {
 }
 
 impl Name {
+    /// Stands for every [custom](crate::custom) command.
+    pub(crate) const CUSTOM: Name = Name(u16::MAX);
+
     /// Returns the command with this lowercase name.
     ///
     /// Panics if there is none, which is a compile error in a constant.
@@ -45,7 +48,7 @@ impl Name {
         panic!("no such command in the table")
     }
 
-    /// Returns the command's table row.
+    /// Returns the command's table row. Panics for a custom command, which has none.
     #[inline]
     pub fn spec(self) -> &'static Spec {
         &ROWS[self.index()]
@@ -60,7 +63,7 @@ impl Name {
 
 impl std::fmt::Debug for Name {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.spec().text)
+        f.write_str(ROWS.get(self.index()).map_or("custom", |spec| spec.text))
     }
 }
 
@@ -160,6 +163,11 @@ impl Spec {
         self.has_flag("no_auth")
     }
 
+    /// Returns whether an application has added the command.
+    pub fn is_custom(&self) -> bool {
+        self.name == Name::CUSTOM
+    }
+
     /// Returns whether any kind of keyspace serves the command.
     pub fn is_served(&self) -> bool {
         self.rejection.is_none() || self.is_on_raft
@@ -167,7 +175,7 @@ impl Spec {
 
     /// Returns the subcommands of a container command.
     pub fn subcommands(&self) -> &'static [Spec] {
-        &ROWS[self.name.index() + 1..][..self.subcommand_count]
+        &ROWS.get(self.name.index() + 1..).unwrap_or_default()[..self.subcommand_count]
     }
 
     /// Returns whether this is a subcommand, such as `client|id`.

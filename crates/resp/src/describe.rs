@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::command::{Keys, Spec};
 use crate::glob::matches_ignoring_case;
 use crate::table::{self, all, commands};
-use crate::{CommandError, Name, Reply, Request, integer};
+use crate::{CommandError, Name, Reply, Request, custom, integer};
 
 /// COMMAND: returns a row for every command, including rejected ones.
 pub fn table() -> Reply {
@@ -38,20 +38,34 @@ pub enum MovableKeys {
 
 /// Like [`info`], with a choice of how movable keys are reported.
 pub fn rows(names: &[Bytes], movable: MovableKeys) -> Reply {
+    rows_with(&[], names, movable)
+}
+
+fn find(custom: &[&'static Spec], name: &[u8]) -> Option<&'static Spec> {
+    table::get(name).or_else(|| custom::find(custom, name))
+}
+
+/// Like [`rows`], for a node with `custom` commands.
+pub fn rows_with(custom: &[&'static Spec], names: &[Bytes], movable: MovableKeys) -> Reply {
     let row = |spec| row(spec, movable);
     if names.is_empty() {
-        return Reply::Array(commands().map(row).collect());
+        return Reply::Array(commands().chain(custom.iter().copied()).map(row).collect());
     }
-    let row_of = |name: &Bytes| table::get(name).map_or(Reply::Null, row);
+    let row_of = |name: &Bytes| find(custom, name).map_or(Reply::Null, row);
     Reply::Array(names.iter().map(row_of).collect())
 }
 
 /// COMMAND DOCS: returns a map from name to documentation, skipping the names that no keyspace
 /// serves. Covers all commands if `names` is empty.
 pub fn docs(names: &[Bytes]) -> Reply {
+    docs_with(&[], names)
+}
+
+/// Like [`docs`], for a node with `custom` commands.
+pub fn docs_with(custom: &[&'static Spec], names: &[Bytes]) -> Reply {
     let specs: Vec<&Spec> = match names {
-        [] => commands().collect(),
-        names => names.iter().filter_map(|name| table::get(name)).collect(),
+        [] => commands().chain(custom.iter().copied()).collect(),
+        names => names.iter().filter_map(|name| find(custom, name)).collect(),
     };
     let served = specs.into_iter().filter(|spec| spec.is_served());
     Reply::fields(served.map(|spec| (spec.text, documentation(spec))))
@@ -93,33 +107,53 @@ impl ListFilter {
 
 /// COMMAND LIST: returns the names that pass `filter`.
 pub fn list(filter: &ListFilter) -> Reply {
+    list_with(&[], filter)
+}
+
+/// Like [`list`], for a node with `custom` commands.
+pub fn list_with(custom: &[&'static Spec], filter: &ListFilter) -> Reply {
     let passes = |spec: &&Spec| match filter {
         ListFilter::None => true,
         ListFilter::Module => false,
         ListFilter::Category(category) => spec.is_in_category(category),
         ListFilter::Pattern(pattern) => matches_ignoring_case(pattern, spec.text.as_bytes()),
     };
-    Reply::bulks(all().filter(passes).map(|spec| spec.text))
+    let specs = all().chain(custom.iter().copied());
+    Reply::bulks(specs.filter(passes).map(|spec| spec.text))
 }
 
 /// COMMAND GETKEYS: returns the keys among the arguments of `command`.
 pub fn get_keys(command: &Request) -> Result<Reply, CommandError> {
-    describe_keys(command, |key, _| key)
+    get_keys_with(&[], command)
+}
+
+/// Like [`get_keys`], for a node with `custom` commands.
+pub fn get_keys_with(custom: &[&'static Spec], command: &Request) -> Result<Reply, CommandError> {
+    describe_keys(custom, command, |key, _| key)
 }
 
 /// COMMAND GETKEYSANDFLAGS: returns each key with its access flags.
 pub fn get_keys_and_flags(command: &Request) -> Result<Reply, CommandError> {
-    describe_keys(command, |key, flags| {
+    get_keys_and_flags_with(&[], command)
+}
+
+/// Like [`get_keys_and_flags`], for a node with `custom` commands.
+pub fn get_keys_and_flags_with(
+    custom: &[&'static Spec],
+    command: &Request,
+) -> Result<Reply, CommandError> {
+    describe_keys(custom, command, |key, flags| {
         Reply::Array(vec![key, simple_set(flags)])
     })
 }
 
 fn describe_keys(
+    custom: &[&'static Spec],
     command: &Request,
     describe: fn(Reply, &'static [&'static str]) -> Reply,
 ) -> Result<Reply, CommandError> {
     let args = &command.args;
-    let spec = table::resolve(args).map_err(|_| CommandError::NotACommand)?;
+    let spec = custom::resolve(custom, args).map_err(|_| CommandError::NotACommand)?;
     if spec.keys.is_none() {
         return Err(CommandError::NoKeys);
     }

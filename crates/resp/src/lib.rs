@@ -11,6 +11,7 @@
 //! - [`frame`]: parses bytes into [`Request`]s.
 //! - [`table`]: the command table, which declares every command once.
 //! - [`command`], [`keys`]: the metadata of a command, and the positions of its keys.
+//! - [`custom`]: the metadata of the commands that an application adds.
 //! - [`names`]: fast lookup by command name.
 //! - [`acl`]: access control rules.
 //! - [`arguments`]: the input of a command handler, and the parsers for specific commands.
@@ -28,6 +29,7 @@ pub mod change_feed;
 pub mod client;
 pub mod command;
 mod compat;
+pub mod custom;
 pub mod describe;
 pub mod error;
 pub mod frame;

@@ -76,7 +76,10 @@ impl Command {
             // A quorum keyspace writes each key separately.
             "mset" => self.0.len() > 3,
             "del" | "unlink" => self.0.len() > 2,
-            _ => false,
+            // The handler of a custom command may make several calls.
+            _ => self.0.first().is_some_and(|name| {
+                str::from_utf8(name).is_ok_and(rkv_resp::custom::is_valid_name)
+            }),
         }
     }
 }

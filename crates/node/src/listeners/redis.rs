@@ -61,6 +61,12 @@ pub(crate) fn serve(
     redis_config.strong = Some(node.strong().clone());
     redis_config.peers = Some(node.redis_peers().clone());
     redis_config.sentinel = sentinel.0.clone();
+    let embedding = &context.embedding;
+    redis_config.custom_commands = embedding.program.commands.bind(embedding.local);
+    for warning in rule_warnings(&redis_config) {
+        tracing::warn!("{warning}");
+        node.node_core().host().note(warning);
+    }
     let handles = (redis_config.figures.clone(), redis_config.handle.clone());
     let Some(listener) = listener else {
         // Rust clients send Redis commands over their own connections.
@@ -70,7 +76,7 @@ pub(crate) fn serve(
     };
     let threads = Runtimes {
         calls: Handle::current(),
-        pipelines: context.pipelines.to_vec(),
+        pipelines: embedding.pipelines.to_vec(),
     };
     let (unix, socket_file) = socket.unzip();
     let served = rkv_redis::serve(
@@ -88,6 +94,17 @@ pub(crate) fn serve(
         drop(socket_file);
     });
     handles
+}
+
+/// Reports the configured users whose rules name a custom command that the program lacks.
+fn rule_warnings(config: &RedisConfig) -> impl Iterator<Item = String> {
+    config.users.iter().filter_map(|(user, account)| {
+        let rules = account.rules.as_ref()?.text();
+        let name = config.custom_commands.unknown_in_rules(&rules)?;
+        Some(format!(
+            "redis.users.{user}: the rule for the unknown command '{name}' has no effect"
+        ))
+    })
 }
 
 fn redis_config(config: &Config, addresses: &Addresses) -> RedisConfig {

@@ -47,7 +47,8 @@ pub(crate) fn check(
     if !rules.has_keyspaces() {
         return Ok(());
     }
-    if GLOBAL_COMMANDS.contains(&spec.text) {
+    // The handler of a custom command can reach every keyspace.
+    if GLOBAL_COMMANDS.contains(&spec.text) || spec.is_custom() {
         return Err(Denied::Command(spec.text));
     }
     if let Some(name) = named_keyspace(spec, args) {

@@ -3,7 +3,7 @@
 use rkv_resp::acl::{self, Denied, User, hex};
 use rkv_resp::arguments::node::unknown_category;
 use rkv_resp::error::printable;
-use rkv_resp::{Arguments, CommandError, Reply, integer, table};
+use rkv_resp::{Arguments, CommandError, Reply, custom, integer};
 
 use super::{CommandResult, check_permissions};
 use crate::acl::users::Change;
@@ -19,6 +19,16 @@ pub(super) fn whoami(session: &mut Session, _: &mut Arguments) -> CommandResult 
 
 pub(super) fn setuser(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let (name, modifiers) = (args.take(2)?, args.from(3).to_vec());
+    // The parser accepts the name of any custom command, so a misspelt denial would have no effect.
+    let commands = &session.server.config.custom_commands;
+    let texts = modifiers.iter().filter_map(|it| str::from_utf8(it).ok());
+    let mut rules = texts.filter(|it| !it.starts_with(['>', '<']));
+    if let Some(rule) = rules.find(|it| commands.unknown_in_rules(it).is_some()) {
+        let rule = printable(rule.as_bytes());
+        return Ok(failed(format!(
+            "Error in ACL SETUSER modifier '{rule}': Unknown command or category name in ACL"
+        )));
+    }
     defer_change(session, Change::Set { name, modifiers }, |_| Reply::OK)
 }
 
@@ -127,12 +137,16 @@ pub(super) fn getuser(session: &mut Session, args: &mut Arguments) -> CommandRes
 }
 
 /// Lists the categories, or the commands in one category.
-pub(super) fn cat(_: &mut Session, args: &mut Arguments) -> CommandResult {
+pub(super) fn cat(session: &mut Session, args: &mut Arguments) -> CommandResult {
     match args.from(2) {
         [] => Ok(Reply::bulks(acl::categories())),
-        [category] => acl::commands_of(category)
-            .map(Reply::bulks)
-            .ok_or_else(|| unknown_category(category)),
+        [category] => {
+            let mut names = acl::commands_of(category).ok_or_else(|| unknown_category(category))?;
+            let custom_specs = session.server.config.custom_commands.specs().iter();
+            let members = custom_specs.filter(|spec| spec.is_in_category(category));
+            names.extend(members.map(|spec| spec.text));
+            Ok(Reply::bulks(names))
+        }
         _ => Err(too_many_arguments("CAT")),
     }
 }
@@ -145,7 +159,8 @@ pub(super) fn dryrun(session: &mut Session, args: &mut Arguments) -> CommandResu
     };
     let args = args.from(3);
     let keyspace = &session.scope().keyspace.name;
-    let spec = table::resolve(args).and_then(|spec| spec.check_arity(args).map(|()| spec));
+    let spec = custom::resolve(session.server.config.custom_commands.specs(), args)
+        .and_then(|spec| spec.check_arity(args).map(|()| spec));
     let check = |spec| check_permissions(&user.rules, spec, args, keyspace);
     Ok(match spec.map_err(Denied::Unknown).and_then(check) {
         Ok(()) => Reply::OK,

@@ -41,7 +41,7 @@ impl Connection {
         }
         let command = match table::command_of(&request.args) {
             Ok(command) => command,
-            Err(error) => return self.reject(reply_options, None, error.into()),
+            Err(error) => return self.dispatch_custom(reply_options, request, error),
         };
         let spec = match command.resolve(&request.args) {
             Ok(spec) => spec,

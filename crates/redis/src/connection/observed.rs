@@ -2,7 +2,7 @@
 //! paused. Otherwise they cost a few checks of flags.
 
 use bytes::Bytes;
-use rkv_resp::{Name, Protocol, Reply, Spec, table};
+use rkv_resp::{Name, Protocol, Reply, Spec, custom};
 
 use super::Connection;
 use super::transactions::is_queued;
@@ -35,7 +35,8 @@ impl Connection {
     /// Dispatches a request, unless it is paused. Returns whether it did.
     pub(super) fn dispatch_observed(&mut self, parsed: ParsedRequest) -> bool {
         let args = &parsed.request.args;
-        let spec = table::resolve(args).ok();
+        let custom_specs = self.admitted.server.config.custom_commands.specs();
+        let spec = custom::resolve(custom_specs, args).ok();
         let mut has_passed = false;
         if spec.is_some_and(|spec| self.is_paused(spec, args, &mut has_passed)) {
             self.ahead.put_back(parsed);

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use super::{Access, KeyPattern, Rules, Selector};
-use crate::{Spec, table};
+use crate::{Spec, custom, table};
 
 static EVERYTHING: LazyLock<Rules> = LazyLock::new(Rules::everything);
 
@@ -48,6 +48,22 @@ impl Selector {
             && other.first_args.iter().all(has_first_arg)
             && other.keys.iter().all(has_key)
             && other.channels.iter().all(has_channel)
+            && self.includes_custom(other)
+    }
+
+    /// Returns `false` if the rules for custom commands may allow `other` more.
+    fn includes_custom(&self, other: &Selector) -> bool {
+        let has_rule = |selector: &Selector, sign: char| {
+            let mut names = selector
+                .commands
+                .iter()
+                .filter_map(|it| it.strip_prefix(sign));
+            names.any(custom::is_valid_name)
+        };
+        let added = self.commands.strip_prefix(&other.commands[..]);
+        added.is_some_and(|rules| rules.iter().all(|it| it.starts_with('+')))
+            || self.commands == ["+@all"]
+            || !has_rule(self, '-') && !has_rule(other, '+')
     }
 }
 

@@ -47,7 +47,7 @@ macro_rules! select_command_column {
 type Words = &'static [&'static str];
 
 impl Spec {
-    pub(super) const BLANK: Spec = Spec {
+    pub(crate) const BLANK: Spec = Spec {
         name: Name(0),
         text: "",
         arity: 0,
@@ -70,7 +70,7 @@ impl Spec {
     };
 
     /// Sets the key positions, and the flags of the first key and of the others if they differ.
-    pub(super) const fn with_keys(
+    pub(crate) const fn with_keys(
         mut self,
         layout: KeyLayout,
         access: Words,
