@@ -248,6 +248,16 @@ Examples:
     /// Validate or show the configuration, or convert that of Redis
     #[command(subcommand, name = "config")]
     Configuration(Configuration),
+    /// Create a Rust project with a state machine, a vnode service and Redis commands
+    #[command(after_help = "\
+Examples:
+  rkv new bank
+  rkv new bank --path ../rkv
+  rkv new bank --git https://example.com/rkv.git")]
+    New {
+        #[command(flatten)]
+        args: crate::new_project::NewArgs,
+    },
     /// Print a completion script for a shell
     #[command(after_help = "Example:\n  rkv completions bash > /etc/bash_completion.d/rkv")]
     Completions {
@@ -552,32 +562,53 @@ pub fn main(run_node: RunNode) -> ExitCode {
 
 /// Like [`main`], for a program with its own services, machines or storage backend.
 pub fn main_with(services: &Services, run_node: RunNode) -> ExitCode {
+    let program = Program {
+        services,
+        commit: None,
+    };
+    execute(program, std::env::args_os().collect(), run_node)
+}
+
+/// The program that runs the command line.
+#[derive(Debug, Clone, Copy)]
+pub struct Program<'a> {
+    /// Its services, machines and storage backend.
+    pub services: &'a Services,
+    /// The commit of rkv that it was built from, if known.
+    pub commit: Option<&'a str>,
+}
+
+/// Like [`main_with`], with explicit arguments. The first is the program's name.
+pub fn execute(program: Program<'_>, args: Vec<OsString>, run_node: RunNode) -> ExitCode {
     let mut command = Cli::command();
+    if let Some(commit) = program.commit {
+        command = command.version(&*format!("{}+{commit}", env!("CARGO_PKG_VERSION")).leak());
+    }
+    let wants_json = args.iter().any(|argument| argument == "--json");
     let parsed = command
-        .try_get_matches_from_mut(repair::rewrite_member_flag(std::env::args_os()))
+        .try_get_matches_from_mut(repair::rewrite_member_flag(args))
         .and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
     let code = match parsed {
         Ok((cli, matches)) => {
             let output = cli.global.output();
             let checked = paths::reject_urls(&command, &matches);
-            match checked.and_then(|()| run(cli, services, run_node)) {
+            match checked.and_then(|()| run(cli, program, run_node)) {
                 Ok(end) => end.exit_code(),
                 Err(failure) => output.failure(&failure),
             }
         }
-        Err(error) => report_parse_error(&error),
+        Err(error) => report_parse_error(&error, wants_json),
     };
     ExitCode::from(code)
 }
 
 /// Prints a parse result and returns the exit code. `--help` and `--version` succeed; anything else
 /// is a usage error, printed as JSON if `--json` was given.
-fn report_parse_error(error: &clap::Error) -> u8 {
+fn report_parse_error(error: &clap::Error, wants_json: bool) -> u8 {
     let is_wanted = matches!(
         error.kind(),
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion
     );
-    let wants_json = std::env::args_os().any(|argument| argument == "--json");
     if !is_wanted && wants_json {
         let text = error.render().to_string();
         return Output::new(true, true, false).failure(&Failure::usage(text.trim()));
@@ -587,7 +618,7 @@ fn report_parse_error(error: &clap::Error) -> u8 {
     if is_wanted { 0 } else { 2 }
 }
 
-fn run(cli: Cli, services: &Services, run_node: RunNode) -> Result<Outcome, Failure> {
+fn run(cli: Cli, program: Program<'_>, run_node: RunNode) -> Result<Outcome, Failure> {
     let global = &cli.global;
     match cli.command {
         Command::Start {
@@ -608,7 +639,7 @@ fn run(cli: Cli, services: &Services, run_node: RunNode) -> Result<Outcome, Fail
         Command::Raft(command) => raft::run(global, command),
         Command::Backup { args } => backup::backup(global, &args),
         Command::Restore { args } => backup::restore(global, &args),
-        Command::Salvage { args } => salvage::salvage(global, &args, services),
+        Command::Salvage { args } => salvage::salvage(global, &args, program.services),
         Command::Export {
             file,
             args,
@@ -638,6 +669,7 @@ fn run(cli: Cli, services: &Services, run_node: RunNode) -> Result<Outcome, Fail
         Command::Configuration(Configuration::FromRedis { file }) => {
             configuration::from_redis(global, &file)
         }
+        Command::New { args } => crate::new_project::run(global, &args, program.commit),
         Command::Completions { shell } => completions::completions(global, shell, Cli::command()),
     }
 }

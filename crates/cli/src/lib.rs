@@ -13,7 +13,7 @@
 //! - `admin`: `status`, `top`, `ping`, `cluster`, `keyspace` and `raft`
 //! - `kv`: `get`, `put` and `delete`; `watch`: the command of that name
 //! - `export`, `import`, `backup`, `salvage`: the commands that transfer records
-//! - `configuration`, `bench`, `demo`: the remaining commands
+//! - `configuration`, `bench`, `demo`, `new_project`: the remaining commands
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
@@ -30,6 +30,7 @@ mod export;
 pub mod failure;
 mod import;
 mod kv;
+mod new_project;
 mod output;
 #[cfg(test)]
 mod packaging_tests;
@@ -42,7 +43,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use clap::Args;
 
 use api::Node;
-pub use command_line::{StartOptions, main, main_with};
+pub use command_line::{Program, StartOptions, execute, main, main_with};
 use failure::Failure;
 use output::Output;
 use rkv_tls::Source;

@@ -82,6 +82,9 @@ use machines::isolated::Isolated;
 use machines::merging::MergingMachine;
 use machines::raft::{Advertisement, RaftMachine};
 
+/// The abbreviated commit of rkv, if `build.rs` has found it.
+const COMMIT: Option<&str> = option_env!("RKV_BUILD_COMMIT");
+
 /// A builder for a custom node program.
 ///
 /// This example runs in an in-process test cluster. Instead of

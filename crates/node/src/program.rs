@@ -7,6 +7,7 @@ mod log;
 mod log_queue;
 mod signals;
 
+use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
 
@@ -24,18 +25,28 @@ use crate::supervisor::{LOG_TARGET, supervise};
 impl Node {
     /// Runs the `rkv` command line. The `start` subcommand runs the node until it is stopped.
     pub fn main(self) -> ExitCode {
-        self.run(|| {})
+        self.main_with_args(std::env::args_os())
+    }
+
+    /// Like [`main`](Node::main), with explicit arguments. The first is the program's name.
+    pub fn main_with_args(self, args: impl IntoIterator<Item = impl Into<OsString>>) -> ExitCode {
+        self.run(args.into_iter().map(Into::into).collect(), || {})
     }
 
     /// The entry point of `rkv` itself: [`main`](Node::main), but `start` sets the umask to 077.
     #[doc(hidden)]
     pub fn main_with_private_umask(self) -> ExitCode {
-        self.run(rkv_server::data_dir::permissions::restrict_umask)
+        let args = std::env::args_os().collect();
+        self.run(args, rkv_server::data_dir::permissions::restrict_umask)
     }
 
-    fn run(self, before_start: fn()) -> ExitCode {
-        rkv_cli::main_with(
-            &self.services.clone(),
+    fn run(self, args: Vec<OsString>, before_start: fn()) -> ExitCode {
+        rkv_cli::execute(
+            rkv_cli::Program {
+                services: &self.services.clone(),
+                commit: crate::COMMIT,
+            },
+            args,
             Box::new(move |options| {
                 before_start();
                 log::init(&options.config.log).context("cannot start the log thread")?;

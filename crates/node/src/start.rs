@@ -81,6 +81,9 @@ impl Launch {
         };
         let node = rkv_server::Node::start(&settings, peer, switches.clone()).await;
         let node = node.map_err(NodeError::from_server)?;
+        if let Some(commit) = crate::COMMIT {
+            node.node_core().host().set_commit(commit);
+        }
         let dir = settings.data_dir.clone();
         let space = move || process::disk_space(&dir);
         node.node_core().host().knows_disk(Box::new(space));

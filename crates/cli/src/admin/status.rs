@@ -59,6 +59,9 @@ pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> Stri
         let claimant = status.claimant.as_deref().unwrap_or("none");
         row("Epoch", format!("{epoch}, claimant {claimant}"));
     }
+    for text in versions(&status.members) {
+        row("Version", text);
+    }
     if let Some(backends) = backends(&status.members) {
         row("Storage", backends);
     }
@@ -140,6 +143,22 @@ fn alarms(status: &Status, alarm: impl Fn(&str) -> String) -> String {
         let _ = writeln!(text, "and {more} more: rkv --json status lists all");
     }
     text
+}
+
+/// Describes each version that members run, unless the `Nodes` table says it all.
+fn versions(members: &[Member]) -> Vec<String> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for version in members.iter().filter_map(|it| it.version.as_deref()) {
+        *counts.entry(version).or_default() += 1;
+    }
+    let (total, is_mixed) = (members.len(), counts.len() > 1);
+    let describe = |(version, count): (&str, usize)| match is_mixed {
+        true => Some(format!(
+            "{version} on {count} of {total} nodes (mixed versions)"
+        )),
+        false => version.contains('+').then(|| version.to_owned()),
+    };
+    counts.into_iter().filter_map(describe).collect()
 }
 
 /// Counts the members by storage backend. Returns `None` if all use the default.
@@ -240,6 +259,7 @@ fn state(status: &Status, member: &Member) -> String {
         return format!("unreachable{since}{marked}");
     }
     let version = member.version.as_deref().unwrap_or("--");
+    let (version, _commit) = version.split_once('+').unwrap_or((version, ""));
     let up_since = member.up_since_ms.map_or("--".to_owned(), timestamp);
     let free = member.disk_free_bytes.map_or("--".to_owned(), bytes);
     let clock = clock(status, member);
@@ -312,6 +332,21 @@ mod tests {
         let text = status(&document, "degraded", plain);
         let row = "Storage:      fjall on 2 nodes, log on 1 node\n";
         assert!(text.contains(row), "{text}");
+    }
+
+    #[test]
+    fn commits_and_mixed_versions_are_shown() {
+        let mut document = degraded_status();
+        document.members[0].version = Some("0.5.0+0123abcd".to_owned());
+        let text = status(&document, "degraded", plain);
+        for expected in [
+            "Version:      0.1.0 on 3 of 4 nodes (mixed versions)\n",
+            "Version:      0.5.0+0123abcd on 1 of 4 nodes (mixed versions)\n",
+            "8199  0.5.0    Dec",
+        ] {
+            assert!(text.contains(expected), "{text}");
+        }
+        assert_eq!(versions(&document.members[..1]), ["0.5.0+0123abcd"]);
     }
 
     #[test]

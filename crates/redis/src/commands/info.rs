@@ -108,6 +108,10 @@ fn server_fields(server: &Server) -> Fields {
         field("redis_version", REDIS_VERSION),
         field("redis_mode", server.config.mode()),
         field("rkv_version", env!("CARGO_PKG_VERSION")),
+        field(
+            "rkv_commit",
+            server.node_core.host().commit().unwrap_or("unknown"),
+        ),
         field("rkv_node", server.node_core.me()),
         field("os", std::env::consts::OS),
         field("arch_bits", usize::BITS),

@@ -31,6 +31,7 @@ pub(super) struct Alarms {
     groups: OnceLock<Replicas>,
     hot_keys: OnceLock<HotKeys>,
     store: Mutex<Option<StoreReport>>,
+    commit: OnceLock<&'static str>,
     redis: OnceLock<RedisReport>,
     settings: OnceLock<BTreeMap<String, String>>,
 }
@@ -116,6 +117,16 @@ impl Host {
     /// Returns the part of this node's reports that describes its store.
     pub fn store_report(&self) -> Option<StoreReport> {
         self.alarms.store.lock().clone()
+    }
+
+    /// Adds the program's commit to this node's reports. Only the first call has an effect.
+    pub fn set_commit(&self, commit: &'static str) {
+        self.alarms.commit.get_or_init(|| commit);
+    }
+
+    /// Returns the commit that the program was built from, if it is known.
+    pub fn commit(&self) -> Option<&'static str> {
+        self.alarms.commit.get().copied()
     }
 
     /// Adds configuration values to this node's reports. Only the first call has an effect.

@@ -17,10 +17,13 @@ impl Host {
     pub fn report(&self) -> Report {
         let view = self.view();
         let now_ms = self.env.now_ms();
+        let version = env!("CARGO_PKG_VERSION");
         let mut report = Report {
             ring: Some(view.id()),
             digest: view.ring().digest().to_string(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: self
+                .commit()
+                .map_or(version.to_owned(), |it| format!("{version}+{it}")),
             warnings: self.notes(),
             troubles: self.troubles(),
             vitals: self.vitals(),

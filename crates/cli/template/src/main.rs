@@ -1,0 +1,28 @@
+//! An rkv node with a state machine, a vnode service and Redis commands that call them.
+
+mod commands;
+mod ledger;
+mod notes;
+#[cfg(test)]
+mod tests;
+
+use std::process::ExitCode;
+
+use rkv_node::Node;
+
+/// Returns the program that every node of the cluster runs.
+fn program() -> Node {
+    let node = Node::default()
+        .machine::<ledger::Ledger>(ledger::LEDGER)
+        .vnodes(notes::NOTES, |_partition| notes::Notes);
+    commands::register(node)
+}
+
+/// Runs the command line of `rkv`. Without arguments, starts a node.
+fn main() -> ExitCode {
+    let mut args = Vec::from_iter(std::env::args_os());
+    if args.len() == 1 {
+        args.push("start".into());
+    }
+    program().main_with_args(args)
+}

@@ -1,0 +1,72 @@
+//! Runs the program on three nodes in this process.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use rkv_node::prelude::*;
+
+type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+async fn start_cluster(dir: &Path) -> TestResult<Vec<NodeHandle>> {
+    let mut nodes: Vec<NodeHandle> = Vec::new();
+    for name in ["a", "b", "c"] {
+        let config = Config::new(name, dir.join(name))
+            .listen_peer("127.0.0.1:0")
+            .set("ring.partitions", 8);
+        let node = crate::program().start(config).await?;
+        if let Some(first) = nodes.first() {
+            node.join(first.peer_address()).await?;
+        }
+        nodes.push(node);
+    }
+    let plan = nodes[0].plan().await?.ok_or("no join is staged")?;
+    nodes[0].commit(&plan).await?;
+    for node in &nodes {
+        node.wait_settled(TIMEOUT).await?;
+    }
+    Ok(nodes)
+}
+
+/// Repeats a read that fails, as it may during an election.
+async fn retry<T>(read: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, ClientError> {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let result = read().await;
+        if result.is_ok() || Instant::now() > deadline {
+            return result;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn balances_and_notes_survive_the_loss_of_a_node() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let nodes = start_cluster(dir.path()).await?;
+
+    let redis = nodes[0].client().redis();
+    let balance = retry(async || redis.command(["BANK.BALANCE", "ada"]).await).await?;
+    assert_eq!(balance.as_int(), Some(0));
+    redis.command(("BANK.TRANSFER", "bank", "ada", 50)).await?;
+    redis.command(("BANK.TRANSFER", "ada", "bob", 20)).await?;
+    let overdraft = redis.command(("BANK.TRANSFER", "ada", "bob", 31)).await;
+    assert!(matches!(overdraft, Err(ClientError::Redis { code, .. }) if code == "FUNDS"));
+    redis.command(["BANK.NOTE", "ada", "new customer"]).await?;
+
+    nodes[0].wait_settled(TIMEOUT).await?;
+    nodes[0].shutdown().await?;
+
+    let redis = nodes[1].client().redis();
+    let balance = retry(async || redis.command(["BANK.BALANCE", "ada"]).await).await?;
+    assert_eq!(balance.as_int(), Some(30));
+    let notes = retry(async || redis.command(["BANK.NOTES", "ada"]).await).await?;
+    let newest = notes.as_array().and_then(|notes| notes.first()?.as_str());
+    assert_eq!(newest, Some("new customer"));
+
+    for node in &nodes[1..] {
+        node.shutdown().await?;
+    }
+    Ok(())
+}
