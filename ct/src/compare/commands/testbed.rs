@@ -266,6 +266,10 @@ fn flush_memtable(node: &Node) -> Result<()> {
 }
 
 fn tables(data: &Path) -> Result<BTreeSet<PathBuf>> {
+    // A new node switches to this layout shortly after its first write.
+    if !data.join(TABLES).exists() {
+        return Ok(BTreeSet::new());
+    }
     let entries = std::fs::read_dir(data.join(TABLES)).context("failed to list the tables")?;
     entries.map(|entry| Ok(entry?.path())).collect()
 }
