@@ -20,4 +20,18 @@ pub(crate) mod space;
 pub(crate) mod trim;
 pub(crate) mod writer;
 
+use bytes::Bytes;
+use rkv_types::Write;
+
+use crate::evaluate::outcome::Outcome;
+use crate::request::client_writes;
+
 pub use request::endpoint_result;
+
+/// Returns whether the body of a log entry flushes its shard, and its writes. `None` if it changes
+/// no data. A simulator compares these with the change log.
+pub fn logged_writes(body: Bytes) -> Option<(bool, Vec<Write>)> {
+    let (_, body) = client_writes::decode(body)?;
+    let outcome = Outcome::decode(body, None).filter(Outcome::changes)?;
+    Some((outcome.empties, outcome.writes))
+}

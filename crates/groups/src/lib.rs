@@ -52,7 +52,7 @@ mod store;
 pub mod task;
 pub mod tracking;
 
-pub use changes::endpoint_result;
+pub use changes::{endpoint_result, logged_writes};
 #[doc(hidden)]
 pub use compat::*;
 pub use coordinator::CLIENT_DISCONNECTED;

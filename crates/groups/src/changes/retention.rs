@@ -1,4 +1,8 @@
 //! The replicated metadata of a shard's change log.
+//!
+//! Its times are *change times*: the log time plus a lead, which is usually 0. Wrong clocks can
+//! leave the log times of two shards far apart, and readers wait for the slower one. That shard
+//! then takes a lead, because a jump of its log time would expire keys early.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +51,7 @@ impl Track {
 /// A backup or a standby cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Consumer {
-    /// The log time at which it was added.
+    /// The time at which it was added.
     pub(crate) added_ms: u64,
     /// It needs all records until it has acknowledged a position.
     pub(crate) acknowledged: Option<Position>,
@@ -76,6 +80,8 @@ pub(crate) struct Retain {
     pub(crate) floor: Position,
     /// The new start of each trimmed track. Rows below the floor may remain for a later entry.
     pub(crate) starts: Vec<(u64, Mark)>,
+    /// The least lead from now on.
+    pub(crate) lead_ms: u64,
     /// Whether a lack of space has raised the floor.
     pub(crate) is_dropping: bool,
 }
@@ -91,8 +97,12 @@ pub(crate) struct Retention {
     pub(crate) absorbed_recoveries: u32,
     /// All records after this position are retained.
     pub(crate) floor: Position,
-    /// The log time of the last [`Retain::is_dropping`].
+    /// The time of the last [`Retain::is_dropping`].
     pub(crate) dropped_ms: Option<u64>,
+    /// The change time minus the log time.
+    pub(crate) lead_ms: u64,
+    /// The time of the last split or merge.
+    pub(crate) resharded_ms: u64,
     /// The start of the shard's own track.
     pub(crate) start: Mark,
     /// The tracks of absorbed shards.
@@ -112,8 +122,16 @@ impl Retention {
     }
 
     /// Returns the metadata of a shard that is split off. The records stay here.
-    pub(crate) fn for_child(&self, generation: u32, child_generation: u32) -> Retention {
+    pub(crate) fn split_off(
+        &mut self,
+        log_ms: u64,
+        generation: u32,
+        child_generation: u32,
+    ) -> Retention {
+        self.resharded_ms = log_ms + self.lead_ms;
         Retention {
+            lead_ms: self.lead_ms,
+            resharded_ms: self.resharded_ms,
             demand: self.demand.clone(),
             generation: if self.generation == generation {
                 child_generation
@@ -131,6 +149,7 @@ impl Retention {
 pub(crate) struct SealedLog {
     /// `None` if it was not recording.
     pub(crate) floor: Option<Position>,
+    pub(crate) time_ms: u64,
     pub(crate) recoveries: u32,
     pub(crate) tracks: Vec<Track>,
 }

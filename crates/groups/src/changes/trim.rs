@@ -91,7 +91,7 @@ pub(crate) fn discard(retain: &mut Retain, rows: &Rows<'_>) {
     }
 }
 
-/// Returns the progress of a consumer at the log time `now_ms`.
+/// Returns the progress of a consumer at the time `now_ms`.
 pub(crate) fn progress(
     name: String,
     consumer: Consumer,

@@ -50,10 +50,24 @@ impl State {
         })
     }
 
+    /// Converts a log time to a [change time](super::retention).
+    pub(crate) fn change_ms(&self, log_ms: u64) -> u64 {
+        log_ms + self.shard.retention.as_ref().map_or(0, |it| it.lead_ms)
+    }
+
+    /// Returns the change time minus Unix time.
+    fn change_offset_ms(&self) -> i64 {
+        self.shard
+            .clock
+            .offset_ms
+            .saturating_add_unsigned(self.change_ms(0))
+    }
+
     /// Returns a position that all future records of the shard's slots exceed. A split child sorts
-    /// after its parent within a millisecond, and a merge waits for a later millisecond.
+    /// after its parent within a millisecond, and a merge moves to a later millisecond.
     fn frontier(&self) -> Position {
-        Position::of_shard(self.applied.time_ms, self.shard.first).max(self.applied.changes.last)
+        Position::of_shard(self.change_ms(self.applied.time_ms), self.shard.first)
+            .max(self.applied.changes.last)
     }
 
     /// Describes the log to a reader; `None` unless it is recording.
@@ -66,12 +80,12 @@ impl State {
         let ends = self.tracks(group_id).map(|track| track.tail.last);
         Some(ShardView {
             slots: self.shard.bounds(),
-            changed_ms: self.shard.changed_ms,
+            changed_ms: retention.resharded_ms,
             timeline_share: keyspace_hash.wrapping_add(recoveries(retention, group_id)),
             floor: retention.floor,
             last: ends.fold(retention.floor, Position::max),
             frontier: self.frontier(),
-            clock_offset_ms: self.shard.clock.offset_ms,
+            clock_offset_ms: self.change_offset_ms(),
             last_id: self.applied.last_id,
         })
     }
@@ -91,7 +105,7 @@ impl State {
         let header = RecordHeader {
             flushes,
             slots: self.shard.bounds(),
-            clock_offset_ms: self.shard.clock.offset_ms,
+            clock_offset_ms: self.change_offset_ms(),
             last_id: self.applied.last_id,
         };
         let mut position = self.frontier();
@@ -152,8 +166,9 @@ impl State {
         retention.demand = retain.demand;
         retention.generation = group_id.generation;
         retention.floor = retention.floor.max(floor);
+        retention.lead_ms = retention.lead_ms.max(retain.lead_ms);
         if retain.is_dropping {
-            retention.dropped_ms = Some(self.applied.time_ms);
+            retention.dropped_ms = Some(self.applied.time_ms + retention.lead_ms);
         }
         for (group, mark) in retain.starts {
             let absorbed = retention.absorbed.iter_mut().find(|it| it.group == group);
@@ -174,6 +189,7 @@ impl State {
     pub(crate) fn sealed_log(&self, group_id: GroupId) -> Option<SealedLog> {
         Some(SealedLog {
             floor: self.recording(group_id).map(|it| it.floor),
+            time_ms: self.frontier().ms,
             recoveries: recoveries(self.shard.retention.as_ref()?, group_id),
             tracks: self.tracks(group_id).filter(|it| it.bytes() > 0).collect(),
         })
@@ -190,6 +206,12 @@ impl State {
             return;
         }
         let log = log.unwrap_or_default();
+        let (retention, log_ms) = (
+            self.shard.retention.get_or_insert_default(),
+            self.applied.time_ms,
+        );
+        retention.resharded_ms = (log_ms + retention.lead_ms).max(log.time_ms + 1);
+        retention.lead_ms = retention.resharded_ms - log_ms;
         let floor = log.floor.unwrap_or_else(|| self.restart_floor());
         let retention = self.shard.retention.get_or_insert_default();
         retention.floor = retention.floor.max(floor);

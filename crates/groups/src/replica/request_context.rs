@@ -39,6 +39,11 @@ impl RequestContext<'_, '_> {
         self.raft.log_time_ms(self.env.now)
     }
 
+    /// Returns the time of the [change log](crate::changes::retention).
+    pub(super) fn change_time_ms(&self) -> u64 {
+        self.state.change_ms(self.log_time_ms())
+    }
+
     pub(super) fn clock_offset(&self) -> ClockOffset {
         self.timeline.clock_offset(self.state.shard.clock)
     }

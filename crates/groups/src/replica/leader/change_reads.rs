@@ -80,7 +80,7 @@ impl ChangeReads {
         request: ShardRequest,
         cx: &RequestContext<'_, '_>,
     ) {
-        let oldest_ms = cx.log_time_ms().saturating_sub(request.max_age_ms);
+        let oldest_ms = cx.change_time_ms().saturating_sub(request.max_age_ms);
         self.waiting.push(WaitingRead {
             id,
             op: request.op,
@@ -100,7 +100,7 @@ impl ChangeReads {
         if self.waiting.is_empty() {
             return;
         }
-        let (now, applied_ms) = (cx.env.now, cx.state.applied.time_ms);
+        let (now, applied_ms) = (cx.env.now, cx.state.change_ms(cx.state.applied.time_ms));
         let view = cx.state.change_view(cx.raft.group_id());
         for read in std::mem::take(&mut self.waiting) {
             let wait_ms = match (&read.op, view) {
@@ -121,12 +121,17 @@ impl ChangeReads {
             .iter()
             .map(|it| it.close_ms)
             .filter(|it| *it >= applied_ms);
+        if let Some(close_ms) = open.clone().max() {
+            retention.catch_up_with(close_ms, cx);
+        }
         // An unapplied entry may close the time as well.
         if let Some(close_ms) = open
             .min()
             .filter(|_| may_write && cx.raft.last() == cx.state.applied.index)
         {
-            let behind_ms = close_ms.saturating_add(1).saturating_sub(cx.log_time_ms());
+            let behind_ms = close_ms
+                .saturating_add(1)
+                .saturating_sub(cx.change_time_ms());
             let due = self.close_at.max(now + behind_ms.min(MAX_WAIT_MS));
             if due <= now {
                 self.close_at = now + CLOSE_INTERVAL_MS;
@@ -160,7 +165,7 @@ impl ChangeReads {
             };
         };
         if cx.env.fault == Fault::TimeClosedInMemory {
-            view.frontier = view.frontier.max(Position::at_ms(cx.log_time_ms()));
+            view.frontier = view.frontier.max(Position::at_ms(cx.change_time_ms()));
         }
         let output = match read.op {
             Op::Probe => Ok(Output::None),
@@ -243,7 +248,7 @@ fn status(
     retention: &ChangeRetention,
     cx: &RequestContext<'_, '_>,
 ) -> Result<Output, Error> {
-    let (now_ms, state) = (cx.log_time_ms(), cx.state);
+    let (now_ms, state) = (cx.change_time_ms(), cx.state);
     let consumers = retention.demand(cx).consumers.into_iter();
     let consumers = consumers.map(|(name, it)| trim::progress(name, it, rows, floor, now_ms));
     let dropped_ms = state.shard.retention.as_ref().and_then(|it| it.dropped_ms);

@@ -15,6 +15,7 @@ use crate::changes::retention::{Consumer, Demand, Mark, Retain};
 use crate::changes::trim::{self, MAX_TRIMMED_ROWS};
 use crate::evaluate::outcome::Outcome;
 use crate::replica::request_context::RequestContext;
+use crate::replica::timeline::MAX_SKEW_MS;
 use crate::shard::entry::ShardEntry;
 use crate::state::State;
 
@@ -29,6 +30,8 @@ pub(super) struct ChangeRetention {
     is_on: bool,
     /// The acknowledgements that this leader has received.
     acknowledged: BTreeMap<String, Position>,
+    /// The lead that the shard needs.
+    lead_ms: u64,
     /// The ring of the last review.
     ring: Option<(u64, Epoch)>,
     /// The index of the last proposed entry.
@@ -47,6 +50,7 @@ impl ChangeRetention {
                 .as_ref()
                 .is_some_and(|it| it.demand.needs_log()),
             acknowledged: BTreeMap::new(),
+            lead_ms: 0,
             ring: None,
             proposed: 0,
             review_at: 0,
@@ -60,7 +64,7 @@ impl ChangeRetention {
         self.is_scheduled = may_write
             && state.applied.index >= self.proposed
             && state.recent_changes.are_complete()
-            && state.change_bytes(cx.raft.group_id()) > 0;
+            && (state.change_bytes(cx.raft.group_id()) > 0 || self.lead_ms > state.change_ms(0));
     }
 
     pub(super) fn due(&self) -> Option<u64> {
@@ -93,7 +97,7 @@ impl ChangeRetention {
                 (demand.ring, demand.retention_s) = (Some(view.ring), retention_s);
                 demand.consumers.retain(|name, _| names.contains(name));
                 let added = Consumer {
-                    added_ms: cx.log_time_ms(),
+                    added_ms: cx.change_time_ms(),
                     acknowledged: None,
                 };
                 for name in names {
@@ -129,6 +133,13 @@ impl ChangeRetention {
         is_listed
     }
 
+    /// Takes a lead if another shard's time is further ahead than skewed clocks explain.
+    pub(super) fn catch_up_with(&mut self, time_ms: u64, cx: &RequestContext<'_, '_>) {
+        if time_ms > cx.change_time_ms().max(cx.log_time_ms() + self.lead_ms) + MAX_SKEW_MS {
+            (self.lead_ms, self.review_at) = (time_ms - cx.log_time_ms(), cx.env.now);
+        }
+    }
+
     /// Proposes the next entry if one is due.
     pub(super) fn step(&mut self, may_write: bool, cx: &mut RequestContext<'_, '_>) {
         let (now, state, ring) = (cx.env.now, cx.state, cx.env.view.map(|view| view.ring));
@@ -151,13 +162,14 @@ impl ChangeRetention {
         let mut retain = Retain {
             demand: self.demand(cx),
             floor: logged.floor,
+            lead_ms: self.lead_ms,
             ..Retain::default()
         };
         self.acknowledged
             .retain(|name, _| retain.demand.consumers.contains_key(name));
         let released = match cx.env.fault {
-            Fault::UnacknowledgedTrimmed => Position::at_ms(cx.log_time_ms()),
-            _ => trim::released(&retain.demand, cx.log_time_ms()),
+            Fault::UnacknowledgedTrimmed => Position::at_ms(cx.change_time_ms()),
+            _ => trim::released(&retain.demand, cx.change_time_ms()),
         };
         if let Err(error) = trim::trim(&mut retain, &rows, released, max_bytes) {
             tracing::warn!(group = group_id.number, %error, "failed to read the change log to trim it");
@@ -175,6 +187,7 @@ impl ChangeRetention {
             .values()
             .zip(retain.demand.consumers.values());
         let is_needed = !retain.starts.is_empty()
+            || retain.lead_ms > logged.lead_ms
             || retain.demand.ring != logged.demand.ring
             || retain.demand.needs_log() && state.recording(group_id).is_none()
             || consumers.any(|(old, new)| old != new && old.acknowledged < last);

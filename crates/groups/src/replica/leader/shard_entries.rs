@@ -168,8 +168,7 @@ impl Leader {
         }
         let head = &sealed.head;
         let (left_mirror, right_mirror) = (self.shard.mirror, head.shard.mirror);
-        // Within a millisecond, the changes of this shard sort before the neighbour's.
-        let is_behind = cx.log_time_ms() < head.time_ms + u64::from(head.changes.is_some())
+        let is_behind = cx.log_time_ms() < head.time_ms
             || left_mirror.data_ms(cx.log_time_ms()) < right_mirror.data_ms(head.time_ms);
         // Stored expiry times of one timeline would be wrong in another.
         let is_other_timeline = head.shard.clock.is_detached

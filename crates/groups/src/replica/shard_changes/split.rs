@@ -61,8 +61,9 @@ impl ShardChanges {
         let nodes: Vec<NodeName> = founders.iter().map(|id| id.site.node.clone()).collect();
         let time_ms = state.applied.time_ms;
         let mut upper = state.shard.split_off(at, time_ms, group, nodes);
-        upper.retention = (state.shard.retention.as_ref())
-            .map(|it| Box::new(it.for_child(raft.group_id().generation, group.generation)));
+        upper.retention = (state.shard.retention.as_mut()).map(|it| {
+            Box::new(it.split_off(time_ms, raft.group_id().generation, group.generation))
+        });
         state.applied.keys -= keys;
         state.fresh.cut(at);
         let mut prefix_map = (*state.prefix_map).clone();
