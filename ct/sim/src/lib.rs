@@ -17,6 +17,7 @@
 //! - [`coverage`]: the events that a long run must cover
 
 pub mod batching;
+mod changes;
 pub mod check;
 pub mod collections;
 pub mod commands;
@@ -77,6 +78,15 @@ pub const OUTAGE_FAULTS: [rkv_raft::Fault; 6] = [
     rkv_raft::Fault::PopWithoutClaim,
     rkv_raft::Fault::NoRelay,
     rkv_raft::Fault::FullStoreBlocksGroup,
+];
+
+/// Faults of the change log, each with the invariant that must catch it in runs with `--changes`.
+pub const CHANGE_FAULTS: [(rkv_raft::Fault, &str); 5] = [
+    (rkv_raft::Fault::MergeDropsChanges, "30 changes"),
+    (rkv_raft::Fault::TimeClosedInMemory, "31 closed time"),
+    (rkv_raft::Fault::UnacknowledgedTrimmed, "32 retained"),
+    (rkv_raft::Fault::MirrorPositionIgnored, "33 mirror"),
+    (rkv_raft::Fault::FenceIgnored, "34 switchover"),
 ];
 
 /// Faults that show in less than one run in fifty, which is too slow for the default tests.

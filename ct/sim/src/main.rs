@@ -14,6 +14,7 @@
 //!     cargo run -p rkv-sim -- 200 --splits       long network partitions instead of them
 //!     cargo run -p rkv-sim -- 200 --clocks       wrong and stepped clocks instead of them
 //!     cargo run -p rkv-sim -- 2000 --storage     adds corruption and lost writes to all runs
+//!     cargo run -p rkv-sim -- 2000 --changes     watches, a mirror and switchovers
 //!     cargo run -p rkv-sim -- 200 --empty        seeds and an empty restart in all runs
 //!     cargo run -p rkv-sim -- 2000 --format-1    data format 1 in all runs
 //!
@@ -28,7 +29,7 @@ use std::thread;
 
 use rkv_ring::discovery;
 use rkv_sim::coverage::{self, ENOUGH_SEEDS};
-use rkv_sim::{OUTAGE_FAULTS, Options, Outcome, StorageBug, World, fault_named};
+use rkv_sim::{CHANGE_FAULTS, OUTAGE_FAULTS, Options, Outcome, StorageBug, World, fault_named};
 use rkv_vnode::Fault;
 
 /// The values of [`Options::fault`], [`Options::group_fault`] and [`Options::storage_bug`].
@@ -69,7 +70,8 @@ fn main() -> ExitCode {
     }
     let (mut steps, mut acknowledged, mut amid_fault, mut excused, mut broken) = (0, 0, 0, 0, 0);
     let may_show = |run: &Options| {
-        run.may_show(run.fault) && (run.outages || run.group_fault == rkv_raft::Fault::None)
+        run.may_show(run.fault)
+            && (run.outages || run.changes || run.group_fault == rkv_raft::Fault::None)
     };
     let runs = (from..from + count).map(|seed| options(seed, faults, &args));
     for (seed, outcome) in in_parallel(runs.filter(may_show).collect()) {
@@ -101,7 +103,10 @@ fn main() -> ExitCode {
     if has_fault {
         return ExitCode::from(u8::from(broken == 0));
     }
-    let is_exempt = count < ENOUGH_SEEDS || args.iter().any(|arg| arg == "--splits");
+    let is_exempt = count < ENOUGH_SEEDS
+        || args
+            .iter()
+            .any(|arg| arg == "--splits" || arg == "--changes");
     let is_enough = is_exempt || check_coverage(&occurred, amid_fault * 3 >= acknowledged);
     ExitCode::from(u8::from(broken > 0 || !is_enough))
 }
@@ -152,7 +157,9 @@ fn faults(name: Option<String>) -> Option<Faults> {
     if let Some(bug) = of_storage.find(|bug| format!("{bug:?}") == name) {
         return Some((Fault::None, rkv_raft::Fault::None, Some(bug)));
     }
-    let mut of_groups = OUTAGE_FAULTS.into_iter();
+    let mut of_groups = OUTAGE_FAULTS
+        .into_iter()
+        .chain(CHANGE_FAULTS.map(|it| it.0));
     match of_groups.find(|fault| format!("{fault:?}") == name) {
         Some(fault) => Some((Fault::None, fault, None)),
         None => Some((fault_named(&name)?, rkv_raft::Fault::None, None)),
@@ -181,6 +188,9 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     }
     if has("--storage") || options.storage_bug.is_some() {
         options = options.with_storage_faults();
+    }
+    if has("--changes") {
+        options = options.with_changes();
     }
     options.coverage_calls |= has("--coverage");
     options.shards |= has("--shards");

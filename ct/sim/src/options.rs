@@ -48,6 +48,8 @@ pub struct Options {
     pub strong: bool,
     /// Whether the strong keyspace is split into shards and merged again.
     pub shards: bool,
+    /// Whether the clients of the change log replace those of the strong keyspace.
+    pub changes: bool,
     /// Whether every other command on the strong keyspace is run by a Lua function.
     pub functions: bool,
     /// Whether clients use hashes of the keyspace `default`.
@@ -287,6 +289,7 @@ impl Options {
             // With n = 1, a member that loses its data loses acknowledged writes.
             replica_changes: seed % 19 == 18 && upheaval.is_none() && !volatile,
             scans: seed.is_multiple_of(11) || seed % 13 < 4,
+            changes: false,
             coverage_calls: false,
             cursor_fault: None,
             outages: false,
@@ -432,6 +435,23 @@ impl Options {
             volatile: false,
             upheaval: None,
             storage_faults: false,
+            ..self
+        }
+    }
+
+    /// Returns the same run with the clients of the change log, on durable disks.
+    pub fn with_changes(self) -> Options {
+        Options {
+            changes: true,
+            strong: true,
+            format: FormatPlan::V2,
+            volatile: false,
+            scans: false,
+            collections: false,
+            counters: false,
+            siblings: false,
+            replica_changes: false,
+            trouble_ms: self.trouble_ms.max(20_000),
             ..self
         }
     }

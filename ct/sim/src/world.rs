@@ -23,6 +23,7 @@
 //! - `coverage_calls`: a user-defined service and its coverage calls
 //! - `strong`, `shards`: the Raft groups and their clients; splits and merges
 //! - `blocking`, `scans`, `deposed`: queues, streams and leases; scans; reads at deposed leaders
+//! - `changes`: the clients of the change log
 //! - `departures`: disconnects of blocked clients, and graceful shutdown
 //! - `service`: whether nodes serve requests when they can
 //! - `fault_overlap`, `coverage`: writes that overlap a fault; counts of transfers and crashes
@@ -31,6 +32,7 @@
 
 mod blocking;
 mod boot;
+mod changes;
 mod client;
 mod clocks;
 mod collections;
@@ -205,6 +207,8 @@ enum SimEvent {
     Command,
     /// A step of a client's disconnect or of a graceful shutdown.
     Departure(departures::DepartureEvent),
+    /// The clients of the change log are polled.
+    Changes,
     /// A client scans, or writes an item.
     Scan,
     /// A client advances a coverage call, or writes to its service.
@@ -250,6 +254,7 @@ impl SimEvent {
             SimEvent::Groups { .. }
             | SimEvent::GroupsDue { .. }
             | SimEvent::Command
+            | SimEvent::Changes
             | SimEvent::Sample => true,
             SimEvent::Deliver { envelope, .. } => {
                 matches!(envelope.message, Message::Raft { .. })
@@ -320,6 +325,7 @@ pub struct World {
     pending: BTreeMap<usize, service::Pending>,
     workers: blocking::Workers,
     departures: departures::Departures,
+    changes: changes::ChangeClients,
     scans: scans::Scans,
     coverage: coverage_calls::CoverageClient,
     deposed: deposed::Deposed,
@@ -395,6 +401,7 @@ impl World {
             pending: BTreeMap::new(),
             workers: blocking::Workers::default(),
             departures: departures::Departures::new(options.seed),
+            changes: changes::ChangeClients::new(&options),
             scans: scans::Scans::default(),
             coverage: coverage_calls::CoverageClient::default(),
             deposed: deposed::Deposed::default(),
@@ -449,7 +456,9 @@ impl World {
         }
         world.push(300, SimEvent::Gossip);
         world.push(500, SimEvent::Client);
-        if world.options.strong {
+        if world.options.changes {
+            world.push(100, SimEvent::Changes);
+        } else if world.options.strong {
             world.push(500, SimEvent::Command);
             world.push(500, SimEvent::Sample);
         }
@@ -533,6 +542,7 @@ impl World {
         if violation.as_ref().is_none_or(is_of_liveness) {
             // A wrong reply is more informative than the liveness failure that it may cause.
             violation = self.check_linearizability().err().or(violation);
+            violation = self.check_change_log().err().or(violation);
         }
         let history = self.history.lock();
         Outcome {
@@ -580,6 +590,9 @@ impl World {
         }
         if self.now() < self.options.trouble_ms + client::AFTERWARDS_MS {
             return Ok(false);
+        }
+        if let Err(why) = self.change_clients_are_done() {
+            return self.not_yet(why);
         }
         if self.departures.has_shutdown() {
             return self.not_yet("a shutdown never ended".to_owned());
@@ -774,6 +787,7 @@ impl World {
             SimEvent::ChangingKeyspace => self.use_changing_keyspace(),
             SimEvent::Command => self.command(),
             SimEvent::Departure(event) => self.departure_event(event),
+            SimEvent::Changes => self.poll_change_clients(),
             SimEvent::Scan => self.use_scans(),
             SimEvent::Coverage => self.use_coverage(),
             SimEvent::Sample => self.sample_service(),

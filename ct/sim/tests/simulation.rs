@@ -7,8 +7,8 @@ use std::path::Path;
 
 use rkv_raft::Fault as GroupFault;
 use rkv_sim::{
-    CursorFault, FAULTS, OUTAGE_FAULTS, Options, Outcome, RARE_FAULTS, STRONG_FAULTS, StorageBug,
-    World,
+    CHANGE_FAULTS, CursorFault, FAULTS, OUTAGE_FAULTS, Options, Outcome, RARE_FAULTS,
+    STRONG_FAULTS, StorageBug, World,
 };
 use rkv_vnode::Fault;
 
@@ -108,6 +108,32 @@ fn every_known_bug_of_storage_faults_is_caught() {
         });
         println!("{bug:?}: {caught:?}");
         assert!(caught.is_some(), "{bug:?} goes unnoticed");
+    }
+}
+
+#[test]
+fn runs_with_a_change_log_satisfy_the_invariants() {
+    assert_invariants_hold(
+        (0..8).map(|seed| Options::of_seed(seed).with_storage_faults().with_changes()),
+    );
+}
+
+#[test]
+fn every_known_fault_of_the_change_log_is_caught() {
+    // The seed that showed the fault last is tried first.
+    for ((group_fault, check), last_seen) in CHANGE_FAULTS.into_iter().zip([0, 0, 0, 0, 0]) {
+        let caught = std::iter::once(last_seen).chain(0..SEEDS).find(|seed| {
+            let run = Options {
+                group_fault,
+                ..Options::of_seed(*seed).with_changes()
+            };
+            World::new(run)
+                .live()
+                .violation
+                .is_some_and(|it| it.starts_with(check))
+        });
+        println!("{group_fault:?}: {caught:?}");
+        assert!(caught.is_some(), "{group_fault:?} goes unnoticed");
     }
 }
 

@@ -10,11 +10,15 @@ use rkv_raft::{CommandId, Content, Entry, GroupId, Message, Position, Proposal, 
 use rkv_ring::NodeName;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
+use super::change_log::CommittedWrites;
+
 /// The committed log of one group, merged from all its replicas.
 #[derive(Default)]
 struct Log {
     /// The digest and the term of each committed entry.
     entries: BTreeMap<u64, (u64, u64)>,
+    /// The entries that change data.
+    writes: BTreeMap<u64, CommittedWrites>,
     /// The index of each command, by its node, boot ID and number.
     commands: BTreeMap<(NodeName, u64, u64), u64>,
     /// The digest of the state at each applied index at which a replica was observed.
@@ -45,8 +49,23 @@ impl Committed {
         self.logs.values().map(|log| log.entries.len()).sum()
     }
 
+    /// Returns the writes of each group of a keyspace.
+    pub(super) fn writes(&self, keyspace: u32) -> Vec<Vec<CommittedWrites>> {
+        let logs = self
+            .logs
+            .iter()
+            .filter(|(group, _)| group.number >> 32 == u64::from(keyspace));
+        logs.map(|(_, log)| log.writes.values().cloned().collect())
+            .collect()
+    }
+
     /// Checks a replica's newly committed entries and its state after a step.
-    pub fn seen(&mut self, groups: &Groups, glance: &ReplicaStatus) -> Result<(), String> {
+    pub fn seen(
+        &mut self,
+        groups: &Groups,
+        glance: &ReplicaStatus,
+        now_ms: u64,
+    ) -> Result<(), String> {
         let (group, id) = (glance.group, &glance.id);
         let log = self.logs.entry(group).or_default();
         let known = self.known.entry((group, id.clone())).or_default();
@@ -54,7 +73,7 @@ impl Committed {
         for index in known.checked_index + 1..=commit {
             // Entries that it received in a snapshot are not in its log.
             if let Some(bytes) = groups.entry(group, index).map_err(|why| why.to_string())? {
-                log.commits(id, index, &bytes)?;
+                log.commits(id, index, &bytes, now_ms)?;
             }
         }
         known.checked_index = known.checked_index.max(commit);
@@ -106,7 +125,13 @@ impl Committed {
 }
 
 impl Log {
-    fn commits(&mut self, by: &ReplicaId, index: u64, bytes: &Bytes) -> Result<(), String> {
+    fn commits(
+        &mut self,
+        by: &ReplicaId,
+        index: u64,
+        bytes: &Bytes,
+        seen_ms: u64,
+    ) -> Result<(), String> {
         let entry = Entry::decode(bytes).map_err(|why| format!("entry {index} of {by}: {why}"))?;
         let seen = (xxh3_64(bytes), entry.term);
         if let Some(before) = self.entries.insert(index, seen) {
@@ -117,6 +142,19 @@ impl Log {
                     before.1
                 )),
             };
+        }
+        if let Content::Proposal(Proposal::Command { body, .. }) = &entry.content
+            && let Some((flushes, writes)) = rkv_groups::logged_writes(body.clone())
+        {
+            self.writes.insert(
+                index,
+                CommittedWrites {
+                    seen_ms,
+                    log_ms: entry.time_ms,
+                    flushes,
+                    writes,
+                },
+            );
         }
         let Content::Proposal(Proposal::Command { id: Some(id), .. }) = entry.content else {
             return Ok(());

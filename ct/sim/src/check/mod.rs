@@ -47,6 +47,7 @@ use crate::history::History;
 use crate::node::SimNode;
 
 pub mod available;
+pub(crate) mod change_log;
 pub mod clocks;
 pub mod collections;
 pub mod committed;
@@ -219,15 +220,20 @@ impl Observer {
 
     /// Checks the Raft groups of a node after a step. Entries and states are checked only while
     /// the node's store `is_readable`.
-    pub fn groups_seen(&mut self, groups: &Groups, is_readable: bool) {
+    pub fn groups_seen(&mut self, groups: &Groups, is_readable: bool, now_ms: u64) {
         for glance in groups.glances() {
             let leads = self.one_leader.seen(&glance);
             self.keep("15 one leader", leads.err());
             if is_readable {
-                let committed = self.committed.seen(groups, &glance);
+                let committed = self.committed.seen(groups, &glance, now_ms);
                 self.keep("16 committed", committed.err());
             }
         }
+    }
+
+    /// Returns the committed writes of each group of a keyspace, in log order.
+    pub(crate) fn committed_writes(&self, keyspace: u32) -> Vec<Vec<change_log::CommittedWrites>> {
+        self.committed.writes(keyspace)
     }
 
     /// Checks a message that the Raft groups of a node send.

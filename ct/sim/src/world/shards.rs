@@ -3,7 +3,7 @@
 use crate::strong::groups_view;
 use rand::RngExt;
 use rkv_ring::cluster::AdminRequest;
-use rkv_ring::keyspace::{KeyspaceChange, STRONG_NAME, Settings, ShardChange};
+use rkv_ring::keyspace::{KeyspaceChange, Settings, ShardChange};
 
 use super::World;
 
@@ -24,7 +24,7 @@ impl World {
         }
         let one = listed[self.rng.random_range(0..listed.len())];
         let group = (one.group.number & u64::from(u32::MAX)) as u32;
-        let name = STRONG_NAME.to_owned();
+        let name = one.keyspace.clone();
         let (change, what) = if one.policy.most() == 1 {
             let settings = Settings::of(&[("shards", SHARDS)]);
             (KeyspaceChange::Set { name, settings }, "asked for shards")

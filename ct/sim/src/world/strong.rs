@@ -18,6 +18,7 @@ use super::client::AFTERWARDS_MS;
 use super::outages::SLEEP_AFTER_MS;
 use super::service::Pending;
 use super::{SimEvent, World};
+use crate::changes::runtime::FIRST_ID;
 use crate::check::{linearizability, placement};
 use crate::commands::{CommandOp, CommandOutcome};
 use crate::node::NodeEffect;
@@ -59,7 +60,22 @@ impl World {
             options.sleep_after_ms = SLEEP_AFTER_MS;
         }
         let opened = Strong::open(&identity, sim.disk.clone(), options, self.now(), holds);
-        Some(opened.expect("failed to open a simulated disk"))
+        let mut strong = opened.expect("failed to open a simulated disk");
+        if let Some(max_bytes) = self
+            .changes
+            .scenario
+            .max_bytes
+            .filter(|_| self.options.changes)
+        {
+            strong.groups.take(
+                self.now(),
+                Event::ChangeLogSpace {
+                    max_bytes,
+                    is_low: false,
+                },
+            );
+        }
+        Some(strong)
     }
 
     /// Checks the reopened replicas of a node that has just started, and passes them the clock and
@@ -123,14 +139,17 @@ impl World {
             && let Some(strong) = &running.strong
         {
             let is_readable = !self.nodes[node].disk.is_damaged();
-            self.observer.groups_seen(&strong.groups, is_readable);
+            self.observer
+                .groups_seen(&strong.groups, is_readable, now_ms);
         }
         for effect in effects {
             self.execute_group_effect(node, boot, effect);
         }
         self.with(node, |_| ());
         self.plan_groups(node);
-        self.write_to_new_leader(node);
+        if !self.options.changes {
+            self.write_to_new_leader(node);
+        }
     }
 
     fn plan_groups(&mut self, node: usize) {
@@ -189,6 +208,9 @@ impl World {
                 let message = Box::new(message);
                 let message = Message::Raft { message, body };
                 running.wishes.lock().push(NodeEffect::Send(to, message));
+            }
+            Effect::Answer { ask, result } if ask.0 >= FIRST_ID => {
+                self.changes.scenario.runtime.complete(ask.0, result)
             }
             Effect::Answer { ask, result } => self.answered(ask.0 as usize, &result),
             Effect::Shards { keyspace, change } => {
@@ -387,10 +409,10 @@ impl World {
 
     /// Starts the final read of every key at every node.
     pub(super) fn read_groups_back(&mut self) {
-        if !self.options.strong || self.observer.groups_are_excused() {
+        self.commands_before = self.commands.all.len();
+        if !self.options.strong || self.options.changes || self.observer.groups_are_excused() {
             return;
         }
-        self.commands_before = self.commands.all.len();
         for node in 0..self.nodes.len() {
             for which in 0..2 {
                 self.send_command(node, &format!("counter{which}"), CommandOp::Count);
