@@ -150,9 +150,9 @@ impl State {
     /// Ends the history in place of recording an entry. A consumer must not take the partial states
     /// of an incomplete mirror for those of the keyspace.
     pub(crate) fn skip_changes(&mut self) {
-        if let Some(mut retention) = self.shard.retention.take() {
-            retention.floor = retention.floor.max(self.restart_floor());
-            self.shard.retention = Some(retention);
+        let floor = self.restart_floor();
+        if let Some(retention) = &mut self.shard.retention {
+            retention.floor = retention.floor.max(floor);
         }
     }
 
