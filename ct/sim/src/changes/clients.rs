@@ -6,7 +6,7 @@ use rkv_groups::{Replies, Request};
 use rkv_resp::Protocol;
 
 use super::{AUDITOR, SITES, Scenario};
-use crate::check::change_log::{Span, WATCHED_PREFIX};
+use crate::check::change_log::{Entries, Span, WATCHED_PREFIX};
 
 /// Returns the commands of a random transaction, separated by semicolons.
 fn random_write(scenario: &Scenario) -> String {
@@ -85,7 +85,12 @@ pub(super) async fn audit(scenario: &Scenario, site: usize) {
             &mut it.sites[site].records
         })
     };
-    spans().push(Span::after(position));
+    spans().push(Span::after(position, scenario.runtime.now_ms()));
+    if site == 0 {
+        scenario.history.borrow_mut().sites[site]
+            .known
+            .push((position, Entries::new()));
+    }
     loop {
         let is_final = scenario.is_finished.get();
         match reader.read_records(position, 100).await {
@@ -106,14 +111,21 @@ pub(super) async fn audit(scenario: &Scenario, site: usize) {
                 let _ = reader.acknowledge(AUDITOR, position).await;
             }
             Err(Error::Compacted { oldest }) => {
-                if scenario.max_bytes.is_none() {
+                // A mirror's log starts once its base is loaded.
+                let exact_from = scenario.history.borrow().sites[site]
+                    .known
+                    .first()
+                    .map(|it| it.0);
+                if scenario.max_bytes.is_none() && exact_from.is_some_and(|it| it <= position) {
                     scenario.fail(format!(
                         "32 retained: {position} was not released, but the log starts at {oldest}"
                     ));
                 }
-                scenario.count("consumer overtaken by the bound");
-                position = oldest;
-                spans().push(Span::after(position));
+                scenario.count("consumer compacted");
+                position = scenario
+                    .retry("audit", async || reader.latest().await)
+                    .await;
+                spans().push(Span::after(position, scenario.runtime.now_ms()));
             }
             Err(error) => scenario.history.borrow_mut().last_error = format!("audit: {error}"),
         }
@@ -154,7 +166,7 @@ pub(super) async fn watch(scenario: &Scenario, site: usize) {
             &mut it.sites[site].changes
         })
     };
-    spans().push(Span::after(position));
+    spans().push(Span::after(position, scenario.runtime.now_ms()));
     while !scenario.is_finished.get() {
         match reader.read_changes(position, &filter, 100).await {
             Ok(mut page) => {
@@ -174,7 +186,7 @@ pub(super) async fn watch(scenario: &Scenario, site: usize) {
             Err(Error::Compacted { oldest }) => {
                 scenario.count("watch compacted");
                 position = oldest;
-                spans().push(Span::after(position));
+                spans().push(Span::after(position, scenario.runtime.now_ms()));
             }
             Err(_) => {}
         }

@@ -131,6 +131,9 @@ async fn switch_over(scenario: &Scenario, mut follower: Follower, epoch: u64) {
             "33 mirror: at the fence of epoch {epoch}, {copy:?} is not {original:?}"
         ));
     }
+    scenario.history.borrow_mut().sites[to]
+        .known
+        .push((position, copy));
     scenario
         .retry("reverse", async || {
             mirror::reverse(primary, epoch, position).await

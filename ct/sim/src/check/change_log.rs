@@ -33,15 +33,17 @@ pub(crate) struct CommittedWrites {
 /// The items that a reader has received without a gap.
 pub(crate) struct Span<T> {
     after: Position,
+    began_ms: u64,
     items: Vec<T>,
     /// The end of each page, and when it arrived.
     pages: Vec<(Position, u64)>,
 }
 
 impl<T> Span<T> {
-    pub(crate) fn after(after: Position) -> Span<T> {
+    pub(crate) fn after(after: Position, began_ms: u64) -> Span<T> {
         Span {
             after,
+            began_ms,
             items: Vec::new(),
             pages: Vec::new(),
         }
@@ -88,6 +90,8 @@ pub(crate) struct MirrorSample {
 pub(crate) struct SiteHistory {
     pub(crate) records: Vec<Span<Record>>,
     pub(crate) changes: Vec<Span<Change>>,
+    /// Its contents at some positions.
+    pub(crate) known: Vec<(Position, Entries)>,
     /// Samples of the other site.
     pub(crate) mirrored: Vec<MirrorSample>,
 }
@@ -150,13 +154,16 @@ impl SiteHistory {
             for entry in entries {
                 let is_same =
                     |it: &(bool, Vec<Write>)| (it.0, &it.1) == (entry.flushes, &entry.writes);
-                let record = unmatched
-                    .iter()
-                    .position(is_same)
-                    .map(|at| unmatched.swap_remove(at));
-                let is_delivered = record.is_some() && in_order.any(is_same);
-                if let [span] = &self.records[..]
-                    && !is_delivered
+                if let Some(at) = unmatched.iter().position(is_same) {
+                    unmatched.swap_remove(at);
+                }
+                let is_due = self
+                    .records
+                    .last()
+                    .is_some_and(|it| entry.seen_ms > it.began_ms);
+                let is_missing = is_due && !in_order.any(is_same);
+                if let Some(span) = self.records.last()
+                    && is_missing
                     && entry.seen_ms < complete_ms
                 {
                     let closes = |(through, at_ms): &&(Position, u64)| {
@@ -181,19 +188,19 @@ impl SiteHistory {
 
     /// Compares a sample with a replay of the records, if they reach its position without a gap.
     fn check_mirror(&self, sample: &MirrorSample) -> Result<(), String> {
-        let Some(span) = self
-            .records
-            .first()
-            .filter(|it| it.contains(sample.position))
+        let span = self.records.iter().find(|it| it.contains(sample.position));
+        let known = self.known.iter().rfind(|it| it.0 <= sample.position);
+        let Some((span, (start, entries))) =
+            span.zip(known).filter(|(span, it)| span.after <= it.0)
         else {
             return Ok(());
         };
         let is_in = |(first, end): (u16, u16), key: &Bytes| (first..end).contains(&slot_of(key).0);
-        let mut expected = Entries::new();
+        let mut expected = entries.clone();
         for record in span
             .items
             .iter()
-            .take_while(|it| it.position <= sample.position)
+            .filter(|it| *start < it.position && it.position <= sample.position)
         {
             let RecordContents { header, writes, .. } = contents(record);
             expected.retain(|key, _| !(header.flushes && is_in(header.slots, key)));
