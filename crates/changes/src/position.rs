@@ -107,7 +107,7 @@ mod tests {
         fn text_round_trips(ms: u64, seq: u64) {
             let position = Position { ms, seq };
             prop_assert_eq!(format!(" {position}\r\n").parse(), Ok(position));
-            prop_assert!(format!("{position}-1").parse::<Position>().is_err());
+            prop_assert!((position.to_string() + "-1").parse::<Position>().is_err());
         }
 
         #[test]

@@ -353,6 +353,7 @@ pub(crate) mod tests {
             keyspaces: BTreeSet::from([1 << 32]),
             retired: BTreeSet::new(),
             lets_go: false,
+            change_consumers: BTreeSet::new(),
             read_only: false,
             format: Format::V2,
         }

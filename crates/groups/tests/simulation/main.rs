@@ -2,6 +2,7 @@
 
 mod archive;
 mod blocking;
+mod change_log;
 mod clients;
 mod control;
 mod corruption;
@@ -22,6 +23,7 @@ mod partitions;
 mod renamed;
 mod scrub;
 mod sessions;
+mod sites;
 mod stalls;
 mod tracking;
 mod unlogged;

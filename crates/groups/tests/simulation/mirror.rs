@@ -1,7 +1,5 @@
 //! Mirrors and fences between simulated clusters.
 
-mod sites;
-
 use bytes::Bytes;
 use rkv_changes::mirror::protocol::{Role, Step};
 use rkv_changes::mirror::{self, Follower, Mirror, MirrorError, Progress, Source};
@@ -12,7 +10,7 @@ use rkv_types::KeyPrefix;
 
 use crate::clients::request;
 use crate::sessions::execute;
-use sites::{CONSUMER, NODE, Site, sites, wait};
+use crate::sites::{CONSUMER, NODE, Site, sites, wait};
 
 const DAY_MS: i64 = 86_400_000;
 

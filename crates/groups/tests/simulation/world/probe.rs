@@ -144,6 +144,11 @@ impl World {
         reports.filter(|report| report.led.is_some()).collect()
     }
 
+    /// Passes an event to all nodes.
+    pub(crate) fn broadcast(&mut self, event: impl Fn() -> Event) {
+        NODES.into_iter().for_each(|name| self.step(name, event()));
+    }
+
     /// Reports the wall clock to all nodes, as the server does once a second.
     pub(crate) fn report_clocks(&mut self) {
         self.report_wrong_clocks(0);
