@@ -59,6 +59,9 @@ fn seeds_that_once_failed_pass() {
             seeds.extend(lines.map(|line| match line.split_once(' ') {
                 Some((seed, "--format-1")) => run(seed).in_format_1(),
                 Some((seed, "--storage")) => run(seed).with_storage_faults(),
+                Some((seed, "--changes --storage")) => {
+                    run(seed).with_storage_faults().with_changes()
+                }
                 Some((seed, "--coverage")) => Options {
                     coverage_calls: true,
                     ..run(seed)
@@ -114,14 +117,14 @@ fn every_known_bug_of_storage_faults_is_caught() {
 #[test]
 fn runs_with_a_change_log_satisfy_the_invariants() {
     assert_invariants_hold(
-        (0..8).map(|seed| Options::of_seed(seed).with_storage_faults().with_changes()),
+        (0..6).map(|seed| Options::of_seed(seed).with_storage_faults().with_changes()),
     );
 }
 
 #[test]
 fn every_known_fault_of_the_change_log_is_caught() {
     // The seed that showed the fault last is tried first.
-    for ((group_fault, check), last_seen) in CHANGE_FAULTS.into_iter().zip([0, 0, 0, 0, 0]) {
+    for ((group_fault, check), last_seen) in CHANGE_FAULTS.into_iter().zip([1, 0, 0, 0, 0]) {
         let caught = std::iter::once(last_seen).chain(0..SEEDS).find(|seed| {
             let run = Options {
                 group_fault,

@@ -126,9 +126,10 @@ async fn switch_over(scenario: &Scenario, mut follower: Follower, epoch: u64) {
     let position = scenario.retry("take over", take_over).await;
     let original = scenario.retry("scan", async || scan(primary).await).await;
     let copy = scenario.retry("scan", async || scan(standby).await).await;
-    if original != copy {
+    let mut keys = original.keys().chain(copy.keys());
+    if let Some(key) = keys.find(|key| original.get(*key) != copy.get(*key)) {
         scenario.fail(format!(
-            "33 mirror: at the fence of epoch {epoch}, {copy:?} is not {original:?}"
+            "33 mirror: at the fence of epoch {epoch}, {key:?} differs"
         ));
     }
     scenario.history.borrow_mut().sites[to]

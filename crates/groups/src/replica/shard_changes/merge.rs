@@ -27,7 +27,7 @@ use crate::replica::raft_node::RaftNode;
 use crate::shard::Shard;
 use crate::state::State;
 use crate::store::layout::{self, CHANGES_SLOT, METADATA_KEY_BYTES, METADATA_SLOT, Note};
-use crate::store::overlay::StoredTable;
+use crate::store::overlay::{Layered, StoredTable};
 use crate::store::prefix_map::PrefixMap;
 use crate::store::to_msgpack;
 use crate::task::TaskLength;
@@ -204,7 +204,17 @@ fn read_entries(
         Some(())
     };
     let mut slot = head.shard.first;
-    while let Some(next) = stored.next_slot(KeyPrefix::default(), slot).ok()? {
+    // A slot without keys has only deleted collections. A mirror must still see them being purged.
+    let next_slot = |slot| match head.changes {
+        Some(_) => Layered {
+            layers: &[],
+            stored,
+        }
+        .next_used_slot(slot)
+        .map(Some),
+        None => stored.next_slot(KeyPrefix::default(), slot),
+    };
+    while let Some(next) = next_slot(slot).ok()?.filter(|next| *next < head.shard.end) {
         let ranges = layout::slot_ranges(next, stored.prefix_map.prefix_at(next)?);
         ranges.into_iter().try_for_each(&mut add)?;
         slot = next + 1;
