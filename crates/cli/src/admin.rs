@@ -4,6 +4,7 @@
 //! - [`top`]: the full-screen view
 //! - [`cluster`]: stages and commits membership changes
 //! - [`keyspace`], [`raft`]: manage keyspaces and their Raft groups
+//! - [`standby`]: follows another cluster, and changes roles
 //! - [`repair`], [`scrub`]: check and repair replicas
 //! - [`maintenance`]: format upgrades and compactions
 
@@ -15,6 +16,7 @@ pub(crate) mod raft;
 pub(crate) mod repair;
 pub(crate) mod scrub;
 pub(crate) mod show;
+pub(crate) mod standby;
 mod status;
 pub(crate) mod top;
 mod watch;

@@ -18,7 +18,7 @@ use rkv_config::{Config, Sources};
 use rkv_server::Services;
 use rkv_storage::BackendKind;
 
-use crate::admin::{cluster, keyspace, maintenance, raft, repair, show, top};
+use crate::admin::{cluster, keyspace, maintenance, raft, repair, show, standby, top};
 use crate::api::target::Target;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -163,6 +163,9 @@ Examples:
     /// Inspect the Raft groups of a keyspace, choose their members, or force an election
     #[command(subcommand)]
     Raft(raft::Command),
+    /// Mirror another cluster, and take over from it
+    #[command(subcommand)]
+    Standby(standby::Command),
     /// Take a full, incremental or continuous backup of a running cluster
     #[command(after_help = "\
 The backup contains every write acknowledged before the time that it reports. All Raft keyspaces
@@ -637,6 +640,7 @@ fn run(cli: Cli, program: Program<'_>, run_node: RunNode) -> Result<Outcome, Fai
         Command::Watch { args } => watch::run(global, args),
         Command::Keyspace(command) => keyspace::run(global, command),
         Command::Raft(command) => raft::run(global, command),
+        Command::Standby(command) => standby::run(global, command),
         Command::Backup { args } => backup::backup(global, &args),
         Command::Restore { args } => backup::restore(global, &args),
         Command::Salvage { args } => salvage::salvage(global, &args, program.services),

@@ -80,6 +80,8 @@ pub const KEYS: &[Key] = &[
     optional("cluster.secret_file", Kind::Path),
     optional("cluster.client_secret", Kind::Secret),
     optional("cluster.client_secret_file", Kind::Path),
+    optional("cluster.standby_secret", Kind::Secret),
+    optional("cluster.standby_secret_file", Kind::Path),
     required("cluster.seeds", Kind::Addresses),
     optional("cluster.expect", Kind::Number(1, 1000)),
     required("cluster.gossip_interval_ms", Kind::Millis(10, 60_000)),

@@ -449,6 +449,11 @@ fn read_secrets(config: &mut Config, errors: &mut Vec<String>, notes: &mut Vec<S
             &mut config.cluster.client_secret,
         ),
         (
+            "cluster.standby_secret_file",
+            &config.cluster.standby_secret_file,
+            &mut config.cluster.standby_secret,
+        ),
+        (
             "redis.password_file",
             &config.redis.password_file,
             &mut config.redis.password,

@@ -143,6 +143,10 @@ pub struct Cluster {
     pub client_secret: Option<Secret>,
     /// A file containing `client_secret`.
     pub client_secret_file: Option<PathBuf>,
+    /// The secret that a primary and its standby share. `None` means `secret`.
+    pub standby_secret: Option<Secret>,
+    /// A file containing `standby_secret`.
+    pub standby_secret_file: Option<PathBuf>,
     /// Peer addresses for discovery. Among new nodes, the first in the list bootstraps the cluster
     /// and the others request to join it. A member uses them only to rediscover the other members.
     /// Default empty: no node joins automatically.
@@ -167,6 +171,8 @@ impl Default for Cluster {
             secret_file: None,
             client_secret: None,
             client_secret_file: None,
+            standby_secret: None,
+            standby_secret_file: None,
             seeds: Vec::new(),
             expect: None,
             gossip_interval_ms: 100,

@@ -19,6 +19,7 @@ impl Config {
         let secrets = [
             ("cluster.secret", &self.cluster.secret),
             ("cluster.client_secret", &self.cluster.client_secret),
+            ("cluster.standby_secret", &self.cluster.standby_secret),
         ];
         let mut secrets = secrets
             .into_iter()

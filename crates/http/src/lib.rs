@@ -13,7 +13,7 @@
 //! - `report`: collects the members' reports, and derives shard status and alarms from them
 //! - `cluster`: membership, the ring, transfers and maintenance
 //! - `status`, `health`: the summary of the cluster, and the health checks
-//! - `kv`, `watch`, `keyspaces`, `raft`, `ping`, `faults`: the routes of those names
+//! - `kv`, `watch`, `keyspaces`, `raft`, `standby`, `ping`, `faults`: the routes of those names
 //! - `bulk`: export and import, through `records`
 //! - `telemetry`: the last hour and the slow commands of all members
 //! - `metrics`, `dashboard`: Prometheus metrics and the web page
@@ -36,6 +36,7 @@ mod ping;
 mod raft;
 mod records;
 mod report;
+mod standby;
 mod status;
 mod telemetry;
 #[cfg(test)]
@@ -176,6 +177,11 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/raft/members", post(raft::members))
         .route("/raft/elect", post(raft::elect))
         .route("/raft/correct-time", post(raft::correct_time))
+        .route("/standby", get(standby::status))
+        .route("/standby/follow", post(standby::follow))
+        .route("/standby/switchover", post(standby::switchover))
+        .route("/standby/promote", post(standby::promote))
+        .route("/standby/drop", post(standby::drop))
         .route("/ping", post(ping::ping))
         .route("/watch", post(watch::poll))
         .route("/kv/get", post(kv::get))

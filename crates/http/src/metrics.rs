@@ -43,6 +43,8 @@ pub struct NodeParts {
     pub backup: Option<Arc<rkv_backup::service::BackupService>>,
     /// Starts compactions.
     pub compactor: Option<Arc<rkv_server::Compactor>>,
+    /// Changes the cluster's role.
+    pub standby: Option<Arc<rkv_server::standby::Standby>>,
     /// Starts scrubs.
     pub scrubber: Option<Arc<rkv_server::Scrubber>>,
     /// The channel to the other members' history and slow logs.

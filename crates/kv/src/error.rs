@@ -80,6 +80,9 @@ pub enum KvError {
         "this node is joining a cluster and has none of its data yet; use another node, or complete the join with `rkv cluster commit` on a member; `rkv status` shows what it waits for"
     )]
     AwaitsJoin,
+    /// Usage: writes must go to the primary cluster.
+    #[error("this cluster is a read-only standby; write to its primary")]
+    ReadOnly,
     /// Retryable on another node: this node is no longer a full member.
     #[error("this node is no longer a member of its cluster; use another node")]
     NotServing,
@@ -134,7 +137,7 @@ impl KvError {
             KvError::NoCollections { .. } => "refused",
             KvError::Keyspace(_) | KvError::NotCounted(_) | KvError::Siblings => "usage",
             KvError::NotServing | KvError::Drift { .. } | KvError::Joins(_) => "refused",
-            KvError::AwaitsJoin | KvError::Counting => "refused",
+            KvError::AwaitsJoin | KvError::Counting | KvError::ReadOnly => "refused",
             KvError::NotFlushed { .. } | KvError::NotListed { .. } => "refused",
             KvError::MaybeFlushed { .. } => "timeout",
             KvError::Quorum(error) => error.kind.as_str(),
@@ -151,6 +154,7 @@ impl KvError {
             KvError::NotCounted(_) => "not_counted",
             KvError::Siblings => "too_many_siblings",
             KvError::Keyspace(_) => "no_such_keyspace",
+            KvError::ReadOnly => "read_only",
             KvError::NotServing => "not_member",
             KvError::Joins(_) | KvError::AwaitsJoin => "joining",
             KvError::Drift { .. } => "clock_drift",
@@ -184,6 +188,7 @@ impl KvError {
         match self {
             KvError::Quorum(error) if is_store_full(error) => format!("OOM {}", error.message),
             KvError::Quorum(error) => error.to_string(),
+            KvError::ReadOnly => format!("READONLY {self}"),
             KvError::NotServing => format!("CLUSTERDOWN {self}"),
             KvError::AwaitsJoin | KvError::Counting => format!("LOADING {self}"),
             KvError::Drift { .. }

@@ -139,7 +139,7 @@ impl RequestResult {
     pub(crate) fn of_error(error: &KvError) -> RequestResult {
         match error {
             KvError::Quorum(error) => RequestResult::of_kind(error.kind),
-            KvError::NotServing | KvError::Drift { .. } | KvError::Joins(_) => {
+            KvError::NotServing | KvError::ReadOnly | KvError::Drift { .. } | KvError::Joins(_) => {
                 RequestResult::Refused
             }
             KvError::AwaitsJoin | KvError::Counting => RequestResult::Refused,

@@ -220,6 +220,7 @@ fn settings(config: &Config, addresses: Addresses) -> anyhow::Result<Settings> {
         cluster: config.cluster.name.clone(),
         secret: config.cluster.secret.as_ref().map(expose),
         client_secret: config.cluster.client_secret.as_ref().map(expose),
+        standby_secret: config.cluster.standby_secret.as_ref().map(expose),
         users: Users {
             accounts: config.login_accounts(),
             scope: config.login_scope(),

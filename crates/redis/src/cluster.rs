@@ -18,6 +18,7 @@ use rkv_messages::redis::RedisMessage;
 use rkv_ring::keyspace::{Rule, is_created_on_first_use};
 use rkv_ring::{NodeName, WITH_FUNCTIONS};
 use rkv_server::raft::default_timeout_ms;
+use rkv_server::raft::redis_masters::RemoteMaster;
 use tokio::runtime::Handle;
 
 use self::maxmemory::FullKeyspaces;
@@ -35,6 +36,13 @@ pub(crate) struct ClusterAccess {
 }
 
 impl ClusterAccess {
+    /// Returns the master of the primary cluster, or `None` if this cluster accepts writes.
+    pub(crate) fn remote_master(&self) -> Option<RemoteMaster> {
+        let strong = self.config.strong.as_ref()?;
+        let is_standby = self.node_core.view().ring().is_read_only();
+        is_standby.then(|| strong.redis_masters().remote())
+    }
+
     /// Must be called within a Tokio runtime.
     pub(crate) fn new(node_core: Arc<NodeCore>, config: Arc<RedisConfig>) -> ClusterAccess {
         ClusterAccess {

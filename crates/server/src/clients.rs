@@ -55,6 +55,7 @@ use crate::clients::redis_tunnel::TunnelHandler;
 use crate::env::NodeEnv;
 use crate::raft::admission::Admission;
 use crate::reply::{self, Done};
+use crate::standby::service as standby_service;
 
 /// Maximum number of in-flight requests per client connection.
 pub const MAX_REQUESTS: usize = 1024;
@@ -173,14 +174,19 @@ impl Clients {
             let other = reply::error(Remedy::Elsewhere, "refused", "other_cluster", text);
             return reply(other, Bytes::new());
         }
-        if from.user.is_some() && !self.user_gate.is_open(node_core.view().ring()) {
+        // The other site is no ACL user, and reaches only its own service.
+        let user = from
+            .user
+            .as_ref()
+            .filter(|_| !standby_service::is_other_site(from));
+        if user.is_some() && !self.user_gate.is_open(node_core.view().ring()) {
             let text = "this node has not loaded the stored users yet; use another node";
             let loading = reply::error(Remedy::Elsewhere, "refused", "loading_users", text);
             return reply(loading, Bytes::new());
         }
         let (session, request) = session::unwrap(request);
         let is_raft_machine = |name: &str| machine_call::is_raft_machine(node_core, name);
-        if let Some(user) = &from.user
+        if let Some(user) = user
             && let Err(text) = self
                 .users
                 .load()
@@ -229,6 +235,9 @@ impl Clients {
         within_ms: u32,
         done: Done,
     ) {
+        if standby_service::is_other_site(from) {
+            return standby_service::begin(node_core, self.env.strong(), request, body, done);
+        }
         let admission = |session| Admission {
             node_core,
             strong: self.env.strong(),

@@ -16,6 +16,7 @@
 //! - `peers`: messages between the front ends of different nodes.
 //! - [`clients`]: admits and executes the requests of Rust clients.
 //! - [`watch`]: reads the changes of a keyspace for a client.
+//! - [`standby`]: mirrors another cluster, and exchanges roles with it.
 //! - `maintenance`: scrubs, repairs, compacts and migrates the store, and monitors change logs.
 //! - [`membership`]: joins a cluster, and detects clones and wrong addresses.
 //! - [`changes`]: access to the change logs, and their space.
@@ -48,6 +49,7 @@ mod reply;
 pub mod salvage;
 mod services;
 pub mod settings;
+pub mod standby;
 mod stop_reason;
 pub mod watch;
 

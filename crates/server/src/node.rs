@@ -38,6 +38,7 @@ use crate::peers::redis::RedisPeers;
 use crate::peers::telemetry::TelemetryPeers;
 use crate::raft::Strong;
 use crate::settings::{FaultSwitches, Settings};
+use crate::standby::Standby;
 
 #[doc(hidden)]
 pub use crate::compat::node_names::*;
@@ -64,6 +65,8 @@ pub struct Node {
     clients: Arc<Clients>,
     redis: Arc<RedisPeers>,
     compactor: Arc<Compactor>,
+    standby: Arc<Standby>,
+    standby_task: JoinHandle<()>,
     scrubber: Arc<Scrubber>,
     telemetry: Arc<TelemetryPeers>,
     ticker: JoinHandle<()>,
@@ -122,6 +125,8 @@ impl Node {
             Arc::downgrade(&components.gossip),
             components.watchdog.clone(),
         ));
+        let standby = Arc::new(Standby::new(settings, node_core.clone(), strong.clone()));
+        let standby_task = tokio::spawn(standby.clone().run());
         let seed_driver = SeedDriver {
             seeds: settings.seeds.clone(),
             expect: settings.expect,
@@ -164,6 +169,8 @@ impl Node {
             clients,
             redis,
             compactor,
+            standby,
+            standby_task,
             scrubber,
             telemetry,
             ticker,
@@ -200,6 +207,11 @@ impl Node {
     /// Returns the handle that starts compactions on the cluster's members.
     pub fn compactor(&self) -> &Arc<Compactor> {
         &self.compactor
+    }
+
+    /// Returns the handle that changes the cluster's role as a primary or standby.
+    pub fn standby(&self) -> &Arc<Standby> {
+        &self.standby
     }
 
     /// Returns the handle that starts scrubs on the cluster's members.
@@ -308,6 +320,8 @@ impl Node {
 
     /// Announces the shutdown to the other nodes, and redirects further client requests.
     pub fn say_goodbye(&self) {
+        // Its mirrors would keep requests in flight.
+        self.standby_task.abort();
         self.clients.drain();
         self.components.gossip.say_goodbye();
         self.join_task.abort();
@@ -382,6 +396,8 @@ impl Node {
 
     /// Stops the background tasks, and returns the components that remain to be closed.
     async fn stop_tasks(self) -> anyhow::Result<Components> {
+        self.standby_task.abort();
+        let _ = self.standby_task.await;
         self.ticker.abort();
         self.join_task.abort();
         self.probe_task.abort();

@@ -8,6 +8,7 @@
 //! - `environment`: performs the effects of the groups.
 //! - `alarms`: raises alarms about the groups.
 //! - [`consumer_health`]: the errors and progress of the consumers of change logs.
+//! - [`redis_masters`]: the nodes to which Sentinels send clients, here and on the primary.
 //! - [`control`]: inspects the groups, chooses their members and forces elections.
 //! - `shard_placement`, `local_roles`: where the shards and their leaders are.
 //! - `join_data`: the data that keeps a node from joining a cluster.
@@ -22,6 +23,7 @@ mod environment;
 mod gateway;
 pub(crate) mod join_data;
 pub(crate) mod local_roles;
+pub mod redis_masters;
 pub mod request_metrics;
 pub(crate) mod shard_placement;
 
@@ -48,6 +50,7 @@ use crate::clock::{MonotonicClock, TICK};
 use crate::raft::consumer_health::ConsumerHealth;
 use crate::raft::environment::GroupsEnvironment;
 use crate::raft::gateway::run_inline;
+use crate::raft::redis_masters::RedisMasters;
 use crate::services::led;
 use crate::settings::memory_budget::MemoryBudget;
 
@@ -71,6 +74,7 @@ pub struct Strong {
     alarms_updated_at: AtomicU64,
     listener: OnceLock<Listener>,
     consumer_health: ConsumerHealth,
+    redis_masters: RedisMasters,
 }
 
 /// The time from which a request that waits for the disk moves to a worker thread.
@@ -138,6 +142,7 @@ impl Strong {
             alarms_updated_at: AtomicU64::new(0),
             listener: OnceLock::new(),
             consumer_health: ConsumerHealth::default(),
+            redis_masters: RedisMasters::default(),
         });
         strong.driver.limit_workers(memory.workers);
         let _ = myself.set(Arc::downgrade(&strong));
@@ -201,6 +206,11 @@ impl Strong {
     /// Returns the registry in which backups and standbys record their errors and progress.
     pub fn consumer_health(&self) -> &ConsumerHealth {
         &self.consumer_health
+    }
+
+    /// Returns the Redis masters of this cluster and of its primary.
+    pub fn redis_masters(&self) -> &RedisMasters {
+        &self.redis_masters
     }
 
     /// See [`Driver::leader`].

@@ -47,6 +47,8 @@ pub struct Settings {
     pub secret: Option<String>,
     /// `cluster.client_secret`
     pub client_secret: Option<String>,
+    /// `cluster.standby_secret`
+    pub standby_secret: Option<String>,
     /// The ACL users that Rust clients may log in as.
     pub users: Users,
     /// The TLS configuration for connections between nodes. `None` disables TLS.
@@ -99,6 +101,12 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Returns the secret of the link between a primary and its standby.
+    pub(crate) fn site_secret(&self) -> Option<&str> {
+        let dedicated = self.standby_secret.as_deref().filter(|it| !it.is_empty());
+        dedicated.or(self.secret.as_deref())
+    }
+
     /// Returns the name of the storage backend, which is the program's own if it has one.
     pub fn backend_name(&self) -> &str {
         let custom = self.services.backend.as_ref();
@@ -121,6 +129,7 @@ impl Settings {
             cluster: "test".to_owned(),
             secret: None,
             client_secret: None,
+            standby_secret: None,
             users: Users::default(),
             tls: None,
             seeds: Vec::new(),

@@ -40,6 +40,7 @@ use rkv_ring::{Incarnation, NodeName};
 use serde::{Deserialize, Serialize};
 
 use crate::encryption::{End, Exchange, Keys};
+use crate::login::STANDBY_USER;
 use rkv_messages::codec::read_header;
 use rkv_messages::message::Lane;
 
@@ -334,8 +335,10 @@ impl Handshake {
         remote: Remote,
     ) -> Result<(Handshake, Vec<u8>), HandshakeError> {
         let user = secrets.credentials.as_ref().map(|it| it.user().to_owned());
-        if user.is_none() {
-            secrets.allow(identity.role, remote)?;
+        match user.as_deref() {
+            None => secrets.allow(identity.role, remote)?,
+            Some(STANDBY_USER) => secrets.allow(Role::Peer, remote)?,
+            Some(_) => {}
         }
         let exchange = exchange.filter(|_| user.is_some() || secrets.key(identity.role).configured);
         let hello = hello(&identity, purpose, nonce, exchange.as_ref());

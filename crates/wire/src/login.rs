@@ -30,6 +30,10 @@ pub const MAX_PASSWORD_BYTES: usize = 512;
 /// Length of a proof: the password's length as a little-endian `u16`, then the padded password.
 const PROOF_BYTES: usize = 2 + MAX_PASSWORD_BYTES;
 
+/// The user as which a node logs in to the other site of a primary and standby pair. The name of an
+/// ACL user cannot contain a space.
+pub const STANDBY_USER: &str = "rkv standby";
+
 /// The SHA-256 digest of a password.
 pub type PasswordDigest = [u8; 32];
 
@@ -78,6 +82,17 @@ impl Credentials {
         is_valid.then_some(Credentials { user, password })
     }
 
+    /// Returns the credentials of [`STANDBY_USER`]. The password is derived from `secret`, which the
+    /// other end therefore does not learn.
+    pub fn of_standby(secret: Option<&str>) -> Credentials {
+        let secret = secret.unwrap_or_default().as_bytes();
+        let key = blake3::derive_key("rkv 2026 password of a standby", secret);
+        Credentials {
+            user: STANDBY_USER.to_owned(),
+            password: blake3::Hash::from_bytes(key).to_string(),
+        }
+    }
+
     pub(crate) fn user(&self) -> &str {
         &self.user
     }
@@ -110,6 +125,14 @@ pub struct Verifier {
 }
 
 impl Verifier {
+    /// Also accepts [`Credentials::of_standby`], from wherever nodes may connect.
+    pub fn with_standby(mut self, secret: Option<&str>) -> Verifier {
+        let Credentials { user, password } = Credentials::of_standby(secret);
+        self.digests
+            .insert(user, vec![password_digest(password.as_bytes())]);
+        self
+    }
+
     /// Returns the connection key, or `None` unless `proof` holds one of the user's passwords.
     pub(crate) fn verify(&self, user: &str, binding: &Binding, proof: &[u8]) -> Option<[u8; 32]> {
         let proof: [u8; PROOF_BYTES] = proof.try_into().ok()?;

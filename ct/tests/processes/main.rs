@@ -85,6 +85,7 @@ mod signals;
 mod small_disk;
 mod snapshot_space;
 mod sole_copy;
+mod standby;
 mod stored_scripts;
 mod stored_settings;
 mod stored_users;

@@ -100,6 +100,9 @@ impl Flusher {
         if let Err(error) = self.join_gate.check_joined() {
             return done(Err(error));
         }
+        if self.node.view().ring().is_read_only() {
+            return done(Err(KvError::ReadOnly));
+        }
         let n = self.node.view().ring().replicas;
         let policy = PutPolicy::new(&PutOptions::default(), &keyspace.defaults, n);
         let checked = keyspace

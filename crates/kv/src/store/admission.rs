@@ -67,6 +67,9 @@ impl RecordStore {
         length: usize,
     ) -> Result<(), KvError> {
         self.may_read(view, keyspace, key)?;
+        if view.ring().is_read_only() {
+            return Err(KvError::ReadOnly);
+        }
         if keyspace.id != DEFAULT_KEYSPACE {
             self.join_gate.check_not_joining(view, keyspace)?;
         }

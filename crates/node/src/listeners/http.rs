@@ -50,6 +50,7 @@ pub(crate) fn serve(
         memory: config.memory_budget(),
         backup: Some(backup_service(context)),
         compactor: Some(node.compactor().clone()),
+        standby: Some(node.standby().clone()),
         scrubber: Some(node.scrubber().clone()),
         telemetry: Some(node.telemetry_peers().clone()),
     };

@@ -62,6 +62,7 @@ impl<'a> InternalStore<'a> {
         node_core.admin(request, done);
         match result.await {
             Ok(Ok(_) | Err(AdminError::KeyspaceExists { .. })) => Ok(()),
+            Ok(Err(AdminError::ReadOnly)) => Err(rkv_kv::KvError::ReadOnly.redis_text()),
             Ok(Err(error)) => Err(format!(
                 "TRYAGAIN failed to create keyspace '{keyspace}': {}",
                 error.message()

@@ -84,13 +84,17 @@ pub(super) fn hello_command(session: &mut Session, args: &mut Arguments) -> Comm
         session.set_protocol(protocol);
     }
     let protocol = session.protocol().number();
+    let role = match session.server.cluster.remote_master() {
+        Some(_) => "replica",
+        None => "master",
+    };
     Ok(Reply::fields([
         ("server", Reply::bulk("redis")),
         ("version", Reply::bulk(REDIS_VERSION)),
         ("proto", Reply::Integer(protocol)),
         ("id", Reply::count(session.client.id)),
         ("mode", Reply::bulk(session.server.config.mode())),
-        ("role", Reply::bulk("master")),
+        ("role", Reply::bulk(role)),
         ("modules", Reply::EMPTY),
     ]))
 }

@@ -223,9 +223,24 @@ fn stats_fields(server: &Server) -> Fields {
     ]
 }
 
-/// Every node accepts writes, so each is a master. In cluster mode it has no replicas.
+/// Every node is a master, unless its cluster is a standby. In cluster mode it has no replicas.
 fn replication_fields(server: &Server) -> Fields {
     let status = server.replicas.status_of_this_node();
+    if let Some(master) = server.cluster.remote_master() {
+        let (host, port) = address::split(&master.address);
+        return vec![
+            field("role", "slave"),
+            field("master_host", host),
+            field("master_port", port),
+            field(
+                "master_link_status",
+                if master.is_up { "up" } else { "down" },
+            ),
+            field("slave_repl_offset", status.offset),
+            field("slave_read_only", 1),
+            field("connected_slaves", 0),
+        ];
+    }
     let mut fields = vec![
         field("role", "master"),
         field("connected_slaves", status.replicas.len()),

@@ -87,6 +87,16 @@ pub(super) fn reset_stats(session: &mut Session, _: &mut Arguments) -> CommandRe
 
 pub(super) fn role(session: &mut Session, _: &mut Arguments) -> CommandResult {
     let status = session.server.replicas.status_of_this_node();
+    if let Some(master) = session.server.cluster.remote_master() {
+        let (host, port) = address::split(&master.address);
+        return Ok(Reply::Array(vec![
+            Reply::bulk("slave"),
+            Reply::bulk(host),
+            Reply::Integer(port.into()),
+            Reply::bulk(if master.is_up { "connected" } else { "connect" }),
+            Reply::count(status.offset),
+        ]));
+    }
     let replicas = status.replicas.iter().map(|replica| {
         let (host, port) = address::split(&replica.address);
         Reply::bulks([host, port.to_string(), replica.offset.to_string()])

@@ -41,6 +41,9 @@ impl Sentinel {
 
     /// Executes `SENTINEL FAILOVER`. Replies once this node names another master.
     pub(super) async fn fail_over(&self, server: &Server) -> Reply {
+        if server.cluster.remote_master().is_some() {
+            return Reply::error("ERR this cluster is a standby: use `rkv standby switchover`");
+        }
         let Ok(_guard) = self.failover.try_lock() else {
             return Reply::error("INPROG Failover already in progress");
         };

@@ -8,10 +8,13 @@
 //! 2. During an election, the previous master stays if it is alive. Otherwise there is none.
 //! 3. If database 0 has no Raft group, or no leader announces itself in time, the master is the
 //!    first node by name.
+//!
+//! A standby names the master of its primary instead, or none while that accepts no writes.
 
 use std::collections::BTreeMap;
 
 use rkv_ring::NodeName;
+use rkv_server::raft::redis_masters::RemoteMaster;
 
 /// Interval between the announcements of a node.
 const ANNOUNCE_INTERVAL_MS: u64 = 1_000;
@@ -49,6 +52,8 @@ pub(super) struct Observation {
     pub(super) has_majority: bool,
     /// Whether database 0 has a Raft group.
     pub(super) has_group: bool,
+    /// Set if this cluster is a standby.
+    pub(super) remote: Option<RemoteMaster>,
 }
 
 /// An input of [`MasterSelector`].
@@ -141,6 +146,16 @@ impl MasterSelector {
     }
 
     fn choose_master(&mut self, now: u64, observation: &Observation, effects: &mut Vec<Effect>) {
+        if let Some(remote) = &observation.remote {
+            (self.master, self.leaderless_since) = (None, None);
+            let master = remote.is_up.then(|| Announcement {
+                redis: remote.address.clone(),
+                sentinel: String::new(),
+                run_id: String::new(),
+                leadership: None,
+            });
+            return self.adopt(master, effects);
+        }
         let has_leader = self
             .live(observation)
             .any(|(_, it)| it.leadership.is_some());
@@ -160,16 +175,16 @@ impl MasterSelector {
         } else {
             live().next()
         };
-        let chosen = chosen.map(|(node, it)| (node.clone(), it.clone()));
+        let (node, chosen) = chosen.map(|(node, it)| (node.clone(), it.clone())).unzip();
+        self.master = node.or(self.master.take());
         self.adopt(chosen, effects);
     }
 
-    fn adopt(&mut self, chosen: Option<(NodeName, Announcement)>, effects: &mut Vec<Effect>) {
+    fn adopt(&mut self, chosen: Option<Announcement>, effects: &mut Vec<Effect>) {
         self.topology.is_master_up = chosen.is_some();
-        let Some((node, master)) = chosen else {
+        let Some(master) = chosen else {
             return;
         };
-        self.master = Some(node);
         let to = master.redis.clone();
         if let Some(previous) = self.topology.master.replace(master)
             && previous.redis != to
@@ -259,6 +274,7 @@ pub(super) mod tests {
                 peers: self.peers.clone(),
                 has_majority: self.has_majority,
                 has_group: self.has_group,
+                remote: None,
             };
             let mut effects = Vec::new();
             self.selector

@@ -32,6 +32,8 @@ struct Monitor<'a> {
     broken_links: (BTreeSet<NodeName>, u64),
     /// The group whose local replica is pinned, and when that is renewed.
     pinned: Option<(GroupId, u64)>,
+    /// Whether clients may have connected in order to write.
+    has_writers: bool,
 }
 
 /// Observes the cluster until the future is dropped.
@@ -42,6 +44,7 @@ pub(super) async fn run(server: &Server, sentinel: &Sentinel) {
         cutoff: CutoffTimer::default(),
         broken_links: (BTreeSet::new(), 0),
         pinned: None,
+        has_writers: false,
     };
     loop {
         monitor.tick();
@@ -79,15 +82,35 @@ impl Monitor<'_> {
         let now = server.node_core.now_ms();
         let observation = self.observe(now);
         self.set_cut_off(now, observation.has_majority);
+        let remote = observation.remote.clone();
 
         let mut effects = Vec::new();
         let mut selector = sentinel.selector.lock();
         selector.step(now, Event::Observed(observation), &mut effects);
         if *sentinel.topology.borrow() != *selector.topology() {
             sentinel.topology.send_replace(selector.topology().clone());
+            if let Some(strong) = &server.config.strong {
+                let topology = selector.topology();
+                let master = topology
+                    .master
+                    .as_ref()
+                    .filter(|_| topology.is_master_up && remote.is_none());
+                strong
+                    .redis_masters()
+                    .set_local(master.map(|it| it.redis.clone()));
+            }
         }
         drop(selector);
         effects.into_iter().for_each(|effect| self.execute(effect));
+        match remote {
+            None => self.has_writers = true,
+            // Many clients look for the new master only when their connection breaks.
+            Some(remote) if remote.is_up && self.has_writers => {
+                self.has_writers = false;
+                server.clients.kill_sockets();
+            }
+            Some(_) => {}
+        }
     }
 
     fn observe(&mut self, now: u64) -> Observation {
@@ -120,6 +143,7 @@ impl Monitor<'_> {
             peers,
             has_majority,
             has_group: shard.is_some(),
+            remote: server.cluster.remote_master(),
         }
     }
 

@@ -142,7 +142,12 @@ pub(crate) async fn open(
             settings.secret.as_deref(),
             settings.client_secret.as_deref(),
         )
-        .with_verifier(settings.users.verifier()),
+        .with_verifier(
+            settings
+                .users
+                .verifier()
+                .with_standby(settings.site_secret()),
+        ),
         tls: settings.tls.clone(),
         timings: Timings::default(),
         faults: switches.links.clone(),

@@ -5,7 +5,7 @@ use super::{
     Handshake, HandshakeError, HandshakeMessage, Hello, MAX_TEXT, Openings, Role, State, Step,
 };
 use crate::encryption::{End, Keys};
-use crate::login::{Binding, Credentials};
+use crate::login::{Binding, Credentials, STANDBY_USER};
 
 /// The result of a login on either end.
 pub(super) struct Session {
@@ -36,6 +36,9 @@ impl Handshake {
     pub(super) fn allow_login(&self, hello: &Hello, user: &str) -> Result<(), HandshakeError> {
         if hello.role != Role::Client || user.len() > MAX_TEXT {
             return Err(HandshakeError::Malformed("invalid login"));
+        }
+        if user == STANDBY_USER {
+            return self.secrets.allow(Role::Peer, self.remote);
         }
         match self.secrets.verifier.scope.includes(self.remote) {
             true => Ok(()),

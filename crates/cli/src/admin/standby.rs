@@ -1,0 +1,236 @@
+//! The `rkv standby` commands.
+
+use std::fmt::Write;
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use rkv_server::standby::{MirrorStatus, Role, StandbyStatus};
+use serde_json::{Value, json};
+
+use crate::failure::{Failure, Kind};
+use crate::output::time_format;
+use crate::{Global, Outcome};
+
+const PATH: &str = "/v1/standby";
+/// Timeout of a request, which may wait for both clusters.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a command waits while the status reports an error.
+const ERROR_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The subcommands of `rkv standby`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Make this cluster the read-only standby of another, and wait for the first copy
+    #[command(after_help = "\
+Raft keyspaces, users and functions are mirrored. Quorum keyspaces and state machines are not.
+Both clusters need the same cluster.standby_secret, which defaults to cluster.secret.
+
+Example:
+  rkv standby follow 10.0.0.1:7379")]
+    Follow {
+        /// Peer address of any node of the primary
+        address: String,
+        /// Replace the data in this cluster's Raft keyspaces
+        #[arg(long)]
+        discard_data: bool,
+        /// Maximum time to wait; the copy continues afterwards
+        #[arg(long, value_name = "T", default_value = "1h", value_parser = rkv_config::duration::parse_seconds)]
+        timeout: Duration,
+    },
+    /// Show this cluster's role and the lag of each keyspace; exit with 1 if replication fails
+    Status,
+    /// Make this standby the primary, and the primary its standby, without losing a write
+    Switchover(Wait),
+    /// Make this standby writable after the loss of its primary
+    Promote {
+        /// Accept the loss of the writes that have not been replicated
+        #[arg(long)]
+        accept_data_loss: bool,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Make this primary forget its standby and stop retaining changes for it
+    Drop(Wait),
+}
+
+/// The arguments that the changes of role share.
+#[derive(Debug, Args)]
+pub(crate) struct Wait {
+    /// Maximum time to wait; the change continues afterwards
+    #[arg(long, value_name = "T", default_value = "2m", value_parser = rkv_config::duration::parse_seconds)]
+    timeout: Duration,
+}
+
+/// `rkv standby ...`.
+pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure> {
+    let node = global.node()?;
+    node.check_reachable()?;
+    let post =
+        |verb: &str, body: Value| node.post(&format!("{PATH}/{verb}"), &body, REQUEST_TIMEOUT);
+    let response = || node.get_within(PATH, REQUEST_TIMEOUT);
+    let (role, timeout) = match command {
+        Command::Status => {
+            let status = response()?.print(global.output(), render)?;
+            return Ok(first_error(&status).map_or(Outcome::Done, |_| Outcome::Failed));
+        }
+        Command::Follow {
+            address,
+            discard_data,
+            timeout,
+        } => {
+            post(
+                "follow",
+                json!({ "address": address, "discard_data": discard_data }),
+            )?;
+            (Role::Standby, timeout)
+        }
+        Command::Switchover(wait) => {
+            let role = response()?.read::<StandbyStatus>()?.role;
+            post("switchover", json!({}))?;
+            if role == Role::Primary {
+                global.output().warn(
+                    "this cluster is already the primary; to exchange the roles, use the standby",
+                );
+            }
+            (Role::Primary, wait.timeout)
+        }
+        Command::Promote {
+            accept_data_loss,
+            wait,
+        } => {
+            global.output().report(&render(&response()?.read()?));
+            post("promote", json!({ "accept_data_loss": accept_data_loss }))?;
+            (Role::Primary, wait.timeout)
+        }
+        Command::Drop(wait) => {
+            post("drop", json!({}))?;
+            (Role::Primary, wait.timeout)
+        }
+    };
+    await_role(global, role, timeout)
+}
+
+fn await_role(global: &Global, role: Role, timeout: Duration) -> Result<Outcome, Failure> {
+    let (node, started) = (global.node()?, Instant::now());
+    let (mut reported_at, mut healthy_at) = (started, started);
+    loop {
+        let response = node.get_within(PATH, REQUEST_TIMEOUT)?;
+        let status: StandbyStatus = response.read()?;
+        if is_complete(&status, role)? {
+            response.print(global.output(), render)?;
+            return Ok(Outcome::Done);
+        }
+        let error = first_error(&status);
+        if error.is_none() {
+            healthy_at = Instant::now();
+        }
+        let progress = error.unwrap_or_else(|| progress(&status));
+        if started.elapsed() >= timeout || healthy_at.elapsed() >= ERROR_TIMEOUT {
+            let text = format!(
+                "not finished ({progress}); the cluster keeps trying: see `rkv standby status`"
+            );
+            return Err(Failure::with(
+                Kind::Timeout,
+                "timeout",
+                text,
+                json!({ "maybe_applied": true }),
+            ));
+        }
+        if reported_at.elapsed() >= PROGRESS_INTERVAL {
+            reported_at = Instant::now();
+            global.output().inform(&progress);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Returns whether the cluster has settled in `role`. Fails if it has settled in another.
+fn is_complete(status: &StandbyStatus, role: Role) -> Result<bool, Failure> {
+    let text = match (status.role, role) {
+        (Role::Changing, _) => return Ok(false),
+        (Role::Primary, Role::Primary) => return Ok(status.partner_role != Some(Role::Changing)),
+        (Role::Standby, Role::Standby) => {
+            return Ok(first_error(status).is_none()
+                && status.keyspaces.iter().all(|it| it.lag_ms.is_some()));
+        }
+        (_, Role::Standby) => {
+            "this cluster does not follow, because of a concurrent write or import"
+        }
+        _ => {
+            "the switchover was abandoned and the roles are unchanged. Each cluster must reach the \
+             other: see `rkv standby status` and the logs of both"
+        }
+    };
+    Err(Failure::new(Kind::Refused, "abandoned", text))
+}
+
+fn first_error(status: &StandbyStatus) -> Option<String> {
+    let describe = |it: &MirrorStatus| Some(format!("{}: {}", it.name, it.error.as_ref()?));
+    status
+        .error
+        .clone()
+        .or_else(|| status.keyspaces.iter().find_map(describe))
+}
+
+fn progress(status: &StandbyStatus) -> String {
+    let pending = status.keyspaces.iter().filter(|it| it.lag_ms != Some(0));
+    pending.fold(status.phase.clone(), |text, it| {
+        format!("{text}; {}: {}", it.name, state(it))
+    })
+}
+
+fn state(keyspace: &MirrorStatus) -> String {
+    match (
+        keyspace.error.as_ref().or(keyspace.activity.as_ref()),
+        keyspace.lag_ms,
+    ) {
+        (Some(text), _) => text.clone(),
+        (None, Some(lag_ms)) => format!("lag {lag_ms} ms"),
+        (None, None) if keyspace.applied_ms.is_some() => "lag unknown".to_owned(),
+        (None, None) => "incomplete copy".to_owned(),
+    }
+}
+
+fn render(status: &StandbyStatus) -> String {
+    let partner = status.partner.join(", ");
+    let mut text = match status.role {
+        Role::Primary if partner.is_empty() => {
+            "This cluster is a primary without a standby\n".to_owned()
+        }
+        Role::Primary => format!("This cluster is the primary of {partner}\n"),
+        Role::Standby => format!("This cluster is the read-only standby of {partner}\n"),
+        Role::Deposed => format!("This cluster is read-only, because {partner} was promoted\n"),
+        Role::Changing => format!("This cluster's role is changing: {}\n", status.phase),
+    };
+    if let Some(error) = &status.error {
+        let _ = writeln!(text, "Error: {error}");
+    }
+    if !status.keyspaces.is_empty() {
+        let _ = writeln!(
+            text,
+            "{:<20} {:>10}  {:<19}  State",
+            "Keyspace", "Keys", "Applied (UTC)"
+        );
+    }
+    for keyspace in &status.keyspaces {
+        let keys = keyspace.keys.map_or("?".to_owned(), |it| it.to_string());
+        let applied = keyspace.applied_ms.map_or("-".to_owned(), |ms| {
+            format!(
+                "{}:{:02}.{:03}",
+                time_format::timestamp(ms),
+                ms / 1_000 % 60,
+                ms % 1_000
+            )
+        });
+        let _ = writeln!(
+            text,
+            "{:<20} {keys:>10}  {applied:<19}  {}",
+            keyspace.name,
+            state(keyspace)
+        );
+    }
+    let omitted = status.omitted.join(", ");
+    text + &format!("Quorum keyspaces and state machines are not mirrored: {omitted}\n")
+}

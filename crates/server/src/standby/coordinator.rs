@@ -1,0 +1,281 @@
+//! Polls the partner, copies its definitions, and executes the steps of the phases.
+//!
+//! The first live member by name coordinates. Several may do so for a while: the ring accepts only
+//! one successor of a state, and the shards reject the work of earlier epochs.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rkv_changes::mirror::{self, Fence, MirrorError};
+use rkv_changes::{Error, Position};
+use rkv_ring::KeyspaceChange;
+use tokio::time::{sleep, timeout};
+
+use super::definitions;
+use super::link::LinkCache;
+use super::phase::{ByKeyspace, Phase, Step};
+use super::protocol::{Description, State};
+use super::site::{LocalSite, Snapshot, wall_ms};
+
+/// Interval between rounds while the phase is steady.
+const STEADY_INTERVAL: Duration = Duration::from_millis(250);
+/// The same during a change of roles.
+const BUSY_INTERVAL: Duration = Duration::from_millis(20);
+/// The pause after the partner did not reply.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Timeout of a round during an attempt, after which the decision is made again.
+const ATTEMPT_ROUND_TIMEOUT: Duration = Duration::from_secs(10);
+/// A failure is logged once it has lasted this long, and then at this interval.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(super) struct Coordinator<'a> {
+    site: &'a LocalSite,
+    links: &'a LinkCache,
+    /// The result of the last poll.
+    observed: Mutex<Option<Arc<Description>>>,
+}
+
+impl Coordinator<'_> {
+    /// Runs until the future is dropped. A partner that hangs delays no local step.
+    pub(super) async fn run(site: &LocalSite, links: &LinkCache) {
+        let coordinator = Coordinator {
+            site,
+            links,
+            observed: Mutex::default(),
+        };
+        tokio::join!(coordinator.poll_partner(), coordinator.coordinate());
+    }
+
+    async fn pause(&self) {
+        let is_busy = self
+            .site
+            .snapshot()
+            .is_ok_and(|it| !it.state.phase.is_steady());
+        sleep(if is_busy {
+            BUSY_INTERVAL
+        } else {
+            STEADY_INTERVAL
+        })
+        .await;
+    }
+
+    /// Every node of a standby polls, because its Sentinel names the primary's master. The status
+    /// and the followers report a failure to reach the partner.
+    async fn poll_partner(&self) {
+        loop {
+            let snapshot = self.site.snapshot().ok();
+            let snapshot =
+                snapshot.filter(|it| it.ring.is_read_only() || self.site.is_coordinator());
+            let partner = snapshot.and_then(|it| it.state.partner);
+            let description = match &partner {
+                Some(partner) => self.links.to(partner).describe().await.ok(),
+                None => {
+                    self.links.clear();
+                    None
+                }
+            };
+            let master = description.as_ref().and_then(|it| it.redis_master.clone());
+            self.site.strong.redis_masters().set_remote(master);
+            let has_failed = partner.is_some() && description.is_none();
+            *self.observed.lock() = description.map(Arc::new);
+            match has_failed {
+                true => sleep(RETRY_INTERVAL).await,
+                false => self.pause().await,
+            }
+        }
+    }
+
+    async fn coordinate(&self) {
+        let (mut attempt, mut quiet_since) = ((None, Instant::now()), Instant::now());
+        loop {
+            match self.round(&mut attempt).await {
+                Ok(()) => quiet_since = Instant::now(),
+                Err(error) if quiet_since.elapsed() >= LOG_INTERVAL => {
+                    tracing::warn!(%error, "failed to advance the standby state; retrying");
+                    quiet_since = Instant::now();
+                }
+                Err(_) => {}
+            }
+            self.pause().await;
+        }
+    }
+
+    /// Performs one step. `attempt` is the current attempt, with the time at which it was first seen.
+    async fn round(&self, attempt: &mut (Option<u64>, Instant)) -> Result<(), Error> {
+        let before = self.site.snapshot()?;
+        let state = &before.state;
+        if attempt.0 != state.phase.attempt() {
+            *attempt = (state.phase.attempt(), Instant::now());
+        }
+        if !self.site.is_coordinator() {
+            return Ok(());
+        }
+        let partner = self.observed.lock().clone();
+        let partner = partner
+            .as_deref()
+            .filter(|it| state.is_paired_with(it.site.cluster) && it.ring >= state.partner_ring);
+        let observed = partner.map(|it| &it.state);
+        let step = state.decide(
+            before.ring.cluster,
+            observed,
+            attempt.1.elapsed().as_millis() as u64,
+        );
+        if matches!(step, Step::Wait | Step::Drain { .. })
+            && let Some((next, changes)) = partner.and_then(|it| adoption(&before, it))
+        {
+            return self.site.store(&before, &next, changes).await;
+        }
+        let is_fencing = matches!(step, Step::Fence { .. } | Step::VerifyEmpty);
+        let work = self.execute(&before, step);
+        let phase = match attempt.0 {
+            Some(_) => timeout(ATTEMPT_ROUND_TIMEOUT, work)
+                .await
+                .map_err(|_| Error::Unavailable("a keyspace did not respond in time".to_owned()))?,
+            None => work.await,
+        };
+        let phase = match phase {
+            Ok(Some(phase)) => phase,
+            Err(Error::Failed(error)) if is_fencing => {
+                tracing::warn!(
+                    error,
+                    "failed to stop writes; abandoning the change of role"
+                );
+                Phase::Reopening
+            }
+            result => return result.map(drop),
+        };
+        let mut next = state.enter(phase, observed, wall_ms());
+        next.partner_ring = partner.map_or(state.partner_ring, |it| it.ring);
+        let mut changes = Vec::new();
+        match (&state.phase, &next.phase) {
+            (Phase::Joining, Phase::Following) => {
+                changes = definitions::removals(&before.ring.keyspaces)
+            }
+            (Phase::Joining, _) => next = state.pair(next.phase, None, wall_ms()),
+            _ => {}
+        }
+        self.site.store(&before, &next, changes).await?;
+        tracing::info!(
+            phase = next.phase.name(),
+            "the cluster's standby phase has changed"
+        );
+        Ok(())
+    }
+
+    /// Performs the work of a step, and returns the phase to enter.
+    async fn execute(
+        &self,
+        before: &Snapshot,
+        step: Step<'_, Fence>,
+    ) -> Result<Option<Phase<Fence>>, Error> {
+        let (site, ring, epoch) = (self.site, &before.ring, before.state.epoch);
+        Ok(Some(match step {
+            Step::Wait => return Ok(None),
+            Step::Enter(phase) => phase,
+            Step::Fence { attempt } => {
+                let fence = |_, local| async move { mirror::fence(&local, epoch).await.map(Some) };
+                Phase::Fenced {
+                    attempt,
+                    fences: site.on_keyspaces(ring, fence).await?,
+                }
+            }
+            Step::Drain { attempt, fences } => Phase::Ready {
+                attempt,
+                positions: self.drain(before, fences).await?,
+            },
+            Step::Reverse(positions) => {
+                let reverse = |name: String, local| async move {
+                    let Some((_, position)) = positions.get(&name) else {
+                        return Ok(None);
+                    };
+                    mirror::reverse(&local, epoch, *position).await.map(Some)
+                };
+                site.on_keyspaces(ring, reverse).await?;
+                Phase::Following
+            }
+            Step::Unfence => {
+                let unfence =
+                    |_, local| async move { mirror::unfence(&local, epoch).await.map(Some) };
+                site.on_keyspaces(ring, unfence).await?;
+                Phase::Primary
+            }
+            Step::Promote => {
+                let promote = |keyspace: String, local| async move {
+                    match mirror::promote(&local, epoch).await {
+                        Err(MirrorError::Incomplete) => {
+                            tracing::warn!(
+                                keyspace,
+                                "emptying a keyspace whose copy is incomplete"
+                            );
+                            mirror::discard(&local, epoch).await.map(|()| None)
+                        }
+                        result => result,
+                    }
+                };
+                site.on_keyspaces(ring, promote).await?;
+                Phase::Primary
+            }
+            Step::VerifyEmpty => {
+                let has_keys = |_, local| async move {
+                    mirror::fence(&local, epoch).await?;
+                    Ok((mirror::status(&local).await?.keys() > 0).then_some(()))
+                };
+                match site.on_keyspaces(ring, has_keys).await?.is_empty() {
+                    true => Phase::Following,
+                    false => Phase::Reopening,
+                }
+            }
+        }))
+    }
+
+    /// Returns the local positions that equal the fences. Fails until every mirror has reached its
+    /// fence.
+    async fn drain(
+        &self,
+        before: &Snapshot,
+        fences: &ByKeyspace<Fence>,
+    ) -> Result<ByKeyspace<Position>, Error> {
+        for (name, (number, _)) in fences {
+            if before.state.sources.get(name) != Some(number) {
+                return Err(Error::Failed(format!("keyspace {name} is not mirrored")));
+            }
+        }
+        let epoch = before.state.takeover_epoch();
+        let prepare = |name: String, local| async move {
+            let Some((_, fence)) = fences.get(&name) else {
+                return Ok(None);
+            };
+            mirror::prepare_takeover(&local, epoch, fence)
+                .await
+                .map(Some)
+        };
+        self.site.on_keyspaces(&before.ring, prepare).await
+    }
+}
+
+/// Returns the update that adopts the partner's addresses and definitions, if they have changed.
+fn adoption(before: &Snapshot, partner: &Description) -> Option<(State, Vec<KeyspaceChange>)> {
+    let Snapshot { ring, state } = before;
+    let (mut next, mut changes) = (state.clone(), Vec::new());
+    next.partner
+        .as_mut()?
+        .members
+        .clone_from(&partner.site.members);
+    if state.phase.follows()
+        && partner.state.phase.is_source()
+        && partner.state.is_paired_with(ring.cluster)
+    {
+        let plan = definitions::plan(
+            &ring.keyspaces,
+            ring.replicas,
+            &state.sources,
+            &partner.keyspaces,
+        );
+        (next.sources, changes) = (plan.sources, plan.changes);
+    }
+    let has_changed =
+        next.partner != state.partner || next.sources != state.sources || !changes.is_empty();
+    next.partner_ring = partner.ring;
+    has_changed.then_some((next, changes))
+}

@@ -1,0 +1,142 @@
+//! Serves the requests of the other site.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkv_changes::{Endpoint, Error};
+use rkv_kv::NodeCore;
+use rkv_messages::request::{Reply, Request};
+use rkv_ring::Partition;
+use rkv_ring::keyspace::{STRONG_NAME, Settings};
+use rkv_wire::handshake::PeerInfo;
+use rkv_wire::login::STANDBY_USER;
+
+use super::definitions;
+use super::phase::{Partner, Phase};
+use super::protocol::{Description, SERVICE, SiteRequest, consumer_name, decode, encode};
+use super::site::{LocalSite, Snapshot, wall_ms};
+use crate::membership::await_ring_adoption;
+use crate::raft::Strong;
+use crate::reply::{self, Done};
+
+/// Returns whether a client has proved the secret that the sites share.
+pub(crate) fn is_other_site(client: &PeerInfo) -> bool {
+    client.user.as_deref() == Some(STANDBY_USER)
+}
+
+/// Starts a request of a client for which [`is_other_site`] holds.
+pub(crate) fn begin(
+    node_core: &Arc<NodeCore>,
+    strong: Option<Arc<Strong>>,
+    request: Request,
+    body: Bytes,
+    done: Done,
+) {
+    let command = match request {
+        Request::Custom {
+            service, command, ..
+        } if service == SERVICE => command,
+        _ => {
+            let text = "NOPERM this connection serves only a standby".to_owned();
+            return done(reply::no_permission(text), Bytes::new());
+        }
+    };
+    let Some(strong) = strong else {
+        return done(reply::draining(), Bytes::new());
+    };
+    let site = LocalSite {
+        node_core: node_core.clone(),
+        strong,
+    };
+    tokio::spawn(async move {
+        let result = execute(&site, &command, body).await;
+        let reply = Reply::Custom {
+            node: site.node_core.me().clone(),
+            partition: Partition(0),
+            answer: encode(&result.as_ref().map(|_| ())),
+        };
+        done(reply, result.unwrap_or_default());
+    });
+}
+
+async fn execute(site: &LocalSite, command: &[u8], body: Bytes) -> Result<Bytes, Error> {
+    match decode(command)? {
+        SiteRequest::Describe => describe(site).map(|it| encode(&it)),
+        SiteRequest::Register { standby, stamp } => {
+            register(site, standby, stamp).await.map(|()| Bytes::new())
+        }
+        SiteRequest::Read {
+            standby,
+            keyspace,
+            number,
+            endpoint,
+            slot,
+        } => {
+            let ring = site.node_core.view().ring().clone();
+            let error = if endpoint == Endpoint::MirrorWrite {
+                "a standby cannot write to its primary"
+            } else if !ring.change_log.consumers.contains(&consumer_name(standby)) {
+                "the primary does not list this standby: run `rkv standby follow` again"
+            } else if ring
+                .keyspaces
+                .named(&keyspace)
+                .is_none_or(|it| it.0 != number)
+            {
+                "the primary has dropped the keyspace"
+            } else {
+                return site.keyspace(&keyspace).call(endpoint, slot, body).await;
+            };
+            Err(Error::Failed(error.to_owned()))
+        }
+    }
+}
+
+fn describe(site: &LocalSite) -> Result<Description, Error> {
+    let view = site.node_core.view();
+    if !view.hears_majority() {
+        return Err(Error::Unavailable(format!(
+            "{} cannot reach a majority of its cluster",
+            view.me()
+        )));
+    }
+    let snapshot = site.snapshot()?;
+    let as_partner = snapshot.as_partner();
+    let Snapshot { ring, state } = snapshot;
+    // Any node serves any command, so this one stands in while no master is known.
+    let local_address = ring
+        .members
+        .get(view.me())
+        .map(|it| it.addresses.redis.clone());
+    let master = site.strong.redis_masters().local().or(local_address);
+    Ok(Description {
+        site: as_partner,
+        ring: (ring.lineage, ring.epoch.0),
+        keyspaces: definitions::describe(&ring.keyspaces),
+        omitted: definitions::omitted(&ring.keyspaces),
+        redis_master: master.filter(|it| !it.is_empty() && state.phase.is_writable()),
+        state,
+    })
+}
+
+async fn register(site: &LocalSite, standby: Partner, stamp: u64) -> Result<(), Error> {
+    let before = site.snapshot()?;
+    let state = &before.state;
+    if !matches!(state.phase, Phase::Primary) {
+        return Err(Error::Failed(
+            "it is not a primary: see `rkv standby status` there".to_owned(),
+        ));
+    }
+    if state.partner.is_some() && !state.is_paired_with(standby.cluster) {
+        return Err(Error::Failed(
+            "it has another standby: run `rkv standby drop` there first".to_owned(),
+        ));
+    }
+    // A standby cannot drop the built-in keyspace, so it needs one to mirror.
+    let is_missing = before.ring.keyspaces.named(STRONG_NAME).is_none();
+    let creation = is_missing.then(|| definitions::creation(STRONG_NAME, Settings::default()));
+    let stamp = stamp.max(state.partner_stamp);
+    let next = state.pair(Phase::Primary, Some((standby, stamp)), wall_ms());
+    site.store(&before, &next, Vec::from_iter(creation)).await?;
+    await_ring_adoption(&site.node_core).await;
+    Ok(())
+}

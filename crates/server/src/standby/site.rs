@@ -1,0 +1,149 @@
+//! The local cluster: its stored state and its keyspaces.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use futures::{StreamExt, stream};
+use rkv_changes::mirror::MirrorError;
+use rkv_changes::{Error, Transport};
+use rkv_kv::NodeCore;
+use rkv_ring::change_log::{StandbyChange, StandbyRecord};
+use rkv_ring::cluster::AdminRequest;
+use rkv_ring::{AdminError, ChangeLogChange, KeyspaceChange, Ring};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::definitions;
+use super::phase::{ByKeyspace, Partner};
+use super::protocol::{State, consumer_name, decode, encode};
+use crate::changes::LocalTransport;
+use crate::raft::Strong;
+
+/// Timeout of a ring change. It expires only if the ring driver hangs.
+const RING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of addresses that a site stores of its partner.
+const MAX_ADDRESSES: usize = 16;
+/// Maximum number of keyspaces that one operation works on concurrently.
+pub(super) const MAX_CONCURRENT_KEYSPACES: usize = 32;
+
+/// This node's access to its cluster.
+#[derive(Clone)]
+pub(super) struct LocalSite {
+    pub(super) node_core: Arc<NodeCore>,
+    pub(super) strong: Arc<Strong>,
+}
+
+/// A ring with its decoded state.
+pub(super) struct Snapshot {
+    pub(super) ring: Arc<Ring>,
+    pub(super) state: State,
+}
+
+impl Snapshot {
+    /// Returns this site as its partner stores it.
+    pub(super) fn as_partner(&self) -> Partner {
+        let voters = self.ring.members.values().filter(|it| it.status.votes());
+        let members = voters
+            .take(MAX_ADDRESSES)
+            .map(|it| it.addresses.peer.clone())
+            .collect();
+        Partner {
+            cluster: self.ring.cluster,
+            seed: None,
+            members,
+        }
+    }
+}
+
+impl LocalSite {
+    /// Returns whether this node is the first live member by name.
+    pub(super) fn is_coordinator(&self) -> bool {
+        let view = self.node_core.view();
+        let first = view.ring().electorate().find(|node| view.is_up(node));
+        first == Some(view.me())
+    }
+
+    pub(super) fn snapshot(&self) -> Result<Snapshot, Error> {
+        let ring = self.node_core.view().ring().clone();
+        let state = match &ring.change_log.standby.state[..] {
+            [] => State::initial(),
+            bytes => decode(bytes)?,
+        };
+        Ok(Snapshot { ring, state })
+    }
+
+    /// Stores `next` together with changes of keyspaces, unless `before` is no longer current.
+    pub(super) async fn store(
+        &self,
+        before: &Snapshot,
+        next: &State,
+        keyspaces: Vec<KeyspaceChange>,
+    ) -> Result<(), Error> {
+        let change = StandbyChange {
+            record: StandbyRecord {
+                version: before.ring.change_log.standby.version + 1,
+                read_only: !next.phase.is_writable(),
+                state: encode(next).into(),
+            },
+            removed_consumers: Vec::from_iter(before.state.consumer().map(consumer_name)),
+            added_consumers: Vec::from_iter(next.consumer().map(consumer_name)),
+            keyspaces,
+        };
+        self.change_ring(ChangeLogChange::Standby(Box::new(change)))
+            .await
+    }
+
+    pub(super) async fn change_ring(&self, change: ChangeLogChange) -> Result<(), Error> {
+        let (sender, receiver) = oneshot::channel();
+        let done = Box::new(move |result| drop(sender.send(result)));
+        self.node_core.admin(AdminRequest::ChangeLog(change), done);
+        match timeout(RING_TIMEOUT, receiver).await {
+            Ok(Ok(Ok(_))) => Ok(()),
+            Ok(Ok(Err(error))) if error != AdminError::NoMajority => {
+                Err(Error::Failed(error.message()))
+            }
+            _ => Err(Error::Unavailable(AdminError::NoMajority.message())),
+        }
+    }
+
+    pub(super) fn keyspace(&self, name: &str) -> Arc<dyn Transport> {
+        Arc::new(LocalTransport::new(self.strong.clone(), name))
+    }
+
+    /// Runs `work` on every covered keyspace, even if it fails on some. The result omits those for
+    /// which it returns `None`.
+    pub(super) async fn on_keyspaces<T, F>(
+        &self,
+        ring: &Ring,
+        work: impl Fn(String, Arc<dyn Transport>) -> F,
+    ) -> Result<ByKeyspace<T>, Error>
+    where
+        F: Future<Output = Result<Option<T>, MirrorError>>,
+    {
+        let mut tasks = Vec::new();
+        for (number, keyspace) in definitions::covered(&ring.keyspaces) {
+            let name = keyspace.name.clone();
+            let task = work(name.clone(), self.keyspace(&name));
+            tasks.push(async move {
+                match task.await {
+                    Ok(value) => value.map(|value| Ok((name, (number, value)))),
+                    Err(error) if error.is_transient() => {
+                        Some(Err(Error::Unavailable(format!("keyspace {name}: {error}"))))
+                    }
+                    Err(error) => Some(Err(Error::Failed(format!("keyspace {name}: {error}")))),
+                }
+            });
+        }
+        let results: Vec<_> = stream::iter(tasks)
+            .buffer_unordered(MAX_CONCURRENT_KEYSPACES)
+            .collect()
+            .await;
+        results.into_iter().flatten().collect()
+    }
+}
+
+/// Returns the Unix time in milliseconds.
+pub(super) fn wall_ms() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    now.map_or(0, |now| now.as_millis() as u64)
+}
