@@ -38,7 +38,7 @@ pub struct WatchedChange {
     /// Any other key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_base64: Option<String>,
-    /// The new value of a small string, if it is UTF-8.
+    /// The new value of a string, if it is UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
     /// Any other such value.

@@ -21,10 +21,13 @@ use crate::{Global, Outcome};
 /// The time after which a node counts as hung. It exceeds a node's own wait for a leader.
 const POLL_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Maximum number of characters of a key or value in the text output.
+const MAX_CHARS: usize = 200;
+
 pub(crate) const HELP: &str = "\
 The keyspace must retain its changes: rkv keyspace set NAME change_retention_s=600. Quorum keyspaces
 have no change log and cannot be watched. Each line has a position, an operation, the key, and the
-value of a small string. If the node fails, the command continues on another member.
+start of a string's value; --json prints it all. If the node fails, another member takes over.
 
 Examples:
   rkv watch user: --keyspace orders
@@ -110,8 +113,13 @@ fn poll(
 /// Formats a change as one line. Text is quoted, so that it cannot contain control characters.
 fn line(change: &WatchedChange) -> String {
     let word = |text: &Option<String>, base64: &Option<String>| {
-        let quoted = text.as_ref().map(|text| format!(" {text:?}"));
-        quoted.or_else(|| base64.as_ref().map(|it| format!(" base64:{it}")))
+        let mut chars = text.as_ref().or(base64.as_ref())?.chars();
+        let start: String = chars.by_ref().take(MAX_CHARS).collect();
+        let ellipsis = chars.next().map_or("", |_| "...");
+        Some(match text {
+            Some(_) => format!(" {start:?}{ellipsis}"),
+            None => format!(" base64:{start}{ellipsis}"),
+        })
     };
     let words = [
         word(&change.key, &change.key_base64),
@@ -120,4 +128,25 @@ fn line(change: &WatchedChange) -> String {
     ];
     let words: String = words.into_iter().flatten().collect();
     format!("{} {}{words}\n", change.id, change.op)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_escapes_and_shortens_data() {
+        let change = WatchedChange {
+            id: "1-2".to_owned(),
+            op: "put".to_owned(),
+            key_base64: Some("/w==".to_owned()),
+            value: Some("é\n".repeat(101)),
+            ..WatchedChange::default()
+        };
+        let value = r"é\n".repeat(100);
+        assert_eq!(
+            line(&change),
+            format!("1-2 put base64:/w== \"{value}\"...\n")
+        );
+    }
 }

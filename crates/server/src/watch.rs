@@ -38,7 +38,10 @@ pub fn retention_s(node_core: &NodeCore, name: &str) -> Result<u32, WatchError> 
         _ if is_internal(name) => "it is internal".to_owned(),
         Some((Rule::Strong, Some(seconds @ 1..))) => return Ok(seconds),
         None if !is_created_on_first_use(name) => "it does not exist".to_owned(),
-        Some((Rule::Strong, _)) | None => {
+        None => format!(
+            "it has not been used yet; write a key, then run: rkv keyspace set {name} change_retention_s=600"
+        ),
+        Some((Rule::Strong, _)) => {
             format!("it retains no changes; run: rkv keyspace set {name} change_retention_s=600")
         }
         Some((Rule::Machine, _)) => "a state machine has no change log".to_owned(),

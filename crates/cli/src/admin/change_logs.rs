@@ -1,5 +1,6 @@
 //! The rows of `rkv status` about change logs and their consumers.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use rkv_messages::change_report::{ChangeLogReport, ConsumerReport};
@@ -7,12 +8,21 @@ use rkv_messages::change_report::{ChangeLogReport, ConsumerReport};
 use crate::output::table::bytes;
 use crate::output::time_format::span;
 
-/// Maximum number of keyspaces that get a row.
-const MAX_KEYSPACES: usize = 6;
+/// Maximum number of keyspaces that get a row: those with a problem, then the largest logs.
+const MAX_KEYSPACES: usize = 3;
 
 /// Returns the title and text of a row for each log, and for each consumer at its worst keyspace.
 pub(super) fn status_rows(logs: &[ChangeLogReport]) -> Vec<(&'static str, String)> {
-    let first = logs.iter().take(MAX_KEYSPACES);
+    let mut sorted = Vec::from_iter(logs);
+    sorted.sort_by_key(|it| {
+        Reverse((
+            it.error.is_some(),
+            it.is_truncated,
+            it.bytes,
+            it.retention_s,
+        ))
+    });
+    let first = sorted.into_iter().take(MAX_KEYSPACES);
     let mut rows = Vec::from_iter(first.map(|log| ("Change log", log_row(log))));
     if let more @ 1.. = logs.len().saturating_sub(MAX_KEYSPACES) {
         let text = format!("and {more} more: rkv --json status lists all");

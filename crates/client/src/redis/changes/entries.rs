@@ -52,7 +52,7 @@ pub enum Change {
     Put {
         /// The key.
         key: Bytes,
-        /// The new value of a small string. `None` if the key must be read to get its value.
+        /// The new value of a string. `None` for other types, and possibly for a large string.
         value: Option<Bytes>,
     },
     /// A command deleted this key.
