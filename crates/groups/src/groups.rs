@@ -648,7 +648,7 @@ impl Groups {
             recorder: &mut self.recorder,
             ring_groups: self.view.as_ref().map_or(&[], |view| &view.groups),
             view: self.view.as_deref(),
-            change_bytes: self.change_space.share(),
+            change_bytes: self.change_space.limit(group_id),
             hellos: &self.hellos,
             coordinator: &self.coordinator,
             guard: replica.state().guard.clone(),

@@ -149,7 +149,11 @@ impl Job {
     ) -> Option<Result<Evaluated, String>> {
         let (mut setting, accesses) = (self.setting, self.accesses.as_deref());
         setting.is_no_touch = *is_no_touch;
-        let budget = budget::full(&setting.limits, *is_batch);
+        let budget = match request.endpoint_body(rkv_changes::Endpoint::MirrorWrite) {
+            // The source has accepted these writes, and a rejected step would only be repeated.
+            Some(_) => budget::unlimited(),
+            None => budget::full(&setting.limits, *is_batch),
+        };
         let stored = StoredTable::new(&*self.store, &self.prefix_map).metered(&budget);
         let blocks = BlockCache::default();
         match &self.visibility {

@@ -9,6 +9,8 @@ use crate::{Cause, ChangedKeys, Position, RecordContents, Write};
 
 /// The size of the writes from which a step takes no further record.
 const MAX_STEP_BYTES: usize = 1 << 20;
+/// Added for each write, because the shard reads the value that it replaces.
+const WRITE_COST_BYTES: usize = 256;
 
 /// A record with its position.
 pub(super) type Decoded = (Position, RecordContents);
@@ -31,7 +33,8 @@ fn writes_within(record: &RecordContents, slots: Slots) -> impl Iterator<Item = 
 
 /// Returns the first records that fit into one step. A larger record has a step of its own.
 fn within_budget<'a, 'r>(records: &'a [&'r Decoded], slots: Slots) -> &'a [&'r Decoded] {
-    let size = |(key, value): &Write| key.len() + value.as_ref().map_or(0, Bytes::len);
+    let size =
+        |(key, value): &Write| WRITE_COST_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len);
     let mut bytes = 0;
     let excess = records.iter().position(|(_, record)| {
         bytes += writes_within(record, slots).map(size).sum::<usize>();

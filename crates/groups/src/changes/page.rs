@@ -1,7 +1,5 @@
 //! Reads a page of a shard's records, or of its store entries for a base.
 
-use std::fmt::Display;
-
 use bytes::Bytes;
 use rkv_changes::protocol::{Output, Read, cursor_slot};
 use rkv_changes::{Error, Position};
@@ -23,8 +21,13 @@ const BASE_PAGE_READS: usize = 4_096;
 /// Maximum number of entries in one of those reads.
 const MAX_READ_ENTRIES: usize = 64;
 
-pub(crate) fn read_failed(error: impl Display) -> Error {
-    Error::Failed(format!("failed to read the change log: {error}"))
+/// Returns the error for a reader. Only corruption is permanent.
+pub(crate) fn read_failed(error: rkv_storage::Error) -> Error {
+    let text = format!("failed to read the change log: {error}");
+    match error {
+        rkv_storage::Error::Corrupt(_) => Error::Failed(text),
+        _ => Error::Unavailable(text),
+    }
 }
 
 /// Reads the records of all tracks up to `frontier` at most.

@@ -76,6 +76,8 @@ impl Demand {
 /// The log entry that starts, stops or trims the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Retain {
+    /// The group's generation. A later one may apply the entry, but lacks the rows that it names.
+    pub(crate) generation: u32,
     pub(crate) demand: Demand,
     pub(crate) floor: Position,
     /// The new start of each trimmed track. Rows below the floor may remain for a later entry.

@@ -1,5 +1,9 @@
 //! Shares `limits.change_log_bytes` among the change logs of a node.
 
+use std::collections::BTreeMap;
+
+use rkv_raft::GroupId;
+
 /// The limit while a store is almost full, if a sixteenth of the usual one is more. It lets
 /// consumers that keep up continue.
 const MAX_SCARCE_BYTES: u64 = 32 << 20;
@@ -13,6 +17,8 @@ pub(crate) struct ChangeSpace {
     pub(crate) is_low: bool,
     /// The limit on each log.
     share: u64,
+    /// The lower limit of each group that has a replica in an almost full store.
+    scarce: BTreeMap<GroupId, u64>,
 }
 
 impl Default for ChangeSpace {
@@ -21,30 +27,41 @@ impl Default for ChangeSpace {
             max_bytes: u64::MAX,
             is_low: false,
             share: u64::MAX,
+            scarce: BTreeMap::new(),
         }
     }
 }
 
 impl ChangeSpace {
-    /// Returns the limit on each log.
-    pub(crate) fn share(&self) -> u64 {
-        self.share
+    /// Returns the limit on a group's log.
+    pub(crate) fn limit(&self, group_id: GroupId) -> u64 {
+        self.scarce.get(&group_id).copied().unwrap_or(self.share)
     }
 
-    /// Divides the space: small logs keep their size, and the largest share the rest equally.
-    pub(crate) fn review(&mut self, sizes: impl Iterator<Item = u64>, is_any_store_full: bool) {
-        let mut sizes = Vec::from_iter(sizes.filter(|bytes| *bytes > 0));
-        sizes.sort_unstable();
-        let mut remaining = match self.is_low || is_any_store_full {
-            true => MAX_SCARCE_BYTES.min(self.max_bytes / 16),
-            false => self.max_bytes,
-        };
-        self.share = remaining;
-        for (index, bytes) in sizes.iter().enumerate() {
-            self.share = remaining / (sizes.len() - index) as u64;
-            remaining -= self.share.min(*bytes);
-        }
+    /// Divides the space anew. Each log comes with its size, and whether a voter's store is full.
+    pub(crate) fn review(&mut self, mut logs: Vec<(GroupId, u64, bool)>) {
+        self.share = share(self.max_bytes, logs.iter().map(|it| it.1));
+        logs.retain(|(_, _, is_full)| *is_full || self.is_low);
+        let scarce = share(
+            MAX_SCARCE_BYTES.min(self.max_bytes / 16),
+            logs.iter().map(|it| it.1),
+        );
+        self.scarce = logs
+            .iter()
+            .map(|it| (it.0, scarce.min(self.share)))
+            .collect();
     }
+}
+
+/// Returns the limit at which small logs keep their size, and the largest share the rest equally.
+fn share(mut remaining: u64, sizes: impl Iterator<Item = u64>) -> u64 {
+    let (mut sizes, mut share) = (Vec::from_iter(sizes), remaining);
+    sizes.sort_unstable();
+    for (index, bytes) in sizes.iter().enumerate() {
+        share = remaining / (sizes.len() - index) as u64;
+        remaining -= share.min(*bytes);
+    }
+    share
 }
 
 #[cfg(test)]
@@ -52,19 +69,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn largest_logs_are_trimmed_first() {
+    fn largest_logs_and_those_in_full_stores_are_trimmed_first() {
         let mut space = ChangeSpace {
             max_bytes: 1_600,
             ..ChangeSpace::default()
         };
-        for (sizes, is_full, share) in [
-            (&[][..], false, 1_600),
-            (&[0, 100, 300], false, 1_500),
-            (&[900, 200, 1_000], false, 700),
-            (&[900, 20], true, 80),
-        ] {
-            space.review(sizes.iter().copied(), is_full);
-            assert_eq!(space.share(), share, "{sizes:?}");
-        }
+        let [a, b, c] = [1, 2, 3].map(|number| GroupId {
+            cluster: rkv_ring::ClusterId(1),
+            number,
+            generation: 1,
+        });
+        space.review(vec![(a, 0, false), (b, 100, false), (c, 300, false)]);
+        assert_eq!(space.limit(c), 1_500);
+        space.review(vec![(a, 900, false), (b, 200, true), (c, 1_000, false)]);
+        assert_eq!([a, b, c].map(|it| space.limit(it)), [700, 100, 700]);
     }
 }

@@ -13,7 +13,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::retention::{Retain, Retention, SealedLog, Track};
 use super::rows::{ROW_HEADER_BYTES, Row, Rows};
 use crate::state::State;
-use crate::store::layout::{self, CHANGE_ROW_KEY_BYTES};
+use crate::store::layout::{self, CHANGE_ROW_KEY_BYTES, CHANGES_SLOT};
+use crate::store::prefix_map::PrefixRange;
 use crate::store::write_queue::WriteQueue;
 
 /// Each change takes at least this much of its record. Reserving positions by size saves counting.
@@ -158,6 +159,9 @@ impl State {
 
     /// Applies a [`Retain`] entry.
     pub(crate) fn retain_changes(&mut self, group_id: GroupId, retain: Retain, batch: &mut Batch) {
+        if retain.generation != group_id.generation {
+            return;
+        }
         let floor = match self.recording(group_id) {
             Some(_) => retain.floor,
             None => self.restart_floor(),
@@ -183,6 +187,17 @@ impl State {
             }
         }
         retention.absorbed.retain(|track| track.bytes() > 0);
+    }
+
+    /// Deletes the log of a lost state.
+    pub(crate) fn abandon_changes(&mut self, queue: &mut WriteQueue) {
+        if self.shard.retention.take().is_some() {
+            queue.abandon([PrefixRange {
+                prefix: self.prefix_map.notes,
+                first: CHANGES_SLOT,
+                last: CHANGES_SLOT,
+            }]);
+        }
     }
 
     /// Describes the log of this sealed shard to its left neighbour.
@@ -226,4 +241,40 @@ impl State {
 
 fn recoveries(retention: &Retention, group_id: GroupId) -> u32 {
     retention.absorbed_recoveries + group_id.generation.saturating_sub(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_ring::ClusterId;
+    use rkv_storage::Faults;
+    use rkv_storage::engines::memory::Memory;
+    use rkv_storage::store::direct::Direct;
+
+    use super::*;
+    use crate::changes::retention::Mark;
+
+    #[test]
+    fn next_generation_ignores_the_trims_of_its_predecessor() {
+        let store = std::sync::Arc::new(Direct::new(
+            std::sync::Arc::new(Memory::new()),
+            Faults::default(),
+        ));
+        let mut state = State::open(store, 1, crate::Machines::default()).unwrap();
+        let group_id = GroupId {
+            cluster: ClusterId(1),
+            number: 7,
+            generation: 2,
+        };
+        let mut retain = Retain {
+            generation: 1,
+            starts: vec![(7, Mark { row: 9, bytes: 900 })],
+            ..Retain::default()
+        };
+        retain.demand.retention_s = 60;
+        state.retain_changes(group_id, retain, &mut Batch::default());
+        assert_eq!(
+            (state.change_bytes(group_id), state.change_view(group_id)),
+            (0, None)
+        );
+    }
 }

@@ -45,21 +45,21 @@ impl Groups {
 
     /// Divides the space for change logs anew.
     pub(super) fn review_change_space(&mut self) {
-        let is_up = |node| {
+        let is_down = |node| {
             self.view
                 .as_ref()
-                .is_some_and(|it| it.others.get(node) == Some(&true))
+                .is_some_and(|it| it.others.get(node) == Some(&false))
         };
-        let is_any_full = self.is_full
-            || self
-                .hellos
-                .iter()
-                .any(|(node, it)| it.is_full && is_up(node));
-        let sizes = self
+        let logs = self
             .replicas
             .iter()
-            .map(|(id, it)| it.state().change_bytes(*id));
-        self.change_space.review(sizes, is_any_full);
+            .filter(|(_, it)| it.state().shard.retention.is_some());
+        let logs = logs.map(|(group_id, replica)| {
+            let mut nodes = replica.raft.members().voters.iter().map(|id| &id.site.node);
+            let is_full = nodes.any(|node| self.is_node_full(node) && !is_down(node));
+            (*group_id, replica.state().change_bytes(*group_id), is_full)
+        });
+        self.change_space.review(logs.collect());
     }
 
     fn has_space(&self, id: &ReplicaId) -> bool {

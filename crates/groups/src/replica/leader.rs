@@ -367,7 +367,8 @@ impl Leader {
     }
 
     pub(super) fn finish_change_read(&mut self, page: ChangePage, cx: &mut RequestContext<'_, '_>) {
-        self.change_reads.finish(page, cx);
+        self.change_reads
+            .finish(page, &mut self.change_retention, cx);
     }
 
     /// Reports the applied changes to the polls and readers that wait for them, and to WATCH.

@@ -95,12 +95,15 @@ impl Replica {
     pub(super) fn make_space_for_snapshot(&mut self, env: &mut ReplicaContext<'_>) {
         let is_blocked =
             self.space.is_local_full && self.snapshot_receiver.is_expendable(&self.raft);
-        if !is_blocked || self.state.applied.keys == 0 || self.state.is_in_memory() {
+        let is_empty =
+            self.state.applied.keys == 0 && self.state.change_bytes(self.raft.group_id()) == 0;
+        if !is_blocked || is_empty || self.state.is_in_memory() {
             return;
         }
         self.lose_state(DROPPED_FOR_SPACE.to_owned(), env);
         let mut batch = Batch::default();
         self.flush(&mut batch, env);
+        self.state.abandon_changes(&mut self.write_queue);
         // Also if the state was already lost: this lets the queued writes use the reserve.
         self.state.mark_lost(batch.ops, &mut self.write_queue);
     }

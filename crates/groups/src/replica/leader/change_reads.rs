@@ -181,6 +181,9 @@ impl ChangeReads {
             Op::Read(read) if rows.are_cached_after(read.after) => {
                 read_records(&rows, &read, view.frontier)
             }
+            Op::Read(_) | Op::Scan(_) if self.running.len() >= MAX_TASKS => {
+                return request.retry_later(cx.env);
+            }
             Op::Read(read) => {
                 let (rows, start) = (rows.detach_after(read.after), Some((view, read.after)));
                 return self.spawn(request, start, cx, move || {
@@ -193,7 +196,8 @@ impl ChangeReads {
             Op::Scan(cursor) => {
                 let scan = StateScan::of(state);
                 return self.spawn(request, None, cx, move || {
-                    read_base(&scan, &cursor).map_err(read_failed)
+                    read_base(&scan, &cursor)
+                        .map_err(|error| Error::Failed(format!("failed to read a base: {error}")))
                 });
             }
         };
@@ -207,9 +211,6 @@ impl ChangeReads {
         cx: &mut RequestContext<'_, '_>,
         work: impl FnOnce() -> Result<Output, Error> + Send + 'static,
     ) {
-        if self.running.len() >= MAX_TASKS {
-            return request.retry_later(cx.env);
-        }
         let (id, location) = (cx.pending.add(request), cx.state.prefix_map.clone());
         self.running.push(id);
         cx.env.spawn(TaskLength::Long, move |_| {
@@ -224,7 +225,12 @@ impl ChangeReads {
     }
 
     /// Sends the page that a task has read, unless its data may have been deleted meanwhile.
-    pub(super) fn finish(&mut self, page: ChangePage, cx: &mut RequestContext<'_, '_>) {
+    pub(super) fn finish(
+        &mut self,
+        page: ChangePage,
+        retention: &mut ChangeRetention,
+        cx: &mut RequestContext<'_, '_>,
+    ) {
         self.running.retain(|id| *id != page.id);
         let Some(request) = cx.pending.remove(page.id) else {
             return;
@@ -235,6 +241,9 @@ impl ChangeReads {
             // A base page may reflect every entry that has been applied by now.
             None => Arc::ptr_eq(&page.location, &cx.state.prefix_map).then_some(current),
         });
+        if let (Some(_), Some(_), Err(Error::Failed(_))) = (view, page.read, &page.output) {
+            retention.record_damage(cx);
+        }
         match view {
             Some(view) => reply(request, &page.output.map(|output| (view, output)), cx),
             None => request.retry_later(cx.env),

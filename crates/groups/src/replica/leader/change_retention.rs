@@ -23,6 +23,8 @@ use crate::state::State;
 const INTERVAL_MS: u64 = 1_000;
 /// An acknowledgement trims a log of this size immediately, before the store flushes its rows.
 const EAGER_TRIM_BYTES: u64 = 1 << 20;
+/// No clock shows a later time than this, which is in the year 4199.
+const MAX_TIME_MS: u64 = 1 << 46;
 
 /// The leader's control of the retention.
 pub(super) struct ChangeRetention {
@@ -32,6 +34,8 @@ pub(super) struct ChangeRetention {
     acknowledged: BTreeMap<String, Position>,
     /// The lead that the shard needs.
     lead_ms: u64,
+    /// Whether a reader has met a corrupt row that no other replica can replace.
+    is_damaged: bool,
     /// The ring of the last review.
     ring: Option<(u64, Epoch)>,
     /// The index of the last proposed entry.
@@ -51,6 +55,7 @@ impl ChangeRetention {
                 .is_some_and(|it| it.demand.needs_log()),
             acknowledged: BTreeMap::new(),
             lead_ms: 0,
+            is_damaged: false,
             ring: None,
             proposed: 0,
             review_at: 0,
@@ -135,9 +140,16 @@ impl ChangeRetention {
 
     /// Takes a lead if another shard's time is further ahead than skewed clocks explain.
     pub(super) fn catch_up_with(&mut self, time_ms: u64, cx: &RequestContext<'_, '_>) {
-        if time_ms > cx.change_time_ms().max(cx.log_time_ms() + self.lead_ms) + MAX_SKEW_MS {
+        if time_ms < MAX_TIME_MS
+            && time_ms > cx.change_time_ms().max(cx.log_time_ms() + self.lead_ms) + MAX_SKEW_MS
+        {
             (self.lead_ms, self.review_at) = (time_ms - cx.log_time_ms(), cx.env.now);
         }
+    }
+
+    /// Records that a row is corrupt. A replica with other voters is rebuilt instead.
+    pub(super) fn record_damage(&mut self, cx: &RequestContext<'_, '_>) {
+        self.is_damaged |= !cx.raft.has_other_voter();
     }
 
     /// Proposes the next entry if one is due.
@@ -161,6 +173,7 @@ impl ChangeRetention {
         let logged = state.shard.retention.clone().unwrap_or_default();
         let mut retain = Retain {
             demand: self.demand(cx),
+            generation: group_id.generation,
             floor: logged.floor,
             lead_ms: self.lead_ms,
             ..Retain::default()
@@ -173,10 +186,14 @@ impl ChangeRetention {
         };
         if let Err(error) = trim::trim(&mut retain, &rows, released, max_bytes) {
             tracing::warn!(group = group_id.number, %error, "failed to read the change log to trim it");
-            // With other voters, a healthy replica takes over.
-            if cx.raft.has_other_voter() || !matches!(error, rkv_storage::Error::Corrupt { .. }) {
+            if matches!(error, rkv_storage::Error::Corrupt(_)) {
+                self.record_damage(cx);
+            }
+            if !self.is_damaged {
                 return;
             }
+        }
+        if std::mem::take(&mut self.is_damaged) {
             trim::discard(&mut retain, &rows);
         }
 

@@ -238,6 +238,7 @@ impl Leader {
         // The next job may start at once, and nothing can be appended while it runs.
         self.follow_format(cx);
         self.step_expiry(cx);
+        self.change_retention.step(self.may_write(), cx);
         self.serve_blocked(cx);
         while let Some(id) = self.background.next_queued() {
             if let Some(request) = cx.pending.remove(id) {
