@@ -1,6 +1,9 @@
 //! A standby cluster: following, switchovers and promotion.
+//!
+//! The slow scenarios run with `cargo test -p rkv-ct --test processes standby::slow -- --ignored`.
 
 mod lag;
+mod slow;
 mod switchover;
 
 use anyhow::{Context, Result, ensure};

@@ -47,6 +47,7 @@ impl Progress {
 pub struct Follower {
     owner: Owner,
     consumer: String,
+    keeps_diverged_copy: bool,
     /// The reader, and the transport that it was created for.
     reader: Option<(Arc<dyn Transport>, Reader)>,
     session: Option<Session>,
@@ -85,8 +86,18 @@ impl Follower {
                 replaces_data,
             },
             consumer: consumer.into(),
+            keeps_diverged_copy: false,
             reader: None,
             session: None,
+        }
+    }
+
+    /// Makes the follower fail with [`MirrorError::Diverged`] instead of replacing a complete copy
+    /// whose source has a new timeline.
+    pub fn keeping_diverged_copy(self) -> Follower {
+        Follower {
+            keeps_diverged_copy: true,
+            ..self
         }
     }
 
@@ -133,7 +144,10 @@ impl Follower {
             .apply_page(reader, target, &self.consumer, wait_ms)
             .await
         {
-            Err(MirrorError::Request(Error::Compacted { .. })) => {
+            Err(MirrorError::Request(Error::Compacted { oldest })) => {
+                if self.keeps_diverged_copy && status(target).await?.has_diverged_from(oldest) {
+                    return Err(MirrorError::Diverged);
+                }
                 let compacted = Some(session.mirror.position());
                 *session = Session::open(self.owner, compacted, reader, source, target).await?;
             }

@@ -99,6 +99,14 @@ impl Status {
         self.states().any(|state| state.role == Role::Fenced)
     }
 
+    /// Returns whether the keyspace is a complete copy from another timeline than that of `source`.
+    pub fn has_diverged_from(&self, source: Position) -> bool {
+        !self.states().any(MirrorState::is_incomplete)
+            && self
+                .position()
+                .is_some_and(|it| it.timeline() != source.timeline())
+    }
+
     /// Returns whether any shard rejects reads.
     pub fn is_loading(&self) -> bool {
         self.states().any(MirrorState::is_loading)

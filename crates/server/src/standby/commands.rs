@@ -9,7 +9,7 @@ use rkv_kv::NodeCore;
 use rkv_ring::{ChangeLogChange, ClusterId};
 
 use super::coordinator::Coordinator;
-use super::link::{Connection, LinkCache};
+use super::link::{Connection, LinkCache, RemoteKeyspace};
 use super::phase::{Partner, Phase};
 use super::protocol::{Description, SiteRequest, State, consumer_name, decode};
 use super::site::{LocalSite, Snapshot, wall_ms};
@@ -101,7 +101,11 @@ impl Standby {
                 self.check_empty(&before).await?;
                 Phase::Joining
             };
-            next = state.pair(phase, Some((partner, primary.state.stamp)), wall_ms());
+            next = state.pair(
+                phase,
+                Some((partner.clone(), primary.state.stamp)),
+                wall_ms(),
+            );
             next.partner_ring = primary.ring;
         }
         // During a switchover, the command only corrects the partner's address.
@@ -115,7 +119,42 @@ impl Standby {
                 .await
                 .map_err(failed)?;
         }
+        if discards_data && state.phase == Phase::Following {
+            let discarded = self.discard_diverged(&before, &partner).await;
+            // Followers need a new epoch to copy into the emptied keyspaces.
+            next = next.enter(Phase::Following, None, wall_ms());
+            return self
+                .site
+                .store(&before, &next, changes)
+                .await
+                .and(discarded);
+        }
         self.site.store(&before, &next, changes).await
+    }
+
+    /// Empties the mirrors whose source was recovered by force.
+    async fn discard_diverged(&self, before: &Snapshot, primary: &Partner) -> Result<(), Error> {
+        let (link, standby) = (&self.links.to(primary), before.ring.cluster);
+        let discard = |name: String, local| async move {
+            let Some(&number) = before.state.sources.get(&name) else {
+                return Ok(None);
+            };
+            let source = RemoteKeyspace {
+                link: link.clone(),
+                standby,
+                name,
+                number,
+            };
+            let latest = Reader::new(Arc::new(source)).latest().await?;
+            match mirror::status(&local).await?.has_diverged_from(latest) {
+                true => mirror::discard(&local, before.state.epoch).await.map(Some),
+                false => Ok(None),
+            }
+        };
+        self.site
+            .on_keyspaces(&before.ring, discard)
+            .await
+            .map(drop)
     }
 
     async fn check_empty(&self, before: &Snapshot) -> Result<(), Error> {

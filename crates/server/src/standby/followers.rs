@@ -95,7 +95,8 @@ fn assignments(site: &LocalSite, snapshot: &Snapshot) -> BTreeMap<String, Assign
 async fn follow(site: LocalSite, source: Arc<RemoteKeyspace>, epoch: u64) {
     let target = site.keyspace(&source.name);
     let remote: Arc<dyn Transport> = source.clone();
-    let mut follower = Follower::new(epoch, consumer_name(source.standby), true);
+    let mut follower =
+        Follower::new(epoch, consumer_name(source.standby), true).keeping_diverged_copy();
     loop {
         let result = follower.advance(&remote, &target, WAIT_MS).await;
         site.strong

@@ -205,7 +205,9 @@ impl MirrorStatus {
             return;
         };
         self.applied_ms = Some(applied.unix_ms(log.clock_offset_ms));
-        if applied < log.oldest || applied.timeline() != log.oldest.timeline() {
+        if applied.timeline() != log.oldest.timeline() {
+            self.error = Some(mirror::MirrorError::Diverged.to_string());
+        } else if applied < log.oldest {
             self.activity = Some("needs a new copy".to_owned());
         } else if applied >= log.last {
             self.lag_ms = Some(0);
