@@ -12,6 +12,7 @@ groups:
         annotations:
           summary: Prometheus can scrape no node of the cluster.
           remedy: Start the nodes. If they run, check the job's name, targets, token and TLS settings.
+          runbook: "TROUBLESHOOTING.md#unreachable"
 
       - alert: RkvPartitionsWithoutQuorum
         expr: |
@@ -22,6 +23,7 @@ groups:
         annotations:
           summary: "{{ $value }} partitions have no quorum, as seen by at least one node."
           remedy: Start or reconnect the nodes that `rkv status` lists as unreachable.
+          runbook: "TROUBLESHOOTING.md#unreachable"
 
       - alert: RkvKeyspaceWithoutLeader
         expr: |
@@ -32,6 +34,7 @@ groups:
         annotations:
           summary: At least one node reaches no leader of a Raft keyspace.
           remedy: "`rkv status` names the keyspace and the nodes to start."
+          runbook: "TROUBLESHOOTING.md#no_leader"
 
       - alert: RkvReplicasFailing
         expr: |
@@ -42,6 +45,7 @@ groups:
         annotations:
           summary: "Replicas on {{ $labels.instance }} are failing: {{ $labels.cause }}."
           remedy: Follow the remedy in `rkv status`, before the same cause reaches a second node.
+          runbook: "TROUBLESHOOTING.md#{{ $labels.cause }}"
 
       - alert: RkvRequestsFailing
         expr: |
@@ -53,6 +57,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests fail."
           remedy: Run `rkv status`. Without an alarm, look for overload or a keyspace at its maxmemory.
+          runbook: "TROUBLESHOOTING.md#redis-errors"
 
       - alert: RkvCertificateExpiresToday
         expr: |
@@ -63,6 +68,7 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} has expired or expires within a day."
           remedy: Replace the certificate and key files. No restart is needed.
+          runbook: "TROUBLESHOOTING.md#certificate"
 
   # The cluster serves requests, but needs attention. Open a ticket.
   - name: rkv-warning
@@ -76,6 +82,7 @@ groups:
         annotations:
           summary: "At least one node cannot reach {{ $labels.node }}."
           remedy: Start it or fix its network. If it is lost, run `rkv cluster remove`.
+          runbook: "TROUBLESHOOTING.md#unreachable"
 
       - alert: RkvMemberNotScraped
         expr: |
@@ -86,6 +93,7 @@ groups:
         annotations:
           summary: A running member is not scraped, so its alerts cannot fire.
           remedy: Add it to the job's targets, or fix the error on Prometheus's page of targets.
+          runbook: "monitoring/README.md#set-up-prometheus"
 
       - alert: RkvNodeRestarting
         expr: |
@@ -95,6 +103,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has restarted {{ $value }} times in 30 minutes."
           remedy: Read the end of its previous log, and check whether it ran out of memory.
+          runbook: "TROUBLESHOOTING.md#other-symptoms"
 
       # All alarms that no other rule covers, including those of later versions.
       - alert: RkvNodeAlarm
@@ -110,6 +119,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has the alarm {{ $labels.cause }}."
           remedy: Follow the remedy in `rkv status`.
+          runbook: "TROUBLESHOOTING.md#{{ $labels.cause }}"
 
       - alert: RkvCertificateExpiresSoon
         expr: |
@@ -120,6 +130,7 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           remedy: Replace the certificate and key files. No restart is needed.
+          runbook: "TROUBLESHOOTING.md#certificate"
 
       - alert: RkvDiskSpaceLow
         expr: |
@@ -130,6 +141,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free."
           remedy: Enlarge the disk, delete keys or add nodes.
+          runbook: "TROUBLESHOOTING.md#disk_full"
 
       # A repair may be too quick for RkvReplicasFailing, but the disk still needs a look.
       - alert: RkvCorruptionFound
@@ -144,6 +156,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found corrupt data in the last 6 hours."
           remedy: Check its disk and memory, and run `rkv cluster scrub`. `rkv status` shows the repair.
+          runbook: "TROUBLESHOOTING.md#data_corrupt"
 
       # These alarms move between nodes with the leader of a keyspace.
       - alert: RkvBackupOrStandbyLagging
@@ -155,7 +168,7 @@ groups:
         annotations:
           summary: "The continuous backup or a standby is over a minute behind: {{ $labels.cause }}."
           remedy: "`rkv status` names the keyspace and the last error. Check the object store or the standby."
-          runbook: "TROUBLESHOOTING.md#backup_lag"
+          runbook: "TROUBLESHOOTING.md#{{ $labels.cause }}"
 
       - alert: RkvChangesDropped
         expr: |
@@ -176,6 +189,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has completed no scrub for twice its interval."
           remedy: Run `rkv cluster scrub`. If a pass takes too long, raise storage.scrub_bytes_per_s.
+          runbook: "OPERATING.md#scrub"
 
       - alert: RkvKeyspaceNearMaxmemory
         expr: |
@@ -188,6 +202,7 @@ groups:
         annotations:
           summary: "Keyspace {{ $labels.keyspace }} is near its maxmemory, and does not evict."
           remedy: Delete keys, or change maxmemory or maxmemory_policy with `rkv keyspace set`.
+          runbook: "KEYSPACES.md#limit-a-keyspace-or-use-it-as-a-cache"
 
       - alert: RkvCommitsSlow
         expr: |
@@ -198,6 +213,7 @@ groups:
         annotations:
           summary: "The p99 commit latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
           remedy: Check the disks and the CPU of this leader and its followers, and the network between them.
+          runbook: "TROUBLESHOOTING.md#disk_slow"
 
       # An unreachable follower is reported by RkvMemberUnreachable.
       - alert: RkvFollowerLagging
@@ -211,6 +227,7 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is {{ $value }} log entries behind in keyspace {{ $labels.keyspace }}."
           remedy: Check its disk and network. If it receives one snapshot after another, raise the memory budget.
+          runbook: "OPERATING.md#size-the-memory"
 
       # A rolling restart moves each leader a few times, so the threshold lies above that.
       - alert: RkvFrequentElections
@@ -221,6 +238,7 @@ groups:
         annotations:
           summary: "A shard of keyspace {{ $labels.keyspace }} had at least {{ $value }} elections in 15 minutes."
           remedy: Look for packet loss and overloaded nodes, or raise the keyspace's min_election_timeout_ms.
+          runbook: "KEYSPACES.md#tune-elections-and-replication"
 
       - alert: RkvTransfersStalled
         expr: |
@@ -232,3 +250,4 @@ groups:
         annotations:
           summary: "{{ $value }} ownership handoffs make no progress."
           remedy: "`rkv cluster transfers` shows what blocks them. If they are paused, run `rkv cluster handoff resume`."
+          runbook: "TROUBLESHOOTING.md#other-symptoms"

@@ -79,6 +79,7 @@ tests:
             exp_annotations:
               summary: The certificate of a expires in 5d 0h 0m 0s.
               remedy: Replace the certificate and key files. No restart is needed.
+              runbook: "TROUBLESHOOTING.md#certificate"
     promql_expr_test:
       - expr: *firing
         eval_time: 1h

@@ -46,7 +46,10 @@ pub(crate) fn warnings(cluster_report: &ClusterReport) -> impl Iterator<Item = S
     cluster_report.reports.keys().flat_map(move |node| {
         let alarms = cluster_report.alarms_of(node);
         let warnings = alarms.filter(move |it| is_warning(cluster_report, node, it));
-        warnings.map(move |it| format!("{node}: {}; {}", it.what, it.remedy))
+        warnings.map(move |it| {
+            let remedy = with_manual_entry(&it.remedy, it.cause.as_str());
+            format!("{node}: {}; {remedy}", it.what)
+        })
     })
 }
 
@@ -81,7 +84,16 @@ pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<NodeAlarm> {
         let since = |alarm: &NodeAlarm| alarm.since_ms.unwrap_or(u64::MAX);
         (a, since(x), &x.node).cmp(&(b, since(y), &y.node))
     });
+    for (_, alarm) in &mut all {
+        alarm.remedy = with_manual_entry(&alarm.remedy, alarm.cause);
+    }
     all.into_iter().map(|(_, alarm)| alarm).collect()
+}
+
+/// Appends the location of the alarm's entry in the manual. The reporting node does this, so that
+/// the alarms of older members have it too.
+fn with_manual_entry(remedy: &str, cause: &str) -> String {
+    format!("{remedy} (see TROUBLESHOOTING.md#{cause})")
 }
 
 /// The severity rank of an unreachable member. A leaderless keyspace and a lost majority rank
@@ -196,9 +208,11 @@ mod tests {
             shown,
             json!([
                 {"node": "node4", "cause": "unreachable", "what": "unreachable", "since_ms": 40_000,
-                 "remedy": "start it or fix its network; if lost forever: rkv cluster remove node4"},
-                {"node": "node3", "cause": "disk_full", "what": "it has disk_full", "remedy": "fix it", "since_ms": 10_000},
-                {"node": "node2", "cause": "disk_slow", "what": "it has disk_slow", "remedy": "fix it", "since_ms": 10_000},
+                 "remedy": "start it or fix its network; if lost forever: rkv cluster remove node4 (see TROUBLESHOOTING.md#unreachable)"},
+                {"node": "node3", "cause": "disk_full", "what": "it has disk_full", "since_ms": 10_000,
+                 "remedy": "fix it (see TROUBLESHOOTING.md#disk_full)"},
+                {"node": "node2", "cause": "disk_slow", "what": "it has disk_slow", "since_ms": 10_000,
+                 "remedy": "fix it (see TROUBLESHOOTING.md#disk_slow)"},
             ])
         );
     }
