@@ -503,7 +503,7 @@ pub fn status_bytes(process: u32, label: &str) -> Result<u64> {
 
 /// Returns three ports that are free for TCP and UDP, below the ephemeral range. Concurrent test
 /// processes search far apart, because the port of a stopped node looks free.
-pub(crate) fn free_ports() -> Result<[u16; 3]> {
+pub fn free_ports() -> Result<[u16; 3]> {
     static NEXT: std::sync::atomic::AtomicU16 = std::sync::atomic::AtomicU16::new(0);
     let first = (std::process::id() % 100) as u16 * 200;
     let mut found = Vec::new();

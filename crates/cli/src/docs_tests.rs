@@ -1,38 +1,45 @@
-//! Tests that the commands shown in the documentation are valid.
+//! Tests that the commands and links in the documentation are valid.
+
+mod links;
+mod troubleshooting;
 
 use std::ffi::OsString;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::Parser as _;
 
 use crate::admin::repair;
 use crate::command_line::Cli;
 
-const PAGES: [&str; 22] = [
-    "README.md",
-    "config/README.md",
-    "crates/CONSISTENCY.md",
-    "crates/CONTRIBUTING.md",
-    "crates/README.md",
-    "crates/bench/README.md",
-    "crates/client/README.md",
-    "crates/http/HTTP.md",
-    "crates/node/MACHINES.md",
-    "crates/node/UPGRADING.md",
-    "crates/vnode/README.md",
-    "ct/MEASURED.md",
-    "ct/README.md",
-    "ct/sim/README.md",
-    "rel/LIVE-MIGRATION.md",
-    "rel/MIGRATION.md",
-    "rel/OPERATING.md",
-    "rel/PACKAGES.md",
-    "rel/README.md",
-    "rel/REPLACING-REDIS.md",
-    "rel/SECURITY.md",
-    "scripts/README.md",
-];
+/// Returns the files below `directory` with this extension, except for build output.
+fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        let (name, path) = (entry.file_name(), entry.path());
+        let name = name.to_string_lossy();
+        if name.starts_with(['.', '_']) || name == "target" || name == "node_modules" {
+            continue;
+        }
+        if entry.file_type().unwrap().is_dir() {
+            found.extend(files(&path, extension));
+        } else if path.extension().is_some_and(|it| it == extension) {
+            found.push(path);
+        }
+    }
+    found
+}
+
+/// Returns all pages of the manual.
+fn pages() -> Vec<PathBuf> {
+    let directories = ["config", "crates", "ct", "rel", "scripts"].iter();
+    let pages = directories.flat_map(|it| files(&root().join(it), "md"));
+    pages.chain([root().join("README.md")]).collect()
+}
+
+fn read(path: &Path) -> String {
+    std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
 
 fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
@@ -40,6 +47,7 @@ fn root() -> &'static Path {
 
 /// Returns the indented lines of a page, without comments and output redirections.
 fn commands(page: &str) -> Vec<String> {
+    let page = page.replace("\\\n", "");
     let indented = page.lines().filter_map(|line| line.strip_prefix("    "));
     let bare = indented.map(|line| {
         let line = line.split("  #").next().unwrap_or_default();
@@ -93,11 +101,13 @@ fn is_redis_command(words: &[&str]) -> bool {
             "-p" | "-h" | "-a" | "-n" | "--cacert" => {
                 words.next();
             }
-            "--cluster" | "--functions-rdb" | "--rdb" | "--scan" => return true,
-            option if option.starts_with('-') => {}
-            name => {
-                return rkv_resp::command::by_text(name.as_bytes()).is_some();
+            "--cluster" | "--functions-rdb" | "--hotkeys" | "--rdb" | "--scan" | "sentinel" => {
+                return true;
             }
+            option if option.starts_with('-') => {}
+            // The project template defines these.
+            name if name.starts_with("BANK.") => return true,
+            name => return rkv_resp::table::get(name.as_bytes()).is_some_and(|it| it.is_served()),
         }
     }
     false
@@ -123,16 +133,18 @@ fn works(line: &str) -> Option<bool> {
 
 #[test]
 fn documented_commands_are_valid() {
-    let mut tried = 0;
-    for page in PAGES {
-        let text = std::fs::read_to_string(root().join(page)).expect(page);
-        for line in commands(&text) {
+    let (mut tried, mut invalid) = (0, Vec::new());
+    for page in pages() {
+        for line in commands(&read(&page)) {
             if let Some(works) = works(&line) {
-                assert!(works, "{page}: {line}");
+                if !works {
+                    invalid.push(format!("{}: {line}", page.display()));
+                }
                 tried += 1;
             }
         }
     }
+    assert!(invalid.is_empty(), "{invalid:#?}");
     assert!(tried > 50, "only {tried} commands were found");
 }
 

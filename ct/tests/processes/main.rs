@@ -94,6 +94,7 @@ mod strict_quorum;
 mod strong;
 mod tracking;
 mod truth;
+mod tutorial;
 mod upgrade;
 mod user_state;
 mod watches;
