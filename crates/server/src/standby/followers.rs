@@ -97,8 +97,19 @@ async fn follow(site: LocalSite, source: Arc<RemoteKeyspace>, epoch: u64) {
     let remote: Arc<dyn Transport> = source.clone();
     let mut follower =
         Follower::new(epoch, consumer_name(source.standby), true).keeping_diverged_copy();
+    let mut was_copying = false;
     loop {
         let result = follower.advance(&remote, &target, WAIT_MS).await;
+        if let Ok(progress) = &result {
+            let is_copying = progress.copied_percent.is_some();
+            if is_copying && !was_copying {
+                tracing::warn!(
+                    keyspace = source.name,
+                    "copying from the primary; reads fail until the copy is complete"
+                );
+            }
+            was_copying = is_copying;
+        }
         site.strong
             .consumer_health()
             .update(HEALTH_NAME, &source.name, |health| {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
-use rkv_changes::{Error, Position, Reader, Transport, mirror};
+use rkv_changes::{Error, Position, Reader, Status, Transport, mirror};
 use rkv_ring::ClusterId;
 use serde::{Deserialize, Serialize};
 
@@ -108,7 +108,9 @@ pub(super) async fn collect(site: &LocalSite, links: &LinkCache) -> Result<Stand
                 name,
                 ..MirrorStatus::default()
             };
-            keyspace.read_log(local, partner.cluster, None).await;
+            if let Some(log) = keyspace.read_log(local).await {
+                keyspace.add_lag(&log, partner.cluster, None);
+            }
             Ok(Some(keyspace))
         };
         let keyspaces = site.on_keyspaces(ring, progress).await?;
@@ -146,19 +148,22 @@ async fn mirrors(
             ..MirrorStatus::default()
         };
         tasks.push(async move {
-            if state.sources.get(&name) == Some(&number)
-                && let Some(applied) = keyspace.read_mirror(site).await
-                && primary.is_some()
-            {
-                let source = RemoteKeyspace {
-                    link: link.clone(),
-                    standby: ring.cluster,
-                    name,
-                    number,
-                };
-                keyspace
-                    .read_log(Arc::new(source), ring.cluster, Some(applied))
-                    .await;
+            if state.sources.get(&name) != Some(&number) {
+                return keyspace;
+            }
+            // The log is read first, because its floor may soon pass the mirror's present position.
+            let source = RemoteKeyspace {
+                link: link.clone(),
+                standby: ring.cluster,
+                name,
+                number,
+            };
+            let log = match primary {
+                Some(_) => keyspace.read_log(Arc::new(source)).await,
+                None => None,
+            };
+            if let Some((applied, log)) = keyspace.read_mirror(site).await.zip(log) {
+                keyspace.add_lag(&log, ring.cluster, Some(applied));
             }
             keyspace
         });
@@ -184,24 +189,19 @@ impl MirrorStatus {
         Some(position)
     }
 
-    /// Adds the lag according to the primary's log.
-    async fn read_log(
-        &mut self,
-        source: Arc<dyn Transport>,
-        standby: ClusterId,
-        applied: Option<Position>,
-    ) {
-        let log = match Reader::new(source).status().await {
-            Ok(log) => log,
-            Err(error) => {
-                self.error = Some(error.to_string());
-                return;
-            }
-        };
+    async fn read_log(&mut self, source: Arc<dyn Transport>) -> Option<Status> {
+        let log = Reader::new(source).status().await;
+        log.inspect_err(|error| self.error = Some(error.to_string()))
+            .ok()
+    }
+
+    /// Adds the lag according to the primary's log. `applied` defaults to the acknowledged position.
+    fn add_lag(&mut self, log: &Status, standby: ClusterId, applied: Option<Position>) {
         self.keys = self.keys.or(Some(log.keys));
         let name = consumer_name(standby);
         let consumer = log.consumers.iter().find(|it| it.name == name);
         let Some(applied) = applied.or(consumer.and_then(|it| it.acknowledged)) else {
+            self.activity = Some("not acknowledged yet".to_owned());
             return;
         };
         self.applied_ms = Some(applied.unix_ms(log.clock_offset_ms));

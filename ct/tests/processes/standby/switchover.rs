@@ -66,6 +66,19 @@ fn master_port(sentinel: u16) -> Option<u16> {
     }
 }
 
+fn count_copies(sites: &[SentinelCluster]) -> Result<usize> {
+    let count = |node: &Node| {
+        Ok(std::fs::read_to_string(node.log())?
+            .matches("copying from the primary")
+            .count())
+    };
+    sites
+        .iter()
+        .flat_map(|it| &it.processes.nodes)
+        .map(count)
+        .sum()
+}
+
 /// Repeats the command, which gives up on an overloaded host.
 fn switch_to(node: &Node) -> Result<()> {
     let attempt = || {
@@ -123,6 +136,8 @@ fn switchovers_under_load_lose_no_write_and_never_fork_the_history() -> Result<(
             .flat_map(|it| &it.processes.nodes)
             .map(|it| it.redis),
     );
+    let copies = count_copies(&sites)?;
+    println!("{copies} initial copies");
     let load = &Load::default();
     let appends = thread::scope(|scope| -> Result<Vec<Vec<Append>>> {
         let writers = Vec::from_iter(ports.iter().map(|port| scope.spawn(|| load.run(*port))));
@@ -138,6 +153,10 @@ fn switchovers_under_load_lose_no_write_and_never_fork_the_history() -> Result<(
             .map(|it| it.join().map_err(|_| anyhow!("a writer panicked")))
             .collect()
     })?;
+    ensure!(
+        count_copies(&sites)? == copies,
+        "a switchover caused a copy"
+    );
     // Two writable clusters would have assigned an index twice.
     let [primary, standby] = sites.each_ref().map(|it| &it.processes.nodes[1]);
     for (list, name) in LISTS.into_iter().enumerate() {
