@@ -122,10 +122,24 @@ fn feed_has_each_change_and_resumes_within_a_transaction() -> Result<()> {
     assert_eq!(array(&both)?.len(), 2);
     assert_eq!(summary(&first_stream(&both)?), "put z a; flush 0-16383;");
 
+    let quiet = first_stream(&call(redis, &format!("XREAD BLOCK 1 STREAMS {USERS} $"))?)?;
+    assert_eq!(summary(&quiet), "progress;");
+    call(redis, "SET user:3 b")?;
+    let both = call(
+        redis,
+        &format!(
+            "XREAD STREAMS {USERS} __changes__:key:z {} $",
+            quiet[0]["id"]
+        ),
+    )?;
+    assert_eq!(summary(&first_stream(&both)?), "put user:3 b;");
+    assert_eq!(array(&both)?.len(), 2, "`$` always yields an ID");
+
     redis.say(b"HELLO 3\r\n")?;
     let map = redis.say(format!("XREAD STREAMS {USERS} {start}\r\n").as_bytes())?;
     assert!(map.starts_with(b"%1\r\n"));
-    let timeout = redis.say(format!("XREAD BLOCK 1 STREAMS {USERS} $\r\n").as_bytes())?;
+    let future = u64::MAX / 2;
+    let timeout = redis.say(format!("XREAD BLOCK 1 STREAMS {USERS} {future}\r\n").as_bytes())?;
     assert_eq!(timeout, b"_\r\n");
     Ok(())
 }

@@ -154,7 +154,14 @@ impl FeedTask {
                     cursor.seek(*after).await?;
                     cursors.push(cursor);
                 }
-                let entries = read_any(&mut cursors, self.request.waits_ms().unwrap_or(0)).await?;
+                let mut entries =
+                    read_any(&mut cursors, self.request.waits_ms().unwrap_or(0)).await?;
+                for (index, (_, after)) in feeds.iter().enumerate() {
+                    // Without an ID, the client would repeat `$` and miss the changes in between.
+                    if after.is_none() && entries[index].is_empty() {
+                        entries[index].push(cursors[index].start_entry());
+                    }
+                }
                 let streams = feeds.iter().zip(entries).filter(|(_, it)| !it.is_empty());
                 let streams = Vec::from_iter(
                     streams.map(|((feed, _), it)| (Reply::Bulk(feed.name()), Reply::Array(it))),

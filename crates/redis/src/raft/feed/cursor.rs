@@ -50,6 +50,11 @@ impl<'a> Cursor<'a> {
         Ok(())
     }
 
+    /// Returns a progress entry with the position of the last [`Cursor::seek`].
+    pub(super) fn start_entry(&self) -> Reply {
+        progress(self.start)
+    }
+
     async fn latest(&mut self) -> Result<Position, Reply> {
         self.watch.latest().await.map_err(error_reply)
     }
