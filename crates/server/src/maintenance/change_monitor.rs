@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::future::{OptionFuture, join_all};
-use rkv_changes::{Reader, Status};
+use futures::future::{OptionFuture, join, join_all};
+use rkv_changes::{Reader, Status, Transport, mirror};
 use rkv_kv::NodeCore;
 use rkv_messages::change_report::{ChangeLogReport, ConsumerReport};
 use rkv_ring::Ring;
@@ -70,21 +70,22 @@ async fn measure_all(
     let mut reads = Vec::new();
     for (name, retention_s) in &led {
         let has_log = *retention_s > 0 || !consumers.is_empty();
-        reads.push(OptionFuture::from(
-            has_log.then(|| read_status(strong, name)),
-        ));
+        let status = has_log.then(|| read_status(strong, name));
+        let lag_ms = ring
+            .is_read_only()
+            .then(|| mirror_lag_ms(node_core, strong, name));
+        reads.push(join(OptionFuture::from(status), OptionFuture::from(lag_ms)));
     }
     let statuses = join_all(reads).await;
     let (now_ms, mut reports) = (node_core.now_ms(), Vec::new());
-    for ((name, retention_s), status) in led.into_iter().zip(statuses) {
+    for ((name, retention_s), (status, lag_ms)) in led.into_iter().zip(statuses) {
         let log = logs.entry(name.to_owned()).or_default();
         let mut report = match status {
             Some(status) => log.report(status, consumers, now_ms, node_core.wall_ms()),
             None => ChangeLogReport::default(),
         };
         (report.keyspace, report.retention_s) = (name.to_owned(), retention_s);
-        let current_at_ms = health.get(STANDBY, name).current_at_ms;
-        (report.consumers).extend(log.mirror(ring.is_read_only(), current_at_ms, now_ms));
+        (report.consumers).extend(log.mirror(ring.is_read_only(), lag_ms.flatten(), now_ms));
         log.add_consumer_states(&mut report, health, now_ms);
         reports.push(report);
     }
@@ -100,6 +101,23 @@ async fn read_status(strong: &Arc<Strong>, keyspace: &str) -> Result<Status, Str
     }
 }
 
+/// Returns how far a standby's keyspace is behind its source. `None` without a readable, complete copy.
+async fn mirror_lag_ms(node_core: &NodeCore, strong: &Arc<Strong>, keyspace: &str) -> Option<u64> {
+    // The follower's time is 0 if the lag exceeds the node's uptime.
+    if let Some(at_ms @ 1..) = strong
+        .consumer_health()
+        .get(STANDBY, keyspace)
+        .current_at_ms
+    {
+        return Some(node_core.now_ms().saturating_sub(at_ms));
+    }
+    // The stored position outlasts a restart or an election, but depends on the source's clock.
+    let transport: Arc<dyn Transport> = Arc::new(LocalTransport::new(strong.clone(), keyspace));
+    let status = tokio::time::timeout(STATUS_TIMEOUT, mirror::status(&transport)).await;
+    let status = status.ok()?.ok().filter(|it| !it.is_loading())?;
+    Some(node_core.wall_ms().saturating_sub(status.position()?.ms))
+}
+
 /// The last known state of one log. Times are on the node's monotonic clock.
 #[derive(Default)]
 struct MonitoredLog {
@@ -108,8 +126,8 @@ struct MonitoredLog {
     /// The time since which each failing consumer has reported errors.
     failing_since_ms: BTreeMap<String, u64>,
     truncated_until_ms: u64,
-    /// The time since which the keyspace has been monitored as a mirror.
-    mirror_since_ms: Option<u64>,
+    /// On a standby: the last measured lag, and its time.
+    mirror_lag_ms: Option<(u64, u64)>,
 }
 
 impl MonitoredLog {
@@ -171,16 +189,19 @@ impl MonitoredLog {
         }
     }
 
-    /// Returns the lag of this cluster behind its primary, or `None` if it is no standby.
+    /// Returns the lag of this cluster behind its primary, or `None` if it is no standby. It grows
+    /// while there is no measurement.
     fn mirror(
         &mut self,
         is_standby: bool,
-        current_at_ms: Option<u64>,
+        measured_ms: Option<u64>,
         now_ms: u64,
     ) -> Option<ConsumerReport> {
-        self.mirror_since_ms = is_standby.then(|| self.mirror_since_ms.unwrap_or(now_ms));
+        let last = measured_ms.map(|it| (it, now_ms)).or(self.mirror_lag_ms);
+        self.mirror_lag_ms = is_standby.then(|| last.unwrap_or((0, now_ms)));
+        let (lag_ms, at_ms) = self.mirror_lag_ms?;
         Some(ConsumerReport {
-            lag_ms: now_ms.saturating_sub(current_at_ms.unwrap_or(self.mirror_since_ms?)),
+            lag_ms: lag_ms + (now_ms - at_ms),
             name: STANDBY.to_owned(),
             ..ConsumerReport::default()
         })
@@ -229,11 +250,13 @@ mod tests {
     #[test]
     fn standby_that_never_reports_lags() {
         let mut log = MonitoredLog::default();
-        let mut lag_ms =
-            |is_standby, at_ms, now_ms| Some(log.mirror(is_standby, at_ms, now_ms)?.lag_ms);
+        let mut lag_ms = |is_standby, measured_ms, now_ms| {
+            Some(log.mirror(is_standby, measured_ms, now_ms)?.lag_ms)
+        };
         assert_eq!(lag_ms(true, None, 10), Some(0));
         assert_eq!(lag_ms(true, None, 90), Some(80));
-        assert_eq!(lag_ms(true, Some(95), 100), Some(5));
+        assert_eq!(lag_ms(true, Some(500), 100), Some(500));
+        assert_eq!(lag_ms(true, None, 105), Some(505));
         assert_eq!(lag_ms(false, Some(95), 110), None);
     }
 }
