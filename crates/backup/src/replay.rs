@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use rkv_changes::mirror::{self, Mirror, MirrorError, Source};
+use rkv_changes::mirror::{Mirror, MirrorError};
 use rkv_changes::{Position, Record, Transport};
 
 use crate::chain::CONCURRENT_READS;
@@ -45,25 +45,6 @@ pub async fn retry<T>(
     }
 }
 
-async fn begin(
-    target: &Arc<dyn Transport>,
-    source: &Source,
-    start: Position,
-    replaces: bool,
-) -> Result<Mirror, MirrorError> {
-    retry(target, async || match replaces {
-        true => Mirror::replace(target, source, start).await,
-        false => Mirror::begin(target, source, start).await,
-    })
-    .await
-}
-
-/// Restores a keyspace that had never been used.
-pub async fn restore_empty(target: &Arc<dyn Transport>, replaces: bool) -> Result<(), MirrorError> {
-    begin(target, &Source::default(), Position::default(), replaces).await?;
-    retry(target, async || mirror::abandon(target).await).await
-}
-
 /// Restores a keyspace, and returns its number of keys. It must be empty, unless `replaces` is set
 /// or it holds an unfinished restore.
 pub async fn restore(
@@ -74,7 +55,11 @@ pub async fn restore(
     progress: OnProgress<'_>,
 ) -> Result<u64, ReplayError> {
     let (scan, manifest) = (plan.base.scan, &plan.manifest);
-    let mut mirror = begin(target, &manifest.source, scan.start, replaces).await?;
+    let begin = async || match replaces {
+        true => Mirror::replace(target, &manifest.source, scan.start).await,
+        false => Mirror::begin(target, &manifest.source, scan.start).await,
+    };
+    let mut mirror = retry(target, begin).await?;
     for index in 0..manifest.parts {
         let name = plan.chain.part(scan, index);
         let (entries, bytes) = object::read(store, &name, object::decode_entries).await?;

@@ -9,6 +9,7 @@ use std::thread::sleep;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+use rkv_ct::clock::WrongClock;
 use rkv_ct::processes::{Node, Processes, Redis, eventually};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -240,4 +241,52 @@ fn time_in_a_gap_is_refused_and_a_dropped_keyspace_is_restored() -> Result<()> {
     )?;
     node.cli(&["restore", &site.url, "--keyspace", "orders"])?;
     expect(&mut connect(node, "orders")?, "GET state", "after")
+}
+
+#[test]
+#[ignore = "takes half a minute"]
+fn wrong_clock_leaves_a_gap_and_a_restart_does_not() -> Result<()> {
+    const DAY_MS: u64 = 86_400_000;
+    let clock = WrongClock::new()?;
+    let environment = clock.environment();
+    let mut site = Site::start(
+        1,
+        &Vec::from_iter(environment.iter().map(|it| (&*it.0, &*it.1))),
+    )?;
+    let node = &mut site.cluster.nodes[0];
+    expect(&mut connect(node, "strong")?, "SET state before", "OK")?;
+    await_backup(node)?;
+    node.kill()?;
+    sleep(Duration::from_secs(4));
+    let down_ms = now_ms();
+    node.start()?;
+    await_backup(node)?;
+    let node = &site.cluster.nodes[0];
+    let await_clock = |is_ahead| {
+        eventually("the backup to follow the clock", || {
+            await_backup(node).is_ok_and(|it| (it > now_ms() + DAY_MS / 2) == is_ahead)
+        })
+    };
+    clock.set(&[(&node.name, DAY_MS.cast_signed())])?;
+    await_clock(true)?;
+    expect(&mut connect(node, "strong")?, "SET state during", "OK")?;
+    let during = now_ms().to_string();
+    clock.set(&[])?;
+    await_clock(false)?;
+    expect(
+        &mut connect(node, "strong")?,
+        "SET state after PXAT 4000000000000",
+        "OK",
+    )?;
+    let mut copy = site.copy_at("strong", await_backup(node)?)?;
+    expect(&mut copy, "GET state", "after")?;
+    let expiry_ms: u64 = copy.call(&["PEXPIRETIME", "state"])?.text().parse()?;
+    ensure!(expiry_ms.abs_diff(4_000_000_000_000) < 2_000, "{expiry_ms}");
+    expect(&mut site.copy_at("strong", down_ms)?, "GET state", "before")?;
+    expect_refusal(
+        node,
+        &["restore", &site.url, "--at", &during, "--replace"],
+        "has a gap",
+    )
+    .map(drop)
 }

@@ -20,8 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
 /// The size of a page after which the next one is read immediately.
 const LARGE_PAGE_BYTES: usize = 100 << 10;
-/// A larger step back of the Unix time ends a chain, whose times would no longer be in order.
-const MAX_STEP_BACK_MS: u64 = 2_000;
+/// A larger step of the clocks ends a chain, which would otherwise claim times that it lacks.
+const MAX_CLOCK_STEP_MS: u64 = 2_000;
 
 /// Continues a chain after `head`.
 pub(super) async fn ship(
@@ -108,8 +108,9 @@ impl Readers {
             let unix_ms = page
                 .through
                 .unix_ms(header.map_or(page.clock_offset_ms, |it| it.clock_offset_ms));
-            if unix_ms.saturating_add(MAX_STEP_BACK_MS) < segment.unix_ms {
-                return Some("the clocks were set back");
+            let elapsed_ms = page.through.ms.saturating_sub(segment.through.ms);
+            if unix_ms.abs_diff(segment.unix_ms.saturating_add(elapsed_ms)) > MAX_CLOCK_STEP_MS {
+                return Some("the clocks were stepped");
             }
             let length = payload.len();
             object::encode_records(payload, &page.items);

@@ -141,7 +141,7 @@ pub(crate) async fn restore_step(
     } else if !ring.change_log.enabled {
         return Err(ApiError::busy(
             "not_prepared",
-            "the restore has not been prepared",
+            "no restore has been started in this cluster",
         ));
     } else if slot >= SLOTS {
         return Err(ApiError::usage(

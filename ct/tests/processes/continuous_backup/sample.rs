@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, Processes, Reply, eventually};
+use rkv_ct::processes::{Node, Processes, Reply, binary, eventually};
 
 use super::{Site, await_backup, connect, expect, expect_refusal};
 
@@ -89,6 +89,30 @@ fn last_entry(dir: &Path, suffix: &str) -> Result<PathBuf> {
     last.with_context(|| format!("no *{suffix} in {}", dir.display()))
 }
 
+/// Kills a slow restore once it has made `orders` read-only.
+fn interrupt_restore(node: &Node, url: &str) -> Result<()> {
+    let mut redis = connect(node, "orders")?;
+    let mut command = Command::new(binary());
+    command.args([
+        "restore",
+        url,
+        "--keyspace",
+        "orders",
+        "--replace",
+        "--rate",
+        "1",
+    ]);
+    let mut child = command
+        .env("RKV_NODE", format!("127.0.0.1:{}", node.http))
+        .spawn()?;
+    let result = eventually("the restore", || {
+        expect(&mut redis, "DEL absent", "READONLY").is_ok()
+    });
+    child.kill()?;
+    child.wait()?;
+    result
+}
+
 fn verify_archive(archive: &str) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let url = dir.path().to_str().context("the path is not UTF-8")?;
@@ -112,6 +136,11 @@ fn verify_archive(archive: &str) -> Result<()> {
     // New collections must not reuse the IDs of restored ones.
     write_keys(node, "new:")?;
     verify_keys(node, &["base:", "log:", "new:"])?;
+    interrupt_restore(node, url)?;
+    node.cli(&["restore", "--abandon", "orders"])?;
+    verify_keys(node, &[])?;
+    write_keys(node, "new:")?;
+    interrupt_restore(node, url)?;
     node.cli(&["restore", url, "--replace"])?;
     verify_keys(node, &["last:"])?;
 

@@ -129,8 +129,9 @@ impl Restore<'_> {
             return Err(Failure::usage(
                 "the backup contains several keyspaces: select one with --keyspace",
             ));
-        } else if selection.keyspaces.is_empty() {
-            let text = "the backup has no Raft keyspace at that time: `rkv backup --check` lists the restorable times";
+        } else if selection.keyspaces.iter().all(|it| it.1.is_none()) {
+            let text = "the backup has no data for that time: \
+                        `rkv backup --check` lists the restorable times";
             return Err(Failure::new(Kind::Refused, "not_restorable", text));
         }
         let prepared: RestorePrepared = self
@@ -142,7 +143,13 @@ impl Restore<'_> {
         let existing: Keyspaces = self.node.get_json("/v1/keyspaces")?;
         let (mut report, mut targets, mut jobs) =
             (RestoreReport::default(), Vec::new(), Vec::new());
+        report.absent = selection.absent;
         for (name, history) in selection.keyspaces {
+            // A catalog alone never justifies deleting keys: the backup may have been stopped.
+            if history.is_none() && existing.keyspaces.iter().any(|it| it.name == name) {
+                report.absent.push(name);
+                continue;
+            }
             match self
                 .treatment(&existing, new_name.unwrap_or(&name), is_same_cluster)
                 .await?
@@ -190,7 +197,6 @@ impl Restore<'_> {
         }
         Ok(RestoreReport {
             ok: true,
-            absent: selection.absent,
             omitted: selection.catalog.omitted,
             ..report
         })
@@ -278,8 +284,7 @@ impl Restore<'_> {
             report(bytes);
         };
         let keys = match plan {
-            None if treatment == Treatment::Create => 0,
-            None => replay::restore_empty(&target, replaces).await.map(|()| 0)?,
+            None => 0,
             Some(plan) => {
                 match replay::restore(self.store, plan, &target, replaces, &mut on_progress).await {
                     Ok(keys) => keys,
@@ -309,7 +314,7 @@ impl RestoreReport {
         }
         if !self.absent.is_empty() {
             text += &format!(
-                "left unchanged, because the backup has them only for other times: {}\n",
+                "left unchanged, because the backup has no data of theirs for that time: {}\n",
                 self.absent.join(", ")
             );
         }

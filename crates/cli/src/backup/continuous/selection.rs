@@ -62,7 +62,7 @@ pub(super) async fn select<'a>(
             None => history.number().is_some_and(|it| catalog.may_have(it)),
         };
         match definition {
-            Some(definition) if !definition.is_used && !has_chain => keyspaces.push((name, None)),
+            Some(it) if !it.is_used && only.is_none() && !has_chain => keyspaces.push((name, None)),
             None if only.is_none() && !has_chain => absent.push(name),
             _ => {
                 let history = await_upload(output, store, (&name, history), at_ms).await?;
