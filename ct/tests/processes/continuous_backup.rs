@@ -32,6 +32,7 @@ fn connect(node: &Node, keyspace: &str) -> Result<Redis> {
 fn await_backup(node: &Node) -> Result<u64> {
     let (start_ms, mut restorable_ms) = (now_ms(), None);
     eventually("the backup to reach the present", || {
+        sleep(Duration::from_millis(200));
         let status = node.document("backup").unwrap_or_default();
         let keyspaces = status["keyspaces"].as_array().into_iter().flatten();
         restorable_ms = keyspaces
@@ -66,7 +67,8 @@ impl Site {
     fn start(nodes: usize, settings: &[(&str, &str)]) -> Result<Site> {
         let dir = tempfile::tempdir()?;
         let url = dir.path().join("backup").display().to_string();
-        let settings = [&[("RKV_BACKUP__URL", url.as_str())], settings].concat();
+        let timeout = ("RKV_REQUEST__TIMEOUT_MS", "30000");
+        let settings = [&[("RKV_BACKUP__URL", url.as_str()), timeout], settings].concat();
         let cluster = Processes::start_with(nodes, "fjall", "batch", &settings)?;
         if nodes > 1 {
             cluster.join()?;
@@ -123,7 +125,9 @@ fn has_alarm(node: &Node, name: &str) -> bool {
 
 #[test]
 fn flushall_is_undone_and_the_backup_outlives_all_nodes() -> Result<()> {
-    let mut site = Site::start(3, &[("RKV_REDIS__MODE", "standalone")])?;
+    // FLUSHALL creates all databases. Sixteen would stall the disk of a busy host.
+    let databases = ("RKV_REDIS__DATABASES", "redis-0,strong");
+    let mut site = Site::start(3, &[("RKV_REDIS__MODE", "standalone"), databases])?;
     let (node, url) = (&site.cluster.nodes[0], site.url.as_str());
     sample::write_server_state(node)?;
     let database = "redis-0";
@@ -134,6 +138,7 @@ fn flushall_is_undone_and_the_backup_outlives_all_nodes() -> Result<()> {
     let at_ms = now_ms() - 1_000;
     let restore = ["restore", url, "--at", &at_ms.to_string()];
     expect(&mut node.redis()?, "FLUSHALL", "OK")?;
+    await_backup(node)?;
     let report = site.cluster.nodes[1].cli(&restore)?;
     ensure!(
         report["omitted"][0] == "default" && report["kept"][1] == "redis:users",

@@ -1,9 +1,9 @@
 //! Transfers between accounts, and the check of a restored state against their history.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
-use rkv_ct::processes::{Node, Redis, Reply, set_all};
+use rkv_ct::processes::{DEFAULT_TIMEOUT, Node, Redis, Reply, set_all};
 
 use super::{connect, now_ms};
 
@@ -69,13 +69,18 @@ impl Bank {
         node: &Node,
         action: impl FnOnce() -> Result<T> + Send,
     ) -> Result<T> {
-        let mut redis = connect(node, &self.keyspace)?;
         std::thread::scope(|scope| {
-            let (action, mut failures) = (scope.spawn(action), 0);
+            let (action, mut acknowledged_at) = (scope.spawn(action), Instant::now());
             loop {
-                let is_acknowledged = self.transfer(&mut redis)?;
-                failures += usize::from(!is_acknowledged);
-                ensure!(failures < 10, "transfers keep failing");
+                let is_acknowledged =
+                    connect(node, &self.keyspace).is_ok_and(|it| self.transfer(it));
+                if is_acknowledged {
+                    acknowledged_at = Instant::now();
+                }
+                ensure!(
+                    acknowledged_at.elapsed() < DEFAULT_TIMEOUT,
+                    "transfers keep failing"
+                );
                 if is_acknowledged && action.is_finished() {
                     return action.join().map_err(|_| anyhow!("the action panicked"))?;
                 }
@@ -84,7 +89,8 @@ impl Bank {
         })
     }
 
-    fn transfer(&mut self, redis: &mut Redis) -> Result<bool> {
+    /// Returns whether the transfer was acknowledged. A node may close the connection instead.
+    fn transfer(&mut self, mut redis: Redis) -> bool {
         let (id, sent_ms) = (self.next_id, now_ms());
         self.next_id += 1;
         let (from, to, branch) = (account(id, id), account(id, id + 1), id % BRANCHES);
@@ -93,14 +99,16 @@ impl Bank {
         let commands = lines
             .split(',')
             .map(|it| it.split(' ').map(str::to_owned).collect());
-        let replies = redis.pipeline(&Vec::from_iter(commands))?;
+        let replies = redis
+            .pipeline(&Vec::from_iter(commands))
+            .unwrap_or_default();
         let acknowledged_ms = matches!(replies.last(), Some(Reply::Array(_))).then(now_ms);
         self.transfers.push(Transfer {
             id,
             sent_ms,
             acknowledged_ms,
         });
-        Ok(acknowledged_ms.is_some())
+        acknowledged_ms.is_some()
     }
 
     /// Forgets the transfers that a restore in place has undone.
