@@ -35,6 +35,10 @@ pub struct KeyspaceSpan {
 pub struct RestorePrepared {
     /// The cluster's ID.
     pub cluster: String,
+    /// The maximum size of a step.
+    pub max_step_bytes: u64,
+    /// The time before which the cluster may soon delete objects of its own backup.
+    pub expiring_before_ms: Option<u64>,
 }
 
 /// The response of `POST /v1/restore/step`.

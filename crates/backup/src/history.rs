@@ -33,6 +33,11 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Returns whether the target must have a single shard.
+    pub fn needs_single_shard(&self) -> bool {
+        self.manifest.source.needs_single_shard
+    }
+
     /// Returns the keyspace's definition as the base records it.
     pub fn keyspace(&self) -> &Definition {
         &self.manifest.keyspace
@@ -128,6 +133,28 @@ impl<'a> History<'a> {
             overlaps
         });
         ranges
+    }
+
+    /// Returns the size of the largest object that has been verified.
+    pub fn max_object_bytes(&self) -> u64 {
+        self.verifier.intact.values().copied().max().unwrap_or(0)
+    }
+
+    /// Describes the conflict if another generation covers the plan's time, as after a wrong clock.
+    pub fn ambiguity(&self, plan: &Plan) -> Option<String> {
+        let mut chains = self.chains.iter().map(|(chain, _)| chain);
+        let other = chains.find(|it| {
+            it.id.generation != plan.chain.generation
+                && it
+                    .span()
+                    .is_some_and(|(first, last)| (first..=last).contains(&plan.at_ms))
+        })?;
+        let [used, other] =
+            [&plan.chain, &other.id].map(|it| self.verifier.store.url(&it.path("")));
+        Some(format!(
+            "both {used} and {other} cover that time, so a clock may have been wrong; the first is \
+             used unless you move it away"
+        ))
     }
 
     /// Returns the damaged objects found so far, and the segments that are missing within a chain.

@@ -71,6 +71,14 @@ impl BackupService {
             .contains(CONSUMER)
     }
 
+    /// Returns the time before which retention may soon delete objects; `None` while stopped.
+    pub fn expiring_before_ms(&self) -> Option<u64> {
+        // The last twentieth of the period leaves a restore time to complete.
+        let safe_ms = self.settings.retention_s * 950;
+        self.is_enabled()
+            .then(|| self.node_core.wall_ms().saturating_sub(safe_ms))
+    }
+
     /// Marks the location as this cluster's. Fails if it cannot be written or has another backup.
     pub async fn claim_location(&self) -> Result<()> {
         let store = self.open(true).await?;
@@ -209,8 +217,9 @@ impl BackupService {
         let Some(catalog) = self.catalog_if_first(number) else {
             return Ok(());
         };
-        let now_ms = self.node_core.wall_ms();
         catalog::check_owner(store, self.cluster()).await?;
+        // One clock that runs ahead must not expire the backup.
+        let now_ms = store.now_ms().await?.min(self.node_core.wall_ms());
         let cutoff_ms = now_ms.saturating_sub(self.settings.retention_s * 1_000);
         retention::enforce(store, cutoff_ms, |number| !catalog.may_have(number)).await
     }

@@ -167,6 +167,16 @@ impl Store {
         Ok((meta.size, Version(meta.e_tag)))
     }
 
+    /// Returns the Unix time on the store's clock, by writing the empty object `clock`.
+    pub(crate) async fn now_ms(&self) -> Result<u64> {
+        let name = "clock";
+        self.put(name, &[]).await?;
+        let meta = self
+            .run(READ, name, self.objects.head(&name.into()))
+            .await?;
+        Ok(meta.last_modified.timestamp_millis().max(0).cast_unsigned())
+    }
+
     /// Lists the direct children of `prefix`.
     pub async fn list(&self, prefix: &str) -> Result<Listing> {
         let request = async {

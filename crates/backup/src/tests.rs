@@ -224,6 +224,11 @@ async fn chain_under_a_clock_that_ran_ahead_does_not_cover_the_future() {
     fixture.base(20, 21).await;
     fixture.segment(20, 30).await;
     assert_eq!(fixture.replay(None).await, Ok(Vec::from_iter(20..30)));
+    let mut history = History::list(&fixture.store, "orders").await.unwrap();
+    for (at_ms, is_ambiguous) in [(10, false), (25, true)] {
+        let plan = history.plan(Some(at_ms), &mut |_| {}).await.unwrap();
+        assert_eq!(history.ambiguity(&plan).is_some(), is_ambiguous);
+    }
     assert!(
         fixture
             .replay(Some(40))

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rkv_changes::mirror::{self, MirrorError};
-use rkv_changes::{Reader, Transport};
+use rkv_changes::{Position, Reader, Transport};
 use rkv_config::backup::Location;
 use rkv_ring::ClusterId;
 
@@ -33,8 +33,8 @@ const MAX_AGE_MS: u64 = 200;
 
 /// The reason for leaving a chain.
 enum Interruption {
-    /// The log no longer continues the chain.
-    Gap(String),
+    /// The log no longer continues the chain after this segment, for this cause.
+    Gap(SegmentId, &'static str),
     /// The store has a newer chain, or has lost this one.
     Replaced,
 }
@@ -60,24 +60,27 @@ impl Uploader {
                 interruption = bases::keep_recent(self, &chain) => interruption,
             };
             self.health.set_activity(None);
-            if let Interruption::Gap(cause) = interruption {
-                let keyspace = &self.keyspace.name;
-                tracing::warn!(%keyspace, "the continuous backup has a gap: {cause}; copying a new base");
-                ended = Some(chain);
+            if let Interruption::Gap(last, cause) = interruption {
+                let (keyspace, after) = (&self.keyspace.name, time::format(last.unix_ms));
+                tracing::warn!(%keyspace, %after, "the continuous backup may have a gap: {cause}");
+                ended = Some((chain, last.through));
             }
             tokio::time::sleep(health::RETRY_DELAY).await;
         }
     }
 
-    /// Returns the newest chain with its last segment. Starts a chain if that one has `ended`.
-    async fn open_chain(&self, ended: Option<ChainId>) -> (ChainId, SegmentId) {
+    /// Returns the newest chain with its last segment. Starts a chain if that one has `ended`,
+    /// unless a deposed uploader has continued it beyond that position.
+    async fn open_chain(&self, ended: Option<(ChainId, Position)>) -> (ChainId, SegmentId) {
         let newest = self.newest_chain(Job::Segments).await;
         let generation = match newest {
             Some(Chain {
                 id,
                 head: Some(head),
                 ..
-            }) if Some(&id) != ended.as_ref() => return (id, head),
+            }) if ended.is_none_or(|(chain, last)| chain != id || head.through > last) => {
+                return (id, head);
+            }
             Some(chain) => chain.id.generation.saturating_add(1),
             None => 1,
         };

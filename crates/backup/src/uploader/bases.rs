@@ -25,9 +25,15 @@ pub(super) async fn keep_recent(uploader: &Uploader, id: &ChainId) -> Interrupti
         let ends = chain.head.zip(chain.bases.last());
         let age_ms = ends.map(|(head, base)| head.through.ms.saturating_sub(base.end.ms));
         if age_ms.is_none_or(|it| Duration::from_millis(it) >= uploader.base_interval) {
+            if age_ms.is_none_or(|it| Duration::from_millis(it) >= 2 * uploader.base_interval) {
+                // Segments are acknowledged meanwhile, so the lag does not show this.
+                let problem = Err::<(), _>("the backup has no recent base yet");
+                uploader.health.record(Job::Coverage, problem);
+            }
             copy(uploader, id).await;
             uploader.health.set_activity(None);
         }
+        uploader.health.record(Job::Coverage, Ok::<_, &str>(()));
         sleep(CHECK_INTERVAL.min(uploader.base_interval / 4)).await;
     }
 }

@@ -20,6 +20,8 @@ pub(crate) enum Job {
     Bases,
     Catalogs,
     Retention,
+    /// Having a recent base. Its lack is normal for a while, so it is not logged.
+    Coverage,
 }
 
 /// The errors of one keyspace's jobs.
@@ -48,7 +50,7 @@ impl Health {
         match &result {
             Ok(_) => drop(errors.remove(&job)),
             Err(error) => {
-                if errors.insert(job, error.to_string()).is_none() {
+                if errors.insert(job, error.to_string()).is_none() && job != Job::Coverage {
                     tracing::warn!(%keyspace, ?job, "continuous backup failed: {error}; retrying");
                 }
             }

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::health::{Job, RETRY_DELAY};
 use super::{Interruption, OBJECT_BYTES, Uploader};
 use crate::names::{ChainId, SegmentId};
-use crate::{CONSUMER, object, time};
+use crate::{CONSUMER, object};
 
 /// Maximum time between two segments.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -61,7 +61,7 @@ pub(super) async fn ship(
             head = segment;
         }
         if let Some(cause) = gap {
-            return Interruption::Gap(format!("{cause} after {}", time::format(head.unix_ms)));
+            return Interruption::Gap(head, cause);
         }
         let result = readers.closing.acknowledge(CONSUMER, head.through).await;
         uploader.health.record(Job::Acknowledgements, result);

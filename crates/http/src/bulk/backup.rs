@@ -30,6 +30,10 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The size that a step may have in addition to twice the largest request.
 const STEP_MARGIN_BYTES: usize = 16 << 20;
 
+fn max_step_bytes(http: &Http) -> usize {
+    2 * http.node_core.bounds().request_bytes + STEP_MARGIN_BYTES
+}
+
 fn unsupported() -> ApiError {
     ApiError::refused("no_raft", "this node has no Raft keyspaces")
 }
@@ -116,6 +120,8 @@ pub(crate) async fn prepare_restore(
     }
     Ok(Json(RestorePrepared {
         cluster: ring.cluster.to_string(),
+        max_step_bytes: max_step_bytes(&http) as u64,
+        expiring_before_ms: service(&http)?.expiring_before_ms(),
     }))
 }
 
@@ -133,8 +139,7 @@ pub(crate) async fn restore_step(
     Params(StepTarget { keyspace, slot }): Params<StepTarget>,
     request: Request,
 ) -> Result<Json<RestoreStepReply>, ApiError> {
-    let max_bytes = 2 * http.node_core.bounds().request_bytes + STEP_MARGIN_BYTES;
-    let Raw(body) = Raw::up_to(max_bytes, request, &http).await?;
+    let Raw(body) = Raw::up_to(max_step_bytes(&http), request, &http).await?;
     let ring = http.node_core.view().ring().clone();
     if ring.is_read_only() {
         return Err(AdminError::ReadOnly.into());

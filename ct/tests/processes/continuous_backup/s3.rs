@@ -160,6 +160,8 @@ fn backups_on_s3_are_restored() -> Result<()> {
             "copy",
         ],
     )?;
+    let log = fs::read_to_string(source.log())?;
+    ensure!(!log.contains("job=Retention"), "{log}");
     bank.verify(&mut connect(target, "copy")?, at_ms)?;
     expect_all(&mut connect(target, "copy")?, large_values())?;
 

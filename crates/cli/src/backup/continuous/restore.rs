@@ -7,7 +7,7 @@ use rkv_api::documents::{KeyspaceRequest, Keyspaces};
 use rkv_backup::catalog::{self, Definition};
 use rkv_backup::history::{History, Plan};
 use rkv_backup::replay::{self, ReplayError};
-use rkv_backup::{Store, time};
+use rkv_backup::{BackupError, Store, time};
 use rkv_changes::mirror::{self, MirrorError};
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
 use rkv_server::access::internal_keyspaces::is_internal;
@@ -124,7 +124,7 @@ impl Restore<'_> {
             ..
         } = self.options;
         self.node.check_reachable()?;
-        let selection = selection::select(self.output, self.store, at_ms, keyspace).await?;
+        let mut selection = selection::select(self.output, self.store, at_ms, keyspace).await?;
         if new_name.is_some() && selection.keyspaces.len() > 1 {
             return Err(Failure::usage(
                 "the backup contains several keyspaces: select one with --keyspace",
@@ -134,12 +134,24 @@ impl Restore<'_> {
                         `rkv backup --check` lists the restorable times";
             return Err(Failure::new(Kind::Refused, "not_restorable", text));
         }
-        let prepared: RestorePrepared = self
+        // Preparing prevents a downgrade, which a mistyped time should not.
+        for (name, history) in &mut selection.keyspaces {
+            let covers =
+                |range: &(u64, u64)| at_ms.is_none_or(|it| (range.0..=range.1).contains(&it));
+            if let Some(history) = history
+                && !is_internal(name)
+                && !history.ranges().iter().any(covers)
+            {
+                self.plan(name, history).await?;
+            }
+        }
+        let mut prepared: RestorePrepared = self
             .node
             .post("/v1/restore/prepare", &json!({}), RESPONSE_TIMEOUT)?
             .read()?;
         let owner = catalog::owner(self.store).await?;
         let is_same_cluster = owner.is_some_and(|it| it.to_string() == prepared.cluster);
+        prepared.expiring_before_ms.take_if(|_| !is_same_cluster);
         let existing: Keyspaces = self.node.get_json("/v1/keyspaces")?;
         let (mut report, mut targets, mut jobs) =
             (RestoreReport::default(), Vec::new(), Vec::new());
@@ -159,7 +171,17 @@ impl Restore<'_> {
             }
         }
         for (name, history, treatment) in targets {
-            let plan = self.plan(&name, history).await?;
+            let mut plan = None;
+            if let Some(mut history) = history {
+                let plan = plan.insert(self.plan(&name, &mut history).await?);
+                self.check_fit(
+                    (new_name.unwrap_or(&name), treatment),
+                    &history,
+                    plan,
+                    &prepared,
+                )
+                .await?;
+            }
             let in_base = plan.as_ref().map(Plan::keyspace);
             let in_catalog = selection.catalog.named(&name);
             let in_catalog =
@@ -218,8 +240,7 @@ impl Restore<'_> {
             );
             return Err(Failure::new(Kind::Refused, "wrong_rule", text));
         }
-        let target = transport::to(self.node, name);
-        let status = replay::retry(&target, async || mirror::status(&target).await).await?;
+        let status = self.status(name).await?;
         if !status.is_mirror() {
             ensure_not_importing(self.node, existing, name)?;
         }
@@ -245,23 +266,68 @@ impl Restore<'_> {
         }
     }
 
-    async fn plan(
+    /// Fails if the restore of a keyspace could break off, or replace its keys with the wrong ones.
+    async fn check_fit(
         &self,
-        name: &str,
-        history: Option<History<'_>>,
-    ) -> Result<Option<Plan>, Failure> {
-        let Some(mut history) = history else {
-            return Ok(None);
+        (name, treatment): (&str, Treatment),
+        history: &History<'_>,
+        plan: &Plan,
+        target: &RestorePrepared,
+    ) -> Result<(), Failure> {
+        let refuse = |text: &str| {
+            Err(Failure::new(
+                Kind::Refused,
+                "not_restorable",
+                format!("{name}: {text}"),
+            ))
         };
+        if history.max_object_bytes() > target.max_step_bytes {
+            return refuse(
+                "the backup has larger writes than limits.request_bytes allows: raise it",
+            );
+        }
+        if plan.needs_single_shard()
+            && treatment != Treatment::Create
+            && self.status(name).await?.shards.len() > 1
+        {
+            return refuse("the backup needs a keyspace with one shard: use --as");
+        }
+        let (at_ms, replaces) = (self.options.at_ms, treatment == Treatment::Replace);
+        if replaces && at_ms.is_some() && at_ms < target.expiring_before_ms {
+            return refuse(
+                "retention may delete that time during the restore: use --as with a new name, or \
+                 run `rkv backup --continuous stop` first",
+            );
+        }
+        match at_ms.and_then(|_| history.ambiguity(plan)) {
+            Some(text) if replaces => return refuse(&format!("{text}; inspect it with --as")),
+            Some(text) => self.output.warn(&text),
+            None => {}
+        }
+        Ok(())
+    }
+
+    async fn status(&self, name: &str) -> Result<mirror::Status, MirrorError> {
+        let target = transport::to(self.node, name);
+        replay::retry(&target, async || mirror::status(&target).await).await
+    }
+
+    async fn plan(&self, name: &str, history: &mut History<'_>) -> Result<Plan, Failure> {
         let mut progress = progress(self.output, format!("checked {name}"), None);
-        let plan = history.plan(self.options.at_ms, &mut progress).await?;
+        let plan = match history.plan(self.options.at_ms, &mut progress).await {
+            Err(BackupError::Refused(text)) if self.options.keyspace.is_none() => {
+                let text = format!("{text}; --keyspace restores any other keyspace alone");
+                return Err(BackupError::Refused(text).into());
+            }
+            result => result?,
+        };
         for problem in history.problems().into_iter().chain(history.missing_base()) {
             self.output.warn(&format!(
                 "{problem}; restoring {} without it",
                 time::format(plan.at_ms)
             ));
         }
-        Ok(Some(plan))
+        Ok(plan)
     }
 
     /// Restores one keyspace, and returns its number of keys.
