@@ -101,7 +101,8 @@ pub(crate) async fn promote(
 ) -> Accepted {
     if !request.accept_data_loss {
         let text = "a promotion loses the writes that have not been applied, and empties keyspaces \
-                    with an incomplete copy. Make sure that the primary is stopped, and retry with \
+                    with an incomplete copy; emptying redis:users restores the configured \
+                    users and passwords. Make sure that the primary is stopped, and retry with \
                     --accept-data-loss";
         return Err(ApiError::refused("data_loss", text));
     }

@@ -211,7 +211,7 @@ fn render(status: &StandbyStatus) -> String {
         let _ = writeln!(
             text,
             "{:<20} {:>10}  {:<19}  State",
-            "Keyspace", "Keys", "Applied (UTC)"
+            "Keyspace", "Keys", "Log time (UTC)"
         );
     }
     for keyspace in &status.keyspaces {
@@ -230,6 +230,9 @@ fn render(status: &StandbyStatus) -> String {
             keyspace.name,
             state(keyspace)
         );
+    }
+    if status.role == Role::Primary && !partner.is_empty() {
+        text += "Only the status of the standby shows whether its copies are complete\n";
     }
     let omitted = status.omitted.join(", ");
     text + &format!("Quorum keyspaces and state machines are not mirrored: {omitted}\n")

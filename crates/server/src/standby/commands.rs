@@ -6,11 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_changes::{ChangeKind, Error, KeyFilter, Reader, mirror};
 use rkv_kv::NodeCore;
+use rkv_ring::keyspace::Settings as KeyspaceSettings;
 use rkv_ring::{ChangeLogChange, ClusterId};
 
 use super::coordinator::Coordinator;
 use super::link::{Connection, LinkCache, RemoteKeyspace};
-use super::phase::{Partner, Phase};
+use super::phase::{ByKeyspace, Partner, Phase};
 use super::protocol::{Description, SiteRequest, State, consumer_name, decode};
 use super::site::{LocalSite, Snapshot, wall_ms};
 use super::status::{self, Role, StandbyStatus};
@@ -120,7 +121,11 @@ impl Standby {
                 .map_err(failed)?;
         }
         if discards_data && state.phase == Phase::Following {
-            let discarded = self.discard_diverged(&before, &partner).await;
+            let discarded = self
+                .discard_diverged(&before, &partner, &primary.keyspaces)
+                .await;
+            next.partner_ring = primary.ring;
+            changes = definitions::oversplit_removals(&before.ring.keyspaces);
             // Followers need a new epoch to copy into the emptied keyspaces.
             next = next.enter(Phase::Following, None, wall_ms());
             return self
@@ -133,10 +138,15 @@ impl Standby {
     }
 
     /// Empties the mirrors whose source was recovered by force.
-    async fn discard_diverged(&self, before: &Snapshot, primary: &Partner) -> Result<(), Error> {
+    async fn discard_diverged(
+        &self,
+        before: &Snapshot,
+        primary: &Partner,
+        keyspaces: &ByKeyspace<KeyspaceSettings>,
+    ) -> Result<(), Error> {
         let (link, standby) = (&self.links.to(primary), before.ring.cluster);
         let discard = |name: String, local| async move {
-            let Some(&number) = before.state.sources.get(&name) else {
+            let Some(&(number, _)) = keyspaces.get(&name) else {
                 return Ok(None);
             };
             let source = RemoteKeyspace {
@@ -233,7 +243,13 @@ impl Standby {
             (phase, _) if phase.is_source() => return refuse(IS_CHANGING),
             (_, Some(partner)) => partner,
         };
-        if let Ok(primary) = self.links.to(partner).describe().await
+        let description = self.links.to(partner).describe().await;
+        if let Err(Error::Failed(cause)) = &description {
+            return refuse(format!(
+                "the primary may be running; stop it first: {cause}"
+            ));
+        }
+        if let Ok(primary) = description
             && primary.state.consumer() == Some(before.ring.cluster)
         {
             return refuse(

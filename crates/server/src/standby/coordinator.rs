@@ -122,7 +122,7 @@ impl Coordinator<'_> {
             attempt.1.elapsed().as_millis() as u64,
         );
         if matches!(step, Step::Wait | Step::Drain { .. })
-            && let Some((next, changes)) = partner.and_then(|it| adoption(&before, it))
+            && let Some((next, changes)) = partner.and_then(|it| adoption(self.site, &before, it))
         {
             return self.site.store(&before, &next, changes).await;
         }
@@ -255,7 +255,14 @@ impl Coordinator<'_> {
 }
 
 /// Returns the update that adopts the partner's addresses and definitions, if they have changed.
-fn adoption(before: &Snapshot, partner: &Description) -> Option<(State, Vec<KeyspaceChange>)> {
+fn adoption(
+    site: &LocalSite,
+    before: &Snapshot,
+    partner: &Description,
+) -> Option<(State, Vec<KeyspaceChange>)> {
+    if before.has_orphaned_mirror(partner) {
+        return None;
+    }
     let Snapshot { ring, state } = before;
     let (mut next, mut changes) = (state.clone(), Vec::new());
     next.partner
@@ -266,12 +273,7 @@ fn adoption(before: &Snapshot, partner: &Description) -> Option<(State, Vec<Keys
         && partner.state.phase.is_source()
         && partner.state.is_paired_with(ring.cluster)
     {
-        let plan = definitions::plan(
-            &ring.keyspaces,
-            ring.replicas,
-            &state.sources,
-            &partner.keyspaces,
-        );
+        let plan = site.plan(before, partner);
         (next.sources, changes) = (plan.sources, plan.changes);
     }
     let has_changed =

@@ -48,6 +48,14 @@ pub(super) fn removals(table: &Keyspaces) -> Vec<KeyspaceChange> {
         .collect()
 }
 
+/// Returns the changes that drop the mirrors that must have one shard but have several. A mirror
+/// cannot merge them.
+pub(super) fn oversplit_removals(table: &Keyspaces) -> Vec<KeyspaceChange> {
+    let oversplit =
+        covered(table).filter(|(_, it)| it.policy.most() == 1 && !it.shards.beside.is_empty());
+    oversplit.filter_map(|(_, it)| removal(&it.name)).collect()
+}
+
 /// The difference between the keyspaces of two sites.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use rkv_changes::{Endpoint, Error, Transport};
 use rkv_messages::message::{Envelope, Message, RequestId};
@@ -93,8 +94,13 @@ impl Connection {
         let pending = Arc::<PendingCalls>::default();
         transport.start(None, pending.clone());
         let node = transport.connect(address).await;
-        let node =
-            node.map_err(|error| Error::Unavailable(format!("{address}: {}", explain(&error))))?;
+        let node = node.map_err(|error| {
+            let text = format!("{address}: {}", explain(&error));
+            match error {
+                ConnectError::Handshake(_) => Error::Failed(text),
+                _ => Error::Unavailable(text),
+            }
+        })?;
         let peer = Peer {
             name: node.name,
             address: address.to_owned(),
@@ -225,6 +231,7 @@ impl Link {
     }
 
     /// Returns the partner's description. If the current node fails, all are tried in parallel.
+    /// [`Error::Failed`] means that a node is running, but rejects or cannot be understood by this one.
     pub(super) async fn describe(&self) -> Result<Description, Error> {
         if let Ok(reply) = self.call(&SiteRequest::Describe, Bytes::new()).await {
             return decode(&reply);
@@ -236,16 +243,21 @@ impl Link {
                 connection.call(&SiteRequest::Describe, Bytes::new()).await
             })
         };
-        let attempts: Vec<_> = self
+        let mut attempts: FuturesUnordered<_> = self
             .addresses()
             .into_iter()
             .cloned()
             .map(describe)
             .collect();
-        if attempts.is_empty() {
-            return Err(no_address());
+        let mut failure = None;
+        while let Some(result) = attempts.next().await {
+            match result {
+                Ok(reply) => return decode(&reply),
+                Err(_) if matches!(failure, Some(Error::Failed(_))) => {}
+                Err(error) => failure = Some(error),
+            }
         }
-        decode(&futures::future::select_ok(attempts).await?.0)
+        Err(failure.unwrap_or_else(no_address))
     }
 }
 

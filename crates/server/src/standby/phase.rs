@@ -229,6 +229,9 @@ impl<F: Clone> SiteState<F> {
         partner: Option<(Partner, u64)>,
         wall_ms: u64,
     ) -> Self {
+        // A deposed primary may return after this site has found another standby.
+        let is_partner = |cluster| partner.as_ref().is_some_and(|it| it.0.cluster == cluster);
+        let deposed = self.deposed.filter(|cluster| !is_partner(*cluster));
         let (partner, partner_stamp) = partner.unzip();
         let stamp = self.next_stamp(wall_ms);
         SiteState {
@@ -237,6 +240,7 @@ impl<F: Clone> SiteState<F> {
             epoch: stamp,
             partner,
             partner_stamp: partner_stamp.unwrap_or(0),
+            deposed,
             ..Self::initial()
         }
     }

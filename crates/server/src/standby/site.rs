@@ -9,13 +9,14 @@ use rkv_changes::{Error, Transport};
 use rkv_kv::NodeCore;
 use rkv_ring::change_log::{StandbyChange, StandbyRecord};
 use rkv_ring::cluster::AdminRequest;
+use rkv_ring::keyspace::USERS_NAME;
 use rkv_ring::{AdminError, ChangeLogChange, KeyspaceChange, Ring};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::definitions;
 use super::phase::{ByKeyspace, Partner};
-use super::protocol::{State, consumer_name, decode, encode};
+use super::protocol::{Description, State, consumer_name, decode, encode};
 use crate::changes::LocalTransport;
 use crate::raft::Strong;
 
@@ -40,6 +41,14 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
+    /// Returns whether a forced recovery of the primary may have lost a mirrored keyspace.
+    pub(super) fn has_orphaned_mirror(&self, primary: &Description) -> bool {
+        let is_gone = |(name, number): (&String, &u32)| {
+            primary.keyspaces.get(name).is_none_or(|it| it.0 != *number)
+        };
+        primary.ring.0 != self.state.partner_ring.0 && self.state.sources.iter().any(is_gone)
+    }
+
     /// Returns this site as its partner stores it.
     pub(super) fn as_partner(&self) -> Partner {
         let voters = self.ring.members.values().filter(|it| it.status.votes());
@@ -70,6 +79,22 @@ impl LocalSite {
             bytes => decode(bytes)?,
         };
         Ok(Snapshot { ring, state })
+    }
+
+    /// Returns the changes that adopt the primary's definitions, as far as the ring accepts them.
+    pub(super) fn plan(&self, snapshot: &Snapshot, primary: &Description) -> definitions::Plan {
+        let (Snapshot { ring, state }, view) = (snapshot, self.node_core.view());
+        let mut keyspaces = primary.keyspaces.clone();
+        let defers_users = !ring.keyspaces.has_users()
+            && view.peers().any(|node| !view.is_up(node))
+            && keyspaces.remove(USERS_NAME).is_some();
+        let mut plan =
+            definitions::plan(&ring.keyspaces, ring.replicas, &state.sources, &keyspaces);
+        if defers_users {
+            let error = "creating it needs all members of the standby to be up";
+            plan.errors.insert(USERS_NAME.to_owned(), error.to_owned());
+        }
+        plan
     }
 
     /// Stores `next` together with changes of keyspaces, unless `before` is no longer current.

@@ -94,6 +94,9 @@ pub(super) async fn collect(site: &LocalSite, links: &LinkCache) -> Result<Stand
     status.partner_role = description.as_ref().ok().map(|it| role(&it.state.phase));
     status.error = match &description {
         Err(error) => Some(format!("failed to reach the other cluster: {error}")),
+        Ok(other) if snapshot.has_orphaned_mirror(other) => {
+            Some(mirror::MirrorError::Diverged.to_string())
+        }
         Ok(other) if other.state.is_paired_with(ring.cluster) => None,
         Ok(_) if state.phase.is_source() => {
             Some("the other cluster does not follow this one: run `rkv standby drop`".to_owned())
@@ -133,7 +136,7 @@ async fn mirrors(
     let Snapshot { ring, state } = snapshot;
     let (mut sources, mut plan) = (state.sources.clone(), definitions::Plan::default());
     if let Some(primary) = primary {
-        plan = definitions::plan(&ring.keyspaces, ring.replicas, &sources, &primary.keyspaces);
+        plan = site.plan(snapshot, primary);
         sources = primary
             .keyspaces
             .iter()

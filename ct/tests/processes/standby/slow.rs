@@ -18,6 +18,9 @@ fn standby_keeps_its_copy_after_a_forced_recovery_of_the_primary() -> Result<()>
     site.nodes[2].stop()?;
     await_reply(&site.nodes[0], "1", &["SET", "lost", "1"], "OK")?;
     await_reply(standby, "1", &["GET", "lost"], "1")?;
+    site.nodes[0].cli(&["keyspace", "create", "late", "rule=strong"])?;
+    let show = ["keyspace", "show", "late"];
+    eventually("the new keyspace", || standby.cli(&show).is_ok())?;
     site.nodes[..2].iter_mut().try_for_each(|it| it.kill())?;
     site.nodes[2].start()?;
     let primary = &site.nodes[2];
@@ -40,12 +43,14 @@ fn standby_keeps_its_copy_after_a_forced_recovery_of_the_primary() -> Result<()>
     eventually("the follower's error", has_stopped)?;
     expect_failure(standby, &["standby", "switchover"], "recovered by force")?;
     expect(standby, "1", &["MGET", "k", "lost"], "old 1")?;
+    standby.cli(&show)?;
     standby.cli(&[
         "standby",
         "follow",
         &primary.peer_address(),
         "--discard-data",
     ])?;
+    expect_failure(standby, &show, "no_such_keyspace")?;
     await_reply(standby, "1", &["MGET", "k", "lost"], "new ")
 }
 

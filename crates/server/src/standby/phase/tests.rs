@@ -192,6 +192,16 @@ fn promotion_deposes_the_primary_unless_it_has_dropped_or_registered_the_standby
         primary.decide(me, Some(&promoted), 0),
         Step::Enter(Phase::Deposed)
     );
+    for (cluster, deposed) in [(ClusterId(2), Some(me)), (me, None)] {
+        let partner = Partner {
+            cluster,
+            ..standby.partner.clone().unwrap()
+        };
+        assert_eq!(
+            promoted.pair(Phase::Primary, Some((partner, 0)), 0).deposed,
+            deposed
+        );
+    }
     for partner in [None, primary.partner.clone().zip(Some(promoted.stamp))] {
         let later = primary.pair(Phase::Primary, partner, 0);
         assert_eq!(later.decide(me, Some(&promoted), 0), Step::Wait);
