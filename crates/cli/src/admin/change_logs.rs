@@ -14,6 +14,8 @@ const MAX_KEYSPACES: usize = 3;
 /// Returns the title and text of a row for each log, and for each consumer at its worst keyspace.
 pub(super) fn status_rows(logs: &[ChangeLogReport]) -> Vec<(&'static str, String)> {
     let mut sorted = Vec::from_iter(logs);
+    // A standby may report a lag without keeping a log.
+    sorted.retain(|it| it.bytes.is_some() || it.error.is_some());
     sorted.sort_by_key(|it| {
         Reverse((
             it.error.is_some(),
@@ -22,9 +24,9 @@ pub(super) fn status_rows(logs: &[ChangeLogReport]) -> Vec<(&'static str, String
             it.retention_s,
         ))
     });
-    let first = sorted.into_iter().take(MAX_KEYSPACES);
+    let first = sorted.iter().take(MAX_KEYSPACES);
     let mut rows = Vec::from_iter(first.map(|log| ("Change log", log_row(log))));
-    if let more @ 1.. = logs.len().saturating_sub(MAX_KEYSPACES) {
+    if let more @ 1.. = sorted.len().saturating_sub(MAX_KEYSPACES) {
         let text = format!("and {more} more: rkv --json status lists all");
         rows.push(("Change log", text));
     }
