@@ -46,7 +46,8 @@ impl Replica {
         }
         self.snapshot_receiver.discard(&mut self.write_queue);
         let map = &self.state.prefix_map;
-        let has_lost_changes = self.state.shard.retention.is_some() && map.overlaps_changes(loss);
+        let has_lost_changes =
+            self.state.change_bytes(self.raft.group_id()) > 0 && map.overlaps_changes(loss);
         // A single state is stored with the metadata, whose loss is that of the whole store.
         if self.raft.last() == 0
             || self.state.is_in_memory()
@@ -57,6 +58,12 @@ impl Replica {
         // A sole replica keeps serving its other keys, and the range stays unreadable.
         if self.raft.has_other_voter() {
             self.lose_state(loss.cause.clone(), env);
+        } else if self.state.applied.keys == 0
+            && self.state.shard.mirror.is_writable()
+            && !has_lost_changes
+        {
+            // A new group has lost nothing, and must not block the repair of the node's others.
+            return true;
         }
         match self.raft.has_left() {
             true => self.is_written(),

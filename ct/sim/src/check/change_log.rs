@@ -30,6 +30,13 @@ pub(crate) struct CommittedWrites {
     pub(crate) writes: Vec<Write>,
 }
 
+/// The committed writes of a group, in log order.
+pub(crate) struct GroupWrites {
+    pub(crate) entries: Vec<CommittedWrites>,
+    /// The number of entries that were compacted before any replica was seen to have them.
+    pub(crate) unobserved: usize,
+}
+
 /// The items that a reader has received without a gap.
 pub(crate) struct Span<T> {
     after: Position,
@@ -116,11 +123,7 @@ fn contents(record: &Record) -> RecordContents {
 impl SiteHistory {
     /// Checks the observations against the entries of each group. Those committed before
     /// `complete_ms` must have been delivered, unless the reader was told of a gap.
-    pub(crate) fn check(
-        &self,
-        groups: &[Vec<CommittedWrites>],
-        complete_ms: u64,
-    ) -> Result<(), String> {
+    pub(crate) fn check(&self, groups: &[GroupWrites], complete_ms: u64) -> Result<(), String> {
         self.check_records(groups, complete_ms)?;
         for span in &self.changes {
             span.check_order(|change| change.position)?;
@@ -133,11 +136,7 @@ impl SiteHistory {
             .try_for_each(|sample| self.check_mirror(sample))
     }
 
-    fn check_records(
-        &self,
-        groups: &[Vec<CommittedWrites>],
-        complete_ms: u64,
-    ) -> Result<(), String> {
+    fn check_records(&self, groups: &[GroupWrites], complete_ms: u64) -> Result<(), String> {
         let mut delivered = Vec::new();
         for span in &self.records {
             span.check_order(|record| record.position)?;
@@ -149,7 +148,7 @@ impl SiteHistory {
             );
         }
         let mut unmatched = delivered.clone();
-        for entries in groups {
+        for GroupWrites { entries, .. } in groups {
             let mut in_order = delivered.iter();
             for entry in entries {
                 let is_same =
@@ -178,7 +177,7 @@ impl SiteHistory {
                 }
             }
         }
-        match unmatched.first() {
+        match unmatched.get(groups.iter().map(|it| it.unobserved).sum::<usize>()) {
             Some(record) => Err(format!(
                 "30 changes: {record:?} is repeated or was never committed"
             )),

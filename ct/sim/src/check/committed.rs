@@ -10,7 +10,7 @@ use rkv_raft::{CommandId, Content, Entry, GroupId, Message, Position, Proposal, 
 use rkv_ring::NodeName;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::change_log::CommittedWrites;
+use super::change_log::{CommittedWrites, GroupWrites};
 
 /// The committed log of one group, merged from all its replicas.
 #[derive(Default)]
@@ -50,13 +50,18 @@ impl Committed {
     }
 
     /// Returns the writes of each group of a keyspace.
-    pub(super) fn writes(&self, keyspace: u32) -> Vec<Vec<CommittedWrites>> {
+    pub(super) fn writes(&self, keyspace: u32) -> Vec<GroupWrites> {
         let logs = self
             .logs
             .iter()
             .filter(|(group, _)| group.number >> 32 == u64::from(keyspace));
-        logs.map(|(_, log)| log.writes.values().cloned().collect())
-            .collect()
+        logs.map(|(_, log)| GroupWrites {
+            entries: log.writes.values().cloned().collect(),
+            unobserved: (2..*log.entries.keys().last().unwrap_or(&0))
+                .filter(|index| !log.entries.contains_key(index))
+                .count(),
+        })
+        .collect()
     }
 
     /// Checks a replica's newly committed entries and its state after a step.

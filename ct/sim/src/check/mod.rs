@@ -232,7 +232,7 @@ impl Observer {
     }
 
     /// Returns the committed writes of each group of a keyspace, in log order.
-    pub(crate) fn committed_writes(&self, keyspace: u32) -> Vec<Vec<change_log::CommittedWrites>> {
+    pub(crate) fn committed_writes(&self, keyspace: u32) -> Vec<change_log::GroupWrites> {
         self.committed.writes(keyspace)
     }
 

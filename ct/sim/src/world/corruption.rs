@@ -173,6 +173,10 @@ impl World {
         let last = (first + self.rng.random_range(0..SLOTS / 2)).min(SLOTS - 1);
         let (start, end) = match space {
             Space::Log => (vec![space as u8].into(), vec![space as u8 + 1].into()),
+            // The change log follows the last slot.
+            _ if self.options.changes && service == RAFT_SERVICE && first % 3 == 0 => {
+                StoreKey::range(space, service, last..=u16::MAX - 1)
+            }
             _ => StoreKey::range(space, service, first..=last),
         };
         self.note_storage_fault(node, what);
