@@ -751,7 +751,7 @@ mod tests {
     fn reference_says_what_changing_each_key_does() {
         let text = std::fs::read_to_string(workspace("README.md")).unwrap();
         let (_, section) = text.split_once("\n## Change a setting\n").unwrap();
-        let (section, _) = section.split_once("\n## ").unwrap();
+        let section = section.split("\n## ").next().unwrap();
         let cells = section.lines().filter_map(|line| line.split('|').nth(1));
         let listed: Vec<&str> = cells.flat_map(|cell| cell.split('`')).collect();
         for key in KEYS {
