@@ -86,7 +86,13 @@ impl MirrorState {
         self.is_mirror() && self.exact_from.is_none_or(|end| self.position < end)
     }
 
-    /// Returns whether the data is partial, and must not be read.
+    /// Returns whether the shard's own consumers must not copy it. The intermediate states of a
+    /// restore would pass for the keyspace's latest one.
+    pub fn is_partial(&self) -> bool {
+        self.is_incomplete() || self.role == Role::Restoring
+    }
+
+    /// Returns whether the data must not be read.
     pub fn is_loading(&self) -> bool {
         self.is_incomplete() || self.flushing.is_some()
     }

@@ -38,9 +38,9 @@ impl Source {
     /// Fails while the keyspace cannot be copied.
     pub(super) fn of(status: &Status) -> Result<Source, MirrorError> {
         status.shards.iter().try_for_each(check_upgraded)?;
-        if status.states().any(|state| state.is_incomplete()) {
+        if status.states().any(|state| state.is_partial()) {
             return Err(MirrorError::unavailable(
-                "the source keyspace is still being loaded",
+                "the source keyspace is still being loaded or restored",
             ));
         }
         let clock = |shard: &ShardStatus| ShardClock {

@@ -173,7 +173,7 @@ impl Replica {
         self.apply_outcome(outcome, batch, env);
         if let Some(mirror) = mirror {
             let before = std::mem::replace(&mut self.state.shard.mirror, *mirror);
-            let is_partial = before.is_incomplete() || mirror.is_incomplete();
+            let is_partial = before.is_partial() || mirror.is_partial();
             if is_partial {
                 self.state.skip_changes();
             }

@@ -1,5 +1,6 @@
 //! The contents, retention and bounds of the change log. `rkv-sim --changes` adds random faults.
 
+use rkv_changes::mirror::{self, Mirror, Source};
 use rkv_changes::{Error, KeyFilter, Position, Status};
 use rkv_groups::Event;
 
@@ -197,4 +198,20 @@ fn forced_recovery_starts_a_new_timeline() {
     };
     site.write("set a 1");
     assert_eq!(changes(&site, &mut oldest).unwrap(), ["put a=1"]);
+}
+
+#[test]
+fn consumers_cannot_copy_an_unfinished_restore() {
+    let ([site], start) = (sites(6, [None]), Position::at_ms(1));
+    let mut restore = wait(Mirror::begin(&site.keyspace, &Source::default(), start)).unwrap();
+    wait(restore.end_base(&site.keyspace, start)).unwrap();
+    let mut position = latest(&site);
+    assert!(wait(mirror::describe(&site.keyspace)).is_err());
+    assert!(wait(site.reader().scan("".into())).is_err());
+    wait(restore.finish(&site.keyspace)).unwrap();
+    assert!(matches!(
+        changes(&site, &mut position),
+        Err(Error::Compacted { .. })
+    ));
+    assert!(wait(mirror::describe(&site.keyspace)).is_ok());
 }

@@ -190,7 +190,7 @@ impl ChangeReads {
                     read_records(&rows.map_err(read_failed)?, &read, view.frontier)
                 });
             }
-            Op::Scan(_) if state.shard.mirror.is_incomplete() => Err(Error::Unavailable(
+            Op::Scan(_) if state.shard.mirror.is_partial() => Err(Error::Unavailable(
                 "the keyspace is still being loaded".to_owned(),
             )),
             Op::Scan(cursor) => {
