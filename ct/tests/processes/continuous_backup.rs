@@ -249,6 +249,48 @@ fn time_in_a_gap_is_refused_and_a_dropped_keyspace_is_restored() -> Result<()> {
 }
 
 #[test]
+fn keyspace_that_splits_after_its_base_is_restored() -> Result<()> {
+    let site = Site::start(1, &[])?;
+    let node = &site.cluster.nodes[0];
+    expect(&mut connect(node, "strong")?, "SET state before", "OK")?;
+    await_backup(node)?;
+    expect(&mut connect(node, "strong")?, "MSET a 1 b 2 c 3 d 4", "OK")?;
+    node.cli(&["keyspace", "set", "strong", "shards=4"])?;
+    let is_split = |path| {
+        node.document(path)
+            .is_ok_and(|it| it["shards"][1].is_object())
+    };
+    eventually("the split", || is_split("keyspaces/strong"))?;
+    expect(
+        &mut site.copy_at("strong", await_backup(node)?)?,
+        "GET state",
+        "before",
+    )?;
+    eventually("the split of the copy", || is_split("keyspaces/copy"))
+}
+
+#[test]
+#[ignore = "takes most of a minute"]
+fn base_that_loses_its_parts_is_replaced() -> Result<()> {
+    let site = Site::start(1, &[])?;
+    let node = &site.cluster.nodes[0];
+    expect(&mut connect(node, "strong")?, "SET state before", "OK")?;
+    await_backup(node)?;
+    for chain in fs::read_dir(format!("{}/chains", site.url))? {
+        let entries = fs::read_dir(chain?.path().join("bases"))?.flatten();
+        entries
+            .map(|it| it.path())
+            .filter(|it| it.is_dir())
+            .try_for_each(fs::remove_dir_all)?;
+    }
+    let restore = || site.copy_at("strong", await_backup(node)?);
+    let mut copy = (0..20)
+        .find_map(|_| restore().ok())
+        .context("no new base")?;
+    expect(&mut copy, "GET state", "before")
+}
+
+#[test]
 #[ignore = "takes half a minute"]
 fn wrong_clock_leaves_a_gap_and_a_restart_does_not() -> Result<()> {
     const DAY_MS: u64 = 86_400_000;

@@ -10,10 +10,10 @@ use super::health::{Job, RETRY_DELAY};
 use super::{Interruption, OBJECT_BYTES, Uploader};
 use crate::chain::BaseManifest;
 use crate::names::{BaseId, ChainId, ScanId};
-use crate::object;
+use crate::{BackupError, object};
 
 /// Maximum time between two checks that the store has the chain and a recent base.
-const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Copies a base whenever the chain has no recent one.
 pub(super) async fn keep_recent(uploader: &Uploader, id: &ChainId) -> Interruption {
@@ -22,7 +22,12 @@ pub(super) async fn keep_recent(uploader: &Uploader, id: &ChainId) -> Interrupti
         let Some(chain) = newest.filter(|it| it.id == *id) else {
             return Interruption::Replaced;
         };
-        let ends = chain.head.zip(chain.bases.last());
+        let mut ends = chain.head.zip(chain.bases.last());
+        if let Some((_, base)) = ends
+            && !is_usable(uploader, id, base).await
+        {
+            ends = None;
+        }
         let age_ms = ends.map(|(head, base)| head.through.ms.saturating_sub(base.end.ms));
         if age_ms.is_none_or(|it| Duration::from_millis(it) >= uploader.base_interval) {
             if age_ms.is_none_or(|it| Duration::from_millis(it) >= 2 * uploader.base_interval) {
@@ -36,6 +41,27 @@ pub(super) async fn keep_recent(uploader: &Uploader, id: &ChainId) -> Interrupti
         uploader.health.record(Job::Coverage, Ok::<_, &str>(()));
         sleep(CHECK_INTERVAL.min(uploader.base_interval / 4)).await;
     }
+}
+
+/// Returns whether a base has all its objects, and can be restored into the keyspace's shards.
+async fn is_usable(uploader: &Uploader, chain: &ChainId, base: &BaseId) -> bool {
+    let (store, health) = (&uploader.store, &uploader.health);
+    let source = health
+        .retry(Job::Bases, || mirror::describe(&uploader.transport))
+        .await;
+    let check = || async {
+        let manifest: BaseManifest =
+            match object::read(store, &chain.base(base), object::decode_json).await {
+                Err(error) if error.is_damage() => return Ok(false),
+                result => result?.0,
+            };
+        let parts = store.list(&chain.parts(base.scan)).await?.objects;
+        Ok::<_, BackupError>(
+            parts.len() >= manifest.parts as usize
+                && manifest.source.needs_single_shard == source.needs_single_shard,
+        )
+    };
+    health.retry(Job::Bases, check).await
 }
 
 async fn copy(uploader: &Uploader, chain: &ChainId) {

@@ -160,7 +160,7 @@ fn is_complete(status: &StandbyStatus, role: Role) -> Result<bool, Failure> {
         }
         _ => {
             "the switchover was abandoned and the roles are unchanged. Each cluster must reach the \
-             other: see `rkv standby status` and the logs of both"
+             other, and have no unfinished restore or import: see `rkv status` on both"
         }
     };
     Err(Failure::new(Kind::Refused, "abandoned", text))

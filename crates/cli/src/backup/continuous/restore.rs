@@ -21,6 +21,9 @@ use crate::failure::{Failure, Kind};
 use crate::output::Output;
 use crate::{Global, Outcome};
 
+/// The property that lets a keyspace split.
+const SHARDS: &str = "shards";
+
 /// The parameters of a restore.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RestoreOptions<'a> {
@@ -192,12 +195,16 @@ impl Restore<'_> {
             };
             jobs.push((definition, plan, treatment));
         }
-        for (definition, ..) in jobs.iter().filter(|it| it.2 == Treatment::Create) {
+        for (definition, plan, _) in jobs.iter().filter(|it| it.2 == Treatment::Create) {
             let Definition {
                 name,
                 mut properties,
                 ..
             } = definition.clone();
+            if plan.as_ref().is_some_and(Plan::needs_single_shard) {
+                // The base is older than this property, which is set after the restore.
+                properties.remove(SHARDS);
+            }
             properties.insert("rule".to_owned(), "strong".to_owned());
             self.node.post(
                 "/v1/keyspaces/create",
@@ -290,7 +297,9 @@ impl Restore<'_> {
             && treatment != Treatment::Create
             && self.status(name).await?.shards.len() > 1
         {
-            return refuse("the backup needs a keyspace with one shard: use --as");
+            return refuse(
+                "the backup of that time needs one shard: use --as, or drop the keyspace first",
+            );
         }
         let (at_ms, replaces) = (self.options.at_ms, treatment == Treatment::Replace);
         if replaces && at_ms.is_some() && at_ms < target.expiring_before_ms {
@@ -360,6 +369,16 @@ impl Restore<'_> {
             }
         };
         restore_properties(self.node, name, &keyspace.properties)?;
+        let mut properties = keyspace.properties.clone();
+        properties.retain(|property, _| property == SHARDS && treatment == Treatment::Create);
+        if !properties.is_empty() {
+            let request = KeyspaceRequest {
+                name: name.clone(),
+                properties,
+            };
+            self.node
+                .post("/v1/keyspaces/set", &request, RESPONSE_TIMEOUT)?;
+        }
         Ok(keys)
     }
 }
