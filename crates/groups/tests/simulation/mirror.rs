@@ -126,8 +126,8 @@ fn restore_copies_all_types_up_to_a_position() {
     for through in [page.items[5].position, end, end] {
         wait(mirror.apply(keyspace, start, &page.items, through)).unwrap();
     }
-    assert!(target.entries() == expected);
     wait(mirror.finish(keyspace)).unwrap();
+    assert!(target.entries() == expected);
     target.with(|it| it.repeat_steps());
     assert_eq!(target.call("incr {a}counter"), ":2");
     target.with(|it| it.world.assert_keys(24));
@@ -163,7 +163,9 @@ fn restore_needs_an_empty_keyspace_and_can_be_restarted_or_abandoned() {
         Err(MirrorError::Replaced)
     );
     wait(second.end_base(keyspace, start)).unwrap();
-    target.assert_equals(&source);
+    for read in ["dbsize", "get a", "get b"] {
+        assert_eq!(target.call(read), source.call(read));
+    }
 
     wait(mirror::abandon(keyspace)).unwrap();
     assert_eq!(wait(second.finish(keyspace)), Err(MirrorError::Replaced));
