@@ -250,7 +250,7 @@ impl Shared {
     }
 
     /// Runs one ordinary compaction, and schedules another if it changed anything.
-    fn compact_levels(&self) -> Result<(), Error> {
+    pub(super) fn compact_levels(&self) -> Result<(), Error> {
         let is_full_running = self.compactions.upper.lock();
         let version = self.tree.current_version().id();
         let result = if !*is_full_running {

@@ -51,6 +51,8 @@ fn puts(count: u32, value_bytes: usize) -> Vec<Change> {
 
 /// Starts a burst that does not end by itself, and adds `runs` runs of `changes` during it.
 fn burst(lsm: &Lsm, runs: usize, changes: &[Change]) {
+    // A compaction that counts the tables just before the last run that it needs would not wait.
+    let _compaction = lsm.shared.compactions.upper.lock();
     (lsm.shared.compactions).extend_burst(Duration::from_secs(3_600));
     for _ in 0..runs {
         let _writing = lsm.shared.writing.lock();
@@ -144,6 +146,7 @@ fn level_0_is_compacted_when_the_burst_ends() {
     ingest(&lsm, &puts(250, 1_000)).unwrap();
     eventually(|| lsm.shared.tree.l0_run_count() == 0);
     burst(&lsm, 12, &puts(2, 8));
+    lsm.shared.compact_levels().unwrap();
     assert_eq!(lsm.shared.tree.l0_run_count(), 12);
     lsm.shared.compactions.extend_burst(Duration::ZERO);
     eventually(|| lsm.shared.tree.l0_run_count() == 0);
