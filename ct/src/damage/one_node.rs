@@ -1,5 +1,8 @@
 //! A case on a single node: it serves correct data or names the damaged file, and a salvage then
 //! recovers every key that it does not list.
+//!
+//! The same must hold after a scrub and a restart. If the node refuses to start, its store must be
+//! unchanged. Its writes are synced before the fault.
 
 use std::path::Path;
 

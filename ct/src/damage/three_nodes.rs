@@ -1,4 +1,10 @@
 //! A case on three nodes: all replies are correct throughout, and the damaged node repairs itself.
+//!
+//! Clients read the keys and increment counters through every node. Only the damaged node may
+//! refuse or close connections and reply `LOADING`. In half of the cases it is told to take over
+//! all Raft groups. It is whole when there is no alarm, it votes in every group, its vnodes equal
+//! their peers and a second scrub is clean. Some keys of database 0 are read only then, so that
+//! read repair cannot hide a gap.
 
 use std::time::Duration;
 

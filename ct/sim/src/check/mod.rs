@@ -30,6 +30,13 @@
 //! | [`writable`] | 25: both sides of a partition accept increments and siblings |
 //! | [`coverage_calls`] | 25: a coverage call returns each key exactly once |
 //! | [`departed`] | 26: no element is consumed for a client that has gone |
+//! | [`replica_changes`] | 27: reads see acknowledged writes while n changes |
+//! | [`round_trips`] | 28: a node that cannot reach a majority stops reporting one |
+//! | [`one_cluster`] | nodes that list each other as seeds never serve as two clusters |
+//! | `change_log` | 30 to 34: readers and mirrors get exactly the committed changes |
+//!
+//! In runs with only clock faults, `world/clocks.rs` also checks that no log time is more than 5 s
+//! ahead of true time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

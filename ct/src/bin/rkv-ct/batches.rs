@@ -1,4 +1,6 @@
 //! Measures the Rust client's `put_many`, `update` and `scan` on three nodes.
+//!
+//! Fails if a batch costs more than a third of the CPU time of sequential puts.
 
 use std::cell::Cell;
 use std::process::{Command, ExitCode};
