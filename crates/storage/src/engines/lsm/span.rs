@@ -80,6 +80,8 @@ mod tests {
     fn span_passes_a_bounded_number_of_tombstones() {
         let dir = tempfile::tempdir().unwrap();
         let lsm = Lsm::create(&dir.path().join("lsm"), MemoryLimits::default()).unwrap();
+        // This many tombstones start a full compaction, which would remove them.
+        let _full = lsm.shared.compactions.full.lock();
         let (mut puts, mut deletes) = (Batch::default(), Batch::default());
         let entry = |n| (key(1, n), noise(n, if n == 0 { 20_000 } else { 8 }));
         (0..=5_001)

@@ -12,6 +12,14 @@ fn subject() -> Subject {
     subject
 }
 
+/// Runs `step` while no ordinary compaction runs. The one that follows an open may start at any
+/// time, and would repair a deleted or truncated table before the test finds it.
+fn without_compactions(subject: &mut Subject, step: impl FnOnce(&mut Subject)) {
+    let shared = subject.shared();
+    let _upper = shared.compactions.upper.lock();
+    step(subject);
+}
+
 /// Returns a key whose current value is in a blob file, with that file and the value's offset.
 fn current_blob(subject: &Subject) -> (Bytes, PathBuf, u64) {
     let shared = subject.shared();
@@ -109,8 +117,10 @@ fn damaged_index_filter_and_footer_lose_nothing() {
     let (path, data_bytes) = (table.path.to_path_buf(), table.metadata.file_size);
     drop(table);
     let file = OpenOptions::new().write(true).open(path).unwrap();
-    file.set_len(data_bytes).unwrap();
-    assert!(!subject.read_all(false).is_empty());
+    without_compactions(&mut subject, |subject| {
+        file.set_len(data_bytes).unwrap();
+        assert!(!subject.read_all(false).is_empty());
+    });
     subject.recover();
     assert!(subject.acknowledged.is_empty());
     subject.check_whole();
@@ -142,10 +152,12 @@ fn deleted_files_are_restored_from_their_descriptors() {
     let mut subject = subject();
     subject.read_all(false);
     let (_, blob, _) = current_blob(&subject);
-    for path in [subject.paths().swap_remove(2), blob] {
-        fs::remove_file(path).unwrap();
-    }
-    assert_eq!(subject.scrub().len(), 2);
+    without_compactions(&mut subject, |subject| {
+        for path in [subject.paths().swap_remove(2), blob] {
+            fs::remove_file(path).unwrap();
+        }
+        assert_eq!(subject.scrub().len(), 2);
+    });
     subject.recover();
     assert!(subject.acknowledged.is_empty());
     subject.check_whole();
@@ -165,11 +177,13 @@ fn deleted_or_truncated_file_loses_its_keys() {
                 .into_iter()
                 .find(|it| it.path() == path);
             subject.shared().close_descriptor(id.unwrap().id());
-            match length {
-                None => fs::remove_file(path).unwrap(),
-                Some(length) => fs::write(&path, &fs::read(&path).unwrap()[..length]).unwrap(),
-            }
-            assert_eq!(subject.scrub().len(), 1);
+            without_compactions(&mut subject, |subject| {
+                match length {
+                    None => fs::remove_file(path).unwrap(),
+                    Some(length) => fs::write(&path, &fs::read(&path).unwrap()[..length]).unwrap(),
+                }
+                assert_eq!(subject.scrub().len(), 1);
+            });
             subject.recover();
             assert!(subject.missing_keys() > 0);
             subject.reopen().unwrap();
