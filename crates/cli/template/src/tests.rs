@@ -17,23 +17,24 @@ async fn start_cluster(dir: &Path) -> TestResult<Vec<NodeHandle>> {
             .set("ring.partitions", 8);
         let node = crate::program().start(config).await?;
         if let Some(first) = nodes.first() {
-            node.join(first.peer_address()).await?;
+            retry(async || node.join(first.peer_address()).await).await?;
         }
         nodes.push(node);
     }
     let plan = nodes[0].plan().await?.ok_or("no join is staged")?;
-    nodes[0].commit(&plan).await?;
+    retry(async || nodes[0].commit(&plan).await).await?;
     for node in &nodes {
         node.wait_settled(TIMEOUT).await?;
     }
     Ok(nodes)
 }
 
-/// Repeats a read that fails, as it may during an election.
-async fn retry<T>(read: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, ClientError> {
+/// Repeats a request that fails, as it may during an election or while a node is slow. Only for
+/// requests that are safe to repeat, unlike a transfer.
+async fn retry<T, E>(request: impl AsyncFn() -> Result<T, E>) -> Result<T, E> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let result = read().await;
+        let result = request().await;
         if result.is_ok() || Instant::now() > deadline {
             return result;
         }
