@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Output, Stdio};
 use std::sync::{OnceLock, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
@@ -25,6 +25,9 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeout of HTTP requests that a node answers immediately.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a command is repeated while it is refused because of an unreachable node.
+const SUSPICION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a node may take to start, and a command line to exit.
 pub(crate) const PROCESS_TIMEOUT: Duration = Duration::from_secs(300);
@@ -384,7 +387,15 @@ impl Node {
 
     /// Pauses the process with SIGSTOP. The kernel still accepts data on its sockets.
     pub fn pause(&self) -> Result<()> {
-        self.signal(Signal::SIGSTOP)
+        self.signal(Signal::SIGSTOP)?;
+        // The other threads keep serving until one has been scheduled to take the signal.
+        let path = format!("/proc/{}/status", self.pid()?);
+        eventually("the process to pause", || {
+            let status = std::fs::read_to_string(&path).unwrap_or_default();
+            !["(running)", "(sleeping)", "(disk sleep)"]
+                .iter()
+                .any(|state| status.contains(state))
+        })
     }
 
     /// Resumes the process with SIGCONT.
@@ -411,8 +422,19 @@ impl Node {
     }
 
     /// Runs the command line with `--json` and returns its output. Fails if the exit code is not 0.
+    ///
+    /// A busy host can make a live node seem unreachable. A command that is refused for that reason
+    /// has changed nothing, and is repeated for a while.
     pub fn cli(&self, args: &[&str]) -> Result<Value> {
-        let (status, document) = self.cli_raw(args)?;
+        let started_at = Instant::now();
+        let (mut status, mut document) = self.cli_raw(args)?;
+        while document["error"]["reason"] == "not_reachable"
+            && document["error"]["maybe_applied"] == false
+            && started_at.elapsed() < SUSPICION_TIMEOUT
+        {
+            std::thread::sleep(Duration::from_millis(200));
+            (status, document) = self.cli_raw(args)?;
+        }
         ensure!(
             status == Some(0),
             "rkv {args:?} exited with {status:?}: {document}"
@@ -420,7 +442,7 @@ impl Node {
         Ok(document)
     }
 
-    /// Like [`Node::cli`], but returns the exit code too and accepts any.
+    /// Like [`Node::cli`], but runs once, returns the exit code too and accepts any.
     pub fn cli_raw(&self, args: &[&str]) -> Result<(Option<i32>, Value)> {
         self.asked().cli_raw(args)
     }

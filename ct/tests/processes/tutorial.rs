@@ -20,7 +20,11 @@ use tempfile::TempDir;
 const PORTS: [[u16; 3]; 3] = [[6379, 8199, 8198], [6479, 8299, 8298], [6579, 8399, 8398]];
 
 /// Selects the program under test, and the output that redis-cli prints on a terminal.
-const SETUP: &str = r#"PATH=$PWD:$PATH; redis-cli() { command redis-cli --no-raw "$@"; }"#;
+///
+/// `kill -9` waits for the exit, which a slow disk delays. Otherwise bash could report it in the
+/// output of a later command, and the data directory could still be locked at the restart.
+const SETUP: &str = r#"PATH=$PWD:$PATH; redis-cli() { command redis-cli --no-raw "$@"; }
+kill() { builtin kill "$@" && if [[ $1 == -9 ]]; then wait "$2" || true; fi; } 2>/dev/null"#;
 
 /// A bash process in a temporary directory. Dropping it kills its background jobs too.
 struct Shell {
@@ -137,8 +141,10 @@ fn tutorial_commands_print_the_documented_output() -> Result<()> {
             if (has_succeeded || may_repeat) && matches(expected, &output) {
                 break;
             }
+            // A busy host can make a live node seem unreachable.
+            let is_refused = !has_succeeded && output.contains("does not answer: check that it");
             ensure!(
-                may_repeat && Instant::now() < deadline,
+                (may_repeat || is_refused) && Instant::now() < deadline,
                 "`{command}` should succeed and print:\n{expected}\nIt printed:\n{output}"
             );
             std::thread::sleep(Duration::from_millis(250));

@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
+use rkv_ct::damage::operator::retry;
 use rkv_ct::processes::{Node, Redis, Reply, eventually};
 use rkv_ct::sentinel::{MASTER_NAME, SentinelCluster};
 
@@ -121,7 +122,8 @@ fn switchovers_under_load_lose_no_write_and_never_fork_the_history() -> Result<(
     let mut sites = [SentinelCluster::start()?, SentinelCluster::start()?];
     let [primary, standby] = sites.each_ref().map(|it| &it.processes.nodes[0]);
     primary.cli(&["keyspace", "create", "redis-0", "rule=strong", "shards=2"])?;
-    standby.cli(&["standby", "follow", &primary.peer_address()])?;
+    // The command is refused while a member of either cluster is suspected.
+    retry(|| standby.cli(&["standby", "follow", &primary.peer_address()]))?;
     for site in &sites {
         let can_stop = || {
             site.processes.nodes[0]
