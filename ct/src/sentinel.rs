@@ -1,5 +1,6 @@
 //! Clusters in standalone mode, and the questions that Sentinel clients ask them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -11,6 +12,22 @@ use crate::processes::{Node, NodeOptions, Processes, Redis, Reply, eventually, f
 pub const MASTER_NAME: &str = "mymaster";
 /// Longer than a Sentinel waits for a master.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of times that a disturbed scenario is repeated.
+const MAX_REPEATS: usize = 3;
+
+/// Counts the logged suspicions, lagging peers, and elections after the first of each Raft group.
+pub(crate) fn count_disturbances(nodes: &[Node]) -> Result<usize> {
+    let (mut count, mut groups) = (0, BTreeSet::new());
+    for node in nodes {
+        for line in std::fs::read_to_string(node.log())?.lines() {
+            count += usize::from(match line.split_once("became the leader of a Raft group") {
+                Some((_, group)) => !groups.insert(group.to_owned()),
+                None => line.contains("seems to be down") || line.contains("a peer is lagging"),
+            });
+        }
+    }
+    Ok(count)
+}
 
 /// Three joined nodes in standalone mode, with the default failure detector.
 pub struct SentinelCluster {
@@ -52,6 +69,21 @@ impl SentinelCluster {
         }
         processes.join()?;
         Ok(SentinelCluster { processes, ports })
+    }
+
+    /// Runs a scenario whose guarantees hold only while all nodes respond and the leaders stay. If it
+    /// fails and the logs show that they did not, repeats it on a new cluster.
+    pub fn run_undisturbed(scenario: impl Fn(&mut SentinelCluster) -> Result<()>) -> Result<()> {
+        for _ in 0..MAX_REPEATS {
+            let mut cluster = SentinelCluster::start()?;
+            match scenario(&mut cluster) {
+                Err(error) if count_disturbances(&cluster.processes.nodes)? > 0 => {
+                    eprintln!("repeating a disturbed scenario: {error:#}");
+                }
+                result => return result,
+            }
+        }
+        scenario(&mut SentinelCluster::start()?)
     }
 
     /// Returns the master that the Sentinel of `node` names.

@@ -15,7 +15,7 @@ use self::client::{Client, is_closed};
 use self::steps::{CONNECTIONS, Step, Steps};
 use super::value::Value;
 use crate::processes::{Node, eventually};
-use crate::sentinel::SentinelCluster;
+use crate::sentinel::{SentinelCluster, count_disturbances};
 
 const STEPS_PER_EPISODE: usize = 400;
 /// A run ends after this many episodes with differences.
@@ -37,7 +37,7 @@ pub struct Report {
     pub messages: u64,
     /// Transfers of leadership between two steps.
     pub leader_changes: u64,
-    /// Episodes that differed after an unplanned election, which may abort a transaction.
+    /// Episodes that differed after an unplanned election or a stall of a node.
     pub interrupted: u64,
     /// The last steps of each episode that differed otherwise.
     pub failures: Vec<String>,
@@ -51,7 +51,7 @@ impl fmt::Display for Report {
         write!(
             f,
             "compared {} commands and {} messages across {} leader changes\n\
-             episodes interrupted by an election: {}\nepisodes with differences: {}",
+             episodes interrupted by an election or a stall: {}\nepisodes with differences: {}",
             self.commands,
             self.messages,
             self.leader_changes,
@@ -75,7 +75,9 @@ pub fn run(
     for seed in first_seed.. {
         let mut episode = Episode::start(redis, nodes, seed)?;
         if let Err(error) = episode.run(&mut report) {
-            if leadership(nodes)? == episode.leadership {
+            if leadership(nodes)? == episode.leadership
+                && count_disturbances(nodes)? == episode.disturbances
+            {
                 let shown = episode.history.len().saturating_sub(SHOWN_STEPS);
                 let steps = episode.history[shown..].join("\n  ");
                 (report.failures).push(format!("seed {seed}:\n  {steps}\n  {error:#}"));
@@ -206,6 +208,8 @@ struct Episode<'a> {
     connections: Vec<Connection>,
     /// See [`leadership`].
     leadership: (usize, u64),
+    /// The result of [`count_disturbances`] when that leadership was observed.
+    disturbances: usize,
     history: Vec<String>,
 }
 
@@ -235,6 +239,7 @@ impl<'a> Episode<'a> {
             control,
             connections: Vec::new(),
             leadership: leadership(nodes)?,
+            disturbances: count_disturbances(nodes)?,
             history: Vec::new(),
         };
         for number in 0..CONNECTIONS {
@@ -359,6 +364,7 @@ impl<'a> Episode<'a> {
             node.cli(&["raft", "elect", "redis-0", &node.name]).is_ok()
         })?;
         self.leadership = leadership(self.nodes)?;
+        self.disturbances = count_disturbances(self.nodes)?;
         // The change aborts the transactions of watching clients, which DIFFERENCES.md lists.
         for connection in &mut self.connections {
             connection.must_unwatch = true;

@@ -256,7 +256,12 @@ impl Peers {
             let query = open.lock().remove(&number);
             if let Some(query) = query {
                 if within >= DELIVERY_TIMEOUT {
-                    lagging.lock().extend(query.missing);
+                    for node in query.missing {
+                        let is_new = lagging.lock().insert(node.clone());
+                        if is_new {
+                            tracing::info!(%node, "a peer is lagging; Pub/Sub does not wait for it");
+                        }
+                    }
                 }
                 (query.done)(query.count, query.texts);
             }
