@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use rkv_ct::damage::operator::retry;
 use rkv_ct::processes::{Processes, Redis, Reply, eventually, set_all};
 use rkv_ct::sentinel::SentinelCluster;
 
@@ -50,8 +51,17 @@ fn only_a_change_of_a_watched_key_aborts_the_transaction() -> Result<()> {
         write_other_keys(other)
     })?);
     ensure!(!commits_after(&|client, other| {
-        other.call(&["SET", "short", "v", "PX", "1500"])?;
-        client.call(&["WATCH", "short"])?;
+        retry(|| {
+            client.call(&["UNWATCH"])?;
+            other.call(&["SET", "short", "v", "PX", "1500"])?;
+            client.call(&["WATCH", "short"])?;
+            let exists = other.call(&["EXISTS", "short"])?;
+            ensure!(
+                exists.text() == "1",
+                "the key may have expired before WATCH"
+            );
+            Ok(())
+        })?;
         eventually("the key expires", || {
             (other.call(&["EXISTS", "short"])).is_ok_and(|it| it.text() == "0")
         })

@@ -3,6 +3,8 @@
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{Node, Processes, entries, eventually, set_all};
 
+const LONG_TIMEOUT: (&str, &str) = ("RKV_REQUEST__TIMEOUT_MS", "30000");
+
 pub(crate) fn suspects(node: &Node, peer: &Node) -> bool {
     let log = std::fs::read_to_string(node.log()).unwrap_or_default();
     let mut lines = log.lines();
@@ -11,7 +13,7 @@ pub(crate) fn suspects(node: &Node, peer: &Node) -> bool {
 
 #[test]
 fn write_outlasts_the_suspicion_of_an_owner_that_it_needs() -> Result<()> {
-    let mut cluster = Processes::start(3, "memory", "batch")?;
+    let mut cluster = Processes::start_with(3, "memory", "batch", &[LONG_TIMEOUT])?;
     cluster.join()?;
     set_all(&mut cluster.nodes[0].redis()?, entries(0..10))?;
     cluster.nodes[2].kill()?;
@@ -32,7 +34,7 @@ fn write_outlasts_the_suspicion_of_an_owner_that_it_needs() -> Result<()> {
 
 #[test]
 fn concurrent_writes_of_one_key_all_succeed() -> Result<()> {
-    let cluster = Processes::start(3, "memory", "batch")?;
+    let cluster = Processes::start_with(3, "memory", "batch", &[LONG_TIMEOUT])?;
     cluster.join()?;
     let overwrite = |client: usize| -> Result<()> {
         let mut redis = cluster.nodes[client % 3].redis()?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use rkv_ct::processes::{Node, Redis, Reply, eventually};
+use rkv_ct::processes::{DEFAULT_TIMEOUT, Node, Redis, Reply, eventually};
 use rkv_ct::sentinel::{MASTER_NAME, SentinelCluster};
 
 use super::tracking::{expect, words};
@@ -39,8 +39,15 @@ fn await_replicas(cluster: &SentinelCluster, master: usize, replicas: &[usize]) 
         ensure!(BTreeSet::from_iter(values(&role, "127.0.0.1 ", ' ')) == ports);
 
         let mut sentinel = Redis::connect(cluster.ports[replicas[0]])?;
+        // An election may have moved the master that the Sentinels name.
+        let named = cluster
+            .master_according_to(replicas[0])
+            .context("no master")?;
+        let mut others = ports.clone();
+        others.insert(u64::from(nodes[master].redis));
+        ensure!(others.remove(&u64::from(nodes[named].redis)));
         let listed = words(&sentinel.call(&["SENTINEL", "REPLICAS", MASTER_NAME])?);
-        ensure!(BTreeSet::from_iter(values(&listed, " port ", ' ')) == ports);
+        ensure!(BTreeSet::from_iter(values(&listed, " port ", ' ')) == others);
         let record = words(&sentinel.call(&["SENTINEL", "MASTER", MASTER_NAME])?);
         ensure!(values(&record, "num-slaves ", ' ') == [ports.len() as u64]);
         Ok(offset)
@@ -54,15 +61,23 @@ fn await_replicas(cluster: &SentinelCluster, master: usize, replicas: &[usize]) 
     result
 }
 
-/// Checks the reply to `command`, which must wait for its timeout of one second.
+/// Checks the reply to `command`, which must wait for its timeout of one second. A slow node may
+/// miss that timeout, so lower counts are retried. A higher count or an error fails.
 fn expect_timeout(redis: &mut Redis, command: &str, expected: &str) -> Result<()> {
-    let started = Instant::now();
-    expect(redis, &format!("{command} 1000"), expected)?;
-    ensure!(
-        started.elapsed() >= Duration::from_secs(1),
-        "{command} did not wait"
-    );
-    Ok(())
+    let args = Vec::from_iter(command.split(' ').chain(["1000"]));
+    for _ in 0..DEFAULT_TIMEOUT.as_secs() {
+        let started = Instant::now();
+        let reply = words(&redis.call(&args)?);
+        ensure!(reply.as_str() <= expected, "{command}: {reply}");
+        ensure!(
+            started.elapsed() >= Duration::from_secs(1),
+            "{command} did not wait"
+        );
+        if reply == expected {
+            return Ok(());
+        }
+    }
+    bail!("{command} never returned {expected}")
 }
 
 #[test]

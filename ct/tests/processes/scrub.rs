@@ -56,10 +56,28 @@ fn has_partial_snapshot(status: &Value) -> bool {
 
 #[test]
 fn scrub_finds_a_flipped_bit_and_status_shows_the_rebuild() -> Result<()> {
+    // On a busy host, the whole snapshot can pass between two polls of the status.
+    for _ in 0..3 {
+        if scrub_and_rebuild()? {
+            return Ok(());
+        }
+    }
+    anyhow::bail!("the status never showed the snapshot")
+}
+
+/// Checks the repair of a flipped bit, and returns whether the status has shown its snapshot.
+fn scrub_and_rebuild() -> Result<bool> {
     let options = NodeOptions {
         backend: "fjall".to_owned(),
         durability: "batch".to_owned(),
-        environment: vec![("RKV_REQUEST__TIMEOUT_MS".to_owned(), "30000".to_owned())],
+        environment: vec![
+            ("RKV_REQUEST__TIMEOUT_MS".to_owned(), "30000".to_owned()),
+            // A scrub does not compare the replica of a suspected node.
+            (
+                "RKV_CLUSTER__GOSSIP_INTERVAL_MS".to_owned(),
+                "200".to_owned(),
+            ),
+        ],
         faults: true,
         ..NodeOptions::default()
     };
@@ -82,8 +100,8 @@ fn scrub_finds_a_flipped_bit_and_status_shows_the_rebuild() -> Result<()> {
     });
     damaged.set_faults(&json!({}))?;
     let (code, result) = scrub.join().ok().context("the command has panicked")??;
-    shown.with_context(|| format!("{result}\n{status}"))?;
-    ensure!(status["health"] == "degraded", "{status}");
+    println!("{result}\n{status}");
+    ensure!(shown.is_err() || status["health"] == "degraded", "{status}");
     ensure!(code == Some(1) && result["ok"] == false, "{result}");
     let has_found = |at: usize| result["nodes"][at]["pass"]["corruptions"] != 0;
     ensure!([0, 1, 2].map(has_found) == [false, false, true], "{result}");
@@ -96,5 +114,6 @@ fn scrub_finds_a_flipped_bit_and_status_shows_the_rebuild() -> Result<()> {
     let status = first.cli(&["status"])?;
     ensure!(status["scrubs"][2]["completed_ms"].is_u64(), "{status}");
     first.cli(&["raft", "elect", "strong", "node3"])?;
-    expect_all(&mut strong(damaged.redis)?, entries(KEYS))
+    expect_all(&mut strong(damaged.redis)?, entries(KEYS))?;
+    Ok(shown.is_ok())
 }

@@ -16,6 +16,8 @@ use super::rolling::clients::is_ready;
 use super::rolling::restart;
 
 const USERS: (&str, &str) = ("RKV_REDIS__USERS", "root:pw,ann:hers");
+/// Keeps a briefly stalled node from being suspected, after which a change would not wait for it.
+pub(crate) const SLOW_DETECTION: (&str, &str) = ("RKV_CLUSTER__GOSSIP_INTERVAL_MS", "200");
 
 pub(crate) fn three_nodes(settings: &[(&str, &str)]) -> Result<Processes> {
     let cluster = Processes::start_with(3, "fjall", "batch", settings)?;
@@ -43,7 +45,7 @@ pub(crate) fn restart_all(cluster: &mut Processes) -> Result<()> {
 }
 
 fn check_replication(mode: &str) -> Result<()> {
-    let mut cluster = three_nodes(&[USERS, ("RKV_REDIS__MODE", mode)])?;
+    let mut cluster = three_nodes(&[USERS, SLOW_DETECTION, ("RKV_REDIS__MODE", mode)])?;
     let mut root = login(&cluster.nodes[0], "root pw")?;
     let mut ann = login(&cluster.nodes[2], "ann hers")?;
     expect(&mut root, "ACL SETUSER app on >one ~* +@all", "OK")?;
@@ -241,7 +243,7 @@ fn backup_includes_the_users() -> Result<()> {
 
 #[test]
 fn operator_recovers_from_a_lockout() -> Result<()> {
-    let mut cluster = three_nodes(&[USERS])?;
+    let mut cluster = three_nodes(&[USERS, SLOW_DETECTION])?;
     let mut root = login(&cluster.nodes[0], "root pw")?;
     expect(&mut root, "ACL DELUSER ann", "1")?;
     expect(&mut root, "ACL SETUSER root resetpass >forgotten", "OK")?;

@@ -189,6 +189,8 @@ fn watchers_rebuild_the_keyspace_through_leader_kills_a_split_and_a_merge() -> R
         ports.iter().all(|it| connect(*it).is_ok())
     })?;
     let start: Token = latest(&mut connect(ports[0])?)?.parse()?;
+    // That request has bootstrapped the group, which needs three voters to survive a kill.
+    rkv(&nodes[0], "cluster wait --timeout 60")?;
 
     let runtime = tokio::runtime::Runtime::new()?;
     let client = runtime.block_on(Client::connect(nodes.iter().map(Node::peer_address)))?;
