@@ -23,12 +23,14 @@
 //! - `batch`: selects the writes of a shard's next step.
 //! - `applier`: loads a base and applies records.
 //! - `follower`: feeds the applier from a running keyspace.
+//! - `merge_wait`: pauses a follower while the mirror's shards merge.
 //! - `switchover`: fences, promotion and the exchange of roles.
 
 mod applier;
 mod batch;
 mod error;
 mod follower;
+mod merge_wait;
 pub mod protocol;
 mod shards;
 mod source;

@@ -93,7 +93,8 @@ impl Mirror {
         source: &Source,
         start: Position,
     ) -> Result<Mirror, MirrorError> {
-        if source.needs_single_shard && status.shards.len() > 1 {
+        // A follower instead waits until the emptied shards have merged.
+        if owner.role() == Role::Restoring && source.needs_single_shard && status.shards.len() > 1 {
             return Err(MirrorError::NeedsSingleShard);
         }
         let base = status.base() + 1;

@@ -16,7 +16,7 @@ pub enum MirrorError {
     NotEmpty,
     /// The source's transactions and collections may span slots.
     #[error(
-        "the source keyspace cannot be split, but its copy has several shards; create the copy again with one shard (on a standby: `rkv standby follow ADDRESS --discard-data`)"
+        "the source keyspace cannot be split, but its copy has several shards; create the copy again with one shard"
     )]
     NeedsSingleShard,
     /// A shard has seen a later epoch, or a later operation of the same one.

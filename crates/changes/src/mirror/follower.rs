@@ -8,12 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use super::applier::{Mirror, Owner};
 use super::error::MirrorError;
+use super::merge_wait::MergeWait;
 use super::protocol::MirrorState;
 use super::shards::{Status, conflict, status};
 use super::source::Source;
 use super::switchover::Fence;
 use crate::protocol::cursor_slot;
-use crate::{Error, Position, Reader, Transport};
+use crate::{Error, Position, Reader, Record, Transport};
 
 /// Approximate size of the records of one round.
 const PAGE_BYTES: usize = 4 << 20;
@@ -68,6 +69,9 @@ struct Session {
     clock_offset_ms: Option<i64>,
     acknowledge_at: u64,
     align_at: u64,
+    /// The start of the last page that was put off for an early alignment.
+    realigned_after: Option<Position>,
+    merge_wait: MergeWait,
 }
 
 struct BaseScan {
@@ -102,7 +106,8 @@ impl Follower {
     }
 
     /// Copies a page of the base if one is needed, and applies the next records, waiting up to
-    /// `wait_ms` for one. Begins a new base if the source no longer retains the mirror's position.
+    /// `wait_ms` for one. Begins a new base if the source no longer retains the mirror's position,
+    /// or needs one shard and the mirror's cannot merge.
     /// A call may be cancelled, and repeated after any error.
     pub async fn advance(
         &mut self,
@@ -138,38 +143,42 @@ impl Follower {
             Some(session) => session,
             empty => empty.insert(Session::open(self.owner, None, reader, source, target).await?),
         };
-        session.align(source, target).await?;
-        session.copy_page(reader, target).await?;
-        match session
-            .apply_page(reader, target, &self.consumer, wait_ms)
-            .await
-        {
-            Err(MirrorError::Request(Error::Compacted { oldest })) => {
-                if self.keeps_diverged_copy && status(target).await?.has_diverged_from(oldest) {
-                    return Err(MirrorError::Diverged);
-                }
-                let compacted = Some(session.mirror.position());
-                *session = Session::open(self.owner, compacted, reader, source, target).await?;
-            }
-            result => result?,
+        let round = async {
+            session.align(source, target).await?;
+            session.copy_page(reader, target).await?;
+            session
+                .apply_page(reader, target, &self.consumer, wait_ms)
+                .await
+        };
+        let source_position = match round.await {
+            Ok(()) => return Ok(session.progress(target.now_ms())),
+            Err(MirrorError::Request(Error::Compacted { oldest })) => oldest,
+            // Empty shards are small enough to merge.
+            Err(MirrorError::NeedsSingleShard) => reader.latest().await?,
+            Err(error) => return Err(error),
+        };
+        if self.keeps_diverged_copy && status(target).await?.has_diverged_from(source_position) {
+            return Err(MirrorError::Diverged);
         }
+        let stuck_at = Some(session.mirror.position());
+        *session = Session::open(self.owner, stuck_at, reader, source, target).await?;
         Ok(session.progress(target.now_ms()))
     }
 }
 
 impl Session {
-    /// Resumes the mirror, or begins a base if there is none or it is at the `compacted` position.
+    /// Resumes the mirror, or begins a base if there is none or it is at the position `stuck_at`.
     /// Another follower may have advanced it and released that position, which needs no base.
     async fn open(
         owner: Owner,
-        compacted: Option<Position>,
+        stuck_at: Option<Position>,
         reader: &mut Reader,
         source: &Arc<dyn Transport>,
         target: &Arc<dyn Transport>,
     ) -> Result<Session, MirrorError> {
         let source = (status(source).await?, target.now_ms());
         let status = status(target).await?;
-        let resumed = Mirror::resume(owner, &status).filter(|it| Some(it.position()) != compacted);
+        let resumed = Mirror::resume(owner, &status).filter(|it| Some(it.position()) != stuck_at);
         let (mirror, scan) = match resumed {
             Some(mirror) => (mirror, None),
             None => {
@@ -193,6 +202,8 @@ impl Session {
             clock_offset_ms: None,
             acknowledge_at: 0,
             align_at: 0,
+            realigned_after: None,
+            merge_wait: MergeWait::default(),
         })
     }
 
@@ -227,9 +238,6 @@ impl Session {
         self.source = (self.source.0.read_again(source).await?, target.now_ms());
         self.mirror.status.refresh(target).await?;
         let (source, after) = (Source::of(&self.source.0)?, &self.mirror.status.shards);
-        if source.needs_single_shard && after.len() > 1 {
-            return Err(MirrorError::NeedsSingleShard);
-        }
         let mut shifts = Vec::new();
         for (before, after) in before
             .shards
@@ -254,6 +262,10 @@ impl Session {
                 }))
             })
             .await?;
+        if source.needs_single_shard && self.mirror.status.shards.len() > 1 {
+            return self.merge_wait.check(&self.mirror.status, target.now_ms());
+        }
+        self.merge_wait = MergeWait::default();
         self.align_at = target.now_ms() + ALIGN_INTERVAL_MS;
         Ok(())
     }
@@ -301,6 +313,11 @@ impl Session {
         };
         let page = reader.read_records(after, wait_ms).await?;
         let read_at = target.now_ms();
+        if self.realigned_after != Some(after) && self.suggests_merge(&page.items) {
+            // The records may span slots, so the mirror may have to merge before it applies them.
+            (self.align_at, self.realigned_after) = (0, Some(after));
+            return Ok(());
+        }
         self.mirror
             .apply(target, after, &page.items, page.through)
             .await?;
@@ -311,6 +328,14 @@ impl Session {
             reader.acknowledge(consumer, self.mirror.position()).await?;
         }
         Ok(())
+    }
+
+    /// Returns whether the source of a split mirror may have merged into one shard unnoticed.
+    fn suggests_merge(&self, records: &[Record]) -> bool {
+        let is_whole = |it: &Record| it.header().is_ok_and(|header| header.slots == (0, SLOTS));
+        self.mirror.status.shards.len() > 1
+            && self.source.0.shards.len() > 1
+            && records.last().is_some_and(is_whole)
     }
 
     fn progress(&self, now_ms: u64) -> Progress {

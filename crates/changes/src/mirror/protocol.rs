@@ -102,8 +102,22 @@ impl MirrorState {
         !(self.is_mirror() && self.is_single_shard) && self.flushing.is_none()
     }
 
-    /// Includes the state of an absorbed shard. Only writable shards merge.
+    /// Returns whether the shard belongs to a standby's copy that must have one shard.
+    pub fn requires_merge(&self) -> bool {
+        self.role == Role::Following && self.is_single_shard && self.flushing.is_none()
+    }
+
+    /// Returns whether the shard may merge with `other`. Mirrors must have applied the same records.
+    pub fn allows_merge_with(&self, other: &MirrorState) -> bool {
+        let progress = |it: &MirrorState| (it.epoch, it.base, it.position, it.exact_from);
+        self.is_writable() && other.is_writable()
+            || self.requires_merge() && other.requires_merge() && progress(self) == progress(other)
+    }
+
+    /// Includes the state of an absorbed shard.
     pub fn absorb(&mut self, right: &MirrorState) {
+        // A page that only one of them has loaded is sent again.
+        self.page = self.page.min(right.page);
         self.revision = self.revision.max(right.revision);
         self.epoch = self.epoch.max(right.epoch);
         self.base = self.base.max(right.base);

@@ -90,6 +90,8 @@ impl Groups {
         self.policy.is_busy = false;
         for ring_group in &view.groups {
             let may_change = ring_group.policy.most() > 1 || ring_group.shards.0 > 1;
+            let is_scheduled = !self.is_paused_mirror(ring_group.group);
+            let interval_ms = |seconds: Option<u32>| interval_ms(seconds.filter(|_| is_scheduled));
             let replica = self.replicas.get_mut(&ring_group.group);
             let replica = replica.filter(|_| may_change && !ring_group.is_expected);
             let interval = interval_ms(ring_group.policy.stats_interval_s);
@@ -135,10 +137,21 @@ impl Groups {
         self.is_unchanged_for(now, group_id, REPORT_DELAY_MS)
     }
 
+    /// Returns whether a standby's follower waits for this shard to merge. The policy's intervals
+    /// and cooldown would then add to its lag.
+    fn is_paused_mirror(&self, group_id: GroupId) -> bool {
+        let replica = self.replicas.get(&group_id);
+        replica.is_some_and(|it| it.state().shard.mirror.requires_merge())
+            && self
+                .ring_group(group_id)
+                .is_some_and(|it| it.policy.most() == 1)
+    }
+
     /// Returns whether a shard's cooldown is over.
     fn has_rested(&self, now: u64, group_id: GroupId) -> bool {
         let policy = self.ring_group(group_id).map(|it| it.policy);
         self.is_unchanged_for(now, group_id, policy.unwrap_or_default().cooldown_ms())
+            || self.is_paused_mirror(group_id)
     }
 
     fn is_unchanged_for(&self, now: u64, group_id: GroupId, ms: u64) -> bool {
@@ -166,7 +179,7 @@ impl Groups {
         let is_allowed = match need {
             Need::Nothing => false,
             Need::Split => mirror.allows_split(),
-            Need::Merge => mirror.is_writable(),
+            Need::Merge => mirror.is_writable() || self.is_paused_mirror(group_id),
         };
         if !is_allowed || ring_group.wish.is_some() {
             return None;

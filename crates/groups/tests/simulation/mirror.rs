@@ -294,8 +294,13 @@ fn stored_times_keep_their_meaning_under_different_clock_offsets() {
 #[test]
 fn source_that_cannot_split_needs_one_shard() {
     let [source, whole, divided] = sites(3, [None, Some(&[]), Some(&[8_000])]);
-    let error = advance(&mut Follower::new(1, CONSUMER, false), &source, &divided);
-    assert_eq!(error, Err(MirrorError::NeedsSingleShard));
+    let description = wait(mirror::describe(&source.keyspace)).unwrap();
+    let error = wait(Mirror::begin(
+        &divided.keyspace,
+        &description,
+        Position::at_ms(1),
+    ));
+    assert_eq!(error.unwrap_err(), MirrorError::NeedsSingleShard);
     let mut follower = follow(&source, &whole);
     whole.with(|it| it.world.split_at(8_000));
     whole.run(3_000);
@@ -319,6 +324,101 @@ fn source_that_cannot_split_needs_one_shard() {
     whole.run(5_000);
     assert_eq!(whole.with(|it| it.world.shards()), (2, 2));
     assert_eq!(whole.call("sismember b 199"), ":1");
+}
+
+/// Sets `shards=1` on both sites, and moves a collection to another slot once the source has merged.
+fn pin_to_one_shard(source: &Site, target: &Site) {
+    source.with(|it| it.world.set(&[("shards", "1"), ("cooldown_s", "1")]));
+    target.with(|it| it.world.set(&[("shards", "1")]));
+    assert!((0..100).any(|_| {
+        source.run(200);
+        source.with(|it| it.world.shards()) == (1, 1)
+    }));
+    source.write(&format!("sadd a {}", words(200, |it| it.to_string())));
+    source.write("rename a b");
+}
+
+/// Follows until the mirror has one shard and equals its source. Returns whether it took a new base.
+fn await_merge(follower: &mut Follower, source: &Site, target: &Site) -> bool {
+    let status = || retry(|| wait(mirror::status(&target.keyspace)));
+    let base = status().shards[0].state.base;
+    assert!((0..100).any(|_| {
+        if let Err(error) = advance(follower, source, target) {
+            assert!(error.is_transient(), "{error}");
+        }
+        target.run(1_000);
+        status().shards.len() == 1
+    }));
+    catch_up(follower, source, target);
+    target.assert_equals(source);
+    assert_eq!(target.call("dbsize"), source.call("dbsize"));
+    status().shards[0].state.base != base
+}
+
+#[test]
+fn mirror_merges_without_a_new_copy_once_its_source_cannot_split() {
+    for seed in seeds(1, 2) {
+        println!("seed {seed}");
+        let [source, target] = sites(seed, [Some(&[8_000]), Some(&[4_000, 12_000])]);
+        let lines = ["a", "b", "c"].map(all_types).concat();
+        lines.iter().for_each(|line| source.write(line));
+        let mut follower = follow(&source, &target);
+        target.with(|it| it.faults = Some(Rng(seed)));
+        pin_to_one_shard(&source, &target);
+        assert!(!await_merge(&mut follower, &source, &target));
+        target.with(|it| it.repeat_steps());
+        switch_over(&mut follower, &source, &target, 2);
+        assert_eq!(target.call("smove b a 199"), ":1");
+    }
+}
+
+#[test]
+fn mirror_that_is_too_large_to_merge_is_copied_again() {
+    let [source, target] = sites(3, [Some(&[]), Some(&[8_000])]);
+    for key in 0..10 {
+        source.write(&format!("set {{a}}{key} {}", "v".repeat(1_000_000)));
+    }
+    follow(&source, &target);
+    source.write("flushdb");
+    pin_to_one_shard(&source, &target);
+    let mut follower = Follower::new(1, CONSUMER, false);
+    for _ in 0..2 {
+        let error = advance(&mut follower, &source, &target).unwrap_err();
+        assert!(error.to_string().contains("paused"), "{error}");
+        target.run(61_000);
+    }
+    assert_eq!(target.call("dbsize"), ":10");
+    assert!(await_merge(&mut follower, &source, &target));
+}
+
+#[test]
+fn split_mirror_is_copied_again_after_a_record_that_spans_slots() {
+    let [source, target] = sites(3, [Some(&[]), Some(&[8_000])]);
+    let mut follower = follow(&source, &target);
+    pin_to_one_shard(&source, &target);
+    assert!(await_merge(&mut follower, &source, &target));
+}
+
+#[test]
+fn mirror_shards_at_different_positions_do_not_merge() {
+    let [source, target] = sites(3, [Some(&[]), Some(&[8_000])]);
+    let mut follower = follow(&source, &target);
+    source.write("set a 1");
+    source.write("set b 1");
+    target.with(|it| it.steps_left = 1);
+    assert!(advance(&mut follower, &source, &target).is_err());
+    for site in [&source, &target] {
+        site.with(|it| it.world.set(&[("shards", "1")]));
+    }
+    source.run(11_000);
+    // Both shards learn that they must merge, but the lagging one gets no records.
+    target.with(|it| it.steps_left = 2);
+    let mut follower = Follower::new(1, CONSUMER, false);
+    assert!(advance(&mut follower, &source, &target).is_err());
+    target.run(10_000);
+    assert_eq!(target.with(|it| it.world.shards().0), 2);
+    target.with(|it| it.steps_left = usize::MAX);
+    assert!(!await_merge(&mut follower, &source, &target));
 }
 
 /// Has the effect of a FLUSHDB that has not reached the other shards.

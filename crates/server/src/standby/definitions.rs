@@ -48,8 +48,8 @@ pub(super) fn removals(table: &Keyspaces) -> Vec<KeyspaceChange> {
         .collect()
 }
 
-/// Returns the changes that drop the mirrors that must have one shard but have several. A mirror
-/// cannot merge them.
+/// Returns the changes that drop the mirrors that must have one shard but have several. That saves
+/// waiting for their merges.
 pub(super) fn oversplit_removals(table: &Keyspaces) -> Vec<KeyspaceChange> {
     let oversplit =
         covered(table).filter(|(_, it)| it.policy.most() == 1 && !it.shards.beside.is_empty());

@@ -117,7 +117,7 @@ impl Leader {
     pub(crate) fn seal(&mut self, left: u64, plan_id: u32, cx: &mut RequestContext<'_, '_>) {
         if self.may_change_shard(cx.raft)
             && self.shard.sealed.is_none()
-            && self.owns_data()
+            && (self.owns_data() || self.shard.mirror.requires_merge())
             && let Some(index) = append(
                 &ShardEntry::Seal {
                     left,
@@ -163,7 +163,11 @@ impl Leader {
         if !self.may_change_shard(cx.raft) {
             return;
         }
-        if !self.owns_data() {
+        if !self
+            .shard
+            .mirror
+            .allows_merge_with(&sealed.head.shard.mirror)
+        {
             return self.decline(plan_id, cx);
         }
         let head = &sealed.head;

@@ -205,14 +205,14 @@ fn read_entries(
     };
     let mut slot = head.shard.first;
     // A slot without keys has only deleted collections. A mirror must still see them being purged.
-    let next_slot = |slot| match head.changes {
-        Some(_) => Layered {
+    let next_slot = |slot| match head.changes.is_some() || head.shard.mirror.is_mirror() {
+        true => Layered {
             layers: &[],
             stored,
         }
         .next_used_slot(slot)
         .map(Some),
-        None => stored.next_slot(KeyPrefix::default(), slot),
+        false => stored.next_slot(KeyPrefix::default(), slot),
     };
     while let Some(next) = next_slot(slot).ok()?.filter(|next| *next < head.shard.end) {
         let ranges = layout::slot_ranges(next, stored.prefix_map.prefix_at(next)?);
