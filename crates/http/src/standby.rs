@@ -5,8 +5,9 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use rkv_changes::Error;
+use rkv_messages::change_report::ConsumerReport;
 use rkv_server::membership::await_ring_adoption;
-use rkv_server::standby::{Role, Standby, StandbyStatus};
+use rkv_server::standby::{MirrorStatus, Role, Standby, StandbyStatus};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -14,6 +15,9 @@ use super::Http;
 use super::error::ApiError;
 use super::input::Body;
 use super::report::{ClusterReport, change_logs};
+
+/// The time without a completed round from which a mirror lags even if it has all changes.
+const STALLED_MS: u64 = 5_000;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -55,16 +59,21 @@ fn add_activity(status: &mut StandbyStatus, report: &ClusterReport) {
             .keyspaces
             .iter_mut()
             .find(|it| it.name == log.keyspace);
-        let mirror = log.consumers.into_iter().find(|it| !it.is_backup());
-        if let Some((keyspace, mirror)) = keyspace.zip(mirror)
-            && keyspace.lag_ms != Some(0)
-        {
-            keyspace.activity = mirror.activity.or(keyspace.activity.take());
-            keyspace.error = keyspace
-                .error
-                .take()
-                .or(mirror.error.filter(|_| status.error.is_none()));
+        let mirror = log.consumers.into_iter().rfind(|it| !it.is_backup());
+        if let Some((keyspace, mut mirror)) = keyspace.zip(mirror) {
+            mirror.error.take_if(|_| status.error.is_some());
+            add_report(keyspace, mirror);
         }
+    }
+}
+
+/// The report may be seconds old, but only it reveals a stopped mirror of an idle keyspace.
+fn add_report(keyspace: &mut MirrorStatus, mirror: ConsumerReport) {
+    keyspace.error = keyspace.error.take().or(mirror.error);
+    if keyspace.lag_ms != Some(0) {
+        keyspace.activity = mirror.activity.or(keyspace.activity.take());
+    } else if mirror.activity.is_none() && mirror.lag_ms >= STALLED_MS {
+        keyspace.lag_ms = Some(mirror.lag_ms);
     }
 }
 
@@ -91,7 +100,29 @@ pub(crate) async fn follow(
 
 /// `POST /v1/standby/switchover`
 pub(crate) async fn switchover(State(http): State<Arc<Http>>, _: Body<EmptyRequest>) -> Accepted {
-    accepted(&http, standby(&http)?.switch_over().await).await
+    let standby = standby(&http)?;
+    if http.node_core.view().ring().is_read_only() {
+        check_stores(&ClusterReport::take(&http).await?)?;
+    }
+    accepted(&http, standby.switch_over().await).await
+}
+
+/// Fails if at least half of the reporting members reject writes, which idle mirrors do not reveal.
+fn check_stores(report: &ClusterReport) -> Result<(), ApiError> {
+    let problems = Vec::from_iter(report.reports.keys().filter_map(|node| {
+        let alarm = report
+            .alarms_of(node)
+            .find(|it| it.cause.refuses_writes())?;
+        Some(format!("{node}: {}", alarm.what))
+    }));
+    if problems.is_empty() || 2 * problems.len() < report.reports.len() {
+        return Ok(());
+    }
+    let text = format!(
+        "this cluster could not accept writes after a switchover: {}",
+        problems.join("; ")
+    );
+    Err(ApiError::refused("standby", text))
 }
 
 /// `POST /v1/standby/promote`
@@ -132,5 +163,48 @@ fn convert(error: Error) -> ApiError {
     match error {
         Error::Unavailable(text) => ApiError::timeout(text, true),
         error => ApiError::refused("standby", error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_messages::alarm::AlarmKind;
+
+    use super::*;
+    use crate::report::fixture::{cluster, healthy_report, with_alarm};
+
+    #[test]
+    fn switchover_is_refused_if_most_disks_are_full() {
+        let one = with_alarm(
+            healthy_report(cluster(3), &[]),
+            "node2",
+            AlarmKind::DiskFull,
+        );
+        assert!(check_stores(&one).is_ok());
+        assert!(check_stores(&with_alarm(one, "node3", AlarmKind::DiskFull)).is_err());
+    }
+
+    #[test]
+    fn stopped_mirror_of_an_idle_keyspace_shows_its_error_and_lag() {
+        for (error, lag_ms, shown_ms) in [
+            (None, 300, 0),
+            (Some("paused"), 300, 0),
+            (None, 9_000, 9_000),
+        ] {
+            let mut keyspace = MirrorStatus {
+                lag_ms: Some(0),
+                ..MirrorStatus::default()
+            };
+            let mirror = ConsumerReport {
+                lag_ms,
+                error: error.map(str::to_owned),
+                ..ConsumerReport::default()
+            };
+            add_report(&mut keyspace, mirror);
+            assert_eq!(
+                (keyspace.error.as_deref(), keyspace.lag_ms),
+                (error, Some(shown_ms))
+            );
+        }
     }
 }
