@@ -1,5 +1,7 @@
 //! Parses and prints the times of a restore, which are Unix milliseconds.
 
+mod month_name;
+
 use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime, SecondsFormat};
 
 const EXAMPLES: &str = "2026-12-27T09:30:00Z, \"2026-12-27 10:30 +01:00\" or \"10m ago\"";
@@ -33,6 +35,8 @@ pub fn parse(text: &str, now_ms: u64) -> Result<u64, String> {
             13 => Ok(number),
             _ => Err("is ambiguous: a Unix time has 10 digits, or 13 with milliseconds"),
         }
+    } else if let Some(numeric) = month_name::to_numeric(&lower, now_ms) {
+        numeric.and_then(|it| parse_absolute(&it))
     } else {
         parse_absolute(&lower)
     };
@@ -79,12 +83,19 @@ fn parse_absolute(lower: &str) -> Result<u64, &'static str> {
 
 fn parse_offset_minutes(zone: &str) -> Result<i64, &'static str> {
     const INVALID: &str = "has an invalid time of day or offset";
-    let (sign, offset) = match zone.split_at_checked(1) {
+    // UTC+1 is east of Greenwich, as in everyday use and unlike in the variable TZ.
+    let offset = zone.strip_prefix("utc").or(zone.strip_prefix("gmt"));
+    let (sign, offset) = match offset.unwrap_or(zone).trim_start().split_at_checked(1) {
         _ if ["z", "utc", "gmt"].contains(&zone) => return Ok(0),
         Some(("+", offset)) => (1, offset),
         Some(("-", offset)) => (-1, offset),
         Some((":" | ".", _)) => return Err(INVALID),
-        // Abbreviations such as CST name several zones, and the sign of GMT+1 has two conventions.
+        Some(_) if zone.len() > 2 && zone.bytes().all(|it| it.is_ascii_alphabetic()) => {
+            return Err(
+                "is ambiguous, because an abbreviation can name several zones: use UTC or an \
+                 offset such as +01:00, as `date -R` prints",
+            );
+        }
         _ => return Err("is ambiguous: end it with Z for UTC, or with an offset such as +01:00"),
     };
     let (hours, minutes) = match offset.split_once(':') {
@@ -119,6 +130,14 @@ mod tests {
             "2026-12-27 10:30:00+01",
             "2026-12-27 15:00 +0530",
             "2026-12-26 23:30 -10:00",
+            "2026-12-27 10:30 UTC+1",
+            "2026-12-27 06:00 GMT -3:30",
+            "Sun Dec 27 09:30:00 UTC 2026",
+            "Sun Dec 27 12:30:00 AM -09 2026",
+            "Sun 27 Dec 2026 12:30:00 PM +03",
+            "Sun, 27 Dec 2026 10:30:00 +0100",
+            "December 27, 2026 9:30 GMT",
+            "Dec 27 09:30:00.000Z",
             "90m ago",
             "1h30m ago",
             "1.5h ago",
@@ -131,12 +150,40 @@ mod tests {
     }
 
     #[test]
+    fn random_times_round_trip_in_the_formats_of_date() {
+        let mut rng = rkv_testkit::Rng(1);
+        for _ in 0..500 {
+            let unix_s = 1_000_000_000 + rng.below(2_000_000_000);
+            let zone = chrono::FixedOffset::east_opt((rng.below(105) as i32 - 48) * 900).unwrap();
+            let time = DateTime::from_timestamp(unix_s.cast_signed(), 0).unwrap();
+            let now_ms = (unix_s + rng.below(300 * 86_400)) * 1_000;
+            for format in [
+                "%+",
+                "%F %T UTC%:z",
+                "%a %b %e %T %z %Y",
+                "%a %b %e %r %z %Y",
+                "%a, %d %b %Y %T %z",
+                "%b %e %T GMT%z",
+            ] {
+                let text = time.with_timezone(&zone).format(format).to_string();
+                assert_eq!(parse(&text, now_ms), Ok(unix_s * 1_000), "{text}");
+            }
+        }
+    }
+
+    #[test]
     fn ambiguous_and_invalid_times_name_their_problem() {
         for (text, problem) in [
             ("2026-12-27 09:30:00", "ambiguous: end it with Z"),
             ("2026-12-27 09:30 CST", "ambiguous"),
             ("2026-12-27 09:30 pm UTC", "ambiguous"),
-            ("2026-12-27 09:30 GMT+1", "ambiguous"),
+            ("Sun Dec 27 09:30:00 CST 2026", "abbreviation"),
+            ("Mon Dec 27 09:30:00 UTC 2026", "weekday"),
+            ("Dec 27 09:30", "end it with Z"),
+            ("Dec 27 2026", "without a time of day"),
+            ("Dec 27 13:30 AM UTC", "time of day"),
+            ("27 Dec 26 09:30 UTC", "valid date"),
+            ("Feb 30 09:30 UTC", "valid date"),
             ("2026-12-27", "without a time of day"),
             ("09:30Z", "without a date"),
             ("01/02/2026 09:30Z", "valid date"),

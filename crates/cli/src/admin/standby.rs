@@ -4,16 +4,18 @@ use std::fmt::Write;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use rkv_api::backup::BackupStatus;
+use rkv_backup::time;
 use rkv_server::standby::{MirrorStatus, Role, StandbyStatus};
 use serde_json::{Value, json};
 
 use crate::failure::{Failure, Kind};
-use crate::output::time_format;
 use crate::{Global, Outcome};
 
 const PATH: &str = "/v1/standby";
 /// Timeout of a request, which may wait for both clusters.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
+const BACKUP_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a command waits while the status reports an error.
@@ -109,7 +111,19 @@ pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure>
             (Role::Primary, wait.timeout)
         }
     };
-    await_role(global, role, timeout)
+    let outcome = await_role(global, role, timeout)?;
+    // A stopped backup replies without accessing its store.
+    if role == Role::Primary
+        && let Ok(response) = node.get_within("/v1/backup", BACKUP_STATUS_TIMEOUT)
+        && response
+            .read::<BackupStatus>()
+            .is_ok_and(|it| !it.enabled && it.url.is_some())
+    {
+        global.output().warn(
+            "this primary's continuous backup is stopped: run `rkv backup --continuous start`",
+        );
+    }
+    Ok(outcome)
 }
 
 fn await_role(global: &Global, role: Role, timeout: Duration) -> Result<Outcome, Failure> {
@@ -160,7 +174,8 @@ fn is_complete(status: &StandbyStatus, role: Role) -> Result<bool, Failure> {
         }
         _ => {
             "the switchover was abandoned and the roles are unchanged. Each cluster must reach the \
-             other, and have no unfinished restore or import: see `rkv status` on both"
+             other, and have no unfinished restore or import: see `rkv standby status` and \
+             `rkv status` on the primary"
         }
     };
     Err(Failure::new(Kind::Refused, "abandoned", text))
@@ -210,30 +225,48 @@ fn render(status: &StandbyStatus) -> String {
     if !status.keyspaces.is_empty() {
         let _ = writeln!(
             text,
-            "{:<20} {:>10}  {:<19}  State",
-            "Keyspace", "Keys", "Log time (UTC)"
+            "{:<20} {:>10}  {:<24}  State",
+            "Keyspace", "Keys", "Log time"
         );
     }
     for keyspace in &status.keyspaces {
         let keys = keyspace.keys.map_or("?".to_owned(), |it| it.to_string());
-        let applied = keyspace.applied_ms.map_or("-".to_owned(), |ms| {
-            format!(
-                "{}:{:02}.{:03}",
-                time_format::timestamp(ms),
-                ms / 1_000 % 60,
-                ms % 1_000
-            )
-        });
+        let applied = keyspace.applied_ms.map_or("-".to_owned(), time::format);
         let _ = writeln!(
             text,
-            "{:<20} {keys:>10}  {applied:<19}  {}",
+            "{:<20} {keys:>10}  {applied:<24}  {}",
             keyspace.name,
             state(keyspace)
         );
     }
     if status.role == Role::Primary && !partner.is_empty() {
-        text += "Only the status of the standby shows whether its copies are complete\n";
+        text +=
+            "Only the status of the standby shows whether its copies are complete and advancing\n";
     }
     let omitted = status.omitted.join(", ");
     text + &format!("Quorum keyspaces and state machines are not mirrored: {omitted}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::time_format::timestamp;
+
+    #[test]
+    fn restore_accepts_the_printed_times() {
+        let ms = 1_798_363_812_345;
+        let status = json!({
+            "role": "standby", "phase": "following", "partner": [], "omitted": [],
+            "keyspaces": [{"name": "orders", "applied_ms": ms}],
+        });
+        let text = render(&serde_json::from_value(status).unwrap());
+        assert!(
+            text.split(' ').any(|it| time::parse(it, 0) == Ok(ms)),
+            "{text}"
+        );
+        assert_eq!(
+            time::parse(&format!("{} UTC", timestamp(ms)), ms),
+            Ok(ms - 12_345)
+        );
+    }
 }
