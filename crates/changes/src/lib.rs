@@ -15,6 +15,7 @@
 //! - [`protocol`]: the requests to one shard.
 //! - `fan_out`: sends a request to all shards while they split and merge.
 //! - `reader`: merges their replies.
+//! - `query`: the Redis commands that read the log.
 //! - `status`: retention and the consumers' lag.
 //! - [`mirror`]: applies a base and records to another keyspace.
 
@@ -24,6 +25,7 @@ mod fan_out;
 pub mod mirror;
 mod position;
 pub mod protocol;
+mod query;
 mod reader;
 mod record;
 mod status;
@@ -32,6 +34,7 @@ mod transport;
 pub use change::{Change, ChangeKind, KeyFilter};
 pub use error::Error;
 pub use position::{InvalidPosition, Position};
+pub use query::Query;
 pub use reader::{BasePage, Page, Reader};
 pub use record::{Cause, ChangedKeys, Record, RecordContents, RecordHeader, Write};
 pub use status::{ConsumerStatus, Status};

@@ -1,17 +1,16 @@
 //! Serves XREAD, XRANGE and XINFO STREAM on the `__changes__` streams; see `WATCHES.md`.
 //!
 //! Such a request is queued and blocks like any other for a strong keyspace, but a task on this node
-//! executes it. `query` parses it, `cursor` reads the change log, and `entries` builds the replies.
+//! executes it. `Query` parses it, `cursor` reads the change log, and `entries` builds the replies.
 
 mod cursor;
 mod entries;
-mod query;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{select_all, try_join_all};
-use rkv_changes::KeyFilter;
+use rkv_changes::{KeyFilter, Query};
 use rkv_groups::{EncodedRequest, Replies, RequestId};
 use rkv_resp::change_feed::Feed;
 use rkv_resp::{Protocol, Reply, table};
@@ -22,7 +21,6 @@ use tokio::sync::oneshot;
 
 use self::cursor::Cursor;
 pub(crate) use self::entries::error_reply;
-use self::query::Query;
 use super::request::{RequestKind, StrongRequest};
 use super::send;
 use crate::pipeline::blocking_command::cancellation;

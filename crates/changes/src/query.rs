@@ -1,29 +1,34 @@
-//! Parses the commands that read a feed.
+//! Parses the Redis commands that read a feed, which is a `__changes__` stream.
 
 use bytes::Bytes;
-use rkv_changes::Position;
 use rkv_resp::arguments::node::MAX_TIMEOUT_MS;
 use rkv_resp::change_feed::{Feed, is_reserved};
 use rkv_resp::{CommandError, Reply, integer};
+
+use crate::Position;
 
 /// Maximum number of feeds in one XREAD. Each one polls the keyspace's leaders.
 const MAX_FEEDS: usize = 16;
 
 /// A command on feeds.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Query {
-    /// XREAD. A position of `None` is `$`.
+pub enum Query {
+    /// XREAD.
     Read {
+        /// The feeds with their exclusive starts. `None` is `$`.
         feeds: Vec<(Feed, Option<Position>)>,
+        /// Maximum number of changes per feed.
         count: usize,
     },
     /// XRANGE.
     Range {
+        /// The feed.
         feed: Feed,
         /// The exclusive start, or `None` for `-`.
         after: Option<Position>,
         /// The inclusive end, without a timeline.
         through: Position,
+        /// Maximum number of changes.
         count: usize,
     },
     /// XINFO STREAM.
@@ -32,7 +37,7 @@ pub(super) enum Query {
 
 impl Query {
     /// Fails with the error reply.
-    pub(super) fn parse(args: &[Bytes]) -> Result<Query, Reply> {
+    pub fn parse(args: &[Bytes]) -> Result<Query, Reply> {
         match args {
             [name, options @ ..] if is(name, "XREAD") => parse_read(options),
             [name, key, start, end, options @ ..] if is(name, "XRANGE") => Ok(Query::Range {
@@ -160,6 +165,19 @@ mod tests {
         let end = |text: String| range_end(text.as_bytes()).unwrap().with_timeline(9);
         assert_eq!(end(format!("({}", at(2))), at(1));
         assert!(end("5".to_owned()) > at(1 << 45));
+    }
+
+    #[test]
+    fn random_ids_round_trip_and_are_within_their_own_range() {
+        let mut rng = Rng(1);
+        for _ in 0..1_000 {
+            let change = Position::from((rng.draw() >> rng.below(64), rng.draw() | 1));
+            let id = change.to_string();
+            assert_eq!(position(id.as_bytes()), Ok(change));
+            assert!(range_start(id.as_bytes()).unwrap().unwrap() < change);
+            assert_eq!(range_end(id.as_bytes()), Ok(change.with_timeline(0)));
+            assert!(position(format!("{id}-1").as_bytes()).is_err());
+        }
     }
 
     /// The table's keys are those that the dispatcher authorises.
