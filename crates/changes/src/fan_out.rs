@@ -2,7 +2,7 @@
 //!
 //! Every record is in exactly one shard: a split leaves it in the parent, and a merge moves it to
 //! the left. Replies that cover all slots can still miss records, if a merge and a split happen
-//! between them. They count only as a *cut*: there is a log time at which all of their shards
+//! between them. They count only as a *cut*: there is a change time at which all of their shards
 //! existed together.
 
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::position::TIMELINES;
 use crate::protocol::{Output, ShardReply, ShardRequest, ShardView, decode, encode};
 use crate::{Endpoint, Error, Position, Transport};
 
-/// Maximum number of attempts to obtain a cut, or to let the shards' log times pass a position.
+/// Maximum number of attempts to obtain a cut, or to let the shards' change times pass a position.
 pub(crate) const MAX_ATTEMPTS: usize = 10;
 
 /// The shards of a keyspace.
@@ -138,7 +138,7 @@ impl Cut {
         Err(Error::Compacted { oldest })
     }
 
-    /// Returns the error for a shard whose log time does not reach `time_ms`.
+    /// Returns the error for a shard whose change time does not reach `time_ms`.
     pub(crate) fn behind(&self, time_ms: u64) -> Error {
         let ShardView {
             slots, frontier, ..

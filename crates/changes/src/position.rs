@@ -1,9 +1,12 @@
 //! A place in the change log of a keyspace, in the form of a Redis stream ID.
 //!
 //! ```text
-//! ms:  log time
+//! ms:  change time
 //! seq: 0 | timeline (17 bits) | first slot of the shard (14) | counter (32)
 //! ```
+//!
+//! The *change time* is the shard's log time plus a lead, which is usually 0. A shard that is more
+//! than 500 ms behind another takes a lead, so that readers need not wait for its clock.
 //!
 //! Shards store positions without a timeline. A reader checks and removes it from a consumer's
 //! position, and adds it to those that it returns.
@@ -24,7 +27,8 @@ pub(crate) const TIMELINES: u32 = (1 << 17) - 1;
 )]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
 pub struct Position {
-    /// The log time, which is Unix time in milliseconds unless the clocks have been stepped.
+    /// The change time: the log time plus the lead that a shard takes if it lags behind another.
+    /// It is Unix time in milliseconds unless the clocks have been wrong.
     pub ms: u64,
     /// The timeline, and the order within that millisecond.
     pub seq: u64,
@@ -54,7 +58,7 @@ impl Position {
         Position { seq, ..self }
     }
 
-    /// Returns the Unix time in milliseconds, given the log time minus Unix time.
+    /// Returns the Unix time in milliseconds, given the change time minus Unix time.
     pub fn unix_ms(self, clock_offset_ms: i64) -> u64 {
         self.ms
             .saturating_add_signed(clock_offset_ms.saturating_neg())

@@ -1,6 +1,7 @@
 //! The requests of [`Endpoint::Log`](crate::Endpoint::Log) to one shard, and its replies.
 //!
-//! Each request passes the leader's read barrier. The positions here have no timeline.
+//! Each request passes the leader's read barrier. The positions here have no timeline. Times are
+//! [change times](Position::ms): the log time plus the lead that a lagging shard takes.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -14,7 +15,7 @@ pub const MAX_WAIT_MS: u64 = 400;
 /// A request to a shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardRequest {
-    /// The leader first tries to commit an entry with a later log time than this.
+    /// The leader first tries to commit an entry with a later change time than this.
     pub close_ms: u64,
     /// It does the same if its last entry is older than this.
     pub max_age_ms: u64,
@@ -57,7 +58,7 @@ pub struct Read {
 pub struct ShardView {
     /// The half-open slot range.
     pub slots: (u16, u16),
-    /// The log time since which the shard has had these slots.
+    /// The change time since which the shard has had these slots.
     pub changed_ms: u64,
     /// Its share of the timeline. Splits and merges preserve the sum over all shards.
     pub timeline_share: u32,
@@ -67,7 +68,7 @@ pub struct ShardView {
     pub last: Position,
     /// All future records of these slots have later positions.
     pub frontier: Position,
-    /// The log time minus Unix time.
+    /// The change time minus Unix time.
     pub clock_offset_ms: i64,
     /// The highest collection ID.
     pub last_id: u64,

@@ -25,7 +25,7 @@ pub struct Page<T> {
     pub through: Position,
     /// Whether later records were already committed. The page may be empty nevertheless.
     pub has_more: bool,
-    /// The current log time minus Unix time. Each record has that of its own time.
+    /// The current change time minus Unix time. Each record has that of its own time.
     pub clock_offset_ms: i64,
 }
 
@@ -43,7 +43,7 @@ pub struct BasePage {
     pub position: Position,
     /// The highest collection ID that the shard has allocated.
     pub last_id: u64,
-    /// The shard's log time minus Unix time.
+    /// The shard's change time minus Unix time.
     pub clock_offset_ms: i64,
 }
 
@@ -53,7 +53,7 @@ pub struct Reader {
     shards: Shards,
     max_age_ms: u64,
     page_bytes: usize,
-    /// The span of log time to request from several shards. It keeps quiet shards from returning
+    /// The span of change time to request from several shards. It keeps quiet shards from returning
     /// much that lies beyond the page of a busy one.
     window_ms: u64,
     /// The timeline of the last cut.

@@ -36,7 +36,7 @@ pub struct RecordHeader {
     pub flushes: bool,
     /// The half-open slot range of the shard.
     pub slots: (u16, u16),
-    /// The shard's log time minus Unix time.
+    /// The shard's change time minus Unix time.
     pub clock_offset_ms: i64,
     /// The highest collection ID that the shard has allocated.
     pub last_id: u64,

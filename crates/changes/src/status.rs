@@ -12,7 +12,7 @@ pub struct Status {
     pub oldest: Position,
     /// The position of the last record, or `oldest` if that is later.
     pub last: Position,
-    /// The log time minus Unix time.
+    /// The change time minus Unix time.
     pub clock_offset_ms: i64,
     /// The number of keys in the keyspace.
     pub keys: u64,
