@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::future::try_join_all;
 use rkv_changes::mirror::{Mirror, MirrorError};
 use rkv_changes::{Position, Record, Transport};
@@ -15,7 +14,7 @@ use crate::{BackupError, Store, object};
 /// The time for which a step is repeated while the keyspace is unavailable.
 const RETRY_TIMEOUT_MS: u64 = 60_000;
 const RETRY_DELAY_MS: u64 = 300;
-/// The size of the base entries that one log entry loads.
+/// The size of the entries or records between two progress reports, which also limit the rate.
 const PAGE_BYTES: usize = 1 << 20;
 
 /// The failure of a restore.
@@ -63,10 +62,10 @@ pub async fn restore(
     for index in 0..manifest.parts {
         let name = plan.chain.part(scan, index);
         let (entries, bytes) = object::read(store, &name, object::decode_entries).await?;
-        for page in pages(&entries) {
+        for (page, bytes) in pages(&entries, bytes, |(key, value)| key.len() + value.len()) {
             retry(target, async || mirror.load(target, page).await).await?;
+            progress(bytes);
         }
-        progress(bytes);
     }
     retry(target, async || {
         mirror.end_base(target, plan.base.end).await
@@ -74,27 +73,40 @@ pub async fn restore(
     .await?;
     let mut cursor = LogCursor::new(plan);
     while let Some(batch) = cursor.next(store).await? {
-        let Batch { after, through, .. } = batch;
-        retry(target, async || {
-            mirror.apply(target, after, &batch.records, through).await
-        })
-        .await?;
-        progress(batch.bytes);
+        let mut after = batch.after;
+        let mut pages = pages(&batch.records, batch.bytes, |it| it.body.len())
+            .into_iter()
+            .peekable();
+        while let Some((page, bytes)) = pages.next() {
+            let through = pages
+                .peek()
+                .and(page.last())
+                .map_or(batch.through, |it| it.position);
+            retry(target, async || {
+                mirror.apply(target, after, page, through).await
+            })
+            .await?;
+            after = through;
+            progress(bytes);
+        }
     }
     retry(target, async || mirror.finish(target).await).await?;
     Ok(mirror.keys())
 }
 
-fn pages(entries: &[(Bytes, Bytes)]) -> impl Iterator<Item = &[(Bytes, Bytes)]> {
-    let mut bytes = 0;
-    entries.split_inclusive(move |(key, value)| {
-        bytes += key.len() + value.len();
-        let is_full = bytes >= PAGE_BYTES;
-        if is_full {
-            bytes = 0;
+/// Divides `items` into at least one page, each with its share of the `stored_bytes`.
+fn pages<T>(items: &[T], mut stored_bytes: u64, size: fn(&T) -> usize) -> Vec<(&[T], u64)> {
+    let (mut pages, mut start, mut bytes) = (Vec::new(), 0, 0);
+    for (index, item) in items.iter().enumerate() {
+        if index > start && bytes + size(item) > PAGE_BYTES {
+            pages.push((&items[start..index], bytes as u64));
+            stored_bytes = stored_bytes.saturating_sub(bytes as u64);
+            (start, bytes) = (index, 0);
         }
-        is_full
-    })
+        bytes += size(item);
+    }
+    pages.push((&items[start..], stored_bytes));
+    pages
 }
 
 /// All records after one position and up to another.
@@ -153,5 +165,22 @@ impl LogCursor<'_> {
             records,
             bytes,
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_is_reported_per_page_and_adds_up() {
+        let sizes = [2_000_000, 500_000, 500_000, 500_000];
+        let expected = [
+            (&sizes[..1], 2_000_000),
+            (&sizes[1..3], 1_000_000),
+            (&sizes[3..], 500_080),
+        ];
+        assert_eq!(pages(&sizes, 3_500_080, |it| *it), expected);
+        assert_eq!(pages(&sizes[..0], 7, |it| *it), [(&sizes[..0], 7)]);
     }
 }
