@@ -17,6 +17,9 @@ pub struct Catalog {
     pub keyspaces: Vec<Definition>,
     /// The names of the quorum keyspaces and state machines.
     pub omitted: Vec<String>,
+    /// Whether the cluster was not a primary. A standby logs writes at the time of their arrival.
+    #[serde(default)]
+    pub is_read_only: bool,
     /// The highest number that any keyspace has had.
     pub highest_number: u32,
 }
@@ -39,6 +42,7 @@ impl Catalog {
     pub fn of(ring: &Ring) -> Catalog {
         let mut catalog = Catalog {
             highest_number: ring.keyspaces.highest(),
+            is_read_only: ring.is_read_only(),
             ..Catalog::default()
         };
         for (number, keyspace) in ring.keyspaces.all() {

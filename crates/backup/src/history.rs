@@ -15,6 +15,8 @@ use crate::{Store, object, time};
 
 /// Maximum number of damaged objects that one message names.
 const MAX_NAMED_PROBLEMS: usize = 10;
+/// How far a backup's times may be ahead of a clock before one of them counts as wrong.
+pub const MAX_AHEAD_MS: u64 = 60_000;
 
 /// Receives the size of each object that has been processed.
 pub type OnProgress<'a> = &'a mut dyn FnMut(u64);
@@ -155,6 +157,33 @@ impl<'a> History<'a> {
             "both {used} and {other} cover that time, so a clock may have been wrong; the first is \
              used unless you move it away"
         ))
+    }
+
+    /// Describes the problem if the plan's chain has run ahead of the clocks, as after a start with
+    /// wrong ones. The jump looks like an idle period, so the plan would lack the writes after it.
+    pub fn time_jump(&self, plan: &Plan, now_ms: u64) -> Option<String> {
+        let mut chains = self
+            .chains
+            .iter()
+            .map(|(chain, _)| chain)
+            .skip_while(|it| it.id != plan.chain);
+        let (claimed_ms, actual_ms) = match (chains.next()?, chains.next()) {
+            (chain, None) => (chain.span()?.1, now_ms),
+            // Correcting the time has started the next chain.
+            (_, Some(next)) if plan.at_ms < next.id.started_ms => {
+                (plan.segments.last()?.unix_ms, next.id.started_ms)
+            }
+            _ => return None,
+        };
+        (claimed_ms.saturating_sub(actual_ms) > MAX_AHEAD_MS).then(|| {
+            format!(
+                "the log of {} had reached {} by {}, so a clock was wrong and the result may lack \
+                 earlier writes",
+                self.name,
+                time::format(claimed_ms),
+                time::format(actual_ms)
+            )
+        })
     }
 
     /// Returns the damaged objects found so far, and the segments that are missing within a chain.

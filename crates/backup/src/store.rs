@@ -1,5 +1,6 @@
 //! The objects at a [`Location`]. Writes are atomic and durable, and every request has a timeout.
 
+mod directory;
 #[cfg(feature = "s3")]
 mod s3;
 
@@ -179,6 +180,11 @@ impl Store {
 
     /// Lists the direct children of `prefix`.
     pub async fn list(&self, prefix: &str) -> Result<Listing> {
+        if let Location::Directory(root) = &self.location {
+            return self
+                .run("list", prefix, directory::list(root.join(prefix)))
+                .await;
+        }
         let request = async {
             let path = Path::parse(prefix)?;
             self.objects.list_with_delimiter(Some(&path)).await

@@ -209,6 +209,25 @@ async fn missing_segment_costs_the_times_up_to_the_next_base() {
     );
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn stray_files_with_any_name_are_ignored() {
+    use std::os::unix::ffi::OsStrExt;
+
+    let (fixture, segments) = Fixture::with_two_bases().await;
+    let parents = std::path::Path::new(&segments[0]).ancestors().skip(1);
+    for parent in parents.take_while(|it| it.starts_with(&fixture.dir)) {
+        let path = |name: &[u8]| parent.join(std::ffi::OsStr::from_bytes(name));
+        fs::create_dir(path(b"\xfe")).unwrap();
+        for name in [&b"a\xff"[..], b"Icon\r", b"clock#1"] {
+            fs::write(path(name), "stray").unwrap();
+        }
+    }
+    assert!(fixture.store.list("").await.unwrap().objects.is_empty());
+    assert_eq!(fixture.check().await, (vec![(6, 100)], 0));
+    assert_eq!(fixture.replay(None).await, Ok(Vec::from_iter(62..100)));
+}
+
 #[tokio::test]
 async fn older_base_replaces_one_with_a_missing_part() {
     let (fixture, _) = Fixture::with_two_bases().await;
@@ -236,6 +255,33 @@ async fn chain_under_a_clock_that_ran_ahead_does_not_cover_the_future() {
             .unwrap_err()
             .contains(&latest(30))
     );
+}
+
+#[tokio::test]
+async fn jump_of_the_log_time_is_reported_before_and_after_its_correction() {
+    let (mut fixture, _) = Fixture::with_two_bases().await;
+    let jump = SegmentId {
+        after: position(100),
+        through: position(900_000),
+        unix_ms: 900_000,
+        is_idle: true,
+    };
+    fixture
+        .write(&fixture.chain.segment(&jump), Bytes::new())
+        .await;
+    let is_reported = async |fixture: &Fixture, at_ms, now_ms| {
+        let mut history = History::list(&fixture.store, "orders").await.unwrap();
+        let plan = history.plan(Some(at_ms), &mut |_| {}).await.unwrap();
+        history.time_jump(&plan, now_ms).is_some()
+    };
+    assert!(is_reported(&fixture, 150, 200).await);
+    assert!(!is_reported(&fixture, 150, 900_000).await);
+    (fixture.chain.generation, fixture.chain.started_ms) = (2, 200);
+    fixture.base(200, 201).await;
+    fixture.segment(200, 210).await;
+    for (at_ms, expected) in [(90, false), (150, true), (205, false)] {
+        assert_eq!(is_reported(&fixture, at_ms, 900_000).await, expected);
+    }
 }
 
 #[tokio::test]

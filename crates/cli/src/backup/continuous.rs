@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use rkv_api::backup::BackupStatus;
+use rkv_backup::history::MAX_AHEAD_MS;
 use rkv_backup::{Store, catalog, time};
 use rkv_config::backup::Location;
 use serde_json::json;
@@ -64,7 +65,9 @@ pub(super) fn control(global: &Global, action: Action) -> Result<Outcome, Failur
         Action::Status => node.get_within("/v1/backup", TIMEOUT),
     };
     let status = response?.print(global.output(), |status| describe(status, action))?;
-    let is_recent = |to_ms| status.now_ms.saturating_sub(to_ms) < MAX_AGE_MS;
+    let is_recent = |to_ms| {
+        status.now_ms.saturating_sub(to_ms) < MAX_AGE_MS && to_ms <= status.now_ms + MAX_AHEAD_MS
+    };
     let is_current = status.enabled
         && status
             .keyspaces
@@ -88,6 +91,12 @@ fn describe(status: &BackupStatus, action: Action) -> String {
     );
     for keyspace in &status.keyspaces {
         let state = match keyspace.from_ms.zip(keyspace.to_ms) {
+            Some(range) if range.1 > status.now_ms + MAX_AHEAD_MS => {
+                format!(
+                    "{} (ahead of the clock: see `rkv status`)",
+                    describe_range(range)
+                )
+            }
             Some(range) => {
                 let age = time_format::span(status.now_ms.saturating_sub(range.1));
                 format!("{} ({age} ago)", describe_range(range))

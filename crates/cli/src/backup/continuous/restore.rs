@@ -19,7 +19,7 @@ use crate::api::{Node, RESPONSE_TIMEOUT, libraries};
 use crate::backup::{RateLimiter, bucket, ensure_not_importing, restore_properties};
 use crate::failure::{Failure, Kind};
 use crate::output::Output;
-use crate::{Global, Outcome};
+use crate::{Global, Outcome, now_ms};
 
 /// The property that lets a keyspace split.
 const SHARDS: &str = "shards";
@@ -44,6 +44,8 @@ pub(crate) struct RestoreReport {
     kept: Vec<String>,
     absent: Vec<String>,
     omitted: Vec<String>,
+    /// Whether the backup's cluster was not the primary at that time.
+    from_standby: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -159,6 +161,7 @@ impl Restore<'_> {
         let (mut report, mut targets, mut jobs) =
             (RestoreReport::default(), Vec::new(), Vec::new());
         report.absent = selection.absent;
+        report.from_standby = selection.catalog.is_read_only;
         for (name, history) in selection.keyspaces {
             // A catalog alone never justifies deleting keys: the backup may have been stopped.
             if history.is_none() && existing.keyspaces.iter().any(|it| it.name == name) {
@@ -308,7 +311,10 @@ impl Restore<'_> {
                  run `rkv backup --continuous stop` first",
             );
         }
-        match at_ms.and_then(|_| history.ambiguity(plan)) {
+        let doubt = history
+            .ambiguity(plan)
+            .or(history.time_jump(plan, now_ms()));
+        match at_ms.and(doubt) {
             Some(text) if replaces => return refuse(&format!("{text}; inspect it with --as")),
             Some(text) => self.output.warn(&text),
             None => {}
@@ -401,6 +407,12 @@ impl RestoreReport {
             text += &format!(
                 "left unchanged, because the backup has no data of theirs for that time: {}\n",
                 self.absent.join(", ")
+            );
+        }
+        if self.from_standby {
+            output.warn(
+                "the backup's cluster was not the primary at that time, so the result lacks any \
+                 writes that it had not yet received",
             );
         }
         output.result(&json!(self).to_string(), || {
