@@ -15,7 +15,7 @@ use rkv_kv::listing::key_count::KeyCounts;
 use rkv_kv::{KvError, NodeCore};
 use rkv_messages::groups::HotKey;
 use rkv_ring::cluster::AdminRequest;
-use rkv_ring::keyspace::{Keyspace, Rule, Settings, ShardRequest};
+use rkv_ring::keyspace::{Keyspace, Rule, Settings, ShardRequest, is_created_on_first_use};
 use rkv_ring::{AdminError, Epoch, KeyspaceChange, NodeName};
 use rkv_server::membership::await_ring_adoption;
 use serde::{Deserialize, Serialize};
@@ -254,10 +254,33 @@ pub(crate) async fn set(
     Body(request): Body<KeyspaceRequest>,
 ) -> Result<Json<Changed>, ApiError> {
     let (name, settings) = (request.name.clone(), request.settings());
+    create_unused_database(&http, &name, &settings).await?;
     if settings.0.contains_key("shards") {
         check_shard_limit(&http, &name, &settings).await?;
     }
     changed(&http, &request.name, KeyspaceChange::Set { name, settings }).await
+}
+
+/// Creates `name` if it is a Redis database that its first command would create. Invalid property
+/// values create nothing.
+async fn create_unused_database(
+    http: &Http,
+    name: &str,
+    settings: &Settings,
+) -> Result<(), ApiError> {
+    let exists = || http.node_core.view().ring().keyspaces.named(name).is_some();
+    let is_database = (http.parts.redis_handle.data())
+        .is_some_and(|redis| redis.databases().iter().any(|it| it == name));
+    if !is_database || !is_created_on_first_use(name) || exists() {
+        return Ok(());
+    }
+    let (name, mut settings) = (name.to_owned(), settings.clone());
+    settings.0.insert("rule".to_owned(), "strong".to_owned());
+    match apply_change(&http.node_core, KeyspaceChange::Create { name, settings }).await {
+        // A client's first command has created it meanwhile.
+        Err(_) if exists() => Ok(()),
+        result => result.map(|_| ()),
+    }
 }
 
 /// Fails if the new shard limit needs more merges than there are small shards. Only small shards

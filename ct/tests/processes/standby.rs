@@ -158,3 +158,33 @@ fn old_primary_keeps_unreplicated_writes_after_a_promotion_until_they_are_discar
     }
     Ok(())
 }
+
+#[test]
+fn unused_standalone_database_takes_properties_and_its_standby_rejects_flushall() -> Result<()> {
+    let environment = [
+        ("RKV_CLUSTER__STANDBY_SECRET", "shared"),
+        ("RKV_REDIS__MODE", "standalone"),
+    ];
+    let start = || Processes::start_with(1, "memory", "batch", &environment);
+    let sites = [start()?, start()?];
+    let [primary, standby] = sites.each_ref().map(|it| &it.nodes[0]);
+    expect_failure(
+        primary,
+        &["keyspace", "set", "redis-5", "shards=x"],
+        "shards",
+    )?;
+    expect_failure(
+        primary,
+        &["keyspace", "show", "redis-5"],
+        "no_such_keyspace",
+    )?;
+    primary.cli(&["keyspace", "set", "redis-0", "change_retention_s=60"])?;
+    standby.cli(&["standby", "follow", &primary.peer_address()])?;
+    ensure!(standby.document("keyspaces/redis-0")?["properties"]["change_retention_s"] == 60);
+    let reply = call(standby, "0", &["FLUSHALL"])?;
+    ensure!(
+        reply.contains("READONLY ") && !reply.contains("emptied"),
+        "{reply}"
+    );
+    Ok(())
+}

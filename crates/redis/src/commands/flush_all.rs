@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_groups::{EncodedRequest, Replies};
+use rkv_kv::KvError;
 use rkv_resp::{Protocol, Reply};
 use rkv_server::access::internal_keyspaces::is_internal;
 
@@ -21,6 +22,9 @@ use crate::server::scope::Scope;
 /// Returns the operation that flushes all databases but `except`.
 pub(crate) fn operation(except: Option<Arc<str>>) -> KeyOp {
     KeyOp::run(Access::Write, move |scope, _, handle| {
+        if except.is_none() && scope.node_core.view().ring().is_read_only() {
+            return handle.reply(Reply::error(KvError::ReadOnly.redis_text()));
+        }
         let outcome = Arc::new(Outcome {
             handle: Some(handle),
             error: Mutex::default(),
@@ -39,7 +43,7 @@ fn flush(scope: &Scope, keyspace: &str, outcome: Arc<Outcome>) {
     let Some(strong_keyspace) = scope.cluster.strong(keyspace) else {
         // A keyspace that an operator has yet to create has no keys.
         if let Ok(keyspace) = scope.node_core.catalog().keyspace(Some(keyspace)) {
-            let done = move |result: Result<u64, rkv_kv::KvError>| {
+            let done = move |result: Result<u64, KvError>| {
                 if let Err(error) = result {
                     outcome.fail(&name, &error.redis_text());
                 }

@@ -116,10 +116,19 @@ pub(super) fn report_restoring(node_core: &NodeCore, reports: &[GroupReport]) {
         return;
     };
     let problem = format!("keyspace {name} is being restored and rejects writes");
-    let remedy = format!(
-        "if no restore is running, repeat it with --replace, or run: rkv restore --abandon {name}"
-    );
+    let remedy = restoring_remedy(&name, node_core.view().ring().is_read_only());
     (node_core.host()).troubled(AlarmKind::Restoring, problem, &remedy);
+}
+
+fn restoring_remedy(name: &str, is_read_only: bool) -> String {
+    match is_read_only {
+        true => "a read-only cluster cannot end a restore; replace its data with the primary's: \
+                 rkv standby follow ADDRESS --discard-data"
+            .to_owned(),
+        false => format!(
+            "if no restore is running, repeat it with --replace, or run: rkv restore --abandon {name}"
+        ),
+    }
 }
 
 /// Raises or clears the alarm for a log time that is far ahead of the clocks, given the reports of
@@ -152,5 +161,16 @@ pub(super) fn report_log_time(node_core: &NodeCore, reports: &[GroupReport]) {
         .troubled(AlarmKind::LogTimeAhead, problem.clone(), &remedy)
     {
         tracing::warn!(target: LOG_TARGET, "{problem}; {remedy}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_writable_cluster_is_advised_to_abandon_a_restore() {
+        assert!(restoring_remedy("orders", false).ends_with("--abandon orders"));
+        assert!(!restoring_remedy("orders", true).contains("rkv restore"));
     }
 }
