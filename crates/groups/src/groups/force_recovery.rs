@@ -7,20 +7,26 @@
 //! therefore waits until every ring member has reported its replicas, after the loss was suspected
 //! here and under the same ring. If more voters are lost, an operator must have removed their
 //! unresponsive nodes or accepted the loss.
+//!
+//! A pending split or merge needs a leader, so recovery cannot wait for it. The new generation
+//! decides a merge, and completes a split that its log contains. Other splits are resolved first.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use rkv_messages::groups::HostedReplica;
-use rkv_raft::{GroupId, ReplicaId};
+use rkv_raft::{Content, Entry, GroupId, Proposal, ReplicaId};
 use rkv_ring::NodeName;
+use rkv_ring::keyspace::ShardChange;
 use rkv_storage::Error;
 
 use super::Groups;
-use crate::event::{Effect, ListedGroup, View};
+use crate::event::{Effect, ListedGroup, ShardPlan, View};
 use crate::placement::number_of;
 use crate::replica::Replica;
 use crate::replica::log_writer::Predecessor;
+use crate::shard::entry::ShardEntry;
 use crate::store::corrupt;
 use crate::store::opening::{self, ReplicaRecord};
 
@@ -33,6 +39,16 @@ pub(super) enum Majority {
     Lost,
     /// It is permanently lost, and the group may recover from the survivors.
     Recoverable,
+}
+
+/// Returns whether a log entry is the split that creates `child`.
+fn is_split_into(entry: &Bytes, child: GroupId) -> bool {
+    let Ok(Content::Proposal(Proposal::Command { body, .. })) =
+        Entry::decode(entry).map(|it| it.content)
+    else {
+        return false;
+    };
+    matches!(ShardEntry::decode(body), Some((ShardEntry::Split { group, .. }, _)) if group == child)
 }
 
 impl Groups {
@@ -110,8 +126,10 @@ impl Groups {
         let there: BTreeSet<GroupId> = theirs.map(|hosted| hosted.group).collect();
         for ring_group in &view.groups {
             let group_id = ring_group.group;
-            // A group that is being split off or merged is handled by its neighbour.
-            let is_busy = ring_group.is_expected || ring_group.wish.is_some();
+            // A group that is being split off or absorbed waits for its left neighbour to report
+            // the outcome.
+            let is_busy = ring_group.is_expected
+                || matches!(ring_group.wish, Some((_, ShardPlan::Yield { .. })));
             if is_busy || self.successions.values().any(|next| *next == group_id) {
                 continue;
             }
@@ -150,11 +168,15 @@ impl Groups {
                 BTreeSet::new()
             });
             if view.others.keys().all(|node| answered.contains(node)) {
-                effects.push(Effect::Begin {
-                    keyspace: ring_group.keyspace.clone(),
-                    group: number_of(group_id),
-                    over: Some(group_id.generation),
-                    store: self.me.store,
+                let keyspace = ring_group.keyspace.clone();
+                effects.push(match self.resolve_split(ring_group, &there) {
+                    Some(change) => Effect::Shards { keyspace, change },
+                    None => Effect::Begin {
+                        keyspace,
+                        group: number_of(group_id),
+                        over: Some(group_id.generation),
+                        store: self.me.store,
+                    },
                 });
             } else {
                 is_news = true;
@@ -164,6 +186,42 @@ impl Groups {
             self.send_hellos(true);
         }
         effects
+    }
+
+    /// Returns the outcome of a lost group's pending split, unless recovery completes it.
+    /// `remote` lists the groups that other nodes host.
+    ///
+    /// The split must not be proposed again: the lost majority may have created the new group with
+    /// other members.
+    fn resolve_split(
+        &self,
+        ring_group: &ListedGroup,
+        remote: &BTreeSet<GroupId>,
+    ) -> Option<ShardChange> {
+        let (plan_id, ShardPlan::Split { at, into }) = ring_group.wish? else {
+            return None;
+        };
+        if remote.contains(&into) || self.replica_with_data(into).is_some() {
+            let group = number_of(into);
+            return Some(ShardChange::IsSplit { group, at });
+        }
+        let source = self
+            .replica_with_data(ring_group.group)
+            .or_else(|| self.replica_with_data(self.predecessor(ring_group.group)?));
+        let is_logged = source.is_some_and(|it| self.may_have_split(it, into));
+        (!is_logged).then_some(ShardChange::CalledOff { wish: plan_id })
+    }
+
+    /// Returns whether a replica has the split that creates `child`. An unreadable or partly
+    /// stored log may have it.
+    fn may_have_split(&self, replica: &Replica, child: GroupId) -> bool {
+        let Ok(stored) = opening::group(&self.store, replica.raft.group_id()) else {
+            return true;
+        };
+        let log = stored.saved;
+        replica.state().shard.has_founded(child)
+            || replica.raft.last() > log.base.at.index + log.entries.len() as u64
+            || log.entries.iter().any(|it| is_split_into(it, child))
     }
 
     /// Returns the latest earlier generation of a group that has data on this node.

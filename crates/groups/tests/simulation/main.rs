@@ -13,6 +13,7 @@ mod expiry;
 mod frozen;
 mod full_store;
 mod import;
+mod interrupted_resharding;
 mod jobs;
 mod large;
 mod local_reads;

@@ -442,6 +442,12 @@ impl World {
         self.change(&KeyspaceChange::Shards { name, change });
     }
 
+    /// Requests a merge of the first two shards.
+    pub(crate) fn merge_first(&mut self) {
+        let (name, change) = ("strong".to_owned(), ShardChange::Merge { left: 0 });
+        self.change(&KeyspaceChange::Shards { name, change });
+    }
+
     /// Requests a random split or merge.
     pub(crate) fn reshard(&mut self) {
         let listed = self.listed();

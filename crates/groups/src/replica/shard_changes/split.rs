@@ -74,6 +74,12 @@ impl ShardChanges {
             _ => state.sessions.clone(),
         };
         let founder = founders.iter().find(|id| id.site == raft.id().site);
+        // The source of a forced recovery may have been a learner when the split was logged. Its
+        // keys may be the last copy, so it keeps them as a non-member of the new group.
+        let is_recovery_source =
+            raft.group_id().generation > 1 && raft.id().number == raft.id().site.store.0;
+        let keeps_keys = is_recovery_source && !founders.is_empty();
+        let founder = founder.or(keeps_keys.then(|| raft.id()));
         self.children.push(SplitChild {
             group,
             founder: founder.cloned(),
