@@ -17,6 +17,8 @@ use super::change_log::{CommittedWrites, GroupWrites};
 struct Log {
     /// The digest and the term of each committed entry.
     entries: BTreeMap<u64, (u64, u64)>,
+    /// When the highest commit index of all replicas rose to each value.
+    commit_ms: BTreeMap<u64, u64>,
     /// The entries that change data.
     writes: BTreeMap<u64, CommittedWrites>,
     /// The index of each command, by its node, boot ID and number.
@@ -64,13 +66,17 @@ impl Committed {
         .collect()
     }
 
+    /// Records the time of a commit. If the leader's store is damaged, the entries are read only
+    /// later, from another replica.
+    pub fn record_commit_index(&mut self, glance: &ReplicaStatus, now_ms: u64) {
+        let times = &mut self.logs.entry(glance.group).or_default().commit_ms;
+        if times.range(glance.status.commit..).next().is_none() {
+            times.insert(glance.status.commit, now_ms);
+        }
+    }
+
     /// Checks a replica's newly committed entries and its state after a step.
-    pub fn seen(
-        &mut self,
-        groups: &Groups,
-        glance: &ReplicaStatus,
-        now_ms: u64,
-    ) -> Result<(), String> {
+    pub fn seen(&mut self, groups: &Groups, glance: &ReplicaStatus) -> Result<(), String> {
         let (group, id) = (glance.group, &glance.id);
         let log = self.logs.entry(group).or_default();
         let known = self.known.entry((group, id.clone())).or_default();
@@ -78,7 +84,7 @@ impl Committed {
         for index in known.checked_index + 1..=commit {
             // Entries that it received in a snapshot are not in its log.
             if let Some(bytes) = groups.entry(group, index).map_err(|why| why.to_string())? {
-                log.commits(id, index, &bytes, now_ms)?;
+                log.commits(id, index, &bytes)?;
             }
         }
         known.checked_index = known.checked_index.max(commit);
@@ -130,13 +136,7 @@ impl Committed {
 }
 
 impl Log {
-    fn commits(
-        &mut self,
-        by: &ReplicaId,
-        index: u64,
-        bytes: &Bytes,
-        seen_ms: u64,
-    ) -> Result<(), String> {
+    fn commits(&mut self, by: &ReplicaId, index: u64, bytes: &Bytes) -> Result<(), String> {
         let entry = Entry::decode(bytes).map_err(|why| format!("entry {index} of {by}: {why}"))?;
         let seen = (xxh3_64(bytes), entry.term);
         if let Some(before) = self.entries.insert(index, seen) {
@@ -151,6 +151,11 @@ impl Log {
         if let Content::Proposal(Proposal::Command { body, .. }) = &entry.content
             && let Some((flushes, writes)) = rkv_groups::logged_writes(body.clone())
         {
+            let (_, &seen_ms) = self
+                .commit_ms
+                .range(index..)
+                .next()
+                .expect("the commit index is recorded first");
             self.writes.insert(
                 index,
                 CommittedWrites {

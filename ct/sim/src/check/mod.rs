@@ -231,8 +231,9 @@ impl Observer {
         for glance in groups.glances() {
             let leads = self.one_leader.seen(&glance);
             self.keep("15 one leader", leads.err());
+            self.committed.record_commit_index(&glance, now_ms);
             if is_readable {
-                let committed = self.committed.seen(groups, &glance, now_ms);
+                let committed = self.committed.seen(groups, &glance);
                 self.keep("16 committed", committed.err());
             }
         }
