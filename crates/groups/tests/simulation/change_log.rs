@@ -1,11 +1,12 @@
 //! The contents, retention and bounds of the change log. `rkv-sim --changes` adds random faults.
 
 use rkv_changes::mirror::{self, Mirror, Source};
-use rkv_changes::{Error, KeyFilter, Position, Status};
-use rkv_groups::Event;
+use rkv_changes::protocol::{Op, Output, Read, ShardReply, ShardRequest, decode, encode};
+use rkv_changes::{Endpoint, Error, KeyFilter, Position, Status};
+use rkv_groups::{Event, Request, endpoint_result};
 
-use crate::sites::{CONSUMER, Site, sites, wait};
-use crate::world::MS;
+use crate::sites::{CONSUMER, NODE, Site, sites, wait};
+use crate::world::{MS, World};
 
 fn latest(site: &Site) -> Position {
     wait(site.reader().latest()).unwrap()
@@ -214,4 +215,119 @@ fn consumers_cannot_copy_an_unfinished_restore() {
         Err(Error::Compacted { .. })
     ));
     assert!(wait(mirror::describe(&site.keyspace)).is_ok());
+}
+
+/// Writes 100 records, which exceed the leader's cache, and returns the position after them.
+fn write_records(site: &Site) -> Position {
+    for number in 0..100 {
+        site.write(&format!("set a {number:02000}"));
+    }
+    latest(site)
+}
+
+#[test]
+fn trim_during_a_read_yields_all_records_or_a_higher_floor() {
+    for is_overtaken in [false, true] {
+        let [site] = sites(7, [None]);
+        let [first, second, _] = [(); 3].map(|()| write_records(&site));
+        let after = first.with_timeline(0);
+        let request = ShardRequest {
+            close_ms: 0,
+            max_age_ms: u64::MAX,
+            op: Op::Read(Read {
+                after,
+                until: Position::at_ms(u64::MAX),
+                filter: None,
+                max_bytes: 1 << 20,
+                wait_ms: 0,
+            }),
+        };
+        let request = Request::to_endpoint(Endpoint::Log, 0, encode(&request));
+        let read = site.with(|it| {
+            it.world.pause_tasks(true);
+            let read = it.world.enqueue(NODE, request.into());
+            it.world.flush(NODE);
+            read
+        });
+        site.run(50);
+        let released = if is_overtaken { second } else { first };
+        wait(site.reader().acknowledge(CONSUMER, released)).unwrap();
+        site.run(1_200);
+        assert_eq!(status(&site).oldest, released);
+        let reply = site.with(|it| {
+            assert_eq!(it.world.result(read), None);
+            it.world.pause_tasks(false);
+            it.world.run(1_000 * MS);
+            endpoint_result(it.world.result(read).unwrap().clone()).unwrap()
+        });
+        match decode::<ShardReply>(&reply).unwrap().unwrap() {
+            (view, Output::None) => assert!(is_overtaken && view.floor > after),
+            (_, Output::Page { records, .. }) => assert_eq!(records.len(), 200),
+            other => panic!("{other:?}"),
+        }
+        assert_eq!(changes(&site, &mut { second }).unwrap().len(), 100);
+    }
+}
+
+#[test]
+fn trim_frees_the_store_of_a_full_follower() {
+    const LIMIT: u64 = 1 << 20;
+    let (mut world, [leader, ..]) = World::idle(8, [1 << 40, 1 << 40, LIMIT]);
+    assert_ne!(leader, "c");
+    world.set_change_log(CONSUMER, false);
+    let site = Site::new(world, NODE);
+    let mut position = latest(&site);
+    for _ in 0..8 {
+        write_records(&site);
+    }
+    site.run(3_000);
+    let stored_bytes = || site.with(|it| it.world.stored_bytes("c"));
+    assert!(
+        (LIMIT * 3 / 4..LIMIT * 9 / 8).contains(&stored_bytes()),
+        "{}",
+        stored_bytes()
+    );
+    assert_eq!(changes(&site, &mut position).unwrap().len(), 800);
+
+    wait(site.reader().acknowledge(CONSUMER, position)).unwrap();
+    site.run(30_000);
+    assert_eq!(status(&site).retained_bytes, 0);
+    assert!(stored_bytes() < LIMIT / 2, "{}", stored_bytes());
+    site.with(|it| {
+        it.world.assert_keys(2);
+        it.world.crash("a");
+    });
+    site.write("set b 1");
+    assert_eq!(changes(&site, &mut position).unwrap(), ["put b=1"]);
+}
+
+#[test]
+fn damaged_log_of_a_sole_replica_fails_its_readers_and_restarts() {
+    const CHANGES_SLOT: u16 = u16::MAX - 1;
+    for is_scrubbed in [false, true] {
+        let mut world = World::new(9, &["a"], 1).with_bad_disks();
+        world.pause();
+        assert_eq!(world.call("a", "set a 1"), "+OK");
+        world.set_change_log(CONSUMER, false);
+        let site = Site::new(world, "a");
+        let (start, end) = (latest(&site), write_records(&site));
+        site.with(|it| {
+            it.world.corrupt("a", CHANGES_SLOT..=CHANGES_SLOT);
+            if is_scrubbed {
+                it.world.scrub();
+            }
+        });
+        let result = changes(&site, &mut { start });
+        assert!(
+            matches!(&result, Err(Error::Failed(text)) if text.contains("corrupt")),
+            "{result:?}"
+        );
+        site.run(3_000);
+        assert_eq!(
+            changes(&site, &mut { start }),
+            Err(Error::Compacted { oldest: end })
+        );
+        site.write("set b 1");
+        assert_eq!(changes(&site, &mut { end }).unwrap(), ["put b=1"]);
+    }
 }

@@ -15,7 +15,7 @@ use crate::sessions::execute;
 use crate::world::{MS, World};
 
 pub(super) const CONSUMER: &str = "standby";
-/// The node through which all requests enter.
+/// The node through which the requests of [`sites`] enter.
 pub(super) const NODE: &str = "b";
 
 thread_local! {
@@ -25,6 +25,7 @@ thread_local! {
 
 pub(super) struct Cluster {
     pub(super) world: World,
+    node: &'static str,
     /// If set, some steps are held back, repeated later, or lose their replies.
     pub(super) faults: Option<Rng>,
     /// The number of steps after which all further ones are held back.
@@ -35,7 +36,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     fn deliver(&mut self, request: Request) -> Result<Bytes, Error> {
-        endpoint_result(execute(&mut self.world, NODE, request.into()))
+        endpoint_result(execute(&mut self.world, self.node, request.into()))
     }
 
     fn send_step(&mut self, step: Request) -> Result<Bytes, Error> {
@@ -130,22 +131,29 @@ pub(super) fn sites<const N: usize>(seed: u64, splits: [Option<&[u16]>; N]) -> [
             }
             assert_eq!(world.shards().0, slots.len() + 1);
         }
+        Site::new(world, NODE)
+    })
+}
+
+impl Site {
+    /// Adds a cluster whose requests enter through `node`.
+    pub(super) fn new(mut world: World, node: &'static str) -> Site {
         world.run(1_000 * MS);
         let cluster = Cluster {
             world,
+            node,
             faults: None,
             steps_left: usize::MAX,
             steps: Vec::new(),
         };
+        let index = CLUSTERS.with_borrow(Vec::len);
         CLUSTERS.with_borrow_mut(|all| all.push(cluster));
         Site {
             link: Link(index),
             keyspace: Arc::new(Link(index)),
         }
-    })
-}
+    }
 
-impl Site {
     pub(super) fn with<T>(&self, run: impl FnOnce(&mut Cluster) -> T) -> T {
         self.link.with(run)
     }
@@ -155,7 +163,7 @@ impl Site {
     }
 
     pub(super) fn call(&self, line: &str) -> String {
-        self.with(|it| it.world.call(NODE, line))
+        self.with(|it| it.world.call(it.node, line))
     }
 
     #[track_caller]

@@ -36,6 +36,8 @@ pub(super) struct Probe {
     older_release: Option<String>,
     /// Whether the test makes the replicas of its state machine differ.
     pub(super) may_diverge: bool,
+    /// Whether the tasks of all nodes wait.
+    pub(super) are_tasks_paused: bool,
 }
 
 impl Probe {

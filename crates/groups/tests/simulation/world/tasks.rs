@@ -6,6 +6,11 @@ use rkv_groups::Task;
 use super::{MS, SimEvent, World};
 
 impl World {
+    /// Pauses or resumes the tasks of all nodes.
+    pub(crate) fn pause_tasks(&mut self, are_paused: bool) {
+        self.probe.are_tasks_paused = are_paused;
+    }
+
     pub(super) fn schedule_task(&mut self, name: &str, task: Task) {
         let is_all_up = self.nodes.values().all(|node| node.groups.is_some());
         let has_faults = self.loss_percent > 0 || !self.cut.is_empty() || !is_all_up;
@@ -23,7 +28,7 @@ impl World {
         if self.nodes[&name].boot != boot {
             return;
         }
-        if self.hanging.contains(&name) {
+        if self.hanging.contains(&name) || self.probe.are_tasks_paused {
             return self.at(100 * MS, SimEvent::RunTask(name, boot, task));
         }
         let should_yield = self.rng.random_ratio(1, 4);
