@@ -64,6 +64,12 @@ pub(crate) const ELEMENT_BIT: u32 = 1 << 31;
 /// Length of the prefix that names a strong collection and a kind of its elements.
 const ELEMENT_PREFIX_BYTES: usize = 8 + 8 + 1;
 
+/// The start of the key of each row of a change log: a pseudo-slot of the Raft keyspaces.
+pub const CHANGE_ROW_PREFIX: [u8; 4] = [Space::Data as u8, 2, 0xff, 0xfe];
+
+/// The starts of the keys that are normally deleted soon after they are written, in key order.
+pub(crate) const SHORT_LIVED_PREFIXES: [&[u8]; 2] = [&CHANGE_ROW_PREFIX, &[Space::Log as u8]];
+
 /// The store key of an entry. Built by [`StoreKey::entry`] and parsed by [`StoreKey::parse`].
 /// Numbers are big-endian.
 ///
@@ -166,6 +172,16 @@ impl StoreKey {
     /// Returns whether `key` is in [`Space::Log`].
     pub(crate) fn is_log(key: &[u8]) -> bool {
         key.first() == Some(&(Space::Log as u8))
+    }
+
+    /// Returns whether `key` belongs to a row of a change log.
+    pub(crate) fn is_change_row(key: &[u8]) -> bool {
+        key.starts_with(&CHANGE_ROW_PREFIX)
+    }
+
+    /// Returns whether `key` starts with one of the [`SHORT_LIVED_PREFIXES`].
+    pub(crate) fn is_short_lived(key: &[u8]) -> bool {
+        StoreKey::is_log(key) || StoreKey::is_change_row(key)
     }
 
     /// Returns the slot of an entry's store key, or `None` for any other key.

@@ -160,7 +160,7 @@ struct Shared<B> {
     flush_changed: Condvar,
     /// Number of WAL syncs that have started.
     syncs_started: AtomicU64,
-    /// The number of the first sync that covers all deletes of Raft log keys.
+    /// The number of the first sync that covers all deletes of short-lived keys.
     truncation_sync: AtomicU64,
     /// The number of the last sync that has succeeded.
     last_sync: Mutex<u64>,
@@ -385,13 +385,13 @@ impl<B: Backend> Wal<B> {
         log.bytes() > 0 && self.used_bytes(log) + batch.bytes() as u64 > self.shared.log_bytes
     }
 
-    /// Prepares the segment for a batch that may write to Raft logs. Must precede the batch.
+    /// Prepares the segment for a batch that may write to Raft or change logs. Must precede it.
     fn note_log_writes(&self, log: &mut Log, batch: &Batch) {
         let shared = &self.shared;
         let mut ops = batch
             .ops
             .iter()
-            .filter(|op| StoreKey::is_log(op.key()))
+            .filter(|op| StoreKey::is_short_lived(op.key()))
             .peekable();
         // Earlier versions cannot read references.
         if ops.peek().is_some()

@@ -8,6 +8,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use rkv_raft::GroupId;
 use rkv_ring::ClusterId;
+use rkv_storage::key_encoding::CHANGE_ROW_PREFIX;
 use rkv_storage::{Space, StoreKey};
 use rkv_types::KeyPrefix;
 
@@ -17,7 +18,8 @@ const GROUP_BYTES: usize = 1 + 16 + 8 + 4;
 pub(crate) const METADATA_SLOT: u16 = u16::MAX;
 /// The pseudo-slot for the rows of the change log, which use the prefix of the metadata. Unlike
 /// damaged metadata, a damaged row costs only the state of its own replica.
-pub(crate) const CHANGES_SLOT: u16 = METADATA_SLOT - 1;
+pub(crate) const CHANGES_SLOT: u16 =
+    u16::from_be_bytes([CHANGE_ROW_PREFIX[2], CHANGE_ROW_PREFIX[3]]);
 /// Length of the key of such a row.
 pub(crate) const CHANGE_ROW_KEY_BYTES: usize = 24;
 
@@ -147,10 +149,8 @@ pub(crate) fn notes(prefix: u32, kind: Note) -> (Bytes, Bytes) {
 
 /// Returns the key of a row of the change log, in the track of the group with this number.
 pub(crate) fn change_row(prefix: u32, group: u64, row: u64) -> Bytes {
-    let key_prefix = KeyPrefix::default();
     let mut key = Vec::with_capacity(CHANGE_ROW_KEY_BYTES);
-    key.put_slice(&[key_prefix.space, key_prefix.service]);
-    key.put_u16(CHANGES_SLOT);
+    key.put_slice(&CHANGE_ROW_PREFIX);
     key.put_u32(prefix | PARTS);
     key.put_u64(group);
     key.put_u64(row);

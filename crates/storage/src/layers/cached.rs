@@ -29,6 +29,7 @@ use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
 use crate::error::Error;
 use crate::integrity::corruption::CorruptionLog;
 use crate::integrity::scrub::ScrubStep;
+use crate::key_encoding::StoreKey;
 use crate::memory_limits::{CACHE_BYTES, MemoryUse};
 
 use entries::{EntryCache, Miss};
@@ -171,6 +172,8 @@ impl<B: Backend> Backend for Cached<B> {
         let should_cache = ingested.is_ok() && !ingest.is_bulk_load;
         for (key, value) in (ingest.writes)() {
             let change = match value {
+                // Rows are read once, and would displace the entries that clients read.
+                Some(_) if StoreKey::is_change_row(&key) => Change::Unknown,
                 Some(value) if should_cache && value.header.is_empty() => Change::Put(value.body),
                 None if ingested.is_ok() => Change::Delete,
                 _ => Change::Unknown,

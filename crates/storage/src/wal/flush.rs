@@ -2,8 +2,8 @@
 //!
 //! - A key that was put and deleted within the segment needs no tombstone, unless the engine has an
 //!   older value.
-//! - A Raft log entry that the next segment has already truncated is left out too, provided that
-//!   the truncation is durable before this segment is retired.
+//! - An entry of a Raft log or a change log that the next segment has already truncated is left out
+//!   too, provided that the truncation is durable before this segment is retired.
 //!
 //! The entries are written in key order. The logs sort after the data, so under load nearly all of
 //! their entries are truncated by then. The segment's number is last, so that its presence implies
@@ -20,7 +20,7 @@ use crate::backend::ingest::{Ingest, Value, Writes};
 use crate::engines::memory::SHARDS;
 use crate::engines::memory::frozen::Frozen;
 use crate::error::Error;
-use crate::key_encoding::{Space, StoreKey};
+use crate::key_encoding::{SHORT_LIVED_PREFIXES, StoreKey};
 
 /// The segment after the one that is being flushed.
 pub(super) trait NextSegment {
@@ -48,7 +48,7 @@ impl Deletes {
         for shard in 0..SHARDS {
             table.for_each_tombstone(shard, |Tombstone { key, replaced_put }| {
                 // Other deletes nearly always follow a read of the key, so a lookup would be wasted.
-                let may_be_new = replaced_put || StoreKey::is_log(&key);
+                let may_be_new = replaced_put || StoreKey::is_short_lived(&key);
                 if !may_be_new || engine.may_contain(&key)? {
                     keys.push(buffer.len()..buffer.len() + key.len());
                     buffer.extend_from_slice(&key);
@@ -80,7 +80,9 @@ impl Deletes {
 
 /// Returns for each log key in `values` whether `next` has durably deleted it.
 fn find_truncated(values: &Frozen<'_>, next: &dyn NextSegment) -> Vec<bool> {
-    let entries = values.entries_in(Space::Log);
+    let entries = SHORT_LIVED_PREFIXES
+        .iter()
+        .flat_map(|it| values.entries_under(it));
     let mut truncated: Vec<bool> = entries.map(|(key, _)| next.has_deleted(&key)).collect();
     if truncated.contains(&true) && !next.is_truncation_synced() {
         truncated.fill(false);
@@ -103,7 +105,7 @@ pub(super) fn flush(
         writes: &|| {
             let mut log_keys = 0;
             deletes.merge(values.entries().filter(move |(key, _)| {
-                let is_log = StoreKey::is_log(key);
+                let is_log = StoreKey::is_short_lived(key);
                 log_keys += usize::from(is_log);
                 !(is_log && truncated[log_keys - 1])
             }))

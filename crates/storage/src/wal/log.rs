@@ -7,7 +7,8 @@
 //!
 //! A value that the segment already contains may be replaced by a reference: the offset (8) and
 //! length (4) of each extent. See `shared_values`. Earlier versions would take a reference for a
-//! tombstone, so references are written only in a directory that they no longer open.
+//! tombstone, so references are written only in a directory that they no longer open. A reference
+//! for a row of a change log, which no earlier version has, starts with the row's first bytes (64).
 //!
 //! Each batch is one record. A segment ends at the first invalid record, which is either a torn
 //! write or data from the file's previous use. The files of retired segments are reused because
@@ -53,6 +54,12 @@ pub(super) const MARK: u8 = 2;
 
 /// Tag of a reference to an earlier part of the segment.
 pub(super) const REFERENCE: u8 = 3;
+
+/// Tag of a value whose first [`HEAD_BYTES`] follow, and then a reference to its remainder.
+pub(super) const TAIL_REFERENCE: u8 = 4;
+
+/// More than the headers of a change log's row and of its record.
+pub(super) const HEAD_BYTES: usize = 64;
 
 /// Maximum buffer capacity to retain after a large batch.
 const MAX_RETAINED_BUFFER_BYTES: usize = 4 << 20;
@@ -192,18 +199,28 @@ impl Log {
             return self.add_op(key, VALUE, value);
         };
         if let Some(extents) = self.recent_entries.extents_of(value) {
-            let mut reference = Vec::new();
-            for Range { start, end } in extents {
-                reference.extend(start.to_le_bytes());
-                reference.extend(length((end - start) as usize));
-            }
-            return self.add_op(key, REFERENCE, &reference);
+            return self.add_reference(key, REFERENCE, &[], &extents);
+        }
+        let (head, tail) = value.split_at(HEAD_BYTES);
+        if StoreKey::is_change_row(key)
+            && let Some(extent) = self.recent_entries.extent_of_tail(tail)
+        {
+            return self.add_reference(key, TAIL_REFERENCE, head, &[extent]);
         }
         self.add_op(key, VALUE, value);
         if StoreKey::is_log(key) {
             let offset = self.bytes() - value.len() as u64;
             self.recent_entries.insert(value, offset, max_bytes);
         }
+    }
+
+    fn add_reference(&mut self, key: &[u8], tag: u8, head: &[u8], extents: &[Range<u64>]) {
+        let mut data = head.to_vec();
+        for Range { start, end } in extents {
+            data.extend(start.to_le_bytes());
+            data.extend(length((end - start) as usize));
+        }
+        self.add_op(key, tag, &data);
     }
 
     fn add_op(&mut self, key: &[u8], tag: u8, data: &[u8]) {

@@ -11,7 +11,9 @@ use std::path::Path;
 use bytes::{Buf, Bytes};
 
 use super::files::{self, Name};
-use super::log::{HEADER_BYTES, LENGTHS_BYTES, MARK, Mark, NONCE_AT, REFERENCE, VALUE};
+use super::log::{
+    HEAD_BYTES, HEADER_BYTES, LENGTHS_BYTES, MARK, Mark, NONCE_AT, REFERENCE, TAIL_REFERENCE, VALUE,
+};
 use super::number;
 use crate::backend::{Batch, Op};
 use crate::error::{Error, at};
@@ -240,13 +242,13 @@ impl Reader {
                 record.batch.ops.clear();
                 break;
             }
-            let mut bytes = Vec::new();
-            for Range { start, end } in extents {
-                let filled = bytes.len();
-                bytes.resize(filled + (end - start) as usize, 0);
-                (self.file.get_ref()).read_exact_at(&mut bytes[filled..], start)?;
-            }
             if let Op::Put(_, value) = &mut record.batch.ops[at] {
+                let mut bytes = value.to_vec();
+                for Range { start, end } in extents {
+                    let filled = bytes.len();
+                    bytes.resize(filled + (end - start) as usize, 0);
+                    (self.file.get_ref()).read_exact_at(&mut bytes[filled..], start)?;
+                }
                 *value = bytes.into();
             }
         }
@@ -286,10 +288,10 @@ impl Reader {
     }
 }
 
-/// The index of a put in its batch, and the ranges of the segment that hold its value.
+/// The index of a put in its batch, and the ranges of the segment that hold the rest of its value.
 pub(super) type Reference = (usize, Vec<Range<u64>>);
 
-/// Decodes a record's payload. The puts that the references belong to have empty values.
+/// Decodes a record's payload. The puts that the references belong to lack the referenced bytes.
 pub(super) fn decode(mut changes: Bytes) -> Option<(Record, Vec<Reference>)> {
     let (mut mark, mut batch, mut references) = (None, Batch::default(), Vec::new());
     while !changes.is_empty() {
@@ -306,7 +308,9 @@ pub(super) fn decode(mut changes: Bytes) -> Option<(Record, Vec<Reference>)> {
                 let (log, bytes) = (fields.try_get_u64_le().ok()?, fields.try_get_u64_le().ok()?);
                 mark = Some(Mark { log, bytes });
             }
-            Some((&REFERENCE, mut fields)) => {
+            Some((&tag @ (REFERENCE | TAIL_REFERENCE), fields)) => {
+                let head_bytes = if tag == REFERENCE { 0 } else { HEAD_BYTES };
+                let (head, mut fields) = fields.split_at_checked(head_bytes)?;
                 let mut extents = Vec::new();
                 while !fields.is_empty() {
                     let offset = fields.try_get_u64_le().ok()?;
@@ -314,7 +318,7 @@ pub(super) fn decode(mut changes: Bytes) -> Option<(Record, Vec<Reference>)> {
                     extents.push(offset..end);
                 }
                 references.push((batch.ops.len(), extents));
-                batch.put(key, Bytes::new());
+                batch.put(key, data.slice_ref(head));
             }
             Some((&VALUE, value)) => batch.put(key, data.slice_ref(value)),
             _ => batch.delete(key),

@@ -119,8 +119,8 @@ impl Segment {
     }
 
     /// Returns a value that refers to earlier records, and whether all of those are verified.
-    fn resolve(&self, extents: &[Range<u64>]) -> Option<(Vec<u8>, bool)> {
-        let (mut value, mut is_verified) = (Vec::new(), true);
+    fn resolve(&self, head: &[u8], extents: &[Range<u64>]) -> Option<(Vec<u8>, bool)> {
+        let (mut value, mut is_verified) = (head.to_vec(), true);
         for extent in extents {
             let (start, end) = (extent.start as usize, extent.end as usize);
             let index = self.records.partition_point(|it| it.end < end);
@@ -148,7 +148,7 @@ impl Segment {
                 (Op::Delete(key), _) if is_repaired => loader.put(key, None, version),
                 (Op::Delete(key), _) => loader.delete(key),
                 (Op::Put(key, value), None) => loader.put(key, Some(&value), version),
-                (Op::Put(key, _), Some(extents)) => match self.resolve(extents) {
+                (Op::Put(key, head), Some(extents)) => match self.resolve(&head, extents) {
                     Some((value, true)) => loader.put(key, Some(&value), version),
                     Some((value, false)) => loader.put(key, Some(&value), UNVERIFIED),
                     None => loader.put(key, None, version),

@@ -4,6 +4,9 @@
 //! entry. The applied value is a slice of the entry's buffer, so its address identifies it, and the
 //! segment can refer to the first copy instead of repeating it. A large entry is stored in chunks, so
 //! the first copy may have several extents.
+//!
+//! A row of a change log is a third copy: a header, followed by the end of the entry. It has its own
+//! buffer, so it is found by its contents.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -13,6 +16,10 @@ use bytes::Bytes;
 /// Minimum size in bytes of a value that the WAL stores as a reference to a Raft log entry, if it
 /// is a slice of that entry. Copying a smaller value costs about as much as looking it up.
 pub const MIN_SHARED_VALUE_BYTES: usize = 512;
+
+/// Maximum number of entries that a row is compared with. Entries are applied soon after they are
+/// logged.
+const MAX_COMPARED_ENTRIES: usize = 32;
 
 /// The most recent log entries of a segment. They keep their buffers alive, so an address cannot be
 /// reused for other data.
@@ -62,6 +69,15 @@ impl RecentEntries {
             address += within.len();
         }
         Some(extents)
+    }
+
+    /// Returns the range of the segment that holds `tail`, if one of the last entries ends with it.
+    pub(super) fn extent_of_tail(&self, tail: &[u8]) -> Option<Range<u64>> {
+        let newest = self.order.iter().rev().take(MAX_COMPARED_ENTRIES);
+        let mut entries = newest.filter_map(|address| self.by_address.get(address));
+        let (entry, offset) = entries.find(|(entry, _)| entry.ends_with(tail))?;
+        let end = offset + entry.len() as u64;
+        Some(end - tail.len() as u64..end)
     }
 }
 

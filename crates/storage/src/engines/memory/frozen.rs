@@ -4,7 +4,6 @@ use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard};
 
 use super::{Memory, Shard};
-use crate::key_encoding::Space;
 
 /// A table whose writers are blocked.
 pub(crate) struct Frozen<'a> {
@@ -36,14 +35,11 @@ impl<'a> Frozen<'a> {
         self.order.iter().flat_map(|run| self.run_entries(*run))
     }
 
-    /// Returns the entries of `space` in key order.
-    pub(crate) fn entries_in(&self, space: Space) -> impl Iterator<Item = (Bytes, &[u8])> {
-        let space_of = |run: &_| self.run_entries(*run).next()?.0.first().copied();
-        let start_of = |space| {
-            self.order
-                .partition_point(|run| space_of(run) < Some(space))
-        };
-        let runs = &self.order[start_of(space as u8)..start_of(space as u8 + 1)];
+    /// Returns the entries whose keys start with `prefix`, of at most four bytes, in key order.
+    pub(crate) fn entries_under(&self, prefix: &[u8]) -> impl Iterator<Item = (Bytes, &[u8])> {
+        let first_key = |run: &_| self.run_entries(*run).next().unwrap_or_default().0;
+        let runs = &self.order[self.order.partition_point(|run| *first_key(run) < *prefix)..];
+        let runs = &runs[..runs.partition_point(|run| first_key(run).starts_with(prefix))];
         runs.iter().flat_map(|run| self.run_entries(*run))
     }
 
@@ -72,7 +68,11 @@ mod tests {
         let expected = keys.iter().map(|key| (key.clone(), &key[..]));
         let frozen = Frozen::new(&memory);
         assert!(frozen.entries().eq(expected.clone()));
-        let logs = expected.filter(|(key, _)| key[0] == Space::Log as u8);
-        assert!(frozen.entries_in(Space::Log).eq(logs));
+        for (key, _) in expected.clone().step_by(997) {
+            for prefix in [1, 4].map(|bytes| &key[..key.len().min(bytes)]) {
+                let under = expected.clone().filter(|(key, _)| key.starts_with(prefix));
+                assert!(frozen.entries_under(prefix).eq(under));
+            }
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Counts the work that reads and flushes cause in the engine.
 
 use super::*;
+use crate::key_encoding::CHANGE_ROW_PREFIX;
 
 const ELEMENTS: u64 = 5_000;
 
@@ -26,6 +27,12 @@ fn element(n: u64) -> Bytes {
 
 fn log_entry(index: u64) -> Bytes {
     [&[Space::Log as u8][..], &[5; 29], &index.to_be_bytes()]
+        .concat()
+        .into()
+}
+
+fn change_row(row: u64) -> Bytes {
+    [&CHANGE_ROW_PREFIX[..], &[128; 12], &row.to_be_bytes()]
         .concat()
         .into()
 }
@@ -145,7 +152,8 @@ fn short_lived_entries_never_reach_the_engine() {
 
 #[test]
 fn truncated_log_entries_are_left_out_only_once_the_truncation_is_synced() {
-    for is_synced in [false, true] {
+    let logs = [log_entry, change_row].into_iter();
+    for (log_entry, is_synced) in logs.flat_map(|log| [(log, false), (log, true)]) {
         let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::default());
         let wal = open_large(&disk, dir.path());
         put_all(&wal, (0..10).map(log_entry));
@@ -168,9 +176,40 @@ fn truncated_log_entries_are_left_out_only_once_the_truncation_is_synced() {
         assert_eq!(written_to(&disk), expected);
         flush(&wal);
         assert_eq!(written_to(&disk), expected, "no needless tombstones");
-        let stored = disk.scan(&[4], &[5]).map(|entry| entry.unwrap().0);
+        let stored = disk
+            .scan(&CHANGE_ROW_PREFIX, &[5])
+            .map(|entry| entry.unwrap().0);
         assert!(stored.eq([log_entry(9)]));
     }
+}
+
+#[test]
+fn change_row_refers_to_the_entry_that_ends_with_its_record() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::default());
+    disk.0.is_upgraded.store(true, Ordering::Relaxed);
+    let wal = open_large(&disk, dir.path());
+    let entry = |n: u64| Bytes::from_iter((0..4_000).map(|at| (at % 251 + n) as u8));
+    write(&wal, (0..2).map(|n| Op::Put(log_entry(n), entry(n))));
+    let row = |n| {
+        (
+            change_row(n),
+            Bytes::from([&[n as u8; 45], &entry(n)[30..]].concat()),
+        )
+    };
+    for (n, is_logged) in [(0, true), (1, true), (2, false)] {
+        let before = wal.log.lock().bytes();
+        write(&wal, [Op::Put(row(n).0, row(n).1)].into_iter());
+        assert_eq!(wal.log.lock().bytes() - before < 200, is_logged);
+    }
+    wal.push().unwrap();
+    let left = crash(dir.path());
+    let recovered = open_large(&Disk::default(), left.path());
+    assert!(
+        recovered
+            .scan(&[1], &[2])
+            .map(Result::unwrap)
+            .eq((0..3).map(row))
+    );
 }
 
 #[test]
