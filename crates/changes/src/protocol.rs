@@ -12,6 +12,10 @@ use crate::{Change, ConsumerStatus, Error, KeyFilter, Position, Record};
 /// Maximum time for which a leader delays a reply. It is less than the timeout of one attempt.
 pub const MAX_WAIT_MS: u64 = 400;
 
+/// Generous estimates of the encoded size of a reply and of a record, without the records' bodies.
+const REPLY_FRAME_BYTES: usize = 512;
+const RECORD_FRAME_BYTES: usize = 48;
+
 /// A request to a shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardRequest {
@@ -112,6 +116,17 @@ pub fn encode(message: &impl Serialize) -> Bytes {
     rmp_serde::to_vec_named(message)
         .expect("a plain structure")
         .into()
+}
+
+/// Like [`encode`], but allocates the space for a page of records only once.
+pub fn encode_reply(reply: &ShardReply) -> Bytes {
+    let Ok((_, Output::Page { records, .. })) = reply else {
+        return encode(reply);
+    };
+    let sizes = records.iter().map(|it| RECORD_FRAME_BYTES + it.body.len());
+    let mut out = Vec::with_capacity(REPLY_FRAME_BYTES + sizes.sum::<usize>());
+    rmp_serde::encode::write_named(&mut out, reply).expect("a plain structure");
+    out.into()
 }
 
 /// Decodes the output of [`encode`].

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use rkv_changes::{Error, Reader};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -16,7 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const FIRST_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause between reads. Waiting for records instead would cost a read for every write.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause after a small page that has left records behind.
+/// The pause after a small page that has left records behind, and while the keyspace is busy. Records
+/// that are released promptly never leave the store's memtables.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
 /// The size of a page after which the next one is read immediately.
 const LARGE_PAGE_BYTES: usize = 100 << 10;
@@ -32,14 +34,16 @@ pub(super) async fn ship(
     let mut readers = Readers {
         polling: Reader::new(uploader.transport.clone()).with_max_age_ms(u64::MAX),
         closing: uploader.current_reader(),
+        bytes_since_pause: 0,
     };
     let mut deadline = Instant::now() + FIRST_INTERVAL;
+    let mut spare_buffer = Vec::new();
     loop {
         let mut segment = SegmentId {
             after: head.through,
             ..head
         };
-        let mut payload = Vec::new();
+        let mut payload = std::mem::take(&mut spare_buffer);
         let gap = readers
             .collect(uploader, &mut segment, &mut payload, deadline)
             .await;
@@ -51,9 +55,15 @@ pub(super) async fn ship(
             if replaces_head {
                 segment.after = head.after;
             }
+            let payload = Bytes::from(payload);
             uploader
-                .put(Job::Segments, &chain.segment(&segment), payload.into())
+                .put(Job::Segments, &chain.segment(&segment), payload.clone())
                 .await;
+            // A busy keyspace would otherwise fault in a new buffer for each segment.
+            if (OBJECT_BYTES..2 * OBJECT_BYTES).contains(&payload.len()) {
+                spare_buffer = payload.into();
+                spare_buffer.clear();
+            }
             if replaces_head {
                 // A leftover is harmless, and retention reports it if deletes keep failing.
                 let _ = uploader.store.delete(&[chain.segment(&head)]).await;
@@ -73,6 +83,7 @@ struct Readers {
     polling: Reader,
     /// Reads the last page of a segment, which ends at the present.
     closing: Reader,
+    bytes_since_pause: usize,
 }
 
 impl Readers {
@@ -114,15 +125,18 @@ impl Readers {
             }
             let length = payload.len();
             object::encode_records(payload, &page.items);
+            let page_bytes = payload.len() - length;
+            self.bytes_since_pause += page_bytes;
             (segment.through, segment.unix_ms) = (page.through, unix_ms);
             if is_due || payload.len() >= OBJECT_BYTES {
                 return None;
             }
             let pause = match page.has_more {
-                true if payload.len() - length >= LARGE_PAGE_BYTES => continue,
-                true => CATCH_UP_INTERVAL,
-                false => POLL_INTERVAL,
+                true if page_bytes >= LARGE_PAGE_BYTES => continue,
+                false if self.bytes_since_pause < LARGE_PAGE_BYTES => POLL_INTERVAL,
+                _ => CATCH_UP_INTERVAL,
             };
+            self.bytes_since_pause = 0;
             sleep_until(deadline.min(Instant::now() + pause)).await;
         }
     }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use rkv_changes::protocol::{
-    MAX_WAIT_MS, Op, Output, ShardReply, ShardRequest, ShardStatus, ShardView, encode,
+    MAX_WAIT_MS, Op, Output, ShardReply, ShardRequest, ShardStatus, ShardView, encode_reply,
 };
 use rkv_changes::{Error, Position};
 use rkv_raft::{Fault, Proposal, RequestId};
@@ -61,7 +61,7 @@ pub(crate) struct ChangePage {
 
 fn reply(request: LeaderRequest, reply: &ShardReply, cx: &mut RequestContext<'_, '_>) {
     let mut replies = ReplyBuffer::default();
-    replies.push(&Reply::Bulk(encode(reply)), Protocol::Resp2);
+    replies.push(&Reply::Bulk(encode_reply(reply)), Protocol::Resp2);
     request.done(replies.encode(), cx.env);
 }
 
