@@ -176,7 +176,7 @@ pub(super) fn rejection(host: &str, reply: &str) -> Failure {
     };
     let text = format!(
         "the Redis server at {host} {problem} ({reply}): see --redis-password-file or \
-         RKV_IMPORT_PASSWORD"
+         RKV_IMPORT_PASSWORD, and name an ACL user as in redis://USER@HOST"
     );
     Failure::with(
         Kind::Refused,

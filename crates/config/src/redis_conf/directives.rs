@@ -47,9 +47,13 @@ const REASONS: &[(&str, &str)] = &[
         "tls-*",
     ),
     (
-        "rkv has no such configuration key: use `CONFIG GET` and `CONFIG SET`",
-        "timeout tcp-* slowlog-* commandlog-* latency-* acllog-max-len client-* maxmemory-* lfu-* \
-         tracking-table-max-keys bind-source-addr socket-mark-id locale-collate unixsocketgroup",
+        "rkv has no such configuration key: use `CONFIG SET`",
+        "timeout slowlog-* latency-tracking* maxmemory-samples tracking-table-max-keys",
+    ),
+    (
+        "rkv has no equivalent",
+        "tcp-* commandlog-* latency-* acllog-max-len client-* maxmemory-* lfu-* bind-source-addr \
+         socket-mark-id locale-collate unixsocketgroup",
     ),
     (
         "tuning of Redis's internals",
