@@ -124,7 +124,7 @@ fn runs_with_a_change_log_satisfy_the_invariants() {
 #[test]
 fn every_known_fault_of_the_change_log_is_caught() {
     // The seed that showed the fault last is tried first.
-    for ((group_fault, check), last_seen) in CHANGE_FAULTS.into_iter().zip([1, 0, 0, 9, 0]) {
+    for ((group_fault, check), last_seen) in CHANGE_FAULTS.into_iter().zip([3, 0, 0, 9, 0]) {
         let caught = std::iter::once(last_seen).chain(0..SEEDS).find(|seed| {
             let run = Options {
                 group_fault,
