@@ -35,7 +35,8 @@ impl<'a> Frozen<'a> {
         self.order.iter().flat_map(|run| self.run_entries(*run))
     }
 
-    /// Returns the entries whose keys start with `prefix`, of at most four bytes, in key order.
+    /// Returns the entries whose keys start with `prefix`, in key order. It must have at most four
+    /// bytes and not end in zero, because a run pads short keys with zeros.
     pub(crate) fn entries_under(&self, prefix: &[u8]) -> impl Iterator<Item = (Bytes, &[u8])> {
         let first_key = |run: &_| self.run_entries(*run).next().unwrap_or_default().0;
         let runs = &self.order[self.order.partition_point(|run| *first_key(run) < *prefix)..];
@@ -68,8 +69,9 @@ mod tests {
         let expected = keys.iter().map(|key| (key.clone(), &key[..]));
         let frozen = Frozen::new(&memory);
         assert!(frozen.entries().eq(expected.clone()));
-        for (key, _) in expected.clone().step_by(997) {
-            for prefix in [1, 4].map(|bytes| &key[..key.len().min(bytes)]) {
+        for (key, _) in expected.clone().step_by(199) {
+            let prefixes = [1, 4].map(|bytes| &key[..key.len().min(bytes)]);
+            for prefix in prefixes.into_iter().filter(|it| !it.ends_with(&[0])) {
                 let under = expected.clone().filter(|(key, _)| key.starts_with(prefix));
                 assert!(frozen.entries_under(prefix).eq(under));
             }
