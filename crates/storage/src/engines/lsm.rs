@@ -91,6 +91,8 @@ const BLOBS: &str = "blobs";
 pub(crate) struct Lsm {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
+    /// Whether a flush has timed out. The threads may be blocked on the disk too.
+    is_stuck: AtomicBool,
 }
 
 /// State shared with the compaction threads.
@@ -225,6 +227,7 @@ impl Lsm {
         let mut lsm = Lsm {
             shared,
             threads: Vec::new(),
+            is_stuck: AtomicBool::new(false),
         };
         let repairer = repair::spawn(&lsm.shared).map_err(|error| Error::from_io(&error))?;
         lsm.threads.push(repairer);
@@ -301,13 +304,17 @@ impl Shared {
         inserting.unwrap_or_else(|| self.visible_seqno.get())
     }
 
-    /// Makes the batch with `seqno` visible, and flushes the memtable if it is full. The caller must
-    /// hold `writing`.
-    fn end_batch(&self, seqno: SeqNo) -> Result<(), Error> {
+    /// Makes the batch with `seqno` visible, and calls `flush` if the memtable is full. The caller
+    /// must hold `writing`.
+    fn end_batch(
+        &self,
+        seqno: SeqNo,
+        flush: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<(), Error> {
         self.visible_seqno.fetch_max(seqno + 1);
         *self.inserting.write() = None;
         match self.tree.active_memtable().size() > self.memtable_bytes {
-            true => self.flush(),
+            true => flush(),
             false => Ok(()),
         }
     }
@@ -361,7 +368,7 @@ impl Backend for Lsm {
                 };
             }
         }
-        shared.end_batch(seqno)
+        shared.end_batch(seqno, || self.flush_with_timeout())
     }
 
     fn ingest(&self, ingest: Ingest<'_>) -> Result<(), Error> {
@@ -379,7 +386,7 @@ impl Backend for Lsm {
 
     fn sync(&self) -> Result<(), Error> {
         let _writing = self.shared.writing.lock();
-        self.shared.flush()?;
+        self.flush_with_timeout()?;
         self.shared.compactions.check_garbage();
         self.shared.reject_writes_if_stalled();
         Ok(())
@@ -504,6 +511,9 @@ impl Drop for Lsm {
         self.shared.filters.close();
         self.shared.compactions.close();
         self.shared.repairs.close();
+        if *self.is_stuck.get_mut() {
+            return;
+        }
         // A thread has already logged any failure.
         self.threads
             .drain(..)

@@ -131,7 +131,7 @@ impl Shared {
         };
         let seqno = *self.inserting.write().insert(self.next_seqno.next());
         self.tree.insert(key.clone(), &*value, seqno);
-        self.end_batch(seqno)
+        self.end_batch(seqno, || self.flush())
     }
 }
 

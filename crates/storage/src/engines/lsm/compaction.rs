@@ -188,8 +188,7 @@ impl Shared {
             if progress() != seen {
                 (seen, since) = (progress(), Instant::now());
             } else if since.elapsed() > STALL_TIMEOUT {
-                let message = "fjall: no table could be written to disk for a minute";
-                return Err(self.fail(&Error::Broken(message.to_owned())));
+                return Err(self.fail_as_stalled());
             }
             std::thread::sleep(POLL_INTERVAL);
         }

@@ -5,14 +5,20 @@
 //! instead of the table, which then could not be salvaged without it.
 
 use std::io::{self, Read};
+use std::panic::resume_unwind;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::Builder;
+use std::time::Duration;
 
 use lsm_tree::{AbstractTree as _, InternalValue, MemtableId, SeqNo, Slice, ValueType};
 
 use super::writeback::Writeback;
-use super::{BLOB_BYTES, BLOBS, Shared, TABLES, convert};
+use super::{BLOB_BYTES, BLOBS, Lsm, Shared, TABLES, convert};
 use crate::backend::ingest::{Ingest, Write};
 use crate::disk::files::sync_dir;
+use crate::engines::fjall::STALL_TIMEOUT;
 use crate::error::Error;
 use crate::key_encoding::StoreKey;
 
@@ -32,7 +38,39 @@ fn to_entry((key, value): Write<'_>, seqno: SeqNo) -> lsm_tree::Result<InternalV
     ))
 }
 
+impl Lsm {
+    /// Like [`Shared::flush`], but fails the tree if the disk hangs, because nothing else watches
+    /// the replay of a WAL. The abandoned thread keeps the directory locked.
+    pub(super) fn flush_with_timeout(&self) -> Result<(), Error> {
+        if self.shared.tree.active_memtable().is_empty() {
+            return self.shared.check();
+        }
+        let (shared, (running, ended)) = (Arc::clone(&self.shared), mpsc::channel::<()>());
+        let flush = move || {
+            let _running = running;
+            shared.flush()
+        };
+        let Ok(thread) = Builder::new().name("rkv-flush".to_owned()).spawn(flush) else {
+            return self.shared.flush();
+        };
+        // Short waits, so that a pause of the whole process counts as only one of them.
+        let is_running =
+            |_| ended.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout);
+        if (0..STALL_TIMEOUT.as_secs()).all(is_running) {
+            self.is_stuck.store(true, Ordering::Relaxed);
+            return Err(self.shared.fail_as_stalled());
+        }
+        thread.join().unwrap_or_else(|panic| resume_unwind(panic))
+    }
+}
+
 impl Shared {
+    /// Fails the tree after [`STALL_TIMEOUT`], and returns the error.
+    pub(super) fn fail_as_stalled(&self) -> Error {
+        let message = "fjall: no table could be written to disk for a minute";
+        self.fail(&Error::Broken(message.to_owned()))
+    }
+
     /// Writes the memtable to a table. The caller must hold `writing`.
     pub(super) fn flush(&self) -> Result<(), Error> {
         self.check()?;
