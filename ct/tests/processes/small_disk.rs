@@ -109,6 +109,12 @@ impl Trial {
         let is_final = |reply: &Reply| !matches!(reply, Reply::Error(_)) || is_oom(reply);
         let result = eventually(name, || {
             replies = redis.pipeline(&commands).unwrap_or_default();
+            // A write to a Raft keyspace that times out closes its connection.
+            if replies.is_empty()
+                && let Ok(connection) = self.connect()
+            {
+                *redis = connection;
+            }
             replies.len() == keys.len() && replies.iter().all(is_final)
         });
         result.with_context(|| format!("{:?}", replies.iter().find(|it| !is_final(it))))?;
