@@ -239,6 +239,9 @@ impl Group {
         group.clock.advance_to(now, group.log.time_at(last));
         group.reset_election_timer();
         group.discard_own_removal();
+        // A new core requests a timer reset. Left for the first event, that would cancel the early
+        // campaign which the event may schedule.
+        group.handle_core_actions();
         group.assume_promise();
         Ok(group)
     }

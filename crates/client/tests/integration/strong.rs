@@ -72,7 +72,7 @@ async fn strong_operations_support_any_value_type() {
 }
 
 #[tokio::test]
-async fn keyspace_splits_and_merges_without_stalling_requests() {
+async fn keyspace_splits_and_merges_without_failing_requests() {
     let cluster = TestCluster::start(3).await.unwrap();
     let client = cluster.client().await.unwrap();
     let policy = || Policy::default().shards(1..=16).keys_per_shard(100);
@@ -82,41 +82,29 @@ async fn keyspace_splits_and_merges_without_stalling_requests() {
     assert!(matches!(other, Err(Error::Invalid { .. })), "{other:?}");
 
     let kv = client.strong::<u32>("kv");
-    let mut slowest = Duration::ZERO;
     for key in 1..=200 {
-        let begin = Instant::now();
         kv.put(key.to_string(), &key).await.unwrap();
-        // The first request waits for the keyspace to start.
-        if key > 1 {
-            slowest = slowest.max(begin.elapsed());
-        }
     }
-    let has = async |is: fn(usize) -> bool| {
+    let await_shards = async |is_expected: fn(usize) -> bool| {
         let until = Instant::now() + Duration::from_secs(60);
-        let mut slowest = Duration::ZERO;
-        loop {
+        for key in (1..=200).cycle() {
             let shards = kv.shards().await.unwrap().len();
-            if is(shards) {
-                return slowest;
+            if is_expected(shards) {
+                return;
             }
             assert!(Instant::now() < until, "{shards} shards");
-            let begin = Instant::now();
-            kv.get("7").await.unwrap();
-            slowest = slowest.max(begin.elapsed());
+            kv.get(key.to_string()).await.unwrap();
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    slowest = slowest.max(has(|shards| shards > 1).await);
+    await_shards(|shards| shards > 1).await;
     for key in 1..=200 {
         assert_eq!(kv.get(key.to_string()).await.unwrap(), Some(key));
     }
     for key in 1..=200 {
-        let begin = Instant::now();
         kv.delete(key.to_string()).await.unwrap();
-        slowest = slowest.max(begin.elapsed());
     }
-    slowest = slowest.max(has(|shards| shards == 1).await);
-    assert!(slowest < Duration::from_secs(1), "{slowest:?}");
+    await_shards(|shards| shards == 1).await;
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Replicas whose tasks hang, and merges over slow links.
+//! Replicas whose tasks hang, and the pauses that splits and merges cause.
 
 use crate::world::{MS, World};
 
@@ -49,6 +49,30 @@ fn leader_whose_task_hangs_hands_over_and_catches_up_later() {
         assert!(is_serving(&mut world));
         world.hanging.clear();
         world.finish();
+    }
+}
+
+#[test]
+fn splits_and_merges_pause_writes_for_less_than_an_election_timeout() {
+    for seed in 0..20 {
+        let (mut world, _) = World::idle(seed, [1 << 40; 3]);
+        for shards in [2, 1] {
+            world.set(&[("shards", &shards.to_string())]);
+            let mut rounds = 0..1_000;
+            while world.shards() != (shards, shards) {
+                assert!(rounds.next().is_some(), "seed {seed}: {:?}", world.shards());
+                // These keys are in the lower and in the upper half of the slots.
+                for line in ["set bar 1", "set b 1", "set foo 1", "set a 1"] {
+                    let request = world.submit("a", line);
+                    assert_eq!(
+                        world.reply(request, 900),
+                        "+OK",
+                        "seed {seed}, {shards} shards"
+                    );
+                    world.run(20 * MS);
+                }
+            }
+        }
     }
 }
 
