@@ -581,8 +581,23 @@ pub fn expect_all(redis: &mut Redis, keys: impl Iterator<Item = (String, String)
     Ok(())
 }
 
-/// Asserts that all replicas of `key` hold the same value (`RKV.REPLICAS`).
+/// Asserts that all replicas of `key` hold the same value (`RKV.REPLICAS`). A replica that seems
+/// unreachable, as it can on a busy host, is queried again for a while.
 pub fn expect_equal_copies(redis: &mut Redis, key: &str) -> Result<()> {
+    let started_at = Instant::now();
+    let mut seen = replica_versions(redis, key)?;
+    while seen.iter().any(|(state, ..)| state == "unreachable") {
+        ensure!(started_at.elapsed() < SUSPICION_TIMEOUT, "{key}: {seen:?}");
+        std::thread::sleep(Duration::from_millis(200));
+        seen = replica_versions(redis, key)?;
+    }
+    ensure!(seen.len() == 3, "{key} has {} replicas", seen.len());
+    ensure!(seen.iter().all(|s| *s == seen[0]), "{key}: {seen:?}");
+    Ok(())
+}
+
+/// Returns the state, version and value digest of each replica of `key`.
+fn replica_versions(redis: &mut Redis, key: &str) -> Result<Vec<(String, String, String)>> {
     let Reply::Array(rows) = redis.call(&["RKV.REPLICAS", key])? else {
         bail!("RKV.REPLICAS {key} answered no array");
     };
@@ -594,9 +609,7 @@ pub fn expect_equal_copies(redis: &mut Redis, key: &str) -> Result<()> {
         // node, partition, replica, role, state, version, value-digest
         seen.push((row[4].text(), row[5].text(), row[6].text()));
     }
-    ensure!(seen.len() == 3, "{key} has {} replicas", seen.len());
-    ensure!(seen.iter().all(|s| *s == seen[0]), "{key}: {seen:?}");
-    Ok(())
+    Ok(seen)
 }
 
 #[cfg(test)]

@@ -60,7 +60,6 @@ impl SentinelCluster {
             let mut node = processes.unstarted(&format!("node{number}"))?;
             node.sets = vec![
                 "redis.mode=standalone".to_owned(),
-                "cluster.gossip_interval_ms=100".to_owned(),
                 format!("listen.sentinel=127.0.0.1:{port}"),
             ];
             configure(&mut node)?;

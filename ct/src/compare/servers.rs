@@ -16,9 +16,8 @@ use crate::processes::{
 use crate::replies::server::RedisServer;
 
 /// The defaults of `rkv start` that `config/ct.toml` overrides.
-const DEFAULTS: [(&str, &str); 3] = [
+const DEFAULTS: [(&str, &str); 2] = [
     ("RKV_RING__PARTITIONS", "64"),
-    ("RKV_CLUSTER__GOSSIP_INTERVAL_MS", "100"),
     ("RKV_REQUEST__TIMEOUT_MS", "5000"),
 ];
 

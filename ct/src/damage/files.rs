@@ -72,12 +72,18 @@ pub fn contains(file: &Path, marker: &str) -> bool {
 
 /// Flips a bit in the first WAL record that contains `marker`, and returns the segment.
 pub fn corrupt_wal_record(data: &Path, marker: &str) -> Result<PathBuf> {
+    let (segment, offset) = locate_wal_record(data, marker)?;
+    flip_bit(&segment, offset)?;
+    Ok(segment)
+}
+
+/// Returns the first WAL segment that contains `marker`, and the offset of the marker.
+pub fn locate_wal_record(data: &Path, marker: &str) -> Result<(PathBuf, usize)> {
     for file in list(&data.join(WAL))? {
         if file.extension().is_some_and(|it| it == "log")
             && let Some(offset) = find(&fs::read(&file)?, marker)
         {
-            flip_bit(&file, offset)?;
-            return Ok(file);
+            return Ok((file, offset));
         }
     }
     anyhow::bail!("no WAL segment of {} contains {marker}", data.display())

@@ -28,8 +28,6 @@ impl Cluster {
         let shape = NodeOptions {
             backend: "fjall".to_owned(),
             durability: "batch".to_owned(),
-            // The default, so that failure detection races with elections as in production.
-            environment: vec![("RKV_CLUSTER__GOSSIP_INTERVAL_MS".into(), "100".into())],
             ..NodeOptions::default()
         };
         let mut processes = Processes::start_shaped(0, shape)?;

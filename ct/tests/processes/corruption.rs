@@ -97,8 +97,22 @@ fn expect_repaired(cluster: &Processes, index: usize, raft_keyspace: &str) -> Re
     expect_all(&mut connect(node, raft_keyspace)?, entries(raft_keyspace))
 }
 
-fn compact_and_stop(node: &mut Node) -> Result<()> {
-    compact(node)?;
+/// Moves all entries into tables. One compaction can miss some: the Raft status is periodic, and
+/// counts an entry as applied before the store has its writes.
+fn compact_entries(node: &Node, raft_keyspace: &str) -> Result<()> {
+    retry(|| {
+        compact(node)?;
+        for keyspace in ["default", raft_keyspace] {
+            for tag in [LOW, MIDDLE, HIGH] {
+                table::locate(node.data(), &marker(keyspace, tag))?;
+            }
+        }
+        Ok(())
+    })
+}
+
+fn compact_and_stop(node: &mut Node, raft_keyspace: &str) -> Result<()> {
+    compact_entries(node, raft_keyspace)?;
     ensure!(node.stop()?.success());
     Ok(())
 }
@@ -111,7 +125,7 @@ fn corrupt_leader_neither_hides_keys_nor_overwrites_them() -> Result<()> {
     connect(&cluster.nodes[0], "strong")?.call(&["SET", &counter, "1000"])?;
     fill(&cluster, "strong")?;
     let node = &mut cluster.nodes[2];
-    compact_and_stop(node)?;
+    compact_and_stop(node, "strong")?;
     table::corrupt_block(node.data(), &marker("strong", MIDDLE))?;
     node.start()?;
     let _ = elect(node, "strong", ELECTION_TIMEOUT);
@@ -130,7 +144,7 @@ fn compaction_that_meets_corruption_starts_a_repair_and_works_again() -> Result<
     let mut cluster = start_cluster(3, Vec::new())?;
     fill(&cluster, "strong")?;
     let node = &cluster.nodes[2];
-    compact(node)?;
+    compact_entries(node, "strong")?;
     table::corrupt_block(node.data(), &marker("default", MIDDLE))?;
     // A new table overlaps the corrupt one, so the compaction must read that.
     let overlapping = (0..20).map(|number| (format!("new{number}"), "value".to_owned()));
@@ -151,7 +165,7 @@ fn damaged_member_starts_on_a_full_disk_and_reports_its_rebuild() -> Result<()> 
     let mut cluster = start_cluster(3, disk.environment())?;
     fill(&cluster, "strong")?;
     let node = &mut cluster.nodes[2];
-    compact_and_stop(node)?;
+    compact_and_stop(node, "strong")?;
     std::fs::write(node.data().join("storage/lsm/current"), "corrupt")?;
     disk.set("free 3000000 /node3")?;
     node.start()?;
@@ -174,7 +188,7 @@ fn table_whose_reads_fail_is_replaced() -> Result<()> {
     let mut cluster = start_cluster(3, disk.environment())?;
     fill(&cluster, "strong")?;
     let node = &mut cluster.nodes[2];
-    compact_and_stop(node)?;
+    compact_and_stop(node, "strong")?;
     let (table, _) = table::locate(node.data(), &marker("strong", MIDDLE))?;
     // The link keeps a later file from reusing the inode.
     std::fs::hard_link(&table, node.data().with_extension("table"))?;
@@ -240,7 +254,7 @@ fn two_nodes_with_damage_in_different_shards_and_partitions_lose_nothing() -> Re
     await_healthy(&cluster.nodes, &["sharded"])?;
     for (index, tag) in [(1, LOW), (2, HIGH)] {
         let node = &mut cluster.nodes[index];
-        compact_and_stop(node)?;
+        compact_and_stop(node, "sharded")?;
         let blocks = ["default", "sharded"].map(|it| table::locate(node.data(), &marker(it, tag)));
         for block in blocks {
             let (table, offset) = block?;
@@ -261,8 +275,13 @@ fn raft_keyspace_fails_instead_of_restarting_empty_if_every_wal_is_corrupt() -> 
     let synced = ("RKV_STORAGE__SYNC_INTERVAL_MS".into(), "10".into());
     let mut cluster = start_cluster(3, vec![synced])?;
     let mut redis = connect(&cluster.nodes[0], "strong")?;
-    ensure!(redis.call(&["SET", "first", "the first value"])?.text() == "OK");
-    await_healthy(&cluster.nodes, &["strong"])?;
+    // A replica that is slow to join the group misses the entry, and receives a snapshot.
+    retry(|| {
+        ensure!(redis.call(&["SET", "first", "the first value"])?.text() == "OK");
+        await_healthy(&cluster.nodes, &["strong"])?;
+        let locate = |node: &Node| files::locate_wal_record(node.data(), "the first value");
+        cluster.nodes.iter().try_for_each(|it| locate(it).map(drop))
+    })?;
     fill(&cluster, "strong")?;
     for node in &mut cluster.nodes {
         node.kill()?;

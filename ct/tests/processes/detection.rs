@@ -3,6 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, Processes, Reply, eventually, set_all};
 
+use crate::stored_users::SLOW_DETECTION;
+
 /// Returns whether `node` reports exactly the nodes in `gone` as unreachable.
 fn reports_unreachable(node: &Node, gone: &[&str]) -> bool {
     let status = node.cli(&["cluster", "status"]).unwrap_or_default();
@@ -30,7 +32,7 @@ fn suspicions(node: &Node) -> Result<usize> {
 /// Also verifies that requests do not wait for a paused replica once they have their quorum.
 #[test]
 fn killed_or_paused_node_is_detected_and_recovers() -> Result<()> {
-    let mut cluster = Processes::start(3, "memory", "batch")?;
+    let mut cluster = Processes::start_with(3, "memory", "batch", &[SLOW_DETECTION])?;
     cluster.join()?;
     let key = |i: usize| format!("key{i}");
     let mut redis = cluster.nodes[0].redis()?;

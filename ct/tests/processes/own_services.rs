@@ -264,7 +264,10 @@ fn stopped_replica_is_reported_and_holds_up_a_rolling_upgrade() -> Result<()> {
     let mut shown = Value::Null;
     eventually("status shows only the stopped replica", || {
         shown = status(&cluster.nodes[0]);
-        shown["troubles"].as_array().map(Vec::len) == Some(1) && shown["health"] == "degraded"
+        let alarms = &shown["troubles"];
+        alarms.as_array().map(Vec::len) == Some(1)
+            && alarms.to_string().contains("machine store")
+            && shown["health"] == "degraded"
     })?;
     let alarm = &shown["troubles"][0];
     ensure!(alarm["node"] == "node3", "{alarm}");

@@ -74,7 +74,7 @@ impl Queue {
                 }
                 // On a loaded machine, the queue slows down instead of outrunning the importer.
                 if round % 8 == 0 {
-                    run(&mut redis, "WAIT 1 400")?;
+                    run(&mut redis, "WAIT 1 2000")?;
                 }
                 std::thread::park_timeout(Duration::from_millis(5));
             }

@@ -24,8 +24,11 @@ fn run_all(node: &Node, keyspace: &str, lines: &[String]) -> Result<()> {
     let words = |line: &String| line.split(' ').map(str::to_owned).collect();
     let first = format!("RKV.USE {keyspace}");
     let commands: Vec<Vec<String>> = [&first].into_iter().chain(lines).map(words).collect();
-    for (reply, command) in redis.pipeline(&commands)?.iter().zip(&commands) {
-        ensure!(!matches!(reply, Reply::Error(_)), "{command:?}: {reply:?}");
+    // A pipeline may become one WAL record, and a flipped bit is repaired only in a small record.
+    for chunk in commands.chunks(16) {
+        for (reply, command) in redis.pipeline(chunk)?.iter().zip(chunk) {
+            ensure!(!matches!(reply, Reply::Error(_)), "{command:?}: {reply:?}");
+        }
     }
     Ok(())
 }
