@@ -21,18 +21,17 @@ fn no_acknowledged_write_is_lost_under_faults_and_membership_changes() -> Result
         preloaded: 1_000,
         aloud: true,
     };
-    let (told, findings, keys) = chaos.run()?;
-    println!("{told}");
+    let (stats, findings, keys) = chaos.run()?;
+    println!("{stats}");
     ensure!(findings.is_clean(), "{findings:#?}");
     ensure!(keys > 1_000, "too few keys: {keys}");
-    // The checks had a history to examine. Its length depends on the host.
-    ensure!(told.sum("acknowledged") > 20, "{told}");
-    ensure!(told.how_often("strong: answered") > 10, "{told}");
+    ensure!(stats.sum("acknowledged") > 200, "{stats}");
+    ensure!(stats.how_often("strong: answered") > 50, "{stats}");
     ensure!(
-        told.sum("member: ") > 0,
-        "no membership change occurred: {told}"
+        stats.sum("member: ") > 0,
+        "no membership change occurred: {stats}"
     );
-    ensure!(told.how_often("reads of unwritten values") == 0, "{told}");
+    ensure!(stats.how_often("reads of unwritten values") == 0, "{stats}");
     Ok(())
 }
 

@@ -160,14 +160,14 @@ fn restart_under_load(cluster: &mut Processes) -> Result<()> {
         for (choice, client) in redis {
             let done = client.join().expect("a client does not panic")?;
             println!("{choice:?}: {done:?}");
-            ensure!(done.requests > 10, "too few requests: {}", done.requests);
+            ensure!(done.requests > 50, "too few requests: {}", done.requests);
             let failures = done.failures;
             let max_failures = if choice == Choice::Ready { 0 } else { 3 };
             ensure!(failures.len() <= max_failures, "{choice:?}: {failures:#?}");
         }
         for load in loads {
             let done = load.join().expect("a load does not panic")?;
-            ensure!(done > 10, "too few requests: {done}");
+            ensure!(done > 50, "too few requests: {done}");
         }
         restarted
     })
