@@ -4,6 +4,8 @@
 //! and is killed when its cluster is dropped. Tests wait for conditions, never for a fixed time.
 //! Set `RKV_CT_KEEP` to keep the data directories and logs.
 
+mod keys;
+
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -17,6 +19,7 @@ use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
 
+pub use self::keys::{entries, expect_all, expect_equal_copies, set_all};
 pub use crate::redis::{Redis, Reply};
 pub use crate::usage::processor_seconds;
 
@@ -542,74 +545,6 @@ pub fn free_ports() -> Result<[u16; 3]> {
         }
     }
     bail!("no free ports")
-}
-
-/// Returns the test entries `key0 = value0` and so on, for the numbers in `range`.
-pub fn entries(range: std::ops::Range<usize>) -> impl Iterator<Item = (String, String)> {
-    range.map(|i| (format!("key{i}"), format!("value{i}")))
-}
-
-/// SETs `keys`, 200 at a time, and asserts that each was acknowledged.
-pub fn set_all(redis: &mut Redis, keys: impl Iterator<Item = (String, String)>) -> Result<()> {
-    let commands: Vec<Vec<String>> = keys
-        .map(|(key, value)| vec!["SET".to_owned(), key, value])
-        .collect();
-    for chunk in commands.chunks(200) {
-        for (command, reply) in chunk.iter().zip(redis.pipeline(chunk)?) {
-            ensure!(
-                reply == Reply::Simple("OK".to_owned()),
-                "{command:?}: {reply:?}"
-            );
-        }
-    }
-    Ok(())
-}
-
-/// GETs `keys`, 200 at a time, and asserts that each has its value.
-pub fn expect_all(redis: &mut Redis, keys: impl Iterator<Item = (String, String)>) -> Result<()> {
-    let all: Vec<(String, String)> = keys.collect();
-    for chunk in all.chunks(200) {
-        let commands: Vec<Vec<String>> = chunk
-            .iter()
-            .map(|(key, _)| vec!["GET".to_owned(), key.clone()])
-            .collect();
-        for ((key, value), reply) in chunk.iter().zip(redis.pipeline(&commands)?) {
-            let expected = Reply::Bulk(Some(value.clone().into_bytes()));
-            ensure!(reply == expected, "{key} should be {value}, got {reply:?}");
-        }
-    }
-    Ok(())
-}
-
-/// Asserts that all replicas of `key` hold the same value (`RKV.REPLICAS`). A replica that seems
-/// unreachable, as it can on a busy host, is queried again for a while.
-pub fn expect_equal_copies(redis: &mut Redis, key: &str) -> Result<()> {
-    let started_at = Instant::now();
-    let mut seen = replica_versions(redis, key)?;
-    while seen.iter().any(|(state, ..)| state == "unreachable") {
-        ensure!(started_at.elapsed() < SUSPICION_TIMEOUT, "{key}: {seen:?}");
-        std::thread::sleep(Duration::from_millis(200));
-        seen = replica_versions(redis, key)?;
-    }
-    ensure!(seen.len() == 3, "{key} has {} replicas", seen.len());
-    ensure!(seen.iter().all(|s| *s == seen[0]), "{key}: {seen:?}");
-    Ok(())
-}
-
-/// Returns the state, version and value digest of each replica of `key`.
-fn replica_versions(redis: &mut Redis, key: &str) -> Result<Vec<(String, String, String)>> {
-    let Reply::Array(rows) = redis.call(&["RKV.REPLICAS", key])? else {
-        bail!("RKV.REPLICAS {key} answered no array");
-    };
-    let mut seen = Vec::new();
-    for row in rows {
-        let Reply::Array(row) = row else {
-            bail!("a row of RKV.REPLICAS is not an array");
-        };
-        // node, partition, replica, role, state, version, value-digest
-        seen.push((row[4].text(), row[5].text(), row[6].text()));
-    }
-    Ok(seen)
 }
 
 #[cfg(test)]
