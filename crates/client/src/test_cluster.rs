@@ -15,6 +15,7 @@ use rkv_messages::message::ReplicaState;
 use rkv_redis::{FrontEnd, RedisConfig};
 use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::{AdminError, KeyspaceChange, NodeName, Status, keyspace};
+use rkv_server::membership::convergence::is_replacing_a_voter;
 use rkv_server::{FaultSwitches, Node, Services, Settings, seen_by_groups};
 use rkv_storage::BackendKind;
 use tempfile::TempDir;
@@ -359,6 +360,15 @@ impl TestCluster {
             let existing = groups.iter().filter(|group| !group.is_expected);
             existing.map(|group| group.row.len()).sum()
         });
+        let is_replacing = running.clone().any(|running| {
+            let (name, replicas) = (
+                running.node.node_core().me(),
+                running.node.strong().reports(),
+            );
+            replicas
+                .iter()
+                .any(|replica| is_replacing_a_voter(name, replica))
+        });
         let figures: Vec<_> = running
             .map(|running| running.node.strong().figures())
             .collect();
@@ -369,7 +379,8 @@ impl TestCluster {
         // created.
         let is_complete = replicas >= expected_replicas && Some(leaders) >= group_counts.max();
         let all_run = figures.len() == self.nodes.len();
-        all_run && !is_complete || replicas > 0 && (leaders == 0 || voters < replicas)
+        all_run && (!is_complete || is_replacing)
+            || replicas > 0 && (leaders == 0 || voters < replicas)
     }
 
     async fn run(&mut self, i: usize) -> Result<()> {

@@ -7,7 +7,9 @@ use rkv_messages::alarm::AlarmKind;
 use rkv_messages::groups::{GroupReport, LeaderReport};
 use rkv_ring::keyspace::{Keyspace, ShardRequest};
 use rkv_ring::{NodeName, Partition, Slot};
-use rkv_server::membership::convergence::{rebuild_obstacle, shard_name, shard_obstacle};
+use rkv_server::membership::convergence::{
+    rebuild_obstacle, rebuilding_nodes, shard_name, shard_obstacle,
+};
 use rkv_server::raft::control::placement;
 use serde::Serialize;
 
@@ -32,7 +34,7 @@ pub(crate) struct ShardStatus<'a> {
     pub(crate) leader: Option<(&'a NodeName, &'a GroupReport, &'a LeaderReport)>,
     /// The nodes whose replicas have stopped.
     pub(crate) stopped: BTreeSet<&'a NodeName>,
-    /// The nodes whose replicas have lost their state.
+    /// The nodes whose replicas have lost their state, or are being replaced after a restart.
     rebuilding: BTreeSet<&'a NodeName>,
     /// The leader's key count or, without a leader, the highest that a replica reports.
     pub(crate) keys: u64,
@@ -85,7 +87,6 @@ impl ClusterReport {
                 reports.flat_map(|(node, report)| report.groups.iter().map(move |it| (node, it)));
             let mut of_this = all.filter(|(_, it)| (it.group.number, it.group.generation) == id);
             let stopped = of_this.clone().filter(|(_, report)| report.is_stopped);
-            let rebuilding = of_this.clone().filter(|(_, it)| it.has_lost_state);
             let (first, end) = (shard.first, shard.end);
             let counts = of_this.clone().map(|(_, it)| (it.led.is_some(), it.keys));
             ShardStatus {
@@ -97,7 +98,7 @@ impl ClusterReport {
                 home: self.ring().partition_of(shard.home),
                 home_slot: shard.home,
                 stopped: stopped.map(|(node, _)| node).collect(),
-                rebuilding: rebuilding.map(|(node, _)| node).collect(),
+                rebuilding: rebuilding_nodes(&self.reports, of_this.clone()),
                 keys: counts.max().map_or(0, |(_, keys)| keys),
                 replicas: of_this.clone().count(),
                 keyspace,
@@ -200,7 +201,9 @@ impl ShardStatus<'_> {
 mod tests {
     use std::sync::Arc;
 
+    use rkv_messages::groups::{MemberReport, RaftReport};
     use rkv_messages::message::ServiceId;
+    use rkv_messages::raft_status::ReplicaRole;
     use rkv_ring::keyspace::{KeyspaceChange, group_number};
     use rkv_ring::slot::SLOTS;
     use rkv_server::GroupId;
@@ -213,7 +216,7 @@ mod tests {
     use crate::keyspaces;
     use crate::status;
 
-    /// Returns a report of node1 to node3 with database 1 in use, as node2 reports it.
+    /// Returns a report of node1 to node3 with database 1 in use. `led` is the view of node2.
     fn used(down: &[&str], led: Option<LeaderReport>) -> ClusterReport {
         let mut ring = cluster(3);
         let begin = KeyspaceChange::Begin {
@@ -241,9 +244,15 @@ mod tests {
             raft: None,
             led,
         };
-        with_report(healthy_report(ring, down), "node2", |it| {
-            it.groups.push(report)
-        })
+        let ClusterReport {
+            view, mut reports, ..
+        } = healthy_report(ring, down);
+        for (node, node_report) in &mut reports {
+            let mut replica = report.clone();
+            replica.led.take_if(|_| node.as_str() != "node2");
+            node_report.groups.push(replica);
+        }
+        ClusterReport::new(view, reports)
     }
 
     fn nodes(names: &[&str]) -> BTreeSet<NodeName> {
@@ -334,12 +343,7 @@ mod tests {
             ..LeaderReport::default()
         };
         let healthy = used(&[], Some(led));
-        let stopped = GroupReport {
-            is_stopped: true,
-            led: None,
-            ..healthy.reports[&NodeName::from("node2")].groups[0].clone()
-        };
-        let cluster_report = with_report(healthy, "node3", |it| it.groups.push(stopped));
+        let cluster_report = with_report(healthy, "node3", |it| it.groups[0].is_stopped = true);
         let shard = cluster_report.strong().next().unwrap();
         let needed = ["node1", "node2", "node3"].map(|node| shard.needs(&node.into()));
         assert_eq!(needed, [true, true, false]);
@@ -367,12 +371,7 @@ mod tests {
             ..LeaderReport::default()
         };
         let healthy = used(&[], Some(led));
-        let lost = GroupReport {
-            has_lost_state: true,
-            led: None,
-            ..healthy.reports[&NodeName::from("node2")].groups[0].clone()
-        };
-        let cluster_report = with_report(healthy, "node3", |it| it.groups.push(lost));
+        let cluster_report = with_report(healthy, "node3", |it| it.groups[0].has_lost_state = true);
         let document = json(&settled::document(&cluster_report));
         assert_eq!(document["settled"], false);
         assert_eq!(
@@ -383,6 +382,51 @@ mod tests {
         let partitions = status::partitions(&cluster_report);
         let health = status::health(&cluster_report, &partitions, &[]);
         assert_eq!(health, status::Health::Degraded);
+    }
+
+    #[test]
+    fn voter_that_restarted_empty_does_not_count_although_the_leader_still_counts_it() {
+        let raft = |role, members: &[&str]| {
+            let member = |node: &&str| MemberReport {
+                node: (*node).into(),
+                is_voter: true,
+                match_index: None,
+            };
+            Some(RaftReport {
+                role,
+                term: 1,
+                commit_index: 1,
+                applied_index: 1,
+                last_index: 1,
+                last_term: 1,
+                members: members.iter().map(member).collect(),
+            })
+        };
+        let (all, joint) = (
+            ["node1", "node2", "node3"],
+            ["node1", "node2", "node3", "node3"],
+        );
+        for (stage, replica, counts) in [
+            ("empty", None, false),
+            ("learner", raft(ReplicaRole::Learner, &all), false),
+            ("joint", raft(ReplicaRole::Follower, &joint), false),
+            ("voter", raft(ReplicaRole::Follower, &all), true),
+        ] {
+            let led = LeaderReport {
+                voters: nodes(&all),
+                is_placed: true,
+                ..LeaderReport::default()
+            };
+            let cluster_report = with_report(used(&[], Some(led)), "node3", |it| match replica {
+                Some(raft) => it.groups[0].raft = Some(raft),
+                None => it.groups.clear(),
+            });
+            let status = json(&settled::document(&cluster_report));
+            assert_eq!(status["settled"], counts, "{stage}");
+            assert_eq!(status["waits_for"][0].is_null(), counts, "{stage}");
+            let next = json(&can_stop::document(&cluster_report, "node1".into()));
+            assert_eq!(next["can_stop"], counts, "{stage}");
+        }
     }
 
     #[test]

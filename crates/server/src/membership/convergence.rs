@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rkv_kv::NodeCore;
 use rkv_messages::groups::{GroupReport, LeaderReport};
 use rkv_messages::message::{HintReport, Report, TransferKind, TransferReport};
+use rkv_messages::raft_status::ReplicaRole;
 use rkv_ring::keyspace::Keyspace;
 use rkv_ring::slot::SLOTS;
 use rkv_ring::{NodeName, Status};
@@ -126,7 +127,7 @@ fn shard_obstacles(view: &View, reports: &Reports) -> Vec<String> {
             let replicas = by_group.get(&(shard.number, shard.generation));
             let mut replicas = replicas.into_iter().flatten().copied();
             let stopped = replicas.clone().find(|(_, replica)| replica.is_stopped);
-            let rebuilding = replicas.clone().find(|(_, replica)| replica.has_lost_state);
+            let rebuilding = rebuilding_nodes(reports, replicas.clone());
             let leader = replicas.find_map(|(_, replica)| Some((replica, replica.led.as_ref()?)));
             let name = shard_name(&keyspace.name, (shard.first, shard.end));
             let placement = || placement(view, keyspace, shard.home);
@@ -138,13 +139,43 @@ fn shard_obstacles(view: &View, reports: &Reports) -> Vec<String> {
             let learns = || Some(format!("keyspace {name} is being copied to {}", learner?));
             let stopped = stopped.map(|(node, _)| node);
             reasons.extend(shard_obstacle(view, &name, placement, stopped, leader).or_else(learns));
-            reasons.extend(rebuilding.map(|(node, _)| rebuild_obstacle(&name, node)));
+            reasons.extend(rebuilding.first().map(|node| rebuild_obstacle(&name, node)));
         }
     }
     reasons
 }
 
-/// Describes the wait for the replica of the shard `what` on `node`, which has lost its state.
+/// Returns the nodes on which a shard is being rebuilt, given the reports of its `replicas`.
+///
+/// A leader counts a voter that has restarted with an empty store until it learns of the new store.
+/// Each voter that has replied must therefore confirm its replica itself.
+pub fn rebuilding_nodes<'a>(
+    reports: &Reports,
+    replicas: impl Iterator<Item = (&'a NodeName, &'a GroupReport)>,
+) -> BTreeSet<&'a NodeName> {
+    let replicas = BTreeMap::from_iter(replicas);
+    let leader = replicas.values().find_map(|replica| replica.led.as_ref());
+    let voters = leader.into_iter().flat_map(|led| &led.voters);
+    let unconfirmed = voters.filter(|node| match replicas.get(node) {
+        Some(replica) => is_replacing_a_voter(node, replica),
+        None => reports.contains_key(*node),
+    });
+    let stateless = replicas.iter().filter(|(_, it)| it.has_lost_state);
+    unconfirmed
+        .chain(stateless.map(|(node, _)| *node))
+        .collect()
+}
+
+/// Returns whether the replica on a voter's `node` is still a learner, or shares the configuration
+/// with the replica of the node's previous store.
+pub fn is_replacing_a_voter(node: &NodeName, replica: &GroupReport) -> bool {
+    replica.raft.as_ref().is_some_and(|raft| {
+        let on_node = raft.members.iter().filter(|member| member.node == *node);
+        raft.role == ReplicaRole::Learner || on_node.count() > 1
+    })
+}
+
+/// Describes the wait for the replica of `shard_name` on `node`, which has lost its state.
 pub fn rebuild_obstacle(shard_name: &str, node: &NodeName) -> String {
     format!("keyspace {shard_name} is being rebuilt on {node}")
 }
