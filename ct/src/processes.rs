@@ -227,10 +227,44 @@ impl Processes {
         self.settle()
     }
 
-    /// Waits until the cluster has settled.
+    /// Waits until the running members reach each other, and then until the cluster has settled.
+    ///
+    /// `cluster wait` alone ignores a restarted member that still counts as unreachable.
     pub fn settle(&self) -> Result<()> {
+        let mut outcome = Ok(());
+        let waited = eventually("the running members to reach each other", || {
+            outcome = self.expect_connected();
+            outcome.is_ok()
+        });
+        outcome.and(waited)?;
         let wait = ["cluster", "wait", "--timeout", "60"];
         self.nodes[0].cli(&wait).map(drop)
+    }
+
+    /// Fails if a running member of the first node's cluster gets no report from another.
+    fn expect_connected(&self) -> Result<()> {
+        let running_members = |observer: &Node| -> Result<Vec<(&Node, bool)>> {
+            let document = observer.cli(&["cluster", "members"])?;
+            let members = document["members"].as_array().context("no members")?;
+            let valid = members.iter().filter(|member| member["status"] == "valid");
+            let running = valid.filter_map(|member| {
+                let mut nodes = self.nodes.iter().filter(|node| node.is_scheduled());
+                let node = nodes.find(|node| member["name"] == node.name.as_str())?;
+                Some((node, !member["version"].is_null()))
+            });
+            Ok(running.collect())
+        };
+        for (observer, _) in running_members(&self.nodes[0])? {
+            for (member, has_reported) in running_members(observer)? {
+                ensure!(
+                    has_reported,
+                    "{} does not reach {}",
+                    observer.name,
+                    member.name
+                );
+            }
+        }
+        Ok(())
     }
 }
 
@@ -392,13 +426,17 @@ impl Node {
     pub fn pause(&self) -> Result<()> {
         self.signal(Signal::SIGSTOP)?;
         // The other threads keep serving until one has been scheduled to take the signal.
-        let path = format!("/proc/{}/status", self.pid()?);
-        eventually("the process to pause", || {
-            let status = std::fs::read_to_string(&path).unwrap_or_default();
-            !["(running)", "(sleeping)", "(disk sleep)"]
-                .iter()
-                .any(|state| status.contains(state))
-        })
+        eventually("the process to pause", || !self.is_scheduled())
+    }
+
+    /// Returns whether the process exists, and has neither been paused nor exited.
+    fn is_scheduled(&self) -> bool {
+        let Ok(pid) = self.pid() else {
+            return false;
+        };
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        let states = ["(running)", "(sleeping)", "(disk sleep)"];
+        states.iter().any(|state| status.contains(state))
     }
 
     /// Resumes the process with SIGCONT.
