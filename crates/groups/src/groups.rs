@@ -25,6 +25,7 @@ mod large_messages;
 mod local_reads;
 mod log_memory;
 mod losses;
+mod missed_resharding;
 mod policy;
 mod reconcile;
 mod relay;

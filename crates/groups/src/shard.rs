@@ -24,6 +24,10 @@ use crate::changes::retention::Retention;
 /// Maximum number of remembered merge decisions. The ring has forgotten older merges too.
 const MAX_MERGE_DECISIONS: usize = 1_000;
 
+/// The generation of a replica without members that has a group's keys from before the split that
+/// created the group. It serves only as the source of a forced recovery.
+pub(crate) const UNSPLIT_GENERATION: u32 = 0;
+
 /// A group's shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Shard {
@@ -143,6 +147,16 @@ impl Shard {
         gone.any(|gone| number(gone.group) == number(group))
     }
 
+    /// Returns a shard of other slots with the same format, clock and mirror state.
+    pub(crate) fn sibling(&self, slots: Range<u16>) -> Shard {
+        Shard {
+            indexed_to: self.indexed_to,
+            clock: self.clock,
+            mirror: self.mirror,
+            ..Shard::of(slots)
+        }
+    }
+
     /// Moves the slots from `at` onwards to another group, and returns that group's shard.
     pub(crate) fn split_off(
         &mut self,
@@ -153,10 +167,7 @@ impl Shard {
     ) -> Shard {
         let upper = Shard {
             changed_ms: time_ms,
-            indexed_to: self.indexed_to,
-            clock: self.clock,
-            mirror: self.mirror,
-            ..Shard::of(at..self.end)
+            ..self.sibling(at..self.end)
         };
         self.gone.push(SlotOwner {
             slots: (at, self.end),

@@ -10,6 +10,7 @@
 //!
 //! A pending split or merge needs a leader, so recovery cannot wait for it. The new generation
 //! decides a merge, and completes a split that its log contains. Other splits are resolved first.
+//! `missed_resharding` handles those that were completed without the survivor.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -94,9 +95,13 @@ impl Groups {
         &self,
         now: u64,
         ring_group: &ListedGroup,
+        local: &[HostedReplica],
     ) -> Option<(HostedReplica, NodeName)> {
         let group_id = ring_group.group;
-        let mine = self.hosted().map(|hosted| (hosted, self.me.node.clone()));
+        let mine = local
+            .iter()
+            .copied()
+            .map(|hosted| (hosted, self.me.node.clone()));
         let theirs = self.hellos.iter().flat_map(|(node, hello)| {
             let holds = hello.holds.iter();
             holds.map(|hosted| (*hosted, node.clone()))
@@ -122,6 +127,7 @@ impl Groups {
         }
         let mut effects = Vec::new();
         let mut is_news = false;
+        let local = self.recovery_sources();
         let theirs = self.hellos.values().flat_map(|hello| &hello.holds);
         let there: BTreeSet<GroupId> = theirs.map(|hosted| hosted.group).collect();
         for ring_group in &view.groups {
@@ -142,7 +148,7 @@ impl Groups {
                 self.suspected.remove(&group_id);
                 continue;
             }
-            let (founder, is_lost) = match self.recovery_source(now, ring_group) {
+            let (founder, is_lost) = match self.recovery_source(now, ring_group, &local) {
                 Some((hosted, node)) if hosted.group == group_id => {
                     let replica = self
                         .replicas
@@ -151,8 +157,8 @@ impl Groups {
                     let majority = replica.map(|it| self.majority_of(group_id, it, view));
                     (Some(node), majority == Some(Majority::Recoverable))
                 }
-                // Nothing is left of this generation.
-                Some((_, node)) => (Some(node), true),
+                // Nothing is left of this generation. The source may have yet to be split off.
+                Some((_, node)) => (Some(node), self.predecessor(group_id).is_some()),
                 // An empty group would hide the data that an operator can still salvage.
                 None => (
                     ring_group.row.iter().min().cloned(),

@@ -68,16 +68,12 @@ impl Groups {
     /// later generation exists. An old generation is kept until some node holds data of the new
     /// one, because the node chosen for recovery may have been lost too.
     pub(super) fn remove_obsolete_replicas(&mut self, now: u64, view: &View) {
-        let is_held = |group_id: GroupId| {
-            let theirs = self.hellos.values().flat_map(|hello| &hello.holds);
-            let mut all = theirs.copied().chain(self.hosted());
-            all.any(|hosted| hosted.group == group_id)
-        };
         let latest = view.groups.iter().map(|it| it.group);
         let latest: BTreeMap<u64, GroupId> = latest.map(|it| (it.number, it)).collect();
         let is_over = |group_id: &&GroupId| {
             let mut latest = latest.get(&group_id.number).into_iter();
-            let is_later = |it: &GroupId| it.generation > group_id.generation && is_held(*it);
+            let is_later =
+                |it: &GroupId| it.generation > group_id.generation && self.is_hosted_by_any(*it);
             let first = group_id.number >> 32 << 32;
             let was_dropped = first <= view.highest && !view.keyspaces.contains(&first);
             group_id.cluster != view.cluster

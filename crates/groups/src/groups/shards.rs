@@ -12,6 +12,7 @@ use rkv_ring::NodeName;
 use rkv_ring::keyspace::ShardChange;
 
 use super::Groups;
+use super::missed_resharding::{has_missed_merge, unsplit};
 use crate::event::{Effect, ListedGroup, ShardPlan, View};
 use crate::placement::{number_of, same_keyspace};
 use crate::replica::timeline::Timeline;
@@ -56,6 +57,10 @@ impl Shards {
     /// Returns whether any group is being created here.
     pub(super) fn is_founding(&self) -> bool {
         !self.founded.is_empty()
+    }
+
+    pub(super) fn being_created(&self) -> impl Iterator<Item = GroupId> {
+        self.founded.keys().copied()
     }
 
     /// Buffers a message until its group has been created.
@@ -175,7 +180,7 @@ impl Groups {
             let ring_group = ring_groups.get(group_id);
             // Fast path: nearly all groups match the ring.
             let is_as_listed =
-                ring_group.is_some_and(|it| !wants(it) && replica.state().shard.end <= it.slots.1);
+                ring_group.is_some_and(|it| !wants(it) && replica.state().shard.end == it.slots.1);
             replica.raft.has_data() && !(is_as_listed && replica.state().shard.sealed.is_none())
         };
         let changing = self.replicas.iter().filter(may_want);
@@ -287,8 +292,15 @@ impl Groups {
                     let right = number_of(next.group);
                     return Some(ShardChange::IsMerged { left, right });
                 }
-                let (at, into) = (ring_group.slots.1, next.group);
+                // Starting with the last one leaves each group exactly its own slots.
+                let missed = unsplit(group_id, &shard, view).filter(|it| !it.is_expected);
+                let (at, into) = missed.map(|it| (it.slots.0, it.group)).max()?;
                 self.with(now, group_id, |it, env| it.split(at, into, false, env));
+                None
+            }
+            None if has_missed_merge(ring_group, &shard, view) => {
+                let slots = end..ring_group.slots.1;
+                self.with_leader(now, group_id, |it, cx| it.absorb_empty(slots, cx));
                 None
             }
             None => None,

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rkv_raft::GroupId;
 
 use super::Groups;
+use super::missed_resharding::Disposal;
 use crate::event::View;
 use crate::export::diverged::{DivergedExport, ExportSink};
 use crate::replica::Replica;
@@ -24,24 +25,39 @@ impl Groups {
         self.keep = Some(keep);
     }
 
-    /// Advances the export of an obsolete replica. Returns whether the replica may be deleted.
-    pub(super) fn is_kept(&mut self, now: u64, group_id: GroupId, view: &View) -> bool {
+    fn disposal<'a>(&self, group_id: GroupId, replica: &Replica, view: &'a View) -> Disposal<'a> {
+        let shard = &replica.state().shard;
+        if replica.state().applied.keys == 0 || replica.has_lost_state() {
+            return Disposal::Delete;
+        }
+        if view.retired.contains(&group_id.number) {
+            return self.disposal_after_merge(group_id, shard, view);
+        }
         let later = view.groups.iter().find(|ring_group| {
             let group = ring_group.group;
             group.number == group_id.number && group.generation > group_id.generation
         });
-        let (Some(keep), Some(later)) = (self.keep.clone(), later) else {
+        // Without a leader, the stale generation has acknowledged no further writes.
+        let has_own_keys = self.asides.contains_key(&group_id)
+            || !replica.raft.is_leaderless()
+            || self.has_last_copy(group_id, shard, view);
+        match later {
+            Some(later) if has_own_keys => Disposal::Export(&later.keyspace),
+            _ => Disposal::Delete,
+        }
+    }
+
+    /// Advances the export of an obsolete replica. Returns whether the replica may be deleted.
+    pub(super) fn is_kept(&mut self, now: u64, group_id: GroupId, view: &View) -> bool {
+        let (Some(keep), Some(replica)) = (self.keep.clone(), self.replicas.get(&group_id)) else {
             return true;
         };
-        let Some(replica) = self.replicas.get(&group_id) else {
-            return true;
+        let keyspace = match self.disposal(group_id, replica, view) {
+            Disposal::Delete => return true,
+            Disposal::Wait => return false,
+            Disposal::Export(keyspace) => keyspace,
         };
         match self.asides.get(&group_id) {
-            // Without a leader, the stale generation has acknowledged no further writes.
-            None if replica.raft.is_leaderless() || replica.state().applied.keys == 0 => {
-                return true;
-            }
-            None if replica.has_lost_state() => return true,
             None => {
                 self.asides.insert(group_id, ExportState::Draining);
                 self.with(now, group_id, Replica::end_for_successor);
@@ -57,7 +73,7 @@ impl Groups {
             Some(ExportState::Draining) if replica.is_written() => {
                 let is_done = Arc::new(AtomicBool::new(false));
                 let aside = DivergedExport {
-                    keyspace: later.keyspace.clone(),
+                    keyspace: keyspace.to_owned(),
                     group: group_id,
                     held: replica.export_data(self.limits),
                     is_done: is_done.clone(),

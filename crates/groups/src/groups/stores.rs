@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::groups::{GroupMessage, Hello, HostedReplica};
-use rkv_raft::StoreId;
+use rkv_raft::{GroupId, StoreId};
 use rkv_ring::NodeName;
 
 use super::Groups;
@@ -27,16 +27,23 @@ impl Groups {
             .filter(|(_, replica)| replica.raft.has_data());
         holds.map(|(group_id, replica)| HostedReplica {
             group: *group_id,
-            last: replica.raft.last_position(),
+            last: replica.raft.recovery_rank(replica.state().applied.index),
             is_led: !replica.raft.is_leaderless(),
         })
+    }
+
+    /// Returns whether this node or a live member has a non-empty replica of a group.
+    pub(super) fn is_hosted_by_any(&self, group_id: GroupId) -> bool {
+        let remote = self.hellos.values().flat_map(|hello| &hello.holds);
+        let mut all = remote.copied().chain(self.hosted());
+        all.any(|hosted| hosted.group == group_id)
     }
 
     pub(super) fn hello(&self, view: &View, asks: bool) -> GroupMessage {
         GroupMessage::Hello(Hello {
             store: self.me.store,
             ring: view.ring,
-            holds: self.hosted().collect(),
+            holds: self.recovery_sources(),
             asks,
             leaves: self.leaves,
             accepts: self.accepted.clone(),
@@ -72,14 +79,15 @@ impl Groups {
             self.out.send(node, hello.clone(), Bytes::new());
         }
         if all {
-            self.told = self.hosted().map(|hosted| hosted.group).collect();
+            self.told = self.recovery_sources().iter().map(|it| it.group).collect();
         }
     }
 
     /// Announces the set of locally held groups if it has changed.
     pub(super) fn announce_groups(&mut self) {
         let is_same = self
-            .hosted()
+            .recovery_sources()
+            .iter()
             .map(|hosted| hosted.group)
             .eq(self.told.iter().copied());
         if !is_same || self.leaves {

@@ -175,7 +175,7 @@ impl Replica {
 
     /// Proposes to move the slots from `at` onwards to `group`, once their key count is known. The
     /// caller retries until this succeeds. With `is_new`, the group starts with these keys.
-    /// Otherwise it already has its own, and these are dropped.
+    /// Otherwise it already has its own, and uses these only if it is lost.
     pub(crate) fn split(
         &mut self,
         at: u16,

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_messages::groups::{MemberReport, RaftReport};
 use rkv_raft::{
-    Effect, Event, Group, GroupId, Members, Options, PersistentState, Proposal, ReplicaId,
-    ReplicaRole, RequestId, Role, Status, StoreAddress,
+    Effect, Event, Group, GroupId, Members, Options, PersistentState, Position, Proposal,
+    ReplicaId, ReplicaRole, RequestId, Role, Status, StoreAddress,
 };
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Op};
@@ -245,6 +245,22 @@ impl RaftNode {
         let members = self.status().members;
         let member = members.all().find(|id| id.site.node == *node);
         member.map(|id| id.site.clone())
+    }
+
+    /// Returns the position by which the source of a forced recovery is chosen: normally the last.
+    ///
+    /// If half of the voters survive, one of them has every committed entry. A learner must rank
+    /// below that voter, because it keeps only one half of a split.
+    pub(crate) fn recovery_rank(&self, applied_index: u64) -> Position {
+        let members = self.members();
+        let defers = members.learners.contains(&self.id) && members.voters.len().is_multiple_of(2);
+        match defers.then(|| self.head(applied_index)).flatten() {
+            Some(head) => Position {
+                index: head.at.index.saturating_sub(1),
+                ..head.at
+            },
+            None => self.last_position(),
+        }
     }
 
     /// Returns the nodes of the voters at an emitted log index, in order.

@@ -1,4 +1,7 @@
-//! Forced recovery of groups that lose their majority during a split or a merge.
+//! Forced recovery of groups that lose their majority during a split or a merge, or whose survivor
+//! has missed one.
+
+use rkv_raft::ReplicaRole;
 
 use crate::world::{MS, World};
 
@@ -6,8 +9,12 @@ const KEYS: usize = 12;
 
 /// Returns a cluster with keys in both halves of the slots.
 fn cluster(seed: u64, row: &[&str], is_split: bool) -> World {
+    cluster_of(seed, row, row.len(), is_split)
+}
+
+fn cluster_of(seed: u64, row: &[&str], nodes: usize, is_split: bool) -> World {
     println!("seed {seed}");
-    let mut world = World::new(seed, row, row.len());
+    let mut world = World::new(seed, row, nodes);
     world.pause();
     for key in 0..KEYS {
         assert_eq!(world.call(row[0], &format!("set key{key} v")), "+OK");
@@ -81,4 +88,135 @@ fn accepted_loss_recovers_each_step_of_a_split_or_merge() {
         }
         assert_recovers(&mut world);
     }
+}
+
+/// Runs `missed` while node `a` is down, and then recovers from that node alone.
+fn recover_from_stale_node(world: &mut World, missed: impl Fn(&mut World)) {
+    world.crash("a");
+    world.run(5_000 * MS);
+    missed(world);
+    world.run(8_000 * MS);
+    assert_eq!(world.shards().0, world.shards().1);
+    world.empty("b");
+    world.empty("c");
+    world.start("a");
+    world.run(15_000 * MS);
+    world.accept_loss("a");
+}
+
+/// Checks that every key is writable, and is either intact or exported. Returns the number of
+/// exported keys.
+fn assert_recovers_or_exports(world: &mut World) -> usize {
+    world.run(40_000 * MS);
+    let export = String::from_utf8(world.asides.lock().unwrap().clone()).unwrap();
+    let mut exported = 0;
+    for key in 0..KEYS {
+        let reply = world.call("a", &format!("append key{key} w"));
+        if reply != ":2" {
+            assert_eq!(reply, ":1");
+            assert!(export.contains(&format!("key{key}\r\n")), "lost key{key}");
+            exported += 1;
+        }
+    }
+    world.assert_keys(KEYS);
+    exported
+}
+
+#[test]
+fn survivor_that_missed_splits_recovers_all_slots() {
+    for seed in 0..4 {
+        let mut world = cluster(seed, &["a", "b", "c"], false);
+        world.set(&[("shards", "1..4")]);
+        recover_from_stale_node(&mut world, |world| {
+            for at in [12_000, 8_000, 4_000].into_iter().take(seed as usize + 1) {
+                world.split_at(at);
+                world.run(8_000 * MS);
+            }
+        });
+        if seed == 3 {
+            for _ in 0..8 {
+                world.run(1_100 * MS);
+                world.crash("a");
+                world.start("a");
+            }
+        }
+        assert_recovers(&mut world);
+        assert!(world.asides.lock().unwrap().is_empty());
+    }
+}
+
+#[test]
+fn survivor_that_missed_a_merge_serves_all_slots_and_exports_the_absorbed_keys() {
+    for seed in 0..3 {
+        let mut world = cluster(seed, &["a", "b", "c"], true);
+        recover_from_stale_node(&mut world, |world| {
+            world.merge_first();
+            world.run(8_000 * MS);
+            assert_eq!(world.shards(), (1, 1));
+            if seed > 0 {
+                world.split_at([4_000, 12_000][seed as usize - 1]);
+            }
+        });
+        assert!((1..KEYS).contains(&assert_recovers_or_exports(&mut world)));
+    }
+}
+
+#[test]
+fn replica_that_missed_a_split_or_merge_catches_up_without_an_export() {
+    for seed in 0..2 {
+        let mut world = cluster(seed, &["a", "b", "c"], seed == 1);
+        world.crash("a");
+        world.run(5_000 * MS);
+        reshard(&mut world);
+        world.run(8_000 * MS);
+        world.start("a");
+        assert_recovers(&mut world);
+        assert!(world.asides.lock().unwrap().is_empty());
+        assert_eq!(world.groups("a").glances().count(), world.shards().0);
+    }
+}
+
+/// Returns a cluster in which the only surviving voter has logged a split, and only `learner` has
+/// applied it.
+fn split_applied_by_learner(seed: u64, voters: &[&str], learner: &str) -> World {
+    let mut world = cluster_of(seed, voters, voters.len() + 1, false);
+    let last = |world: &World, name| world.groups(name).glances().next().unwrap().status.last;
+    let mut voters = voters.to_vec();
+    voters.sort_by_key(|it| world.raft(it).role != ReplicaRole::Leader);
+    let (leader, survivor) = (voters[0], voters[1]);
+    let before = last(&world, leader);
+    voters[2..].iter().for_each(|it| world.stall(leader, it));
+    reshard(&mut world);
+    assert!((0..20_000).any(|_| {
+        world.run(MS / 10);
+        last(&world, survivor) > before
+    }));
+    world.stall(leader, survivor);
+    world.takes_over(learner);
+    world.run((1 + seed) * 200 * MS);
+    for lost in voters.iter().filter(|it| **it != survivor) {
+        world.empty(lost);
+    }
+    world.reset_links();
+    world
+}
+
+#[test]
+fn group_of_two_recovers_a_split_from_its_voter_and_not_from_a_learner() {
+    for seed in 0..8 {
+        assert_recovers(&mut split_applied_by_learner(seed, &["a", "b"], "c"));
+    }
+}
+
+#[test]
+fn voter_exports_the_half_of_a_split_that_a_more_recent_learner_lacks() {
+    let exported = (0..4).map(|seed| {
+        let mut world = split_applied_by_learner(seed, &["a", "b", "c"], "d");
+        for node in ["a", "b", "c"].repeat(2) {
+            world.run(5_000 * MS);
+            world.accept_loss(node);
+        }
+        assert_recovers_or_exports(&mut world)
+    });
+    assert_ne!(exported.sum::<usize>(), 0);
 }

@@ -90,15 +90,15 @@ fn status_note(path: &Path) -> String {
     let file = path.display();
     if path.extension().is_some_and(|it| it == STATES) {
         return format!(
-            "machine {keyspace} was recovered without this node, which had acknowledged commands \
-             of its own. Its states were exported to {file}, in the machine's encoding; review \
-             the file, then remove it"
+            "machine {keyspace} was recovered without this node's replica, which had acknowledged \
+             commands of its own. Its states were exported to {file}, in the machine's encoding; \
+             review the file, then remove it"
         );
     }
     format!(
-        "strong keyspace {keyspace} was recovered without this node, which had acknowledged \
-         writes of its own. Its keys were exported to {file}. To restore them, run `(echo RKV.USE \
-         {keyspace}; cat {file}) | redis-cli --pipe`; then remove the file"
+        "strong keyspace {keyspace} was recovered without this node's replica, which had \
+         acknowledged writes of its own. Its keys were exported to {file}. To restore them, run \
+         `(echo RKV.USE {keyspace}; cat {file}) | redis-cli --pipe`; then remove the file"
     )
 }
 

@@ -5,14 +5,17 @@
 //! upgrade entry, and evaluates in format 2 from that entry on. A later leader therefore either has
 //! the entry or has none of the writes that followed it, however old its own ring is.
 
+use std::ops::Range;
+
 use bytes::Bytes;
+use rkv_messages::items::ItemsWriter;
 use rkv_raft::{Fault, GroupId, ReplicaId};
 use rkv_ring::slot::SLOTS;
 
 use super::Leader;
 use crate::replica::raft_node::RaftNode;
 use crate::replica::request_context::RequestContext;
-use crate::replica::shard_changes::merge::SealedState;
+use crate::replica::shard_changes::merge::{Head, SealedState};
 use crate::replica::timeline::MAX_SKEW_MS;
 use crate::shard::entry::ShardEntry;
 
@@ -58,7 +61,7 @@ impl Leader {
     }
 
     /// Proposes to move the slots from `at` onwards, which have `keys` keys, to `group`. With
-    /// `is_new`, the group starts with these keys. Otherwise they are dropped.
+    /// `is_new`, the group starts with these keys. Otherwise it uses them only if it is lost.
     pub(crate) fn split(
         &mut self,
         at: u16,
@@ -185,6 +188,17 @@ impl Leader {
         } else if is_other_timeline || !self.shard.can_absorb(plan_id, head.shard.first) {
             return self.decline(plan_id, cx);
         }
+        self.propose_absorb(plan_id, right, &sealed, cx);
+    }
+
+    fn propose_absorb(
+        &mut self,
+        plan_id: u32,
+        right: u64,
+        sealed: &SealedState,
+        cx: &mut RequestContext<'_, '_>,
+    ) {
+        let head = &sealed.head;
         let Some((mut outcome, ..)) = sealed.contents() else {
             return;
         };
@@ -212,6 +226,29 @@ impl Leader {
             self.unapplied.add(index, outcome);
             self.stats.reset();
             self.indexed_expiry.index_mut().reload();
+        }
+    }
+
+    /// Proposes to take over the adjacent `slots`, whose group no longer exists, without any keys.
+    pub(crate) fn absorb_empty(&mut self, slots: Range<u16>, cx: &mut RequestContext<'_, '_>) {
+        // The ring numbers its requests upwards.
+        let unused_id = (0..=u32::MAX).rfind(|id| !self.shard.fates.contains_key(id));
+        let Some(plan_id) = unused_id.filter(|id| self.shard.can_absorb(*id, slots.start)) else {
+            return;
+        };
+        let head = Head {
+            shard: self.shard.sibling(slots),
+            keys: 0,
+            last_id: 0,
+            time_ms: 0,
+            machine: None,
+            changes: None,
+        };
+        if self.may_change_shard(cx.raft) {
+            let entries = ItemsWriter::new().finish();
+            // Naming the absorbed group would allow its replicas to be deleted without an export.
+            let right = cx.raft.group_id().number;
+            self.propose_absorb(plan_id, right, &SealedState { head, entries }, cx);
         }
     }
 

@@ -17,6 +17,7 @@ use crate::changes::rows::RecentRows;
 use crate::machine::running::Running;
 use crate::replica::context::ReplicaContext;
 use crate::replica::raft_node::RaftNode;
+use crate::shard::UNSPLIT_GENERATION;
 use crate::state::{Applied, State};
 use crate::store::layout::{self, Row};
 use crate::store::opening::ReplicaRecord;
@@ -78,10 +79,18 @@ impl ShardChanges {
         // keys may be the last copy, so it keeps them as a non-member of the new group.
         let is_recovery_source =
             raft.group_id().generation > 1 && raft.id().number == raft.id().site.store.0;
-        let keeps_keys = is_recovery_source && !founders.is_empty();
+        // Without founders, the split repeats one whose new group may have been lost too.
+        let keeps_keys = is_recovery_source || founders.is_empty();
+        let generation = match founders.is_empty() {
+            true => UNSPLIT_GENERATION,
+            false => group.generation,
+        };
         let founder = founder.or(keeps_keys.then(|| raft.id()));
         self.children.push(SplitChild {
-            group,
+            group: GroupId {
+                generation,
+                ..group
+            },
             founder: founder.cloned(),
             members: Members::of(founders),
             state: State {

@@ -1,0 +1,117 @@
+//! Preserves the keys of a replica that has missed a split or a merge, in case it is the only
+//! survivor. A replica whose group has a majority simply catches up.
+//!
+//! **A missed split.** The replica still has the keys of the new group, so its node announces them
+//! as that group's [`UNSPLIT_GENERATION`], which keeps the group from starting empty. The recovered
+//! parent repeats the split without members, and the new group recovers from the result.
+//!
+//! **A missed merge.** The recovered left group takes over the slots without their keys. The right
+//! group's replica cannot be sealed without a leader, so it is exported instead of absorbed.
+
+use std::collections::BTreeMap;
+
+use rkv_messages::groups::HostedReplica;
+use rkv_raft::{GroupId, Position};
+
+use super::Groups;
+use crate::event::{ListedGroup, View};
+use crate::placement::same_keyspace;
+use crate::replica::Replica;
+use crate::shard::{Shard, UNSPLIT_GENERATION};
+
+/// Returns the listed groups that start within `shard`, which belongs to `group_id`, and that it
+/// has not absorbed.
+pub(super) fn unsplit<'a>(
+    group_id: GroupId,
+    shard: &'a Shard,
+    view: &'a View,
+) -> impl Iterator<Item = &'a ListedGroup> {
+    view.groups.iter().filter(move |it| {
+        same_keyspace(it.group, group_id)
+            && (shard.first + 1..shard.end).contains(&it.slots.0)
+            && !shard.was.contains(&it.group.number)
+    })
+}
+
+/// Returns whether a recovered group lacks slots that an earlier generation has absorbed. Slots
+/// that it has split off to a group that still exists only show that the ring is behind.
+pub(super) fn has_missed_merge(ring_group: &ListedGroup, shard: &Shard, view: &View) -> bool {
+    let mut neighbours = shard.gone.iter().filter(|it| it.slots.0 == shard.end);
+    ring_group.group.generation > 1
+        && shard.end < ring_group.slots.1
+        && neighbours.all(|it| view.retired.contains(&it.group.number))
+}
+
+/// What becomes of the keys of an obsolete replica.
+pub(super) enum Disposal<'a> {
+    Delete,
+    /// A local replica must first catch up or be recovered.
+    Wait,
+    /// They are exported as part of this keyspace.
+    Export(&'a str),
+}
+
+impl Groups {
+    /// Returns what groups can be recovered from on this node: its replicas, and the keys of splits
+    /// that they have missed.
+    pub(super) fn recovery_sources(&self) -> Vec<HostedReplica> {
+        let mut sources = Vec::from_iter(self.hosted());
+        let Some(view) = &self.view else {
+            return sources;
+        };
+        let ends = BTreeMap::from_iter(view.groups.iter().map(|it| (it.group.number, it.slots.1)));
+        let has_extra_slots = |(id, replica): &(&GroupId, &Replica)| {
+            let end = replica.state().shard.end;
+            replica.raft.has_data() && ends.get(&id.number).is_some_and(|listed| *listed < end)
+        };
+        let missed = (self.replicas.iter().filter(has_extra_slots))
+            .flat_map(|(id, replica)| unsplit(*id, &replica.state().shard, view))
+            .map(|it| it.group);
+        sources.extend(
+            missed
+                .chain(self.shards.being_created())
+                .map(|group| HostedReplica {
+                    group: GroupId {
+                        generation: UNSPLIT_GENERATION,
+                        ..group
+                    },
+                    last: Position::default(),
+                    is_led: false,
+                }),
+        );
+        sources
+    }
+
+    /// Returns whether `shard` has the keys of a split for whose new group no member has a replica.
+    pub(super) fn has_last_copy(&self, group_id: GroupId, shard: &Shard, view: &View) -> bool {
+        unsplit(group_id, shard, view).any(|child| !self.is_hosted_by_any(child.group))
+    }
+
+    /// Decides on the replica of a group that the ring lists as absorbed.
+    pub(super) fn disposal_after_merge<'a>(
+        &self,
+        group_id: GroupId,
+        shard: &Shard,
+        view: &'a View,
+    ) -> Disposal<'a> {
+        let Some(left) = view.groups.iter().find(|it| {
+            let has_previous_slot = it.slots.0 < shard.first && shard.first <= it.slots.1;
+            same_keyspace(it.group, group_id) && !it.is_expected && has_previous_slot
+        }) else {
+            return Disposal::Delete;
+        };
+        let local = (self.replicas.iter())
+            .filter(|(id, it)| same_keyspace(**id, group_id) && it.raft.has_data())
+            .filter(|(id, _)| !view.retired.contains(&id.number))
+            .find(|(_, it)| it.state().shard.slots().contains(&left.slots.0));
+        match local {
+            _ if self.shards.is_founding() => Disposal::Wait,
+            None => Disposal::Delete,
+            Some((_, it)) if it.state().shard.was.contains(&group_id.number) => Disposal::Delete,
+            Some((id, it)) if *id != left.group || it.raft.is_leaderless() => Disposal::Wait,
+            Some((_, it)) if it.state().shard.end < left.slots.1 => Disposal::Wait,
+            Some(_) if left.group.generation > 1 => Disposal::Export(&left.keyspace),
+            Some(_) => Disposal::Delete,
+        }
+    }
+}
