@@ -820,6 +820,8 @@ impl Groups {
             self.out.letter(group, &nobody, from, Message::Dismissed);
         } else if message == Message::Dismissed && !self.replicas.contains_key(&group) {
             // There is no replica to remove.
+        } else if message == Message::Dismissed && self.may_need_export(group) {
+            // The replica is obsolete, and is removed after its export.
         } else if self.is_here(now, group, to.as_ref()) {
             self.with(now, group, |replica, env| {
                 // A stopped replica takes no events, but must still learn of its removal.

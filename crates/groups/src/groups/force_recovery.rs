@@ -27,6 +27,7 @@ use crate::event::{Effect, ListedGroup, ShardPlan, View};
 use crate::placement::number_of;
 use crate::replica::Replica;
 use crate::replica::log_writer::Predecessor;
+use crate::shard::UNSPLIT_GENERATION;
 use crate::shard::entry::ShardEntry;
 use crate::store::corrupt;
 use crate::store::opening::{self, ReplicaRecord};
@@ -157,8 +158,13 @@ impl Groups {
                     let majority = replica.map(|it| self.majority_of(group_id, it, view));
                     (Some(node), majority == Some(Majority::Recoverable))
                 }
-                // Nothing is left of this generation. The source may have yet to be split off.
-                Some((_, node)) => (Some(node), self.predecessor(group_id).is_some()),
+                // The keys may have yet to be split off, and are older than any that were set aside.
+                Some((hosted, node)) if hosted.group.generation == UNSPLIT_GENERATION => {
+                    let is_split_off = self.predecessor(group_id).is_some();
+                    (Some(node), is_split_off && !self.is_data_set_aside())
+                }
+                // Nothing is left of this generation.
+                Some((_, node)) => (Some(node), true),
                 // An empty group would hide the data that an operator can still salvage.
                 None => (
                     ring_group.row.iter().min().cloned(),

@@ -6,7 +6,8 @@
 //! parent repeats the split without members, and the new group recovers from the result.
 //!
 //! **A missed merge.** The recovered left group takes over the slots without their keys. The right
-//! group's replica cannot be sealed without a leader, so it is exported instead of absorbed.
+//! group's replica cannot be sealed without a leader, so it is exported instead of absorbed. This
+//! requires that the ring still lists the merge, which it does for a keyspace's latest 64.
 
 use std::collections::BTreeMap;
 
@@ -43,12 +44,11 @@ pub(super) fn has_missed_merge(ring_group: &ListedGroup, shard: &Shard, view: &V
 }
 
 /// What becomes of the keys of an obsolete replica.
-pub(super) enum Disposal<'a> {
+pub(super) enum Disposal {
     Delete,
-    /// A local replica must first catch up or be recovered.
+    /// It is not yet known whether another replica has them.
     Wait,
-    /// They are exported as part of this keyspace.
-    Export(&'a str),
+    Export,
 }
 
 impl Groups {
@@ -82,18 +82,41 @@ impl Groups {
         sources
     }
 
-    /// Returns whether `shard` has the keys of a split for whose new group no member has a replica.
-    pub(super) fn has_last_copy(&self, group_id: GroupId, shard: &Shard, view: &View) -> bool {
-        unsplit(group_id, shard, view).any(|child| !self.is_hosted_by_any(child.group))
+    /// Decides on a leaderless replica whose group has continued as `successor`. It may have the
+    /// last copy of slots that the successor has split off.
+    pub(super) fn disposal_after_recovery(
+        &self,
+        successor: &ListedGroup,
+        shard: &Shard,
+        view: &View,
+    ) -> Disposal {
+        let founder = successor.founder.as_ref().map(|(node, _)| node);
+        let has_other_copy = |child: &ListedGroup| {
+            let is_copy = |it: &HostedReplica| it.group.number == child.group.number;
+            // Of the replicas that have missed the split, only the founder's will repeat it.
+            self.hosted().any(|it| is_copy(&it))
+                || self.hellos.iter().any(|(node, hello)| {
+                    let mut copies = hello.holds.iter().filter(|it| is_copy(it));
+                    copies.any(|it| it.last.index > 0 || founder == Some(node))
+                })
+        };
+        let mut live = view.others.iter().filter(|(_, is_up)| **is_up);
+        let is_informed =
+            live.all(|(node, _)| self.hellos.get(node).is_some_and(|it| it.ring == view.ring));
+        match unsplit(successor.group, shard, view).find(|it| !has_other_copy(it)) {
+            None => Disposal::Delete,
+            Some(child) if child.is_expected || !is_informed => Disposal::Wait,
+            Some(_) => Disposal::Export,
+        }
     }
 
     /// Decides on the replica of a group that the ring lists as absorbed.
-    pub(super) fn disposal_after_merge<'a>(
+    pub(super) fn disposal_after_merge(
         &self,
         group_id: GroupId,
         shard: &Shard,
-        view: &'a View,
-    ) -> Disposal<'a> {
+        view: &View,
+    ) -> Disposal {
         let Some(left) = view.groups.iter().find(|it| {
             let has_previous_slot = it.slots.0 < shard.first && shard.first <= it.slots.1;
             same_keyspace(it.group, group_id) && !it.is_expected && has_previous_slot
@@ -110,7 +133,7 @@ impl Groups {
             Some((_, it)) if it.state().shard.was.contains(&group_id.number) => Disposal::Delete,
             Some((id, it)) if *id != left.group || it.raft.is_leaderless() => Disposal::Wait,
             Some((_, it)) if it.state().shard.end < left.slots.1 => Disposal::Wait,
-            Some(_) if left.group.generation > 1 => Disposal::Export(&left.keyspace),
+            Some(_) if left.group.generation > 1 => Disposal::Export,
             Some(_) => Disposal::Delete,
         }
     }

@@ -9,6 +9,7 @@ use super::Groups;
 use super::missed_resharding::Disposal;
 use crate::event::View;
 use crate::export::diverged::{DivergedExport, ExportSink};
+use crate::placement::same_keyspace;
 use crate::replica::Replica;
 
 /// The progress of an export.
@@ -25,7 +26,7 @@ impl Groups {
         self.keep = Some(keep);
     }
 
-    fn disposal<'a>(&self, group_id: GroupId, replica: &Replica, view: &'a View) -> Disposal<'a> {
+    fn disposal(&self, group_id: GroupId, replica: &Replica, view: &View) -> Disposal {
         let shard = &replica.state().shard;
         if replica.state().applied.keys == 0 || replica.has_lost_state() {
             return Disposal::Delete;
@@ -37,14 +38,23 @@ impl Groups {
             let group = ring_group.group;
             group.number == group_id.number && group.generation > group_id.generation
         });
-        // Without a leader, the stale generation has acknowledged no further writes.
-        let has_own_keys = self.asides.contains_key(&group_id)
-            || !replica.raft.is_leaderless()
-            || self.has_last_copy(group_id, shard, view);
         match later {
-            Some(later) if has_own_keys => Disposal::Export(&later.keyspace),
-            _ => Disposal::Delete,
+            // Without a leader, the stale generation has acknowledged no further writes.
+            Some(later) if replica.raft.is_leaderless() => {
+                self.disposal_after_recovery(later, shard, view)
+            }
+            Some(_) => Disposal::Export,
+            None => Disposal::Delete,
         }
+    }
+
+    /// Returns whether a replica is obsolete, and must not be deleted before [`Groups::is_kept`].
+    pub(super) fn may_need_export(&self, group_id: GroupId) -> bool {
+        let (Some(replica), Some(view)) = (self.replicas.get(&group_id), &self.view) else {
+            return false;
+        };
+        self.asides.contains_key(&group_id)
+            || !matches!(self.disposal(group_id, replica, view), Disposal::Delete)
     }
 
     /// Advances the export of an obsolete replica. Returns whether the replica may be deleted.
@@ -52,13 +62,16 @@ impl Groups {
         let (Some(keep), Some(replica)) = (self.keep.clone(), self.replicas.get(&group_id)) else {
             return true;
         };
-        let keyspace = match self.disposal(group_id, replica, view) {
-            Disposal::Delete => return true,
-            Disposal::Wait => return false,
-            Disposal::Export(keyspace) => keyspace,
+        let Some(listed) = (view.groups.iter()).find(|it| same_keyspace(it.group, group_id)) else {
+            return true;
         };
         match self.asides.get(&group_id) {
             None => {
+                match self.disposal(group_id, replica, view) {
+                    Disposal::Delete => return true,
+                    Disposal::Wait => return false,
+                    Disposal::Export => {}
+                }
                 self.asides.insert(group_id, ExportState::Draining);
                 self.with(now, group_id, Replica::end_for_successor);
             }
@@ -73,7 +86,7 @@ impl Groups {
             Some(ExportState::Draining) if replica.is_written() => {
                 let is_done = Arc::new(AtomicBool::new(false));
                 let aside = DivergedExport {
-                    keyspace: keyspace.to_owned(),
+                    keyspace: listed.keyspace.clone(),
                     group: group_id,
                     held: replica.export_data(self.limits),
                     is_done: is_done.clone(),

@@ -220,3 +220,30 @@ fn voter_exports_the_half_of_a_split_that_a_more_recent_learner_lacks() {
     });
     assert_ne!(exported.sum::<usize>(), 0);
 }
+
+#[test]
+fn keys_from_before_a_split_do_not_hide_a_store_that_was_set_aside() {
+    let mut world = cluster(0, &["a", "b", "c"], false);
+    recover_from_stale_node(&mut world, reshard);
+    world.set_awaits_rebuild("b", true);
+    world.run(40_000 * MS);
+    assert_eq!(world.leader_reports().len(), 1);
+    world.set_awaits_rebuild("b", false);
+    assert_recovers(&mut world);
+}
+
+#[test]
+fn second_survivor_of_a_pending_split_exports_nothing() {
+    for seed in 0..4 {
+        let mut world = cluster(seed, &["a", "b", "c", "d"], false);
+        world.cut_off("c");
+        world.cut_off("d");
+        reshard(&mut world);
+        world.run(15_000 * MS);
+        world.empty("c");
+        world.empty("d");
+        world.heal();
+        assert_recovers(&mut world);
+        assert!(world.asides.lock().unwrap().is_empty());
+    }
+}
