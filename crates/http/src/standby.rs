@@ -46,8 +46,8 @@ pub(crate) async fn status(State(http): State<Arc<Http>>) -> Result<Json<Standby
     match status.role {
         Role::Standby => add_activity(&mut status, &ClusterReport::take(&http).await?),
         // The caller may next write through any node.
-        Role::Primary => await_ring_adoption(&http.node_core).await,
-        Role::Deposed | Role::Changing => {}
+        Role::Primary | Role::Deposed => await_ring_adoption(&http.node_core).await,
+        Role::Changing => {}
     }
     Ok(Json(status))
 }

@@ -173,6 +173,11 @@ impl Strong {
             alarms::report_stopped(node_core.host(), &self.driver.told().stopped);
             alarms::report_diverged(node_core.host(), &self.driver.told().comparisons);
         }
+        self.pass_view(node_core);
+    }
+
+    /// Passes a changed view to the groups, which apply it before any later request.
+    pub(crate) fn pass_view(&self, node_core: &NodeCore) {
         // Read the view under the lock, so that two callers cannot deliver views out of order.
         let mut seen = self.seen.lock();
         let view = node_core.view();

@@ -187,7 +187,7 @@ impl Admission<'_> {
 }
 
 /// Returns the request for one command, with a reply in RESP2.
-pub(super) fn single_command(args: Vec<Bytes>) -> Request {
+pub(crate) fn single_command(args: Vec<Bytes>) -> Request {
     Request {
         protocol: Protocol::Resp2,
         commands: vec![args],

@@ -72,8 +72,10 @@ impl LocalSite {
         first == Some(view.me())
     }
 
+    /// Returns the current state. This node's shards enforce its role on all later requests.
     pub(super) fn snapshot(&self) -> Result<Snapshot, Error> {
         let ring = self.node_core.view().ring().clone();
+        self.strong.pass_view(&self.node_core);
         let state = match &ring.change_log.standby.state[..] {
             [] => State::initial(),
             bytes => decode(bytes)?,
@@ -171,4 +173,48 @@ impl LocalSite {
 pub(super) fn wall_ms() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.map_or(0, |now| now.as_millis() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_groups::Replies;
+    use rkv_ring::keyspace::STRONG_NAME;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::raft::{Deadline, RaftCall, admission};
+    use crate::standby::phase::Phase;
+    use crate::{FaultSwitches, Node, Settings};
+
+    async fn write(site: &LocalSite) -> String {
+        let request = admission::single_command(vec!["SET".into(), "k".into(), "v".into()]);
+        let call = RaftCall::new(STRONG_NAME, request, Deadline::AfterMs(10_000));
+        let replies = site.strong.gateway().execute(call).await;
+        format!("{:?}", replies.map(|it| Replies::decode(it).unwrap().0))
+    }
+
+    #[tokio::test]
+    async fn shards_enforce_a_role_as_soon_as_it_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let peer = listener.local_addr().unwrap().to_string();
+        let settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
+        let started = Node::start(&settings, listener, FaultSwitches::default());
+        let node = started.await.unwrap();
+        let site = LocalSite {
+            node_core: node.node_core().clone(),
+            strong: node.strong().clone(),
+        };
+        assert!(write(&site).await.contains("+OK"));
+        let roles = [(Phase::Deposed, "READONLY"), (Phase::Primary, "+OK")];
+        for (phase, expected) in roles.into_iter().cycle().take(20) {
+            let before = site.snapshot().unwrap();
+            let next = before.state.enter(phase, None, wall_ms());
+            site.store(&before, &next, Vec::new()).await.unwrap();
+            assert_eq!(site.snapshot().unwrap().state.phase, next.phase);
+            let reply = write(&site).await;
+            assert!(reply.contains(expected), "{}: {reply}", next.phase.name());
+        }
+        node.kill().await.unwrap();
+    }
 }
