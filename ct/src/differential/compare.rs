@@ -176,6 +176,11 @@ fn is_version_difference(peer: Peer, args: &[Bytes], redis: &Value, rkv: &Value)
         "scan" | "hscan" | "sscan" | "zscan" => {
             is_7_0 && starts(redis, "ERR invalid cursor") != starts(rkv, "ERR invalid cursor")
         }
+        // Redis 7.0 adds the time to the timeout without checking for an overflow.
+        "wait" => {
+            let is_maximum = args.last().is_some_and(|it| *it == i64::MAX.to_string());
+            is_7_0 && is_maximum && starts(rkv, "ERR timeout is out of range")
+        }
         "xsetid" => is_7_0 && rkv.text.ends_with(b"current max_deleted_entry_id"),
         "xread" | "xreadgroup" => is_7_0 && starts(redis, "ERR Unbalanced") && rkv.is_error(),
         _ => false,
