@@ -1,5 +1,8 @@
 //! Invariant 15: a group has one leader per term, and a replica votes once per term. Its term and
 //! its vote survive crashes.
+//!
+//! A sole voter wins an election before its term is on disk. A crash undoes that election if the
+//! replica has neither sent nor committed anything in the term.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +15,8 @@ use rkv_ring::NodeName;
 #[derive(Default)]
 pub struct OneLeader {
     leaders: BTreeMap<(GroupId, u64), ReplicaId>,
+    /// The terms of sole voters that have committed nothing yet, with the initial commit index.
+    tentative: BTreeMap<(GroupId, u64), u64>,
     votes: BTreeMap<(GroupId, ReplicaId, u64), ReplicaId>,
     /// The highest term that each replica has sent.
     terms: BTreeMap<(GroupId, ReplicaId), u64>,
@@ -23,8 +28,16 @@ impl OneLeader {
         if !glance.status.is_leader {
             return Ok(());
         }
-        let term = glance.status.term;
-        let leader = self.leaders.entry((glance.group, term));
+        let (status, term) = (&glance.status, glance.status.term);
+        let key = (glance.group, term);
+        if !self.leaders.contains_key(&key) {
+            if status.commit < status.last && status.members.has_majority(|id| *id == glance.id) {
+                self.tentative.insert(key, status.commit);
+            }
+        } else if self.tentative.get(&key) != Some(&status.commit) {
+            self.tentative.remove(&key);
+        }
+        let leader = self.leaders.entry(key);
         let leader = leader.or_insert_with(|| glance.id.clone());
         match *leader == glance.id {
             true => Ok(()),
@@ -33,9 +46,13 @@ impl OneLeader {
     }
 
     /// Fails if a reopened replica has a lower term than one that it has sent.
-    pub fn opened(&self, glance: &ReplicaStatus) -> Result<(), String> {
+    pub fn opened(&mut self, glance: &ReplicaStatus) -> Result<(), String> {
         let said = self.terms.get(&(glance.group, glance.id.clone()));
         let (id, term) = (&glance.id, glance.status.term);
+        self.leaders.retain(|key, leader| {
+            let is_forgotten = key.0 == glance.group && key.1 > term && leader == id;
+            !(is_forgotten && self.tentative.remove(key).is_some())
+        });
         match said.filter(|said| **said > term) {
             Some(said) => Err(format!(
                 "{id} sent term {said} and restarted with a lower one"
@@ -61,6 +78,7 @@ impl OneLeader {
             Message::Append(append) => append.term,
             _ => return Ok(()),
         };
+        self.tentative.remove(&(group, term));
         let said = self.terms.entry((group, from.clone())).or_default();
         *said = term.max(*said);
         let is_vote = matches!(
