@@ -37,6 +37,8 @@ pub(crate) struct Scenario {
     pub(crate) history: RefCell<ChangeHistory>,
     /// The limit on the change logs of a node.
     pub(crate) max_bytes: Option<u64>,
+    /// Whether a group of each site was recovered, which starts a new timeline.
+    pub(crate) is_recovered: [Cell<bool>; 2],
     sites: [Arc<dyn Transport>; 2],
     /// When the writers stop.
     until_ms: u64,
@@ -56,6 +58,7 @@ impl Scenario {
             runtime,
             history: RefCell::default(),
             max_bytes: (seed % 7 == 3).then_some(8 << 10),
+            is_recovered: Default::default(),
             until_ms,
             has_flushes: seed % 13 < 4,
             is_closed: Default::default(),

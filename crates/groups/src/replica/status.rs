@@ -136,9 +136,10 @@ impl Replica {
         );
         let (from, to) = layout::states();
         let all = store.page(&from, &to, usize::MAX, usize::MAX)?.into_iter();
-        let local = all.filter(|(key, _)| prefix_map.holds(key));
-        let rows = local.map(|(key, value)| (replot(&key, 0), value)).collect();
+        // The store may already reflect a split whose write has not been reported as complete.
         let stored = State::open(store, prefix_map.notes, self.state.machines.clone())?;
+        let local = all.filter(|(key, _)| stored.prefix_map.holds(key));
+        let rows = local.map(|(key, value)| (replot(&key, 0), value)).collect();
         Ok((stored.applied.index, rows))
     }
 }

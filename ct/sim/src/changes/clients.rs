@@ -116,7 +116,12 @@ pub(super) async fn audit(scenario: &Scenario, site: usize) {
                     .known
                     .first()
                     .map(|it| it.0);
-                if scenario.max_bytes.is_none() && exact_from.is_some_and(|it| it <= position) {
+                let is_superseded =
+                    scenario.is_recovered[site].get() && oldest.timeline() != position.timeline();
+                if scenario.max_bytes.is_none()
+                    && !is_superseded
+                    && exact_from.is_some_and(|it| it <= position)
+                {
                     scenario.fail(format!(
                         "32 retained: {position} was not released, but the log starts at {oldest}"
                     ));

@@ -18,6 +18,7 @@ use super::client::AFTERWARDS_MS;
 use super::outages::SLEEP_AFTER_MS;
 use super::service::Pending;
 use super::{SimEvent, World};
+use crate::changes::SITES;
 use crate::changes::runtime::FIRST_ID;
 use crate::check::{linearizability, placement};
 use crate::commands::{CommandOp, CommandOutcome};
@@ -231,6 +232,9 @@ impl World {
                 over,
                 store,
             } => {
+                if let Some(site) = over.and(SITES.iter().position(|it| *it == keyspace)) {
+                    self.changes.scenario.is_recovered[site].set(true);
+                }
                 let change = KeyspaceChange::Begin {
                     name: keyspace,
                     group,
