@@ -16,6 +16,8 @@ use super::{RaftControl, error, group_id, node_error, pause};
 
 /// Time that a leader gets to transfer leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time that a live voter gets to report its replica.
+const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first election may have been under way already, or the candidate's log may have been behind.
 const MAX_ELECTIONS: usize = 2;
 
@@ -37,7 +39,10 @@ impl RaftControl {
         {
             return Err(unknown_node(node));
         }
-        let mut status = self.status().await?;
+        let mut status = match &named {
+            Some(node) => self.status_with_report(slot, node, deadline).await?,
+            None => self.status().await?,
+        };
         for _ in 0..MAX_ELECTIONS {
             let group = status.group_at(slot).ok_or_else(|| self.no_leader())?;
             let candidate = match &named {
@@ -58,6 +63,27 @@ impl RaftControl {
             }
         }
         Ok(status)
+    }
+
+    /// Returns the status, after waiting briefly for the report of `node` if it is a live voter.
+    /// Nodes refresh their reports periodically, so the leader may list a new voter first.
+    async fn status_with_report(
+        &self,
+        slot: u16,
+        node: &NodeName,
+        deadline: Instant,
+    ) -> ControlResult {
+        let deadline = deadline.min(Instant::now() + FIRST_REPORT_TIMEOUT);
+        loop {
+            let status = self.status().await?;
+            let member = status.group_at(slot).and_then(|it| it.member(node));
+            let is_missing = member
+                .is_some_and(|it| it.is_voter == Some(true) && it.role.is_none())
+                && self.node_core.view().is_up(node);
+            if !is_missing || !pause(deadline).await {
+                return Ok(status);
+            }
+        }
     }
 
     /// Ends the group's current term, and waits for the leader of a later one.
