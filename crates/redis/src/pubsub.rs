@@ -5,11 +5,12 @@
 //!
 //! - `subscription`: the subscriptions of one connection.
 //! - `cluster`: publishes on all nodes. `directory` has the subscriber counts of the others.
-//! - `events`: keyspace notifications.
+//! - `events`: keyspace notifications. `fence` keeps earlier ones from a new subscriber.
 
 pub(crate) mod cluster;
 mod directory;
 pub(crate) mod events;
+mod fence;
 pub(crate) mod subscription;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -254,6 +255,10 @@ impl PubSub {
                 !listeners.is_empty()
             });
         }
+    }
+
+    fn has_subscribers(&self) -> bool {
+        self.all.lock().iter().any(|it| !it.is_empty())
     }
 
     /// Returns the number of subscribers that a message on `channel` would reach.

@@ -400,8 +400,8 @@ impl Session {
         // Confirmations are push messages, which CLIENT REPLY does not suppress.
         self.own_silence = Some(false);
         if self.server.pubsub.announce_subscribers() {
-            let (server, reply) = (self.server.clone(), reply.clone());
-            self.defer_reply(move |handle| server.pubsub.after_barrier(|| handle.reply(reply)));
+            let (pubsub, reply) = (self.server.pubsub.clone(), reply.clone());
+            self.defer_reply(move |handle| pubsub.confirm_subscribers(|| handle.reply(reply)));
         }
         reply
     }

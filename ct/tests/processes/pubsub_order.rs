@@ -102,6 +102,35 @@ fn events_and_messages_keep_the_order_of_their_commands() -> Result<()> {
 }
 
 #[test]
+fn first_subscriber_does_not_receive_the_events_of_earlier_writes() -> Result<()> {
+    const WRITE_MANY: &str = "for _ = 1, 1000 do redis.call('set', 'earlier', '') end";
+    SentinelCluster::run_undisturbed(|cluster| {
+        let leader = await_counts(cluster)?;
+        let follower = &cluster.processes.nodes[(leader + 1) % 3];
+        let mut redis = cluster.processes.nodes[leader].redis()?;
+        redis.call(&["CONFIG", "SET", "notify-keyspace-events", "E$"])?;
+        eventually("the probes have unsubscribed", || {
+            let count = redis.call(&["EVAL", "return redis.call('publish', 'probe', '')", "0"]);
+            count.is_ok_and(|it| it.text() == "0")
+        })?;
+        let mut subscriber = follower.redis()?;
+        for round in 0..10 {
+            subscriber.call(&["UNSUBSCRIBE"])?;
+            // The follower resumes with both the events and the subscription in its sockets.
+            follower.pause()?;
+            redis.call(&["EVAL", WRITE_MANY, "0"])?;
+            subscriber.send(&["SUBSCRIBE", "__keyevent@0__:set"])?;
+            follower.resume()?;
+            ensure!(texts(&subscriber.reply()?)[0] == "subscribe");
+            redis.call(&["SET", "later", ""])?;
+            let key = next_payload(&mut subscriber)?;
+            ensure!(key == "later", "round {round}: an event for {key}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn script_counts_the_subscribers_of_all_nodes() -> Result<()> {
     SentinelCluster::run_undisturbed(|cluster| {
         let leader = await_counts(cluster)?;

@@ -110,6 +110,7 @@ fn receive(
                 sentinel.receive(server.node_core.now_ms(), from, leadership, &texts);
             }
         }
+        RedisMessage::Events if server.pubsub.is_fenced(from) => {}
         RedisMessage::Events => server.events.publish(&texts),
         RedisMessage::EventClasses { set_ms } => {
             if let Some(classes) = texts.first().and_then(|it| EventClasses::parse(it)) {

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 
 use super::PubSub;
 use super::directory::{Count, Directory, Streams, Update};
+use super::fence::EventFence;
 use crate::cluster::ClusterAccess;
 use crate::cluster::peers::Peers;
 
@@ -30,6 +31,7 @@ pub(crate) struct ClusterPubSub {
     /// Locked while updates are sent, which keeps them in order.
     streams: Mutex<Streams>,
     directory: RwLock<Directory>,
+    fence: Mutex<EventFence>,
 }
 
 impl ClusterPubSub {
@@ -40,6 +42,7 @@ impl ClusterPubSub {
             local: PubSub::default(),
             streams: Mutex::new(Streams::new(seed)),
             directory: RwLock::default(),
+            fence: Mutex::default(),
         }
     }
 
@@ -80,13 +83,43 @@ impl ClusterPubSub {
     }
 
     /// Calls `done` once the responsive peers have handled all that this node has sent them.
-    pub(crate) fn after_barrier(&self, done: impl FnOnce() + Send + 'static) {
+    fn after_barrier(&self, done: impl FnOnce() + Send + 'static) {
         let Some(peers) = &self.cluster.peers else {
             return done();
         };
         let barrier = |number| RedisMessage::Barrier { number };
         let nodes = peers.supporting(WITH_ORDERED_PUBSUB);
         peers.query_responsive(nodes, barrier, &[], Box::new(|_, _| done()));
+    }
+
+    /// Discards the keyspace events that are in flight to this node, unless it has subscribers.
+    pub(super) fn fence_earlier_events(&self) {
+        // Locked before the check, so that no subscription is confirmed between the two steps.
+        let mut fence = self.fence.lock();
+        if let Some(peers) = &self.cluster.peers
+            && !self.local.has_subscribers()
+        {
+            let barrier = |number| RedisMessage::Barrier { number };
+            for node in peers.supporting(WITH_ORDERED_PUBSUB) {
+                let guard = fence.add(node.clone());
+                peers.query_responsive(vec![node], barrier, &[], Box::new(|_, _| drop(guard)));
+            }
+        }
+    }
+
+    /// Returns whether the events that arrive from `peer` predate all subscriptions of this node.
+    pub(crate) fn is_fenced(&self, peer: &NodeName) -> bool {
+        self.fence.lock().contains(peer)
+    }
+
+    /// Calls `confirm` once the responsive peers have the announced subscriber counts.
+    pub(crate) fn confirm_subscribers(self: &Arc<Self>, confirm: impl FnOnce() + Send + 'static) {
+        let pubsub = self.clone();
+        self.after_barrier(move || {
+            // A confirmed subscriber must also get the events of a peer that was not waited for.
+            pubsub.fence.lock().clear();
+            confirm();
+        });
     }
 
     /// Makes all nodes stop counting killed clients, whose connections close only later.
@@ -117,6 +150,10 @@ impl ClusterPubSub {
                 let body = Vec::from_iter(update.counts.iter().map(Count::encode));
                 peers.send(node, message, &body);
             }
+        }
+        if nodes.is_empty() {
+            // Subscriptions are now confirmed without a barrier.
+            self.fence.lock().clear();
         }
         !nodes.is_empty()
     }

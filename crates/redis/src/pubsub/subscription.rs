@@ -59,6 +59,7 @@ impl Subscription {
     /// Subscribes to `names` and returns one confirmation for each.
     pub(crate) fn add(&mut self, kind: Kind, names: &[Bytes], protocol: Protocol) -> Reply {
         let mut out = BytesMut::new();
+        self.pubsub.fence_earlier_events();
         for name in names {
             let name = detach(name);
             if self.names[kind as usize].insert(name.clone()) {
