@@ -350,24 +350,38 @@ fn run_with_resharding(mut world: World) {
     world.finish();
 }
 
+/// Asserts that some run with splits and merges fails with this injected bug.
+fn assert_resharding_detects(fault: Fault) {
+    let is_detected = (400..440).any(|seed| {
+        println!("seed {seed}");
+        let run = || run_with_resharding(World::with_fault(seed, &["a", "b", "c"], 4, fault));
+        std::panic::catch_unwind(run).is_err()
+    });
+    assert!(is_detected, "no run detects {fault:?}");
+}
+
 #[test]
-#[ignore = "takes minutes"]
-fn injected_split_and_merge_bugs_are_detected() {
-    for fault in [
-        Fault::SessionNotSplit,
-        Fault::VoteOverwritten,
-        Fault::FoundersAtApply,
-        Fault::SealForgotten,
-    ] {
-        let is_caught = (400..440).any(|seed| {
-            let life = || {
-                let world = World::with_fault(seed, &["a", "b", "c"], 4, fault);
-                run_with_resharding(world);
-            };
-            std::panic::catch_unwind(life).is_err()
-        });
-        assert!(is_caught, "{fault:?}");
-    }
+#[ignore = "takes up to a minute"]
+fn injected_loss_of_sessions_in_a_split_is_detected() {
+    assert_resharding_detects(Fault::SessionNotSplit);
+}
+
+#[test]
+#[ignore = "takes up to a minute"]
+fn injected_loss_of_a_vote_in_a_split_is_detected() {
+    assert_resharding_detects(Fault::VoteOverwritten);
+}
+
+#[test]
+#[ignore = "takes up to a minute"]
+fn injected_late_choice_of_initial_members_is_detected() {
+    assert_resharding_detects(Fault::FoundersAtApply);
+}
+
+#[test]
+#[ignore = "takes up to a minute"]
+fn injected_unsealing_during_a_merge_is_detected() {
+    assert_resharding_detects(Fault::SealForgotten);
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod damage;
 mod probe;
 mod scrub;
 mod tasks;
+mod votes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -104,6 +105,7 @@ pub(crate) struct World {
     machines: Machines,
     /// The side effects of state machine commands.
     pub(crate) effects: Effects,
+    votes: votes::StoredVotes,
     /// Crashes a node at the nth batch that allocates or releases a prefix: just after the batch is
     /// written if the flag is set, otherwise just before.
     pub(crate) dies_with: Option<(u32, bool)>,
@@ -159,6 +161,7 @@ impl World {
             },
             archive_bytes: (seed as usize + 1) % 2 * (256 << 10),
             has_jobs: false,
+            votes: Default::default(),
             jobs: Jobs::default(),
             machines: machines.unwrap_or_default(),
             effects,
@@ -223,6 +226,7 @@ impl World {
         node.groups = Some(groups);
         node.lands_at = 0;
         node.ticks_at = u64::MAX;
+        self.votes.restart(name);
         self.step(name, Event::Clock(Some(1_700_000_000_000 + now)));
         self.tell_all();
     }
@@ -538,6 +542,9 @@ impl World {
                         return self.crash(&name);
                     }
                     let result = self.nodes[&name].store.apply(&batch);
+                    if result.is_ok() {
+                        self.votes.check(&name, &batch);
+                    }
                     self.step(&name, Event::Written { by, result });
                 }
             }
