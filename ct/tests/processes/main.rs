@@ -39,6 +39,7 @@ mod handoff;
 mod history;
 mod internal_keyspaces;
 mod joining;
+mod key_counts;
 mod keyspaces;
 mod large_requests;
 mod limits;

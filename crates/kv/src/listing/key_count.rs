@@ -271,9 +271,23 @@ impl KeyCounter {
         Some((key_counts, group_number(number)..group_number(number + 1)))
     }
 
+    /// Calls `done` once the cached counts are recent, which is immediately if they already are.
+    pub fn refresh(self: &Arc<Self>, done: Done<()>) {
+        if !self.is_stale() {
+            return done(());
+        }
+        // The caller may stop waiting for a member that hangs.
+        self.update_local_groups();
+        self.fresh_counts(Box::new(|_| done(())));
+    }
+
+    fn is_stale(&self) -> bool {
+        let is_old = |cached: Arc<KeyCounts>| self.node.now_ms() >= cached.at_ms + MAX_AGE_MS;
+        self.cached_counts().is_none_or(is_old)
+    }
+
     fn refresh_if_stale(self: &Arc<Self>) {
-        let is_old = |cached: &Arc<KeyCounts>| self.node.now_ms() >= cached.at_ms + MAX_AGE_MS;
-        if self.cached_counts().as_ref().is_none_or(is_old) && !self.cache.lock().is_in_progress {
+        if self.is_stale() && !self.cache.lock().is_in_progress {
             self.update_local_groups();
             self.fresh_counts(Box::new(|_| ()));
         }

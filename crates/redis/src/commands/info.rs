@@ -1,7 +1,7 @@
 //! Builds the reply to INFO.
 //!
 //! The reply has the Redis fields that clients and exporters read, and three sections specific to
-//! rkv. Key counts cover the whole cluster, as for DBSIZE, and may be slightly stale.
+//! rkv. Key counts cover the whole cluster, as for DBSIZE, and come from a cache.
 
 use std::fmt::Write as _;
 

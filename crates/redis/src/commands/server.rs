@@ -5,31 +5,46 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rkv_resp::arguments::node;
 use rkv_resp::{Arguments, CommandError, Reply};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
 use super::{CommandResult, Work, info};
 use crate::cluster::maxmemory::STATUS_TIMEOUT;
 use crate::net::address;
 use crate::quorum::operation::KeyOp;
 use crate::replies::inbox::{Access, ReplyHandle};
-use crate::server::client_counts::ClientCounts;
+use crate::server::client_counts::{ClientCounts, PEER_TIMEOUT};
 use crate::server::scope::Scope;
 use crate::session::Session;
 use crate::settings;
 
-/// If the database has a limit, waits for its leaders to report the usage.
+/// Starts counting the cluster's keys, and returns the signal of its completion. `None` if the
+/// cached counts are recent.
+fn recount_keys(scope: &Scope) -> Option<oneshot::Receiver<()>> {
+    let (sender, mut receiver) = oneshot::channel();
+    let done = Box::new(move |()| _ = sender.send(()));
+    scope.node_core.key_counter().refresh(done);
+    receiver.try_recv().is_err().then_some(receiver)
+}
+
+/// Waits briefly for the other nodes' counts of keys and clients. If the database has a limit, also
+/// waits for its leaders to report the usage.
 pub(super) fn info_command(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let sections = args.from(1).to_vec();
     let keyspace = scope.limited_keyspace().cloned();
     let keyspace = keyspace.filter(|_| info::is_requested(&sections, "Memory"));
     let counts_peers =
         info::is_requested(&sections, "Clients") && !scope.cluster.standalone_peers().is_empty();
-    if keyspace.is_none() && !counts_peers {
+    let recount = info::is_requested(&sections, "Keyspace").then(|| recount_keys(scope));
+    let recount = recount.flatten();
+    if keyspace.is_none() && !counts_peers && recount.is_none() {
         let info = info::info(scope, &sections, None, None);
         return Ok(Work::Reply(scope.filter_info(info)));
     }
     let query = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let scope = scope.clone();
         tokio::spawn(async move {
+            let deadline = Instant::now() + PEER_TIMEOUT;
             let (mut used_bytes, mut clients) = (None, None);
             if let Some(keyspace) = &keyspace {
                 let shards = scope.cluster.memory_status(keyspace, STATUS_TIMEOUT).await;
@@ -37,6 +52,10 @@ pub(super) fn info_command(scope: &Scope, args: &mut Arguments) -> CommandResult
             }
             if counts_peers {
                 clients = Some(ClientCounts::total(&scope).await);
+            }
+            if let Some(recount) = recount {
+                // After a timeout, the reply has the previous counts.
+                let _ = timeout_at(deadline, recount).await;
             }
             let info = info::info(&scope, &sections, used_bytes, clients);
             handle.reply(scope.filter_info(info));

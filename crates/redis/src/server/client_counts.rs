@@ -12,7 +12,7 @@ use crate::cluster::peers::query::QueryReply;
 use crate::server::Server;
 
 /// How long INFO waits for a peer. Clients use INFO as a health check, so this is short.
-const TIMEOUT: Duration = Duration::from_millis(250);
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_millis(250);
 /// The maximum number of blocking keys that a peer reports.
 const MAX_KEYS: usize = 10_000;
 
@@ -43,7 +43,7 @@ impl ClientCounts {
         let peers = server.cluster.standalone_peers();
         let query = |node| {
             timeout(
-                TIMEOUT,
+                PEER_TIMEOUT,
                 server.cluster.query(node, ListenerQuery::ClientCounts, &[]),
             )
         };
