@@ -360,7 +360,9 @@ impl Node {
             ureq::Error::Timeout(_) => Failure::with(
                 Kind::Timeout,
                 "client",
-                format!("the request to {base} timed out"),
+                format!(
+                    "the request to {base} timed out; if that node hangs, use --node to ask another"
+                ),
                 json!({"maybe_applied": effect == Effect::Writes}),
             ),
             _ => match port::describe_listener(base) {

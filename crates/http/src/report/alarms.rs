@@ -154,10 +154,19 @@ fn unreachable(cluster_report: &ClusterReport, node: &NodeName) -> Option<NodeAl
         .members
         .get(node)
         .map(|member| member.status);
+    let is_isolated = cluster_report.ring().members.len() > 2
+        && cluster_report.reports.keys().all(|other| other == me);
     let (what, remedy) = match reached_by.as_slice() {
         [] if is_marked == Some(Status::Down) => (
             "unreachable, and marked as down".to_owned(),
             format!("start it, or remove it: rkv cluster remove {node}"),
+        ),
+        [] if is_isolated => (
+            "unreachable".to_owned(),
+            format!(
+                "ask another member: {me} reaches none, so it may be cut off or have been paused; \
+                 otherwise start {node}; if lost forever: rkv cluster remove {node}"
+            ),
         ),
         [] => (
             "unreachable".to_owned(),
@@ -168,7 +177,7 @@ fn unreachable(cluster_report: &ClusterReport, node: &NodeName) -> Option<NodeAl
                 "unreachable from {me}, but reachable from {}",
                 names.join(", ")
             ),
-            format!("check the network between {me} and {node}"),
+            format!("if this lasts for ten seconds, check the network between {me} and {node}"),
         ),
     };
     Some(NodeAlarm {
@@ -229,6 +238,17 @@ mod tests {
             let counts = (alarms(&report).len(), warnings(&report).count());
             assert_eq!(counts, expected, "{expiry_s:?}");
         }
+    }
+
+    #[test]
+    fn node_that_reaches_no_member_suspects_itself() {
+        let suspects_itself = |missing: &[&str]| {
+            let alarms = alarms(&healthy_report(cluster(3), missing));
+            let alarm = alarms.iter().find(|alarm| alarm.cause == "unreachable");
+            alarm.unwrap().remedy.contains("node1 reaches none")
+        };
+        assert!(suspects_itself(&["node2", "node3"]));
+        assert!(!suspects_itself(&["node3"]));
     }
 
     #[test]
