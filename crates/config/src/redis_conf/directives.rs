@@ -47,7 +47,7 @@ const REASONS: &[(&str, &str)] = &[
         "tls-*",
     ),
     (
-        "rkv has no such configuration key: use `CONFIG SET`",
+        "send it as `CONFIG SET NAME VALUE`, which standalone mode stores for all nodes",
         "timeout slowlog-* latency-tracking* maxmemory-samples tracking-table-max-keys",
     ),
     (
