@@ -390,6 +390,14 @@ impl Driver {
         self.tell(Event::Forget(request_id));
     }
 
+    /// Drops the callback of a request, which then no longer counts as in flight. The request may
+    /// still be executed.
+    pub fn detach(&self, request_id: RequestId) {
+        let done = lock(&self.shared.done).remove(&request_id);
+        // The callback's destructor must run without the lock.
+        drop(done);
+    }
+
     /// See [`Event::Unblock`].
     pub fn unblock(&self, request_id: RequestId) {
         self.tell(Event::Unblock(request_id));

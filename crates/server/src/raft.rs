@@ -453,21 +453,43 @@ pub(crate) fn may_run(view: &rkv_vnode::View, node: &NodeName, machine: &str) ->
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use rkv_groups::Replies;
     use rkv_ring::keyspace::STRONG_NAME;
+    use tempfile::TempDir;
     use tokio::net::TcpListener;
 
     use super::{Deadline, RaftCall, admission};
     use crate::{FaultSwitches, Node, Settings};
 
-    #[tokio::test]
-    async fn first_request_creates_the_strong_keyspace_on_a_single_node() {
-        let dir = tempfile::tempdir().unwrap();
+    async fn start(dir: &TempDir) -> Node {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
         let settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
         let started = Node::start(&settings, listener, FaultSwitches::default());
-        let node = started.await.unwrap();
+        started.await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn abandoned_call_does_not_delay_a_shutdown() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = start(&dir).await;
+        let mut request =
+            admission::single_command(vec!["BLPOP".into(), "jobs".into(), "0".into()]);
+        request.waits_ms = Some(u64::MAX);
+        let call = RaftCall::new(STRONG_NAME, request, Deadline::AfterMs(60_000));
+        let mut call = Box::pin(node.strong().gateway().execute(call));
+        assert!((&mut call).now_or_never().is_none());
+        assert_eq!(node.strong().in_flight(), 1);
+        drop(call);
+        assert_eq!(node.strong().in_flight(), 0);
+        node.kill().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn first_request_creates_the_strong_keyspace_on_a_single_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = start(&dir).await;
         for expected in [":1\r\n", ":2\r\n"] {
             let request = admission::single_command(vec!["INCR".into(), "visits".into()]);
             let call = RaftCall::new(STRONG_NAME, request, Deadline::AfterMs(10_000));

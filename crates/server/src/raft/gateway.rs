@@ -134,9 +134,12 @@ impl RaftGateway {
     }
 
     /// Submits a call and waits for its result, which is unknown if the node stops first.
+    ///
+    /// If the future is dropped, the call may still be executed, but a shutdown does not wait for it.
     pub async fn execute(&self, call: RaftCall<'_>) -> Result<Bytes, Failure> {
         let (sender, receiver) = oneshot::channel();
-        self.submit(call, move |result| drop(sender.send(result)));
+        let request_id = self.submit(call, move |result| drop(sender.send(result)));
+        let _guard = DetachOnDrop(&self.driver, request_id);
         receiver.await.unwrap_or(Err(Failure::Unknown))
     }
 
@@ -156,6 +159,15 @@ impl RaftGateway {
             Deadline::AfterMs(timeout_ms) => self.clock.now_ms() + timeout_ms,
             Deadline::AtMs(until_ms) => until_ms,
         }
+    }
+}
+
+/// Detaches a request whose caller no longer waits. Has no effect once the request has completed.
+struct DetachOnDrop<'a>(&'a Driver, RequestId);
+
+impl Drop for DetachOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.detach(self.1);
     }
 }
 
