@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use nix::sys::signal::Signal;
 use rkv_ct::firewall::Firewall;
 use rkv_ct::processes::{Node, Processes, Redis, Reply, eventually};
 use rkv_ct::sentinel::{MASTER_NAME, SentinelCluster};
@@ -118,6 +119,23 @@ fn master_moves_on_request_on_partition_and_before_a_stop() -> Result<()> {
     ensure!(cluster.processes.nodes[master].stop()?.success());
     ensure!(expect_switch(&cluster, &mut subscriber, master)? != master);
     cluster.agreed_master(&others(master)).map(drop)
+}
+
+#[test]
+fn master_does_not_wait_for_a_successor_when_all_nodes_stop() -> Result<()> {
+    let mut cluster = SentinelCluster::start()?;
+    let master = cluster.leading_master(0)?;
+    let nodes = &mut cluster.processes.nodes;
+    for node in [master].into_iter().chain(others(master)) {
+        nodes[node].signal(Signal::SIGTERM)?;
+    }
+    for node in nodes {
+        eventually("the node to exit", || node.ended().is_some())?;
+        ensure!(node.ended().is_some_and(|status| status.success()));
+        let log = std::fs::read_to_string(node.log())?;
+        ensure!(!log.contains("failed to hand over"), "{log}");
+    }
+    Ok(())
 }
 
 #[test]

@@ -8,7 +8,7 @@ use rkv_messages::raft_control::RaftChange;
 use rkv_resp::Reply;
 use rkv_server::ShardPlacement;
 use rkv_server::raft::control::RaftControl;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::Sentinel;
 use super::master::Topology;
@@ -18,6 +18,8 @@ use crate::server::Server;
 pub(super) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest time by which a handover delays a shutdown.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval between checks whether a handover still has a candidate.
+const CANDIDATE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 const NO_CANDIDATE: &str = "NOGOODSLAVE No suitable replica to promote";
 
@@ -28,13 +30,15 @@ impl Sentinel {
         let Some(server) = self.server.get().and_then(Weak::upgrade) else {
             return;
         };
-        let is_master = self.master().as_ref() == Some(&server.config.announced);
-        if is_master
-            && timeout(HANDOVER_TIMEOUT, self.fail_over(&server))
-                .await
-                .is_err()
-        {
-            tracing::warn!("failed to hand over database 0 in time; stopping anyway");
+        if self.master().as_ref() == Some(&server.config.announced) {
+            tokio::select! {
+                _ = self.fail_over(&server) => {}
+                // The other replicas may be stopping too.
+                () = candidates_gone(&server) => {}
+                () = sleep(HANDOVER_TIMEOUT) => {
+                    tracing::warn!("failed to hand over database 0 in time; stopping anyway");
+                }
+            }
         }
         self.is_stopping.store(true, Ordering::Relaxed);
     }
@@ -54,19 +58,18 @@ impl Sentinel {
     }
 
     async fn transfer(&self, server: &Server) -> Reply {
-        let (view, keyspace) = (server.node_core.view(), server.config.first_database());
-        let shard = ShardPlacement::first(&view, keyspace);
-        let (Some(strong), Some(shard)) = (&server.config.strong, shard) else {
+        let (Some(strong), Some(has_candidate)) = (&server.config.strong, has_candidate(server))
+        else {
             return Reply::error(format!("{NO_CANDIDATE}: database 0 has no Raft group"));
         };
-        if shard.nodes.iter().filter(|node| view.is_up(node)).count() < 2 {
+        if !has_candidate {
             return Reply::error(NO_CANDIDATE);
         }
         let before = self.master();
         let control = RaftControl::new(
             server.node_core.clone(),
             strong.clone(),
-            keyspace.to_owned(),
+            server.config.first_database().to_owned(),
         );
         let election = RaftChange::Election {
             slot: 0,
@@ -87,5 +90,19 @@ impl Sentinel {
     fn master(&self) -> Option<String> {
         let topology = self.topology.borrow();
         topology.master.as_ref().map(|it| it.redis.clone())
+    }
+}
+
+/// Returns whether a replica of database 0 besides the master is up; `None` without a Raft group.
+fn has_candidate(server: &Server) -> Option<bool> {
+    let view = server.node_core.view();
+    let shard = ShardPlacement::first(&view, server.config.first_database())?;
+    Some(shard.nodes.iter().filter(|node| view.is_up(node)).count() >= 2)
+}
+
+/// Waits until no other node can become the master.
+async fn candidates_gone(server: &Server) {
+    while has_candidate(server) == Some(true) {
+        sleep(CANDIDATE_CHECK_INTERVAL).await;
     }
 }
