@@ -1,4 +1,4 @@
-//! One node on a tmpfs that fills up. Needs root; `RKV_DISK_MIB` sets the size, by default 128.
+//! One node on a tmpfs that fills up. Needs root; `RKV_DISK_MIB` overrides the size.
 
 use std::ops::Range;
 use std::process::Command;
@@ -29,8 +29,12 @@ struct Trial {
     noise: String,
 }
 
-/// Runs `test` on both kinds of keyspace, by executing the calling test again with private mounts.
 fn run(value_bytes: usize, test: fn(&mut Trial) -> Result<()>) -> Result<()> {
+    run_on_disk(128, value_bytes, test)
+}
+
+/// Runs `test` on both kinds of keyspace, by executing the calling test again with private mounts.
+fn run_on_disk(mib: u64, value_bytes: usize, test: fn(&mut Trial) -> Result<()>) -> Result<()> {
     if std::env::var_os(UNSHARED).is_none() {
         let thread = std::thread::current();
         let mut command = Command::new("unshare");
@@ -40,7 +44,7 @@ fn run(value_bytes: usize, test: fn(&mut Trial) -> Result<()>) -> Result<()> {
         ensure!(command.env(UNSHARED, "1").status()?.success(), "see above");
         return Ok(());
     }
-    let mib = std::env::var("RKV_DISK_MIB").map_or(Ok(128), |mib| mib.parse::<u64>())?;
+    let mib = std::env::var("RKV_DISK_MIB").map_or(Ok(mib), |mib| mib.parse::<u64>())?;
     for database in ["0", "1"] {
         let processes = Processes::start(0, "fjall", "batch")?;
         let mut node = processes.unstarted("node1")?;
@@ -272,7 +276,8 @@ fn overwrite_half_of_the_disk(trial: &mut Trial) -> Result<()> {
 #[test]
 #[ignore = "needs root to mount a file system"]
 fn large_values_on_half_of_the_disk_can_be_overwritten() -> Result<()> {
-    run(LARGE, overwrite_half_of_the_disk)
+    // The manual exempts smaller disks, much of which the Raft log would take.
+    run_on_disk(1_024, LARGE, overwrite_half_of_the_disk)
 }
 
 #[test]

@@ -372,6 +372,7 @@ impl Backend for Lsm {
     }
 
     fn ingest(&self, ingest: Ingest<'_>) -> Result<(), Error> {
+        self.shared.yield_to_reclaim();
         self.shared.throttle()?;
         let writing = self.shared.writing.lock();
         self.shared.compactions.extend_burst(bursts::BURST_GAP);

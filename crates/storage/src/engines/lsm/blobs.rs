@@ -43,8 +43,17 @@ pub(super) fn choose(
     };
     files.retain(|file| file.stale_bytes * share >= (file.live_bytes + file.stale_bytes).max(1));
     files.sort_by_key(|file| file.live_bytes * 1_024 / file.stale_bytes);
+    // Puts stop at the reserve, so a step leaves them half of the space above it if it can.
+    let beside_puts = (!headroom.is_full()).then(|| (headroom.free - headroom.reserve) / 2);
     // The merge that follows needs room too.
-    let mut room = headroom.spare().min(headroom.room() / 2);
+    let rooms = beside_puts.into_iter().chain([headroom.room() / 2]);
+    let mut steps = rooms.map(|room| step_within(&files, room, table_bytes));
+    steps.find(|ids| !ids.is_empty()).unwrap_or_default()
+}
+
+/// Returns the first of `files` whose live values fit into `room`; none if they free too little.
+fn step_within(files: &[BlobUsage], mut room: u64, table_bytes: u64) -> BTreeSet<u64> {
+    let mut files = files.to_vec();
     files.retain(|file| {
         let rest = room.checked_sub(file.live_bytes);
         room = rest.unwrap_or(room);
@@ -156,5 +165,11 @@ mod tests {
         assert_eq!(chosen(1_000, 0), [2, 3, 4]);
         assert_eq!(chosen(100, 0), [4]);
         assert_eq!(chosen(10_000, 10_000), [0_u64; 0]);
+    }
+
+    #[test]
+    fn step_leaves_room_for_puts_unless_it_would_then_free_too_little() {
+        assert_eq!(chosen(1_260, 0), [3, 4]);
+        assert_eq!(chosen(1_260, 150 * MIN_GAIN_SHARE), [2, 3, 4]);
     }
 }

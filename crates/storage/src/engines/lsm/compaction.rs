@@ -30,6 +30,10 @@ const MAX_BLOCKED_L0_RUNS: usize = 200;
 /// Number of level-0 runs that are merged into level 1 during a full compaction.
 const L0_MERGE_RUNS: usize = 4;
 
+/// The longest time for which a flush yields to a full compaction on a low disk. It is far below the
+/// stall that makes a Raft leader step down.
+const MAX_FLUSH_DELAY: Duration = Duration::from_millis(250);
+
 /// The signals and locks of the compaction threads.
 #[derive(Default)]
 pub(super) struct Compactions {
@@ -190,6 +194,18 @@ impl Shared {
             } else if since.elapsed() > STALL_TIMEOUT {
                 return Err(self.fail_as_stalled());
             }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Delays a flush while a full compaction is freeing space on a low disk. Large values barely grow
+    /// the tables, so [`Shared::throttle`] would let them fill the disk.
+    pub(super) fn yield_to_reclaim(&self) {
+        let deadline = Instant::now() + MAX_FLUSH_DELAY;
+        while self.compactions.is_reclaiming.load(Ordering::Relaxed)
+            && self.headroom().is_low()
+            && Instant::now() < deadline
+        {
             std::thread::sleep(POLL_INTERVAL);
         }
     }

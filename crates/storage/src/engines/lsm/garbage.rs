@@ -16,6 +16,10 @@ const MIN_GARBAGE_BYTES: u64 = 8 << 20;
 /// A compaction starts when one part in this many is garbage.
 const GARBAGE_SHARE: u64 = 3;
 
+/// Once the garbage exceeds the free space above the reserve, one part in this many is enough. With
+/// [`GARBAGE_SHARE`], a half-full disk would be nearly full before the compaction starts.
+const TIGHT_GARBAGE_SHARE: u64 = 8;
+
 /// On a low disk, a compaction starts when garbage is one part in this many of the tables, which it
 /// rewrites, and one part in [`LOW_RESERVE_SHARE`] of the least reserve.
 const LOW_TABLE_SHARE: u64 = 64;
@@ -109,17 +113,19 @@ impl Garbage {
     pub(super) fn is_due(&self, usage: Usage, headroom: Headroom, is_stuck: bool) -> bool {
         let new_blob_bytes = usage.stale_blob_bytes.saturating_sub(self.kept_blob_bytes);
         let least_bytes = crate::disk::headroom::reserve(headroom.total) / LOW_RESERVE_SHARE;
-        let has_new_garbage = usage.deleted_bytes.max(new_blob_bytes)
-            >= least_bytes.max(usage.table_bytes / LOW_TABLE_SHARE);
+        let new_bytes = usage.deleted_bytes.max(new_blob_bytes);
+        let has_new_garbage = new_bytes >= least_bytes.max(usage.table_bytes / LOW_TABLE_SHARE);
         if let Some(room) = self.failed_room {
             return has_new_garbage || headroom.room() / 2 > room;
         }
         // Something else has taken the reserve, and a mere search would give it the ballast too.
         let is_exhausted = headroom.free < headroom.reserve / 2;
         let may_have_garbage = headroom.is_full() && !self.is_measured && !is_exhausted;
+        let is_tight = usage.deleted_bytes.max(usage.stale_blob_bytes) >= headroom.spare()
+            && new_bytes >= usage.disk_bytes() / TIGHT_GARBAGE_SHARE;
         let is_due = match headroom.is_low() {
             true => has_new_garbage || may_have_garbage,
-            false => usage.is_due(),
+            false => usage.is_due() || is_tight,
         };
         is_due || is_stuck
     }
@@ -169,6 +175,23 @@ mod tests {
         usage.deleted_bytes = 8 << 20;
         assert!(garbage.is_due(usage, disk(100), false));
         assert!(!garbage.is_due(usage, disk(200), false));
+    }
+
+    #[test]
+    fn half_full_disk_is_compacted_before_it_is_low() {
+        let overwritten = |stale_mib: u64| Usage {
+            blob_bytes: (512 + stale_mib) << 20,
+            stale_blob_bytes: stale_mib << 20,
+            ..Usage::default()
+        };
+        let is_due = |garbage: &Garbage, stale_mib| {
+            garbage.is_due(overwritten(stale_mib), disk(448 - stale_mib), false)
+        };
+        let mut garbage = Garbage::default();
+        assert!(!is_due(&garbage, 150) && is_due(&garbage, 200));
+        // Garbage that a compaction has left does not start the next.
+        garbage.end(overwritten(150), disk(298), true);
+        assert!(!is_due(&garbage, 200) && is_due(&garbage, 250));
     }
 
     #[test]
