@@ -1,7 +1,7 @@
 //! Keyspaces on real nodes: creation, use, restarts, and a drop while a node is down.
 
 use anyhow::{Result, ensure};
-use rkv_ct::processes::{Node, NodeOptions, Processes, Redis, eventually};
+use rkv_ct::processes::{Node, NodeOptions, Processes, Redis, binary, eventually};
 use serde_json::Value;
 
 /// Runs a command and checks its reply.
@@ -155,7 +155,7 @@ fn keyspace_creation_is_rejected_while_a_member_is_too_old() -> Result<()> {
     let mut cluster = Processes::start_shaped(3, shape)?;
     for node in &mut cluster.nodes[..2] {
         node.stop()?;
-        node.program = None;
+        node.program = Some(binary().to_owned());
         node.start()?;
     }
     cluster.join()?;
@@ -169,7 +169,7 @@ fn keyspace_creation_is_rejected_while_a_member_is_too_old() -> Result<()> {
     let is_one_ring = digest(&cluster.nodes[0])? == digest(&cluster.nodes[2])?;
     ensure!(is_one_ring, "they have different rings");
     cluster.nodes[2].stop()?;
-    cluster.nodes[2].program = None;
+    cluster.nodes[2].program = Some(binary().to_owned());
     cluster.nodes[2].start()?;
     eventually("a keyspace once all are new", || {
         let outcome = exit_and_reason(&cluster.nodes[0], "keyspace create orders");
