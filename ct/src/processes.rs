@@ -217,14 +217,20 @@ impl Processes {
 
     /// Joins all nodes to the first, commits the plan and waits until the cluster has settled.
     pub fn join(&self) -> Result<()> {
+        self.commit_joins()?;
+        self.settle()
+    }
+
+    /// Like [`Processes::join`], but does not wait for the handoffs.
+    pub fn commit_joins(&self) -> Result<()> {
         let first = self.nodes[0].peer_address();
         for node in &self.nodes[1..] {
             node.cli(&["cluster", "join", &first])?;
         }
         let plan = self.nodes[0].cli(&["cluster", "plan"])?;
         let id = plan["plan"].as_str().context("the plan has no id")?;
-        self.nodes[0].cli(&["cluster", "commit", "--plan", id])?;
-        self.settle()
+        let commit = ["cluster", "commit", "--plan", id];
+        self.nodes[0].cli(&commit).map(drop)
     }
 
     /// Waits until the running members reach each other, and then until the cluster has settled.

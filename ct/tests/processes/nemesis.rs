@@ -64,7 +64,10 @@ fn join_under_load(backend: &str, keys: usize) -> Result<()> {
             .into_iter()
             .map(|prefix| scope.spawn(move || load(port, own_keys(prefix, 200), stop)))
             .collect();
-        let joined = cluster.join();
+        // Handoffs yield to the clients, and so can take longer than `join` waits.
+        let timeout_s = (keys / 200).max(60).to_string();
+        let wait = ["cluster", "wait", "--timeout", &timeout_s];
+        let joined = (cluster.commit_joins()).and_then(|()| cluster.nodes[0].cli(&wait));
         stop.store(true, Ordering::Relaxed);
         let loads = writers
             .into_iter()
