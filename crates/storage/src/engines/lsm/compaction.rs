@@ -19,6 +19,7 @@ use super::bursts::{L0_BURST_FACTOR, L0_TABLES, Level0};
 use super::garbage::Garbage;
 use super::partial_files::Published;
 use crate::backend::CompactionStats;
+use crate::disk::headroom::Headroom;
 use crate::engines::fjall::{MAX_L0_RUNS, POLL_INTERVAL, STALL_TIMEOUT};
 use crate::error::Error;
 
@@ -202,8 +203,10 @@ impl Shared {
     /// the tables, so [`Shared::throttle`] would let them fill the disk.
     pub(super) fn yield_to_reclaim(&self) {
         let deadline = Instant::now() + MAX_FLUSH_DELAY;
+        // Puts have stopped below the reserve, and a delay would only hold back deletes.
+        let is_filling = |it: Headroom| it.is_low() && it.free >= it.reserve;
         while self.compactions.is_reclaiming.load(Ordering::Relaxed)
-            && self.headroom().is_low()
+            && is_filling(self.headroom())
             && Instant::now() < deadline
         {
             std::thread::sleep(POLL_INTERVAL);
