@@ -16,10 +16,12 @@
 mod event_queue;
 mod polling;
 mod rng;
+mod tier;
 
 pub use event_queue::EventQueue;
 pub use polling::{eventually, holds_within};
 pub use rng::Rng;
+pub use tier::by_tier;
 
 /// Returns the seeds that a test runs: `count` of them, starting at `first`. The environment
 /// variables `SEEDS` and `FIRST` override the two arguments.
