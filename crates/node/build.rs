@@ -27,6 +27,9 @@ fn from_package() -> Option<String> {
 }
 
 fn from_checkout() -> Option<String> {
+    if env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some() {
+        return None;
+    }
     // Any repository further up belongs to a project that contains a copy of these sources.
     if env::var("PROFILE").ok()? != "release" || !Path::new("../../.git").exists() {
         return None;

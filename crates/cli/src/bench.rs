@@ -145,6 +145,9 @@ pub(crate) struct BenchArgs {
 pub(crate) fn bench(global: &Global, args: BenchArgs) -> Result<Outcome, Failure> {
     let output = global.output();
     let plan = args.plan(global)?;
+    if cfg!(debug_assertions) {
+        output.warn(crate::DEBUG_BUILD_WARNING);
+    }
     let finished = rkv_bench::run(&plan).map_err(failure)?;
     let summary = &finished.summary;
     let document = serde_json::to_string(summary)

@@ -21,7 +21,7 @@ use rkv_api::documents::{
     PingRequest, Plan, Pong, PutResponse, RingTable, Status,
 };
 use rkv_resp::Reply;
-use rkv_storage::BackendKind;
+use rkv_storage::{BackendKind, stall_factor};
 use serde_json::{Value, json};
 
 use crate::Outcome;
@@ -604,7 +604,7 @@ impl Demo<'_> {
         fetch: impl Fn() -> Result<T, Failure>,
         passed: impl Fn(&T) -> bool,
     ) -> Result<T, Failure> {
-        self.poll_within(POLL_TIMEOUT, fetch, passed)
+        self.poll_within(stall_factor::scale(POLL_TIMEOUT), fetch, passed)
     }
 
     fn poll_within<T>(

@@ -178,6 +178,11 @@ impl Global {
     }
 }
 
+/// The warning of `rkv start` and `rkv bench` in a build with debug assertions.
+#[doc(hidden)]
+pub const DEBUG_BUILD_WARNING: &str =
+    "this is a debug build, which is slow; build with --release for production and benchmarks";
+
 /// Returns the Unix time in milliseconds.
 fn now_ms() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);

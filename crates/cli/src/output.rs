@@ -84,7 +84,7 @@ impl Output {
         }
     }
 
-    /// Prints a warning about lost data to stderr, even with `--quiet`.
+    /// Prints a warning to stderr, even with `--quiet`.
     pub(crate) fn warn(&self, text: &str) {
         let _ = writeln!(std::io::stderr(), "warning: {text}");
     }

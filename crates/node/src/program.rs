@@ -12,7 +12,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use rkv_cli::StartOptions;
+use rkv_cli::{DEBUG_BUILD_WARNING, StartOptions};
 use rkv_ring::Addresses;
 use rkv_server::process;
 use tokio::runtime::Runtime;
@@ -50,6 +50,9 @@ impl Node {
             Box::new(move |options| {
                 before_start();
                 log::init(&options.config.log).context("cannot start the log thread")?;
+                if cfg!(debug_assertions) {
+                    tracing::warn!(target: "rkv_node::command_line", "{DEBUG_BUILD_WARNING}");
+                }
                 for warning in &options.warnings {
                     tracing::warn!(target: "rkv_node::command_line", "{warning}");
                 }

@@ -210,6 +210,10 @@ pub struct Options {
     pub max_election_ms: Option<u64>,
     /// A leader steps down if a write takes longer than this and than twice `election_ms`.
     pub min_disk_stall_ms: u64,
+    /// Multiplies the time for which a disk, or a member that is not known to be down, may be
+    /// silent. Tests on a busy host raise it.
+    #[doc(hidden)]
+    pub stall_factor: u32,
     /// How long entries may be unacknowledged before the leader checks whether they were lost.
     pub resend_ms: u64,
     /// How long a group must be idle before it quiesces.
@@ -252,6 +256,7 @@ impl Default for Options {
             election_ms: 1_000,
             max_election_ms: None,
             min_disk_stall_ms: 0,
+            stall_factor: 1,
             resend_ms: 500,
             sleep_after_ms: 5_000,
             message_bytes: 1 << 20,

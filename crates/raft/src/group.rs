@@ -422,6 +422,9 @@ impl Group {
         if self.leading.is_some() {
             self.tick_leader();
         } else if self.now >= self.election_at && !self.is_asleep {
+            if self.options.stall_factor > 1 && self.has_recent_leader() {
+                return self.reset_election_timer();
+            }
             self.lose_leader();
             self.campaign();
         }

@@ -42,6 +42,7 @@ use rkv_messages::groups::{GroupMessage, GroupReport};
 use rkv_raft::{GroupId, Options};
 use rkv_ring::NodeName;
 use rkv_storage::Store;
+use rkv_storage::stall_factor;
 use rkv_types::{EventClasses, KeyEvent};
 use rkv_vnode::World;
 use tokio::runtime::Handle;
@@ -100,9 +101,12 @@ impl Strong {
             ..rkv_types::Limits::default()
         };
         let now = node_core.now_ms();
-        let (options, group_machines) = (Options::default(), machines.clone());
+        let options = Options {
+            stall_factor: stall_factor::get(),
+            ..Options::default()
+        };
         let mut groups = Groups::open_with(
-            group_machines,
+            machines.clone(),
             identity,
             store.clone(),
             options,

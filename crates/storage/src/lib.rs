@@ -19,6 +19,7 @@
 //! - [`store`]: the interface that the rest of a node uses, with group commit.
 //! - [`salvage`]: reads a damaged store offline.
 //! - [`contract`], [`faults`]: the tests that every engine must pass, and fault injection.
+//! - `stall_factor`: longer failure detection, for tests on a busy host.
 //!
 //! This crate's `README.md` describes the guarantees of each layer. The Cargo features `fjall`
 //! and `sled` select the disk engines.
@@ -41,6 +42,8 @@ mod memory_limits;
 pub mod open;
 pub mod problem;
 pub mod salvage;
+#[doc(hidden)]
+pub mod stall_factor;
 pub mod store;
 pub mod wal;
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
-use rkv_storage::BackendKind;
+use rkv_storage::{BackendKind, stall_factor};
 
 use super::resp::{self, Redis};
 use crate::api::Node;
@@ -255,7 +255,7 @@ impl NodeInfo {
         command.arg("start").arg("--config").arg(&self.config);
         // The user's own configuration must not affect the demo's nodes.
         for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("RKV_") {
+            if name.to_string_lossy().starts_with("RKV_") && name != stall_factor::VARIABLE {
                 command.env_remove(name);
             }
         }

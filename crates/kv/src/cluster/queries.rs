@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rkv_messages::message::{Message, Report, RequestId};
 use rkv_ring::NodeName;
+use rkv_storage::stall_factor;
 
 use super::gather::Gatherer;
 use super::repair::{ByNode, RepairRequest, RepairStatus};
@@ -42,7 +43,7 @@ impl ClusterQueries {
         let peers: BTreeSet<NodeName> = self.node.view().peers_up().cloned().collect();
         let local = BTreeMap::from([(self.node.me().clone(), self.node.host().report())]);
         let id = self.coordinator.fresh_id();
-        let until_ms = self.node.now_ms() + timeout_ms;
+        let until_ms = self.node.now_ms() + stall_factor::scale_ms(timeout_ms);
         self.reports.wait(id, peers.clone(), until_ms, local, done);
         for peer in peers {
             self.node.env().send(&peer, Message::AskReport { id });
@@ -60,7 +61,7 @@ impl ClusterQueries {
         let peers = view.peers_up().filter(|peer| request.selects(peer));
         let peers: BTreeSet<NodeName> = peers.cloned().collect();
         let id = self.coordinator.fresh_id();
-        let until_ms = self.node.now_ms() + REPAIR_TIMEOUT_MS;
+        let until_ms = self.node.now_ms() + stall_factor::scale_ms(REPAIR_TIMEOUT_MS);
         self.repairs.wait(id, peers.clone(), until_ms, local, done);
         for peer in peers {
             let message = Message::AskRepair {

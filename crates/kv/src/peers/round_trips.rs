@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use rkv_messages::message::{Message, RequestId};
 use rkv_ring::NodeName;
+use rkv_storage::stall_factor;
 use rkv_vnode::View;
 
 /// Interval between the probes of one peer.
@@ -50,7 +51,7 @@ struct Peer {
 
 impl Peer {
     fn is_silent(&self) -> bool {
-        self.unanswered_ms >= SILENT_AFTER_MS
+        self.unanswered_ms >= stall_factor::scale_ms(SILENT_AFTER_MS)
     }
 }
 

@@ -29,6 +29,13 @@ impl Group {
         self.election_at = self.now + election_ms + delay_ms + self.rng.below(spread_ms);
     }
 
+    /// Returns whether a leader has been in contact within the minimum election timeout.
+    pub(super) fn has_recent_leader(&self) -> bool {
+        let timeout_ms = self.options.election_ms * u64::from(self.options.stall_factor);
+        self.last_contact_at
+            .is_some_and(|at| self.now < at + timeout_ms)
+    }
+
     pub(super) fn lose_leader(&mut self) {
         self.leader = None;
         self.last_contact_at = None;
@@ -125,8 +132,7 @@ impl Group {
             // The leader is campaigning, so it must have restarted.
             self.lose_leader();
         }
-        let is_recent = |at| self.now < at + self.options.election_ms;
-        if self.leading.is_some() || self.last_contact_at.is_some_and(is_recent) {
+        if self.leading.is_some() || self.has_recent_leader() {
             // There is a live leader. The sender was partitioned or will hear from it soon.
         } else if last >= self.core.last() {
             let message = Message::PreVoted { term };

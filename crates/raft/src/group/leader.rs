@@ -121,23 +121,31 @@ impl Group {
         let leading = self.leading.as_mut().expect("this replica is the leader");
         leading.heartbeat_at = heartbeat_at;
         leading.must_review = true;
-        leading.transfer.take_if(|transfer| now >= transfer.until);
+        let stall_factor = u64::from(self.options.stall_factor);
+        let grace_ms = |id: &ReplicaId| match self.down.contains(&id.site.node) {
+            true => 0,
+            false => self.options.election_ms * stall_factor.saturating_sub(1),
+        };
+        leading
+            .transfer
+            .take_if(|transfer| now >= transfer.until + grace_ms(&transfer.to));
         for (id, progress) in &mut leading.followers {
             progress.is_due = true;
             progress.check_overdue(now, self.options.resend_ms, self.core.matched(id.number));
         }
         let followers = &leading.followers;
+
         let is_active = |id: &ReplicaId| {
             followers
                 .get(id)
-                .is_some_and(|f| now < f.last_contact_at + timeout)
+                .is_some_and(|f| now < f.last_contact_at + timeout + grace_ms(id))
         };
         let has_quorum = self
             .log
             .members()
             .has_majority(|id| *id == self.me || is_active(id));
         let stall_ms = timeout.max(self.options.min_disk_stall_ms) + self.disk_allowance_ms;
-        if self.disk.oldest_write_age_ms(now) > stall_ms {
+        if self.disk.oldest_write_age_ms(now) > stall_ms * stall_factor {
             self.abdicate(StepDown::DiskStalled);
         } else if !has_quorum {
             self.abdicate(StepDown::NoQuorum);

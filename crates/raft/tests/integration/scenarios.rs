@@ -405,3 +405,24 @@ fn unconfigured_replica_cannot_be_made_to_campaign() {
         (0, 0)
     );
 }
+
+#[test]
+fn stall_factor_delays_elections_only_until_the_leader_is_known_to_be_down() {
+    let options = Options {
+        stall_factor: 30,
+        ..Options::default()
+    };
+    for is_down in [false, true] {
+        let mut cluster: Cluster = Cluster::over(Default::default(), options.clone(), 2_500);
+        let leader = cluster.leader();
+        cluster.groups.remove(&leader);
+        cluster.run_for(25_000);
+        assert_eq!(cluster.leader(), leader);
+        for follower in Vec::from_iter(cluster.groups.keys().cloned()) {
+            let (node, is_up) = (leader.site.node.clone(), !is_down);
+            cluster.step(&follower, Event::Peer { node, is_up });
+        }
+        cluster.run_for(if is_down { 500 } else { 10_000 });
+        assert_ne!(cluster.leader(), leader);
+    }
+}

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use rkv_messages::redis::{RedisMessage, join};
 use rkv_ring::NodeName;
 use rkv_server::RedisPeers;
+use rkv_storage::stall_factor;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -252,7 +253,7 @@ impl Peers {
         }
         let (open, lagging) = (self.open.clone(), self.lagging.clone());
         self.runtime.spawn(async move {
-            tokio::time::sleep(within).await;
+            tokio::time::sleep(stall_factor::scale(within)).await;
             let query = open.lock().remove(&number);
             if let Some(query) = query {
                 if within >= DELIVERY_TIMEOUT {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use rkv_messages::redis::ListenerQuery;
+use rkv_storage::stall_factor;
 use tokio::time::timeout;
 
 use crate::cluster::peers::query::QueryReply;
@@ -43,7 +44,7 @@ impl ClientCounts {
         let peers = server.cluster.standalone_peers();
         let query = |node| {
             timeout(
-                PEER_TIMEOUT,
+                stall_factor::scale(PEER_TIMEOUT),
                 server.cluster.query(node, ListenerQuery::ClientCounts, &[]),
             )
         };

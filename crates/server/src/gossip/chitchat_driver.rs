@@ -16,6 +16,7 @@ use chitchat::{
     ChitchatConfig, ChitchatHandle, ChitchatId, ChitchatMessage, FailureDetectorConfig,
     Serializable, spawn_chitchat,
 };
+use rkv_storage::stall_factor;
 use tokio::sync::mpsc;
 
 use super::Published;
@@ -72,7 +73,7 @@ impl ChitchatDriver {
             // The runner contacts the seeds, so that chitchat never waits for DNS.
             seed_nodes: Vec::new(),
             failure_detector_config: FailureDetectorConfig {
-                phi_threshold: PHI,
+                phi_threshold: PHI * f64::from(stall_factor::get()),
                 sampling_window_size: 100,
                 max_interval: interval * 20,
                 initial_interval: interval,

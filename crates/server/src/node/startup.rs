@@ -15,6 +15,7 @@ use rkv_ring::cluster::{self, Cluster, ConflictScope, Stored};
 use rkv_ring::driver::{RingDriver, RingStore as _};
 use rkv_ring::{ClusterId, Ring};
 use rkv_storage::engines::memory::Memory;
+use rkv_storage::stall_factor;
 use rkv_storage::{Durability, OnDamage, OpenError, Store};
 use rkv_vnode::{BootKind, Fault, Host, World};
 use rkv_wire::handshake::{self, Role, Secrets};
@@ -96,6 +97,19 @@ impl Components {
     }
 }
 
+/// Returns the timeouts of connections to other nodes.
+fn transport_timings() -> Timings {
+    let (default, factor) = (Timings::default(), stall_factor::get());
+    Timings {
+        connect: default.connect * factor,
+        dial_handshake: default.dial_handshake * factor,
+        accept_handshake: default.accept_handshake * factor,
+        silent_beats: default.silent_beats * factor,
+        stuck_beats: default.stuck_beats * factor,
+        ..default
+    }
+}
+
 /// Opens the data directory and assembles the components. Gossip binds to the address of
 /// `listener`.
 pub(crate) async fn open(
@@ -107,6 +121,12 @@ pub(crate) async fn open(
     check(&all_services(&settings.services)).map_err(InvalidProgram)?;
     check_names(&settings.services).map_err(InvalidProgram)?;
     check_machines(&settings.services.machines).map_err(InvalidProgram)?;
+    if let factor @ 2.. = stall_factor::get() {
+        tracing::warn!(
+            target: LOG_TARGET,
+            factor, "{} delays failure detection; use it only in tests", stall_factor::VARIABLE
+        );
+    }
     let (me, dir) = (&settings.name, &settings.data_dir);
     let storage_dir = dir.join("storage");
     rkv_storage::disk::ballast::make_room_to_start(&storage_dir);
@@ -149,7 +169,7 @@ pub(crate) async fn open(
                 .with_standby(settings.site_secret()),
         ),
         tls: settings.tls.clone(),
-        timings: Timings::default(),
+        timings: transport_timings(),
         faults: switches.links.clone(),
     };
     let memory = settings.memory;

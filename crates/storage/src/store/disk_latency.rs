@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::problem::{Problem, ProblemKind};
+use crate::stall_factor;
 
 /// A group that takes at least this long is slow.
 const SLOW_THRESHOLD: Duration = Duration::from_secs(1);
@@ -38,7 +39,7 @@ impl DiskLatency {
     pub(crate) fn group_finished(&self, now: Instant) {
         let mut state = self.0.lock();
         let took = state.began.take().map(|began| now.duration_since(began));
-        if let Some(took) = took.filter(|took| *took >= SLOW_THRESHOLD) {
+        if let Some(took) = took.filter(|took| *took >= stall_factor::scale(SLOW_THRESHOLD)) {
             state.slow = Some((now, took));
         }
     }
@@ -49,7 +50,7 @@ impl DiskLatency {
         let in_progress = state
             .began
             .map(|began| now.saturating_duration_since(began));
-        let slow = match in_progress.filter(|waits| *waits >= SLOW_THRESHOLD) {
+        let slow = match in_progress.filter(|waits| *waits >= stall_factor::scale(SLOW_THRESHOLD)) {
             Some(waits) => waits,
             None => {
                 let (finished_at, took) = state.slow?;
