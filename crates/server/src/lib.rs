@@ -68,5 +68,7 @@ pub use raft::shard_placement::ShardPlacement;
 pub use raft::{Strong, seen_by_groups};
 pub use rkv_raft::GroupId;
 pub use services::{Services, Unnumbered, custom_names, led};
+#[doc(hidden)]
+pub use rkv_storage::stall_factor;
 pub use settings::{FaultSwitches, ScrubSettings, Settings};
 pub use stop_reason::{CloneDetected, StopReason};

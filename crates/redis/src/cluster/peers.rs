@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rkv_messages::redis::{RedisMessage, join};
 use rkv_ring::NodeName;
 use rkv_server::RedisPeers;
-use rkv_storage::stall_factor;
+use rkv_server::stall_factor;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 

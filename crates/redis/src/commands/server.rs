@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rkv_resp::arguments::node;
 use rkv_resp::{Arguments, CommandError, Reply};
-use rkv_storage::stall_factor;
+use rkv_server::stall_factor;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 

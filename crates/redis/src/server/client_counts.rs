@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use rkv_messages::redis::ListenerQuery;
-use rkv_storage::stall_factor;
+use rkv_server::stall_factor;
 use tokio::time::timeout;
 
 use crate::cluster::peers::query::QueryReply;
