@@ -1,6 +1,9 @@
 //! Checks a FIFO queue with blocking pops: no element is lost, duplicated, reordered or stranded.
+//!
+//! The simulator's checker finds all but stranded elements.
 
-use std::collections::BTreeMap;
+use rkv_sim::check::linearizability;
+use rkv_sim::commands::{CommandOp, CommandOutcome, Commands, Pop};
 
 use super::history::{Anomaly, Op, Outcome, require};
 
@@ -27,70 +30,46 @@ pub fn check(queue: &Queue) -> Result<(), Anomaly> {
         queue.remaining
     );
 
-    // An element that remains counts as popped after everything else.
-    let last = Op {
-        start_us: u64::MAX,
-        end_us: u64::MAX,
-        outcome: Outcome::Ok,
-        value: None,
+    let kind = "not linearizable";
+    linearizability::all(&commands(queue)).map_err(|evidence| Anomaly { kind, evidence })
+}
+
+/// Converts a history to the simulator's form, which ends with a read of the remaining elements.
+fn commands(queue: &Queue) -> Commands {
+    // The history has no timeouts, so nil means only that the queue was empty at some moment.
+    let pop = CommandOp::Dequeue {
+        pop: Pop::Lpop,
+        timeout_ms: 0,
     };
-    let popped = queue.pops.iter().filter_map(|pop| Some((pop.value?, pop)));
-    let mut pop_of = BTreeMap::new();
-    for (element, pop) in popped.chain(queue.remaining.iter().map(|it| (*it, &last))) {
-        let other = pop_of.insert(element, pop);
-        require!(
-            other.is_none(),
-            "duplicate",
-            "{element}: {other:?} and {pop:?}"
-        );
-        let push = queue.pushes.iter().find(|push| push.value == element);
-        let is_pushed = push.is_some_and(|it| it.outcome != Outcome::Failed && !pop.precedes(it));
-        require!(is_pushed, "unexpected", "{element}: {push:?} and {pop:?}");
-    }
-
-    let acknowledged = || queue.pushes.iter().filter(|push| push.is_ok());
-    // Each pop without a reply may have consumed one element.
-    let unknown = queue
-        .pops
+    let pushes = queue
+        .pushes
         .iter()
-        .filter(|pop| pop.outcome == Outcome::Unknown)
-        .count();
-    let missing: Vec<_> = acknowledged()
-        .filter(|it| !pop_of.contains_key(&it.value))
-        .collect();
-    require!(
-        missing.len() <= unknown,
-        "lost",
-        "{missing:?}, with {unknown} unknown pops"
-    );
+        .map(|it| it.with((CommandOp::Enqueue(it.value), Some(1))));
+    let pops = queue.pops.iter().map(|it| it.with((pop, it.value)));
+    let ops = Vec::from_iter(pushes.chain(pops));
+    let mut events = Vec::new();
+    for (index, op) in ops.iter().enumerate() {
+        events.extend([(op.start_us, false, index), (op.end_us, true, index)]);
+    }
+    // At equal times starts sort first, which makes the operations concurrent.
+    events.sort_unstable();
 
-    let pushes = queue.pushes.iter();
-    let lifetimes: Vec<_> = pushes
-        .filter_map(|it| Some((it, *pop_of.get(&it.value)?)))
-        .collect();
-    for (push, pop) in &lifetimes {
-        for empty in queue
-            .pops
-            .iter()
-            .filter(|it| it.is_ok() && it.value.is_none())
-        {
-            let was_present = push.precedes(empty) && empty.precedes(pop);
-            require!(
-                !was_present,
-                "false timeout",
-                "{empty:?} between {push:?} and {pop:?}"
-            );
-        }
-        for (later_push, its_pop) in &lifetimes {
-            let overtakes = push.precedes(later_push) && its_pop.precedes(pop);
-            require!(
-                !overtakes,
-                "reordered",
-                "{its_pop:?} overtakes {push:?}, {pop:?}"
-            );
+    let (mut commands, mut numbers) = (Commands::default(), vec![0; ops.len()]);
+    for (at_us, is_end, index) in events {
+        let (command, reply) = ops[index].value;
+        commands.now_ms = at_us / 1_000;
+        match ops[index].outcome {
+            Outcome::Failed => {}
+            _ if !is_end => numbers[index] = commands.note("queue", command),
+            Outcome::Unknown => commands.end(numbers[index], CommandOutcome::Unknown),
+            Outcome::Ok => {
+                commands.end(numbers[index], CommandOutcome::Done(Vec::from_iter(reply)))
+            }
         }
     }
-    Ok(())
+    let read = commands.note("queue", CommandOp::Queue);
+    commands.end(read, CommandOutcome::Done(queue.remaining.clone()));
+    commands
 }
 
 #[cfg(test)]
@@ -117,7 +96,12 @@ mod tests {
             has_blocked_consumer: false,
         };
         change(&mut queue);
-        check(&queue).err().map(|anomaly| anomaly.kind)
+        let Anomaly { kind, evidence } = check(&queue).err()?;
+        let phrases = ["lost", "popped twice", "not pushed", "misses"];
+        phrases
+            .into_iter()
+            .find(|it| evidence.contains(it))
+            .or(Some(kind))
     }
 
     #[test]
@@ -141,20 +125,20 @@ mod tests {
 
     #[test]
     fn catches_a_duplicate() {
-        assert_eq!(kind(|queue| queue.remaining.push(2)), Some("duplicate"));
+        assert_eq!(kind(|queue| queue.remaining.push(2)), Some("misses"));
         assert_eq!(
             kind(|queue| queue.pops[2].value = Some(1)),
-            Some("duplicate")
+            Some("popped twice")
         );
     }
 
     #[test]
     fn catches_an_element_that_was_not_pushed() {
-        assert_eq!(kind(|queue| queue.remaining.push(4)), Some("unexpected"));
-        assert_eq!(kind(|queue| queue.remaining.push(9)), Some("unexpected"));
+        assert_eq!(kind(|queue| queue.remaining.push(4)), Some("not pushed"));
+        assert_eq!(kind(|queue| queue.remaining.push(9)), Some("not pushed"));
         assert_eq!(
             kind(|queue| queue.pops[0].value = Some(5)),
-            Some("unexpected")
+            Some("not pushed")
         );
     }
 
@@ -169,16 +153,13 @@ mod tests {
     #[test]
     fn catches_a_timeout_on_a_queue_that_was_never_empty() {
         let timeout = op(30..31, Outcome::Ok, None);
-        assert_eq!(
-            kind(|queue| queue.pops.push(timeout)),
-            Some("false timeout")
-        );
+        assert_eq!(kind(|queue| queue.pops.push(timeout)), Some("misses"));
     }
 
     #[test]
     fn catches_reordering() {
         let swap =
             |queue: &mut Queue| (queue.pops[1].value, queue.pops[2].value) = (Some(2), Some(1));
-        assert_eq!(kind(swap), Some("reordered"));
+        assert_eq!(kind(swap), Some("misses"));
     }
 }
