@@ -9,33 +9,50 @@
 //! - [`prometheus`]: a server that scrapes them
 //! - [`clock`], [`disk`]: nodes with a wrong clock or a faulty disk
 //! - [`firewall`]: nodes whose peer port is blocked
-//! - [`chaos`]: failures and membership changes under load
-//! - [`damage`]: nodes whose files are corrupt or missing
-//! - [`netns`]: database 1 on a network that drops packets silently
-//! - [`crowd`]: memory use with many connections
 //! - [`replies`]: compares replies with those of redis-server
-//! - [`differential`]: does the same with generated commands
-//! - [`template`]: generates commands for the next two
-//! - [`compare`]: compares performance with other systems
-//! - [`stalls`]: checks that large requests and keys do not delay other clients
+//!
+//! With the feature `tools`:
+//!
+//! - `admin`, `transient`: admin requests, and the errors after which they may be repeated
+//! - `chaos`: failures and membership changes under load
+//! - `damage`: nodes whose files are corrupt or missing
+//! - `netns`: database 1 on a network that drops packets silently
+//! - `crowd`: memory use with many connections
+//! - `differential`: compares generated commands with redis-server
+//! - `template`: generates commands for the next two
+//! - `compare`: compares performance with other systems
+//! - `stalls`: checks that large requests and keys do not delay other clients
 
+#[cfg(feature = "tools")]
+mod admin;
+#[cfg(feature = "tools")]
 pub mod chaos;
 pub mod clock;
+#[cfg(feature = "tools")]
 pub mod compare;
 mod compat;
+#[cfg(feature = "tools")]
 pub mod crowd;
+#[cfg(feature = "tools")]
 pub mod damage;
+#[cfg(feature = "tools")]
 pub mod differential;
 pub mod disk;
 pub mod firewall;
+#[cfg(feature = "tools")]
 pub mod netns;
 pub mod processes;
 pub mod prometheus;
 pub mod redis;
 pub mod replies;
 pub mod sentinel;
+#[cfg(feature = "tools")]
 pub mod stalls;
+#[cfg(feature = "tools")]
 pub mod template;
+#[cfg(feature = "tools")]
+pub mod transient;
+#[cfg_attr(not(feature = "tools"), allow(dead_code))]
 mod usage;
 
 pub use compat::*;

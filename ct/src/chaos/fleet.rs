@@ -5,12 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Error, Result, bail};
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 
-use super::waiting::{SLOW_POLL, within};
+use super::waiting::SLOW_POLL;
+use crate::admin::{self, AdminError};
+use crate::pending_unless;
 use crate::processes::{Node, Processes};
+use crate::transient::{is_transient, is_transient_under_faults, retry_if};
 
 /// How long an admin command is retried after transient errors.
 const ADMIN_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -64,6 +67,10 @@ pub struct Fleet {
     /// The nodes that currently have a fault.
     taken: Mutex<BTreeSet<String>>,
     named: Mutex<usize>,
+    has_had_fault: AtomicBool,
+    /// The first admin error that is neither transient nor a refusal. It fails the run even if a
+    /// polling loop ignores it.
+    unexpected_error: Mutex<Option<String>>,
 }
 
 impl Fleet {
@@ -76,6 +83,8 @@ impl Fleet {
             members: RwLock::new(nodes.into_iter().map(Member::new).collect()),
             gone: Mutex::default(),
             taken: Mutex::default(),
+            has_had_fault: AtomicBool::new(false),
+            unexpected_error: Mutex::default(),
         }
     }
 
@@ -125,6 +134,7 @@ impl Fleet {
     /// Reserves a node for a fault. Returns false if it is already reserved, or if `most` nodes
     /// are.
     pub fn take(&self, member: &Member, most: usize) -> bool {
+        self.has_had_fault.store(true, Ordering::Relaxed);
         let mut taken = self.taken.lock();
         taken.len() < most && taken.insert(member.name.clone())
     }
@@ -146,67 +156,57 @@ impl Fleet {
         members
     }
 
-    /// Returns the panic messages in the logs of all current and former members.
-    pub fn panics(&self) -> Vec<String> {
-        let mut all = self.members();
-        all.extend(self.gone.lock().iter().cloned());
-        let mut panics = Vec::new();
-        for member in all {
-            let log = std::fs::read(member.node.lock().log()).unwrap_or_default();
-            let log = String::from_utf8_lossy(&log);
-            let lines = log.lines().filter(|line| line.contains("panicked at"));
-            panics.extend(lines.map(|line| format!("{}: {line}", member.name)));
+    /// Fails if a current or former member has panicked, or a command had an unexpected error.
+    pub fn expect_no_internal_errors(&self) -> Result<()> {
+        for member in self.members().iter().chain(self.gone.lock().iter()) {
+            admin::expect_no_panic(&member.node.lock())?;
         }
-        panics
+        match &*self.unexpected_error.lock() {
+            Some(error) => bail!("unexpected error: {error}"),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether a command may be repeated after `error`, given the faults so far.
+    pub(super) fn is_transient(&self, error: &Error) -> bool {
+        match self.has_had_fault.load(Ordering::Relaxed) {
+            true => is_transient_under_faults(error),
+            false => is_transient(error),
+        }
     }
 
     /// Runs an admin command on one member after another until it succeeds. Fails with the last
     /// error if that is permanent or the time is up.
     pub fn ask(&self, args: &[&str]) -> Result<Value> {
-        let begun = Instant::now();
-        let mut last = Value::Null;
-        let mut asked = String::new();
-        let mut at = 0..;
-        let answered = within(ADMIN_RETRY_TIMEOUT, SLOW_POLL, || {
-            let (at, calm) = (at.next().unwrap_or_default(), self.calm());
-            if let Some(member) = calm.get(at % calm.len().max(1)) {
-                match ask_of(member, args) {
-                    Ok(document) => return Some(Some(document)),
-                    Err(refused) => last = refused,
-                }
-                asked.clone_from(&member.name);
-            }
-            let may_change = match last["error"]["reason"].as_str().unwrap_or_default() {
-                "no_majority" | "not_reachable" => true,
-                // A node that has left and is about to exit returns this too.
-                "not_member" => begun.elapsed() < NOT_MEMBER_RETRY_TIMEOUT,
-                _ => last["error"]["kind"] != "refused",
-            };
-            (!may_change).then_some(None)
-        });
-        answered.flatten().ok_or_else(|| {
-            anyhow!("{}", refusal(&last)).context(format!("{} at {asked}", args.join(" ")))
+        let (started_at, mut turns) = (Instant::now(), 0..);
+        let may_repeat = |error: &Error| match AdminError::codes(error) {
+            [_, "not_member"] => started_at.elapsed() < NOT_MEMBER_RETRY_TIMEOUT,
+            // Database 1 is created by its first request.
+            [_, "no_such_keyspace"] => true,
+            _ => self.is_transient(error),
+        };
+        retry_if(ADMIN_RETRY_TIMEOUT, SLOW_POLL, may_repeat, || {
+            let calm = self.calm();
+            pending_unless!(!calm.is_empty(), "every member has a fault");
+            self.ask_member(&calm[turns.next().unwrap_or(0) % calm.len()], args)
         })
     }
-}
 
-/// Runs an admin command on one node. Returns its JSON output, or that of the error.
-pub fn ask_of(member: &Member, args: &[&str]) -> Result<Value, Value> {
-    // Do not hold the lock during the command, so that the node can be killed meanwhile.
-    let asked = member.node.lock().asked();
-    match asked.cli_raw(args) {
-        Ok((Some(0), document)) => Ok(document),
-        Ok((_, document)) => Err(document),
-        Err(error) => Err(Value::String(format!("{error:#}"))),
-    }
-}
-
-/// Returns the kind and the reason of an error document.
-pub fn refusal(document: &Value) -> String {
-    let error = &document["error"];
-    let words = [&error["kind"], &error["reason"]].map(|word| word.as_str().unwrap_or("-"));
-    match error.is_object() {
-        true => words.join(" "),
-        false => document.to_string(),
+    /// Runs an admin command once on one node.
+    pub fn ask_member(&self, member: &Member, args: &[&str]) -> Result<Value> {
+        // Do not hold the lock during the command, so that the node can be killed meanwhile.
+        let target = member.node.lock().asked();
+        let result = admin::cli(target, args).with_context(|| format!("at {}", member.name));
+        result.inspect_err(|error| {
+            let is_refusal = matches!(
+                AdminError::codes(error),
+                ["refused", _] | [_, "no_such_keyspace"]
+            );
+            if !is_refusal && !self.is_transient(error) {
+                self.unexpected_error
+                    .lock()
+                    .get_or_insert(format!("{error:#}"));
+            }
+        })
     }
 }

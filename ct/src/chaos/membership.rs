@@ -5,17 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Error, Result, ensure};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use serde_json::Value;
 
 use super::change::Change;
-use super::fleet::{Fleet, Member, ask_of, refusal};
+use super::fleet::{Fleet, Member};
 use super::nemesis::start_again;
 use super::rebuild::Losses;
 use super::stats::Stats;
 use super::waiting::{FAST_POLL, SLOW_POLL, holds_within, rest, within};
+use crate::admin::{self, AdminError};
+use crate::pending_unless;
+use crate::transient::{is_membership_race, retry_if};
 
 /// How long to wait for the cluster to settle before making the next change anyway.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -184,36 +186,34 @@ impl Operator<'_> {
         done
     }
 
+    /// Returns whether a join or its commit may be repeated after `error`.
+    fn may_repeat(&self, error: &Error) -> bool {
+        let is_disk_fault = AdminError::codes(error)[1] == "ring_not_saved";
+        self.fleet.is_transient(error) || is_membership_race(error) || is_disk_fault
+    }
+
     fn join(&self, newcomer: &Member) -> Result<()> {
-        let (mut last, mut turn) = (String::new(), 0);
-        let joined = within(JOIN_TIMEOUT, SLOW_POLL, || {
+        let (may_repeat, mut turn) = (|error: &Error| self.may_repeat(error), 0);
+        retry_if(JOIN_TIMEOUT, SLOW_POLL, may_repeat, || {
             let mut calm = self.fleet.calm();
             // A node that has left cannot accept a join.
             calm.retain(|it| it.name != newcomer.name && !it.has_left());
             turn += 1;
-            let through = calm.get(turn % calm.len().max(1))?;
-            let peer = format!("127.0.0.1:{}", through.peer);
-            let asked = ask_of(newcomer, &["cluster", "join", &peer]);
-            asked.map_err(|refused| last = refusal(&refused)).ok()
-        });
-        joined.map(drop).with_context(|| format!("join: {last}"))
+            pending_unless!(!calm.is_empty(), "every member has a fault");
+            let peer = format!("127.0.0.1:{}", calm[turn % calm.len()].peer);
+            self.fleet
+                .ask_member(newcomer, &["cluster", "join", &peer])?;
+            Ok(())
+        })
     }
 
     fn commit(&self) -> Result<()> {
-        let plan = self.fleet.ask(&["cluster", "plan"])?;
-        let id = plan["plan"].as_str().context("nothing is planned")?;
-        self.fleet.ask(&["cluster", "commit", "--plan", id])?;
-        Ok(())
+        admin::commit(|args| self.fleet.ask(args))
     }
 
     /// Returns the status of each member, by name.
     fn statuses(&self) -> Result<BTreeMap<String, String>> {
-        let told = self.fleet.ask(&["cluster", "members"])?;
-        let all = told["members"].as_array().into_iter().flatten();
-        let text = |it: &Value, field: &str| it[field].as_str().unwrap_or_default().to_owned();
-        Ok(all
-            .map(|it| (text(it, "name"), text(it, "status")))
-            .collect())
+        admin::statuses(|args| self.fleet.ask(args))
     }
 
     /// Returns whether the node is known to be a member. Writes to a node that is only joining are
@@ -281,29 +281,22 @@ impl Operator<'_> {
             node.wipe()?;
             node.start()?;
         }
-        let mut last = Ok(());
-        let is_back = || {
-            last = self.join(one).and_then(|()| self.commit());
-            let told = ask_of(one, &["cluster", "members"]).unwrap_or_default();
-            last.is_ok() || told["members"].as_array().is_some_and(|all| all.len() > 1)
-        };
-        match holds_within(REJOIN_TIMEOUT, SLOW_POLL, is_back) {
-            true => Ok(()),
-            false => {
-                self.told.count("stuck: a wiped node cannot rejoin");
-                last
+        let may_repeat = |error: &Error| self.may_repeat(error);
+        let rejoined = retry_if(REJOIN_TIMEOUT, SLOW_POLL, may_repeat, || {
+            let result = self.join(one).and_then(|()| self.commit());
+            match admin::statuses(|args| self.fleet.ask_member(one, args)) {
+                Ok(members) if members.len() > 1 => Ok(()),
+                _ => result,
             }
-        }
+        });
+        rejoined.inspect_err(|_| self.told.count("stuck: a wiped node cannot rejoin"))
     }
 
     fn down_and_back(&self, one: &Member) -> Result<()> {
         one.node.lock().kill()?;
-        let mut marked = Ok(Value::Null);
-        holds_within(DETECTION_TIMEOUT, SLOW_POLL, || {
-            marked = self.fleet.ask(&["cluster", "down", &one.name]);
-            let seems_up =
-                |why: &anyhow::Error| why.root_cause().to_string().contains("node_is_up");
-            !marked.as_ref().is_err_and(seems_up)
+        let seems_up = |error: &Error| AdminError::codes(error)[1] == "node_is_up";
+        let marked = retry_if(DETECTION_TIMEOUT, SLOW_POLL, seems_up, || {
+            self.fleet.ask(&["cluster", "down", &one.name])
         });
         start_again(&mut one.node.lock())?;
         marked.map(drop)

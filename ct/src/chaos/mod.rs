@@ -37,7 +37,7 @@ pub mod writers;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use rkv_client::Client;
 
@@ -123,7 +123,7 @@ impl Chaos {
         self.run_workload(&fleet, &told, &progress, &mut ledger, &history)?;
         progress.phase("healing the cluster");
         heal(&fleet, &told)?;
-        check_no_panics(&fleet)?;
+        fleet.expect_no_internal_errors()?;
         progress.phase("waiting for the cluster to settle");
         verify::wait(&fleet, &told, &progress)?;
         progress.phase("comparing replicas before repair");
@@ -138,7 +138,7 @@ impl Chaos {
         findings.differ(verify::unequal(&fleet, &ledger, &progress)?);
         progress.phase("checking database 1");
         findings.unordered = strong::verify(&fleet, &told, &history)?;
-        check_no_panics(&fleet)?;
+        fleet.expect_no_internal_errors()?;
         Ok((told, findings, ledger.len()))
     }
 
@@ -242,30 +242,20 @@ impl Chaos {
     }
 }
 
-/// Fails if any node logged a panic. A node can survive the panic of a thread and still serve
-/// reads.
-fn check_no_panics(fleet: &Fleet) -> Result<()> {
-    let panics = fleet.panics();
-    ensure!(panics.is_empty(), "nodes panicked: {panics:#?}");
-    Ok(())
-}
-
 /// Starts every node that the ring lists, drops the others, clears the plan and resumes handoff.
 fn heal(fleet: &Fleet, told: &Stats) -> Result<()> {
     forget_who_left(fleet, told)?;
     fleet.ask(&["cluster", "clear"])?;
     fleet.ask(&["cluster", "handoff", "resume"])?;
-    let listed = fleet.ask(&["cluster", "members"])?;
-    let listed = listed["members"].as_array().cloned().unwrap_or_default();
-    let names: Vec<&str> = listed.iter().filter_map(|it| it["name"].as_str()).collect();
-    for name in &names {
+    let statuses = crate::admin::statuses(|args| fleet.ask(args))?;
+    for name in statuses.keys() {
         if let Some(member) = fleet.take_back(name) {
             told.count("ODD: a node was listed after all");
             start_again(&mut member.node.lock())?;
         }
     }
     for member in fleet.members() {
-        if !names.contains(&member.name.as_str()) {
+        if !statuses.contains_key(&member.name) {
             fleet.drop_member(&member)?;
         }
     }

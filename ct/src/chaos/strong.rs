@@ -17,6 +17,7 @@ use super::fleet::Fleet;
 use super::stats::Stats;
 use super::waiting::{SLOW_POLL, holds_within, rest};
 use crate::processes::Reply;
+use crate::transient::NOT_APPLIED;
 use rkv_sim::check::linearizability;
 use rkv_sim::commands::{CommandOp, CommandOutcome, Commands};
 
@@ -82,8 +83,7 @@ impl Caller<'_> {
             Err(SendError::NeverLeft) => (CommandOutcome::Nothing, "no connection".to_owned()),
             Err(SendError::Lost) => (CommandOutcome::Unknown, "connection lost".to_owned()),
             Ok(Reply::Error(text)) => match first_word(text).as_str() {
-                // A joining node returns LOADING.
-                word @ ("CLUSTERDOWN" | "TRYAGAIN" | "LOADING" | "OOM") => {
+                word if NOT_APPLIED.contains(&word) || word == "OOM" => {
                     (CommandOutcome::Nothing, word.to_owned())
                 }
                 "UNKNOWN" => (CommandOutcome::Unknown, "UNKNOWN".to_owned()),

@@ -14,6 +14,7 @@ use super::rebuild::{compared_since, is_refilled, is_still, now_ms};
 use super::stats::Stats;
 use super::waiting::{SLOW_POLL, holds_within, within};
 use crate::processes::{Redis, Reply};
+use crate::transient::{Pending, check_reply, retry_if};
 
 /// How long a healed cluster may remain unsettled without making progress.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
@@ -121,10 +122,8 @@ pub fn compare(fleet: &Fleet, progress: &Progress) -> Result<()> {
 
 /// Returns whether no member is leaving. A node exits shortly after it has completed its handoff.
 fn is_membership_stable(fleet: &Fleet) -> bool {
-    let told = fleet.ask(&["cluster", "members"]).unwrap_or_default();
-    let listed = told["members"].as_array().cloned().unwrap_or_default();
-    let is_valid = |it: &Value| it["status"] == "valid";
-    listed.len() == fleet.members().len() && listed.iter().all(is_valid)
+    let statuses = crate::admin::statuses(|args| fleet.ask(args)).unwrap_or_default();
+    statuses.len() == fleet.members().len() && statuses.values().all(|it| it == "valid")
 }
 
 /// Describes the state of a cluster that does not settle.
@@ -226,22 +225,16 @@ fn replicas_of_all(redis: &mut Redis, entries: &[Entry]) -> Result<Vec<Vec<(Stri
 fn read_all(redis: &mut Redis, entries: &[Entry]) -> Result<Vec<Option<Vec<u8>>>> {
     let get = |entry: &Entry| vec!["GET".to_owned(), entry.key.clone()];
     let commands: Vec<Vec<String>> = entries.iter().map(get).collect();
-    let mut failed = None;
-    let read = within(READ_TIMEOUT, SLOW_POLL, || {
-        let replies = match redis.pipeline(&commands) {
-            Ok(replies) => replies,
-            Err(error) => return Some(Err(error)),
-        };
-        let values = replies.iter().map(|reply| match reply {
-            Reply::Bulk(value) => Some(value.clone()),
-            _ => None,
-        });
-        let values: Option<Vec<_>> = values.collect();
-        let is_error = |reply: &Reply| matches!(reply, Reply::Error(_));
-        failed = replies.into_iter().find(is_error);
-        values.map(Ok)
-    });
-    read.unwrap_or_else(|| bail!("reads fail: {failed:?}"))
+    let value = |reply| match check_reply(reply)? {
+        Reply::Bulk(value) => Ok(value),
+        other => bail!("GET returned {other:?}"),
+    };
+    retry_if(
+        READ_TIMEOUT,
+        SLOW_POLL,
+        anyhow::Error::is::<Pending>,
+        || redis.pipeline(&commands)?.into_iter().map(value).collect(),
+    )
 }
 
 fn replicas(redis: &mut Redis, key: &str) -> Result<Vec<(String, String)>> {

@@ -5,6 +5,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+pub use rkv_testkit::holds_within;
+
 /// Polling interval for cheap checks.
 pub const FAST_POLL: Duration = Duration::from_millis(20);
 /// Polling interval for checks that run the command line, which starts a process.
@@ -25,15 +27,6 @@ pub fn within<T>(
         }
         std::thread::park_timeout(interval.min(left));
     }
-}
-
-/// Returns whether `holds` becomes true within `timeout`.
-pub fn holds_within(
-    timeout: Duration,
-    interval: Duration,
-    mut holds: impl FnMut() -> bool,
-) -> bool {
-    within(timeout, interval, || holds().then_some(())).is_some()
 }
 
 /// Sleeps for `timeout`, or until `stop` is set.

@@ -10,6 +10,7 @@ use super::dataset::{Dataset, QUORUM, Round, SHARDED, STRONG};
 use super::fault::{Damage, Target};
 use super::{Case, Mode, files, operator};
 use crate::processes::{Node, Processes};
+use crate::{pending_unless, transient};
 
 /// The Raft keyspaces of the dataset.
 pub(super) const RAFT_KEYSPACES: [&str; 2] = [STRONG, SHARDED];
@@ -47,9 +48,9 @@ impl Fixture {
 
         let mut dataset = Dataset::new();
         dataset.write(Round::Compacted, &mut first.redis()?)?;
-        operator::retry(|| {
+        transient::retry(|| {
             let count = operator::groups(first, SHARDED)?.len();
-            ensure!(count == SHARDS, "{SHARDED} has {count} shards");
+            pending_unless!(count == SHARDS, "{SHARDED} has {count} shards");
             Ok(())
         })?;
         await_replicated(&cluster, &dataset)?;

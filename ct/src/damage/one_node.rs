@@ -11,11 +11,12 @@ use anyhow::{Context, Result, ensure};
 use super::dataset::Dataset;
 use super::fault::{Damage, Fault};
 use super::fixture::Fixture;
-use super::operator::{retry, scrub, start_or_refusal, sync};
+use super::operator::{scrub, start_or_refusal, sync};
 use super::salvage::Salvage;
 use super::summary::Outcome;
 use super::{Case, files};
 use crate::processes::Node;
+use crate::transient::retry;
 
 pub(super) fn run(fixture: &mut Fixture, case: &mut Case) -> Result<Outcome> {
     let dataset = fixture.reset()?;

@@ -5,8 +5,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
+use crate::admin::{self, AdminError};
 use crate::chaos::verify::parse_replicas;
-use crate::processes::{DEFAULT_TIMEOUT, Node, NodeOptions, Processes, Reply, http_agent};
+use crate::pending_unless;
+use crate::processes::{DEFAULT_TIMEOUT, Node, NodeOptions, Processes, Reply};
+use crate::transient::{self, Pending, check_reply};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -50,9 +53,9 @@ pub fn start_cluster(count: usize, mut environment: Vec<(String, String)>) -> Re
 /// Waits until a node that has data or peers has switched its store to layout 2.
 pub fn await_layout(node: &Node) -> Result<()> {
     let storage = node.data().join("storage");
-    retry(|| {
+    transient::retry(|| {
         let is_done = storage.join("lsm").exists() && !storage.join("fjall").exists();
-        ensure!(is_done, "the store of {} is not in layout 2", node.name);
+        pending_unless!(is_done, "the store of {} is not in layout 2", node.name);
         Ok(())
     })
 }
@@ -60,7 +63,19 @@ pub fn await_layout(node: &Node) -> Result<()> {
 /// Moves all data of a node into tables of the bottom level.
 pub fn compact(node: &Node) -> Result<()> {
     await_layout(node)?;
-    node.cli(&["cluster", "compact", &node.name]).map(drop)
+    // A compaction that meets damage fails until the repair has replaced the table.
+    let result = admin::cli(node.asked(), &["cluster", "compact", &node.name]);
+    pending_on(&["compaction_failed"], result).map(drop)
+}
+
+/// Makes an error with one of these reasons transient.
+fn pending_on(reasons: &[&str], result: Result<Value>) -> Result<Value> {
+    result.map_err(
+        |error| match reasons.contains(&AdminError::codes(&error)[1]) {
+            true => Pending(format!("{error:#}")).into(),
+            false => error,
+        },
+    )
 }
 
 /// Waits until a single node has synced all writes. Damage to later ones would pass for a torn write.
@@ -77,21 +92,22 @@ pub fn sync(node: &Node) -> Result<()> {
 
 /// Returns the status of each Raft group of a keyspace.
 pub fn groups(node: &Node, keyspace: &str) -> Result<Vec<Value>> {
-    let status = node.document(&format!("raft/status/{keyspace}"))?;
+    let status = admin::http(node, &format!("raft/status/{keyspace}"), None)?;
     status["groups"].as_array().cloned().context("no groups")
 }
 
 /// Makes `node` the leader of every group of a keyspace. Fails if an election takes longer than
 /// `timeout`.
 pub fn elect(node: &Node, keyspace: &str, timeout: Duration) -> Result<()> {
-    let url = format!("http://{}:{}/v1/raft/elect", node.host, node.http);
     for group in groups(node, keyspace)? {
         if group["leader"] != node.name {
             let request = json!({
                 "keyspace": keyspace, "node": node.name, "slot": group["first_slot"],
                 "timeout_ms": timeout.as_millis() as u64,
             });
-            let response = http_agent(DEFAULT_TIMEOUT).post(&url).send_json(request);
+            let response = admin::http(node, "raft/elect", Some(request));
+            // The status of a group is periodic, so it can lag behind a replica that has just started.
+            let response = pending_on(&["not_voter", "node_down"], response);
             response.with_context(|| format!("{} is not elected in {group}", node.name))?;
         }
     }
@@ -100,18 +116,18 @@ pub fn elect(node: &Node, keyspace: &str, timeout: Duration) -> Result<()> {
 
 /// Waits until every node reports no alarm, and is an up-to-date voter in every group of `keyspaces`.
 pub fn await_healthy(nodes: &[Node], keyspaces: &[&str]) -> Result<()> {
-    retry(|| {
+    transient::retry(|| {
         for node in nodes {
-            let status = node.document("status")?;
+            let status = admin::http(node, "status", None)?;
             let (health, alarms) = (&status["health"], &status["troubles"]);
             let is_healthy = *health == "ok" && *alarms == json!([]);
-            ensure!(is_healthy, "{} reports {health}: {alarms}", node.name);
+            pending_unless!(is_healthy, "{} reports {health}: {alarms}", node.name);
         }
         Ok(())
     })?;
     for keyspace in keyspaces {
         let mut commit_indexes = Vec::new();
-        retry(|| {
+        transient::retry(|| {
             let groups = groups(&nodes[0], keyspace)?;
             // Writes may continue, so the replicas need only reach the indexes of the first report.
             if commit_indexes.len() != groups.len() {
@@ -124,7 +140,7 @@ pub fn await_healthy(nodes: &[Node], keyspaces: &[&str]) -> Result<()> {
                     member["is_voter"] == true && member["applied_index"].as_u64() >= *commit_index
                 });
                 let is_complete = group["is_placed"] == true && voters.count() == nodes.len();
-                ensure!(is_complete, "a group of {keyspace} lacks a voter: {group}");
+                pending_unless!(is_complete, "a group of {keyspace} lacks a voter: {group}");
             }
             Ok(())
         })?;
@@ -137,11 +153,11 @@ pub fn await_equal_replicas(node: &Node, keys: &[String]) -> Result<()> {
     for keys in keys.chunks(100) {
         let command = |key: &String| vec!["RKV.REPLICAS".to_owned(), key.clone()];
         let commands: Vec<_> = keys.iter().map(command).collect();
-        retry(|| {
+        transient::retry(|| {
             for (key, reply) in keys.iter().zip(node.redis()?.pipeline(&commands)?) {
-                let replicas = parse_replicas(key, &reply)?;
+                let replicas = parse_replicas(key, &check_reply(reply)?)?;
                 let is_equal = replicas.windows(2).all(|pair| pair[0].1 == pair[1].1);
-                ensure!(is_equal, "the replicas of {key} differ: {replicas:?}");
+                pending_unless!(is_equal, "the replicas of {key} differ: {replicas:?}");
             }
             Ok(())
         })?;
@@ -151,18 +167,18 @@ pub fn await_equal_replicas(node: &Node, keys: &[String]) -> Result<()> {
 
 /// Scrubs all nodes, and returns the report if it is not clean. Fails if the scrub does not complete.
 pub fn scrub(node: &Node) -> Result<Option<Value>> {
-    let (code, report) = node.cli_raw(&["cluster", "scrub"])?;
+    let report = admin::cli(node.asked(), &["cluster", "scrub"])?;
     let is_done = |nodes: &Vec<Value>| nodes.iter().all(|node| node["state"] == "done");
     let is_complete = report["nodes"].as_array().is_some_and(is_done);
-    ensure!(is_complete, "the scrub exited with {code:?}: {report}");
-    Ok((code != Some(0)).then_some(report))
+    pending_unless!(is_complete, "the scrub is incomplete: {report}");
+    Ok((report["ok"] != true).then_some(report))
 }
 
 /// Scrubs the cluster, as it would itself within a week, and waits until it has repaired all damage:
 /// it is healthy, the replicas of `quorum_keys` are equal, and a second scrub is clean.
 pub fn await_whole(nodes: &[Node], keyspaces: &[&str], quorum_keys: &[String]) -> Result<()> {
     // A node that restarts to replace its store abandons the scrub.
-    retry(|| scrub(&nodes[0]))?;
+    transient::retry(|| scrub(&nodes[0]))?;
     await_healthy(nodes, keyspaces)?;
     await_equal_replicas(&nodes[0], quorum_keys)?;
     match scrub(&nodes[0])? {
@@ -177,7 +193,7 @@ pub fn start_or_refusal(node: &mut Node) -> Result<Option<String>> {
     let Err(error) = node.start() else {
         return Ok(None);
     };
-    let status = retry(|| node.ended().with_context(|| format!("{error:#}")))?;
+    let status = transient::retry(|| node.ended().with_context(|| Pending(format!("{error:#}"))))?;
     node.kill()?;
     let log = std::fs::read_to_string(node.log())?.split_off(logged_bytes);
     ensure!(status.code() == Some(1), "the node ended with {status}");

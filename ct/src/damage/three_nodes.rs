@@ -15,10 +15,11 @@ use super::Case;
 use super::dataset::Round;
 use super::fault::Fault;
 use super::fixture::{Fixture, RAFT_KEYSPACES};
-use super::operator::{await_whole, elect, retry};
+use super::operator::{await_whole, elect};
 use super::summary::Outcome;
 use super::traffic::Traffic;
 use crate::processes::Node;
+use crate::transient::retry;
 
 /// How long a node has to win an election. A damaged replica may rightly decline.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);

@@ -7,9 +7,10 @@ use anyhow::{Context, Result, ensure};
 use rkv_testkit::Rng;
 
 use super::dataset::{Dataset, Findings, Scope};
-use super::operator::retry;
 use crate::chaos::waiting::rest;
+use crate::pending_unless;
 use crate::processes::{Node, Redis};
+use crate::transient::{is_disconnect, retry};
 
 /// The number of increments through each node per pass.
 const INCREMENTS: usize = 4;
@@ -65,7 +66,7 @@ impl Traffic {
         let passes = || self.passes.load(Ordering::Relaxed);
         let target = passes() + 2;
         retry(|| {
-            ensure!(
+            pending_unless!(
                 self.is_over() || passes() >= target,
                 "the damaged node does not serve"
             );
@@ -103,13 +104,7 @@ fn visit(port: u16, is_damaged: bool, dataset: &mut Dataset, rng: &mut Rng) -> R
     }
     findings.expect_none()?;
     match connection {
-        Err(error) if !is_damaged || is_timeout(&error) => Err(error),
+        Err(error) if !is_damaged || !is_disconnect(&error) => Err(error),
         _ => Ok(is_complete),
     }
-}
-
-fn is_timeout(error: &anyhow::Error) -> bool {
-    use std::io::ErrorKind::{TimedOut, WouldBlock};
-    let kind = error.downcast_ref().map(std::io::Error::kind);
-    matches!(kind, Some(TimedOut | WouldBlock))
 }

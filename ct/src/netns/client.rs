@@ -11,6 +11,7 @@ use rand_chacha::ChaCha8Rng;
 use super::cluster::Cluster;
 use super::history::{Op, Outcome};
 use crate::processes::{Redis, Reply};
+use crate::transient::NOT_APPLIED;
 
 /// Limits connecting, and reading a reply that has begun to arrive.
 const IO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -128,7 +129,7 @@ impl<'a> Client<'a> {
             None => Outcome::Failed,
             Some(Err(_)) => Outcome::Unknown,
             Some(Ok(Reply::Error(error))) => match error.split(' ').next() {
-                Some("CLUSTERDOWN" | "TRYAGAIN" | "LOADING") => Outcome::Failed,
+                Some(code) if NOT_APPLIED.contains(&code) => Outcome::Failed,
                 Some("UNKNOWN") => Outcome::Unknown,
                 _ => bail!("{lines:?} failed at {end_us} us: {error}"),
             },

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::network::{self, Network};
 use super::sandbox::{SECRET, Sandbox};
-use crate::processes::{DEFAULT_TIMEOUT, Node, NodeOptions, Processes, Redis, Reply, eventually};
+use crate::processes::{DEFAULT_TIMEOUT, Node, NodeOptions, Processes, Redis, Reply};
+use crate::transient::{check_reply, retry};
+use crate::{admin, pending_unless};
 
 /// Replicas of each shard of database 1.
 const REPLICAS: usize = 3;
@@ -49,11 +51,12 @@ impl Cluster {
             _processes: processes,
         };
         cluster.retry(0, &["SET", "started", "1"])?;
-        eventually("all replicas of database 1", || {
-            let keyspace = cluster.nodes[0].cli(&["keyspace", "show", "strong"]);
-            let shard = &keyspace.unwrap_or_default()["shards"][0];
+        retry(|| {
+            let shard = cluster.shard(0)?;
             let replicas = shard["nodes"].as_array().map_or(0, Vec::len);
-            replicas == REPLICAS && shard["leader"].is_string() && shard["waits_for"].is_null()
+            let is_stable = shard["leader"].is_string() && shard["waits_for"].is_null();
+            pending_unless!(replicas == REPLICAS && is_stable, "incomplete: {shard}");
+            Ok(())
         })?;
         Ok(cluster)
     }
@@ -63,7 +66,7 @@ impl Cluster {
         let node = &self.nodes[node];
         let mut redis = Redis::connect_to((node.host, node.redis).into(), timeout)?;
         for command in [["AUTH", SECRET], ["SELECT", "1"]] {
-            let reply = redis.call(&command)?;
+            let reply = check_reply(redis.call(&command)?)?;
             ensure!(
                 matches!(reply, Reply::Simple(_)),
                 "{}: {reply:?}",
@@ -73,37 +76,34 @@ impl Cluster {
         Ok(redis)
     }
 
-    /// Repeats a command until its reply is not an error. It may be executed more than once.
+    /// Repeats a command while its error is transient. It may be executed more than once.
     pub fn retry(&self, node: usize, command: &[&str]) -> Result<Reply> {
-        let mut last = Ok(Reply::Bulk(None));
-        let succeeded = eventually(&format!("{} on n{node}", command[0]), || {
-            last = self.connect(node, DEFAULT_TIMEOUT).and_then(|mut redis| {
-                match redis.call(command)? {
-                    Reply::Error(error) => bail!(error),
-                    reply => Ok(reply),
-                }
-            });
-            last.is_ok()
-        });
-        succeeded.with_context(|| format!("last attempt: {last:?}"))?;
-        last
+        retry(|| check_reply(self.connect(node, DEFAULT_TIMEOUT)?.call(command)?))
+            .with_context(|| format!("{} on n{node}", command[0]))
+    }
+
+    /// Returns the only shard of database 1 as `node` reports it.
+    fn shard(&self, node: usize) -> Result<serde_json::Value> {
+        let keyspace = admin::cli(self.nodes[node].asked(), &["keyspace", "show", "strong"])?;
+        Ok(keyspace["shards"][0].clone())
     }
 
     /// Returns the leader of database 1 as `node` reports it.
     pub fn leader_according_to(&self, node: usize) -> Option<usize> {
-        let keyspace = self.nodes[node].cli(&["keyspace", "show", "strong"]).ok()?;
-        let leader = keyspace["shards"][0]["leader"].as_str()?;
-        self.nodes.iter().position(|node| node.name == leader)
+        let shard = self.shard(node).ok()?;
+        self.nodes
+            .iter()
+            .position(|node| shard["leader"] == node.name)
     }
 
     /// Returns the leader and the two followers of a cluster of three.
     pub fn roles(&self) -> Result<[usize; 3]> {
-        let mut leader = None;
-        eventually("a leader", || {
-            leader = self.leader_according_to(0);
-            leader.is_some()
+        let leader = retry(|| {
+            let shard = self.shard(0)?;
+            pending_unless!(shard["leader"].is_string(), "no leader: {shard}");
+            let leader = self.nodes.iter().position(|it| shard["leader"] == it.name);
+            leader.context("the leader is not a node of this cluster")
         })?;
-        let leader = leader.context("no leader")?;
         Ok([leader, (leader + 1) % 3, (leader + 2) % 3])
     }
 
@@ -114,16 +114,5 @@ impl Cluster {
         let config = ureq::Agent::config_builder().timeout_global(Some(DEFAULT_TIMEOUT));
         let agent: ureq::Agent = config.http_status_as_error(false).build().into();
         Ok(agent.get(url).call()?.status().is_success())
-    }
-
-    /// Returns the panic messages in the nodes' logs.
-    pub fn panics(&self) -> Result<Vec<String>> {
-        let mut panics = Vec::new();
-        for node in &self.nodes {
-            let log = std::fs::read_to_string(node.log())?;
-            let lines = log.lines().filter(|line| line.contains("panicked at"));
-            panics.extend(lines.map(|line| format!("{}: {line}", node.name)));
-        }
-        Ok(panics)
     }
 }

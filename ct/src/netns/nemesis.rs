@@ -3,13 +3,15 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Error, Result};
 use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use super::client::Shared;
-use crate::chaos::waiting::{SLOW_POLL, holds_within, rest};
+use crate::chaos::waiting::{SLOW_POLL, rest};
 use crate::processes::Node;
+use crate::transient::{is_membership_race, is_transient_under_faults, retry_if};
+use crate::{admin, pending_unless};
 
 /// How long a membership change is retried. Faults stop well before.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -103,9 +105,8 @@ pub fn change_members(shared: &Shared<'_>) -> Result<usize> {
             // Until it learns of the commit, the spare is a cluster of its own.
             return Ok(status(&nodes[spare], member)?.is_some());
         }
-        // Staging fails if an earlier attempt has staged the change already.
-        let _ = nodes[spare].cli(&["cluster", "join", &member.peer_address()]);
-        commit(member).map(|()| false)
+        let join = ["cluster", "join", &member.peer_address()];
+        stage_and_commit(&nodes[spare], &join, member).map(|()| false)
     })?;
     shared.joined.store(nodes.len(), Ordering::Relaxed);
 
@@ -118,8 +119,8 @@ pub fn change_members(shared: &Shared<'_>) -> Result<usize> {
         match status(member, &nodes[leaving])?.as_deref() {
             None => Ok(true),
             Some("valid") => {
-                let _ = member.cli(&["cluster", "leave", &nodes[leaving].name]);
-                commit(member).map(|()| false)
+                let leave = ["cluster", "leave", &nodes[leaving].name];
+                stage_and_commit(member, &leave, member).map(|()| false)
             }
             Some(_) => Ok(false),
         }
@@ -127,35 +128,36 @@ pub fn change_members(shared: &Shared<'_>) -> Result<usize> {
     Ok(spare)
 }
 
-/// Repeats `attempt` until it returns `true`.
+fn may_repeat(error: &Error) -> bool {
+    is_transient_under_faults(error) || is_membership_race(error)
+}
+
+/// Repeats `attempt` until it returns `true`, or an error that the faults do not explain.
 fn retry(
     shared: &Shared<'_>,
     change: &str,
     mut attempt: impl FnMut() -> Result<bool>,
 ) -> Result<()> {
     shared.log(&format!("{change} starts"));
-    let mut last = Ok(false);
-    let is_done = holds_within(CHANGE_TIMEOUT, SLOW_POLL, || {
-        last = attempt();
-        matches!(last, Ok(true))
-    });
-    anyhow::ensure!(is_done, "the {change} timed out; last attempt: {last:?}");
+    retry_if(CHANGE_TIMEOUT, SLOW_POLL, may_repeat, || {
+        pending_unless!(attempt()?, "it is not complete");
+        Ok(())
+    })
+    .with_context(|| format!("the {change} failed"))?;
     shared.log(&format!("{change} is complete"));
     Ok(())
 }
 
 /// Returns the status of `node` in the ring of `observer`, or `None` if it is not listed.
 fn status(observer: &Node, node: &Node) -> Result<Option<String>> {
-    let listing = observer.cli(&["cluster", "members"])?;
-    let members = listing["members"].as_array().context("no member list")?;
-    let member = members.iter().find(|it| it["name"] == node.name.as_str());
-    Ok(member
-        .and_then(|it| it["status"].as_str())
-        .map(str::to_owned))
+    Ok(admin::statuses(|args| admin::cli(observer.asked(), args))?.remove(&node.name))
 }
 
-fn commit(member: &Node) -> Result<()> {
-    let plan = member.cli(&["cluster", "plan"])?;
-    let id = plan["plan"].as_str().context("nothing is staged")?;
-    member.cli(&["cluster", "commit", "--plan", id]).map(drop)
+/// Runs `command` on `node`, and commits the plan on `member`.
+fn stage_and_commit(node: &Node, command: &[&str], member: &Node) -> Result<()> {
+    match admin::cli(node.asked(), command) {
+        Err(error) if !may_repeat(&error) => Err(error),
+        // An earlier attempt may have staged the change already.
+        _ => admin::commit(|args| admin::cli(member.asked(), args)),
+    }
 }

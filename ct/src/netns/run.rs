@@ -43,8 +43,10 @@ pub fn run(sandbox: &Sandbox, members: usize, seed: u64) -> Result<String> {
         shared.is_over.store(true, Ordering::Relaxed);
         histories
     });
-    let panics = cluster.panics()?;
-    ensure!(panics.is_empty(), "nodes panicked: {panics:#?}");
+    cluster
+        .nodes
+        .iter()
+        .try_for_each(crate::admin::expect_no_panic)?;
     let summary = histories.and_then(|histories| histories.check());
     summary.with_context(|| format!("after these faults:\n{}", shared.events()))
 }

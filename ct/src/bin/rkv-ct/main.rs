@@ -101,7 +101,8 @@ fn build_node() -> Result<()> {
         }
     }
     let status = cargo
-        .args(["build", "--quiet", "--bin", NODE_BINARY, "--profile"])
+        .args(["build", "--quiet", "--features", "tools"])
+        .args(["--bin", NODE_BINARY, "--profile"])
         .arg(profile.unwrap_or("dev".as_ref()))
         .arg("--target-dir")
         .arg(target)
