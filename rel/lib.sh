@@ -3,17 +3,12 @@
 
 set -euo pipefail
 
-root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+source "$(dirname "${BASH_SOURCE[0]}")/binary.sh"
 rel=$root/_rel
 # shellcheck disable=SC2034 # used by the scripts that source this file
 nodes=(1 2 3)
 
 say() { printf '%s\n' "$*"; }
-
-fail() {
-  printf 'error: %s\n' "$*" >&2
-  exit 1
-}
 
 # Runs rkv with the configuration and HTTP address of node $1.
 rkv() {

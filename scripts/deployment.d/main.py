@@ -30,7 +30,8 @@ SCENARIOS: dict[str, Callable[[Engine, Path], None]] = {
 def main() -> None:
     parser = argparse.ArgumentParser(prog="scripts/deployment")
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"by default all of {', '.join(SCENARIOS)}")
-    parser.add_argument("--rkv", type=Path, default=ROOT / "target/debug/rkv", help="the rkv binary")
+    parser.add_argument("--rkv", type=Path, default=os.environ.get("RKV_BIN") or ROOT / "target/debug/rkv",
+                        help="the rkv binary; by default RKV_BIN or the debug build")
     options = parser.parse_args()
     if unknown := set(options.scenarios) - set(SCENARIOS):
         parser.error(f"unknown scenarios: {', '.join(unknown)}")

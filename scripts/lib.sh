@@ -1,0 +1,64 @@
+# shellcheck shell=bash
+# Runs process tests and temporary clusters. Source it before changing directory.
+
+# shellcheck source=../rel/binary.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../rel/binary.sh"
+
+# Runs process tests on the build of scripts/system. The arguments go to the test binary.
+process_tests() (
+  cd "$root" && RKV_TEST_TIER=system cargo test --locked --profile system --package rkv-ct \
+    --features tools --test processes -- "$@"
+)
+
+# The nodes that are running.
+pids=()
+
+# Usage: exec_node PROGRAM DATA_DIR REDIS PEER HTTP [ARGUMENT...]
+# Replaces the shell with a node that is named after its data directory.
+exec_node() {
+  exec "$1" start --set "node.name=${2##*/}" --set "node.data_dir=$2" \
+    --set "listen.redis=$3" --set "listen.peer=$4" --set "listen.http=$5" "${@:6}"
+}
+
+# Usage: start_node PROGRAM DATA_DIR [ARGUMENT...]
+# Starts a node on free ports and waits until it is ready. Sets redis, peer and http to its addresses.
+start_node() {
+  local any=127.0.0.1:0 deadline=$((SECONDS + 60))
+  mkdir -p "${2%/*}"
+  : >"$2.out"
+  exec_node "$1" "$2" "$any" "$any" "$any" "${@:3}" >"$2.out" 2>"$2.log" &
+  pids+=("$!")
+  until read -r _ redis peer http _ < <(grep '^ready ' "$2.out"); do
+    if ! kill -0 "${pids[-1]}" 2>/dev/null || ((SECONDS > deadline)); then
+      fail "${2##*/} did not become ready: $(<"$2.log")"
+    fi
+    sleep 0.1
+  done
+  redis=${redis#redis=} peer=${peer#peer=} http=${http#http=}
+}
+
+# Usage: start_cluster PROGRAM DIR [ARGUMENT...]
+# Starts and joins three nodes. Sets redises and peers to their addresses, and RKV_NODE to the first.
+start_cluster() {
+  local number
+  redises=() peers=()
+  for number in 1 2 3; do
+    start_node "$1" "$2/node$number" "${@:3}"
+    redises+=("$redis") peers+=("$peer")
+    if ((number == 1)); then
+      export RKV_NODE=http://$http
+    else
+      "$1" --quiet --node "http://$http" cluster join "${peers[0]}" >/dev/null
+    fi
+  done
+  "$1" --quiet cluster commit >/dev/null
+  "$1" --quiet cluster wait --timeout 5m >/dev/null
+}
+
+# Sends signal $1 to all nodes, and waits until they have exited.
+stop_nodes() {
+  ((${#pids[@]})) || return 0
+  kill "-$1" "${pids[@]}" || true
+  wait "${pids[@]}" || true
+  pids=()
+} 2>/dev/null
