@@ -216,6 +216,7 @@ impl Groups {
         limits: Limits,
         now: u64,
     ) -> Result<Groups, Error> {
+        options.fault.assert_available();
         let id = opening::identity(&store, identity.may_lack, identity.seed)?;
         let stored = opening::groups(&store)?;
         let mut used = Vec::new();

@@ -227,7 +227,7 @@ impl KeyspaceCatalog {
 
 fn build_table(keyspaces: &Keyspaces, defaults: &Defaults, fault: Fault) -> KeyspaceTable {
     let mut keyspaces = keyspaces.clone();
-    if fault == Fault::NewReplicasCountAtOnce {
+    if fault.active() == Fault::NewReplicasCountAtOnce {
         for keyspace in keyspaces.0.values_mut() {
             keyspace.replica_change = None;
         }

@@ -2,6 +2,8 @@
 
 /// A deliberate bug. Production code uses [`Fault::None`]. Some are implemented by the driver
 /// rather than by this crate.
+///
+/// Only builds with debug assertions contain the bugs. Other builds panic if one is selected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Fault {
     /// Correct behaviour.
@@ -53,3 +55,5 @@ pub enum Fault {
     /// A fenced shard accepts writes.
     FenceIgnored,
 }
+
+rkv_ring::gate_injected_bugs!(Fault);

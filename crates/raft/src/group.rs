@@ -178,6 +178,7 @@ impl Group {
         now: u64,
         options: Options,
     ) -> Result<Group, OpenError> {
+        options.fault.assert_available();
         let PersistentState {
             vote,
             base,

@@ -226,6 +226,8 @@ pub struct Rejoin {
 }
 
 /// A bug that a simulation injects to verify that its checkers detect it.
+///
+/// Only builds with debug assertions contain the bugs. Other builds panic if one is selected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Fault {
     /// Correct behaviour.
@@ -240,6 +242,8 @@ pub enum Fault {
     /// Messages with an outdated boot ID are accepted, so a rolled-back member keeps participating.
     DeadIdentityReused,
 }
+
+crate::gate_injected_bugs!(Fault);
 
 /// An input to the state machine.
 #[derive(Debug, Clone, PartialEq)]
@@ -431,6 +435,7 @@ pub struct Cluster {
 impl Cluster {
     /// Creates the state machine at time `now_ms` from the most recently persisted state.
     pub fn new(me: Identity, stored: Stored, config: Config, now_ms: u64) -> Cluster {
+        config.fault.assert_available();
         let digest = stored.ring.digest();
         let mut cluster = Cluster {
             me,

@@ -95,6 +95,8 @@ pub enum Action {
 }
 
 /// A bug that a simulation injects to verify that its checkers detect it.
+///
+/// Only builds with debug assertions contain the bugs. Other builds panic if one is selected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Fault {
     /// Correct behaviour.
@@ -103,6 +105,8 @@ pub enum Fault {
     /// A node bootstraps without waiting for seeds that do not answer.
     SilentSeedsIgnored,
 }
+
+crate::gate_injected_bugs!(Fault);
 
 /// The ranks of the module's documentation, lowest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -163,6 +167,7 @@ pub struct Discovery {
 impl Discovery {
     /// Creates the state machine at time `now_ms`. `expect` is `cluster.expect`.
     pub fn new(expect: Option<usize>, fault: Fault, now_ms: u64) -> Discovery {
+        fault.assert_available();
         Discovery {
             expect,
             started_ms: now_ms,
@@ -192,7 +197,7 @@ impl Discovery {
             return Action::Idle;
         }
         let is_awaited = |seed: &Seed| match seed {
-            Seed::Unreachable => self.fault != Fault::SilentSeedsIgnored,
+            Seed::Unreachable => self.fault.active() != Fault::SilentSeedsIgnored,
             seed => !seed.is_listed_in(local.ring),
         };
         let awaited = (0..seeds.len()).filter(|index| is_awaited(&seeds[*index]));

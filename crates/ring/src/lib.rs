@@ -41,6 +41,7 @@ pub mod discovery;
 pub mod driver;
 pub mod error;
 pub mod handoff;
+mod injected_bugs;
 pub mod keyspace;
 pub mod member;
 pub mod moves;

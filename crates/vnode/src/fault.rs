@@ -2,6 +2,8 @@
 
 /// A deliberately injected bug. Real nodes run with [`Fault::None`]; the simulator verifies that
 /// each of the others is detected.
+///
+/// Only builds with debug assertions contain the bugs. Other builds panic if one is selected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Fault {
     /// Correct behaviour.
@@ -79,3 +81,5 @@ pub enum Fault {
     /// A Raft group applies a retried command twice.
     SessionForgotten,
 }
+
+rkv_ring::gate_injected_bugs!(Fault);

@@ -155,10 +155,11 @@ impl Host {
         settings: Settings,
         boot_kind: BootKind,
     ) -> Result<Arc<Host>, Error> {
+        settings.fault.assert_available();
         let local = services.iter();
         let local = local.map(|service| (service.id(), service.name().to_owned()));
         let mut view = View::new(me.clone(), ring).with_offered(&me, local.collect());
-        if settings.fault == Fault::UntriedTakenForDead {
+        if settings.fault.active() == Fault::UntriedTakenForDead {
             let peers: Vec<NodeName> = view.peers().cloned().collect();
             view = peers
                 .iter()
@@ -522,7 +523,7 @@ impl Host {
 
     /// Sets the offset in milliseconds that [`Host::wall_ms`] adds to the local wall clock.
     pub fn correct_clock(&self, by_ms: i64) {
-        if self.settings.fault == Fault::OwnClockAlone {
+        if self.settings.fault.active() == Fault::OwnClockAlone {
             return;
         }
         // This runs for every message, so avoid writing the shared cache line needlessly.
@@ -539,8 +540,9 @@ impl Host {
     }
 
     /// Returns the injected fault.
+    #[inline]
     pub fn fault(&self) -> Fault {
-        self.settings.fault
+        self.settings.fault.active()
     }
 
     /// Ticks the next slice of all replicas, so that each is ticked within [`SWEEP_TICKS`].

@@ -64,7 +64,7 @@ impl Coordinator {
     pub(crate) fn is_unserved(&self, now: u64, group: GroupId) -> bool {
         let outage = self.outages.get(&group);
         outage.is_some_and(|it| now >= it.since + UNSERVED_MS + it.allowance_ms)
-            && self.fault != Fault::NoRelay
+            && self.fault.active() != Fault::NoRelay
     }
 
     fn fails_fast(&self, now: u64, group: GroupId) -> bool {
@@ -87,7 +87,7 @@ impl Coordinator {
         }
         let failure = match (open.tries, open.waits) {
             (0, _) => Failure::NoLeader,
-            (_, Some(_)) if self.fault == Fault::BlockedStayWithOldLeader => return false,
+            (_, Some(_)) if self.fault.active() == Fault::BlockedStayWithOldLeader => return false,
             // This closes the client's connection, so that it can move to another node.
             (_, Some(_)) => Failure::Unknown,
             (_, None) => return false,
@@ -132,7 +132,7 @@ impl Coordinator {
 
     /// Redirects blocked requests and the probe to the leader that the local replica follows.
     pub(crate) fn leader_changed(&mut self, now: u64, group: GroupId, leader: &NodeName) {
-        if self.fault == Fault::BlockedStayWithOldLeader {
+        if self.fault.active() == Fault::BlockedStayWithOldLeader {
             return;
         }
         if let Some(outage) = self.outages.get_mut(&group) {

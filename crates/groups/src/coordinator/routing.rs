@@ -111,7 +111,7 @@ impl Coordinator {
             return;
         };
         let may_be_slow = open.may_be_slow();
-        let stays = self.fault == Fault::BlockedStayWithOldLeader && may_be_slow;
+        let stays = self.fault.active() == Fault::BlockedStayWithOldLeader && may_be_slow;
         let previous = open.give_up();
         // A silent node may be dead or unreachable before the failure detector has noticed.
         let has_failed = open.silence == Silence::Failure && !stays;

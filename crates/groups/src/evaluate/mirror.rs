@@ -44,7 +44,7 @@ impl MirrorContext {
     pub(super) fn write_error(&self) -> Option<&'static str> {
         match self.state.role {
             Role::Writable => self.is_standby.then_some(STANDBY),
-            Role::Fenced => (self.fault != Fault::FenceIgnored).then_some(FENCED),
+            Role::Fenced => (self.fault.active() != Fault::FenceIgnored).then_some(FENCED),
             Role::Restoring => Some(RESTORING),
             Role::Following => Some(STANDBY),
         }
@@ -164,8 +164,8 @@ fn parse(body: &[u8]) -> Result<(Step, RecordContents), rkv_changes::Error> {
 }
 
 fn is_expected(step: &Step, status: &ShardStatus, fault: Fault) -> bool {
-    let is_current =
-        step.state.revision == status.state.revision || fault == Fault::MirrorPositionIgnored;
+    let is_current = step.state.revision == status.state.revision
+        || fault.active() == Fault::MirrorPositionIgnored;
     let is_ready = step.state.is_writable() || status.is_upgraded && !status.is_importing;
     step.slots == status.slots
         && is_current

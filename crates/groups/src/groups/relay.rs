@@ -106,7 +106,7 @@ impl Groups {
         let current = self.relays.requests.get(&node);
         // The request was sent before the current relay was chosen.
         let is_untried = current.is_some_and(|(_, chosen_at)| now < chosen_at + ATTEMPT_TIMEOUT_MS);
-        if is_untried || node == self.me.node || self.options.fault == Fault::NoRelay {
+        if is_untried || node == self.me.node || self.options.fault.active() == Fault::NoRelay {
             return;
         }
         let is_usable = |it: &&NodeName| {

@@ -344,7 +344,7 @@ impl Groups {
             ring_group.group == group_id && plan_id == Some(seal.wish)
         });
         let gives_up = for_ms > GIVE_UP_MS || !is_planned;
-        if fault == Fault::SealForgotten && for_ms > STEP_MS {
+        if fault.active() == Fault::SealForgotten && for_ms > STEP_MS {
             self.with_leader(now, group_id, |it, cx| it.unseal(seal.wish, cx));
         }
         let message = GroupMessage::Shard(ShardMessage::Fate {

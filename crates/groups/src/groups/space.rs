@@ -15,7 +15,7 @@ use crate::store::space::Space;
 impl Groups {
     /// Polls the local store and announces a change.
     pub(super) fn watch_space(&mut self, now: u64) {
-        let is_blind = self.options.fault == Fault::FullStoreBlocksGroup;
+        let is_blind = self.options.fault.active() == Fault::FullStoreBlocksGroup;
         let is_full = !is_blind && self.store.refusal().is_some();
         if std::mem::replace(&mut self.is_full, is_full) != is_full {
             self.send_hellos(true);

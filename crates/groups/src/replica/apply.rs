@@ -345,7 +345,7 @@ impl Replica {
         prefix_map.extend(shard.end, env.prefixes.allocate());
         state.prefix_map = Arc::new(prefix_map);
         let mut log = sealed.head.changes.as_deref().cloned();
-        if env.fault == Fault::MergeDropsChanges {
+        if env.fault.active() == Fault::MergeDropsChanges {
             log.iter_mut().for_each(|log| log.tracks.clear());
         }
         state.absorb_changes(log, rows, batch);

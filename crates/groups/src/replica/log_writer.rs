@@ -114,7 +114,7 @@ impl LogWriter {
     pub(super) fn remove(&self, number: u64, queue: &mut WriteQueue, env: &mut ReplicaContext<'_>) {
         let tombstone = env.tombstones.entry(self.group_id).or_default();
         tombstone.left.insert(number);
-        match env.fault {
+        match env.fault.active() {
             Fault::NoStones => drop(env.tombstones.remove(&self.group_id)),
             _ => queue.write([put(self.group_id, Row::Stone, tombstone)], false),
         }

@@ -112,7 +112,7 @@ impl LeaderRequest {
             || evaluated.is_nothing
             || evaluated.is_error
             || env.coordinator.has_client(self.id())
-            || env.fault == Fault::PopWithoutClaim)
+            || env.fault.active() == Fault::PopWithoutClaim)
     }
 
     /// Returns whether the request may complete without a record in its session, because no other

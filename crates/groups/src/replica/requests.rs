@@ -38,7 +38,7 @@ impl Replica {
                 it.record_poll(env.now, id, &mut request.presence, has_timed_out)
             });
             request.acknowledge_retry(&arrival, is_blocked, has_job, env);
-            if is_blocked && env.fault != Fault::BlockedStayWithOldLeader {
+            if is_blocked && env.fault.active() != Fault::BlockedStayWithOldLeader {
                 // A quiesced leader would not notice that it has lost its majority.
                 self.raft.contact_followers(env.now);
             }

@@ -60,13 +60,13 @@ impl Disk {
         self.first = self.first.min(index);
         self.last = self.last.max(index);
         self.blocks_messages |= is_members;
-        self.must_sync |= self.fault != Fault::EntryNotSynced;
+        self.must_sync |= self.fault.active() != Fault::EntryNotSynced;
     }
 
     pub(super) fn vote(&mut self, vote: Vote) {
         self.vote = Some(vote);
         self.blocks_messages = true;
-        self.must_sync |= self.fault != Fault::VoteNotSynced;
+        self.must_sync |= self.fault.active() != Fault::VoteNotSynced;
     }
 
     /// Queues a snapshot installation, which must be durable before any message is sent.

@@ -82,7 +82,7 @@ impl Group {
     pub(super) fn await_earlier_leases(&mut self) {
         // A leader that holds a lease is a voter, and loses it before it is removed.
         let is_sole_voter = self.log.members().has_majority(|id| *id == self.me);
-        if !is_sole_voter && self.options.fault != Fault::LeaseNotAwaited {
+        if !is_sole_voter && self.options.fault.active() != Fault::LeaseNotAwaited {
             let promises = &mut self.promises;
             promises.hold_until = promises.own_until.max(promises.reported_until);
         }
@@ -110,7 +110,7 @@ impl Group {
         let is_ready = self.leading.as_ref().is_some_and(|it| it.is_ready);
         let is_confirmed = self.log.members().has_majority(|id| *id == self.me)
             || self.remaining_lease_ms(now.max(self.now)) > self.options.lease_ms / 2
-            || self.options.fault == Fault::LocalReadWithoutLease;
+            || self.options.fault.active() == Fault::LocalReadWithoutLease;
         is_ready && is_confirmed && !self.has_lost_state && !self.has_ended
     }
 

@@ -164,7 +164,7 @@ impl Group {
         members.learners.retain(|id| sites.contains(&id.site));
         for site in sites {
             if !members.learners.iter().any(|id| id.site == site) {
-                let number = match self.options.fault {
+                let number = match self.options.fault.active() {
                     Fault::NumberReused => site.store.0,
                     _ => self.rng.draw().max(1),
                 };

@@ -143,7 +143,7 @@ impl Group {
     }
 
     fn complete_rounds(&mut self) {
-        let skips_barrier = self.options.fault == Fault::ReadWithoutBarrier;
+        let skips_barrier = self.options.fault.active() == Fault::ReadWithoutBarrier;
         while let Some(leading) = &mut self.leading {
             let is_confirmed = |round: &&Round| {
                 self.log.members().has_majority(|id| {

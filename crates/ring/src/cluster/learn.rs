@@ -115,7 +115,9 @@ impl Cluster {
             return false;
         }
         let seen = self.learner.boots.entry(incarnation).or_insert(number);
-        if !boot::is_outdated(number, *seen) || self.config.fault == Fault::DeadIdentityReused {
+        if !boot::is_outdated(number, *seen)
+            || self.config.fault.active() == Fault::DeadIdentityReused
+        {
             *seen = number;
             return true;
         }

@@ -33,7 +33,7 @@ impl Cluster {
         };
         let promise = self.stored.acceptor.promise(&ballot);
         assert_eq!(promise, Ok(()), "the round is above the one promised");
-        if self.config.fault != Fault::PromiseNotPersisted {
+        if self.config.fault.active() != Fault::PromiseNotPersisted {
             self.persist(effects);
         }
         self.proposer.attempt = Some(Attempt {
@@ -268,7 +268,7 @@ impl Cluster {
             return;
         };
         let is_decided = claimant::is_majority(&self.stored.ring, votes);
-        if !is_decided && self.config.fault != Fault::MajoritySkipped {
+        if !is_decided && self.config.fault.active() != Fault::MajoritySkipped {
             return;
         }
         let (before, ring, digest) = (self.stored.ring.clone(), ring.clone(), *digest);

@@ -306,7 +306,7 @@ impl Cluster {
     fn is_relevant(&self, ring: &Ring, report: &Report) -> bool {
         match report {
             Report::MoveReady { partition, to, .. }
-                if self.config.fault == Fault::ActOnOldReady =>
+                if self.config.fault.active() == Fault::ActOnOldReady =>
             {
                 ring.moves.get(partition).is_some_and(|m| m.to == *to)
             }

@@ -71,7 +71,7 @@ impl Cluster {
         }
         let body = match self.stored.acceptor.promise(&ballot) {
             Ok(()) => {
-                if self.config.fault != Fault::PromiseNotPersisted {
+                if self.config.fault.active() != Fault::PromiseNotPersisted {
                     self.persist(effects);
                 }
                 self.back_off(now, ballot.round);

@@ -160,7 +160,7 @@ impl Actor {
         }
         let counts = !matches!(self.phase, Phase::CatchingUp { .. })
             || role != Role::Owner
-            || cx.settings.fault == Fault::EmptiedCopyVotes;
+            || cx.settings.fault.active() == Fault::EmptiedCopyVotes;
         let decision = match command {
             Command::Custom(command) if replications => {
                 match self.call_with_reader(cx, (body, command), scope) {

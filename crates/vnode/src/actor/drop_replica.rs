@@ -81,7 +81,7 @@ impl Actor {
         let Phase::Draining { to } = &self.phase else {
             return self.drop_leftovers(cx, effects);
         };
-        if cx.settings.fault == Fault::DeleteSourceEarly {
+        if cx.settings.fault.active() == Fault::DeleteSourceEarly {
             return self.drop_replica(cx, effects);
         }
         if self.replica.in_flight() > 0 || self.leaving.dropping || !self.replica.is_counted() {
@@ -137,7 +137,7 @@ impl Actor {
         }
         self.leaving.dropping = true;
         self.leaving.begin_proof();
-        if cx.settings.fault != Fault::MergeIntoLeftover {
+        if cx.settings.fault.active() != Fault::MergeIntoLeftover {
             self.drop_entries(effects);
         }
         self.enter(cx, Phase::Absent, Continuation::Nothing, effects);
@@ -153,7 +153,7 @@ impl Actor {
     fn drop_leftovers(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         let is_busy = self.replica.in_flight() > 0 || self.leaving.dropping;
         let is_due = cx.now_ms >= self.leaving.since_ms + RETRY_DELAY_MS;
-        let is_kept = cx.settings.fault == Fault::MergeIntoLeftover;
+        let is_kept = cx.settings.fault.active() == Fault::MergeIntoLeftover;
         if self.is_left_over() && is_due && !is_busy && !is_kept {
             self.leaving.since_ms = cx.now_ms;
             self.drop_entries(effects);

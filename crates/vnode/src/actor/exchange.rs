@@ -306,7 +306,7 @@ impl Actor {
                 self.outgoing.forward_all(&writes, effects);
                 let changed = writes.len() as u32;
                 self.count_repairs(if mends { changed } else { 0 });
-                if cx.settings.fault == Fault::HintAckedBeforeSync {
+                if cx.settings.fault.active() == Fault::HintAckedBeforeSync {
                     effects.push(filled(to, id, changed, Answer::Stored));
                     return self.write(cx, writes, false, Continuation::Nothing, effects);
                 }

@@ -59,7 +59,7 @@ impl Actor {
 
     /// Returns whether a reply behind `gate` must keep waiting.
     fn is_gate_closed(&self, cx: &Cx<'_>, gate: Gate) -> bool {
-        if cx.settings.fault == Fault::AckBeforeForward {
+        if cx.settings.fault.active() == Fault::AckBeforeForward {
             return false;
         }
         match (&self.outgoing.out, &self.phase) {

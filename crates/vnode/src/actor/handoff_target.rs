@@ -154,7 +154,7 @@ impl Actor {
             self.incoming = Some(incoming(None));
             return effects.push(session_opened(self.id, from, session, Ok(None), false));
         }
-        let keeps = match cx.settings.fault {
+        let keeps = match cx.settings.fault.active() {
             Fault::MergeIntoLeftover => true,
             _ => resume && self.phase.is_left_by(&from, since),
         };

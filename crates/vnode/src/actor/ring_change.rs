@@ -103,7 +103,7 @@ impl Actor {
                 // It became an owner without a handoff, or again before its old replica was
                 // dropped. Any write may be missing.
                 self.leaving.begin_proof();
-                let phase = match cx.settings.fault {
+                let phase = match cx.settings.fault.active() {
                     Fault::ForcedOwnerVotes => Phase::Serving,
                     _ => cx.lossy(),
                 };
@@ -123,7 +123,7 @@ impl Actor {
             } => {
                 // The replica is complete only if its own handoff completed. Otherwise it was
                 // assigned by force, and other nodes may have acknowledged writes without it.
-                let is_whole = match cx.settings.fault {
+                let is_whole = match cx.settings.fault.active() {
                     Fault::ActOnOldReady if completed.is_some() => before.awaited == completed,
                     _ => *complete && completed == Some(*attempt),
                 };

@@ -102,7 +102,7 @@ impl Reaping {
         effects: &mut Vec<Effect>,
     ) -> Vec<Write> {
         let can_run = cx.has_entries
-            && (!replica.may_have_hints() || cx.settings.fault == Fault::ReapDespiteHints)
+            && (!replica.may_have_hints() || cx.settings.fault.active() == Fault::ReapDespiteHints)
             && cx.clock_fits
             && cx.view.owns(vnode_id.partition)
             && (self.is_in_progress() || has_old_tombstones(cx, replica));
@@ -124,7 +124,7 @@ impl Reaping {
         vnode_id: VnodeId,
         replica: &mut ReplicaStore,
     ) -> Option<u64> {
-        if cx.settings.fault == Fault::ReapByAgeAlone {
+        if cx.settings.fault.active() == Fault::ReapByAgeAlone {
             return Some(cx.wall_ms);
         }
         let ring = cx.view.id();
@@ -150,7 +150,7 @@ impl Reaping {
         }
         let proof = self.proof.as_mut()?;
         let mut others = cx.view.others_of(vnode_id).into_iter();
-        let ignores_down = cx.settings.fault == Fault::ReapDespiteHints;
+        let ignores_down = cx.settings.fault.active() == Fault::ReapDespiteHints;
         let is_ignored = |owner: &NodeName| ignores_down && !cx.view.is_up(owner);
         if !others.all(|owner| proof.compared.contains(&owner) || is_ignored(&owner)) {
             return None;

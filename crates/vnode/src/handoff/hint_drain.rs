@@ -51,7 +51,7 @@ impl InFlightHint {
             false => self.sent_to.contains(node) || self.absent.contains(node),
         };
         let targets = self.hint.targets(cx.view.id(), owners);
-        cx.settings.fault == Fault::HintToOldOwner || targets.iter().all(is_covered)
+        cx.settings.fault.active() == Fault::HintToOldOwner || targets.iter().all(is_covered)
     }
 }
 
@@ -164,7 +164,7 @@ impl HintDrain {
                 Some(entry) => Some(entry.clone()),
                 None => replica.get(cx.store, &data_key)?,
             };
-            let targets = match cx.settings.fault {
+            let targets = match cx.settings.fault.active() {
                 Fault::HintToOldOwner if !hint.head.missing.is_empty() => hint.head.missing.clone(),
                 _ => hint.targets(view.id(), &owners),
             };

@@ -166,7 +166,7 @@ impl HandoffOut {
         match kept {
             Some(kept) => {
                 self.progress.begin_behind(cx.now_ms, kept.into());
-                if cx.settings.fault != Fault::ResumeByCursorAlone {
+                if cx.settings.fault.active() != Fault::ResumeByCursorAlone {
                     let to = self.to.clone();
                     self.resumed = Some(Exchange::new(
                         self.vnode_id,

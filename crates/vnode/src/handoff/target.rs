@@ -104,7 +104,7 @@ impl HandoffIn {
     /// Returns whether [`Fault::ResumeByCursorAlone`] applies, which skips the comparison of totals
     /// for a resumed session.
     pub(crate) fn goes_by_cursor(&self, cx: &Cx<'_>) -> bool {
-        cx.settings.fault == Fault::ResumeByCursorAlone && self.kept.is_some()
+        cx.settings.fault.active() == Fault::ResumeByCursorAlone && self.kept.is_some()
     }
 
     /// Buffers a received message. [`HandoffIn::next`] returns buffered messages in order.

@@ -52,7 +52,7 @@ impl Host {
     /// Returns the local replicas that hold hints, or are neither plainly serving nor absent.
     pub(super) fn unsettled(&self) -> Vec<VnodeId> {
         let copies = self.active_replicas();
-        let ignores_hints = self.settings.fault == Fault::ReapDespiteHints;
+        let ignores_hints = self.settings.fault.active() == Fault::ReapDespiteHints;
         let is_unsettled = |actor: &Actor| {
             let is_plain =
                 matches!(actor.phase, Phase::Serving | Phase::Absent) && !actor.is_left_over();
@@ -89,7 +89,7 @@ impl Host {
         let unsettled = self.unsettled().into_iter().collect();
         let wall_ms = self.wall_ms();
         let mut gc_barrier = self.gc_barrier.lock();
-        let ignores_down = self.settings.fault == Fault::ReapDespiteHints;
+        let ignores_down = self.settings.fault.active() == Fault::ReapDespiteHints;
         gc_barrier.waits_for = self.blocker(&view, wall_ms).filter(|_| !ignores_down);
         if gc_barrier.waits_for.is_some() {
             gc_barrier.last = None;

@@ -140,7 +140,7 @@ impl Opening<'_> {
         actor.assignment.places = places;
         actor.reaping = Reaping::new(reaped);
         let floors = self.view.floors();
-        if !foreign && self.settings.fault != Fault::FloorNotAppliedAtOpening {
+        if !foreign && self.settings.fault.active() != Fault::FloorNotAppliedAtOpening {
             actor.open_under(floors);
         }
         // Another cluster's entries must all become hints, so they must all be readable.

@@ -14,7 +14,7 @@ impl Contents<'_> {
     /// Returns the part of an incoming entry that is above the watermark. `None` if it is entirely
     /// flushed and need not be merged.
     pub(crate) fn above(&self, cx: &Cx<'_>, key: &[u8], entry: Bytes) -> Option<Bytes> {
-        match cx.settings.fault {
+        match cx.settings.fault.active() {
             Fault::MergeIgnoresFloor => Some(entry),
             Fault::DriftCheckOnMerges
                 if self.vnode.nature(&entry).newest
@@ -45,7 +45,7 @@ impl Contents<'_> {
                     .get(cx.store, &key)
                     .map_err(|e| e.to_string())?,
             };
-            let merged = match cx.settings.fault {
+            let merged = match cx.settings.fault.active() {
                 Fault::OverwriteInsteadOfMerge if stored.as_ref() != Some(&entry) => {
                     Merged::Changed(entry)
                 }

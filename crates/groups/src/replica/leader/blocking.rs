@@ -107,7 +107,7 @@ impl Leader {
             replies.push(&Reply::NullArray, body.protocol);
         }
         let replies = replies.encode();
-        if cx.env.fault == Fault::EmptyWaitWithoutBarrier {
+        if cx.env.fault.active() == Fault::EmptyWaitWithoutBarrier {
             return request.reply(GroupReply::Done, replies, cx.env);
         }
         if UnloggedReplies::accepts(&request, request.expired_ms, cx) {

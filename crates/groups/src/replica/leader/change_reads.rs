@@ -164,7 +164,7 @@ impl ChangeReads {
                 false => reply(request, &Err(Error::Disabled), cx),
             };
         };
-        if cx.env.fault == Fault::TimeClosedInMemory {
+        if cx.env.fault.active() == Fault::TimeClosedInMemory {
             view.frontier = view.frontier.max(Position::at_ms(cx.change_time_ms()));
         }
         let output = match read.op {

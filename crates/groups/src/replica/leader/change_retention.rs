@@ -180,7 +180,7 @@ impl ChangeRetention {
         };
         self.acknowledged
             .retain(|name, _| retain.demand.consumers.contains_key(name));
-        let released = match cx.env.fault {
+        let released = match cx.env.fault.active() {
             Fault::UnacknowledgedTrimmed => Position::at_ms(cx.change_time_ms()),
             _ => trim::released(&retain.demand, cx.change_time_ms()),
         };

@@ -74,7 +74,7 @@ impl Leader {
             return;
         }
         let mut founders = Vec::new();
-        if is_new && cx.env.fault != Fault::FoundersAtApply {
+        if is_new && cx.env.fault.active() != Fault::FoundersAtApply {
             founders.extend(cx.raft.members().voters.iter().map(|id| ReplicaId {
                 number: replica_number(cx.evaluator.next_seed()),
                 site: id.site.clone(),

@@ -82,7 +82,7 @@ impl Leader {
         request: &LeaderRequest,
         cx: &RequestContext<'_, '_>,
     ) -> Option<(GroupReply, Bytes)> {
-        if !request.has_client_writes() || cx.env.fault == Fault::SessionForgotten {
+        if !request.has_client_writes() || cx.env.fault.active() == Fault::SessionForgotten {
             return None;
         }
         let unix_ms = cx.clock_offset().to_unix(cx.log_time_ms());

@@ -46,7 +46,7 @@ impl LeaderRequest {
     ) -> Option<LeaderRequest> {
         match sessions.look(&self.id) {
             DedupResult::Open => {}
-            _ if env.fault == Fault::SessionForgotten => {}
+            _ if env.fault.active() == Fault::SessionForgotten => {}
             DedupResult::Done(replies) => {
                 self.reply(GroupReply::Done, replies, env);
                 return None;

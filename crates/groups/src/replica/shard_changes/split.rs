@@ -46,7 +46,7 @@ impl ShardChanges {
         raft: &RaftNode,
         env: &mut ReplicaContext<'_>,
     ) {
-        if env.fault == Fault::FoundersAtApply {
+        if env.fault.active() == Fault::FoundersAtApply {
             let voters = raft.members().voters.iter();
             founders = voters
                 .map(|id| ReplicaId {
@@ -70,7 +70,7 @@ impl ShardChanges {
         let mut prefix_map = (*state.prefix_map).clone();
         let child_map = prefix_map.split_off(at, env.prefixes.allocate());
         state.prefix_map = Arc::new(prefix_map);
-        let sessions = match env.fault {
+        let sessions = match env.fault.active() {
             Fault::SessionNotSplit => Sessions::default(),
             _ => state.sessions.clone(),
         };
@@ -139,7 +139,7 @@ impl SplitChild {
         let record = to_msgpack(&ReplicaRecord { id, prefix });
         batch.put(layout::row(group, Row::Replica), record);
         batch.put(layout::row(group, Row::Base), to_msgpack(&base));
-        if fault == Fault::VoteOverwritten {
+        if fault.active() == Fault::VoteOverwritten {
             batch.ops.push(Op::Delete(layout::row(group, Row::Vote)));
         }
         state.write_all_metadata(&mut batch);
