@@ -15,6 +15,8 @@
 //!   strong keyspace
 //! - [`check`]: the invariants, one per file
 //! - [`coverage`]: the events that a long run must cover
+//! - [`exemptions`]: how often checks did not apply
+//! - [`sweep`]: many runs in parallel
 
 pub mod batching;
 mod changes;
@@ -23,11 +25,13 @@ pub mod collections;
 pub mod commands;
 pub mod coverage;
 pub mod disk;
+pub mod exemptions;
 pub mod history;
 pub mod links;
 pub mod node;
 pub mod options;
 pub mod strong;
+pub mod sweep;
 pub mod world;
 
 pub use options::{ConsensusOptions, CursorFault, FormatPlan, Options, StorageBug};
@@ -89,7 +93,7 @@ pub const CHANGE_FAULTS: [(rkv_raft::Fault, &str); 5] = [
     (rkv_raft::Fault::FenceIgnored, "34 switchover"),
 ];
 
-/// Faults that show in less than one run in fifty, which is too slow for the default tests.
+/// Faults that show in less than one run in fifty, which is too slow for the system tier.
 pub const RARE_FAULTS: [Fault; 7] = [
     Fault::VoteNotSynced,
     Fault::ReadWithoutBarrier,

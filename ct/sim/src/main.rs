@@ -1,35 +1,22 @@
 //! Runs the simulator on a range of seeds, or replays one seed.
 //!
-//!     cargo run -p rkv-sim -- 2000            seeds 0 to 1999
-//!     cargo run -p rkv-sim -- 2000 --from 500
-//!     cargo run -p rkv-sim -- --seed 17       runs one seed twice and compares the digests
-//!     cargo run -p rkv-sim -- --seed 17 --trace   also prints every step
-//!     cargo run -p rkv-sim -- 2000 --fault AckBeforeForward
-//!     cargo run -p rkv-sim -- 2000 --strong      strong keyspace in all runs; --eventual: in none
-//!     cargo run -p rkv-sim -- 2000 --shards      also splits and merges it in all runs
-//!     cargo run -p rkv-sim -- 2000 --resize      resizes the ring in all runs that allow it
-//!     cargo run -p rkv-sim -- 2000 --change-n    changes a keyspace's n in all runs
-//!     cargo run -p rkv-sim -- 2000 --coverage    adds a user-defined service and coverage calls
-//!     cargo run -p rkv-sim -- 2000 --outages     long outages instead of the usual faults
-//!     cargo run -p rkv-sim -- 200 --splits       long network partitions instead of them
-//!     cargo run -p rkv-sim -- 200 --clocks       wrong and stepped clocks instead of them
-//!     cargo run -p rkv-sim -- 2000 --storage     adds corruption and lost writes to all runs
-//!     cargo run -p rkv-sim -- 2000 --changes     watches, a mirror and switchovers
-//!     cargo run -p rkv-sim -- 200 --empty        seeds and an empty restart in all runs
-//!     cargo run -p rkv-sim -- 2000 --format-1    data format 1 in all runs
+//!     cargo run --profile system -p rkv-sim -- 2000       seeds 0 to 1999
+//!     cargo run -p rkv-sim -- --seed 17 --trace           one seed, twice, printing every step
 //!
-//! Exits with 1 if an invariant was violated (with `--fault`: if none was). With 2,000 seeds or
-//! more, also exits with 1 if a required event never occurred, or if less than a third of the
-//! acknowledged writes overlapped a fault.
+//! The README lists the other options.
+//!
+//! Exits with 1 if an invariant was violated (with `--fault`: if none was), or if a check was
+//! waived too often. With 2,000 seeds or more, also exits with 1 if a required event never
+//! occurred, or if less than a third of the acknowledged writes overlapped a fault.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
-use std::sync::mpsc;
-use std::thread;
 
 use rkv_ring::discovery;
 use rkv_sim::coverage::{self, ENOUGH_SEEDS};
-use rkv_sim::{CHANGE_FAULTS, OUTAGE_FAULTS, Options, Outcome, StorageBug, World, fault_named};
+use rkv_sim::exemptions::ExemptionCounts;
+use rkv_sim::sweep::in_parallel;
+use rkv_sim::{CHANGE_FAULTS, OUTAGE_FAULTS, Options, StorageBug, World, fault_named};
 use rkv_vnode::Fault;
 
 /// The values of [`Options::fault`], [`Options::group_fault`] and [`Options::storage_bug`].
@@ -39,9 +26,8 @@ const NO_FAULTS: Faults = (Fault::None, rkv_raft::Fault::None, None);
 
 /// The value of `--fault` that selects [`discovery::Fault::SilentSeedsIgnored`].
 const SILENT_SEEDS_IGNORED: &str = "SilentSeedsIgnored";
-
-/// How far one thread may be ahead of the others.
-const BUFFERED_OUTCOMES: usize = 64;
+/// The value of `--fault` that selects [`Options::reads_rely_on_purging`].
+const READS_RELY_ON_PURGING: &str = "ReadsRelyOnPurging";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -53,12 +39,17 @@ fn main() -> ExitCode {
         println!("usage: rkv-sim [SEEDS] [OPTIONS]; ct/sim/README.md describes the options");
         return ExitCode::SUCCESS;
     }
-    let ignores_seeds = args.iter().any(|arg| arg == SILENT_SEEDS_IGNORED);
-    let Some(faults) = faults(value("--fault").filter(|_| !ignores_seeds)) else {
+    let is_own_option =
+        |name: &String| name == SILENT_SEEDS_IGNORED || name == READS_RELY_ON_PURGING;
+    let Some(faults) = faults(value("--fault").filter(|name| !is_own_option(name))) else {
         eprintln!("unknown fault; the simulator's README lists them");
         return ExitCode::from(2);
     };
-    let has_fault = faults != NO_FAULTS || ignores_seeds;
+    let has_fault = value("--fault").is_some();
+    if has_fault && !cfg!(debug_assertions) {
+        eprintln!("cannot inject a bug without debug assertions; build with `--profile system`");
+        return ExitCode::from(2);
+    }
     if let Some(seed) = value("--seed").and_then(|seed| seed.parse().ok()) {
         return one(seed, faults, &args);
     }
@@ -68,7 +59,8 @@ fn main() -> ExitCode {
     if args.iter().any(|arg| arg == "--storage") {
         occurred.extend(coverage::STORAGE.map(|event| (event.to_owned(), 0)));
     }
-    let (mut steps, mut acknowledged, mut amid_fault, mut excused, mut broken) = (0, 0, 0, 0, 0);
+    let (mut steps, mut acknowledged, mut amid_fault, mut broken) = (0, 0, 0, 0);
+    let mut exemptions = ExemptionCounts::default();
     let may_show = |run: &Options| {
         run.may_show(run.fault)
             && (run.outages || run.changes || run.group_fault == rkv_raft::Fault::None)
@@ -78,7 +70,7 @@ fn main() -> ExitCode {
         steps += outcome.steps;
         acknowledged += outcome.acknowledged;
         amid_fault += outcome.amid_fault;
-        excused += u64::from(outcome.excused);
+        exemptions.record(&outcome.exemptions);
         for (what, count) in outcome.occurred {
             *occurred.entry(what).or_default() += count;
         }
@@ -92,7 +84,7 @@ fn main() -> ExitCode {
     }
     println!(
         "{count} seeds, {steps} steps, {acknowledged} acknowledged writes, {amid_fault} ({:.1} %) of them during a fault, \
-         {broken} violations; {excused} runs lost more disks at once than durability tolerates",
+         {broken} violations",
         100.0 * amid_fault as f64 / f64::max(acknowledged as f64, 1.0)
     );
     let told: Vec<String> = occurred
@@ -103,12 +95,20 @@ fn main() -> ExitCode {
     if has_fault {
         return ExitCode::from(u8::from(broken == 0));
     }
+    println!("{exemptions}");
+    // That scenario exists to exercise a waiver.
+    let is_limited = !args.iter().any(|arg| arg == "--paused-purging");
+    let waives_too_often = is_limited
+        && exemptions
+            .check()
+            .inspect_err(|why| println!("{why}"))
+            .is_err();
     let is_exempt = count < ENOUGH_SEEDS
         || args
             .iter()
             .any(|arg| arg == "--splits" || arg == "--changes");
     let is_enough = is_exempt || check_coverage(&occurred, amid_fault * 3 >= acknowledged);
-    ExitCode::from(u8::from(broken > 0 || !is_enough))
+    ExitCode::from(u8::from(broken > 0 || !is_enough || waives_too_often))
 }
 
 /// Returns whether a long run met its coverage requirements, and prints those that it missed.
@@ -125,27 +125,6 @@ fn check_coverage(occurred: &BTreeMap<String, u64>, is_third: bool) -> bool {
         println!("less than a third of the acknowledged writes overlapped a fault");
     }
     never.is_empty() && is_third
-}
-
-/// Runs the simulations on all cores and returns the outcomes in order. The threads stop when the
-/// iterator is dropped.
-fn in_parallel(runs: Vec<Options>) -> impl Iterator<Item = (u64, Outcome)> {
-    let threads = thread::available_parallelism().map_or(1, usize::from);
-    let spawn = |first: usize| {
-        let own: Vec<Options> = runs.iter().skip(first).step_by(threads).cloned().collect();
-        let (sender, receiver) = mpsc::sync_channel(BUFFERED_OUTCOMES);
-        thread::spawn(move || {
-            let mut outcomes = own.into_iter().map(|run| World::new(run).live());
-            outcomes.try_for_each(|outcome| sender.send(outcome).ok())
-        });
-        receiver
-    };
-    let receivers: Vec<_> = (0..threads).map(spawn).collect();
-    runs.into_iter().enumerate().map(move |(at, run)| {
-        let outcome = receivers[at % threads].recv();
-        let outcome = outcome.unwrap_or_else(|_| panic!("seed {} panicked", run.seed));
-        (run.seed, outcome)
-    })
 }
 
 /// Returns the faults that `--fault` selects, or `None` if the name is unknown.
@@ -177,6 +156,9 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     if has("--clocks") {
         options = options.with_clock_faults();
     }
+    if has("--paused-purging") || has(READS_RELY_ON_PURGING) {
+        options = options.with_paused_purging();
+    }
     if has("--splits") {
         options = options.with_splits();
     }
@@ -192,6 +174,7 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     if has("--changes") {
         options = options.with_changes();
     }
+    options.reads_rely_on_purging = has(READS_RELY_ON_PURGING);
     options.coverage_calls |= has("--coverage");
     options.shards |= has("--shards");
     options.strong |= has("--strong") || options.shards;

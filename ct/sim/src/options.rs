@@ -90,6 +90,11 @@ pub struct Options {
     /// clock while its peers are up and have correct ones. With the strong keyspace, nodes also
     /// boot with a wrong clock and then lead, and all clocks are stepped together.
     pub lone_clock: bool,
+    /// Whether the only fault is that all clocks start far behind. Correcting them pauses purging.
+    pub paused_purging: bool,
+    /// A deliberately injected bug: a read ignores an expiry time that passed long ago, assuming
+    /// that such values have been purged. It shows only while purging is paused.
+    pub reads_rely_on_purging: bool,
     /// Whether disks fill up, reject writes and stall for seconds.
     pub disks_fail: bool,
     /// Whether blocks are corrupted, WALs get holes, and failed syncs lose the unsynced writes.
@@ -303,6 +308,8 @@ impl Options {
             pauses: seed % 6 == 3,
             wrong_hours: seed % 5 < 2,
             lone_clock,
+            paused_purging: false,
+            reads_rely_on_purging: false,
             disks_fail: seed % 5 == 2,
             storage_faults: false,
             storage_bug: None,
@@ -392,6 +399,18 @@ impl Options {
             disks_fail: false,
             council: ConsensusOptions::CALM,
             ..self
+        }
+    }
+
+    /// Returns the same run with one forward step of all clocks in place of the usual faults.
+    pub fn with_paused_purging(self) -> Options {
+        Options {
+            paused_purging: true,
+            strong: false,
+            shards: false,
+            volatile: false,
+            flush_one_in: 0,
+            ..self.with_clock_faults()
         }
     }
 

@@ -27,6 +27,7 @@
 //! - `departures`: disconnects of blocked clients, and graceful shutdown
 //! - `service`: whether nodes serve requests when they can
 //! - `fault_overlap`, `coverage`: writes that overlap a fault; counts of transfers and crashes
+//! - `exemptions`: the checks that a run skipped
 //! - `discovery`: nodes that find each other through seeds; restarts on an empty disk
 //! - `mass_join`: many nodes that join concurrently
 
@@ -44,6 +45,7 @@ mod departures;
 mod deposed;
 mod discovery;
 mod disks;
+mod exemptions;
 mod fault_overlap;
 mod isolation;
 mod keyspaces;
@@ -91,6 +93,7 @@ use crate::collections::Collections;
 use crate::commands::Commands;
 use crate::coverage::written_amid;
 use crate::disk::SimDisk;
+use crate::exemptions::Exemption;
 use crate::history::History;
 use crate::links::Links;
 use crate::node::SimNode;
@@ -113,6 +116,8 @@ pub struct Outcome {
     pub epochs: u64,
     /// Whether more disks were lost at once than the durability guarantees tolerate.
     pub excused: bool,
+    /// The reasons for which checks were skipped or weakened.
+    pub exemptions: BTreeSet<Exemption>,
     /// The number of occurrences of each counted event.
     pub occurred: BTreeMap<String, u64>,
 }
@@ -337,9 +342,8 @@ pub struct World {
     asleep_ms: Option<u64>,
     /// The lowest and the highest offset that any wall clock has had.
     clock_offsets_ms: Option<(i64, i64)>,
-    /// Whether several clocks have been wrong at once. If they were a majority, their correction
-    /// pauses the purge of expired values.
-    may_pause_purging: bool,
+    /// Whether several clocks have been wrong independently at the same time.
+    had_several_wrong_clocks: bool,
     observer: Observer,
     operator: operator::Operator,
     upheaval: membership_faults::Stage,
@@ -411,7 +415,7 @@ impl World {
             full_stores: FullStores::default(),
             asleep_ms: None,
             clock_offsets_ms: None,
-            may_pause_purging: false,
+            had_several_wrong_clocks: false,
             observer: Observer::default(),
             operator: operator::Operator::default(),
             upheaval: membership_faults::Stage::default(),
@@ -484,6 +488,8 @@ impl World {
         world.push(500 + alone_ms, SimEvent::Operator);
         if world.options.outages {
             world.plan_outage(outages::FIRST_OUTAGE_MS);
+        } else if world.options.paused_purging {
+            world.set_all_clocks_behind();
         } else {
             world.loss_percent = world.rng.random_range(0..4);
             world.push(FAULTS_FROM_MS - 1_000, SimEvent::Nemesis);
@@ -544,6 +550,7 @@ impl World {
             violation = self.check_linearizability().err().or(violation);
             violation = self.check_change_log().err().or(violation);
         }
+        let exemptions = self.exemptions();
         let history = self.history.lock();
         Outcome {
             digest: self.trace.digest(),
@@ -553,6 +560,7 @@ impl World {
             amid_fault: history.amid_fault(),
             epochs: self.epochs,
             excused: self.observer.is_excused(),
+            exemptions,
             occurred: {
                 let mut occurred = self.occurred;
                 occurred.insert("reaped".to_owned(), self.observer.reaped());
@@ -581,6 +589,7 @@ impl World {
             if read && !last {
                 self.reading_back = None;
                 self.read_once = true;
+                self.resume_purging_on_one_node();
                 return Ok(false);
             }
             return Ok(read);
@@ -643,16 +652,13 @@ impl World {
         let gone = self
             .observer
             .let_go(&self.nodes, &self.history.lock(), now_ms);
-        if gone.is_err() && self.may_pause_purging {
-            // The replicas differ in their expired values for up to an hour, so the run ends here.
-            return Ok(true);
-        }
         if !gone? {
             return Ok(false);
         }
         match self.observer.settled_again(&self.nodes) {
             Ok(()) => {
                 self.read_back();
+                self.read_collections_back();
                 Ok(false)
             }
             Err(why) => self.not_yet(why),

@@ -2,8 +2,8 @@
 //! overwritten or deleted, alone or with its key, before the read began. It misses an acknowledged
 //! field only if some operation may have removed it. So no part of a hash survives a DEL.
 //!
-//! If a fallback voted, quorums need not intersect. The check then only rejects values that were
-//! never written.
+//! If a fallback voted, quorums need not intersect. Such a write is treated like one with an
+//! unknown outcome: reads may miss it, and it may take effect late.
 
 use std::collections::BTreeMap;
 
@@ -57,16 +57,12 @@ fn judge(
             return Err(format!("{look:?} sees {written:?}, which began later"));
         }
     }
-    let has_fallback = of_key().any(|it| it.fate == CollectionOutcome::Done { fallback: true });
-    if excused || has_fallback {
+    if excused {
         return Ok(());
     }
     for (field, number) in saw {
         let written = &all.changes[*number as usize];
-        let last_ms = match written.fate {
-            CollectionOutcome::Unknown => written.began_ms + OPEN_MS,
-            _ => written.ended_ms,
-        };
+        let last_ms = latest_effect_ms(written);
         let replaces = |it: &&Change| {
             let is_done = it.fate == CollectionOutcome::Done { fallback: false }
                 && it.ended_ms < look.began_ms;
@@ -83,7 +79,7 @@ fn judge(
             return Err(format!("{look:?} sees {written:?} despite {flush:?}"));
         }
     }
-    let done = of_key().filter(|it| matches!(it.fate, CollectionOutcome::Done { .. }));
+    let done = of_key().filter(|it| it.fate == CollectionOutcome::Done { fallback: false });
     for set in done.filter(|it| it.ended_ms < look.began_ms) {
         let CollectionOp::Set(field) = set.deed else {
             continue;
@@ -94,12 +90,8 @@ fn judge(
         // Find a delete that may have taken effect after the HSET began.
         let takes = |it: &&Change| {
             let may = it.fate != CollectionOutcome::Nothing && it.began_ms <= ended_ms;
-            let open_ms = match it.fate {
-                CollectionOutcome::Unknown => it.began_ms + OPEN_MS,
-                _ => it.ended_ms,
-            };
             let is_killer = !matches!(it.deed, CollectionOp::Set(_)) && touches(it.deed, field);
-            may && is_killer && open_ms >= set.began_ms
+            may && is_killer && latest_effect_ms(it) >= set.began_ms
         };
         let flushed = |flush: &&FlushRecord| {
             let open_ms = flush.acknowledged.map_or(u64::MAX, |(at, _)| at);
@@ -110,6 +102,16 @@ fn judge(
         }
     }
     Ok(())
+}
+
+/// Returns the latest time at which a write may take effect.
+fn latest_effect_ms(write: &Change) -> u64 {
+    match write.fate {
+        CollectionOutcome::Unknown | CollectionOutcome::Done { fallback: true } => {
+            write.began_ms + OPEN_MS
+        }
+        _ => write.ended_ms,
+    }
 }
 
 /// Returns whether an operation affects `field`.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rkv_messages::message::ReplicaState;
+use rkv_quorum::Version;
 use rkv_ring::{NodeName, Status};
 use rkv_storage::{Space, StoreKey};
 
@@ -13,6 +14,14 @@ use crate::node::SimNode;
 
 /// Fails with the reason unless the cluster has converged.
 pub fn settled(nodes: &[SimNode]) -> Result<(), String> {
+    settled_except(nodes, |_, _| false)
+}
+
+/// Like [`settled`], but an owner may lack the entries for which `may_lack` holds.
+pub(super) fn settled_except(
+    nodes: &[SimNode],
+    may_lack: impl Fn(&Bytes, &Version) -> bool,
+) -> Result<(), String> {
     let mut ring = None;
     // All other nodes may have left.
     let alone = nodes.iter().filter(|node| !node.left).count() == 1;
@@ -67,27 +76,29 @@ pub fn settled(nodes: &[SimNode]) -> Result<(), String> {
     let Some(ring) = ring else {
         return Ok(());
     };
-    let digests = |node| -> BTreeMap<Bytes, u64> {
-        let versions = versions(node).into_iter();
-        versions.map(|(key, it)| (key, it.digest())).collect()
-    };
     let there = nodes.iter().filter(|node| !node.left);
-    let all: Vec<(&NodeName, BTreeMap<Bytes, u64>)> =
-        there.map(|node| (&node.name, digests(node))).collect();
+    let all: Vec<(&NodeName, BTreeMap<Bytes, Version>)> =
+        there.map(|node| (&node.name, versions(node))).collect();
     for partition in ring.partitions.partitions() {
         let (start, end) = StoreKey::range(Space::Data, 1, ring.partitions.slots(partition));
-        let mut first = None;
-        for (node, held) in &all {
-            let held = || held.range(start.clone()..end.clone());
-            if !ring.owns(node, partition) {
-                if held().next().is_some() {
-                    return Err(format!("{node} keeps partition {partition}"));
-                }
-                continue;
+        for (node, entries) in &all {
+            let mut entries = entries.range(start.clone()..end.clone());
+            if !ring.owns(node, partition) && entries.next().is_some() {
+                return Err(format!("{node} keeps partition {partition}"));
             }
-            let (name, other) = first.get_or_insert_with(|| (*node, held()));
-            if !other.clone().eq(held()) {
-                return Err(format!("{node} and {name} differ in partition {partition}"));
+            for (owner, of_owner) in all
+                .iter()
+                .filter(|(name, _)| name != node && ring.owns(name, partition))
+            {
+                let agrees = |(key, version): (&Bytes, &Version)| match of_owner.get(key) {
+                    Some(other) => other.digest() == version.digest(),
+                    None => may_lack(key, version),
+                };
+                if !entries.clone().all(agrees) {
+                    return Err(format!(
+                        "{node} and {owner} differ in partition {partition}"
+                    ));
+                }
             }
         }
     }

@@ -106,6 +106,12 @@ impl Counts {
         Some(values)
     }
 
+    /// Returns whether a final read is checked only against bounds, because of a delete or a flush.
+    pub(crate) fn has_inexact_read(&self, flushes: &[FlushRecord]) -> bool {
+        let mut reads = self.read.iter();
+        reads.any(|(key, ..)| !flushes.is_empty() || self.exact_values(*key).is_none())
+    }
+
     /// Checks the final reads. Lost increments are allowed if `excused` is set, because the run
     /// lost more disks than the guarantees tolerate.
     pub fn judge(&self, flushes: &[FlushRecord], excused: bool) -> Result<(), String> {

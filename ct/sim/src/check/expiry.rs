@@ -1,16 +1,23 @@
 //! Invariant 9, for expiry: an EXPIRE never undoes a SET; a value expires only at a time that a
 //! client set; of two expiry updates the later one wins; and an expired value never returns,
 //! however its space is freed.
+//!
+//! A step of a majority's clocks may pause purging, which waives only the deadline for it. A key
+//! may reappear when such a step is undone, but only until its true expiry time. The second final
+//! read follows the last of those times, so it exempts no key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use rkv_quorum::Version;
 use rkv_quorum::clock::Timestamp;
 use rkv_quorum::object::Kind;
-use rkv_ring::{Epoch, Slot};
+use rkv_ring::{ReplicaSet, Slot};
 
 use crate::check::no_lost_writes::store_key;
+use crate::check::reaped::is_deleted_with_collection;
 use crate::check::versions;
+use crate::exemptions::Exemption;
 use crate::history::{Expire, GetRecord, History, Put, PutRecord};
 use crate::node::{SimNode, WALL_START_MS};
 
@@ -28,13 +35,54 @@ pub struct ExpiryCheck {
     expires_seen: BTreeSet<usize>,
     open_expire: usize,
     /// The number of anti-entropy exchanges that had found differences by convergence, and the
-    /// epoch at that time.
-    repairs: Option<(u64, Epoch)>,
+    /// replica sets at that time.
+    repairs: Option<(u64, Vec<ReplicaSet>)>,
     /// The keys that had no live value at convergence.
     dead: BTreeSet<String>,
+    purging: Purging,
+    /// Whether the second final read could not attribute repairs to purging.
+    has_allowed_repairs: bool,
+}
+
+/// Whether the deadline for purging applies.
+#[derive(Default, PartialEq)]
+enum Purging {
+    #[default]
+    Required,
+    MayPause,
+    /// It may pause, and an expired value has outlasted the deadline.
+    Paused,
 }
 
 impl ExpiryCheck {
+    /// Waives the deadline for purging.
+    pub(super) fn allow_paused_purging(&mut self) {
+        self.purging = Purging::MayPause;
+    }
+
+    /// Returns each waiver of this check, and whether it has applied.
+    pub(super) fn waivers(&self) -> [(Exemption, bool); 2] {
+        [
+            (Exemption::PurgingPaused, self.purging == Purging::Paused),
+            (Exemption::RepairsAllowed, self.has_allowed_repairs),
+        ]
+    }
+
+    /// Returns whether a replica may still store an entry that its peers have reaped: purging is
+    /// paused, and the entry is deleted or expired. Call only after the last expiry time.
+    pub(super) fn may_outlast_peers(
+        &self,
+        nodes: &[SimNode],
+        key: &Bytes,
+        version: &Version,
+    ) -> bool {
+        let has_value = version.kind() == Some(Kind::Value) || version.collection().is_some();
+        self.purging == Purging::Paused
+            && (!has_value
+                || version.ends_ms().is_some()
+                || is_deleted_with_collection(nodes, key, version))
+    }
+
     /// Checks the requests that have completed since the last call.
     pub fn step(
         &mut self,
@@ -95,9 +143,9 @@ impl ExpiryCheck {
     }
 
     /// Returns whether all expiry times have passed at every node and no replica still stores an
-    /// expired value. Fails if that takes too long.
+    /// expired value. Fails if that takes too long, or returns `true` then if purging may pause.
     pub fn let_go(
-        &self,
+        &mut self,
         nodes: &[SimNode],
         history: &History,
         now_ms: u64,
@@ -117,7 +165,9 @@ impl ExpiryCheck {
                 if ended && lies && wall_ms < passed_ms + DROPPED_WITHIN_MS {
                     return Ok(false);
                 }
-                if ended && lies {
+                if ended && lies && self.purging != Purging::Required {
+                    self.purging = Purging::Paused;
+                } else if ended && lies {
                     return Err(format!(
                         "{owner} still stores the expired value of {key}: {held:?}"
                     ));
@@ -130,7 +180,7 @@ impl ExpiryCheck {
     /// Checks the second final read: no dead or expired key is returned, and dropping expired
     /// values has caused no repair.
     pub fn second_read(
-        &self,
+        &mut self,
         nodes: &[SimNode],
         history: &History,
         from: usize,
@@ -146,14 +196,18 @@ impl ExpiryCheck {
                 ));
             }
         }
-        match self.repairs {
-            Some((before, epoch)) => match repairs(nodes) {
-                (now, at) if at == epoch && now > before => Err(format!(
-                    "dropping expired values caused repairs: {before} exchanges, then {now}"
-                )),
-                _ => Ok(()),
-            },
-            None => Ok(()),
+        let (now, rows) = repairs(nodes);
+        let may_resend = self.purging == Purging::Paused && has_unpurged_element(nodes);
+        let before = self
+            .repairs
+            .take()
+            .filter(|(_, then)| *then == rows && !may_resend);
+        self.has_allowed_repairs = before.is_none();
+        match before {
+            Some((before, _)) if now > before => Err(format!(
+                "dropping expired values caused repairs: {before} exchanges, then {now}"
+            )),
+            _ => Ok(()),
         }
     }
 }
@@ -327,9 +381,20 @@ fn has_future_marker(nodes: &[SimNode]) -> bool {
     })
 }
 
-fn repairs(nodes: &[SimNode]) -> (u64, Epoch) {
+/// Returns whether a replica still stores an element of a deleted collection. Anti-entropy sends it
+/// to the peers that have reaped it, where it stays invisible.
+fn has_unpurged_element(nodes: &[SimNode]) -> bool {
+    let mut entries = nodes.iter().filter(|node| !node.left).flat_map(versions);
+    entries.any(|(key, version)| {
+        version.kind() == Some(Kind::Value) && is_deleted_with_collection(nodes, &key, &version)
+    })
+}
+
+fn repairs(nodes: &[SimNode]) -> (u64, Vec<ReplicaSet>) {
     let running = || nodes.iter().filter_map(|node| node.running.as_ref());
-    let epochs = running().map(|r| r.engine.view().ring().epoch);
+    let rows = running()
+        .next()
+        .map(|r| r.engine.view().ring().rows.clone());
     let repairs = running().map(|r| r.engine.host().repairs()).sum();
-    (repairs, epochs.max().unwrap_or_default())
+    (repairs, rows.unwrap_or_default())
 }

@@ -50,6 +50,7 @@ use rkv_ring::cluster::{GossipState, Stored};
 use rkv_ring::{NodeName, Ring};
 
 use crate::disk::Crash;
+use crate::exemptions::Exemption;
 use crate::history::History;
 use crate::node::SimNode;
 
@@ -292,6 +293,22 @@ impl Observer {
         self.held.is_excused()
     }
 
+    /// Records a step of several clocks. If they are a majority, the step or its correction pauses
+    /// the purging of expired values for up to an hour.
+    pub(crate) fn allow_paused_purging(&mut self) {
+        self.deadlines.allow_paused_purging();
+    }
+
+    /// Returns each exemption of these checks, and whether it has applied.
+    pub(crate) fn exemptions(&self) -> impl Iterator<Item = (Exemption, bool)> {
+        let of_losses = [
+            (Exemption::QuorumLost, self.is_excused()),
+            (Exemption::GroupLost, self.has_lost_group),
+            (Exemption::SoleCopyLost, self.held.excuses_any_key()),
+        ];
+        of_losses.into_iter().chain(self.deadlines.waivers())
+    }
+
     /// Returns the number of reaped tombstones.
     pub fn reaped(&self) -> u64 {
         self.reaped.count()
@@ -426,7 +443,7 @@ impl Observer {
     /// Returns whether all expiry times have passed and the expired values are dropped. Fails if
     /// that takes too long.
     pub fn let_go(
-        &self,
+        &mut self,
         nodes: &[SimNode],
         history: &History,
         now_ms: u64,
@@ -440,7 +457,9 @@ impl Observer {
 
     /// Fails unless the cluster has converged again. A member may have left in the meantime.
     pub fn settled_again(&self, nodes: &[SimNode]) -> Result<(), String> {
-        converges::settled(nodes)
+        converges::settled_except(nodes, |key, version| {
+            self.deadlines.may_outlast_peers(nodes, key, version)
+        })
     }
 
     fn keep(&mut self, invariant: &str, broken: Option<String>) {

@@ -16,7 +16,7 @@ use rkv_vnode::replica_store::hint::Hint;
 use crate::check::flushed::Flushed;
 use crate::check::is_eventual;
 use crate::check::reaped::Reaped;
-use crate::disk::Crash;
+use crate::disk::{Crash, SimDisk};
 use crate::history::History;
 use crate::node::SimNode;
 
@@ -121,6 +121,11 @@ impl NoLostWrites {
     /// Returns whether the only node that ever had `key` lost it.
     pub fn excuses(&self, key: &str) -> bool {
         self.excused_keys.contains(key)
+    }
+
+    /// Returns whether [`NoLostWrites::excuses`] holds for some key.
+    pub(super) fn excuses_any_key(&self) -> bool {
+        !self.excused_keys.is_empty()
     }
 
     /// Returns the newest acknowledged version of each key whose loss is not excused.
@@ -249,6 +254,14 @@ fn is_quorum_alone(node: &SimNode) -> bool {
     let stored = node.ring_file.lock();
     let mut rows = stored.iter().flat_map(|stored| &stored.ring.rows);
     rows.any(|row| row.iter().filter(|owner| **owner == node.name).count() > row.len() / 2)
+}
+
+/// Returns whether `disk` still has all hints and entries of quorum keyspaces that it had `before`.
+pub(crate) fn has_kept_quorum_data(disk: &SimDisk, before: &BTreeMap<Bytes, Bytes>) -> bool {
+    let is_quorum_data =
+        |key: &[u8]| is_eventual(key) || StoreKey::space_of(key) == Some(Space::Hint);
+    let mut entries = before.iter().filter(|(key, _)| is_quorum_data(key));
+    entries.all(|(key, entry)| disk.entry(key).as_ref() == Some(entry))
 }
 
 /// Fails unless every owner has the newest acknowledged version of every key. Called after

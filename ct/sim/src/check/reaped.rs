@@ -133,7 +133,7 @@ impl Reaped {
 
 /// Returns whether the collection's metadata on some disk marks an element as deleted. Such an
 /// element is never returned again, even without its own tombstone.
-fn is_deleted_with_collection(nodes: &[SimNode], key: &Bytes, part: &Version) -> bool {
+pub(super) fn is_deleted_with_collection(nodes: &[SimNode], key: &Bytes, part: &Version) -> bool {
     let Some((whole, ..)) = StoreKey::split_part(key) else {
         return false;
     };

@@ -17,6 +17,7 @@ pub struct ReplicaChanges {
     newest: BTreeMap<u32, Timestamp>,
     /// The number of times that all writes were excused.
     losses: u64,
+    has_excused_write: bool,
     /// The replica sets of the ring that was last adopted anywhere.
     rows: Vec<ReplicaSet>,
     violation: Option<String>,
@@ -43,7 +44,13 @@ impl ReplicaChanges {
     /// Excuses all writes so far, for example because one disk may have lost their only copy.
     pub fn excuse_writes(&mut self) {
         self.losses += 1;
+        self.has_excused_write |= !self.newest.is_empty();
         self.newest.clear();
+    }
+
+    /// Returns whether an acknowledged write has been excused.
+    pub(crate) fn has_excused_write(&self) -> bool {
+        self.has_excused_write
     }
 
     /// Records a ring that a node uses, and excuses all writes if its replica sets are different.

@@ -45,12 +45,7 @@ impl Votes {
     }
 
     /// Fails if a get succeeded with too few valid votes, as when a fallback's "not found" counts.
-    /// Runs with a flush are not checked, because the outcome of a get omits a fallback's flushed
-    /// entry.
     pub fn step(&mut self, history: &History) -> Result<(), String> {
-        if !history.flushes.is_empty() {
-            return Ok(());
-        }
         if std::mem::replace(&mut self.gets_ended, history.gets_ended) == history.gets_ended {
             return Ok(());
         }

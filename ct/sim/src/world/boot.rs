@@ -20,6 +20,7 @@ use rkv_vnode::service::ping::Ping;
 use rkv_vnode::{BootKind, Fault, Host, Service, Settings};
 
 use super::{SimEvent, TICK_MS, World};
+use crate::check::no_lost_writes::has_kept_quorum_data;
 use crate::coverage::death_before;
 use crate::disk::Crash;
 use crate::node::{
@@ -361,11 +362,17 @@ impl World {
         if disk.is_untold() {
             self.count("crashed before reporting a batch");
         }
+        let entries_before = disk.entries();
         let rng = &mut self.rng;
         disk.crash(how, |n| rng.random_range(0..=n));
         self.nodes[node].crashed(how);
         self.note_space(node);
         self.disturb();
+        // A power cut that lost nothing excuses nothing.
+        let how = match how {
+            Crash::PowerCut if has_kept_quorum_data(&disk, &entries_before) => Crash::Kill,
+            how => how,
+        };
         if how != Crash::Kill {
             self.replica_changes.lock().excuse_writes();
         }

@@ -22,6 +22,8 @@ pub(super) const AFTERWARDS_MS: u64 = 3_000;
 /// they are set.
 const EXPIRY_RANGE_MS: u64 = 4_000;
 const PASSED_MS: u64 = 100;
+/// The time after its expiry at which `reads_rely_on_purging` assumes that a value is purged.
+const ASSUMED_PURGED_MS: u64 = 30_000;
 
 impl World {
     /// Sends one random request to a random node: a get, a put or delete (one writer per key at a
@@ -169,20 +171,29 @@ impl World {
         let running = self.nodes[node].running.as_ref();
         let judge = running.map(|running| Arc::downgrade(&running.engine));
         let keyspace = keyspace_of(key);
+        let floor = running.map(|running| running.engine.view().floors().of(keyspace));
+        let relies_on_purging = self.options.reads_rely_on_purging;
         let done = Box::new(move |result: Result<_, KvError>| {
             let at = clock.load(Ordering::Relaxed);
             if trace {
                 println!("{at:>7} get {number} ends {result:?}");
             }
             let judge = judge.as_ref().and_then(Weak::upgrade);
-            let is_dropped = judge
-                .as_ref()
-                .is_some_and(|it| it.view().floors().is_dropped(keyspace));
+            let was_flushed = judge.as_ref().is_some_and(|judge| {
+                let view = judge.view();
+                view.floors().is_dropped(keyspace) || Some(view.floors().of(keyspace)) != floor
+            });
             let wall_ms = judge.map_or(WALL_START_MS + at, |judge| judge.wall_ms());
-            let saw = ReadObject::of(&result, wall_ms);
+            let mut saw = ReadObject::of(&result, wall_ms);
+            let expiry_ms = saw.as_ref().and_then(|saw| saw.version.ends_ms());
+            if relies_on_purging
+                && expiry_ms.is_some_and(|ms| ms + ASSUMED_PURGED_MS < WALL_START_MS + at)
+            {
+                saw = ReadObject::of(&result, 0);
+            }
             let got = match GetResult::of(result) {
-                // The outcome for a dropped keyspace omits the votes.
-                GetResult::TooFew(_) if is_dropped => GetResult::Failed,
+                // The outcome omits a flushed tombstone with which a fallback voted.
+                GetResult::TooFew(_) if was_flushed => GetResult::VotesOmitted,
                 got => got,
             };
             history.lock().get_ends(number, at, got, saw);

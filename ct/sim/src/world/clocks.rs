@@ -63,7 +63,7 @@ impl World {
             3 if self.options.strong && self.all_run() => {
                 // Every replica sees this step, so it excuses no early expiry.
                 self.count("all clocks stepped");
-                self.may_pause_purging = true;
+                self.observer.allow_paused_purging();
                 let offset_ms = self.rng.random_range(PLAINLY_WRONG_MS..HOUR_MS);
                 let offset_ms = offset_ms * [-1, 1][self.rng.random_range(0..2)];
                 all.for_each(|node| self.store_clock(node, offset_ms));
@@ -71,6 +71,23 @@ impl World {
                 self.elect_later(node, after);
             }
             _ => self.set_clock(node, HOUR_MS),
+        }
+    }
+
+    /// Sets all clocks back before the nodes boot, so that healing is a forward step.
+    pub(super) fn set_all_clocks_behind(&mut self) {
+        self.observer.allow_paused_purging();
+        for node in 0..self.nodes.len() {
+            self.store_clock(node, -HOUR_MS);
+        }
+    }
+
+    /// In half of the runs with paused purging, restarts a node. It forgets the step and purges
+    /// alone, so that the replicas differ.
+    pub(super) fn resume_purging_on_one_node(&mut self) {
+        if self.options.paused_purging && self.options.seed % 2 == 1 {
+            self.crash(0, Crash::Kill);
+            self.push(DOWN_FOR_MS.start, SimEvent::Start { node: 0 });
         }
     }
 
@@ -128,10 +145,19 @@ impl World {
             // A single wrong clock only pulls the hybrid time of its peers.
             [] | [_] => self.note_clock(MAX_DRIFT_MS as i64 + self.max_correct_ms()),
             _ => {
-                self.may_pause_purging = true;
+                // The pause is as long as the step, so a small one ends before the deadline.
+                if wrong.iter().any(|ms| ms.abs() > JUMP_MS) {
+                    self.observer.allow_paused_purging();
+                }
+                self.had_several_wrong_clocks = true;
                 wrong.into_iter().for_each(|ms| self.note_clock(ms));
             }
         }
+    }
+
+    /// Returns whether the check of TTLs tolerates the skew between several wrong clocks.
+    pub(super) fn tolerates_wrong_clocks(&self) -> bool {
+        self.had_several_wrong_clocks && !self.commands.all.is_empty()
     }
 
     /// Returns the maximum offset of a correct clock in this run.

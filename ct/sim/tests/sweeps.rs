@@ -1,0 +1,311 @@
+//! Verifies that hundreds of runs satisfy the invariants, and that the checks catch every injected
+//! bug. Needs an optimised build:
+//!
+//!     cargo test --profile system -p rkv-sim --test sweeps
+
+use std::collections::BTreeSet;
+
+use rkv_raft::Fault as GroupFault;
+use rkv_sim::exemptions::Exemption;
+use rkv_sim::sweep::assert_invariants_hold;
+use rkv_sim::{
+    CHANGE_FAULTS, CursorFault, FAULTS, OUTAGE_FAULTS, Options, Outcome, RARE_FAULTS,
+    STRONG_FAULTS, StorageBug, World,
+};
+use rkv_vnode::Fault;
+
+/// Enough seeds to cover every kind of run. The `rkv-sim` binary runs more.
+const SEEDS: u64 = 300;
+/// The number of seeds within which each known fault must be caught.
+const CAUGHT_WITHIN: u64 = 2_000;
+
+fn live(seed: u64) -> Outcome {
+    World::new(Options::of_seed(seed)).live()
+}
+
+#[test]
+fn all_kinds_of_runs_satisfy_the_invariants() {
+    assert_invariants_hold((0..SEEDS).map(Options::of_seed));
+}
+
+#[test]
+fn runs_with_paused_purging_satisfy_the_invariants() {
+    for seed in 0..8 {
+        let outcome = World::new(Options::of_seed(seed).with_paused_purging()).live();
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        assert!(
+            outcome.exemptions.contains(&Exemption::PurgingPaused),
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn expired_value_that_is_read_while_purging_is_paused_is_caught() {
+    for seed in 0..2 {
+        let run = Options {
+            reads_rely_on_purging: true,
+            ..Options::of_seed(seed).with_paused_purging()
+        };
+        let outcome = World::new(run).live();
+        // The run got past the deadline for purging, so the second final read caught the bug.
+        assert!(outcome.exemptions.contains(&Exemption::PurgingPaused));
+        let why = outcome.violation.expect("the bug goes unnoticed");
+        println!("ReadsRelyOnPurging: {:?}", (seed, &why));
+        assert!(
+            why.contains("is read again") || why.contains("has been expired"),
+            "{why}"
+        );
+    }
+}
+
+#[test]
+fn both_sides_of_a_partition_stay_writable() {
+    let mut occurred = BTreeSet::new();
+    for seed in 1..3 {
+        let outcome = World::new(Options::of_seed(seed).with_splits()).live();
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        occurred.extend(outcome.occurred.into_keys());
+    }
+    for owners in 0..=3 {
+        let event = format!("required request with {owners} owners");
+        assert!(occurred.contains(&event), "never occurred: {event}");
+    }
+}
+
+#[test]
+fn runs_with_storage_faults_satisfy_the_invariants() {
+    assert_invariants_hold((0..12).map(|seed| Options::of_seed(seed).with_storage_faults()));
+}
+
+#[test]
+fn every_known_bug_of_storage_faults_is_caught() {
+    for bug in StorageBug::ALL {
+        // The seed that showed the bug last is tried first.
+        let last_seen = match bug {
+            StorageBug::CorruptionReadAsMissing => 0,
+            StorageBug::SoleCopyDiscarded => 0,
+            StorageBug::FailedSyncIgnored => 100,
+        };
+        let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
+        let runs = seeds.map(|seed| Options::of_seed(seed).with_storage_faults());
+        let caught = runs.filter(|run| run.strong).find_map(|run| {
+            let (seed, storage_bug) = (run.seed, Some(bug));
+            let outcome = World::new(Options { storage_bug, ..run }).live();
+            Some((seed, outcome.violation?))
+        });
+        println!("{bug:?}: {caught:?}");
+        assert!(caught.is_some(), "{bug:?} goes unnoticed");
+    }
+}
+
+#[test]
+fn runs_with_a_change_log_satisfy_the_invariants() {
+    assert_invariants_hold(
+        (0..6).map(|seed| Options::of_seed(seed).with_storage_faults().with_changes()),
+    );
+}
+
+#[test]
+fn every_known_fault_of_the_change_log_is_caught() {
+    // The seed that showed the fault last is tried first.
+    for ((group_fault, check), last_seen) in CHANGE_FAULTS.into_iter().zip([0, 2, 0, 0, 1]) {
+        let caught = std::iter::once(last_seen).chain(0..SEEDS).find(|seed| {
+            let run = Options {
+                group_fault,
+                ..Options::of_seed(*seed).with_changes()
+            };
+            World::new(run)
+                .live()
+                .violation
+                .is_some_and(|it| it.starts_with(check))
+        });
+        println!("{group_fault:?}: {caught:?}");
+        assert!(caught.is_some(), "{group_fault:?} goes unnoticed");
+    }
+}
+
+#[test]
+fn runs_with_an_empty_restart_satisfy_the_invariants() {
+    assert_invariants_hold((0..8).map(|seed| Options::of_seed(seed).with_empty_restart()));
+}
+
+#[test]
+fn node_that_ignores_silent_seeds_is_caught() {
+    let caught = (0..20).find_map(|seed| {
+        let run = Options {
+            discovery_fault: rkv_ring::discovery::Fault::SilentSeedsIgnored,
+            ..Options::of_seed(seed).with_empty_restart()
+        };
+        World::new(run).live().violation
+    });
+    let is_second_cluster = |why: &String| why.contains("serves as a second cluster");
+    assert!(caught.as_ref().is_some_and(is_second_cluster), "{caught:?}");
+}
+
+/// Verifies that a seed fully determines a run, so that failures can be reproduced.
+#[test]
+fn simulation_is_deterministic() {
+    for seed in 0..6 {
+        assert_eq!(live(seed), live(seed), "seed {seed}");
+    }
+}
+
+/// Returns the seed that last exposed a fault. It is tried first, because the search is slow.
+fn last_seen(fault: Fault) -> u64 {
+    match fault {
+        Fault::OverwriteInsteadOfMerge => 2,
+        Fault::AckBeforeForward => 2,
+        Fault::DeleteSourceEarly => 13,
+        Fault::HintToOldOwner => 7,
+        Fault::ExpireRewritesValue => 24,
+        Fault::FloorNotAppliedAtOpening => 8,
+        Fault::MajoritySkipped => 2,
+        Fault::HintAckedBeforeSync => 23,
+        Fault::ReapByAgeAlone => 3,
+        Fault::FallbackAbsenceVotes => 6,
+        Fault::MergeIntoLeftover => 4,
+        Fault::DeadIdentityReused => 23,
+        Fault::ReapDespiteHints => 52,
+        Fault::UntriedTakenForDead => 7,
+        Fault::OwnClockAlone => 40,
+        Fault::ReadyByGossip => 26,
+        Fault::FirstClockTrusted => 16,
+        Fault::PartsOutliveDelete => 40,
+        Fault::NewReplicasCountAtOnce => 18,
+        Fault::NumberReused => 3,
+        Fault::EntryNotSynced => 253,
+        Fault::NoStones => 12,
+        _ => 0,
+    }
+}
+
+/// Returns a seed that exposes `fault`, with the violation.
+fn caught(fault: Fault) -> Option<(u64, String)> {
+    let seeds = std::iter::once(last_seen(fault)).chain(0..CAUGHT_WITHIN);
+    let seeds = seeds.map(Options::of_seed).map(Options::in_format_1);
+    let runs = seeds.filter(|run| run.may_show(fault));
+    let mut violations = runs.filter_map(|run| {
+        let seed = run.seed;
+        let violation = World::new(Options { fault, ..run }).live().violation?;
+        Some((seed, violation))
+    });
+    violations.next()
+}
+
+fn assert_caught(faults: impl IntoIterator<Item = Fault>) {
+    for fault in faults {
+        let caught = caught(fault);
+        println!("{fault:?}: {caught:?}");
+        assert!(caught.is_some(), "{fault:?} goes unnoticed");
+    }
+}
+
+/// Verifies that the checks can fail, so that a passing run is meaningful.
+#[test]
+fn every_known_fault_is_caught() {
+    assert_caught(FAULTS);
+}
+
+/// A separate test, so that it runs on another core.
+#[test]
+fn every_known_fault_of_strong_groups_is_caught() {
+    assert_caught(STRONG_FAULTS);
+}
+
+#[test]
+fn every_known_fault_of_outages_is_caught() {
+    for group_fault in OUTAGE_FAULTS {
+        // The seed that showed the fault last is tried first.
+        let (last_seen, check) = match group_fault {
+            GroupFault::LocalReadWithoutLease => (70, "14 linear"),
+            GroupFault::EmptyWaitWithoutBarrier => (158, "14 linear"),
+            GroupFault::BlockedStayWithOldLeader => (81, "23 unblocked"),
+            GroupFault::PopWithoutClaim => (26, "26 departed"),
+            GroupFault::FullStoreBlocksGroup => (37, "22 available"),
+            _ => (26, "22 available"),
+        };
+        let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
+        let runs = seeds.map(Options::of_seed).filter(|run| run.outages);
+        let runs = runs.map(Options::in_format_1);
+        let mut violations = runs.filter_map(|run| {
+            let seed = run.seed;
+            let violation = World::new(Options { group_fault, ..run })
+                .live()
+                .violation?;
+            violation.starts_with(check).then_some((seed, violation))
+        });
+        let caught = violations.next();
+        println!("{group_fault:?}: {caught:?}");
+        assert!(caught.is_some(), "{group_fault:?} goes unnoticed");
+    }
+}
+
+/// Returns a run with coverage calls and resizes, and without the slow strong keyspace.
+fn with_coverage(seed: u64) -> Options {
+    Options {
+        coverage_calls: true,
+        strong: false,
+        shards: false,
+        ..Options::of_seed(seed).resizing()
+    }
+}
+
+#[test]
+fn coverage_calls_return_each_key_once_during_handoffs_and_resizes() {
+    let runs = [1, 2, 3, 6].map(|seed| (seed, World::new(with_coverage(seed)).live()));
+    for (seed, run) in &runs {
+        assert_eq!(run.violation, None, "seed {seed}");
+    }
+    for event in ["spanned a handoff", "spanned a resize"] {
+        let event = format!("coverage call {event}");
+        let has_occurred = |run: &Outcome| !run.excused && run.occurred.contains_key(&event);
+        assert!(runs.iter().any(|(_, run)| has_occurred(run)), "no {event}");
+    }
+}
+
+#[test]
+fn broken_coverage_cursors_are_caught() {
+    for (fault, symptom) in [
+        (CursorFault::ByPartition, "misses"),
+        (CursorFault::SlotOnly, "twice"),
+    ] {
+        let mut violations = (0..SEEDS).filter_map(|seed| {
+            let run = Options {
+                cursor_fault: Some(fault),
+                ..with_coverage(seed)
+            };
+            Some((seed, World::new(run).live().violation?))
+        });
+        let caught = violations.next();
+        println!("{fault:?}: {caught:?}");
+        let is_symptom = |why: &str| why.starts_with("25 coverage") && why.contains(symptom);
+        assert!(caught.is_some_and(|(_, why)| is_symptom(&why)), "{fault:?}");
+    }
+}
+
+#[test]
+#[ignore = "minutes of one core"]
+fn every_rare_fault_is_caught() {
+    assert_caught(RARE_FAULTS);
+}
+
+/// The time within which a mass join must converge, in virtual milliseconds.
+const SETTLED_WITHIN_MS: u64 = 60_000;
+
+/// Verifies that a plan with many joining nodes is executed concurrently and converges.
+#[test]
+fn thirty_nodes_join_concurrently() {
+    let world = World::new(Options::crowd(1, 30, 64));
+    let settled = world.join_at_once(SETTLED_WITHIN_MS);
+    assert!(settled.is_ok(), "{settled:?}");
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn hundred_nodes_join_concurrently() {
+    let world = World::new(Options::crowd(1, 100, 64));
+    let settled = world.join_at_once(SETTLED_WITHIN_MS);
+    println!("settled after {settled:?} simulated milliseconds");
+    assert!(settled.is_ok(), "{settled:?}");
+}
