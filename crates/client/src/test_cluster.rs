@@ -13,9 +13,10 @@ use std::time::Duration;
 
 use rkv_messages::message::ReplicaState;
 use rkv_redis::{FrontEnd, RedisConfig};
-use rkv_ring::cluster::{AdminReply, AdminRequest};
-use rkv_ring::{AdminError, KeyspaceChange, NodeName, Status, keyspace};
+use rkv_ring::cluster::AdminRequest;
+use rkv_ring::{KeyspaceChange, NodeName, Status, keyspace};
 use rkv_server::membership::convergence::is_replacing_a_voter;
+use rkv_server::membership::retry_while_unreachable;
 use rkv_server::{FaultSwitches, Node, Services, Settings, seen_by_groups};
 use rkv_storage::BackendKind;
 use tempfile::TempDir;
@@ -429,16 +430,17 @@ impl TestCluster {
         let Some(running) = &self.nodes[i].running else {
             return Err(TestClusterError(format!("node {i} is not running")));
         };
-        let (sender, receiver) = oneshot::channel::<std::result::Result<AdminReply, AdminError>>();
-        let done = Box::new(move |result| drop(sender.send(result)));
-        running.node.node_core().admin(request, done);
-        match tokio::time::timeout(TIMEOUT, receiver).await {
-            Ok(Ok(Ok(_))) => Ok(()),
-            Ok(Ok(Err(rejection))) => Err(TestClusterError(rejection.message())),
-            Ok(Err(_)) | Err(_) => {
-                Err(TestClusterError("no reply to the admin request".to_owned()))
+        let attempt = || async {
+            let (sender, receiver) = oneshot::channel();
+            let done = Box::new(move |result| drop(sender.send(result)));
+            running.node.node_core().admin(request.clone(), done);
+            match tokio::time::timeout(TIMEOUT, receiver).await {
+                Ok(Ok(reply)) => Ok(reply),
+                Ok(Err(_)) | Err(_) => Err(error("no reply to the admin request")),
             }
-        }
+        };
+        let reply = retry_while_unreachable(attempt).await?;
+        reply.map(drop).map_err(|it| TestClusterError(it.message()))
     }
 }
 

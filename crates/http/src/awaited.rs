@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use rkv_kv::{Done, NodeCore};
 use rkv_ring::cluster::{AdminReply, AdminRequest};
-use rkv_ring::{AdminError, Epoch, Plan};
+use rkv_ring::{Epoch, Plan};
+use rkv_server::membership::retry_while_unreachable;
 use tokio::sync::oneshot;
 
 use super::error::ApiError;
@@ -52,16 +53,18 @@ fn unexpected_reply() -> ApiError {
     )
 }
 
-/// Sends a request to the ring state machine and waits for its reply.
+/// Sends a request to the ring state machine, and again while a node that it needs is unreachable.
 async fn admin(node_core: &NodeCore, request: AdminRequest) -> Result<AdminReply, ApiError> {
-    let changes = request != AdminRequest::Plan;
-    let reply =
-        await_callback::<Result<AdminReply, AdminError>>(|done| node_core.admin(request, done));
-    match tokio::time::timeout(ADMIN_TIMEOUT, reply).await {
-        Ok(reply) => Ok(reply??),
-        Err(_) => Err(ApiError::timeout(
-            "the ring driver did not reply; see this node's log for the cause",
-            changes,
-        )),
-    }
+    let attempt = || async {
+        let reply = await_callback(|done| node_core.admin(request.clone(), done));
+        tokio::time::timeout(ADMIN_TIMEOUT, reply)
+            .await
+            .map_err(|_| {
+                ApiError::timeout(
+                    "the ring driver did not reply; see this node's log for the cause",
+                    request != AdminRequest::Plan,
+                )
+            })?
+    };
+    Ok(retry_while_unreachable(attempt).await??)
 }

@@ -7,7 +7,9 @@
 //! - `confirmation`: confirms that the cluster still recognises this node.
 //! - `reachability`: diagnoses wrong addresses and blocked UDP.
 //! - [`convergence`]: decides whether the cluster has settled.
+//! - `admin_retry`: repeats an operator's request while a node does not answer.
 
+mod admin_retry;
 pub(crate) mod clone_detection;
 pub(crate) mod confirmation;
 pub mod convergence;
@@ -19,6 +21,9 @@ pub(crate) mod seeds;
 use std::time::Duration;
 
 use rkv_kv::NodeCore;
+
+#[doc(hidden)]
+pub use admin_retry::retry_while_unreachable;
 
 /// Maximum wait for the reachable members to adopt a ring.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);

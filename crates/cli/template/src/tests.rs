@@ -17,24 +17,23 @@ async fn start_cluster(dir: &Path) -> TestResult<Vec<NodeHandle>> {
             .set("ring.partitions", 8);
         let node = crate::program().start(config).await?;
         if let Some(first) = nodes.first() {
-            retry(async || node.join(first.peer_address()).await).await?;
+            node.join(first.peer_address()).await?;
         }
         nodes.push(node);
     }
     let plan = nodes[0].plan().await?.ok_or("no join is staged")?;
-    retry(async || nodes[0].commit(&plan).await).await?;
+    nodes[0].commit(&plan).await?;
     for node in &nodes {
         node.wait_settled(TIMEOUT).await?;
     }
     Ok(nodes)
 }
 
-/// Repeats a request that fails, as it may during an election or while a node is slow. Only for
-/// requests that are safe to repeat, unlike a transfer.
-async fn retry<T, E>(request: impl AsyncFn() -> Result<T, E>) -> Result<T, E> {
+/// Repeats a read that fails, as it may during an election.
+async fn retry<T>(read: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, ClientError> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let result = request().await;
+        let result = read().await;
         if result.is_ok() || Instant::now() > deadline {
             return result;
         }

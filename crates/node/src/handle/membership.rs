@@ -7,6 +7,7 @@ use rkv_kv::NodeCore;
 use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::{NodeName, Plan};
 use rkv_server::membership::convergence::{obstacles, pending_joins};
+use rkv_server::membership::retry_while_unreachable;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -23,6 +24,9 @@ const REPORT_TIMEOUT_MS: u64 = 1_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Membership changes are staged first, and take effect together when their plan is committed.
+///
+/// A change waits about 10 s for a member or a joining node that does not answer, and then fails
+/// with [`NotReachable`](crate::AdminError::NotReachable).
 ///
 /// ```no_run
 /// # use rkv_node::prelude::*;
@@ -140,13 +144,17 @@ impl NodeHandle {
     }
 
     async fn admin(&self, request: AdminRequest) -> Result<AdminReply, NodeError> {
-        let (sender, reply) = oneshot::channel();
-        let done = Box::new(move |reply| drop(sender.send(reply)));
-        self.node_core()?.admin(request, done);
-        match timeout(ADMIN_TIMEOUT, reply).await {
-            Ok(Ok(reply)) => reply.map_err(NodeError::Rejected),
-            Ok(Err(_)) | Err(_) => Err(NodeError::NoReply),
-        }
+        let attempt = || async {
+            let (sender, reply) = oneshot::channel();
+            let done = Box::new(move |reply| drop(sender.send(reply)));
+            self.node_core()?.admin(request.clone(), done);
+            match timeout(ADMIN_TIMEOUT, reply).await {
+                Ok(Ok(reply)) => Ok(reply),
+                Ok(Err(_)) | Err(_) => Err(NodeError::NoReply),
+            }
+        };
+        let reply = retry_while_unreachable(attempt).await?;
+        reply.map_err(NodeError::Rejected)
     }
 
     fn node_core(&self) -> Result<Arc<NodeCore>, NodeError> {

@@ -47,6 +47,24 @@ async fn start_when_unlocked(config: Config) -> NodeHandle {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn join_waits_until_its_contact_is_reachable() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes = Vec::new();
+    for name in ["a", "b", "c"] {
+        nodes.push(start_when_unlocked(config(name, dir.path())).await);
+    }
+    let [a, b, c] = &nodes[..] else { panic!() };
+    // Until its own join is committed, b rejects that of c with `not_reachable`.
+    b.join(a.peer_address()).await.unwrap();
+    let plan = a.plan().await.unwrap().unwrap();
+    let mut join = std::pin::pin!(c.join(b.peer_address()));
+    let early = tokio::time::timeout(Duration::from_millis(300), &mut join).await;
+    assert!(early.is_err(), "{early:?}");
+    a.commit(&plan).await.unwrap();
+    join.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_join_serve_report_changes_and_leave() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = Vec::new();
