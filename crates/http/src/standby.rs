@@ -43,11 +43,11 @@ type Accepted = Result<Json<Value>, ApiError>;
 /// `GET /v1/standby`
 pub(crate) async fn status(State(http): State<Arc<Http>>) -> Result<Json<StandbyStatus>, ApiError> {
     let mut status = standby(&http)?.status().await.map_err(convert)?;
-    match status.role {
-        Role::Standby => add_activity(&mut status, &ClusterReport::take(&http).await?),
-        // The caller may next write through any node.
-        Role::Primary | Role::Deposed => await_ring_adoption(&http.node_core).await,
-        Role::Changing => {}
+    if status.role.awaits_adoption() {
+        await_ring_adoption(&http.node_core).await;
+    }
+    if status.role == Role::Standby {
+        add_activity(&mut status, &ClusterReport::take(&http).await?);
     }
     Ok(Json(status))
 }

@@ -330,6 +330,9 @@ impl Environment for NodeEnv {
 
     fn adopted(&self, ring: &Arc<Ring>) {
         self.record_ring_addresses(ring);
+        if let Some(strong) = self.strong() {
+            strong.adopt(ring);
+        }
         if let Some(gossip) = self.gossip() {
             gossip.ring_is(&self.me, ring);
         }

@@ -5,6 +5,7 @@
 //! - `gateway`: [`RaftGateway`], the one entry for requests.
 //! - `admission`: validates the requests of Rust and HTTP clients.
 //! - [`request_metrics`]: classifies commands and their results.
+//! - `view_feed`: decides when the groups receive a new ring.
 //! - `environment`: performs the effects of the groups.
 //! - `alarms`: raises alarms about the groups.
 //! - [`consumer_health`]: the errors and progress of the consumers of change logs.
@@ -26,6 +27,7 @@ pub(crate) mod local_roles;
 pub mod redis_masters;
 pub mod request_metrics;
 pub(crate) mod shard_placement;
+pub(crate) mod view_feed;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -40,7 +42,7 @@ use rkv_kv::NodeCore;
 use rkv_messages::clock::ClockReading;
 use rkv_messages::groups::{GroupMessage, GroupReport};
 use rkv_raft::{GroupId, Options};
-use rkv_ring::NodeName;
+use rkv_ring::{NodeName, Ring};
 use rkv_storage::Store;
 use rkv_storage::stall_factor;
 use rkv_types::{EventClasses, KeyEvent};
@@ -52,6 +54,7 @@ use crate::raft::consumer_health::ConsumerHealth;
 use crate::raft::environment::GroupsEnvironment;
 use crate::raft::gateway::run_inline;
 use crate::raft::redis_masters::RedisMasters;
+use crate::raft::view_feed::ViewFeed;
 use crate::services::led;
 use crate::settings::memory_budget::MemoryBudget;
 
@@ -68,9 +71,9 @@ pub struct Strong {
     driver: Arc<Driver>,
     gateway: RaftGateway,
     machines: Machines,
-    /// The last view that was passed to the groups.
-    seen: Mutex<Option<Arc<rkv_vnode::View>>>,
-    /// The last clock reading that was passed to them.
+    /// Locked until the driver has its output, so that views arrive in order.
+    view_feed: Mutex<ViewFeed>,
+    /// The last clock reading that was passed to the groups.
     clock: Mutex<Option<ClockReading>>,
     alarms_updated_at: AtomicU64,
     listener: OnceLock<Listener>,
@@ -141,7 +144,7 @@ impl Strong {
             gateway: RaftGateway::new(driver.clone(), clock),
             driver,
             machines,
-            seen: Mutex::new(None),
+            view_feed: Mutex::default(),
             clock: Mutex::new(None),
             alarms_updated_at: AtomicU64::new(0),
             listener: OnceLock::new(),
@@ -183,11 +186,18 @@ impl Strong {
     /// Passes a changed view to the groups, which apply it before any later request.
     pub(crate) fn pass_view(&self, node_core: &NodeCore) {
         // Read the view under the lock, so that two callers cannot deliver views out of order.
-        let mut seen = self.seen.lock();
-        let view = node_core.view();
-        if seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &view)) {
-            self.driver.sees(seen_by_groups(&view));
-            *seen = Some(view);
+        let mut feed = self.view_feed.lock();
+        if let Some(view) = feed.refresh(node_core.view()) {
+            self.driver.sees(view);
+        }
+    }
+
+    /// Passes `ring` to the groups if it changes the cluster's role. Call it before the node routes
+    /// by that ring or announces it.
+    pub(crate) fn adopt(&self, ring: &Arc<Ring>) {
+        let mut feed = self.view_feed.lock();
+        if let Some(view) = feed.adopt(ring) {
+            self.driver.sees(view);
         }
     }
 

@@ -46,7 +46,6 @@ pub(crate) fn spawn_ring_driver(
         let mut has_namesake = false;
         let mut conflict = ring_driver.machine().conflict();
         let mut served_cluster = ring_driver.machine().ring().cluster;
-        let mut was_read_only = ring_driver.machine().ring().is_read_only();
         let mut layout = LayoutUpgrade::default();
         while let Ok(event) = inbox.recv() {
             let Some(node_core) = node_core.upgrade() else {
@@ -65,11 +64,7 @@ pub(crate) fn spawn_ring_driver(
             if cluster != served_cluster && node_core.view().id().cluster != cluster {
                 continue;
             }
-            let has_joined = std::mem::replace(&mut served_cluster, cluster) != cluster;
-            // A change of the cluster's role cannot wait for the next tick either.
-            let is_read_only = node_core.view().ring().is_read_only();
-            let has_new_role = std::mem::replace(&mut was_read_only, is_read_only) != is_read_only;
-            if (has_joined || has_new_role)
+            if std::mem::replace(&mut served_cluster, cluster) != cluster
                 && let Some(strong) = strong.upgrade()
             {
                 strong.refresh(&node_core);

@@ -72,7 +72,7 @@ impl LocalSite {
         first == Some(view.me())
     }
 
-    /// Returns the current state. This node's shards enforce its role on all later requests.
+    /// Returns the current state. This node's groups know its keyspaces on all later requests.
     pub(super) fn snapshot(&self) -> Result<Snapshot, Error> {
         let ring = self.node_core.view().ring().clone();
         self.strong.pass_view(&self.node_core);
@@ -211,9 +211,9 @@ mod tests {
             let before = site.snapshot().unwrap();
             let next = before.state.enter(phase, None, wall_ms());
             site.store(&before, &next, Vec::new()).await.unwrap();
-            assert_eq!(site.snapshot().unwrap().state.phase, next.phase);
             let reply = write(&site).await;
             assert!(reply.contains(expected), "{}: {reply}", next.phase.name());
+            assert_eq!(site.snapshot().unwrap().state.phase, next.phase);
         }
         node.kill().await.unwrap();
     }

@@ -27,6 +27,15 @@ pub enum Role {
     Changing,
 }
 
+impl Role {
+    /// Returns whether the reachable members must have adopted the ring before this role is
+    /// reported, because the caller may next write through any of them.
+    #[doc(hidden)]
+    pub fn awaits_adoption(self) -> bool {
+        self != Role::Changing
+    }
+}
+
 /// The result of `rkv standby status`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct StandbyStatus {
@@ -64,7 +73,7 @@ pub struct MirrorStatus {
     pub error: Option<String>,
 }
 
-fn role<F>(phase: &Phase<F>) -> Role {
+pub(super) fn role<F>(phase: &Phase<F>) -> Role {
     match phase {
         Phase::Primary => Role::Primary,
         Phase::Following => Role::Standby,

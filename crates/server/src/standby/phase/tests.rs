@@ -1,5 +1,7 @@
 //! Runs two sites whose coordinators crash, time out and act on stale states.
 
+mod roles;
+
 use rkv_testkit::Rng;
 
 use super::*;
