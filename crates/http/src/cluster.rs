@@ -17,6 +17,8 @@ pub(crate) mod repair;
 pub(crate) mod ring;
 pub(crate) mod scrub;
 pub(crate) mod settled;
+#[cfg(test)]
+mod stop_simulation;
 pub(crate) mod transfers;
 pub(crate) mod upgrade;
 

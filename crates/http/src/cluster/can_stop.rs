@@ -69,13 +69,23 @@ pub(crate) fn document(cluster_report: &ClusterReport, node: NodeName) -> CanSto
             others.concat()
         )
     });
+    let reason = reason.or(lacking).or_else(|| outdated_ring(cluster_report));
     CanStop {
-        can_stop: partitions.is_empty() && keyspaces.is_empty(),
+        can_stop: reason.is_none(),
         node,
         partitions,
         keyspaces,
-        reason: reason.or(lacking),
+        reason,
     }
+}
+
+/// Returns a reason to refuse if a member has a newer ring, which may list further shards.
+fn outdated_ring(cluster_report: &ClusterReport) -> Option<String> {
+    let (me, local) = (cluster_report.view.me(), cluster_report.view.id());
+    cluster_report.reports.iter().find_map(|(node, report)| {
+        let is_newer = report.ring?.supersedes(&local);
+        is_newer.then(|| format!("{node} has a newer ring than {me}: try again"))
+    })
 }
 
 /// Returns whether the replica on `owner` can contribute to a quorum.
@@ -145,6 +155,14 @@ mod tests {
             json!({"can_stop": false, "node": "node2", "partitions": [3], "reason": reason})
         );
         assert_eq!(lost(&catching_up, "node3"), 0);
+    }
+
+    #[test]
+    fn node_with_an_outdated_ring_permits_no_stop() {
+        let outdated = with_report(healthy_report(cluster(3), &[]), "node3", |report| {
+            report.ring.as_mut().unwrap().epoch.0 += 1;
+        });
+        assert!(!document(&outdated, "node2".into()).can_stop);
     }
 
     #[test]

@@ -126,9 +126,11 @@ impl ShardStatus<'_> {
     }
 
     /// Returns whether the replica on `node` has stopped, or cannot be relied on to have the data.
+    /// A node without a report may have crashed before the leader could notice.
     fn is_impaired(&self, node: &NodeName) -> bool {
         let mut alarms = self.cluster_report.alarms_of(node);
-        self.stopped.contains(node)
+        !self.cluster_report.reports.contains_key(node)
+            || self.stopped.contains(node)
             || self.rebuilding.contains(node)
             || alarms.any(|it| it.cause == AlarmKind::DataCorrupt)
     }
@@ -140,9 +142,11 @@ impl ShardStatus<'_> {
         leader.is_none_or(|(_, _, led)| {
             // The leader of an idle group does not notice that a follower has stopped.
             let healthy = || led.voters.iter().filter(|it| !self.is_impaired(it));
-            let is_last_of_majority = healthy().count() < led.voters.len()
-                && healthy().any(|voter| voter == node)
-                && healthy().count() <= led.voters.len() / 2 + 1;
+            // An impaired replica may still be part of the majority, unless it has stopped.
+            let may_vote = led.voters.contains(node) && !self.stopped.contains(node);
+            let is_last_of_majority = may_vote
+                && healthy().count() < led.voters.len()
+                && healthy().filter(|it| *it != node).count() <= led.voters.len() / 2;
             let min_majority = self.keyspace.policy.raft.min_majority.unwrap_or(0);
             let others = healthy().filter(|it| *it != node && self.is_up(it));
             let is_required = led.voters.contains(node) && (others.count() as u64) < min_majority;
@@ -427,6 +431,26 @@ mod tests {
             let next = json(&can_stop::document(&cluster_report, "node1".into()));
             assert_eq!(next["can_stop"], counts, "{stage}");
         }
+    }
+
+    #[test]
+    fn voter_without_a_report_does_not_count_although_the_leader_still_counts_it() {
+        let all = ["node1", "node2", "node3"];
+        let led = LeaderReport {
+            voters: nodes(&all),
+            is_placed: true,
+            ..LeaderReport::default()
+        };
+        let mut cluster_report = used(&[], Some(led));
+        cluster_report.reports.remove(&NodeName::from("node3"));
+        let shard = cluster_report.strong().next().unwrap();
+        let needed = all.map(|node| shard.needs(&node.into()));
+        assert_eq!(needed, [true, true, false]);
+
+        // If node1 has restarted empty, the leader has a majority only with node3.
+        let cluster_report = with_report(cluster_report, "node1", |it| it.groups.clear());
+        let shard = cluster_report.strong().next().unwrap();
+        assert!(shard.needs(&"node3".into()));
     }
 
     #[test]

@@ -1,0 +1,109 @@
+//! Checks that a shard survives every stop that `cluster can-stop` or `cluster wait` permits.
+//!
+//! An operator polls one of the two documents, and kills a node at the first positive answer. A
+//! seed chooses what precedes the poll: a node crashes, or restarts with or without its store, or
+//! the shard moves to other members.
+//!
+//! The documents, the Raft groups and their reports are the production code. The oracle reads no
+//! report: the remaining nodes must commit a write. Quorum replicas are not simulated; those of a
+//! running node always serve.
+
+mod world;
+
+use rkv_testkit::{by_tier, seeds};
+
+use self::world::World;
+use super::{can_stop, settled};
+use crate::report::ClusterReport;
+use crate::report::fixture::json;
+
+const ROUNDS: usize = 4;
+/// Time within which a cluster whose nodes all run must permit a stop.
+const RECOVERY_TIMEOUT_MS: u64 = 60_000;
+
+/// Returns whether the operator may stop the node with this index.
+type Decision = fn(&ClusterReport, usize) -> bool;
+
+/// Polls random nodes. Returns whether one has permitted the stop within `timeout_ms`.
+fn await_permission(world: &mut World, decide: Decision, node: usize, timeout_ms: u64) -> bool {
+    let started_ms = world.now_ms;
+    while world.now_ms < started_ms + timeout_ms {
+        let contact = world.pick_running();
+        if decide(&world.report(contact), node) {
+            return true;
+        }
+        let pause_ms = 1 + world.rng.below(40 + (world.now_ms - started_ms) / 4);
+        world.run_for(pause_ms);
+    }
+    false
+}
+
+/// Injects a fault or starts a change, and returns its description.
+fn disturb(world: &mut World) -> String {
+    let node = world.pick_running();
+    let name = world::name(node);
+    match world.rng.below(6) {
+        0 => {
+            world.kill(node);
+            format!("{name} crashed")
+        }
+        1 => {
+            world.choose_members();
+            "a move began".to_owned()
+        }
+        choice => {
+            let keeps_store = choice == 2;
+            world.kill(node);
+            let downtime_ms = *world.rng.pick(&[0, 0, 100, 1_500]);
+            world.run_for(downtime_ms);
+            world.start(node, keeps_store);
+            let store = if keeps_store { "its" } else { "an empty" };
+            format!("{name} restarted with {store} store")
+        }
+    }
+}
+
+fn run(seed: u64, decide: Decision) {
+    let mut world = World::new(seed);
+    for _ in 0..ROUNDS {
+        assert!(world.recover(), "seed {seed}: the shard does not recover");
+        // An idle group quiesces, and its leader then expects no replies.
+        let idle_ms = *world.rng.pick(&[0, 300, 4_000]);
+        world.run_for(idle_ms);
+        let cause = disturb(&mut world);
+        let node = world.pick_running();
+        let name = world::name(node);
+        if !await_permission(&mut world, decide, node, 1_500) {
+            world.start_all();
+            assert!(
+                await_permission(&mut world, decide, node, RECOVERY_TIMEOUT_MS),
+                "seed {seed}: {name} may never stop after {cause}"
+            );
+        }
+        world.kill(node);
+        assert!(
+            world.commits_a_write(),
+            "seed {seed}: {name} was allowed to stop after {cause}, and the shard lost its majority"
+        );
+    }
+}
+
+#[test]
+fn shard_keeps_its_majority_after_can_stop() {
+    for seed in seeds(0, by_tier(10, 120)) {
+        run(seed, |report, node| {
+            json(&can_stop::document(report, world::name(node)))["can_stop"] == true
+        });
+    }
+}
+
+#[test]
+fn shard_keeps_its_majority_after_wait() {
+    for seed in seeds(0, by_tier(10, 120)) {
+        // A cluster also settles without its unreachable members, which the status lists.
+        run(seed, |report, _| {
+            let status = json(&settled::document(report));
+            status["settled"] == true && status["unreachable"][0].is_null()
+        });
+    }
+}
