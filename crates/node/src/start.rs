@@ -13,6 +13,7 @@ use rkv_kv::NodeLimits;
 use rkv_quorum::policy::Defaults;
 use rkv_ring::{Addresses, NodeName, PartitionCount};
 use rkv_server::access::users::Users;
+use rkv_server::shutdown::Phase;
 use rkv_server::{FaultSwitches, Services, Settings, process};
 use rkv_wire::local::LocalListener;
 use tokio::runtime::Handle;
@@ -21,13 +22,10 @@ use crate::error::NodeError;
 use crate::listeners::{Embedding, Listeners, Serving};
 use crate::{Node, tls};
 
-/// Maximum wait for in-flight requests during shutdown.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
+/// Maximum wait for the threads of a killed node.
+const KILL_TIMEOUT: Duration = Duration::from_secs(6);
 /// Maximum wait for client connections to close when the node cannot shut down gracefully.
 const ABORT_TIMEOUT: Duration = Duration::from_millis(200);
-/// Maximum wait of a leaving node for the ring epoch that removes it. Until that epoch the other
-/// members may need its vote.
-const REMOVAL_EPOCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Everything that is needed to start a node, and to restart it within the process.
 pub(crate) struct Launch {
@@ -137,29 +135,26 @@ impl Running {
     /// serving for `drain_delay` after it has notified them.
     pub(crate) async fn shut_down(mut self, drain_delay: Duration) -> Result<Launch, NodeError> {
         let node = self.node.0.as_ref().expect(TAKEN_BY_VALUE);
-        if node.is_leaving_ring()
-            && tokio::time::timeout(REMOVAL_EPOCH_TIMEOUT, node.let_go())
-                .await
-                .is_err()
-        {
-            tracing::warn!(
-                "stopping before this node has been removed from the cluster; restart it if it \
-                 still had replicas to hand off"
-            );
-        }
-        self.serving.set_draining();
-        self.serving.sentinel.hand_over().await;
-        node.leave_groups().await;
-        node.say_goodbye();
-        if node.node_core().view().peers_up().next().is_some() {
-            tokio::time::sleep(drain_delay).await;
-        }
-        let finished = tokio::time::timeout(SHUTDOWN_TIMEOUT, async {
-            self.serving.stop().await;
-            node.finished().await;
-        });
-        if finished.await.is_err() {
-            tracing::warn!("requests were still in flight after {SHUTDOWN_TIMEOUT:?}");
+        for phase in Phase::sequence(drain_delay) {
+            match phase {
+                Phase::Removal => node.run_phase(phase, node.let_go()).await,
+                Phase::Handover => {
+                    self.serving.set_draining();
+                    self.serving.sentinel.hand_over().await;
+                }
+                Phase::LeaveGroups => node.leave_groups().await,
+                Phase::Drain(_) => {
+                    node.say_goodbye();
+                    node.run_phase(phase, std::future::pending::<()>()).await;
+                }
+                Phase::Requests => {
+                    let finished = async {
+                        self.serving.stop().await;
+                        node.finished().await;
+                    };
+                    node.run_phase(phase, finished).await;
+                }
+            }
         }
         self.close().await
     }
@@ -175,7 +170,7 @@ impl Running {
     /// Stops like a crash. Gives up on threads that are blocked on the disk.
     pub(crate) async fn kill(self) {
         self.serving.abort(ABORT_TIMEOUT).await;
-        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.node.take().kill()).await;
+        let _ = tokio::time::timeout(KILL_TIMEOUT, self.node.take().kill()).await;
     }
 }
 

@@ -28,6 +28,7 @@
 //! - [`gossip`]: spreads node state and detects failures.
 //! - [`data_dir`]: the identity and the ring on disk.
 //! - [`process`]: resource usage and limits.
+//! - `shutdown`: the phases of a graceful shutdown, and how long each waits.
 //! - `reply`: the replies that several kinds of client request share.
 //! - `clock` and `stop_reason`: the monotonic clock, and why a node stops on its own.
 
@@ -49,6 +50,8 @@ mod reply;
 pub mod salvage;
 mod services;
 pub mod settings;
+#[doc(hidden)]
+pub mod shutdown;
 pub mod standby;
 mod stop_reason;
 pub mod watch;

@@ -38,6 +38,7 @@ use crate::peers::redis::RedisPeers;
 use crate::peers::telemetry::TelemetryPeers;
 use crate::raft::Strong;
 use crate::settings::{FaultSwitches, Settings};
+use crate::shutdown::{Observation, Phase};
 use crate::standby::Standby;
 
 #[doc(hidden)]
@@ -52,9 +53,6 @@ const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const FIRST_SEED_CHOICE: Duration = Duration::from_secs(1);
 /// Timeout for sending queued messages at shutdown.
 const SEND_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long an in-memory node waits for its Raft groups to remove it.
-const LEAVE_GROUPS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of [`Node::broken`] when the store has failed to reopen for a minute.
 pub const DISK: &str = "the disk";
@@ -305,23 +303,27 @@ impl Node {
     /// otherwise lose a voter with every restart. Call it before
     /// [`say_goodbye`](Node::say_goodbye).
     pub async fn leave_groups(&self) {
-        let is_alone = self.components.node_core.view().peers_up().next().is_none();
-        if self.components.is_volatile && !is_alone {
-            let left =
-                tokio::time::timeout(LEAVE_GROUPS_TIMEOUT, self.components.strong.leave()).await;
-            if left.is_err() {
-                tracing::warn!(
-                    "stopping before the strong keyspaces have replaced this node's replicas; \
-                     wait for `rkv cluster can-stop` before stopping another node"
-                );
-            }
-        }
+        let left = self.components.strong.leave();
+        self.run_phase(Phase::LeaveGroups, left).await;
+    }
+
+    /// Calls [`Phase::run`] with this node's state, which does not include that of the Sentinel.
+    #[doc(hidden)]
+    pub async fn run_phase(&self, phase: Phase, work: impl Future) {
+        let observe = || Observation {
+            awaits_removal: self.is_leaving_ring() && self.stop_reason.borrow().is_none(),
+            is_volatile: self.components.is_volatile,
+            has_live_peer: self.node_core().view().peers_up().next().is_some(),
+            ..Observation::default()
+        };
+        phase.run(observe, work).await;
     }
 
     /// Announces the shutdown to the other nodes, and redirects further client requests.
     pub fn say_goodbye(&self) {
-        // Its mirrors would keep requests in flight.
+        // These tasks would keep Raft calls in flight.
         self.standby_task.abort();
+        self.change_monitor.abort();
         self.clients.drain();
         self.components.gossip.say_goodbye();
         self.join_task.abort();

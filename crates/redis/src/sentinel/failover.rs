@@ -8,7 +8,8 @@ use rkv_messages::raft_control::RaftChange;
 use rkv_resp::Reply;
 use rkv_server::ShardPlacement;
 use rkv_server::raft::control::RaftControl;
-use tokio::time::{sleep, timeout};
+use rkv_server::shutdown::{Observation, Phase, Replicas};
+use tokio::time::timeout;
 
 use super::Sentinel;
 use super::master::Topology;
@@ -16,10 +17,6 @@ use crate::server::Server;
 
 /// Timeout of `SENTINEL FAILOVER`.
 pub(super) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest time by which a handover delays a shutdown.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval between checks whether a handover still has a candidate.
-const CANDIDATE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 const NO_CANDIDATE: &str = "NOGOODSLAVE No suitable replica to promote";
 
@@ -30,16 +27,12 @@ impl Sentinel {
         let Some(server) = self.server.get().and_then(Weak::upgrade) else {
             return;
         };
-        if self.master().as_ref() == Some(&server.config.announced) {
-            tokio::select! {
-                _ = self.fail_over(&server) => {}
-                // The other replicas may be stopping too.
-                () = candidates_gone(&server) => {}
-                () = sleep(HANDOVER_TIMEOUT) => {
-                    tracing::warn!("failed to hand over database 0 in time; stopping anyway");
-                }
-            }
-        }
+        let observe = || Observation {
+            is_master: self.master().as_ref() == Some(&server.config.announced),
+            replicas: replicas(&server).unwrap_or_default(),
+            ..Observation::default()
+        };
+        Phase::Handover.run(observe, self.fail_over(&server)).await;
         self.is_stopping.store(true, Ordering::Relaxed);
     }
 
@@ -58,11 +51,10 @@ impl Sentinel {
     }
 
     async fn transfer(&self, server: &Server) -> Reply {
-        let (Some(strong), Some(has_candidate)) = (&server.config.strong, has_candidate(server))
-        else {
+        let (Some(strong), Some(replicas)) = (&server.config.strong, replicas(server)) else {
             return Reply::error(format!("{NO_CANDIDATE}: database 0 has no Raft group"));
         };
-        if !has_candidate {
+        if !replicas.can_elect_successor() {
             return Reply::error(NO_CANDIDATE);
         }
         let before = self.master();
@@ -93,16 +85,12 @@ impl Sentinel {
     }
 }
 
-/// Returns whether a replica of database 0 besides the master is up; `None` without a Raft group.
-fn has_candidate(server: &Server) -> Option<bool> {
+/// Counts the replicas of database 0; `None` if it has no Raft group.
+fn replicas(server: &Server) -> Option<Replicas> {
     let view = server.node_core.view();
     let shard = ShardPlacement::first(&view, server.config.first_database())?;
-    Some(shard.nodes.iter().filter(|node| view.is_up(node)).count() >= 2)
-}
-
-/// Waits until no other node can become the master.
-async fn candidates_gone(server: &Server) {
-    while has_candidate(server) == Some(true) {
-        sleep(CANDIDATE_CHECK_INTERVAL).await;
-    }
+    Some(Replicas {
+        total: shard.nodes.len(),
+        up: shard.nodes.iter().filter(|node| view.is_up(node)).count(),
+    })
 }

@@ -85,7 +85,7 @@ pub struct RaftGateway {
 
 impl RaftGateway {
     /// Returns an open gateway. Must be called within a runtime.
-    pub(super) fn new(driver: Arc<Driver>, clock: MonotonicClock) -> RaftGateway {
+    pub(crate) fn new(driver: Arc<Driver>, clock: MonotonicClock) -> RaftGateway {
         RaftGateway {
             driver,
             clock,
