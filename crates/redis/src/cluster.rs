@@ -22,6 +22,7 @@ use rkv_server::raft::redis_masters::RemoteMaster;
 use tokio::runtime::Handle;
 
 use self::maxmemory::FullKeyspaces;
+use self::peers::link::NodeLink;
 use self::peers::{Done, Peers};
 use crate::config::RedisConfig;
 
@@ -29,7 +30,7 @@ use crate::config::RedisConfig;
 pub(crate) struct ClusterAccess {
     pub(crate) node_core: Arc<NodeCore>,
     pub(crate) config: Arc<RedisConfig>,
-    pub(crate) peers: Option<Peers>,
+    pub(crate) peers: Option<Arc<Peers>>,
     /// The runtime for timers and for work that must leave the thread of the Raft groups.
     pub(crate) runtime: Handle,
     pub(crate) full_keyspaces: FullKeyspaces,
@@ -45,8 +46,9 @@ impl ClusterAccess {
 
     /// Must be called within a Tokio runtime.
     pub(crate) fn new(node_core: Arc<NodeCore>, config: Arc<RedisConfig>) -> ClusterAccess {
+        let link = config.peers.clone().map(NodeLink::new);
         ClusterAccess {
-            peers: config.peers.clone().map(Peers::new),
+            peers: link.map(|link| Arc::new(Peers::new(Arc::new(link)))),
             runtime: Handle::current(),
             full_keyspaces: FullKeyspaces::default(),
             node_core,

@@ -68,7 +68,7 @@ impl FrontEnd {
             server.user_replication.start(),
             tokio::spawn(server.clone().poll_settings()),
             tokio::spawn(database_agreement::announce(Arc::downgrade(&server))),
-            tokio::spawn(server.pubsub.serve()),
+            tokio::spawn(server.pubsub.serve(server.config.strong.as_deref())),
             tokio::spawn(minority::watch(Arc::downgrade(&server))),
             tokio::spawn(Tunnels::maintain(Arc::downgrade(&tunnels))),
         ];

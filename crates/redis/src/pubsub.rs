@@ -11,6 +11,8 @@ pub(crate) mod cluster;
 mod directory;
 pub(crate) mod events;
 mod fence;
+#[cfg(test)]
+mod simulation;
 pub(crate) mod subscription;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -115,7 +115,7 @@ impl Server {
             config.figures.stats.clone(),
         );
         let functions = Arc::new(Functions::new(cluster.clone()));
-        let pubsub = Arc::new(ClusterPubSub::new(cluster.clone(), seed));
+        let pubsub = Arc::new(ClusterPubSub::new(cluster.peers.clone(), seed));
         let user_replication = UserReplication::new(
             cluster.clone(),
             clients.clone(),

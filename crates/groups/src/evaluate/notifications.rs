@@ -22,6 +22,14 @@ pub trait Subscribers: Send + Sync {
     fn publish(&self, message: Published);
     /// Calls `done` once the responsive nodes have queued all messages and events sent so far.
     fn after_delivery(&self, done: Box<dyn FnOnce() + Send>);
+
+    /// Returns whether the reply to an entry must wait for [`Subscribers::after_delivery`]. Without
+    /// `has_messages`, the entry has only keyspace events.
+    #[doc(hidden)]
+    fn delays_reply(&self, has_messages: bool) -> bool {
+        // A node's first subscriber must not receive a message from before its subscription.
+        has_messages || self.has_remote()
+    }
 }
 
 /// A part of an entry's output.
@@ -54,8 +62,7 @@ pub(crate) fn in_order(
 
 /// Returns whether the reply to an entry must wait for the delivery of its notifications.
 pub(crate) fn delays_reply(all: &[Notification], subscribers: &dyn Subscribers) -> bool {
-    // A node's first subscriber must not receive a message that was published before it subscribed.
-    all.iter().any(|it| matches!(it, Notification::Message(_))) || subscribers.has_remote()
+    subscribers.delays_reply(all.iter().any(|it| matches!(it, Notification::Message(_))))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Requests between the Redis listeners of a cluster, for Pub/Sub, scripts, users and events.
 
+pub(crate) mod link;
 pub(crate) mod query;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,10 +12,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_messages::redis::{RedisMessage, join};
 use rkv_ring::NodeName;
-use rkv_server::RedisPeers;
-use rkv_server::stall_factor;
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+
+use self::link::{Link, NodeLink};
 
 /// Timeout for the replies of peers. Later replies are ignored.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(100);
@@ -26,6 +26,9 @@ const SCRIPTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for peers to apply a change of stored state.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The request number of a message whose reply is not needed.
+pub(crate) const NO_REPLY: u64 = 0;
+
 /// The name of the users in [`RedisMessage::Reload`].
 pub(crate) const STORED_USERS: &[u8] = b"users";
 /// The name of the values of CONFIG SET in that message.
@@ -35,10 +38,8 @@ pub(crate) const STORED_SETTINGS: &[u8] = b"settings";
 pub(crate) type Done = Box<dyn FnOnce(u64, Vec<Bytes>) + Send>;
 
 /// The listeners of other nodes.
-pub(crate) struct Peers {
-    link: Arc<RedisPeers>,
-    /// The runtime that runs the timeouts.
-    runtime: Handle,
+pub(crate) struct Peers<L = NodeLink> {
+    link: Arc<L>,
     last: AtomicU64,
     open: Arc<Mutex<BTreeMap<u64, PendingQuery>>>,
     /// The peers that have missed [`DELIVERY_TIMEOUT`] and not replied since.
@@ -55,16 +56,11 @@ struct PendingQuery {
     done: Done,
 }
 
-impl Peers {
-    /// The request number of a message whose reply is not needed.
-    pub(crate) const NO_REPLY: u64 = 0;
-
-    /// Must be called within a Tokio runtime.
-    pub(crate) fn new(link: Arc<RedisPeers>) -> Peers {
+impl<L: Link> Peers<L> {
+    pub(crate) fn new(link: Arc<L>) -> Peers<L> {
         Peers {
             link,
-            runtime: Handle::current(),
-            last: AtomicU64::new(Peers::NO_REPLY + 1),
+            last: AtomicU64::new(NO_REPLY + 1),
             open: Arc::default(),
             lagging: Arc::default(),
         }
@@ -75,7 +71,7 @@ impl Peers {
         &self,
         to: &NodeName,
         number: u64,
-    ) -> impl FnOnce(u64, &[Bytes]) + Send + use<> {
+    ) -> impl FnOnce(u64, &[Bytes]) + Send + use<L> {
         let (link, to) = (self.link.clone(), to.clone());
         move |count, texts| link.send(&to, RedisMessage::Answer { number, count }, join(texts))
     }
@@ -103,12 +99,12 @@ impl Peers {
         }
     }
 
-    /// See [`RedisPeers::live`].
+    /// See [`Link::live`].
     pub(crate) fn live(&self) -> Vec<NodeName> {
         self.link.live()
     }
 
-    /// See [`RedisPeers::live_supporting`].
+    /// See [`Link::live_supporting`].
     pub(crate) fn supporting(&self, version: u16) -> Vec<NodeName> {
         self.link.live_supporting(version)
     }
@@ -135,7 +131,7 @@ impl Peers {
     ) {
         let live = self.live();
         for node in self.link.all().iter().filter(|it| !live.contains(it)) {
-            self.send(node, message(Peers::NO_REPLY), texts);
+            self.send(node, message(NO_REPLY), texts);
         }
         self.query_responsive(live, message, texts, done);
     }
@@ -174,7 +170,7 @@ impl Peers {
             nodes.into_iter().partition(|it| lagging.contains(it));
         drop(lagging);
         for node in &skipped {
-            self.send(node, message(Peers::NO_REPLY), texts);
+            self.send(node, message(NO_REPLY), texts);
         }
         self.query_nodes(awaited, (DELIVERY_TIMEOUT, u64::MAX), message, texts, done);
     }
@@ -186,7 +182,7 @@ impl Peers {
         lagging.retain(|it| live.contains(it));
         for node in lagging.iter() {
             // Every version answers this message.
-            let (number, is_sharded) = (Peers::NO_REPLY, false);
+            let (number, is_sharded) = (NO_REPLY, false);
             self.send(node, RedisMessage::Listeners { number, is_sharded }, &[]);
         }
     }
@@ -252,8 +248,7 @@ impl Peers {
             self.link.send(node, message(number), body.clone());
         }
         let (open, lagging) = (self.open.clone(), self.lagging.clone());
-        self.runtime.spawn(async move {
-            tokio::time::sleep(stall_factor::scale(within)).await;
+        self.link.after(within, move || {
             let query = open.lock().remove(&number);
             if let Some(query) = query {
                 if within >= DELIVERY_TIMEOUT {

@@ -44,26 +44,17 @@ fn receive(
         peers.send(from, RedisMessage::Answer { number, count }, texts);
     };
     match message {
-        RedisMessage::Publish { number, is_sharded } => {
-            if let [channel, text] = &texts[..] {
-                let count = server.pubsub.local.publish(is_sharded, channel, text);
-                if number != Peers::NO_REPLY {
-                    reply(number, count, &[]);
-                }
-            }
-        }
-        RedisMessage::Barrier { number } => {
-            // It may be about to confirm a subscription, which the next PUBLISH must count.
-            peers.mark_responsive(from);
-            reply(number, 0, &[]);
-        }
-        RedisMessage::Subscribers { sequence, is_first } => {
+        RedisMessage::Publish { .. }
+        | RedisMessage::Events
+        | RedisMessage::Barrier { .. }
+        | RedisMessage::Subscribers { .. }
+        | RedisMessage::ResendSubscribers => {
+            let publish_events = || server.events.publish(&texts);
             server
                 .pubsub
-                .receive_counts(from, sequence, is_first, &texts);
+                .receive(from, &message, &texts, publish_events);
         }
         RedisMessage::Databases => server.compare_databases(from, &texts),
-        RedisMessage::ResendSubscribers => server.pubsub.resend_subscribers(from),
         RedisMessage::KeepScript { number } => {
             for source in &texts {
                 server.scripts.keep(source);
@@ -110,8 +101,6 @@ fn receive(
                 sentinel.receive(server.node_core.now_ms(), from, leadership, &texts);
             }
         }
-        RedisMessage::Events if server.pubsub.is_fenced(from) => {}
-        RedisMessage::Events => server.events.publish(&texts),
         RedisMessage::EventClasses { set_ms } => {
             if let Some(classes) = texts.first().and_then(|it| EventClasses::parse(it)) {
                 let is_stored = || server.has_stored_setting(EVENT_CLASSES);

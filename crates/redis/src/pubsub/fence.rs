@@ -1,7 +1,7 @@
 //! Keeps the keyspace events of earlier writes from a node's first subscribers.
 //!
 //! A leader that knows of no remote subscribers acknowledges a write while its events are still in
-//! flight. A node therefore sends each peer a barrier before its first subscription, and discards
+//! flight. A node therefore sends each peer a barrier with its first subscription, and discards
 //! the events that precede the reply. The leader cannot omit the events instead, because its
 //! subscriber counts may be stale.
 
@@ -12,7 +12,9 @@ use rkv_ring::NodeName;
 /// The peers whose keyspace events this node discards.
 #[derive(Default)]
 pub(super) struct EventFence {
-    peers: Vec<Weak<NodeName>>,
+    /// Each peer with the position at which it was added.
+    peers: Vec<(u64, Weak<NodeName>)>,
+    position: u64,
 }
 
 impl EventFence {
@@ -20,9 +22,20 @@ impl EventFence {
     #[must_use]
     pub(super) fn add(&mut self, peer: NodeName) -> Arc<NodeName> {
         let guard = Arc::new(peer);
-        self.peers.retain(|it| it.strong_count() > 0);
-        self.peers.push(Arc::downgrade(&guard));
+        self.peers.retain(|(_, it)| it.strong_count() > 0);
+        self.peers.push((self.position, Arc::downgrade(&guard)));
+        self.position += 1;
         guard
+    }
+
+    /// Returns the number of additions so far.
+    pub(super) fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Like [`EventFence::clear`], but only for the additions before `position`.
+    pub(super) fn release_before(&mut self, position: u64) {
+        self.peers.retain(|(added_at, _)| *added_at >= position);
     }
 
     /// Releases all peers, even those whose guards still exist.
@@ -31,7 +44,7 @@ impl EventFence {
     }
 
     pub(super) fn contains(&self, peer: &NodeName) -> bool {
-        let mut fenced = self.peers.iter().filter_map(Weak::upgrade);
+        let mut fenced = self.peers.iter().filter_map(|(_, it)| it.upgrade());
         fenced.any(|it| *it == *peer)
     }
 }

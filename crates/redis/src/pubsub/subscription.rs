@@ -11,18 +11,19 @@ use rkv_resp::{Protocol, Reply};
 use super::cluster::ClusterPubSub;
 use super::{Kind, Subscriber, write_push};
 use crate::clients::client::Client;
+use crate::cluster::peers::link::{Link, NodeLink};
 
 /// A connection's subscriptions. Dropping it unsubscribes from all of them.
-pub(crate) struct Subscription {
-    pubsub: Arc<ClusterPubSub>,
+pub(crate) struct Subscription<L: Link = NodeLink> {
+    pubsub: Arc<ClusterPubSub<L>>,
     client: Arc<Client>,
     subscriber: Arc<Subscriber>,
     /// Channel names and patterns, indexed by [`Kind`].
     names: [BTreeSet<Bytes>; 3],
 }
 
-impl Subscription {
-    pub(crate) fn new(pubsub: Arc<ClusterPubSub>, client: Arc<Client>) -> Subscription {
+impl<L: Link> Subscription<L> {
+    pub(crate) fn new(pubsub: Arc<ClusterPubSub<L>>, client: Arc<Client>) -> Subscription<L> {
         Subscription {
             pubsub,
             subscriber: Arc::new(Subscriber::new(client.clone())),
@@ -59,14 +60,15 @@ impl Subscription {
     /// Subscribes to `names` and returns one confirmation for each.
     pub(crate) fn add(&mut self, kind: Kind, names: &[Bytes], protocol: Protocol) -> Reply {
         let mut out = BytesMut::new();
-        self.pubsub.fence_earlier_events();
-        for name in names {
-            let name = detach(name);
-            if self.names[kind as usize].insert(name.clone()) {
-                self.pubsub.local.subscribe(kind, &name, &self.subscriber);
+        self.pubsub.clone().add_subscriptions(|local| {
+            for name in names {
+                let name = detach(name);
+                if self.names[kind as usize].insert(name.clone()) {
+                    local.subscribe(kind, &name, &self.subscriber);
+                }
+                self.confirm(kind, false, Some(&name), protocol, &mut out);
             }
-            self.confirm(kind, false, Some(&name), protocol, &mut out);
-        }
+        });
         self.show();
         Reply::Written(out.freeze())
     }
@@ -121,7 +123,7 @@ impl Subscription {
     }
 }
 
-impl Drop for Subscription {
+impl<L: Link> Drop for Subscription<L> {
     fn drop(&mut self) {
         for kind in Kind::ALL {
             for name in &self.names[kind as usize] {

@@ -10,6 +10,7 @@ use rkv_ring::NodeName;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
+use super::link::Link;
 use super::{Peers, PendingQuery};
 use crate::cluster::ClusterAccess;
 
