@@ -223,7 +223,10 @@ impl<L: Link> ClusterPubSub<L> {
     /// Does the periodic work. `tick` counts the calls, which are [`TICK`] apart.
     pub(super) fn tick(&self, tick: u64) {
         if let Some(peers) = &self.peers {
-            if tick.is_multiple_of(TICKS_PER_HEARTBEAT) {
+            // A peer that was suspected has missed updates, and cannot know that.
+            let nodes = peers.supporting(WITH_ORDERED_PUBSUB);
+            let are_current = self.streams.lock().includes_all(&nodes);
+            if !are_current || tick.is_multiple_of(TICKS_PER_HEARTBEAT) {
                 self.announce_subscribers();
             }
             self.request_missing_counts(peers);

@@ -71,6 +71,11 @@ impl Streams {
         }
     }
 
+    /// Returns whether each of `peers` has a stream.
+    pub(crate) fn includes_all(&self, peers: &[NodeName]) -> bool {
+        peers.iter().all(|it| self.next.contains_key(it))
+    }
+
     /// Ends the streams of the peers for which `keeps` returns `false`.
     pub(crate) fn retain(&mut self, keeps: impl Fn(&NodeName) -> bool) {
         self.next.retain(|peer, _| keeps(peer));

@@ -396,10 +396,32 @@ fn subscribers_receive_later_messages_in_order_and_no_earlier_ones() {
 
 #[test]
 fn stalled_node_weakens_only_its_own_guarantees_until_it_recovers() {
-    sweep(Some(Fault::Stall), 60);
+    sweep(Some(Fault::Stall), 100);
 }
 
 #[test]
 fn cut_off_node_weakens_only_its_own_guarantees_until_it_recovers() {
     sweep(Some(Fault::Partition), 50);
+}
+
+#[test]
+fn confirmation_lifts_the_fence_of_a_peer_that_it_did_not_wait_for() {
+    let names = ["me", "fast", "suspected"].map(NodeName::from);
+    let node = Node::new(&names[0], &names, 0);
+    let client = Client::new(0, SocketAddr::from(([127, 0, 0, 1], 1)), 0);
+    let mut subscription = Subscription::new(node.pubsub.clone(), Arc::new(client));
+    subscription.add(Kind::Channel, &[CHANNEL], Protocol::Resp2);
+    *node.link.live.lock() = vec![names[1].clone()];
+    node.confirm(|| {});
+    node.receive(&names[2], RedisMessage::Events, vec!["1".into()]);
+    let effects = std::mem::take(&mut *node.link.effects.lock());
+    for effect in effects {
+        if let Effect::Send(to, RedisMessage::Barrier { number }, _) = effect
+            && to == names[1]
+        {
+            node.receive(&to, RedisMessage::Answer { number, count: 0 }, Vec::new());
+        }
+    }
+    node.receive(&names[2], RedisMessage::Events, vec!["2".into()]);
+    assert_eq!(received(&subscription), [2]);
 }
