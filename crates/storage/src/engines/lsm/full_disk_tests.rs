@@ -24,17 +24,24 @@ struct Filled {
 
 impl Filled {
     fn new(value_bytes: fn(u32) -> usize) -> Filled {
+        Filled::with(value_bytes, |_| {})
+    }
+
+    /// Like `new`, and calls `between_batches` before and after each batch.
+    fn with(value_bytes: fn(u32) -> usize, between_batches: fn(&mut Lsm)) -> Filled {
         let dir = temp_dir();
         let disk = Disk::mount(dir.path(), DISK_BYTES);
         let foreign_bytes = DISK_BYTES - DISK_BYTES / 16 - DATA_BYTES;
         disk.foreign_bytes.store(foreign_bytes, Ordering::Relaxed);
         let limits = Headroom::of(dir.path(), || 0).fit(MemoryLimits::default());
-        let lsm = Lsm::create(&dir.path().join("lsm"), limits).unwrap();
+        let mut lsm = Lsm::create(&dir.path().join("lsm"), limits).unwrap();
+        between_batches(&mut lsm);
         let mut entries = 0;
         while lsm.shared.tree.disk_space() < DATA_BYTES {
             let put = |n| Op::Put(key(prefix(n), scatter(n)), noise(n, value_bytes(n)));
             let count = (64 << 10) / value_bytes(1) as u32;
             apply(&lsm, (entries..entries + count).map(put));
+            between_batches(&mut lsm);
             entries += count;
         }
         lsm.sync().unwrap();
@@ -99,6 +106,26 @@ fn apply(lsm: &Lsm, ops: impl Iterator<Item = Op>) {
     lsm.apply(&batch).unwrap();
 }
 
+/// Stops the compaction threads, and runs the ordinary compactions that are due. The shape of the
+/// tree then does not depend on the scheduler.
+fn compact_inline(lsm: &mut Lsm) {
+    lsm.shared.compactions.close();
+    // The first thread only repairs.
+    for thread in lsm.threads.drain(1..) {
+        thread.join().unwrap();
+    }
+    lsm.shared
+        .compactions
+        .extend_burst(std::time::Duration::ZERO);
+    loop {
+        let version = lsm.shared.tree.current_version().id();
+        lsm.shared.compact_levels().unwrap();
+        if lsm.shared.tree.current_version().id() == version {
+            return;
+        }
+    }
+}
+
 /// Half of the bytes are in tables, and half in blob files.
 fn mixed(number: u32) -> usize {
     match number % 16 {
@@ -116,6 +143,7 @@ fn deleted_large_values_are_freed_in_steps() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn replaced_small_values_are_freed_in_steps() {
     let filled = Filled::new(|_| SMALL);
     filled.change(|key| Op::Put(key, Bytes::from_static(b"gone")));
@@ -127,15 +155,21 @@ fn replaced_small_values_are_freed_in_steps() {
 
 #[test]
 fn whole_segments_of_compressible_values_fit_a_full_disk() {
-    let filled = Filled::new(|_| SMALL);
-    let (headroom, value) = (|| filled.lsm.shared.headroom(), noise(0, SMALL / 2));
+    let mut filled = Filled::with(|_| SMALL, compact_inline);
+    let shared = Arc::clone(&filled.lsm.shared);
+    let (headroom, value) = (|| shared.headroom(), noise(0, SMALL / 2));
     let segment_bytes = headroom().fit(MemoryLimits::default()).sizes.log_bytes;
     let numbers = (0..filled.entries).filter(|n| prefix(*n) == 1);
     let mut changes = Vec::from_iter(numbers.map(|n| (key(1, scatter(n)), Some(value.clone()))));
     for segment in changes.chunks_mut(segment_bytes as usize / (value.len() + 32)) {
         segment.sort();
-        // The store would reject puts long before this.
-        eventually(|| headroom().free > headroom().reserve / 2);
+        compact_inline(&mut filled.lsm);
+        // Reclaim as late as possible. The store would reject puts long before this.
+        let has_room = || headroom().free > headroom().reserve / 2;
+        if !has_room() {
+            shared.collect_garbage().unwrap();
+        }
+        assert!(has_room(), "{:?}", headroom());
         ingest(&filled.lsm, segment).unwrap();
     }
     filled.lsm.compact().unwrap();
