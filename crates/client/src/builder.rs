@@ -174,11 +174,14 @@ impl Builder {
             }
             return Ok(Transport::Local(listener.connect(self.identity()?, calls)));
         }
+        let timings = Timings::default();
+        #[cfg(feature = "test-cluster")]
+        let timings = timings.with_stall_factor(rkv_storage::stall_factor::get());
         let transport = TcpTransport::new(TcpConfig {
             identity: self.identity()?,
             secrets: self.secrets()?,
             tls: self.tls()?,
-            timings: Timings::default(),
+            timings,
             faults: Arc::new(FaultSwitch::new()),
         });
         transport.start(None, calls);

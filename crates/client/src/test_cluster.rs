@@ -18,7 +18,7 @@ use rkv_ring::{KeyspaceChange, NodeName, Status, keyspace};
 use rkv_server::membership::convergence::is_replacing_a_voter;
 use rkv_server::membership::retry_while_unreachable;
 use rkv_server::{FaultSwitches, Node, Services, Settings, seen_by_groups};
-use rkv_storage::BackendKind;
+use rkv_storage::{BackendKind, stall_factor};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -79,6 +79,9 @@ impl NodeSelector for &NodeName {
 }
 
 /// An in-process cluster. Dropping it kills all nodes.
+///
+/// Once one has started, all nodes and clients of the process tolerate a silent peer 30 times as
+/// long, so that a busy host causes no failover. A killed node is still detected at once.
 pub struct TestCluster {
     nodes: Vec<TestNode>,
     secret: Option<String>,
@@ -126,6 +129,7 @@ impl TestCluster {
         services: Services,
         backend: BackendKind,
     ) -> Result<TestCluster> {
+        stall_factor::set(stall_factor::TOLERANT);
         let mut cluster = TestCluster {
             nodes: Vec::new(),
             secret,

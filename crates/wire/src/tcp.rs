@@ -87,6 +87,21 @@ pub struct Timings {
     pub backoff_most: Duration,
 }
 
+impl Timings {
+    /// Multiplies the times for which a peer may be silent, for tests on a busy host.
+    #[doc(hidden)]
+    pub fn with_stall_factor(self, factor: u32) -> Timings {
+        Timings {
+            connect: self.connect * factor,
+            dial_handshake: self.dial_handshake * factor,
+            accept_handshake: self.accept_handshake * factor,
+            silent_beats: self.silent_beats * factor,
+            stuck_beats: self.stuck_beats * factor,
+            ..self
+        }
+    }
+}
+
 impl Default for Timings {
     fn default() -> Timings {
         Timings {

@@ -97,19 +97,6 @@ impl Components {
     }
 }
 
-/// Returns the timeouts of connections to other nodes.
-fn transport_timings() -> Timings {
-    let (default, factor) = (Timings::default(), stall_factor::get());
-    Timings {
-        connect: default.connect * factor,
-        dial_handshake: default.dial_handshake * factor,
-        accept_handshake: default.accept_handshake * factor,
-        silent_beats: default.silent_beats * factor,
-        stuck_beats: default.stuck_beats * factor,
-        ..default
-    }
-}
-
 /// Opens the data directory and assembles the components. Gossip binds to the address of
 /// `listener`.
 pub(crate) async fn open(
@@ -121,7 +108,9 @@ pub(crate) async fn open(
     check(&all_services(&settings.services)).map_err(InvalidProgram)?;
     check_names(&settings.services).map_err(InvalidProgram)?;
     check_machines(&settings.services.machines).map_err(InvalidProgram)?;
-    if let factor @ 2.. = stall_factor::get() {
+    if let factor @ 2.. = stall_factor::get()
+        && std::env::var_os(stall_factor::VARIABLE).is_some()
+    {
         tracing::warn!(
             target: LOG_TARGET,
             factor, "{} delays failure detection; use it only in tests", stall_factor::VARIABLE
@@ -169,7 +158,7 @@ pub(crate) async fn open(
                 .with_standby(settings.site_secret()),
         ),
         tls: settings.tls.clone(),
-        timings: transport_timings(),
+        timings: Timings::default().with_stall_factor(stall_factor::get()),
         faults: switches.links.clone(),
     };
     let memory = settings.memory;
