@@ -107,6 +107,7 @@ fn check_files(dir: &Path, operations: &[&str], count: u64) {
 }
 
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn native_drivers_run_against_cluster() {
     let cluster = TestCluster::start(3).await.unwrap();
     for driver in [Driver::Native, Driver::Quorum, Driver::Strong] {
@@ -227,6 +228,7 @@ async fn shutdown_on_error_stops_run_and_writes_files() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn open_loop_accounts_for_all_offered_operations() {
     const RATE: u64 = 2000;
     let server = RedisServer::start(Behaviour::Correct).await;

@@ -8,6 +8,7 @@ use std::path::Path;
 use rkv_graphs::{Error, draw};
 
 #[test]
+#[ignore = "system tier: slow"]
 fn run_with_events_produces_all_charts() {
     let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     sample::Run::default().write(dir.path());
@@ -81,6 +82,7 @@ fn fixed_rate_runs_produce_one_load_chart() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn missing_files_omit_only_their_charts() {
     let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     sample::Run::default().write(dir.path());
@@ -109,6 +111,7 @@ fn missing_files_omit_only_their_charts() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn missing_or_malformed_results_are_reported_by_name() {
     let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let nothing = draw(dir.path(), dir.path()).expect_err("nothing to draw");

@@ -527,6 +527,7 @@ async fn send_raw(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "system tier: waits for real timers"]
 async fn slow_and_idle_clients_are_disconnected() {
     use tokio::io::AsyncWriteExt;
     let short = std::time::Duration::from_millis(300);
@@ -570,6 +571,7 @@ async fn slow_and_idle_clients_are_disconnected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "system tier: waits for real timers"]
 async fn clients_that_never_read_are_disconnected() {
     use tokio::io::AsyncWriteExt;
     let patience = Timeouts {

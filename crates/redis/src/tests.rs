@@ -188,6 +188,15 @@ fn shown(reply: &Reply) -> String {
     }
 }
 
+/// Compares the reply to `line`. TTL counts down in real time, so it may be a few seconds less.
+fn is_expected(line: &str, reply: &str, expected: &str) -> bool {
+    let seconds = |text: &str| text.parse::<i64>().ok().filter(|left| *left > 0);
+    match (seconds(reply), seconds(expected)) {
+        (Some(left), Some(most)) if line.starts_with("TTL") => (most - 10..=most).contains(&left),
+        _ => reply == expected,
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pipeline_is_answered_in_order_on_every_backend() {
     for kind in [BackendKind::Memory, BackendKind::Fjall, BackendKind::Sled] {
@@ -326,15 +335,8 @@ async fn key_and_expiry_commands_match_redis() {
             let lines = table.map(|(line, _)| line).join("\n");
             let replies = client.say(&lines).await;
             for ((line, expected), reply) in table.iter().zip(replies) {
-                // A slow disk may use up a few seconds of the TTL.
-                let left = |text: &str| text.parse::<i64>().ok().filter(|left| *left > 5);
-                let is_less = left(expected)
-                    .zip(left(&reply))
-                    .is_some_and(|(most, left)| {
-                        line.starts_with("TTL") && (most - 10..most).contains(&left)
-                    });
                 assert!(
-                    reply == *expected || is_less,
+                    is_expected(line, &reply, expected),
                     "{line} on {kind}, {hello}: {reply}, not {expected}"
                 );
             }

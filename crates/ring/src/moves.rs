@@ -395,7 +395,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(500) })]
+        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(rkv_testkit::by_tier(30, 500)) })]
         #[test]
         fn any_history_converges_to_the_target(
             rows in prop::collection::vec(any_row(), 8),

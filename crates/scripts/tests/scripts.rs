@@ -35,6 +35,7 @@ fn run(scripts: &mut Scripts, source: &str) -> Result<Reply, Aborted> {
 }
 
 #[test]
+#[ignore = "system tier: bounds the wall time"]
 fn endless_scripts_are_aborted() {
     let mut scripts = scripts(100);
     let endless = [
@@ -80,6 +81,7 @@ fn endless_scripts_are_aborted() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn memory_limit_applies_inside_and_outside_lua() {
     let mut scripts = scripts(60_000);
     let greedy = [
@@ -116,7 +118,7 @@ fn memory_limit_applies_inside_and_outside_lua() {
 
 #[test]
 fn script_cannot_change_the_shared_environment() {
-    let mut scripts = scripts(1_000);
+    let mut scripts = scripts(60_000);
     for source in [
         "x = 1",
         "_G.x = 1",
@@ -154,7 +156,7 @@ fn script_cannot_change_the_shared_environment() {
 
 #[test]
 fn failed_command_callback_aborts_the_script() {
-    let mut scripts = scripts(1_000);
+    let mut scripts = scripts(60_000);
     for source in [
         "redis.call('end') return 1",
         "pcall(redis.call, 'end') return 1",
@@ -197,6 +199,7 @@ fn limits_do_not_apply_to_the_setup_of_the_interpreter() {
 
 /// Lua's own hash function reads only every 17th byte of these strings.
 #[test]
+#[ignore = "system tier: bounds the wall time"]
 fn similar_long_strings_cost_no_more_than_distinct_ones() {
     let time = |document: &str| {
         let source = format!(

@@ -442,6 +442,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "system tier: bounds the wall time"]
     async fn clean_shutdown_does_not_wait_for_a_timeout() {
         let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -61,6 +61,7 @@ impl Worker {
 }
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn client_fails_over_without_losing_acknowledged_writes() {
     const WORKERS: usize = 8;
     let mut cluster = TestCluster::start(3).await.unwrap();
@@ -135,12 +136,12 @@ async fn documented_operations_return_expected_results() {
     assert_eq!(client.get("empty").await.unwrap(), None);
     assert_eq!(client.ping(41).await.unwrap(), 42);
 
-    let put = client.put_quorum("k", "v", 3, 3, second).await.unwrap();
+    let put = client.put_quorum("k", "v", 3, 3, TIMEOUT).await.unwrap();
     let mut nodes: Vec<_> = put.result.iter().map(|r| r.node.to_string()).collect();
     nodes.sort();
     assert_eq!(nodes, ["node1", "node2", "node3"]);
     assert!(put.result.iter().all(|r| r.result == ReplicaStatus::Ok));
-    let got = client.get_quorum("k", 3, 3, second).await.unwrap();
+    let got = client.get_quorum("k", 3, 3, TIMEOUT).await.unwrap();
     assert_eq!(
         (got.value.as_deref(), got.result.len()),
         (Some(&b"v"[..]), 3)
@@ -191,7 +192,7 @@ async fn documented_operations_return_expected_results() {
             .any(|r| r.node.as_str() == "node3" && r.result != ReplicaStatus::Ok)
     );
     assert!(!(error.was_maybe_applied() && error.is_retryable()));
-    client.put_quorum("k", "x", 3, 2, second).await.unwrap();
+    client.put_quorum("k", "x", 3, 2, TIMEOUT).await.unwrap();
 }
 
 #[tokio::test]

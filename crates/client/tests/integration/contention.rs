@@ -32,6 +32,7 @@ async fn increment_concurrently(clients: &[Client], key: &str) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn all_updates_of_a_hot_key_finish_with_few_retries() {
     let cluster = TestCluster::start(3).await.unwrap();
     let clients = join_all((0..8).map(|_| patient_client(&cluster))).await;
@@ -132,6 +133,7 @@ async fn expired(numbers: &Strong<i64>, key: &str) {
 }
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn lock_token_increases_across_holders_expiry_and_leader_changes() {
     let mut cluster = TestCluster::start(3).await.unwrap();
     let client = patient_client(&cluster).await;

@@ -9,6 +9,7 @@ use rkv_client::{Bytes, Policy, TestCluster, WriteOptions};
 use crate::support::{LONG, patient_client, reason};
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn scans_and_batches_cover_every_key_once_despite_a_node_failure() {
     const KEYS: usize = 2_500;
     let mut cluster = TestCluster::start(3).await.unwrap();

@@ -119,6 +119,7 @@ async fn commands_scripts_and_transactions_run_on_the_selected_keyspace() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn blocking_command_outlasts_the_timeout_and_ends_with_its_caller() {
     let cluster = TestCluster::start(1).await.unwrap();
     let redis = patient_client(&cluster).await.keyspace("strong").redis();
@@ -152,6 +153,7 @@ async fn blocking_command_outlasts_the_timeout_and_ends_with_its_caller() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn subscriptions_report_a_gap_and_continue_after_a_node_failure() {
     let mut cluster = TestCluster::start(3).await.unwrap();
     let client = patient_client(&cluster).await;

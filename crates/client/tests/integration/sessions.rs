@@ -9,6 +9,7 @@ use rkv_client::{Client, TestCluster};
 const TASKS: usize = 32;
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn killing_the_contacted_leader_loses_and_repeats_no_increment() {
     let mut cluster = TestCluster::start(3).await.unwrap();
     let builder = Client::builder().seeds(cluster.seeds());

@@ -6,11 +6,14 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use rkv_client::{Error, Policy, TestCluster, WriteOptions};
 
+use crate::support::patient_client;
+
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn concurrent_increments_apply_exactly_once_across_restarts() {
     const TASKS: i64 = 32;
     let mut cluster = TestCluster::start(3).await.unwrap();
-    let client = cluster.client().await.unwrap();
+    let client = patient_client(&cluster).await;
     let numbers = client.strong::<i64>("strong");
     for round in 1..=3 {
         let tasks = (0..TASKS).map(|task| {
@@ -35,7 +38,7 @@ async fn concurrent_increments_apply_exactly_once_across_restarts() {
 #[tokio::test]
 async fn strong_operations_support_any_value_type() {
     let cluster = TestCluster::start(1).await.unwrap();
-    let client = cluster.client().await.unwrap();
+    let client = patient_client(&cluster).await;
     let names = client.strong::<String>("strong");
     assert_eq!(names.get("k").await.unwrap(), None);
     assert!(names.insert("k", &"ada".into()).await.unwrap());
@@ -72,9 +75,10 @@ async fn strong_operations_support_any_value_type() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn keyspace_splits_and_merges_without_failing_requests() {
     let cluster = TestCluster::start(3).await.unwrap();
-    let client = cluster.client().await.unwrap();
+    let client = patient_client(&cluster).await;
     let policy = || Policy::default().shards(1..=16).keys_per_shard(100);
     assert!(client.create("kv", policy()).await.unwrap());
     assert!(!client.create("kv", policy()).await.unwrap());
@@ -108,9 +112,10 @@ async fn keyspace_splits_and_merges_without_failing_requests() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn plain_client_operations_work_on_strong_keyspaces() {
     let mut cluster = TestCluster::start(3).await.unwrap();
-    let client = cluster.client().await.unwrap();
+    let client = patient_client(&cluster).await;
     let plain = client.keyspace("strong");
     assert_eq!(plain.get("k").await.unwrap(), None);
     plain.put("k", "7").await.unwrap();
@@ -153,7 +158,7 @@ async fn plain_client_operations_work_on_strong_keyspaces() {
 #[tokio::test]
 async fn stale_reads_can_be_disabled() {
     let cluster = TestCluster::start(1).await.unwrap();
-    let client = cluster.client().await.unwrap();
+    let client = patient_client(&cluster).await;
     let policy = Policy::default().stale_reads(false);
     assert!(client.create("exact", policy).await.unwrap());
     let exact = client.strong::<i64>("exact");
@@ -166,7 +171,7 @@ async fn stale_reads_can_be_disabled() {
 #[tokio::test]
 async fn typed_and_strong_handles_do_not_misread_each_other() {
     let cluster = TestCluster::start(1).await.unwrap();
-    let client = cluster.client().await.unwrap();
+    let client = patient_client(&cluster).await;
     let strong = client.strong::<i64>("strong");
     let typed = client.keyspace("strong").typed::<i64>();
     strong.put("k", &1000).await.unwrap();

@@ -123,6 +123,7 @@ async fn client_of(node: &Silent, timeout_ms: u64) -> Client {
 }
 
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn write_with_unknown_outcome_is_not_resent() {
     for hangs_up in [true, false] {
         let node = Silent::start(hangs_up).await;

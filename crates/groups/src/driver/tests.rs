@@ -185,6 +185,7 @@ fn scripts_take_effect_once_however_long_they_run() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn ranks_are_correct_after_a_long_script_removes_members() {
     let carrier = &alone();
     let member = |at: usize| format!("m{at:05}");

@@ -525,6 +525,7 @@ fn race<T>(races: &[&[Action]], begin: impl Fn(&Arc<NodeCore>) -> Receiver<T>) {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn put_completes_once_under_concurrent_events() {
     // A reply that arrives while the put is being sent, or is leaving the fast path, must be
     // counted exactly once.
@@ -540,6 +541,7 @@ fn put_completes_once_under_concurrent_events() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn get_completes_once_under_concurrent_events() {
     // As for puts. In addition, a thread that finds diverged replicas must not take the get away
     // from another thread.

@@ -47,6 +47,7 @@ impl Merging for Words {
 }
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn merging_machine_survives_node_failures() {
     let node = Node::default().merging::<Words>("words");
     let mut cluster = node.test_cluster(3).await.unwrap();
@@ -127,6 +128,7 @@ impl Vnode for Counter {
 }
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn every_owner_has_acknowledged_service_writes() {
     let node = Node::default().service(Counter);
     let mut cluster = node.test_cluster(3).await.unwrap();
@@ -199,6 +201,7 @@ impl Machine for Store {
 }
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn raft_machine_survives_leader_failure() {
     let node = Node::default().machine::<Store>("store");
     let mut cluster = node.test_cluster(3).await.unwrap();

@@ -65,6 +65,7 @@ async fn join_waits_until_its_contact_is_reachable() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "system tier: waits for real timers"]
 async fn nodes_join_serve_report_changes_and_leave() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = Vec::new();
@@ -146,6 +147,7 @@ async fn nodes_join_serve_report_changes_and_leave() {
 
 /// A node restarts within the process when it adopts the service numbers of its new cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "system tier: waits for real timers"]
 async fn handle_and_client_outlive_an_internal_restart() {
     let dir = tempfile::tempdir().unwrap();
     let tokens = Node::default().merging::<Max>("tokens");

@@ -105,6 +105,7 @@ fn reason<T: std::fmt::Debug>(result: Result<T, Error>) -> String {
 }
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn handler_serves_quorum_calls_and_coverage_while_nodes_fail_and_join() {
     let pages = Arc::new(AtomicUsize::new(0));
     let argument = pages.clone();

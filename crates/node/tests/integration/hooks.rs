@@ -151,6 +151,7 @@ impl Hooks<Ledger> for Recorder {
 }
 
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn slow_and_panicking_callbacks_see_every_event_and_delay_no_call() {
     let recorder = Recorder::default();
     let program = Node::default()
@@ -326,6 +327,7 @@ impl Hooks<Max> for Blocking {
 }
 
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn blocked_query_and_stop_hooks_hold_up_neither_other_machines_nor_the_shutdown() {
     let (query_hook, mut queries) = tokio::sync::mpsc::channel(1);
     let (stop_hook, mut stops) = tokio::sync::mpsc::channel(1);

@@ -237,6 +237,7 @@ async fn keyspaces_are_registered_changed_and_dropped_at_run_time() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn reported_sizes_and_loads_split_shards() {
     let (_cluster, client) = start(1).await;
     let (splits, limit) = (Policy::default().shards(1..=2), u64::from(HEAVY) / 100);
@@ -269,6 +270,7 @@ async fn reported_sizes_and_loads_split_shards() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn key_listing_continues_across_a_split_and_a_leader_failure() {
     let (mut cluster, client) = start(3).await;
     let stock = register(&client, "eu", Policy::default()).await;

@@ -10,6 +10,7 @@ use crate::support::{Max, TIMEOUT};
 const BALANCER_HAS_RUN: Duration = Duration::from_secs(15);
 
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn balancer_does_not_undo_a_hand_over() {
     let names = ["a", "b", "c", "d", "e", "f"];
     let add = |node: Node, name| node.machine::<Max>(name);

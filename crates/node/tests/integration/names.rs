@@ -56,6 +56,7 @@ async fn replacement_machine_does_not_inherit_data() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn new_member_adopts_the_service_numbers_of_the_cluster() {
     let mut cluster = merging(&["tokens"]).test_cluster(1).await.unwrap();
     write(&cluster, "tokens", 7).await;

@@ -46,6 +46,7 @@ async fn cluster() -> TestCluster {
 }
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn operator_inspects_and_controls_raft_groups() {
     let mut cluster = cluster().await;
     let client = cluster.client().await.unwrap();

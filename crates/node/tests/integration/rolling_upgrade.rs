@@ -115,6 +115,7 @@ impl Machine for WithCurrency {
 }
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn rolling_upgrade_keeps_the_replicas_equal() -> anyhow::Result<()> {
     let old = Node::default().machine::<v1::Account>("account");
     let old = old.machines::<v1::Account>("accounts", Policy::default());

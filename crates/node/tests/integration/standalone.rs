@@ -157,6 +157,7 @@ async fn transaction_includes_commands_about_the_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "system tier: waits for real timers"]
 async fn databases_of_a_single_node_are_replicated_to_members_that_join() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = Vec::new();

@@ -55,6 +55,7 @@ fn example_backend_drops_a_torn_record_but_rejects_a_corrupt_one() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn cluster_on_a_custom_backend_keeps_its_data_when_all_nodes_are_killed() {
     let program = || Node::default().machine::<Max>("max");
     let mut cluster = program().backend(backend()).test_cluster(3).await.unwrap();

@@ -136,6 +136,7 @@ fn keyed<M: Machine>() -> Node {
 }
 
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn undecodable_log_entry_stops_the_replica_and_loses_nothing() {
     let mut cluster = single::<V1>().test_cluster(1).await.unwrap();
     let client = cluster.client().await.unwrap();
@@ -167,6 +168,7 @@ async fn undecodable_log_entry_stops_the_replica_and_loses_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: fails over in real time"]
 async fn follower_that_cannot_decode_a_command_stops_and_catches_up_after_a_rollback() {
     let mut cluster = keyed::<V1>().test_cluster(3).await.unwrap();
     let client = cluster.client().await.unwrap();

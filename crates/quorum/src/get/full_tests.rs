@@ -387,7 +387,7 @@ fn owner_that_gains_positions_is_queried_again() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(3000))]
+    #![proptest_config(ProptestConfig::with_cases(rkv_testkit::by_tier(500, 3000)))]
 
     /// Verifies that a get counts only valid replies, returns exactly one result and terminates.
     #[test]

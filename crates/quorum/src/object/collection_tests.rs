@@ -518,7 +518,7 @@ impl Simulation {
 
 #[test]
 fn quorum_reads_match_sequential_model() {
-    for seed in 0..3_000 {
+    for seed in 0..rkv_testkit::by_tier(100, 3_000) {
         let mut sim = Simulation::new(seed);
         let mut model = Model::default();
         for step in 0..40 {

@@ -75,7 +75,7 @@ impl Simulation {
 
 #[test]
 fn counter_matches_sequential_model() {
-    for seed in 0..6_000 {
+    for seed in 0..rkv_testkit::by_tier(100, 6_000) {
         let mut sim = Simulation::new(seed);
         let mut model: Number = None;
         for step in 0..40 {

@@ -822,7 +822,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(3000))]
+    #![proptest_config(ProptestConfig::with_cases(rkv_testkit::by_tier(500, 3000)))]
 
     /// Verifies that a put acknowledges only stored writes, returns exactly one result, never
     /// reports a stored write as not applied, leaves a hint for every owner that missed it, and

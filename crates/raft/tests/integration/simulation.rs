@@ -26,7 +26,8 @@ fn simulate_all(seeds: Range<u64>) -> Counts {
 
 #[test]
 fn hundreds_of_runs_keep_all_invariants() {
-    let counts = simulate_all(0..250);
+    let runs = rkv_testkit::by_tier(10, 250);
+    let counts = simulate_all(0..runs);
     println!("{counts:?}");
     let rare = [
         counts.lost_stores,
@@ -35,7 +36,7 @@ fn hundreds_of_runs_keep_all_invariants() {
         counts.pauses,
     ];
     assert!(
-        rare.iter().all(|count| *count > 50),
+        rare.iter().all(|count| *count > runs / 5),
         "too few rare events: {counts:?}"
     );
 }
@@ -62,11 +63,13 @@ fn assert_detected(fault: Fault) {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn acknowledgement_before_sync_is_detected() {
     assert_detected(Fault::AckBeforeSync);
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn lost_vote_is_detected() {
     assert_detected(Fault::VoteNotSynced);
 }
@@ -92,6 +95,7 @@ fn lost_sessions_are_detected() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn missing_tombstone_is_detected() {
     assert_detected(Fault::NoTombstones);
 }

@@ -25,6 +25,7 @@ fn fuzz_corpus_passes() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn mutated_files_never_cause_a_panic() {
     let corpus = corpus();
     let edits = prop::collection::vec((any::<Index>(), any::<u8>()), 1..4);

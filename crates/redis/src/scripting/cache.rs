@@ -184,6 +184,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "system tier: slow"]
     fn only_unpinned_scripts_are_evicted_least_recently_used_first() {
         let library = ScriptCache::default();
         library.load(&script(1));
@@ -200,6 +201,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "system tier: slow"]
     fn load_fails_at_the_limit_and_eval_still_caches() {
         let library = ScriptCache::default();
         let loaded = [0, 1, 2, 3, 4, 0].map(|more| library.load(&script(LARGE + more)).is_some());

@@ -85,11 +85,11 @@ async fn replies_match_redis() {
         let running = start(kind, RedisConfig::default(), NodeLimits::default()).await;
         let mut client = running.client().await;
         for (line, expected) in table {
-            let reply = client.say(line).await;
-            assert_eq!(
-                reply,
-                [expected.trim_start_matches(':')],
-                "{line} on {kind}"
+            let expected = expected.trim_start_matches(':');
+            let reply = client.say(line).await.remove(0);
+            assert!(
+                is_expected(line, &reply, expected),
+                "{line} on {kind}: {reply}, not {expected}"
             );
         }
     }
@@ -166,6 +166,7 @@ async fn for_each(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "system tier: slow"]
 async fn counts_ranks_and_top_members_work_beyond_the_reply_limit() {
     let limits = NodeLimits {
         value_bytes: 50_000,

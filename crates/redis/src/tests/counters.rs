@@ -65,7 +65,11 @@ async fn replies_match_redis() {
         let mut client = running.client().await;
         client.say("RKV.USE counts").await;
         for (line, expected) in table {
-            assert_eq!(client.say(line).await, [expected], "{line} on {kind}");
+            let reply = client.say(line).await.remove(0);
+            assert!(
+                is_expected(line, &reply, expected),
+                "{line} on {kind}: {reply}, not {expected}"
+            );
         }
         let lines = "INCR p\n".repeat(50) + "GET p";
         let replies = client.say(&lines).await;

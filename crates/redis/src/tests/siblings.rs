@@ -28,8 +28,9 @@ async fn siblings_are_kept_until_a_context_covers_them() {
         let lines = "SET k d EX 100\nRKV.GET k\nTTL k\nSET k e\nTTL k\nMGET k l\nDEL k l\nGET k\nDEL k\nEXISTS k";
         let replies = client.say(lines).await;
         assert!(replies[1].starts_with("[['d'] '"), "{}", replies[1]);
-        let expected = ["100", "+OK", "-1", "['e' nil]", "1", "nil", "0", "0"];
-        assert_eq!(replies[2..], expected, "{kind}");
+        assert!(is_expected("TTL k", &replies[2], "100"), "{replies:?}");
+        let expected = ["+OK", "-1", "['e' nil]", "1", "nil", "0", "0"];
+        assert_eq!(replies[3..], expected, "{kind}");
         let refused = client.say("RKV.PUT k a CONTEXT x").await.remove(0);
         assert!(refused.starts_with("-ERR invalid context: "), "{refused}");
     }

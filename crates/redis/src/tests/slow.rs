@@ -42,6 +42,7 @@ async fn trickle(client: &mut Client, bytes: &[u8]) {
 }
 
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn incomplete_request_times_out() {
     let (running, figures) = impatient(None).await;
     let mut idle = running.client().await;
@@ -65,6 +66,7 @@ async fn incomplete_request_times_out() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn unauthenticated_client_times_out_even_if_idle() {
     let (running, figures) = impatient(Some("secret")).await;
     end(&mut running.client().await).await;
@@ -79,6 +81,7 @@ async fn unauthenticated_client_times_out_even_if_idle() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn client_that_reads_no_replies_times_out() {
     let (running, figures) = impatient(None).await;
     let mut first = running.client().await;

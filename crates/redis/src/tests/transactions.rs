@@ -153,6 +153,7 @@ async fn long_transaction_keeps_its_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "system tier: slow"]
 async fn transaction_completes_after_client_disconnects() {
     let running = on(BackendKind::Fjall).await;
     let mut watcher = running.client().await;
@@ -190,6 +191,7 @@ fn contains(bytes: &[u8], part: &[u8]) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "system tier: slow"]
 async fn queued_commands_are_bounded_and_shown_in_client_list() {
     let running = on(BackendKind::Memory).await;
     let mut client = running.client().await;

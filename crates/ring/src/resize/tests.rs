@@ -172,7 +172,7 @@ fn act() -> impl Strategy<Value = Act> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(rkv_testkit::by_tier(6, 64)))]
 
     #[test]
     fn any_change_sequence_reaches_the_requested_partition_count(acts in prop::collection::vec(act(), 1..24)) {

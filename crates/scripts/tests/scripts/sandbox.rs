@@ -132,6 +132,7 @@ fn loadstring_compiles_only_source_text() {
 
 /// Lua loops over the whole range in C, where no limit is checked.
 #[test]
+#[ignore = "system tier: bounds the wall time"]
 fn table_functions_do_not_loop_over_huge_ranges() {
     let mut scripts = scripts(100);
     // 30 entries, but the length is 2^29.
@@ -231,6 +232,7 @@ fn running_out_of_memory_aborts_the_script_and_cannot_be_caught() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn garbage_does_not_count_against_the_memory_limit() {
     for body in [
         "local s = string.rep('x', 6e5) for i = 1, 500 do local copy = s .. i end",
@@ -246,6 +248,7 @@ fn garbage_does_not_count_against_the_memory_limit() {
 
 /// Lua calls `exit` if it cannot grow the stack of a thread that is not running.
 #[test]
+#[ignore = "system tier: slow"]
 fn allocation_failure_does_not_exit_the_process() {
     for call in [
         "coroutine.resume(thread, unpack(args))",

@@ -107,6 +107,7 @@ fn start(config: GossipConfig) -> Node {
 }
 
 #[test]
+#[ignore = "system tier: bounds the wall time"]
 fn updates_crashes_and_shutdowns_are_reported() {
     let (at_a, at_b) = (free(), free());
     let a = start(config("a", at_a, &[], "s"));

@@ -147,6 +147,7 @@ impl Nodes {
 }
 
 #[test]
+#[ignore = "system tier: waits for real timers"]
 fn idle_traffic_per_node_is_low_in_a_large_cluster() {
     let mut nodes = Nodes::start(80, MAX_CHITCHAT_MEMBERS, Duration::from_millis(200));
     nodes.until_all_are_up();
@@ -173,6 +174,7 @@ fn idle_traffic_per_node_is_low_in_a_large_cluster() {
 }
 
 #[test]
+#[ignore = "system tier: waits for real timers"]
 fn protocol_switch_keeps_failure_detection_accurate() {
     let mut nodes = Nodes::start(8, 8, Duration::from_millis(100));
     nodes.until_all_are_up();

@@ -459,6 +459,7 @@ mod tests {
 
     /// Verifies that a node that was killed while its disk was slow can start again.
     #[test]
+    #[ignore = "system tier: slow"]
     fn accepts_writes_after_recovering_large_journal() {
         let directory = tempfile::tempdir().unwrap();
         let open =

@@ -630,6 +630,7 @@ mod tests {
     use crate::key_encoding::StoreKey;
 
     #[test]
+    #[ignore = "system tier: slow"]
     fn slot_with_large_collections_matches_ordered_map() {
         let memory = Memory::new();
         let mut map = std::collections::BTreeMap::new();

@@ -196,7 +196,7 @@ fn reads_return_latest_write_from_any_layer() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::default());
     let mut seed = 5;
     let mut model = BTreeMap::new();
-    for run in 0..4 {
+    for run in 0..rkv_testkit::by_tier(2, 4) {
         let logged = open(&disk, dir.path());
         for round in 0..20 {
             // On every other round, block the flush so that reads see a sealed memtable.
@@ -271,7 +271,7 @@ fn random_pages_match_ordered_map() {
     };
     let (mut seed, mut model) = (3, BTreeMap::new());
     let mut below = |bound: u64| random(&mut seed) % bound;
-    for step in 0..12_000u64 {
+    for step in 0..rkv_testkit::by_tier(1_200, 12_000u64) {
         if step % 150 == 0 {
             disk.stop(false);
             wal.shared.wait_for_flush().unwrap();
@@ -395,7 +395,7 @@ fn pushed_writes_survive_crash_at_any_point() {
     let disk = Disk::default();
     let logged = open(&disk, dir.path());
     let mut seed = 9;
-    for crash_at in 0..60u64 {
+    for crash_at in (0..60u64).step_by(rkv_testkit::by_tier(7, 1)) {
         // Block the engine, so that the WAL and the engine are copied at the same point.
         let stopped = crash_at % 3 == 0;
         if stopped {
@@ -464,6 +464,7 @@ fn writes_are_rejected_after_failure_until_reopened() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn repeated_writes_to_a_key_are_flushed_once_per_segment() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::default());
     let logged = open(&disk, dir.path());

@@ -71,11 +71,13 @@ fn memory_passes_the_contract() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn sled_passes_the_contract() {
     check_contract(BackendKind::Sled);
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn fjall_layout_1_passes_the_contract() {
     check_contract(BackendKind::Fjall);
 }

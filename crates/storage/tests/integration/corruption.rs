@@ -135,6 +135,7 @@ fn corrupt_table_loses_the_store_in_layout_1() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn failing_background_compaction_loses_the_store_in_layout_1() {
     let dir = tempfile::tempdir().unwrap();
     let (backend, table) = damaged(dir.path(), false);

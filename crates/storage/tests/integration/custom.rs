@@ -174,6 +174,7 @@ fn put(key: &'static str) -> Batch {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn correct_engines_pass_the_contract() {
     let volatile = CustomBackend::volatile("map", TestEngine::default);
     for backend in [backend("test", Defect::None), volatile] {
@@ -184,6 +185,7 @@ fn correct_engines_pass_the_contract() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn contract_finds_each_defect() {
     for (defect, test, reason) in [
         (Defect::IgnoresDirection, "entries_match", "out of order"),

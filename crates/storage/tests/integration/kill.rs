@@ -154,6 +154,7 @@ fn acknowledged_until_killed(kind: &str, durability: Durability, dir: &Path) -> 
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn acknowledged_writes_survive_kill() {
     for kind in [BackendKind::Sled, BackendKind::Fjall] {
         for durability in Durability::ALL {
@@ -179,6 +180,7 @@ fn acknowledged_writes_survive_kill() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn acknowledged_writes_survive_kill_during_wal_flush() {
     let dir = tempfile::tempdir().unwrap();
     for life in 0..8 {
@@ -197,6 +199,7 @@ fn acknowledged_writes_survive_kill_during_wal_flush() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn acknowledged_writes_survive_kill_during_and_after_migration() {
     let dir = tempfile::tempdir().unwrap();
     // These sort after the child's keys, and take many steps to migrate.

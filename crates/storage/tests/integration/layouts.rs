@@ -99,6 +99,7 @@ fn directory_keeps_the_released_format_until_upgraded() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn migration_keeps_concurrent_writes_and_resumes_after_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut backend = open(dir.path());
@@ -144,6 +145,7 @@ fn migration_keeps_concurrent_writes_and_resumes_after_restart() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn scan_outlives_the_migration() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path());
@@ -178,6 +180,7 @@ fn corrupt_or_missing_tree_is_reported_and_replaced() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn discard_returns_the_space_of_tables_and_wal() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path());
@@ -208,6 +211,7 @@ fn discard_returns_the_space_of_tables_and_wal() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn idle_store_flushes_its_deletes_and_returns_their_space() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path());
@@ -225,6 +229,7 @@ fn idle_store_flushes_its_deletes_and_returns_their_space() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn compact_removes_overwritten_values_in_both_layouts() {
     for upgrades in [false, true] {
         let dir = tempfile::tempdir().unwrap();

@@ -119,17 +119,20 @@ fn cut_power(kind: BackendKind, seed: u64, upgrades: bool) {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn synced_writes_survive_power_cut() {
     DISKS.into_iter().for_each(|kind| cut_power(kind, 1, false));
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn synced_writes_survive_power_cut_during_and_after_migration() {
     cut_power(BackendKind::Fjall, 1, true);
 }
 
 /// A flush syncs about ten times: a blob file, a table, the manifest, their directories and the WAL's.
 #[test]
+#[ignore = "system tier: slow"]
 fn synced_writes_survive_power_cut_at_each_sync_of_a_flush() {
     let scratch = tempfile::tempdir().unwrap();
     let library = disk::recorder(scratch.path());
@@ -191,6 +194,7 @@ fn newest_journal(store: &Path) -> PathBuf {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn unwritten_page_in_newest_journal_loses_nothing() {
     let scratch = tempfile::tempdir().unwrap();
     let library = disk::recorder(scratch.path());

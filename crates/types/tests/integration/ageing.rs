@@ -117,6 +117,7 @@ fn aged_cost(
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn aged_keys_cost_few_entries_per_command_at_two_sizes() {
     let mut costly = Vec::new();
     for workload in WORKLOADS {

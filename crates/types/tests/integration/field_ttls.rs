@@ -285,7 +285,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(120))]
+    #![proptest_config(ProptestConfig::with_cases(rkv_testkit::by_tier(12, 120)))]
 
     #[test]
     fn commands_match_the_model_whenever_fields_are_deleted(

@@ -171,6 +171,7 @@ fn rename_across_slots_moves_only_metadata() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn large_trims_write_little_and_are_swept() {
     const COUNT: usize = 20_000;
     // The type, the trim, the number of elements left, and the number of entries it may read.

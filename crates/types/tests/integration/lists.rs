@@ -30,7 +30,7 @@ fn lindex_reads_a_small_part_of_the_list_after_removals() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 40, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: rkv_testkit::by_tier(3, 40), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn indexes_match_a_vector(steps in prop::collection::vec((0u8..12, 0usize..9_999), 250)) {

@@ -132,7 +132,7 @@ fn random_commands_match_redis() {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 150,
+        cases: rkv_testkit::by_tier(8, 150),
         failure_persistence: None,
         ..ProptestConfig::default()
     })]

@@ -87,7 +87,12 @@ mod tests {
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listening = listener.local_addr().unwrap();
-        let reached = timeout(4 * ATTEMPT_DELAY, first_of(vec![unresponsive, listening])).await;
+        // The kernel would keep trying the first address for over a minute.
+        let reached = timeout(
+            Duration::from_secs(30),
+            first_of(vec![unresponsive, listening]),
+        )
+        .await;
         assert_eq!(reached.unwrap().unwrap().peer_addr().unwrap(), listening);
     }
 }

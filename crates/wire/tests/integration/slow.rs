@@ -129,6 +129,7 @@ async fn wait_until_closed(stream: &mut TcpStream) {
 
 /// Verifies that idle or trickling connections cannot lock out legitimate peers.
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn incomplete_handshakes_time_out_and_free_their_permits() {
     let node = node(Timings {
         accept_handshake: SHORT,

@@ -81,17 +81,21 @@ fn setup(name: &'static str) -> Setup {
         boot: 1,
         secrets: Secrets::none(),
         tls: None,
-        timings: timings(),
+        timings: Timings::default().with_stall_factor(5),
         listen: "127.0.0.1:0".into(),
     }
 }
 
-/// Returns timings that are fast enough for a test but tolerate a loaded host.
-fn timings() -> Timings {
-    Timings {
+/// Like [`setup`], for a node that closes a connection after a second of silence.
+fn detecting(name: &'static str) -> Setup {
+    let timings = Timings {
         beat: Duration::from_millis(200),
         silent_beats: 5,
         ..Timings::default()
+    };
+    Setup {
+        timings,
+        ..setup(name)
     }
 }
 
@@ -460,8 +464,9 @@ async fn client_that_sends_node_messages_is_disconnected() {
 
 /// The kernel of a hung node keeps accepting data, so only missing heartbeats reveal it.
 #[tokio::test]
+#[ignore = "system tier: waits for real timers"]
 async fn hung_node_is_detected() {
-    let mut a = setup("a").start().await;
+    let mut a = detecting("a").start().await;
     let (started_tx, started) = tokio::sync::oneshot::channel();
     let (release, hang) = std::sync::mpsc::channel::<()>();
     let frozen = std::thread::spawn(move || {
@@ -470,7 +475,7 @@ async fn hung_node_is_detected() {
             .build()
             .unwrap();
         let _b = runtime.block_on(async {
-            let mut b = setup("b").start().await;
+            let mut b = detecting("b").start().await;
             started_tx.send(b.peer.clone()).unwrap();
             b.message().await;
             b
@@ -485,9 +490,10 @@ async fn hung_node_is_detected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "system tier: waits for real timers"]
 async fn injected_faults_cut_and_delay_links() {
-    let mut a = setup("a").start().await;
-    let mut b = setup("b").start().await;
+    let mut a = detecting("a").start().await;
+    let mut b = detecting("b").start().await;
     a.reach(&mut b, 1).await;
     b.reach(&mut a, 2).await;
     let dropped = Faults {

@@ -309,11 +309,13 @@ const LONG_COMMANDS: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "system tier: slow"]
 fn long_commands_stop_at_their_budget_in_format_1() {
     check_long_commands(Format::V1);
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn long_commands_stop_at_their_budget_in_format_2() {
     check_long_commands(Format::V2);
 }

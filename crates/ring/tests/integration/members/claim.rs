@@ -246,7 +246,7 @@ fn partitions(q: usize) -> PartitionCount {
 #[test]
 fn rules_hold_for_every_join_and_leave_of_equal_nodes() {
     for replicas in [1, 2, 3, 5] {
-        for q in [8, 16, 32, 64, 128, 256] {
+        for q in rkv_testkit::by_tier(vec![8, 16], vec![8, 16, 32, 64, 128, 256]) {
             let mut rows = vec![vec![name(1); replicas]; q];
             for count in 1..=12 {
                 let nodes = equal(count);
@@ -272,7 +272,7 @@ fn rules_hold_for_every_join_and_leave_of_equal_nodes() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(rkv_testkit::by_tier(12, 300)) })]
     #[test]
     fn rules_hold_for_random_weights_and_histories(replicas in 1usize..=5, log_q in 3u32..=7, steps in prop::collection::vec((1usize..=15, 0.2f64..5.0, any::<bool>()), 1..12)) {
         let q = 1 << log_q;
@@ -303,7 +303,7 @@ fn zone_repeats(nodes: &[Claimable], rows: &[ReplicaSet]) -> usize {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(rkv_testkit::by_tier(12, 300)) })]
     #[test]
     fn replicas_span_as_many_zones_as_possible(replicas in 1usize..=4, log_q in 3u32..=5, zones in 1usize..=5, steps in prop::collection::vec((1usize..=15, 0.2f64..5.0, any::<bool>()), 1..12)) {
         let q = 1 << log_q;
@@ -332,7 +332,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(rkv_testkit::by_tier(12, 300)) })]
     #[test]
     fn fixed_nodes_keep_exactly_their_replicas(replicas in 1usize..=4, log_q in 3u32..=6, count in 2usize..=9, joins in 0usize..4, leaves in 0usize..3, fixed in prop::collection::btree_set(1usize..9, 1..3)) {
         let q = 1 << log_q;
@@ -354,6 +354,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn rules_hold_for_a_thousand_nodes() {
     let q = 16384;
     for (zones, weighted) in [(1, false), (1, true), (7, false), (7, true), (1000, true)] {
@@ -378,6 +379,7 @@ fn rules_hold_for_a_thousand_nodes() {
 
 /// Verifies that claim finishes quickly when replicas can only move through chains of exchanges.
 #[test]
+#[ignore = "system tier: slow"]
 fn rules_hold_for_many_partitions_on_few_nodes() {
     let q = 16384;
     let weight = |i: usize| 0.5 + (i * 37 % 100) as f64 / 50.0;

@@ -543,7 +543,8 @@ fn staged_plan_survives_claimant_failure() {
 fn concurrent_joins_under_faults_yield_consistent_clusters() {
     const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
     let mut joined = 0;
-    for seed in 0..40 {
+    let runs = rkv_testkit::by_tier(2, 40);
+    for seed in 0..runs {
         let mut network = Network::new(seed, Fault::None);
         for node in NODES {
             network.add_single(node, 16);
@@ -589,7 +590,7 @@ fn concurrent_joins_under_faults_yield_consistent_clusters() {
             );
         }
     }
-    assert!(joined > 40, "too few joins succeeded: {joined}");
+    assert!(joined as u64 > runs, "too few joins succeeded: {joined}");
 }
 
 #[test]

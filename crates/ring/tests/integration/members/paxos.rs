@@ -41,8 +41,9 @@ fn storm(seed: u64, fault: Fault) -> Network {
 
 #[test]
 fn faults_never_yield_two_rings_and_progress_resumes() {
-    let mut epochs = 0;
-    for seed in 0..150 {
+    let mut epochs = 0_usize;
+    let runs = rkv_testkit::by_tier(5, 150);
+    for seed in 0..runs {
         let mut network = storm(seed, Fault::None);
         network.heal();
         network.run(12 * DETECTION_MS);
@@ -70,10 +71,14 @@ fn faults_never_yield_two_rings_and_progress_resumes() {
         );
         assert_eq!(network.violations, Vec::<String>::new(), "seed {seed}");
     }
-    assert!(epochs > 150, "too few rings were chosen: {epochs} epochs");
+    assert!(
+        epochs as u64 > runs,
+        "too few rings were chosen: {epochs} epochs"
+    );
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn checker_detects_unpersisted_promises() {
     let caught = (0..2_000).find(|&seed| {
         let network = storm(seed, Fault::PromiseNotPersisted);

@@ -216,6 +216,7 @@ fn has_spread(cluster: &Cluster, node: usize, epoch: u64) -> bool {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn traffic_per_node_and_datagram_size_do_not_grow_with_the_cluster() {
     let mut rates = Vec::new();
     for nodes in [10, 120] {
@@ -245,6 +246,7 @@ fn traffic_per_node_and_datagram_size_do_not_grow_with_the_cluster() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn packet_loss_and_short_pause_cause_no_false_deaths() {
     let mut cluster = Cluster::start(40);
     let joined = cluster.until(30 * SECOND, Cluster::has_converged);

@@ -156,6 +156,7 @@ fn filters_and_indexes_are_not_pinned() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn writes_during_full_compactions_are_kept() {
     let dir = tempfile::tempdir().unwrap();
     let lsm = create(&dir);

@@ -303,7 +303,7 @@ fn random_reads_agree(cached: &Cached<Counting>, rng: &mut Rng) -> bool {
 
 #[test]
 fn caches_match_the_engine_and_stay_within_their_capacity() {
-    for seed in rkv_testkit::seeds(0, 30) {
+    for seed in rkv_testkit::seeds(0, rkv_testkit::by_tier(2, 30)) {
         let mut rng = Rng(seed);
         let capacity = *rng.pick(&[0, 96 << 10, 384 << 10, 12 << 20]);
         let cached = Arc::new(filled(capacity));
@@ -324,6 +324,7 @@ fn caches_match_the_engine_and_stay_within_their_capacity() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn concurrent_fills_leave_no_stale_interval() {
     let cached = &filled(192 << 10);
     std::thread::scope(|scope| {

@@ -179,6 +179,7 @@ fn replica_under_constant_writes_is_repaired() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn resumed_handoff_sends_only_the_difference() {
     for (killed, at_slots) in [("a", 2_048), ("b", 2_048), ("b", 1), ("", 2_048)] {
         let mut two = Two::new();

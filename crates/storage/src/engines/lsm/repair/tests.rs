@@ -380,6 +380,7 @@ fn run_cases(seed: u64, positions: u64) {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn flipped_bit_never_causes_a_wrong_read() {
     run_cases(1, 1);
 }
