@@ -132,7 +132,7 @@ pub fn encode_reply(reply: &ShardReply) -> Bytes {
 /// Decodes the output of [`encode`].
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     let malformed = |error| Error::Failed(format!("malformed message of the change log: {error}"));
-    rmp_serde::from_slice(bytes).map_err(malformed)
+    rkv_ring::msgpack::from_slice(bytes).map_err(malformed)
 }
 
 /// Returns the slot at which a scan continues. A cursor is a store key, or empty at the start.

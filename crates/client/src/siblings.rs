@@ -184,9 +184,8 @@ impl Client {
             timeout: self.within(timeout)?,
         };
         match self.run(&operation).await? {
-            (Reply::Custom { .. }, reply) => {
-                rmp_serde::from_slice(&reply).map_err(|_| operation.bad_reply(unexpected_reply()))
-            }
+            (Reply::Custom { .. }, reply) => rkv_ring::msgpack::from_slice(&reply)
+                .map_err(|_| operation.bad_reply(unexpected_reply())),
             _ => Err(operation.bad_reply(unexpected_reply())),
         }
     }

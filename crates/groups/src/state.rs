@@ -94,7 +94,7 @@ fn read<T: DeserializeOwned>(
     kind: Note,
 ) -> Result<Option<T>, Error> {
     let bytes = store.get(&layout::note(prefix, kind, &[]))?;
-    let read = bytes.map(|bytes| rmp_serde::from_slice(&bytes));
+    let read = bytes.map(|bytes| rkv_ring::msgpack::from_slice(&bytes));
     read.transpose().map_err(corrupt)
 }
 

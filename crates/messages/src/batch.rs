@@ -72,9 +72,8 @@ pub fn read_results(body: Bytes) -> Result<Vec<KeyResult>, BadItems> {
         b"d" => Ok(KeyResult::Done),
         b"v" => Ok(KeyResult::Value(payload)),
         b"l" => Ok(KeyResult::TooLarge),
-        b"f" => {
-            rmp_serde::from_slice(&payload).map_or(Err(BadItems), |it| Ok(KeyResult::Failed(it)))
-        }
+        b"f" => rkv_ring::msgpack::from_slice(&payload)
+            .map_or(Err(BadItems), |it| Ok(KeyResult::Failed(it))),
         _ => Err(BadItems),
     };
     read_items(body)?.into_iter().map(read).collect()

@@ -26,8 +26,7 @@
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes, BytesMut};
-use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 
 use crate::compact;
 use crate::message::{Envelope, Message};
@@ -208,7 +207,7 @@ impl Frame {
     pub fn into_message(mut self) -> Result<Envelope, FrameError> {
         let header = self.bytes.split_to(self.header);
         let mut read = match self.kind {
-            Kind::Message => read_header(&header),
+            Kind::Message => read_envelope(&header),
             Kind::Plain => compact::read(&header).ok_or(FrameError::Plain),
             Kind::Handshake | Kind::Beat => Err(FrameError::OutOfPlace(self.kind)),
         };
@@ -224,13 +223,18 @@ impl Frame {
     }
 }
 
+/// Neither generic nor inlined, so that only this crate compiles the decoders of the messages.
+#[inline(never)]
+fn read_envelope(header: &[u8]) -> Result<Envelope, FrameError> {
+    read_header(header)
+}
+
 /// Decodes one MessagePack value. Fails if it is malformed or does not fill `bytes`.
-pub fn read_header<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FrameError> {
-    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
-    let value = T::deserialize(&mut reader)?;
-    match IgnoredAny::deserialize(&mut reader) {
-        Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value), // nothing follows
-        _ => Err(FrameError::StrayHeader),
+pub fn read_header<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, FrameError> {
+    let value = rkv_ring::msgpack::take(&mut bytes)?;
+    match bytes.is_empty() {
+        true => Ok(value),
+        false => Err(FrameError::StrayHeader),
     }
 }
 

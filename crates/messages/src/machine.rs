@@ -61,7 +61,7 @@ pub fn opaque(encoded: &Bytes) -> Option<Opaque> {
     let command = body("Write").map(MachineRequest::Write);
     let query = || body("Read").map(MachineRequest::Read);
     let stale = || body("Stale").map(MachineRequest::Stale);
-    let other = || rmp_serde::from_slice(encoded).ok();
+    let other = || rkv_ring::msgpack::from_slice(encoded).ok();
     command.or_else(query).or_else(stale).or_else(other)
 }
 

@@ -51,7 +51,9 @@ impl KeyRange {
 
     /// Decodes the output of [`KeyRange::encode`]; `None` if it is malformed or not valid.
     pub fn decode(bytes: &[u8]) -> Option<KeyRange> {
-        rmp_serde::from_slice(bytes).ok().filter(KeyRange::is_valid)
+        rkv_ring::msgpack::from_slice(bytes)
+            .ok()
+            .filter(KeyRange::is_valid)
     }
 }
 
@@ -79,7 +81,7 @@ pub enum KeysRequest {
 impl KeysRequest {
     /// Decodes a request; `None` if it is malformed or of another kind.
     pub fn decode(encoded: &[u8]) -> Option<KeysRequest> {
-        let request = rmp_serde::from_slice(encoded).ok()?;
+        let request = rkv_ring::msgpack::from_slice(encoded).ok()?;
         match &request {
             KeysRequest::ReadExisting { .. } => Some(request),
             KeysRequest::List(range) | KeysRequest::WriteAll { range, .. } => {

@@ -46,7 +46,7 @@ pub fn keyspace_command_args(command: &[u8]) -> Option<Vec<Bytes>> {
     /// The offset of the name in an encoded command.
     const NAME_OFFSET: usize = 3;
     let has_name = command.get(NAME_OFFSET..)?.starts_with(b"rkv.keyspace");
-    has_name.then(|| rmp_serde::from_slice(command).unwrap_or_default())
+    has_name.then(|| rkv_ring::msgpack::from_slice(command).unwrap_or_default())
 }
 
 /// A client request. Options that are `None` take the keyspace's defaults.

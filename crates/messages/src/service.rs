@@ -140,5 +140,5 @@ pub fn pack(value: &impl Serialize) -> Bytes {
 
 /// Decodes the result of [`pack`]. Returns `None` if it is malformed.
 pub fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    rmp_serde::from_slice(bytes).ok()
+    rkv_ring::msgpack::from_slice(bytes).ok()
 }

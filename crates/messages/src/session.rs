@@ -38,7 +38,7 @@ pub fn unwrap(request: Request) -> (Option<WriteId>, Request) {
     {
         let mut command = &command[..];
         if let Some(id) = WriteId::take(&mut command)
-            && let Ok(inner) = rmp_serde::from_slice(command)
+            && let Ok(inner) = rkv_ring::msgpack::from_slice(command)
         {
             return (Some(id), inner);
         }

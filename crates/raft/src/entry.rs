@@ -209,7 +209,7 @@ fn read_content(kind: u8, rest: Bytes) -> Option<Content> {
     let mut left: &[u8] = &rest;
     Some(match kind {
         BEGIN => Content::Begin,
-        MEMBERS => Content::Members(rmp_serde::from_slice(&rest).ok()?),
+        MEMBERS => Content::Members(rkv_ring::msgpack::from_slice(&rest).ok()?),
         COMMAND => Content::Proposal(Proposal::Command {
             id: None,
             body: rest,

@@ -97,7 +97,7 @@ mod packed {
             }
 
             fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Box<Member>, E> {
-                rmp_serde::from_slice(bytes).map_err(E::custom)
+                crate::msgpack::from_slice(bytes).map_err(E::custom)
             }
         }
         from.deserialize_bytes(Bytes)

@@ -230,7 +230,7 @@ pub(crate) fn read(bytes: &[u8], before: Option<&Ring>) -> Result<(Ring, RingDig
     let length = u32::from_le_bytes(length.try_into().expect("four bytes")) as usize;
     let (header, partitions) = bytes[PREFIX..].split_at_checked(length).ok_or_else(cut)?;
     let header: Header =
-        rmp_serde::from_slice(header).map_err(|e| RingError::Unreadable(e.to_string()))?;
+        crate::msgpack::from_slice(header).map_err(|e| RingError::Unreadable(e.to_string()))?;
     let mut ring = header.rest;
     if let Some(before) = before {
         ring.members = before.members.clone();

@@ -26,6 +26,7 @@
 //! - [`cluster`]: the membership state machine that combines all of these.
 //! - [`driver`]: the driver that performs the state machine's effects in order.
 //! - [`discovery`]: chooses the seed to join, and decides when new nodes become a cluster.
+//! - `msgpack`: decodes the ring, and the messages and files of the crates above.
 //!
 //! `ALGORITHM.md` in this crate explains the design, and `SIZE.md` its scaling limits.
 
@@ -45,6 +46,8 @@ mod injected_bugs;
 pub mod keyspace;
 pub mod member;
 pub mod moves;
+#[doc(hidden)]
+pub mod msgpack;
 pub mod plan;
 pub mod preflist;
 pub mod resize;

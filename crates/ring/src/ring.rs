@@ -351,7 +351,7 @@ impl Ring {
     /// for untrusted bytes.
     pub fn decode(bytes: &[u8]) -> Result<Ring, RingError> {
         let ring: Ring =
-            rmp_serde::from_slice(bytes).map_err(|e| RingError::Unreadable(e.to_string()))?;
+            crate::msgpack::from_slice(bytes).map_err(|e| RingError::Unreadable(e.to_string()))?;
         ring.check()?;
         Ok(ring)
     }

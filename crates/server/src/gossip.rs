@@ -80,7 +80,7 @@ impl Published {
     }
 
     fn decode(bytes: &[u8]) -> Option<Published> {
-        rmp_serde::from_slice(bytes).ok()
+        rkv_ring::msgpack::from_slice(bytes).ok()
     }
 
     fn supports_swim(&self) -> bool {

@@ -89,7 +89,9 @@ fn lock(path: &Path, root: &Path) -> Result<Option<File>, SalvageError> {
 /// Returns the contents of a file, or its fault.
 fn read<T: DeserializeOwned>(path: &Path) -> Result<Result<T, Fault>, FileError> {
     match files::read(path) {
-        Ok(Some(content)) => Ok(rmp_serde::from_slice(&content).map_err(|_| Fault::Corrupt)),
+        Ok(Some(content)) => {
+            Ok(rkv_ring::msgpack::from_slice(&content).map_err(|_| Fault::Corrupt))
+        }
         Ok(None) => Ok(Err(Fault::Missing)),
         Err(FileError::Io { path, error }) if error.kind() == ErrorKind::PermissionDenied => {
             Err(FileError::Io { path, error })

@@ -151,7 +151,7 @@ impl Record {
 
     /// Decodes the output of [`Record::encode`]. `None` if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Option<Record> {
-        rmp_serde::from_slice(bytes).ok()
+        rkv_ring::msgpack::from_slice(bytes).ok()
     }
 }
 

@@ -188,6 +188,6 @@ fn decode(reply: request::Reply) -> Result<(NodeName, TunnelState)> {
     let request::Reply::Custom { node, answer, .. } = reply else {
         return Err(unexpected_reply());
     };
-    let state = rmp_serde::from_slice(&answer).map_err(|_| unexpected_reply())?;
+    let state = rkv_ring::msgpack::from_slice(&answer).map_err(|_| unexpected_reply())?;
     Ok((node, state))
 }

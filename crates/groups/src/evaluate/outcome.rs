@@ -115,7 +115,7 @@ impl Outcome {
             ..Outcome::default()
         };
         if flags & HAS_MIRROR != 0 {
-            outcome.mirror = Some(rmp_serde::from_slice(&take(&mut bytes)?).ok()?);
+            outcome.mirror = Some(rkv_ring::msgpack::from_slice(&take(&mut bytes)?).ok()?);
         }
         if bytes.first() == Some(&ChangedKeys::TAG) {
             bytes.advance(1);

@@ -94,7 +94,7 @@ pub struct Position {
 impl Position {
     /// Decodes the reply to [`locate`] or [`open`]; `None` if it is corrupt.
     pub fn decode(reply: &[u8]) -> Option<Position> {
-        rmp_serde::from_slice(reply).ok()
+        rkv_ring::msgpack::from_slice(reply).ok()
     }
 
     /// Returns the request that ends the hold, and fails if the shard has changed since it was

@@ -91,7 +91,7 @@ fn is_for_coordinator(message: &GroupMessage) -> bool {
 /// Returns the message inside a [`GroupMessage::Relayed`]; `None` if it is not one that is relayed.
 fn unwrap(body: Bytes) -> Option<(GroupMessage, Bytes)> {
     let (head, body) = read_items(body).ok()?.pop()?;
-    let message = rmp_serde::from_slice(&head).ok()?;
+    let message = rkv_ring::msgpack::from_slice(&head).ok()?;
     let is_relayed = is_from_coordinator(&message) || is_for_coordinator(&message);
     is_relayed.then_some((message, body))
 }

@@ -120,7 +120,7 @@ impl Running {
         let Some(head) = store.get(&from)? else {
             return Ok(Found::Nothing);
         };
-        let head: Head = rmp_serde::from_slice(&head).map_err(corrupt)?;
+        let head: Head = rkv_ring::msgpack::from_slice(&head).map_err(corrupt)?;
         let mut running = match Running::begin(&head.machine, machines) {
             Ok(running) => running,
             Err(stop) => return Ok(Found::Unsupported(stop)),

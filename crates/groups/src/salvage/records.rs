@@ -31,7 +31,7 @@ pub(super) fn read<T: DeserializeOwned>(
         return Ok((None, gap));
     };
     let value = entry.value.as_ref();
-    let value = value.and_then(|value| rmp_serde::from_slice(value).ok());
+    let value = value.and_then(|value| rkv_ring::msgpack::from_slice(value).ok());
     let gap = match entry.is_verified() && value.is_some() {
         true => gap.filter(|_| entry.is_suspect),
         false => Some(recovered.version()),

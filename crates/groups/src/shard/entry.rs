@@ -75,7 +75,7 @@ impl ShardEntry {
         }
         let length = body.get_u32() as usize;
         let head = (length <= body.len()).then(|| body.split_to(length))?;
-        Some((rmp_serde::from_slice(&head).ok()?, body))
+        Some((rkv_ring::msgpack::from_slice(&head).ok()?, body))
     }
 }
 

@@ -78,7 +78,7 @@ impl StoredGroup {
 }
 
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    rmp_serde::from_slice(bytes).map_err(corrupt)
+    rkv_ring::msgpack::from_slice(bytes).map_err(corrupt)
 }
 
 /// Reads all groups that have any records.

@@ -96,7 +96,7 @@ impl Users {
                 service, command, ..
             } if service == SCAN_SERVICE => {
                 let scan: ScanRequest =
-                    rmp_serde::from_slice(command).map_err(|_| undecodable())?;
+                    rkv_ring::msgpack::from_slice(command).map_err(|_| undecodable())?;
                 (scan.keyspace, Equivalent::Scan)
             }
             Request::Custom {
@@ -110,7 +110,7 @@ impl Users {
                 command,
             } if service == SIBLINGS_SERVICE => {
                 let siblings: SiblingsRequest =
-                    rmp_serde::from_slice(command).map_err(|_| undecodable())?;
+                    rkv_ring::msgpack::from_slice(command).map_err(|_| undecodable())?;
                 let command = match siblings.deed {
                     SiblingsOp::Get => Equivalent::Get(key),
                     SiblingsOp::Put => Equivalent::Set(key),
@@ -220,7 +220,7 @@ fn authorize_strong(rules: &Rules, keyspace: &str, body: &Bytes) -> Result<(), S
         };
         return command.check(rules, keyspace);
     }
-    let args: Vec<Bytes> = rmp_serde::from_slice(body).map_err(|_| undecodable())?;
+    let args: Vec<Bytes> = rkv_ring::msgpack::from_slice(body).map_err(|_| undecodable())?;
     match &args[..] {
         [name, key] if name == STALE_GET => Equivalent::Get(key).check(rules, keyspace),
         [name, key, _, _] if name == "rkv.swap" || name == "rkv.lock" || name == "rkv.lease" => {

@@ -62,7 +62,7 @@ pub(super) fn begin(
 
 /// Returns the request and the value of each key. `None` if the batch is invalid or empty.
 fn decode(command: &[u8], body: Bytes) -> Option<Vec<(Request, Bytes)>> {
-    let template: Request = rmp_serde::from_slice(command).ok()?;
+    let template: Request = rkv_ring::msgpack::from_slice(command).ok()?;
     let items = read_items(body).ok()?;
     if !(1..=MAX_BATCH_KEYS).contains(&items.len()) {
         return None;

@@ -26,7 +26,9 @@ pub(super) fn begin(
 ) {
     let request = match args {
         [verb] if verb == STATUS_VERB => Some(None),
-        [verb, request] if verb == CHANGE_VERB => rmp_serde::from_slice(request).ok().map(Some),
+        [verb, request] if verb == CHANGE_VERB => {
+            rkv_ring::msgpack::from_slice(request).ok().map(Some)
+        }
         _ => None,
     };
     let Some(request) = request else {

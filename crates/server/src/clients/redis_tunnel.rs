@@ -66,7 +66,7 @@ pub(super) fn continuation(request: &Request) -> Option<&Bytes> {
     };
     let is_continuation = service == TUNNEL_SERVICE
         && matches!(
-            rmp_serde::from_slice(command),
+            rkv_ring::msgpack::from_slice(command),
             Ok(TunnelRequest::Exchange { .. } | TunnelRequest::Close { .. })
         );
     is_continuation.then_some(command)
@@ -81,7 +81,7 @@ pub(super) fn begin(
     within_ms: u32,
     done: Done,
 ) {
-    let Ok(request) = rmp_serde::from_slice(command) else {
+    let Ok(request) = rkv_ring::msgpack::from_slice(command) else {
         let text = "this node does not support this Redis request";
         return done(reply::usage("bad_command", text), Bytes::new());
     };

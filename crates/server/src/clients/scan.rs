@@ -16,7 +16,7 @@ use crate::reply::{self, Done};
 
 /// Starts reading a page, given the encoded request. `done` is called exactly once.
 pub(super) fn begin(admission: &Admission<'_>, command: &[u8], done: Done) {
-    let Ok(scan) = rmp_serde::from_slice::<ScanRequest>(command) else {
+    let Ok(scan) = rkv_ring::msgpack::from_slice::<ScanRequest>(command) else {
         let text = "failed to decode the scan request";
         return done(reply::usage("bad_command", text), Bytes::new());
     };

@@ -20,7 +20,7 @@ pub(super) fn begin(
     within_ms: u32,
     done: Done,
 ) {
-    let Ok(request) = rmp_serde::from_slice::<SiblingsRequest>(&command) else {
+    let Ok(request) = rkv_ring::msgpack::from_slice::<SiblingsRequest>(&command) else {
         let text = "failed to decode the siblings request";
         return done(reply::usage("bad_command", text), Bytes::new());
     };

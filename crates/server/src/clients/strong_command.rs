@@ -21,7 +21,7 @@ pub(super) fn begin(
 
 /// Returns the arguments of an encoded command.
 pub(super) fn decode(command: &[u8]) -> Result<Vec<Bytes>, Rejection> {
-    let Ok(args) = rmp_serde::from_slice::<Vec<Bytes>>(command) else {
+    let Ok(args) = rkv_ring::msgpack::from_slice::<Vec<Bytes>>(command) else {
         let text = "a command must be an array of byte strings";
         return Err(reply::usage("bad_command", text).into());
     };

@@ -128,7 +128,7 @@ impl Identity {
             }
             None => None,
             Some(content) => Some(
-                rmp_serde::from_slice(&content)
+                rkv_ring::msgpack::from_slice(&content)
                     .map_err(|_| FileError::Damaged { path: path.clone() })?,
             ),
         };
@@ -332,7 +332,7 @@ pub(crate) fn has_older_version_run(dir: &Path) -> bool {
 
 fn record_in(dir: &Path) -> Option<Record> {
     let content = files::read_mirrored(&dir.join(FILE)).ok().flatten()?;
-    rmp_serde::from_slice(&content).ok()
+    rkv_ring::msgpack::from_slice(&content).ok()
 }
 
 /// Returns whether a node has stored a ring or created a store in `dir`.

@@ -93,7 +93,7 @@ impl RingStore for RingFile {
 }
 
 fn read(path: &Path) -> Result<Option<Numbered>, FileError> {
-    let decoded = files::read(path)?.map(|content| rmp_serde::from_slice(&content));
+    let decoded = files::read(path)?.map(|content| rkv_ring::msgpack::from_slice(&content));
     decoded.transpose().map_err(|_| FileError::Damaged {
         path: path.to_owned(),
     })

@@ -60,7 +60,7 @@ impl Scrubber {
     ) -> anyhow::Result<Scrubber> {
         let checkpoint = files::read(&settings.data_dir.join(CHECKPOINT_FILE));
         let checkpoint = checkpoint.ok().flatten();
-        let checkpoint = checkpoint.and_then(|bytes| rmp_serde::from_slice(&bytes).ok());
+        let checkpoint = checkpoint.and_then(|bytes| rkv_ring::msgpack::from_slice(&bytes).ok());
         let stagger = xxh3_64(settings.name.as_str().as_bytes());
         let worker = Worker {
             schedule: Schedule::new(settings.scrub, checkpoint, stagger, now(node_core)),

@@ -46,7 +46,7 @@ impl ServiceRegistry {
     ) -> anyhow::Result<ServiceRegistry> {
         let path = data_dir.join(FILE);
         let loaded = files::heal_mirrored(&path)?;
-        let loaded = loaded.map(|bytes| rmp_serde::from_slice::<Numbers>(&bytes));
+        let loaded = loaded.map(|bytes| rkv_ring::msgpack::from_slice::<Numbers>(&bytes));
         let loaded = loaded.transpose();
         let loaded = loaded.with_context(|| format!("failed to decode {}", path.display()))?;
         let loaded = loaded.unwrap_or_default();

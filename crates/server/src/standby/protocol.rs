@@ -58,7 +58,7 @@ pub(super) fn encode(value: &impl Serialize) -> Bytes {
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    rmp_serde::from_slice(bytes).map_err(|error| {
+    rkv_ring::msgpack::from_slice(bytes).map_err(|error| {
         Error::Failed(format!(
             "failed to decode standby state ({error}); upgrade this node"
         ))

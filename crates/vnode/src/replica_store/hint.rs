@@ -70,7 +70,7 @@ impl Hint {
         if length > bytes.len() {
             return None;
         }
-        let head = rmp_serde::from_slice(&bytes.split_to(length)).ok()?;
+        let head = rkv_ring::msgpack::from_slice(&bytes.split_to(length)).ok()?;
         Some(Hint {
             head,
             entry: has_entry.then_some(bytes),

@@ -81,7 +81,7 @@ impl SealedState {
     /// Decodes the output of [`SealedState::encode`].
     pub(crate) fn decode(body: Bytes) -> Option<SealedState> {
         let (head, entries) = read_items(body).ok()?.pop()?;
-        let head = rmp_serde::from_slice(&head).ok()?;
+        let head = rkv_ring::msgpack::from_slice(&head).ok()?;
         Some(SealedState { head, entries })
     }
 

@@ -160,7 +160,7 @@ impl Packet {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Packet> {
-        rmp_serde::from_slice(bytes).ok()
+        rkv_ring::msgpack::from_slice(bytes).ok()
     }
 }
 
