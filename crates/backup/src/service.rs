@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use rkv_config::backup::{Backup, Location};
 use rkv_kv::NodeCore;
 use rkv_ring::ClusterId;
@@ -112,7 +113,12 @@ impl BackupService {
     }
 
     /// Starts and stops uploaders as this node's roles change, until the future is dropped.
-    pub async fn run(self: Arc<Self>) {
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        // Boxing makes this crate compile the uploaders, instead of the calling crate.
+        Box::pin(self.supervise_uploaders())
+    }
+
+    async fn supervise_uploaders(self: Arc<Self>) {
         let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<_, AbortHandle>::new());
         loop {
             let assigned = self.assignments();

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rkv_ring::NodeName;
 use serde::{Deserialize, Serialize};
@@ -75,7 +76,12 @@ pub(crate) struct Telemetry {
 }
 
 /// Records the node's history and serves its peers until `stopped` is true.
-pub async fn run_telemetry(http: Arc<Http>, mut stopped: watch::Receiver<bool>) {
+pub fn run_telemetry(http: Arc<Http>, stopped: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
+    // Boxing makes this crate compile the future, instead of the calling crate.
+    Box::pin(record_until_stopped(http, stopped))
+}
+
+async fn record_until_stopped(http: Arc<Http>, mut stopped: watch::Receiver<bool>) {
     let (sender, mut inbox) = mpsc::channel(MAX_QUEUED_MESSAGES);
     if let Some(peers) = &http.parts.telemetry {
         peers.listen(sender);

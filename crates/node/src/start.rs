@@ -14,6 +14,7 @@ use rkv_quorum::policy::Defaults;
 use rkv_ring::{Addresses, NodeName, PartitionCount};
 use rkv_server::access::users::Users;
 use rkv_server::shutdown::Phase;
+use rkv_server::task;
 use rkv_server::{FaultSwitches, Services, Settings, process};
 use rkv_wire::local::LocalListener;
 use tokio::runtime::Handle;
@@ -106,7 +107,7 @@ impl Launch {
         );
         if let Some(certificates) = certificates {
             let node_core = Arc::downgrade(node.node_core());
-            tokio::spawn(tls::renew(certificates, node_core));
+            task::spawn(tls::renew(certificates, node_core));
         }
         Ok(Running {
             node: KillOnDrop(Some(node)),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rkv_kv::NodeCore;
 use rkv_server::node::DISK;
+use rkv_server::task;
 use rkv_server::{StopReason as Cause, Strong};
 use tokio::sync::watch;
 
@@ -89,7 +90,7 @@ pub(crate) fn supervise(running: Running) -> Supervisor {
     let (publisher, state) = watch::channel(State::of(&running));
     let (shutdown, requested) = watch::channel(false);
     running.serving.set_ready();
-    tokio::spawn(async move {
+    task::spawn(async move {
         let result = run(running, &publisher, requested).await;
         publisher.send_replace(State::Stopped(result));
     });

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use rkv_kv::NodeCore;
 use rkv_messages::redis::RedisReport;
+use rkv_server::task;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -66,11 +67,11 @@ impl FrontEnd {
         let tasks = [
             events,
             server.user_replication.start(),
-            tokio::spawn(server.clone().poll_settings()),
-            tokio::spawn(database_agreement::announce(Arc::downgrade(&server))),
-            tokio::spawn(server.pubsub.serve(server.config.strong.as_deref())),
-            tokio::spawn(minority::watch(Arc::downgrade(&server))),
-            tokio::spawn(Tunnels::maintain(Arc::downgrade(&tunnels))),
+            task::spawn(server.clone().poll_settings()),
+            task::spawn(database_agreement::announce(Arc::downgrade(&server))),
+            task::spawn(server.pubsub.serve(server.config.strong.as_deref())),
+            task::spawn(minority::watch(Arc::downgrade(&server))),
+            task::spawn(Tunnels::maintain(Arc::downgrade(&tunnels))),
         ];
         FrontEnd {
             server,

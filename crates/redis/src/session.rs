@@ -8,6 +8,7 @@ use rkv_resp::arguments::connection::{Credentials, ReplyMode};
 use rkv_resp::frame::detach;
 use rkv_resp::{CommandError, Limits, Protocol, Reply};
 use rkv_ring::ClusterId;
+use rkv_server::task;
 
 use crate::acl::isolation::check_not_internal;
 use crate::acl::log::Denial;
@@ -274,7 +275,7 @@ impl Session {
     {
         self.defer_reply(|handle| {
             let reply = start();
-            tokio::spawn(async { handle.reply(reply.await.unwrap_or_else(|error| error)) });
+            task::spawn(async { handle.reply(reply.await.unwrap_or_else(|error| error)) });
         });
     }
 

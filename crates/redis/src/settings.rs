@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use rkv_resp::Reply;
 use rkv_resp::glob::matches_ignoring_case;
 use rkv_ring::keyspace::Settings;
+use rkv_server::task;
 
 use self::parameters::PARAMETERS;
 pub(crate) use self::shared::SharedSettings;
@@ -178,7 +179,7 @@ pub(crate) fn set(scope: &Arc<Scope>, settings: &[(Bytes, Bytes)], handle: Reply
     }
     // These are stored in the cluster, so they can fail after the validation.
     let scope = scope.clone();
-    tokio::spawn(async move {
+    task::spawn(async move {
         if let Some((name, keyspace)) = eviction
             && let Err(reason) = scope.cluster.set_eviction(&keyspace, properties).await
         {

@@ -23,6 +23,7 @@ use rkv_groups::tracking::{
     ClientId, Effect, InvalidationQueue, LEASE_MS, PollId, Tracker, TrackingStats, WaitId,
 };
 use rkv_server::raft::{Deadline, RaftCall};
+use rkv_server::task;
 
 use crate::acl::users::Users;
 use crate::clients::Clients;
@@ -153,7 +154,7 @@ impl Tracking {
         let call = RaftCall::new(&keyspace, request, Deadline::AfterMs(2 * LEASE_MS));
         strong.gateway().submit(call, move |result| {
             // This is the thread of the Raft groups, which must not wait for a large page.
-            runtime.spawn(async move {
+            task::spawn_on(&runtime, async move {
                 if let Some(tracking) = tracking.upgrade() {
                     tracking.track(|it, now, effects| it.polled(now, &poll, result.ok(), effects));
                 }
@@ -174,7 +175,7 @@ impl Tracking {
             state.recipients.insert(id, recipient);
             self.has_clients.store(true, Ordering::Release);
             if !std::mem::replace(&mut state.has_timer, true) {
-                self.cluster.runtime.spawn(run_timer(Arc::downgrade(self)));
+                task::spawn_on(&self.cluster.runtime, run_timer(Arc::downgrade(self)));
             }
         });
         id

@@ -33,6 +33,7 @@ use crate::env::liveness::Liveness;
 use crate::gossip::Gossip;
 use crate::raft::Strong;
 use crate::stop_reason::StopReason;
+use crate::task;
 
 /// Timeout for reading the keys that a join would discard.
 const JOIN_CHECK_TIMEOUT_MS: u64 = 5_000;
@@ -103,7 +104,7 @@ impl NodeEnv {
 
     /// Spawns a task on the node's runtime.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.runtime.spawn(task);
+        task::spawn_on(&self.runtime, task);
     }
 
     /// Attaches gossip and publishes any pending state.
@@ -237,7 +238,7 @@ impl NodeEnv {
         let is_known = address_book.at(&address).next().is_some();
         let transport = self.transport.clone();
         let ring_driver = self.ring_driver.lock().clone();
-        self.runtime.spawn(async move {
+        task::spawn_on(&self.runtime, async move {
             match transport.connect(&address).await {
                 Ok(peer) => {
                     let recorded = address_book.get(&peer.name);
@@ -296,7 +297,7 @@ impl World for NodeEnv {
         if tokio::task::try_id().is_some()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(async {
+            task::spawn_on(&runtime, async {
                 tokio::task::yield_now().await;
                 drop(wakeup);
             });

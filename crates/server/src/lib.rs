@@ -30,6 +30,7 @@
 //! - [`process`]: resource usage and limits.
 //! - `shutdown`: the phases of a graceful shutdown, and how long each waits.
 //! - `reply`: the replies that several kinds of client request share.
+//! - `task`: spawns tasks.
 //! - `clock` and `stop_reason`: the monotonic clock, and why a node stops on its own.
 
 pub mod access;
@@ -54,6 +55,8 @@ pub mod settings;
 pub mod shutdown;
 pub mod standby;
 mod stop_reason;
+#[doc(hidden)]
+pub mod task;
 pub mod watch;
 
 #[doc(hidden)]
@@ -70,8 +73,8 @@ pub use raft::local_roles::LocalRole;
 pub use raft::shard_placement::ShardPlacement;
 pub use raft::{Strong, seen_by_groups};
 pub use rkv_raft::GroupId;
-pub use services::{Services, Unnumbered, custom_names, led};
 #[doc(hidden)]
 pub use rkv_storage::stall_factor;
+pub use services::{Services, Unnumbered, custom_names, led};
 pub use settings::{FaultSwitches, ScrubSettings, Settings};
 pub use stop_reason::{CloneDetected, StopReason};

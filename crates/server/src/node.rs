@@ -14,6 +14,7 @@ mod ticker;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use rkv_kv::NodeCore;
 use rkv_ring::Status;
 use rkv_storage::LossExtent;
@@ -40,6 +41,7 @@ use crate::raft::Strong;
 use crate::settings::{FaultSwitches, Settings};
 use crate::shutdown::{Observation, Phase};
 use crate::standby::Standby;
+use crate::task;
 
 #[doc(hidden)]
 pub use crate::compat::node_names::*;
@@ -88,6 +90,23 @@ impl Node {
         listener: TcpListener,
         switches: FaultSwitches,
     ) -> anyhow::Result<Node> {
+        Node::start_boxed(settings, listener, switches).await
+    }
+
+    /// Boxing makes this crate compile the future and its tasks, instead of every calling crate.
+    fn start_boxed(
+        settings: &Settings,
+        listener: TcpListener,
+        switches: FaultSwitches,
+    ) -> BoxFuture<'_, anyhow::Result<Node>> {
+        Box::pin(Node::start_components(settings, listener, switches))
+    }
+
+    async fn start_components(
+        settings: &Settings,
+        listener: TcpListener,
+        switches: FaultSwitches,
+    ) -> anyhow::Result<Node> {
         let (end, stop_reason) = watch::channel(None);
         let components = open(settings, &listener, switches, end).await?;
         let Components {
@@ -117,14 +136,14 @@ impl Node {
             clients: clients.clone(),
         };
         components.transport.start(Some(listener), Arc::new(inbox));
-        let ticker = tokio::spawn(tick(
+        let ticker = task::spawn(tick(
             Arc::downgrade(node_core),
             Arc::downgrade(strong),
             Arc::downgrade(&components.gossip),
             components.watchdog.clone(),
         ));
         let standby = Arc::new(Standby::new(settings, node_core.clone(), strong.clone()));
-        let standby_task = tokio::spawn(standby.clone().run());
+        let standby_task = task::spawn(standby.clone().run());
         let seed_driver = SeedDriver {
             seeds: settings.seeds.clone(),
             expect: settings.expect,
@@ -133,7 +152,7 @@ impl Node {
         };
         let (has_chosen, chosen) = oneshot::channel();
         let join_task = tokio::spawn(seed_driver.run(has_chosen));
-        let probe_task = tokio::spawn(probe_members(
+        let probe_task = task::spawn(probe_members(
             Arc::downgrade(node_core),
             Arc::downgrade(env),
         ));
@@ -142,7 +161,7 @@ impl Node {
             Arc::downgrade(node_core),
             components.is_rejoining,
         );
-        let membership_task = tokio::spawn(membership);
+        let membership_task = task::spawn(membership);
         let space_task = tokio::spawn(crate::changes::watch_space(
             settings,
             Arc::downgrade(&components.store),
@@ -157,7 +176,7 @@ impl Node {
             default_n: settings.defaults.n,
             lost_at_open: components.lost_at_open.clone(),
         };
-        let repair_task = tokio::spawn(repair_watch.run());
+        let repair_task = task::spawn(repair_watch.run());
         let change_monitor = change_monitor::run(Arc::downgrade(node_core), Arc::downgrade(strong));
         // The bootstrap node of a new cluster should serve its very first request. After the
         // timeout the node starts anyway, and rejects requests until the seeds are probed.
@@ -177,7 +196,7 @@ impl Node {
             space_task,
             membership_task,
             repair_task,
-            change_monitor: tokio::spawn(change_monitor),
+            change_monitor: task::spawn(change_monitor),
             stop_reason,
         })
     }

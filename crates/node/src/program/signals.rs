@@ -4,12 +4,13 @@
 //! like a crash. SIGHUP is ignored: the configuration is read only at startup, and a node must
 //! outlive the terminal that started it.
 
+use rkv_server::task;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Installs a handler that logs SIGHUP instead of exiting.
 pub(crate) fn ignore_sighup() -> std::io::Result<()> {
     let mut hangup = signal(SignalKind::hangup())?;
-    tokio::spawn(async move {
+    task::spawn(async move {
         while hangup.recv().await.is_some() {
             tracing::info!(
                 target: "rkv_node::signals",
@@ -46,7 +47,7 @@ impl Signals {
 
     /// Makes a further Ctrl-C exit immediately. Call this when the shutdown begins.
     pub(crate) fn stopping(mut self) {
-        tokio::spawn(async move {
+        task::spawn(async move {
             if self.interrupt.recv().await.is_some() {
                 tracing::warn!(
                     target: "rkv_node::signals",

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use rkv_messages::redis::RedisMessage;
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
 use rkv_resp::{Reply, Spec};
+use rkv_server::task;
 use tokio::sync::Notify;
 
 use super::Clients;
@@ -104,7 +105,7 @@ impl Pause {
         let timeout_ms = ms.min(DRAIN_TIMEOUT_MS) + PEER_TIMEOUT_MS;
         let message = move |number| RedisMessage::Pause { number, ms, is_all };
         self.confirm_on_peers(timeout_ms, message, move |are_others_quiet| {
-            runtime.spawn(async move {
+            task::spawn_on(&runtime, async move {
                 done(match remote.await == Ok(true) && are_others_quiet {
                     true => Reply::OK,
                     false => Reply::error(
@@ -155,12 +156,12 @@ impl Pause {
         state.all_until = state.all_until.max(if is_all { until } else { 0 });
         self.is_on.store(true, Ordering::SeqCst);
         if !std::mem::replace(&mut state.has_timer, true) {
-            self.cluster.runtime.spawn(self.clone().run_timer());
+            task::spawn_on(&self.cluster.runtime, self.clone().run_timer());
         }
         drop(state);
         self.changed.notify_one();
         let (pause, epoch) = (self.clone(), self.announce());
-        self.cluster.runtime.spawn(async move {
+        task::spawn_on(&self.cluster.runtime, async move {
             let deadline = now + DRAIN_TIMEOUT_MS;
             let is_quiet =
                 || !pause.is_on() || pause.clients.all().iter().all(|it| it.has_drained(epoch));

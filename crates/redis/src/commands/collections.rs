@@ -8,6 +8,7 @@ use rkv_kv::collections::{ElementSelection, KeyRead, KeyType};
 use rkv_quorum::object::Collection;
 use rkv_resp::arguments::scan::{Options, Scanned, cursor};
 use rkv_resp::{Arguments, CommandError, Reply};
+use rkv_server::task;
 use tokio::sync::oneshot;
 
 use super::{CommandResult, Work, reject_if_siblings};
@@ -104,7 +105,7 @@ pub(super) fn run_on_several(scope: &Scope, args: &mut Arguments) -> CommandResu
     let op = KeyOp::run(Access::Read, move |scope, _, handle| {
         let scope = scope.clone();
         // Reads may complete inline, so a chain of callbacks would recurse once for each key.
-        tokio::spawn(async move {
+        task::spawn(async move {
             handle.reply(match read_each(&scope, &command.args[1..]).await {
                 Ok(reads) => command.evaluate(&scope, &reads),
                 Err(error) => failed(&error),

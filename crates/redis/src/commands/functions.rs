@@ -11,6 +11,7 @@ use rkv_resp::error::printable;
 use rkv_resp::glob::matches_ignoring_case;
 use rkv_resp::{Arguments, CommandError, Reply};
 use rkv_scripts::{Function, Library};
+use rkv_server::task;
 use tokio::sync::oneshot;
 
 use super::{CommandResult, Work};
@@ -30,7 +31,7 @@ where
 {
     KeyOp::run(access, move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let result = run(scope.server().clone());
-        tokio::spawn(async move { handle.reply(result.await.unwrap_or_else(Reply::error)) });
+        task::spawn(async move { handle.reply(result.await.unwrap_or_else(Reply::error)) });
     })
 }
 

@@ -16,6 +16,7 @@ use rkv_quorum::policy::GetOptions;
 use rkv_resp::arguments::node;
 use rkv_resp::arguments::scan::{Options, cursor};
 use rkv_resp::{Arguments, CommandError, Reply, glob};
+use rkv_server::task;
 use tokio::sync::oneshot;
 
 use super::{CommandResult, Work, read_any};
@@ -213,7 +214,7 @@ where
 {
     Work::Exclusive(KeyOp::run(Access::Read, |scope, _, handle| {
         let walk = walk(scope.clone());
-        tokio::spawn(async move {
+        task::spawn(async move {
             handle.reply(walk.await.unwrap_or_else(|error| failed(&error)));
         });
     }))

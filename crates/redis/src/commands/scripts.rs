@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_resp::arguments::node;
 use rkv_resp::{Arguments, CommandError, Reply};
+use rkv_server::task;
 
 use super::{CommandResult, Work};
 use crate::quorum::operation::KeyOp;
@@ -19,7 +20,7 @@ pub(super) fn load(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     }
     let load = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let server = scope.server().clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             let result = server.loaded_scripts.load(source).await;
             handle.reply(result.map_or_else(Reply::error, Reply::bulk));
         });

@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rkv_resp::arguments::node;
 use rkv_resp::{Arguments, CommandError, Reply};
 use rkv_server::stall_factor;
+use rkv_server::task;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -44,7 +45,7 @@ pub(super) fn info_command(scope: &Scope, args: &mut Arguments) -> CommandResult
     }
     let query = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let scope = scope.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             let deadline = Instant::now() + stall_factor::scale(PEER_TIMEOUT);
             let (mut used_bytes, mut clients) = (None, None);
             if let Some(keyspace) = &keyspace {

@@ -15,6 +15,7 @@ use rkv_kv::{KvError, ReplicaView};
 use rkv_resp::arguments::node;
 use rkv_resp::{Arguments, CommandError, Reply};
 use rkv_ring::Status;
+use rkv_server::task;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -119,7 +120,7 @@ fn begin(scope: Arc<Scope>, key: Bytes, nodes: i64, timeout_ms: u64, handle: Rep
         given => given,
     };
     let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(MAX_TIMEOUT);
-    tokio::spawn(async move {
+    task::spawn(async move {
         loop {
             let up_to_date = match read_replicas(&scope, &key, deadline).await {
                 Ok(views) => others_holding_the_newest(&views),

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply, Request, Spec};
+use rkv_server::task;
 
 use super::Connection;
 use crate::quorum::operation::KeyOp;
@@ -33,7 +34,7 @@ impl Connection {
         }
         // The handler may access any data, so it runs alone on its connection.
         let op = KeyOp::run(Access::Write, move |_, _, handle| {
-            tokio::spawn(async move { handle.reply(handler(args).await) });
+            task::spawn(async move { handle.reply(handler(args).await) });
         });
         self.pipeline.submit_exclusive(reply_options, op);
     }

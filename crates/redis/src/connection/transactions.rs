@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 
 use rkv_groups::OUT_OF_MEMORY;
 use rkv_resp::{Arguments, CommandError, Name, Reply, Request, Spec};
+use rkv_server::task;
 
 use super::transaction_state::{Transaction, may_select};
 use super::{CLOSE_TIMEOUT, Connection, Turn};
@@ -135,7 +136,7 @@ impl Connection {
         let has_failed = transaction.failure_flag();
         let check = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
             let scope = scope.clone();
-            tokio::spawn(async move {
+            task::spawn(async move {
                 if !scope.cluster.is_out_of_memory(&keyspace).await {
                     return handle.reply(reply);
                 }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use rkv_server::task;
+
 use super::Connection;
 use crate::quorum::operation::KeyOp;
 use crate::replication::wait::Wait;
@@ -16,7 +18,7 @@ impl Connection {
         context.add(self.pipeline.scope().strong.as_ref());
         let start = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
             let server = scope.server().clone();
-            tokio::spawn(async move {
+            task::spawn(async move {
                 client.set_exempt_from_drain(!context.is_in_transaction);
                 let reply = wait
                     .run(&server.cluster, &server.clients, &client, context)

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use rkv_kv::NodeCore;
 use rkv_tls::gate::{Accepted, TlsGate};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -44,12 +45,33 @@ pub async fn serve(
     node_core: Arc<NodeCore>,
     config: RedisConfig,
     threads: Runtimes,
+    shutdown: watch::Receiver<bool>,
+) {
+    serve_boxed(listeners.into(), node_core, config, threads, shutdown).await;
+}
+
+/// Boxing makes this crate compile the connections' futures, instead of every calling crate.
+fn serve_boxed(
+    listeners: Listeners,
+    node_core: Arc<NodeCore>,
+    config: RedisConfig,
+    threads: Runtimes,
+    shutdown: watch::Receiver<bool>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(accept_loop(listeners, node_core, config, threads, shutdown))
+}
+
+async fn accept_loop(
+    listeners: Listeners,
+    node_core: Arc<NodeCore>,
+    config: RedisConfig,
+    threads: Runtimes,
     mut shutdown: watch::Receiver<bool>,
 ) {
     let Listeners {
         tcp: listener,
         unix,
-    } = listeners.into();
+    } = listeners;
     let front_end = FrontEnd::start_at(node_core, config, listener.local_addr().ok());
     let server = &front_end.server;
     let mut connections = JoinSet::new();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_messages::redis::{ListenerQuery, RedisMessage, split};
 use rkv_ring::NodeName;
+use rkv_server::task;
 use rkv_types::EventClasses;
 use tokio::time::timeout;
 
@@ -86,7 +87,7 @@ fn receive(
         RedisMessage::Query { number, query } => {
             let (respond, server, from) =
                 (peers.responder(from, number), server.clone(), from.clone());
-            server.cluster.runtime.clone().spawn(async move {
+            task::spawn_on(&server.cluster.runtime.clone(), async move {
                 let reply = timeout(query::TIMEOUT, serve_query(&server, &from, query, texts));
                 if let Ok(Some(QueryReply { count, texts })) = reply.await {
                     respond(count, &texts);
@@ -119,7 +120,7 @@ fn receive(
         }
         RedisMessage::Reload { number } => {
             let (respond, server) = (peers.responder(from, number), server.clone());
-            server.cluster.runtime.clone().spawn(async move {
+            task::spawn_on(&server.cluster.runtime.clone(), async move {
                 let is_applied = match texts.first().map(|name| &name[..]) {
                     Some(STORED_USERS) => server.user_replication.reload().await.is_ok(),
                     Some(STORED_SETTINGS) => server.reload_settings().await.is_ok(),

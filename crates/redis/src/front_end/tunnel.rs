@@ -22,6 +22,7 @@ use rkv_ring::NodeName;
 use rkv_ring::keyspace::DEFAULT_NAME;
 use rkv_server::access::internal_keyspaces::{denial_text, is_internal};
 use rkv_server::clients::redis_tunnel::{TunnelCall, TunnelError, TunnelHandler};
+use rkv_server::task;
 use tokio::runtime::Handle;
 
 use crate::clients::client::NO_SOCKET;
@@ -154,7 +155,7 @@ impl Tunnels {
             pipe.exchange(call.input, wait, call.done);
         }
         let tunnels = Arc::downgrade(&self);
-        self.runtime.spawn(async move {
+        task::spawn_on(&self.runtime, async move {
             connection.run_tunnel(&pipe).await;
             if let Some(tunnels) = tunnels.upgrade() {
                 tunnels.remove_if_finished(&key, &pipe);

@@ -16,6 +16,7 @@ use rkv_resp::change_feed::Feed;
 use rkv_resp::{Protocol, Reply, table};
 use rkv_server::Strong;
 use rkv_server::raft::{Deadline, RaftCall};
+use rkv_server::task;
 use rkv_server::watch::{Watch, retention_s};
 use tokio::sync::oneshot;
 
@@ -50,7 +51,7 @@ impl FeedRead {
             strong,
             request,
         };
-        tokio::spawn(task.run(handle, receiver));
+        task::spawn(task.run(handle, receiver));
         self.0 = sender;
         self.0.is_some().then_some(BLOCKED_READ)
     }

@@ -12,6 +12,7 @@ use rkv_groups::tracking::ClientId;
 use rkv_groups::{EncodedRequest, Failure, ScriptTrace, keys_of, slot_of};
 use rkv_resp::table;
 use rkv_server::raft::{Deadline, RaftCall};
+use rkv_server::task;
 
 use super::request::StrongRequest;
 use crate::replies::inbox::ReplyHandle;
@@ -136,7 +137,7 @@ impl Observation {
         let (server, name) = (server.clone(), keyspace.clone());
         let id = gateway.submit(call(request), move |mut result| {
             // This is the thread of the Raft groups, which must not wait for the tracker.
-            server.cluster.runtime.clone().spawn(async move {
+            task::spawn_on(&server.cluster.runtime.clone(), async move {
                 self.report_trace(&server, &name, &mut result);
                 if !holds_reply || result.is_err() {
                     return done(result);

@@ -14,6 +14,7 @@ use rkv_groups::{
     slot_of,
 };
 use rkv_resp::{Reply, table};
+use rkv_server::task;
 
 use super::observer::Observation;
 use super::request::{RequestKind, StrongRequest};
@@ -69,7 +70,7 @@ pub(crate) fn begin(server: &Arc<Server>, mut all: Requests) -> Option<RequestId
         reject_cross_slot(&mut all);
     }
     if all.iter().any(|(_, request)| request.calls_function()) {
-        tokio::spawn(resolve_functions(server.clone(), all));
+        task::spawn(resolve_functions(server.clone(), all));
         return None;
     }
     send_with_scripts(server, all)

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use rkv_groups::{EncodedRequest, WATCH_RENEWAL_INTERVAL};
 use rkv_resp::frame::detach;
 use rkv_resp::{Protocol, Reply};
+use rkv_server::task;
 use tokio::task::AbortHandle;
 
 use super::observer::Observation;
@@ -34,7 +35,7 @@ impl Watches {
             keys: Mutex::default(),
             renewal: OnceLock::new(),
         });
-        let task = tokio::spawn(renew(server.clone(), Arc::downgrade(&watches)));
+        let task = task::spawn(renew(server.clone(), Arc::downgrade(&watches)));
         watches.renewal.get_or_init(|| task.abort_handle());
         watches
     }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_messages::redis::RedisMessage;
 use rkv_scripts::sha1_hex;
+use rkv_server::task;
 use tokio::sync::oneshot;
 
 use self::store::Store;
@@ -96,9 +97,9 @@ impl LoadedScripts {
             return then(Ok(()));
         }
         let scripts = self.clone();
-        self.cluster
-            .runtime
-            .spawn(async move { then(scripts.fetch(&missing).await) });
+        task::spawn_on(&self.cluster.runtime, async move {
+            then(scripts.fetch(&missing).await)
+        });
     }
 
     async fn fetch(&self, digests: &[Bytes]) -> Result<(), String> {

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use rkv_groups::tracking::{Invalidation, InvalidationQueue};
 use rkv_messages::redis::{ClientOp, ListenerQuery, join, split};
 use rkv_ring::NodeName;
+use rkv_server::task;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -53,7 +54,7 @@ impl RemoteTarget {
             node,
             id,
         };
-        tracking.cluster.runtime.spawn(forwarder.run(receiver));
+        task::spawn_on(&tracking.cluster.runtime, forwarder.run(receiver));
         RemoteTarget { queue, wakeups }
     }
 
@@ -153,7 +154,7 @@ pub(crate) fn watch_source(tracking: &Arc<Tracking>, target: Arc<Client>, source
     if !tracking.sources.0.lock().insert(entry.clone()) {
         return;
     }
-    tokio::spawn(async move {
+    task::spawn(async move {
         let mut was_down = false;
         while !target.is_closed() {
             let is_down = tracking.cluster.is_down(&entry.1);

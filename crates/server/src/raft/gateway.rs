@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 
 use crate::clock::MonotonicClock;
 use crate::raft::request_metrics::RequestTimer;
+use crate::task;
 
 type Done = rkv_kv::Done<Result<Bytes, Failure>>;
 
@@ -112,7 +113,7 @@ impl RaftGateway {
             // Callers retry the parts of a rejected batch from within `done`, which would recurse
             // once for every command if it ran inline.
             let failure = Failure::Refused(KvError::AwaitsJoin.redis_text());
-            self.runtime.spawn(async move { done(Err(failure)) });
+            task::spawn_on(&self.runtime, async move { done(Err(failure)) });
             return REJECTED;
         }
         if Handle::try_current().is_err() {
@@ -174,7 +175,7 @@ impl Drop for DetachOnDrop<'_> {
 /// Runs the driver on the current runtime, after its other tasks have added their events.
 pub(super) fn run_inline(guard: Option<InlineGuard>) {
     if let Some(guard) = guard {
-        tokio::spawn(async {
+        task::spawn(async {
             tokio::task::yield_now().await;
             guard.help();
         });

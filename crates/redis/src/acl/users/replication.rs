@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use rkv_ring::{ClusterId, NodeName, RingId, Status};
 use rkv_server::access::user_gate::UserGate;
+use rkv_server::task;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -75,7 +76,7 @@ impl UserReplication {
     pub(crate) fn start(self: &Arc<Self>) -> JoinHandle<()> {
         // The node must not report ready before the task has run.
         self.has_users();
-        tokio::spawn(self.clone().poll())
+        task::spawn(self.clone().poll())
     }
 
     async fn poll(self: Arc<Self>) {
