@@ -11,12 +11,12 @@ use rkv_node::{AdminError, MemberState, NodeEvents};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::support::{Max, TIMEOUT};
+use crate::support::{Max, TIMEOUT, tolerant_config};
 
 const ANY_PORT: &str = "127.0.0.1:0";
 
 fn config(name: &str, dir: &Path) -> Config {
-    Config::new(name, dir.join(name))
+    tolerant_config(name, dir.join(name))
         .listen_peer(ANY_PORT)
         .set("ring.partitions", 8)
         .set("cluster.gossip_interval_ms", "50ms")

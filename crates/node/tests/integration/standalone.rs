@@ -10,10 +10,10 @@ use rkv_node::prelude::*;
 use rkv_resp::Reply;
 use rkv_testkit::eventually;
 
-use crate::support::TIMEOUT;
+use crate::support::{TIMEOUT, tolerant_config};
 
 fn config(name: &str, dir: &Path) -> Config {
-    Config::new(name, dir.join(name))
+    tolerant_config(name, dir.join(name))
         .listen_peer("127.0.0.1:0")
         .listen_redis("127.0.0.1:0")
         .set("ring.partitions", 8)

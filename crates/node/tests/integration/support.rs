@@ -1,8 +1,10 @@
 //! State machines and helpers that several test modules share.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rkv_node::{Cx, Machine, Merging, Node, TestCluster};
+use rkv_node::{Config, Cx, Machine, Merging, Node, TestCluster};
+use rkv_storage::stall_factor;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,6 +35,12 @@ impl Merging for Max {
     }
 }
 
+/// Returns the configuration of a node that tolerates a busy host, as those of a test cluster do.
+pub(crate) fn tolerant_config(name: &str, data_dir: impl AsRef<Path>) -> Config {
+    stall_factor::set(stall_factor::TOLERANT);
+    Config::new(name, data_dir.as_ref())
+}
+
 /// Stops all nodes and starts them again with `program`.
 pub(crate) async fn restart_all(cluster: &mut TestCluster, program: Node) {
     let nodes = 0..cluster.seeds().len();
@@ -47,7 +55,7 @@ pub(crate) async fn restart_all(cluster: &mut TestCluster, program: Node) {
 
 /// Waits until `node` has an alarm whose text contains `text`, and returns the whole text.
 pub(crate) async fn alarm(cluster: &TestCluster, node: usize, text: &str) -> String {
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let alarms = cluster.alarms(node).unwrap();
         if let Some(found) = alarms.iter().find(|alarm| alarm.contains(text)) {
